@@ -99,7 +99,10 @@ mod tests {
 
     #[test]
     fn the_reference_names_every_option() {
-        let page = include_str!("../../docs/sql.md");
+        let page = concat!(
+            include_str!("../../docs/connectors.md"),
+            include_str!("../../docs/formats.md")
+        );
         let registry = registry();
         let columns = [("COLUMN", arrow::datatypes::DataType::Int64)];
         for (connector, format) in [
@@ -119,10 +122,7 @@ mod tests {
             };
             let (_, known) = refusal.split_once("; it has ").unwrap();
             for option in known.split(", ") {
-                assert!(
-                    page.contains(&format!("`{option}`")),
-                    "docs/sql.md lacks {option}"
-                );
+                assert!(page.contains(&format!("`{option}`")), "the manual lacks {option}");
             }
         }
     }

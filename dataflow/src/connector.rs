@@ -324,7 +324,9 @@ pub trait SinkWriter: Send {
     /// # Errors
     /// As [`Self::write`].
     fn change(&mut self, _rows: &RecordBatch, _kinds: &[RowKind]) -> Result<(), ConnectorError> {
-        Err(ConnectorError::Definition("this sink takes new rows only".to_owned()))
+        Err(ConnectorError::Definition(
+            "this sink takes new rows only".to_owned(),
+        ))
     }
 
     /// Closes what was written before the barrier, so that it can become visible when the checkpoint completes. The

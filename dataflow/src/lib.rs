@@ -6,6 +6,7 @@ pub mod connector;
 pub mod expr;
 pub mod graph;
 pub mod identity;
+pub mod nested;
 pub mod notes;
 
 pub use arrow;

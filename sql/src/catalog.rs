@@ -219,7 +219,10 @@ fn bind_table(def: &CreateTable, pos: Pos) -> Result<Table> {
 /// Where columns stand in a schema.
 fn places(schema: &Schema, names: &[&str]) -> Vec<usize> {
     let places = lookup::places(schema);
-    names.iter().filter_map(|name| places.get(name).copied()).collect()
+    names
+        .iter()
+        .filter_map(|name| places.get(name).copied())
+        .collect()
 }
 
 fn check_names(def: &CreateTable, pos: Pos) -> Result<()> {
