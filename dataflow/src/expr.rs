@@ -2,10 +2,20 @@
 
 use arrow::array::ArrayRef;
 use arrow::record_batch::RecordBatch;
+use holdfast_common::clock::{SharedClock, SharedRandom};
 use std::fmt::Debug;
 use std::sync::Arc;
 
-/// A vectorised, deterministic expression.
+/// What `NOW()`, `UUID()` and their like draw their values from.
+#[derive(Clone)]
+pub struct World {
+    /// The time.
+    pub clock: SharedClock,
+    /// Random bits.
+    pub random: SharedRandom,
+}
+
+/// A vectorised expression. Its values depend on the rows alone, unless it is given a [`World`].
 pub trait RowExpr: Send + Sync + Debug {
     /// The value of the expression for every row of `batch`; the array has as many rows as the batch.
     ///
@@ -15,6 +25,12 @@ pub trait RowExpr: Send + Sync + Debug {
 
     /// A canonical, stable text of the expression: part of the plan's fingerprint and of EXPLAIN.
     fn describe(&self) -> String;
+
+    /// The expression as one subtask evaluates it, if it reads the clock or draws random values. Such an expression
+    /// fails as it stands in the graph.
+    fn in_world(&self, _world: &World) -> Option<ExprRef> {
+        None
+    }
 }
 
 /// Shared expression.

@@ -8,5 +8,6 @@ pub mod graph;
 pub mod identity;
 pub mod nested;
 pub mod notes;
+pub mod zone;
 
 pub use arrow;

@@ -95,22 +95,6 @@ const PROMISES: &[Promise] = &[
                  leave this key out",
     },
     Promise {
-        keys: &["table.local-time-zone"],
-        harmless: &[
-            "utc",
-            "etc/utc",
-            "z",
-            "gmt",
-            "utc+0",
-            "gmt+0",
-            "+00:00",
-            "utc+00:00",
-            "gmt+00:00",
-        ],
-        reason: "times are UTC here; windows that begin at a local hour take an offset as their last argument, like \
-                 INTERVAL '16' HOUR for midnight in Shanghai",
-    },
-    Promise {
         keys: &["table.sql-dialect"],
         harmless: &["default"],
         reason: "scripts are Flink's SQL; leave this key out",

@@ -164,7 +164,6 @@ mod tests {
             ("security.ssl.internal.enabled", "true", "false"),
             ("security.keytab", "/k", ""),
             ("web.submit.enable", "false", "true"),
-            ("table.local-time-zone", "Asia/Shanghai", "UTC"),
             ("fs.s3a.server-side-encryption-algorithm", "AES256", ""),
             ("execution.savepoint.path", "s3://b/sp", ""),
         ] {
