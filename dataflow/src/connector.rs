@@ -312,6 +312,9 @@ pub trait SinkWriter: Send {
     /// A checkpoint is complete in the log: what was prepared for it and for those before it is being committed.
     fn settled(&mut self, _checkpoint: CheckpointId) {}
 
+    /// Event time has advanced. The greatest value of all says that the input has ended.
+    fn watermark(&mut self, _watermark_ms: i64) {}
+
     /// Takes rows in the table's physical schema.
     ///
     /// # Errors

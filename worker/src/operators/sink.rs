@@ -68,6 +68,11 @@ impl Operator for SinkOperator {
         Ok(())
     }
 
+    fn on_watermark(&mut self, watermark_ms: i64) -> Result<(), OperatorError> {
+        self.writer.watermark(watermark_ms);
+        Ok(())
+    }
+
     fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
         let turn = self.writer.turn(now_ms);
         turn.map_err(|e| OperatorError(format!("the sink failed: {e}")))
