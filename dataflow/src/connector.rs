@@ -59,6 +59,16 @@ pub trait Source: Send + Sync {
     /// Whether its input ends.
     fn bounded(&self) -> bool;
 
+    /// The table's own `table.exec.source.idle-timeout`, if its options set one.
+    fn idle_timeout(&self) -> Option<Duration> {
+        None
+    }
+
+    /// The table's own `pipeline.auto-watermark-interval`, if its options set one.
+    fn watermark_interval(&self) -> Option<Duration> {
+        None
+    }
+
     /// A reader for one subtask. `restored` holds the state of every split of every former subtask (empty on a fresh
     /// start); the reader takes those that are its own: assignment is a pure function of (split id, parallelism).
     ///
@@ -176,6 +186,17 @@ pub trait SourceReader: Send {
     /// ones only.
     fn splits_from(&self, first: usize) -> Vec<String> {
         self.splits().into_iter().skip(first).collect()
+    }
+
+    /// Whether other subtasks have all splits. Such a subtask does not hold event time back, even without an idle timeout.
+    fn is_spare(&self) -> bool {
+        false
+    }
+
+    /// For how long a split has had nothing to read, if the reader knows. A split whose server does not answer is not
+    /// silent. With `None` the time counts in which the subtask waited for input.
+    fn silence(&self, _split: usize) -> Option<Duration> {
+        None
     }
 
     /// Position of the next record to emit, for every split known, including finished ones.

@@ -318,8 +318,10 @@ impl Builder<'_> {
                 .map_err(|e: holdfast_common::config::ConfigError| EngineError::Invalid(e.to_string()))
         };
         let timing = SourceTiming {
-            watermark_interval: setting(&WATERMARK_INTERVAL)?,
-            idle_timeout: setting(&IDLE_TIMEOUT)?,
+            watermark_interval: source
+                .watermark_interval()
+                .unwrap_or(setting(&WATERMARK_INTERVAL)?),
+            idle_timeout: source.idle_timeout().unwrap_or(setting(&IDLE_TIMEOUT)?),
             window_ends: WindowEnds::of(&self.d.graph),
         };
         SourceHead::new(spec, reader, &splits, timing, self.site.clock.now_ms())

@@ -184,13 +184,14 @@ impl SourceHead {
         if is_waiting {
             self.marks.tick(self.waited_ms);
         }
+        self.marks.correct(|split| self.reader.silence(split));
         let combined = self.marks.combined();
         if combined > self.emitted_ms {
             self.emitted_ms = combined;
             self.idle = false;
             return Some(SourceTurn::Watermark(combined));
         }
-        if is_waiting && !self.idle && self.marks.all_idle(self.waited_ms) {
+        if is_waiting && !self.idle && (self.reader.is_spare() || self.marks.all_idle(self.waited_ms)) {
             self.idle = true;
             return Some(SourceTurn::Idle);
         }

@@ -4,6 +4,7 @@
 
 use super::NO_WATERMARK;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// A split that may bring more.
 #[derive(Debug, Clone)]
@@ -121,6 +122,18 @@ impl SplitWatermarks {
         }
     }
 
+    /// Overrules [`Self::tick`] for the splits whose silence is known.
+    pub fn correct(&mut self, silence: impl Fn(usize) -> Option<Duration>) {
+        if self.idle_timeout_ms == 0 {
+            return;
+        }
+        for (number, split) in &mut self.live {
+            if let Some(silence) = silence(*number) {
+                split.idle = silence >= Duration::from_millis(self.idle_timeout_ms);
+            }
+        }
+    }
+
     /// Whether every split has been silent for long, finished ones included, so that the whole subtask holds nobody back.
     #[must_use]
     pub fn all_idle(&self, now_ms: u64) -> bool {
@@ -212,6 +225,18 @@ mod tests {
         assert_eq!(w.combined(), 100);
         w.tick(30);
         assert!(w.all_idle(30));
+    }
+
+    #[test]
+    fn a_split_with_a_backlog_is_not_silent() {
+        let mut w = SplitWatermarks::new(10);
+        w.add(100, false, 0);
+        w.add(50, false, 0);
+        w.tick(20);
+        w.correct(|_| Some(Duration::ZERO));
+        assert_eq!(w.combined(), 50);
+        w.correct(|split| (split == 1).then_some(Duration::from_millis(10)));
+        assert_eq!(w.combined(), 100);
     }
 
     /// Small files are read to their end between two watermarks.
