@@ -8,6 +8,10 @@ pub const RPC_MESSAGE_BYTES_MAX: usize = 16 << 20;
 pub const LOG_ENTRY_BYTES_MAX: usize = 1 << 20;
 /// Largest SQL script that is accepted: half a log entry, since the script is stored in one.
 pub const SQL_TEXT_BYTES_MAX: usize = 512 << 10;
+/// Jobs of one script: fewer than [`ENDED_JOBS_MAX`], so that a repeated submission still finds the first.
+pub const SCRIPT_JOBS_MAX: usize = 500;
+/// Bytes of all jobs and answers of one script. Each job repeats the definitions before it.
+pub const SCRIPT_STEPS_BYTES_MAX: usize = 16 << 20;
 /// Brackets, CASEs and signs of a script inside one another, the statement itself included: as many as sqlparser follows.
 pub const SQL_NESTING_MAX: usize = 50;
 /// Operators and brackets of a script without a comma between them. The parser makes a tree of them that can be as deep

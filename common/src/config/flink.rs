@@ -30,7 +30,8 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
 }
 
 /// The name that a key has now; its own if it is no old one.
-pub(super) fn present_name(key: &str) -> &str {
+#[must_use]
+pub fn present_name(key: &str) -> &str {
     table().get(key).copied().flatten().unwrap_or(key)
 }
 

@@ -16,6 +16,7 @@ pub mod peers;
 pub mod sound;
 
 pub use allowed::Allowed;
+pub use flink::present_name;
 pub use ruling::{Ruling, rule, rule_for_job};
 pub use value::{ConfigValue, MemorySize, ValueError, format_duration};
 

@@ -79,7 +79,7 @@ options! {
     PARALLELISM: u32 = "parallelism.default", Some("1"), Job, "Parallelism of a job: the slots that it takes.", Numbers(1, MAX_PARALLELISM_MAX as u64);
     MAX_PARALLELISM: u32 = "pipeline.max-parallelism", None, Job, "Number of key groups, fixed for the life of the job's state. By default 128, or more for a parallelism above 85, as in Flink.", Numbers(1, MAX_PARALLELISM_MAX as u64);
     STATE_BACKEND: String = "state.backend.type", Some("hashmap"), Job, "Where working state lies: `hashmap` (memory).", Words(&["hashmap"], "state lies in the workers' memory, other backends are not supported yet; set hashmap if it fits there");
-    RUNTIME_MODE: String = "execution.runtime-mode", Some("STREAMING"), Job, "Only STREAMING.", Words(&["STREAMING"], "");
+    RUNTIME_MODE: String = "execution.runtime-mode", Some("STREAMING"), Job, "BATCH takes only sources that end, and closes windows at that end, so that no row is late. AUTOMATIC is BATCH if all sources end.", Words(&["STREAMING", "BATCH", "AUTOMATIC"], "");
     CHECKPOINT_INTERVAL: Duration = "execution.checkpointing.interval", Some("1 s"), Job, "Time between the starts of two checkpoints; `0 ms` turns periodic checkpoints off. Flink has no default.";
     CHECKPOINT_MODE: String = "execution.checkpointing.mode", Some("EXACTLY_ONCE"), Job, "Always EXACTLY_ONCE; AT_LEAST_ONCE has no effect.", Words(&["EXACTLY_ONCE"], "weaker guarantees are not offered");
     CHECKPOINT_CONCURRENT: u32 = "execution.checkpointing.max-concurrent-checkpoints", Some("1"), Job, "A checkpoint starts after the one before it has ended; more than 1 has no effect.", Words(&["1"], "a checkpoint starts after the one before it has ended");
