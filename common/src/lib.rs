@@ -13,6 +13,7 @@ pub mod keygroup;
 pub mod keys;
 pub mod layout;
 pub mod limits;
+pub mod secrets;
 pub mod text;
 
 pub use ids::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId, VertexId};

@@ -193,3 +193,11 @@ pub const AGENT_LEDGER_MAX: usize = 65_536;
 pub const AGENT_QUEUE_MAX: usize = AGENT_LEDGER_MAX + 4096;
 /// Deadline of one try to plan a job's script.
 pub const PLAN_DEADLINE: Duration = Duration::from_secs(60);
+/// Rows of a query that wait for the client in one subtask, beside one batch; then the subtask takes no input.
+pub const RESULT_WAITING_BYTES_MAX: usize = 1 << 20;
+/// Rows of a query in one message or answer, unless a single row is larger.
+pub const RESULT_PAGE_BYTES: usize = 256 << 10;
+/// One row of a query as text: it must fit a message.
+pub const RESULT_ROW_BYTES_MAX: usize = RECORD_BYTES_MAX;
+/// How long the leader holds rows that a worker offers before it answers that the client has not taken them.
+pub const RESULT_OFFER_WAIT: Duration = Duration::from_secs(3);

@@ -75,7 +75,7 @@ impl<'a> Options<'a> {
         ConnectorError::Definition(format!(
             "table '{}': option '{key}' = '{}' {reason}",
             self.table.name,
-            self.text(key).unwrap_or_default()
+            holdfast_common::secrets::shown(key, self.text(key).unwrap_or_default())
         ))
     }
 

@@ -39,6 +39,12 @@ pub enum ConnectorError {
     Conflict(String),
 }
 
+/// The connector of a bare `SELECT`'s sink: its rows go to the client.
+pub const COLLECT: &str = "collect";
+
+/// The values of a row as people read them; `None` for NULL.
+pub type Cells = Vec<Option<String>>;
+
 /// All connectors of a process, by name.
 pub trait ConnectorRegistry: Send + Sync {
     /// Checks a source table: connector, options (every option of the WITH clause must be known), types.
@@ -52,6 +58,16 @@ pub trait ConnectorRegistry: Send + Sync {
     /// # Errors
     /// [`ConnectorError::Definition`].
     fn sink(&self, table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError>;
+
+    /// Rows of a [`COLLECT`] sink as text, which the worker sends to the client.
+    ///
+    /// # Errors
+    /// If a column's type has no text.
+    fn cells(&self, _rows: &RecordBatch) -> Result<Vec<Cells>, ConnectorError> {
+        Err(ConnectorError::Definition(
+            "these connectors show no rows".to_owned(),
+        ))
+    }
 }
 
 /// A checked source table.

@@ -34,6 +34,7 @@ mod tests;
 pub use error::{PlanError, Pos};
 pub use explain::explain;
 pub use parse::encoding::decode;
+pub use types::name as type_name;
 
 use bind::insert::{self, BoundInsert};
 use bind::query::{Binder, rename};

@@ -175,7 +175,7 @@ fn text(length: Option<CharacterLength>, fixed: bool, pos: Pos) -> Result<SqlTyp
 }
 
 /// A type as Flink writes it.
-pub(crate) fn name(ty: &DataType) -> String {
+pub fn name(ty: &DataType) -> String {
     match ty {
         DataType::Null => "NULL".into(),
         DataType::Boolean => "BOOLEAN".into(),

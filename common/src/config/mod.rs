@@ -218,14 +218,9 @@ impl Configuration {
     }
 
     /// All settings for people to read, secrets hidden.
-    pub fn shown(&self) -> impl Iterator<Item = (&str, &str)> {
-        let secret = |key: &str| {
-            ["secret", "password", "token", "access-key"]
-                .iter()
-                .any(|word| key.contains(word))
-        };
+    pub fn shown(&self) -> impl Iterator<Item = (&str, String)> {
         self.iter()
-            .map(move |(key, value)| (key, if secret(key) { "******" } else { value }))
+            .map(|(key, value)| (key, crate::secrets::shown(key, value)))
     }
 
     /// The settings as pairs for a record.

@@ -95,6 +95,7 @@ options! {
     WATERMARK_INTERVAL: Duration = "pipeline.auto-watermark-interval", Some("200 ms"), Job, "Least time between two watermarks of a source.";
     IDLE_TIMEOUT: Duration = "table.exec.source.idle-timeout", Some("0 ms"), Job, "A source split that is silent for this long no longer holds the watermark back; 0 turns it off.";
     LOCAL_TIME_ZONE: String = "table.local-time-zone", Some("UTC"), Job, "The time zone in which a TIMESTAMP_LTZ has its date and time of day: a name like `Europe/Oslo` or an offset like `GMT+08:00`. Flink: the machine's.";
+    CLIENT_TIMEOUT: Duration = "client.heartbeat.timeout", Some("30 s"), Job, "A `SELECT` whose client has not asked for rows for this long is cancelled. Flink: 3 min.";
     BUFFER_TIMEOUT: Duration = "execution.buffer-timeout.interval", Some("10 ms"), Job, "Longest time that rows wait for a batch to fill before they are sent to the next worker. Flink: 100 ms.";
 
     // Restart strategies

@@ -71,7 +71,7 @@ pub(crate) fn shown(config: &Configuration) -> Vec<Setting> {
         .shown()
         .map(|(key, value)| Setting {
             key: key.to_owned(),
-            value: value.to_owned(),
+            value,
         })
         .collect()
 }

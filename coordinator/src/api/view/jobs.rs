@@ -257,7 +257,7 @@ pub fn details(scene: Scene<'_>, job: &Job, graph: Option<&JobGraph>) -> JobDeta
         records_out: totals.records_out,
         current_watermark: totals.watermark,
         fingerprint: job.fingerprint.clone(),
-        sql: job.sql.clone(),
+        sql: holdfast_common::secrets::hide_script(&job.sql),
     }
 }
 

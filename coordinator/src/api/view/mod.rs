@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod jobs;
 pub mod notes;
 pub mod plan;
+pub mod results;
 pub mod tasks;
 pub mod workers;
 

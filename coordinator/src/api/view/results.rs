@@ -1,0 +1,43 @@
+//! `/v1/jobs/:id/result`: the rows of a query, page by page.
+
+use serde::{Deserialize, Serialize};
+
+/// Answer of `/v1/jobs/:id/result`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResultPage {
+    /// The query's columns, in every answer.
+    pub columns: Vec<ResultColumn>,
+    /// Rows behind the cursor of the request; none if none came in time.
+    pub rows: Vec<ResultRow>,
+    /// For the next request, which thereby confirms these rows.
+    pub cursor: String,
+    /// The job's status.
+    pub status: String,
+    /// Restarts of the job so far. After each one the rows since its last checkpoint come again.
+    pub restarts: u32,
+    /// The job's newest failure, or why the cluster has cancelled it.
+    pub error: Option<String>,
+    /// The job has ended, and no row follows.
+    pub done: bool,
+}
+
+/// A column of a query.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResultColumn {
+    /// Its name.
+    pub name: String,
+    /// Its type as SQL writes it.
+    #[serde(rename = "type")]
+    pub type_name: String,
+    /// Whether it may be NULL.
+    pub nullable: bool,
+}
+
+/// A row of a query.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResultRow {
+    /// `+I`, `-U`, `+U` or `-D`.
+    pub kind: String,
+    /// Each column's value as text; `None` for NULL.
+    pub fields: Vec<Option<String>>,
+}
