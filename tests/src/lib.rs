@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod disk;
 pub mod flights;
 pub mod job;
+pub mod kafka;
 pub mod oracle;
 pub mod output;
 pub mod probe;

@@ -1,0 +1,108 @@
+//! A real Kafka for stories, filled and read by Confluent's Python client, which shares no code with ours.
+//!
+//! `HOLDFAST_KAFKA` names a broker as `host:port` (`.ci/kafka` starts one), `HOLDFAST_PYTHON` a Python with
+//! `confluent-kafka`. Every call fails with what that client has printed.
+
+use crate::binary;
+use crate::wait::{self, LATER};
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+use std::process::Command;
+
+/// See the module.
+#[derive(Debug, Clone)]
+pub struct Kafka {
+    /// `host:port`, for `properties.bootstrap.servers`.
+    pub broker: String,
+    python: String,
+}
+
+impl Kafka {
+    /// The broker that the environment names. Without one it says that the test is skipped.
+    #[must_use]
+    pub fn from_env() -> Option<Self> {
+        let variable = |name| std::env::var(name).ok();
+        let found = variable("HOLDFAST_KAFKA").zip(variable("HOLDFAST_PYTHON"));
+        if found.is_none() {
+            println!("    skipped: HOLDFAST_KAFKA and HOLDFAST_PYTHON name no broker and no client");
+        }
+        found.map(|(broker, python)| Self { broker, python })
+    }
+
+    /// A name that no other run of the tests has.
+    #[must_use]
+    pub fn unique(&self, name: &str) -> String {
+        format!("{name}-{:08x}", rand::random::<u32>())
+    }
+
+    fn run(&self, command: &str, topic: &str, argument: &str) -> Result<String> {
+        let mut python = Command::new(&self.python);
+        python.args([
+            "-c",
+            include_str!("kafka.py"),
+            &self.broker,
+            command,
+            topic,
+            argument,
+        ]);
+        let said = binary::run_command(python, format!("kafka.py {command} {topic}"), LATER)?;
+        Ok(said.expect_code(0)?.stdout)
+    }
+
+    /// Creates a topic.
+    pub fn create(&self, topic: &str, partitions: u32) -> Result<()> {
+        self.run("create", topic, &partitions.to_string()).map(drop)
+    }
+
+    /// Adds partitions until the topic has so many.
+    pub fn grow(&self, topic: &str, partitions: u32) -> Result<()> {
+        self.run("grow", topic, &partitions.to_string()).map(drop)
+    }
+
+    /// Deletes the records of partition 0 before an offset, as retention does.
+    pub fn trim(&self, topic: &str, offset: u64) -> Result<()> {
+        self.run("trim", topic, &offset.to_string()).map(drop)
+    }
+
+    /// Writes values without keys.
+    pub fn produce(&self, topic: &str, values: impl IntoIterator<Item = impl ToString>) -> Result<()> {
+        let record = |value: String| json!({ "value": value });
+        self.produce_records(topic, values.into_iter().map(|value| record(value.to_string())))
+    }
+
+    /// Writes objects with any of `key`, `value` (texts), `partition`, `timestamp` and `headers` (an object of texts).
+    pub fn produce_records(&self, topic: &str, records: impl IntoIterator<Item = Value>) -> Result<()> {
+        let file = tempfile::NamedTempFile::new()?;
+        let lines: Vec<String> = records.into_iter().map(|record| record.to_string()).collect();
+        std::fs::write(&file, lines.join("\n"))?;
+        self.run("produce", topic, &file.path().to_string_lossy())
+            .map(drop)
+    }
+
+    /// What a reader of an `isolation.level` sees now, in the form of [`Self::produce_records`].
+    pub fn records(&self, topic: &str, isolation: &str) -> Result<Vec<Value>> {
+        let lines = self.run("consume", topic, isolation)?;
+        lines
+            .lines()
+            .map(|line| Ok(serde_json::from_str(line)?))
+            .collect()
+    }
+
+    /// The values that are committed now, sorted, without tombstones.
+    pub fn consume(&self, topic: &str) -> Result<Vec<String>> {
+        let records = self.records(topic, "read_committed")?;
+        let values = records.iter().filter_map(|record| record["value"].as_str());
+        let mut values: Vec<String> = values.map(str::to_owned).collect();
+        values.sort();
+        Ok(values)
+    }
+
+    /// As [`Self::consume`], once there are at least `count` values.
+    pub fn wait_values(&self, topic: &str, count: usize) -> Result<Vec<String>> {
+        wait::until(format!("{count} values in topic {topic}"), LATER, || {
+            let values = self.consume(topic)?;
+            ensure!(values.len() >= count, "it has {}", values.len());
+            Ok(Some(values))
+        })
+    }
+}
