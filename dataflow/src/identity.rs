@@ -222,6 +222,9 @@ fn type_text(data: &DataType) -> String {
         DataType::Timestamp(u, None) => return format!("Timestamp({})", unit(u)),
         DataType::Timestamp(u, Some(zone)) => return format!("Timestamp({}, \"{zone}\")", unit(u)),
         DataType::Decimal128(digits, scale) => return format!("Decimal128({digits}, {scale})"),
+        DataType::List(element) => return format!("Array({})", type_text(element.data_type())),
+        DataType::Map(entries, _) => return format!("Map({})", type_text(entries.data_type())),
+        DataType::Struct(fields) => return format!("Row({})", schema_text(&Schema::new(fields.clone()))),
         other => return other.to_string(),
     };
     word.to_owned()
