@@ -3,12 +3,14 @@
 //! Sources are a pure function of their positions. Sinks make nothing visible before their committables are committed.
 //! Nothing here knows of checkpoints beyond that, nor of the cluster.
 
+mod collect;
 mod file;
 mod format;
 mod generate;
 mod kafka;
 mod options;
 mod plain;
+mod references;
 mod registry;
 mod steady;
 

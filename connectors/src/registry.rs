@@ -2,7 +2,7 @@
 
 use crate::{file, generate, kafka, options, plain};
 use holdfast_common::config::Configuration;
-use holdfast_dataflow::connector::{ConnectorError, ConnectorRegistry, Sink, Source};
+use holdfast_dataflow::connector::{COLLECT, Cells, ConnectorError, ConnectorRegistry, Sink, Source};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_storage::S3Settings;
 use std::sync::Arc;
@@ -19,9 +19,9 @@ pub fn registry() -> Arc<dyn ConnectorRegistry> {
 /// All connectors, with the `s3.*` keys of a process's configuration.
 #[must_use]
 pub fn registry_with(config: &Configuration) -> Arc<dyn ConnectorRegistry> {
-    Arc::new(Registry {
+    Arc::new(crate::references::Resolving(Arc::new(Registry {
         s3: S3Settings::from_config(config).unwrap_or_default(),
-    })
+    })))
 }
 
 struct Registry {
@@ -50,6 +50,7 @@ impl ConnectorRegistry for Registry {
             "kafka" => Ok(Arc::new(kafka::KafkaSink::new(table)?)),
             "print" => Ok(Arc::new(plain::PrintSink::new(table)?)),
             "blackhole" => Ok(Arc::new(plain::BlackholeSink::new(table)?)),
+            COLLECT => Ok(Arc::new(crate::collect::CollectSink::new(table)?)),
             other if SOURCES.contains(&other) => Err(ConnectorError::Definition(format!(
                 "table '{}': connector '{other}' can only be read from; sinks are {}",
                 table.name,
@@ -57,6 +58,10 @@ impl ConnectorRegistry for Registry {
             ))),
             _ => Err(unknown(table)),
         }
+    }
+
+    fn cells(&self, rows: &arrow::record_batch::RecordBatch) -> Result<Vec<Cells>, ConnectorError> {
+        crate::collect::cells(rows)
     }
 }
 

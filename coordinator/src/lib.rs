@@ -8,6 +8,7 @@ pub mod leader;
 pub mod live;
 mod notes;
 pub mod planner;
+pub mod results;
 mod run;
 mod storage;
 

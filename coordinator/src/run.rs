@@ -9,6 +9,7 @@ use crate::leader::lifecycle::{LeaderDeps, lead};
 use crate::leader::ports::TcpDialer;
 use crate::live::LiveView;
 use crate::planner::SqlPlanner;
+use crate::results::Relay;
 use crate::storage::LateStorage;
 use futures::future::LocalBoxFuture;
 use holdfast_common::Incarnation;
@@ -103,7 +104,8 @@ async fn run_until(
     let rest = settings.rest.listen_http()?;
     let rpc = settings.rpc.listen().await?;
     let hub = Hub::new(&settings.raft.cluster_name);
-    let routes = tonic::service::Routes::new(hub.service());
+    let relay = Relay::default();
+    let routes = tonic::service::Routes::new(hub.service()).add_service(relay.service());
     let (node, incarnation) = (settings.raft.id, settings.raft.incarnation);
     let cluster_name = settings.raft.cluster_name.clone();
     let raft = RaftNode::start(settings.raft, rpc, routes, clock.clone(), random.clone()).await?;
@@ -140,6 +142,7 @@ async fn run_until(
     let api_deps = ApiDeps {
         handle: handle.clone(),
         live: live_reader,
+        relay,
         registry,
         config: config.clone(),
         clock,

@@ -19,6 +19,8 @@ mod path;
 mod pieces;
 mod position;
 mod reader;
+#[cfg(test)]
+mod s3_tests;
 mod shares;
 mod source;
 mod split;

@@ -29,7 +29,7 @@ pub(crate) fn job_id(text: &str) -> Result<JobId, ApiError> {
         .map_err(|e: holdfast_common::ids::ParseIdError| ApiError::bad_request(e.to_string()))
 }
 
-fn find_job<'a>(moment: &'a Moment, text: &str) -> Result<&'a Job, ApiError> {
+pub(super) fn find_job<'a>(moment: &'a Moment, text: &str) -> Result<&'a Job, ApiError> {
     let id = job_id(text)?;
     let job = moment.state.jobs.get(&id).map(AsRef::as_ref);
     job.ok_or_else(|| {
@@ -126,7 +126,7 @@ pub(crate) async fn job_status(
     Ok(Json(job_views::StatusAnswer { status }))
 }
 
-async fn graph_of(api: &Api, job: &Job) -> Result<Arc<JobGraph>, ApiError> {
+pub(super) async fn graph_of(api: &Api, job: &Job) -> Result<Arc<JobGraph>, ApiError> {
     api.graph(job).await.ok_or_else(|| {
         ApiError::new(
             StatusCode::INTERNAL_SERVER_ERROR,

@@ -12,6 +12,7 @@ mod leaders_view;
 mod levels;
 mod metrics;
 mod plans;
+mod results;
 mod server;
 mod submit;
 pub mod view;
@@ -41,6 +42,8 @@ pub struct ApiDeps {
     pub handle: RaftHandle,
     /// What the leader hears from its workers.
     pub live: LiveReceiver,
+    /// The rows of queries.
+    pub relay: crate::results::Relay,
     /// For planning.
     pub registry: Arc<dyn ConnectorRegistry>,
     /// This coordinator's settings; job settings in it are defaults of submitted jobs.
@@ -59,6 +62,7 @@ pub(crate) struct Api {
     /// REST addresses as this coordinator's configuration has them, for members whose own record lacks one.
     rest_peers: config::RestPeers,
     plans: Plans,
+    clients: results::Clients,
     forwarder: Forwarder,
 }
 
@@ -86,6 +90,7 @@ impl Api {
             deps,
             rest_peers,
             plans: Plans::default(),
+            clients: results::Clients::default(),
             forwarder: Forwarder::new(),
         }
     }

@@ -1,6 +1,6 @@
 //! The listening side: routes, connections and their limits.
 
-use super::{Api, ApiDeps, ApiError, gate, handlers, metrics, submit};
+use super::{Api, ApiDeps, ApiError, gate, handlers, metrics, results, submit};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Request};
@@ -29,6 +29,7 @@ pub async fn serve(listener: TcpListener, deps: ApiDeps) -> std::io::Result<()> 
     let router = router(api.clone());
     let room = Arc::new(Semaphore::new(limits::REST_CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
+    connections.spawn(results::watch_clients(api));
     loop {
         let Ok(permit) = room.clone().acquire_owned().await else {
             return Ok(());
@@ -120,6 +121,7 @@ fn needs_leader() -> Router<Arc<Api>> {
         .route("/jobs/{job}/checkpoints", get(handlers::checkpoints))
         .route("/jobs/{job}/checkpoints/config", get(handlers::checkpoint_config))
         .route("/jobs/{job}/exceptions", get(handlers::exceptions))
+        .route("/jobs/{job}/result", get(results::page))
         .route("/taskmanagers", get(handlers::task_managers))
         .route("/taskmanagers/{worker}", get(handlers::task_manager))
         .route(

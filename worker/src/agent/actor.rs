@@ -87,6 +87,8 @@ pub struct AgentConfig {
     pub slots: u32,
     /// The worker's own settings; a job's lie on top.
     pub settings: holdfast_common::config::Configuration,
+    /// Is told the RPC address of each leader that the agent attaches to.
+    pub leader: tokio::sync::watch::Sender<Option<String>>,
 }
 
 /// See the module.
@@ -254,6 +256,7 @@ impl Agent {
         let timeout = Duration::from_millis(welcome.heartbeat_timeout_ms.clamp(20, 600_000));
         let now = Instant::now();
         self.alone.end();
+        self.config.leader.send_replace(Some(session.addr.clone()));
         self.told = Told::default();
         self.link = Link::Attached(Box::new(Attached {
             session,

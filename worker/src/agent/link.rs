@@ -217,7 +217,7 @@ async fn ask(addr: &str, channel: Channel, register: Register, seen: LeaderEpoch
     }
 }
 
-fn channel(addr: &str) -> Option<Channel> {
+pub(super) fn channel(addr: &str) -> Option<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{addr}")).ok()?;
     let endpoint = endpoint
         .connect_timeout(CONNECT_DEADLINE)

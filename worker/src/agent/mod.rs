@@ -14,6 +14,7 @@ pub mod link;
 mod machine;
 pub mod plans;
 pub mod restore;
+mod results;
 pub mod run;
 pub mod snapshots;
 mod told;

@@ -2,6 +2,7 @@
 
 use super::actor::{Agent, AgentConfig};
 use super::plans::{Plans, SqlPlanner};
+use super::results::Collecting;
 use crate::engine::{Engine, EngineConfig, EngineError};
 use futures::future::LocalBoxFuture;
 use holdfast_common::Incarnation;
@@ -133,6 +134,12 @@ async fn run_until(
         incarnation,
     };
     let runtime = tokio::runtime::Handle::current();
+    let leader = tokio::sync::watch::Sender::new(None);
+    let registry: Arc<dyn ConnectorRegistry> = Arc::new(Collecting {
+        connectors: registry,
+        leader: leader.subscribe(),
+        runtime: runtime.clone(),
+    });
     let engine = Engine::start(engine_config, Arc::clone(&registry), clock.clone(), runtime).await?;
     tracing::info!(
         worker = resource_id,
@@ -148,6 +155,7 @@ async fn run_until(
         incarnation,
         slots,
         settings: config.clone(),
+        leader,
     };
     let plans = Plans::new(Arc::new(SqlPlanner {
         registry: Arc::clone(&registry),

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Deadline of what a sink does to make its output durable; then its task fails, since the output would be lost.
-const PREPARE_DEADLINE: Duration = Duration::from_secs(600);
+pub(super) const PREPARE_DEADLINE: Duration = Duration::from_secs(600);
 
 /// Why state is not uploaded, or not to its end.
 const OVER: &str = "its checkpoint or its attempt is over";

@@ -1,5 +1,6 @@
 //! `/v1/jobs/:id/plan` and EXPLAIN: the job graph in the shape of Flink's JSON plan.
 
+use holdfast_common::secrets;
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::graph::{Edge, JobGraph, Partitioning, Vertex};
 use serde::{Deserialize, Serialize};
@@ -151,7 +152,11 @@ pub fn explanation(graph: &JobGraph, registry: &dyn ConnectorRegistry, text: Str
             .map(|(_, table)| SinkInfo {
                 table: table.name.clone(),
                 connector: table.connector.clone(),
-                location: registry.sink(table).ok().and_then(|sink| sink.location()),
+                location: registry
+                    .sink(table)
+                    .ok()
+                    .and_then(|sink| sink.location())
+                    .map(|location| secrets::shown("", &location)),
                 columns: table.schema.fields().iter().map(|f| f.name().clone()).collect(),
             })
             .collect(),

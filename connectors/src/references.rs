@@ -1,0 +1,455 @@
+//! `${env:NAME}` and `${file:/path}` in the values of options.
+//!
+//! Plans keep the reference, and planning checks a table with stand-ins, so every process reaches the same plan whatever it
+//! can read. The value is read when a reader, a writer or a commit begins, and is taken out of their errors again.
+// A wrapper that leaves a method to its default would change the connector in silence.
+#![warn(clippy::missing_trait_methods)]
+
+use arrow::record_batch::RecordBatch;
+use holdfast_common::secrets::{self, HIDDEN, REFERENCES};
+use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_dataflow::connector::{
+    Cells, Changelog, Committable, ConnectorError, ConnectorRegistry, PrepareJob, RowKind, Sink, SinkContext,
+    SinkTurn, SinkWriter, Source, SourceContext, SourcePoll, SourceReader, SplitState,
+};
+use holdfast_dataflow::graph::TableSpec;
+use std::io::Read;
+use std::sync::Arc;
+use std::time::Duration;
+
+type Outcome<T> = Result<T, ConnectorError>;
+
+/// The connectors that took such text literally before there were references, and still do. None of them has a secret,
+/// and paths stand in checkpoints.
+const LITERAL: [&str; 5] = ["blackhole", "datagen", "filesystem", "nexmark", "print"];
+
+/// A file with a value: a bundle of certificates fits.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Connectors whose options may hold references.
+pub(crate) struct Resolving(pub(crate) Arc<dyn ConnectorRegistry>);
+
+impl Resolving {
+    fn defer<T>(&self, table: &TableSpec, planned: T) -> Arc<Deferred<T>> {
+        Arc::new(Deferred {
+            connectors: Arc::clone(&self.0),
+            table: table.clone(),
+            planned,
+        })
+    }
+}
+
+impl ConnectorRegistry for Resolving {
+    fn source(&self, table: &TableSpec) -> Outcome<Arc<dyn Source>> {
+        match with_stand_ins(table)? {
+            Some(planned) => Ok(self.defer(table, self.0.source(&planned)?)),
+            None => self.0.source(table),
+        }
+    }
+
+    fn sink(&self, table: &TableSpec) -> Outcome<Arc<dyn Sink>> {
+        match with_stand_ins(table)? {
+            Some(planned) => Ok(self.defer(table, self.0.sink(&planned)?)),
+            None => self.0.sink(table),
+        }
+    }
+
+    fn cells(&self, rows: &RecordBatch) -> Outcome<Vec<Cells>> {
+        self.0.cells(rows)
+    }
+}
+
+/// `value` with what `look_up` says in the place of each reference. `$${env:` is the text `${env:`.
+fn substitute(
+    value: &str,
+    mut look_up: impl FnMut(&str) -> Result<String, String>,
+) -> Result<String, String> {
+    let (mut done, mut copied) = (String::new(), 0);
+    for (at, _) in value.match_indices("${") {
+        let rest = &value[at..];
+        if at < copied || !REFERENCES.iter().any(|start| rest.starts_with(start)) {
+            continue;
+        }
+        done.push_str(&value[copied..at]);
+        if value[..at].ends_with('$') {
+            copied = at + 1;
+            continue;
+        }
+        let reference = rest
+            .find('}')
+            .map(|end| &rest[..=end])
+            .filter(|text| Origin::of(text).is_some());
+        let reference = reference
+            .ok_or("a reference is ${env:NAME} or ${file:/absolute/path}; write $${ for the text ${")?;
+        done.push_str(&look_up(reference)?);
+        copied = at + reference.len();
+    }
+    Ok(done + &value[copied..])
+}
+
+/// Where a value is kept.
+enum Origin<'a> {
+    Variable(&'a str),
+    File(&'a str),
+}
+
+impl<'a> Origin<'a> {
+    fn of(reference: &'a str) -> Option<Self> {
+        let in_name = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
+        match reference.strip_suffix('}')?.split_once(':')? {
+            ("${env", name) if !name.is_empty() && name.chars().all(in_name) => Some(Self::Variable(name)),
+            ("${file", path) if path.starts_with('/') => Some(Self::File(path)),
+            _ => None,
+        }
+    }
+
+    fn read(&self) -> Result<String, String> {
+        match self {
+            // The library's own error would quote a value that is not UTF-8.
+            Self::Variable(name) => std::env::var(name).map_err(|_| {
+                format!("this worker has no variable {name}, or it is not UTF-8; start every worker with it")
+            }),
+            Self::File(path) => read_file(path).map_err(|error| {
+                format!("this worker cannot read {path}: {error}; every worker needs the file")
+            }),
+        }
+    }
+}
+
+fn read_file(path: &str) -> std::io::Result<String> {
+    // Opening a pipe would wait for ever.
+    let about = std::fs::metadata(path)?;
+    if !about.is_file() || about.len() > FILE_BYTES_MAX {
+        return Err(std::io::Error::other(format!(
+            "it is no plain file of at most {FILE_BYTES_MAX} bytes"
+        )));
+    }
+    let text = std::io::read_to_string(std::fs::File::open(path)?.take(FILE_BYTES_MAX))?;
+    // Editors and `echo` add these.
+    Ok(text
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches(['\r', '\n'])
+        .to_owned())
+}
+
+fn refusal(table: &TableSpec, key: &str, reason: &str) -> String {
+    format!("table '{}': option '{key}': {reason}", table.name)
+}
+
+/// The table as planning checks it; `None` if it has nothing to resolve.
+fn with_stand_ins(table: &TableSpec) -> Outcome<Option<TableSpec>> {
+    let refers = |value: &String| REFERENCES.iter().any(|start| value.contains(start));
+    if LITERAL.contains(&table.connector.as_str()) || !table.options.values().any(refers) {
+        return Ok(None);
+    }
+    let secures = |key: &str| {
+        key.split('.')
+            .any(|part| ["ssl", "sasl", "security"].contains(&part))
+    };
+    let (mut planned, mut defers_security) = (table.clone(), false);
+    for (key, value) in &mut planned.options {
+        let refuse = |reason: &str| ConnectorError::Definition(refusal(table, key, reason));
+        let mut has_reference = false;
+        let plain = substitute(value, |_| {
+            has_reference = true;
+            Ok(String::new())
+        });
+        *value = plain.map_err(|reason| refuse(&reason))?;
+        if has_reference && secures(key) {
+            defers_security = true;
+        } else if has_reference {
+            *value = stand_in(table, key).ok_or_else(|| {
+                refuse("plans or checkpoints hold its value, so write it out; references stand for secrets, users and addresses")
+            })?;
+        }
+    }
+    // Keys, certificates and logins are checked against each other, so the worker checks them all.
+    planned
+        .options
+        .retain(|key, _| !(defers_security && secures(key)));
+    Ok(Some(planned))
+}
+
+/// A value of the option's shape, if no plan and no checkpoint depends on the real one.
+fn stand_in(table: &TableSpec, key: &str) -> Option<String> {
+    let option = |key: &str| table.options.get(key).map_or("", String::as_str);
+    let text = match key {
+        "url" => {
+            let scheme = option("url").split_once("://").map(|(scheme, _)| scheme);
+            let is_mysql = ["mysql", "mariadb"]
+                .iter()
+                .any(|name| option("driver").contains(name));
+            let guessed = if is_mysql { "jdbc:mysql" } else { "jdbc:postgresql" };
+            return Some(format!(
+                "{}://host.invalid/db",
+                scheme.filter(|s| !s.contains('$')).unwrap_or(guessed)
+            ));
+        }
+        "properties.bootstrap.servers" => "host.invalid:9092",
+        "username" | "properties.group.id" | "properties.client.id" => "name",
+        _ if key.ends_with(".url") => "https://user:password@host.invalid",
+        _ if secrets::is_secret(key) && !key.ends_with("source") => "user:password",
+        _ => return None,
+    };
+    Some(text.to_owned())
+}
+
+/// Values that were read, each with what errors show in its place; the longest first.
+struct Resolved(Vec<(String, String)>);
+
+impl Resolved {
+    /// The table with its real values.
+    fn table(table: &TableSpec) -> Outcome<(TableSpec, Self)> {
+        let (mut real, mut values) = (table.clone(), Vec::new());
+        for (key, value) in &mut real.options {
+            let resolved = substitute(value, |reference| {
+                let text = Origin::of(reference).ok_or("it is no reference")?.read()?;
+                // Connectors quote a URL without its password, and single addresses of a list.
+                let shown = secrets::shown("", &text);
+                let forms = text
+                    .split(',')
+                    .map(str::trim)
+                    .chain([text.as_str(), shown.as_str()]);
+                values.extend(forms.map(|form| (form.to_owned(), reference.to_owned())));
+                values.extend(
+                    secrets::within("", &text)
+                        .into_iter()
+                        .map(|secret| (secret, HIDDEN.to_owned())),
+                );
+                Ok(text)
+            });
+            // A commit is tried again after this kind, also on a worker that has the value.
+            *value = resolved.map_err(|reason| ConnectorError::Io(refusal(table, key, &reason)))?;
+        }
+        values.sort_by(|a, b| b.0.len().cmp(&a.0.len()).then_with(|| a.cmp(b)));
+        values.dedup_by(|a, b| a.0 == b.0);
+        Ok((real, Self(values)))
+    }
+
+    fn hide<T>(&self, mut outcome: Outcome<T>) -> Outcome<T> {
+        use ConnectorError::{Conflict, Data, Definition, Io, Later, Sync};
+        if let Err(Conflict(text) | Data(text) | Definition(text) | Io(text) | Later(text) | Sync(text)) =
+            &mut outcome
+        {
+            for (value, shown) in &self.0 {
+                *text = secrets::replace(text, value, shown);
+            }
+        }
+        outcome
+    }
+}
+
+/// A source or sink that is made anew, with the real values, for each piece of work.
+struct Deferred<T> {
+    connectors: Arc<dyn ConnectorRegistry>,
+    table: TableSpec,
+    /// Made with stand-ins; it answers what planning asks.
+    planned: T,
+}
+
+impl<T> Deferred<T> {
+    fn run<R>(&self, work: impl FnOnce(&TableSpec) -> Outcome<R>) -> Outcome<Discreet<R>> {
+        let (table, resolved) = Resolved::table(&self.table)?;
+        Ok(Discreet {
+            inner: resolved.hide(work(&table))?,
+            resolved: Arc::new(resolved),
+        })
+    }
+}
+
+impl Source for Deferred<Arc<dyn Source>> {
+    fn bounded(&self) -> bool {
+        self.planned.bounded()
+    }
+
+    fn idle_timeout(&self) -> Option<Duration> {
+        self.planned.idle_timeout()
+    }
+
+    fn watermark_interval(&self) -> Option<Duration> {
+        self.planned.watermark_interval()
+    }
+
+    fn reader(&self, context: SourceContext, restored: Vec<SplitState>) -> Outcome<Box<dyn SourceReader>> {
+        let reader = self.run(|table| self.connectors.source(table)?.reader(context, restored))?;
+        Ok(Box::new(reader))
+    }
+}
+
+impl Sink for Deferred<Arc<dyn Sink>> {
+    fn changelog(&self) -> Changelog {
+        self.planned.changelog()
+    }
+
+    fn writer(&self, context: SinkContext) -> Outcome<Box<dyn SinkWriter>> {
+        let writer = self.run(|table| self.connectors.sink(table)?.writer(context))?;
+        Ok(Box::new(writer))
+    }
+
+    fn commits(&self) -> bool {
+        self.planned.commits()
+    }
+
+    fn commit(&self, checkpoint: CheckpointId, committables: &[Committable]) -> Outcome<()> {
+        self.run(|table| self.connectors.sink(table)?.commit(checkpoint, committables))
+            .map(drop)
+    }
+
+    fn recover(&self, job: JobId, attempt: AttemptId, restored: Option<CheckpointId>) -> Outcome<()> {
+        self.run(|table| self.connectors.sink(table)?.recover(job, attempt, restored))
+            .map(drop)
+    }
+
+    /// The planned one would name a stand-in.
+    fn location(&self) -> Option<String> {
+        None
+    }
+}
+
+/// A reader or writer whose errors show references in the place of their values.
+struct Discreet<T> {
+    inner: T,
+    resolved: Arc<Resolved>,
+}
+
+impl SourceReader for Discreet<Box<dyn SourceReader>> {
+    fn poll(&mut self, max_rows: usize) -> Outcome<SourcePoll> {
+        self.resolved.hide(self.inner.poll(max_rows))
+    }
+
+    fn poll_least(&mut self, max_rows: usize, event_time_ms: &dyn Fn(usize) -> i64) -> Outcome<SourcePoll> {
+        self.resolved.hide(self.inner.poll_least(max_rows, event_time_ms))
+    }
+
+    fn splits(&self) -> Vec<String> {
+        self.inner.splits()
+    }
+
+    fn splits_from(&self, first: usize) -> Vec<String> {
+        self.inner.splits_from(first)
+    }
+
+    fn is_spare(&self) -> bool {
+        self.inner.is_spare()
+    }
+
+    fn silence(&self, split: usize) -> Option<Duration> {
+        self.inner.silence(split)
+    }
+
+    fn snapshot(&mut self) -> Outcome<Vec<SplitState>> {
+        self.resolved.hide(self.inner.snapshot())
+    }
+
+    fn settled(&mut self, checkpoint: CheckpointId) {
+        self.inner.settled(checkpoint);
+    }
+}
+
+impl SinkWriter for Discreet<Box<dyn SinkWriter>> {
+    fn turn(&mut self, now_ms: u64) -> Outcome<SinkTurn> {
+        self.resolved.hide(self.inner.turn(now_ms))
+    }
+
+    fn settled(&mut self, checkpoint: CheckpointId) {
+        self.inner.settled(checkpoint);
+    }
+
+    fn watermark(&mut self, watermark_ms: i64) {
+        self.inner.watermark(watermark_ms);
+    }
+
+    fn write(&mut self, rows: &RecordBatch) -> Outcome<()> {
+        self.resolved.hide(self.inner.write(rows))
+    }
+
+    fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Outcome<()> {
+        self.resolved.hide(self.inner.change(rows, kinds))
+    }
+
+    fn prepare(&mut self, checkpoint: CheckpointId) -> Outcome<PrepareJob> {
+        let job = self.resolved.hide(self.inner.prepare(checkpoint))?;
+        let resolved = Arc::clone(&self.resolved);
+        Ok(Box::new(move || resolved.hide(job())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::options::test_table;
+    use arrow::datatypes::DataType;
+
+    fn table(connector: &str, options: &[(&str, &str)]) -> TableSpec {
+        test_table(connector, options, &[("a", DataType::Int32)])
+    }
+
+    #[test]
+    fn references_are_replaced_once_and_other_text_stays() {
+        let replaced = |value| substitute(value, |reference| Ok(format!("<{reference}>")));
+        assert_eq!(
+            replaced("a${env:A}${file:/b c}ü").unwrap(),
+            "a<${env:A}><${file:/b c}>ü"
+        );
+        assert_eq!(
+            replaced("$${env:A} ${A} $${A} $").unwrap(),
+            "${env:A} ${A} $${A} $"
+        );
+        for wrong in ["${env:A", "${env:}", "${env:A:-b}", "${file:relative}"] {
+            assert!(replaced(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn values_are_read_and_stay_out_of_errors() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "x://h?password=hunter2\r\n").unwrap();
+        let url = format!("${{file:{}}}", file.path().display());
+        let options = [("url", url.as_str()), ("username", "a-${env:CARGO_PKG_NAME}")];
+        let (real, resolved) = Resolved::table(&table("jdbc", &options)).unwrap();
+        assert_eq!(real.options["url"], "x://h?password=hunter2");
+        assert_eq!(real.options["username"], "a-holdfast-connectors");
+        let error = |text: &str| Outcome::<()>::Err(ConnectorError::Io(text.to_owned()));
+        let hidden = resolved.hide(error("x://h?password=****** refuses hunter2"));
+        assert_eq!(hidden, error(&format!("{url} refuses ******")));
+    }
+
+    #[test]
+    fn a_table_is_planned_without_its_values_and_does_not_run_without() {
+        let unset = "${env:NOBODY_SETS_THIS}";
+        let kafka = |topic| {
+            let mut options = vec![
+                ("topic", topic),
+                ("format", "json"),
+                ("properties.security.protocol", "SASL_SSL"),
+            ];
+            let keys = [
+                "properties.bootstrap.servers",
+                "properties.sasl.jaas.config",
+                "properties.ssl.keystore.key",
+            ];
+            options.extend(keys.map(|key| (key, unset)));
+            crate::registry().sink(&table("kafka", &options))
+        };
+        let error = kafka("t").unwrap().commit(CheckpointId(1), &[]).unwrap_err();
+        assert!(
+            error.to_string().contains("no variable NOBODY_SETS_THIS"),
+            "{error}"
+        );
+        let error = kafka(unset).err().unwrap();
+        assert!(
+            error.to_string().contains("'topic': plans or checkpoints"),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn the_first_releases_connectors_take_the_text_as_it_is() {
+        let files = table("filesystem", &[("path", "/out/${env:HOME}"), ("format", "csv")]);
+        assert_eq!(
+            crate::registry().sink(&files).unwrap().location().unwrap(),
+            "/out/${env:HOME}"
+        );
+    }
+}

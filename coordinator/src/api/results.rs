@@ -1,0 +1,208 @@
+//! The clients of queries: `GET /v1/jobs/:id/result` gives them rows, and a query without such requests is cancelled.
+
+use super::handlers::{find_job, graph_of};
+use super::view::results::{ResultColumn, ResultPage, ResultRow};
+use super::{Api, ApiError};
+use crate::results::{Cursor, Overtaken};
+use axum::Json;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use holdfast_common::JobId;
+use holdfast_common::config::{Configuration, format_duration, options};
+use holdfast_dataflow::connector::COLLECT;
+use holdfast_dataflow::graph::{JobGraph, TableSpec};
+use holdfast_machine::command::Command;
+use holdfast_machine::state::{Job, JobStatus};
+use holdfast_proto::control::QueryRow;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a request waits for rows unless it says, and at most: well within the deadline of a forwarded request.
+const WAIT_MS: u64 = 1000;
+const WAIT_MS_MAX: u64 = 5000;
+/// How often a request that waits looks whether the job has ended or the leader has changed.
+const LOOK_PERIOD: Duration = Duration::from_millis(25);
+/// How often the leader looks for queries without a client.
+const WATCH_PERIOD: Duration = Duration::from_millis(500);
+
+/// What this leader knows of a job's client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Client {
+    /// Counted in looks and not by the clock, so that the time in which this process stood still is not the client's.
+    SilentFor(Duration),
+    /// Its query was cancelled after this much silence.
+    Gone(Duration),
+    /// The job is no query.
+    NotNeeded,
+}
+
+#[derive(Default)]
+pub(super) struct Clients(Mutex<BTreeMap<JobId, Client>>);
+
+impl Clients {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<JobId, Client>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn hear(&self, job: JobId) {
+        if let Some(Client::SilentFor(silence)) = self.lock().get_mut(&job) {
+            *silence = Duration::ZERO;
+        }
+    }
+
+    /// Counts one more look; the job's timeout if the silence before it had reached that.
+    fn overdue(&self, job: &Job) -> Option<Duration> {
+        let mut clients = self.lock();
+        let Client::SilentFor(silence) = clients.entry(job.id).or_insert(Client::SilentFor(Duration::ZERO))
+        else {
+            return None;
+        };
+        let before = std::mem::replace(silence, *silence + WATCH_PERIOD);
+        let setting = job.settings.get_key_value(options::CLIENT_TIMEOUT.info.key);
+        let timeout = Configuration::from_pairs(setting)
+            .ok()?
+            .get(&options::CLIENT_TIMEOUT)
+            .ok()?;
+        (before >= timeout.max(WATCH_PERIOD)).then_some(timeout)
+    }
+}
+
+/// The sink of a job that is a query.
+fn collecting(graph: &JobGraph) -> Option<&TableSpec> {
+    graph
+        .sinks()
+        .map(|(_, table)| table)
+        .find(|table| table.connector == COLLECT)
+}
+
+/// A misspelt `cursor` would bring the same rows for ever.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Asked {
+    cursor: Option<String>,
+    wait: Option<u64>,
+    limit: Option<usize>,
+}
+
+/// `GET /v1/jobs/:id/result`.
+pub(super) async fn page(
+    State(api): State<Arc<Api>>,
+    Path(id): Path<String>,
+    asked: Result<Query<Asked>, QueryRejection>,
+) -> Result<Json<ResultPage>, ApiError> {
+    let Query(asked) = asked.map_err(|refusal| ApiError::bad_request(refusal.body_text()))?;
+    let moment = api.moment();
+    let job = find_job(&moment, &id)?;
+    let graph = graph_of(&api, job).await?;
+    let table = collecting(&graph)
+        .ok_or_else(|| ApiError::bad_request(format!("job {id} is no SELECT: its rows go to its sinks")))?;
+    let mut cursor = match asked.cursor.as_deref() {
+        None | Some("") => Cursor::default(),
+        Some(text) => Cursor::parse(text, job.parallelism).ok_or_else(|| {
+            ApiError::bad_request(format!(
+                "'{text}' is no cursor of job {id}: send that of the last answer"
+            ))
+        })?,
+    };
+    let rows = wait_for_rows(&api, &id, &asked, &mut cursor).await?;
+    // The job is looked at after the rows, so that a restart is told no later than its first row.
+    let moment = api.moment();
+    let job = find_job(&moment, &id)?;
+    let columns = table.schema.fields().iter().map(|field| ResultColumn {
+        name: field.name().clone(),
+        type_name: holdfast_sql::type_name(field.data_type()),
+        nullable: field.is_nullable(),
+    });
+    let rows = rows.into_iter().map(|row| ResultRow {
+        kind: row.kind,
+        fields: row.cells.into_iter().map(|cell| cell.text).collect(),
+    });
+    let error = match api.clients.lock().get(&job.id) {
+        Some(Client::Gone(timeout)) => Some(abandoned(*timeout)),
+        _ => job.exceptions.back().map(|failure| failure.message.clone()),
+    };
+    Ok(Json(ResultPage {
+        columns: columns.collect(),
+        rows: rows.collect(),
+        cursor: cursor.to_string(),
+        status: job.status.as_str().to_owned(),
+        restarts: job.attempts.saturating_sub(1),
+        error,
+        done: job.status.is_terminal(),
+    }))
+}
+
+async fn wait_for_rows(
+    api: &Api,
+    id: &str,
+    asked: &Asked,
+    cursor: &mut Cursor,
+) -> Result<Vec<QueryRow>, ApiError> {
+    let until = Instant::now() + Duration::from_millis(asked.wait.unwrap_or(WAIT_MS).min(WAIT_MS_MAX));
+    let limit = asked.limit.unwrap_or(usize::MAX);
+    let leadership = api.deps.handle.watch_leadership();
+    loop {
+        let moment = api.moment();
+        let job = find_job(&moment, id)?;
+        api.clients.hear(job.id);
+        if limit == 0 || job.status.is_terminal() || !leadership.borrow().is_leader {
+            return Ok(Vec::new());
+        }
+        let attempt = job.attempt.as_ref().map_or(0, |attempt| attempt.id.0);
+        let reading = api.deps.relay.read(job.id, attempt, cursor, limit);
+        match tokio::time::timeout_at(until.min(Instant::now() + LOOK_PERIOD), reading).await {
+            Ok(Ok(rows)) => return Ok(rows),
+            Ok(Err(Overtaken)) => {
+                return Err(ApiError::new(
+                    StatusCode::CONFLICT,
+                    format!(
+                        "rows of job {id} behind this cursor were read and are gone: a query has one client, which sends \
+                             the cursor of its last answer"
+                    ),
+                ));
+            }
+            Err(_) if Instant::now() >= until => return Ok(Vec::new()),
+            Err(_) => {}
+        }
+    }
+}
+
+fn abandoned(timeout: Duration) -> String {
+    let (timeout, key) = (format_duration(timeout), options::CLIENT_TIMEOUT.info.key);
+    format!("the query was cancelled since no client asked for its rows for {timeout} ('{key}')")
+}
+
+/// Cancels queries whose clients are gone and frees the pages of ended ones. Never completes.
+pub(super) async fn watch_clients(api: Arc<Api>) {
+    let leadership = api.deps.handle.watch_leadership();
+    loop {
+        tokio::time::sleep(WATCH_PERIOD).await;
+        let now = leadership.borrow().clone();
+        // Clients reach nobody without a leader, so every leader gives them the whole timeout anew.
+        let leads = now.is_leader && now.quorum_ok;
+        let state = api.deps.handle.state();
+        let runs = |job: &Job| leads && !job.status.is_terminal() && job.status != JobStatus::Cancelling;
+        api.deps
+            .relay
+            .retain(|id| state.jobs.get(&id).is_some_and(|job| runs(job)));
+        api.clients
+            .lock()
+            .retain(|id, _| leads && state.jobs.contains_key(id));
+        for job in state.jobs.values().filter(|job| runs(job)) {
+            // Only the plan tells a query from another job. Planning waits until now to stay out of a failover's way.
+            let Some(timeout) = api.clients.overdue(job) else {
+                continue;
+            };
+            if api.graph(job).await.as_deref().and_then(collecting).is_none() {
+                api.clients.lock().insert(job.id, Client::NotNeeded);
+            } else if api.propose(Command::CancelJob { job: job.id }).await.is_ok() {
+                tracing::info!(job = %job.id, "{}", abandoned(timeout));
+                api.clients.lock().insert(job.id, Client::Gone(timeout));
+            }
+        }
+    }
+}

@@ -1,0 +1,308 @@
+//! The sink of a bare `SELECT`: each subtask keeps its rows and offers them to the leader until the client has confirmed them.
+//!
+//! A checkpoint waits until the client has the rows before its barrier. So a restart loses no row, and a bounded query, which
+//! ends with a checkpoint, finishes only after its last row has arrived.
+
+use super::link;
+use arrow::record_batch::RecordBatch;
+use holdfast_common::limits::{
+    RESULT_OFFER_WAIT, RESULT_PAGE_BYTES, RESULT_ROW_BYTES_MAX, RESULT_WAITING_BYTES_MAX, RPC_DEADLINE,
+};
+use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_dataflow::connector::{
+    COLLECT, Changelog, Committable, ConnectorError, ConnectorRegistry, PrepareJob, RowKind, Sink,
+    SinkContext, SinkTurn, SinkWriter, Source,
+};
+use holdfast_dataflow::graph::TableSpec;
+use holdfast_proto::control::results_client::ResultsClient;
+use holdfast_proto::control::{OfferedRows, QueryCell, QueryRow};
+use prost::Message;
+use std::collections::VecDeque;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinHandle;
+
+/// Pause after an offer that the leader did not answer.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long a checkpoint waits for a slow client before it is declined. At the deadline itself the task would fail.
+const CHECKPOINT_WAIT: Duration = Duration::from_secs(super::snapshots::PREPARE_DEADLINE.as_secs() / 2);
+
+/// The RPC address of the leader that this worker last attached to.
+type Leader = watch::Receiver<Option<String>>;
+
+/// A worker's connectors: those of the build, with a [`COLLECT`] sink that reaches the leader.
+#[derive(Clone)]
+pub(super) struct Collecting {
+    pub(super) connectors: Arc<dyn ConnectorRegistry>,
+    pub(super) leader: Leader,
+    pub(super) runtime: Handle,
+}
+
+impl ConnectorRegistry for Collecting {
+    fn source(&self, table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
+        self.connectors.source(table)
+    }
+
+    fn sink(&self, table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError> {
+        let checked = self.connectors.sink(table)?;
+        Ok(if table.connector == COLLECT {
+            Arc::new(self.clone())
+        } else {
+            checked
+        })
+    }
+}
+
+impl Sink for Collecting {
+    fn changelog(&self) -> Changelog {
+        Changelog::Retract
+    }
+
+    fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
+        let outbox = Arc::<Outbox>::default();
+        let delivery = self
+            .runtime
+            .spawn(deliver(Arc::clone(&outbox), context, self.leader.clone()));
+        Ok(Box::new(Writer {
+            connectors: Arc::clone(&self.connectors),
+            outbox,
+            delivery,
+        }))
+    }
+
+    fn commits(&self) -> bool {
+        false
+    }
+
+    fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {
+        Ok(())
+    }
+
+    fn recover(&self, _: JobId, _: AttemptId, _: Option<CheckpointId>) -> Result<(), ConnectorError> {
+        Ok(())
+    }
+}
+
+/// The rows that the client has not confirmed.
+#[derive(Default)]
+struct Waiting {
+    /// How many rows came before them.
+    first: u64,
+    rows: VecDeque<QueryRow>,
+    bytes: usize,
+    /// Only the newest checkpoint holds a thread while it waits, and none once the task is gone.
+    checkpoint: Option<CheckpointId>,
+}
+
+/// What a row takes in memory, which is more than on the wire.
+fn bytes_of(row: &QueryRow) -> usize {
+    size_of::<QueryRow>() + size_of_val(row.cells.as_slice()) + row.encoded_len()
+}
+
+#[derive(Default)]
+struct Outbox {
+    waiting: Mutex<Waiting>,
+    filled: Notify,
+    /// Rows were confirmed, or another checkpoint waits.
+    changed: Condvar,
+}
+
+impl Outbox {
+    fn lock(&self) -> MutexGuard<'_, Waiting> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn push(&self, row: QueryRow) -> Result<(), ConnectorError> {
+        let bytes = bytes_of(&row);
+        if bytes > RESULT_ROW_BYTES_MAX {
+            return Err(ConnectorError::Data(format!(
+                "a row of the query has {bytes} bytes, and at most {RESULT_ROW_BYTES_MAX} can be shown: select fewer \
+                 columns, or a SUBSTRING"
+            )));
+        }
+        let mut waiting = self.lock();
+        waiting.bytes += bytes;
+        waiting.rows.push_back(row);
+        Ok(())
+    }
+
+    /// The oldest rows, and how many came before them.
+    fn page(&self) -> (u64, Vec<QueryRow>) {
+        let (waiting, mut bytes) = (self.lock(), 0);
+        let rows = waiting.rows.iter().take_while(|row| {
+            let has_room = bytes < RESULT_PAGE_BYTES;
+            bytes += bytes_of(row);
+            has_room
+        });
+        (waiting.first, rows.cloned().collect())
+    }
+
+    /// The client has this many rows.
+    fn confirm(&self, count: u64) {
+        let mut waiting = self.lock();
+        while waiting.first < count
+            && let Some(row) = waiting.rows.pop_front()
+        {
+            waiting.first += 1;
+            waiting.bytes -= bytes_of(&row);
+        }
+        self.changed.notify_all();
+    }
+
+    fn prepare(self: Arc<Self>, checkpoint: CheckpointId) -> PrepareJob {
+        let end = {
+            let mut waiting = self.lock();
+            waiting.checkpoint = Some(checkpoint);
+            waiting.first + waiting.rows.len() as u64
+        };
+        self.changed.notify_all();
+        Box::new(move || {
+            let waits = |waiting: &mut Waiting| waiting.first < end && waiting.checkpoint == Some(checkpoint);
+            let waited = self
+                .changed
+                .wait_timeout_while(self.lock(), CHECKPOINT_WAIT, waits);
+            match end.saturating_sub(waited.unwrap_or_else(PoisonError::into_inner).0.first) {
+                0 => Ok(Vec::new()),
+                rows => Err(ConnectorError::Later(format!(
+                    "the query's client has yet to read {rows} rows"
+                ))),
+            }
+        })
+    }
+}
+
+struct Writer {
+    connectors: Arc<dyn ConnectorRegistry>,
+    outbox: Arc<Outbox>,
+    delivery: JoinHandle<()>,
+}
+
+impl SinkWriter for Writer {
+    fn turn(&mut self, _now_ms: u64) -> Result<SinkTurn, ConnectorError> {
+        Ok(match self.outbox.lock().bytes < RESULT_WAITING_BYTES_MAX {
+            true => SinkTurn::Ready(None),
+            false => SinkTurn::Full,
+        })
+    }
+
+    fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
+        self.change(rows, &vec![RowKind::Insert; rows.num_rows()])
+    }
+
+    fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+        for (cells, kind) in self.connectors.cells(rows)?.into_iter().zip(kinds) {
+            let kind = match kind {
+                RowKind::Insert => "+I",
+                RowKind::UpdateBefore => "-U",
+                RowKind::UpdateAfter => "+U",
+                RowKind::Delete => "-D",
+            };
+            let cells = cells.into_iter().map(|text| QueryCell { text }).collect();
+            self.outbox.push(QueryRow {
+                kind: kind.to_owned(),
+                cells,
+            })?;
+        }
+        self.outbox.filled.notify_one();
+        Ok(())
+    }
+
+    fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {
+        Ok(Arc::clone(&self.outbox).prepare(checkpoint))
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        self.delivery.abort();
+        self.outbox.lock().checkpoint = None;
+        self.outbox.changed.notify_all();
+    }
+}
+
+/// Offers the rows to one leader after another.
+async fn deliver(outbox: Arc<Outbox>, context: SinkContext, mut leader: Leader) {
+    loop {
+        let addr = leader.borrow_and_update().clone();
+        tokio::select! {
+            biased;
+            changed = leader.changed() => if changed.is_err() {
+                return;
+            },
+            () = offer_for_ever(&outbox, &context, addr) => {}
+        }
+    }
+}
+
+async fn offer_for_ever(outbox: &Outbox, context: &SinkContext, addr: Option<String>) {
+    let Some(mut client) = addr.as_deref().and_then(link::channel).map(ResultsClient::new) else {
+        return std::future::pending().await;
+    };
+    loop {
+        let (first, rows) = outbox.page();
+        if rows.is_empty() {
+            outbox.filled.notified().await;
+            continue;
+        }
+        let offer = OfferedRows {
+            job_id: context.job.to_bytes().to_vec().into(),
+            attempt: context.attempt.0,
+            subtask: context.subtask,
+            first,
+            rows,
+        };
+        match tokio::time::timeout(RESULT_OFFER_WAIT + RPC_DEADLINE, client.offer(offer)).await {
+            Ok(Ok(answer)) => {
+                outbox.confirm(answer.into_inner().count);
+                context.wake.wake();
+            }
+            failure => {
+                tracing::debug!(job = %context.job, ?failure, "the leader did not take a query's rows");
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    fn row(bytes: usize) -> QueryRow {
+        QueryRow {
+            kind: "+I".to_owned(),
+            cells: vec![QueryCell {
+                text: Some("x".repeat(bytes)),
+            }],
+        }
+    }
+
+    #[test]
+    fn rows_are_offered_until_they_are_confirmed() {
+        let outbox = Outbox::default();
+        (0..3).for_each(|_| outbox.push(row(RESULT_PAGE_BYTES / 2)).unwrap());
+        // A new leader knows of fewer rows than the old one.
+        for (confirmed, offered) in [(0, (0, 2)), (2, (2, 1)), (0, (2, 1)), (9, (3, 0))] {
+            outbox.confirm(confirmed);
+            let (first, rows) = outbox.page();
+            assert_eq!((first, rows.len()), offered);
+        }
+        assert_eq!(outbox.lock().bytes, 0);
+        assert!(outbox.push(row(RESULT_ROW_BYTES_MAX)).is_err());
+    }
+
+    #[test]
+    fn a_checkpoint_needs_the_rows_before_its_barrier_and_no_others() {
+        let outbox = Arc::<Outbox>::default();
+        outbox.push(row(1)).unwrap();
+        let [older, newer] = [1, 2].map(|id| Arc::clone(&outbox).prepare(CheckpointId(id)));
+        assert!(matches!(older(), Err(ConnectorError::Later(_))));
+        let waiting = std::thread::spawn(newer);
+        outbox.push(row(1)).unwrap();
+        outbox.confirm(1);
+        assert_eq!(waiting.join().unwrap(), Ok(Vec::new()));
+    }
+}
