@@ -7,6 +7,8 @@ use holdfast_dataflow::graph::TableSpec;
 /// A table's options.
 pub(crate) struct Options<'a> {
     table: &'a TableSpec,
+    /// What stands before every key that is asked for.
+    prefix: &'a str,
 }
 
 impl<'a> Options<'a> {
@@ -28,12 +30,22 @@ impl<'a> Options<'a> {
                 table.name, table.connector
             )));
         }
-        Ok(Self { table })
+        Ok(Self::behind(table, ""))
+    }
+
+    /// The options whose keys begin with `prefix`, by the rest of their keys. The caller has checked their names.
+    pub(crate) fn behind(table: &'a TableSpec, prefix: &'a str) -> Self {
+        Self { table, prefix }
+    }
+
+    /// A key as the table spells it.
+    pub(crate) fn key(&self, key: &str) -> String {
+        format!("{}{key}", self.prefix)
     }
 
     /// An option's text.
     pub(crate) fn text(&self, key: &str) -> Option<&'a str> {
-        self.table.options.get(key).map(String::as_str)
+        self.table.options.get(&self.key(key)).map(String::as_str)
     }
 
     /// An option that must be there.
@@ -41,8 +53,10 @@ impl<'a> Options<'a> {
         match self.text(key).map(str::trim) {
             Some(text) if !text.is_empty() => Ok(text),
             _ => Err(ConnectorError::Definition(format!(
-                "table '{}': connector '{}' needs the option '{key}': {meaning}",
-                self.table.name, self.table.connector
+                "table '{}': connector '{}' needs the option '{}': {meaning}",
+                self.table.name,
+                self.table.connector,
+                self.key(key)
             ))),
         }
     }
@@ -73,8 +87,9 @@ impl<'a> Options<'a> {
     /// The error for an option whose value does not do.
     pub(crate) fn wrong(&self, key: &str, reason: &str) -> ConnectorError {
         ConnectorError::Definition(format!(
-            "table '{}': option '{key}' = '{}' {reason}",
+            "table '{}': option '{}' = '{}' {reason}",
             self.table.name,
+            self.key(key),
             holdfast_common::secrets::shown(key, self.text(key).unwrap_or_default())
         ))
     }

@@ -21,7 +21,7 @@ pub(super) fn of_value(column: &str, data_type: &DataType, text: &[u8]) -> Optio
             "declare the column STRING and compare: {column} = '{text}'"
         )),
         DataType::Date32 | DataType::Timestamp(..) => time(column, data_type, text),
-        DataType::Utf8 => None,
+        DataType::Utf8 | DataType::Struct(_) | DataType::List(_) | DataType::Map(..) => None,
         _ => Some("declare the column STRING and CAST it".to_owned()),
     }
 }

@@ -4,6 +4,7 @@
 //! record that fails half-way.
 
 use super::decimal::parse_decimal;
+use super::nested::Nested;
 use super::plain;
 use super::time::{self, Separator};
 use arrow::array::{
@@ -39,6 +40,9 @@ pub(super) fn sql_name(data_type: &DataType) -> String {
         D::Time32(..) | D::Time64(..) => "TIME".into(),
         D::Timestamp(_, None) => "TIMESTAMP".into(),
         D::Timestamp(_, Some(_)) => "TIMESTAMP_LTZ".into(),
+        D::Struct(_) => "ROW".into(),
+        D::List(_) => "ARRAY".into(),
+        D::Map(..) => "MAP".into(),
         other => other.to_string(),
     }
 }
@@ -111,6 +115,7 @@ pub(super) enum Values {
     Time64(Vec<i64>, TimeUnit),
     /// Whether it has a time zone.
     Timestamp(Vec<i64>, TimeUnit, bool),
+    Nested(Box<Nested>),
 }
 
 /// One column being filled.
@@ -120,6 +125,7 @@ pub(super) struct Column {
     pub(super) nulls: Vec<usize>,
     data_type: DataType,
     nullable: bool,
+    /// Within a nested column this is a path: `order.lines[].price`.
     pub(super) name: String,
     /// Nobody looks at it: it is NULL throughout, and nothing is kept of it.
     pub(super) unread: bool,
@@ -142,6 +148,7 @@ macro_rules! each {
             Values::Time64($vec, _) => $body,
             Values::Timestamp($vec, ..) => $body,
             Values::Text($texts) | Values::Bytes($texts) => $text_body,
+            Values::Nested($texts) => $text_body,
         }
     };
 }
@@ -163,6 +170,7 @@ impl Column {
             D::Time32(unit) => Values::Time32(Vec::new(), *unit),
             D::Time64(unit) => Values::Time64(Vec::new(), *unit),
             D::Timestamp(unit, zone) => Values::Timestamp(Vec::new(), *unit, zone.is_some()),
+            D::Struct(_) | D::List(_) | D::Map(..) => Values::Nested(Box::new(Nested::new(field))),
             // Other types were refused by `check_schema`.
             _ => Values::Text(Texts::with_capacity(0, 0)),
         };
@@ -210,6 +218,9 @@ impl Column {
             ));
         }
         self.nulls.push(self.len());
+        if let Values::Nested(nested) = &mut self.values {
+            return nested.end_null();
+        }
         each!(&mut self.values, vec => vec.push(Default::default()), texts => texts.end_value());
         Ok(())
     }
@@ -258,6 +269,7 @@ impl Column {
         let any = separator == Separator::Any;
         match &mut self.values {
             Values::Text(_) => {}
+            Values::Nested(_) => return None,
             Values::Bool(v) => v.push(parse_bool(text).or_else(|| any.then(|| plain::boolean(text))?)?),
             Values::I8(v) => v.push(integer(text, any)?),
             Values::I16(v) => v.push(integer(text, any)?),
@@ -317,6 +329,7 @@ impl Column {
                 let (offsets, bytes) = texts.take();
                 Arc::new(BinaryArray::try_new(offsets, bytes, nulls)?)
             }
+            Values::Nested(nested) => nested.finish(nulls)?,
             Values::Date(v) => primitive::<Date32Type>(v, nulls)?,
             Values::Time32(v, TimeUnit::Second) => primitive::<Time32SecondType>(v, nulls)?,
             Values::Time32(v, _) => primitive::<Time32MillisecondType>(v, nulls)?,

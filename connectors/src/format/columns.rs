@@ -3,6 +3,7 @@
 
 use super::Remark;
 use super::column::Column;
+use super::nested::{self, Damage};
 use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit};
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
@@ -29,6 +30,10 @@ pub(crate) fn check_schema(table: &str, schema: &Schema) -> Result<(), Connector
 
 fn supported(data_type: &DataType) -> bool {
     use DataType as D;
+    let inner = nested::inner_fields(data_type);
+    if !inner.is_empty() {
+        return inner.iter().all(|field| supported(field.data_type()));
+    }
     matches!(
         data_type,
         D::Boolean
@@ -100,9 +105,28 @@ impl Columns {
         if self.columns[column].null().is_err() {
             return Err(reason);
         }
+        self.damage(reason);
+        Ok(())
+    }
+
+    fn damage(&mut self, reason: String) {
         self.damaged = true;
         self.remark("fields that could not be read and are NULL now", || reason);
-        Ok(())
+    }
+
+    /// Fills a nested column of the current record. Where errors are ignored, only the innermost bad value is NULL.
+    #[inline(never)]
+    pub(super) fn fill_nested(
+        &mut self,
+        column: usize,
+        fill: impl FnOnce(&mut Column, &mut Damage) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let mut damage = Damage::new(self.ignore_errors);
+        let result = fill(&mut self.columns[column], &mut damage);
+        if let Some(reason) = damage.first {
+            self.damage(reason);
+        }
+        self.settle(column, result)
     }
 
     /// A record is complete.
@@ -137,6 +161,13 @@ impl Columns {
         for column in self.columns.iter_mut().filter(|column| !column.unread) {
             column.truncate(self.rows);
         }
+    }
+
+    /// Takes back all that came after the first `rows` records.
+    #[cold]
+    pub(super) fn truncate(&mut self, rows: usize) {
+        self.rows = rows;
+        self.take_back();
     }
 
     /// Counts something that people should know of the current record.

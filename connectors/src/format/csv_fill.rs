@@ -7,6 +7,7 @@ use super::column::{Column, Texts, Values};
 use super::csv_cuts::Cuts;
 use super::csv_options::CsvOptions;
 use super::digits::{self, Days};
+use super::nested::{Damage, split};
 use super::time::Separator;
 use arrow::datatypes::TimeUnit;
 use memchr::memchr;
@@ -92,7 +93,11 @@ pub(super) fn fill(column: &mut Column, fields: Fields<'_>, options: &CsvOptions
             return record;
         }
         let (text, quoted) = fields.value(record);
-        if put(column, options, &text, quoted).is_err() {
+        let result = match column.values {
+            Values::Nested(_) => put_nested(column, options, &text, quoted, &mut Damage::new(false)),
+            _ => put(column, options, &text, quoted),
+        };
+        if result.is_err() {
             return record;
         }
         record += 1;
@@ -116,6 +121,40 @@ pub(super) fn put(
         return column.null();
     }
     column.text(text, Separator::Any)
+}
+
+/// Appends a field that holds the members of an `ARRAY` or a `ROW`. As in Flink, an empty one is an empty array, or no row.
+pub(super) fn put_nested(
+    column: &mut Column,
+    options: &CsvOptions,
+    text: &[u8],
+    quoted: bool,
+    damage: &mut Damage,
+) -> Result<(), String> {
+    let is_null = options.null_literal.as_deref() == Some(text) && !(quoted && text.is_empty());
+    let nested = match &mut column.values {
+        Values::Nested(nested) if !(is_null || (nested.is_row() && text.is_empty())) => nested,
+        _ => return column.null(),
+    };
+    let (is_row, width) = (nested.is_row(), nested.columns.len());
+    let mut count = 0;
+    for member in split(text, &options.element_delimiter).filter(|_| !text.is_empty()) {
+        if let Some(inner) = nested.columns.get_mut(if is_row { count } else { 0 }) {
+            let member = if options.trim { member.trim_ascii() } else { member };
+            let result = put(inner, options, member, false);
+            damage.settle(inner, result)?;
+        }
+        count += 1;
+    }
+    if is_row && count != width {
+        let (name, between) = (&column.name, String::from_utf8_lossy(&options.element_delimiter));
+        damage.bear(format!(
+            "column '{name}' is a ROW of {width} fields, and '{between}' divides its text into {count}"
+        ))?;
+        nested.columns.iter_mut().skip(count).try_for_each(Column::null)?;
+    }
+    nested.end_value();
+    Ok(())
 }
 
 /// Appends the fields from one record on as long as they have the usual spelling; returns which one does not.
@@ -159,7 +198,9 @@ fn run(values: &mut Values, fields: Fields<'_>, from: usize, null: Option<&[u8]>
             })
         }
         Values::Text(texts) => each_text(texts, fields, from, null),
-        Values::Bool(_) | Values::Bytes(_) | Values::Time32(..) | Values::Time64(..) => from,
+        Values::Bool(_) | Values::Bytes(_) | Values::Time32(..) | Values::Time64(..) | Values::Nested(_) => {
+            from
+        }
     }
 }
 

@@ -3,6 +3,25 @@
 use crate::options::Options;
 use holdfast_dataflow::connector::ConnectorError;
 
+pub(super) const KEYS: &[&str] = &[
+    "csv.field-delimiter",
+    "csv.disable-quote-character",
+    "csv.quote-character",
+    "csv.allow-comments",
+    "csv.ignore-parse-errors",
+    "csv.array-element-delimiter",
+    "csv.escape-character",
+    "csv.null-literal",
+    "csv.skip-header",
+    "csv.ignore-first-line",
+    "csv.write-bigdecimal-in-scientific-notation",
+    "csv.trim-spaces",
+    "csv.empty-string-as-null",
+    "csv.ignore-trailing-unmappable",
+    "csv.allow-trailing-comma",
+    "csv.fail-on-missing-columns",
+];
+
 /// How CSV looks.
 #[derive(Debug, Clone)]
 pub(crate) struct CsvOptions {
@@ -12,6 +31,15 @@ pub(crate) struct CsvOptions {
     pub(super) comments: bool,
     pub(super) ignore_errors: bool,
     pub(super) null_literal: Option<Vec<u8>>,
+    /// Stands between the members of an `ARRAY` or `ROW`.
+    pub(super) element_delimiter: Vec<u8>,
+    pub(super) trim: bool,
+    pub(super) empty_is_null: bool,
+    /// Fields behind the last column are passed over.
+    pub(super) ignore_trailing: bool,
+    pub(super) allow_trailing_delimiter: bool,
+    /// A record with too few fields is no row, even where errors are ignored.
+    pub(super) fail_on_missing: bool,
     /// Files begin with a line of column names.
     pub(super) skip_header: bool,
     /// Flink's option: a file's first record is passed over, whatever it holds.
@@ -22,12 +50,11 @@ pub(crate) struct CsvOptions {
 
 impl CsvOptions {
     pub(super) fn new(options: &Options<'_>) -> Result<Self, ConnectorError> {
-        if options.text("csv.array-element-delimiter").is_some() {
-            return Err(options.wrong(
-                "csv.array-element-delimiter",
-                "is not supported: there are no ARRAY columns",
-            ));
+        let element_delimiter = options.text("csv.array-element-delimiter").unwrap_or(";");
+        if element_delimiter.is_empty() {
+            return Err(options.wrong("csv.array-element-delimiter", "must not be empty"));
         }
+        let trim = options.flag("csv.trim-spaces")?;
         options.flag("csv.write-bigdecimal-in-scientific-notation")?;
         let disable_quote = options.flag("csv.disable-quote-character")?;
         let quote = character(options, "csv.quote-character")?;
@@ -46,7 +73,13 @@ impl CsvOptions {
             null_literal: options.text("csv.null-literal").map(|t| t.as_bytes().to_vec()),
             skip_header: options.flag("csv.skip-header")?,
             ignore_first_line: options.flag("csv.ignore-first-line")?,
-            has_blanks: false,
+            element_delimiter: element_delimiter.into(),
+            trim,
+            empty_is_null: options.flag("csv.empty-string-as-null")?,
+            ignore_trailing: options.flag("csv.ignore-trailing-unmappable")?,
+            allow_trailing_delimiter: options.value("csv.allow-trailing-comma")?.unwrap_or(true),
+            fail_on_missing: options.flag("csv.fail-on-missing-columns")?,
+            has_blanks: trim,
         };
         if csv.quote == Some(csv.delimiter) || csv.escape == Some(csv.delimiter) {
             return Err(options.wrong("csv.field-delimiter", "is also the quote or escape character"));
@@ -61,12 +94,15 @@ impl CsvOptions {
     }
 }
 
-/// One ASCII character, or `\t` and the like spelled out.
+/// One ASCII character, or `\t`, `\u0001` and the like spelled out.
 fn character(options: &Options<'_>, key: &str) -> Result<Option<u8>, ConnectorError> {
     let Some(text) = options.text(key) else {
         return Ok(None);
     };
-    match text.as_bytes() {
+    let code = text
+        .strip_prefix("\\u00")
+        .and_then(|hex| u8::from_str_radix(hex, 16).ok());
+    match code.as_ref().map_or(text.as_bytes(), std::slice::from_ref) {
         b"\\t" => Ok(Some(b'\t')),
         b"\\\\" => Ok(Some(b'\\')),
         [byte] if byte.is_ascii() && !matches!(byte, b'\n' | b'\r') => Ok(Some(*byte)),

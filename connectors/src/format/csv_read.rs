@@ -6,7 +6,7 @@
 use super::columns::Columns;
 use super::csv_advice::{self, wrong_count};
 use super::csv_cuts::{Cuts, Marks};
-use super::csv_fill::{Fields, fill, put};
+use super::csv_fill::{Fields, fill, put, put_nested};
 use super::csv_header::{self, CsvLayout};
 use super::csv_options::CsvOptions;
 use super::csv_records::{OpenQuotes, Scan, is_comment, past_blanks, read_field, scan};
@@ -25,7 +25,7 @@ const ODD_RECORDS_MAX: usize = 256;
 /// Fills batches from CSV.
 pub(crate) struct CsvDecoder {
     options: CsvOptions,
-    columns: Columns,
+    pub(super) columns: Columns,
     layout: Arc<CsvLayout>,
     cuts: Cuts,
     open: OpenQuotes,
@@ -36,6 +36,8 @@ pub(crate) struct CsvDecoder {
     /// Records still to be read one by one, and how many it will be after the next odd one.
     singly: usize,
     odd: usize,
+    /// The input has neither titles nor a spreadsheet's empty rows.
+    reads_messages: bool,
 }
 
 impl CsvDecoder {
@@ -45,11 +47,17 @@ impl CsvDecoder {
             layout: Arc::new(CsvLayout::by_place(columns.columns.len())),
             days: columns.columns.iter().map(|_| Days::default()).collect(),
             columns,
+            // The loops over runs take texts as they stand.
+            singly: if options.trim || options.empty_is_null {
+                usize::MAX
+            } else {
+                0
+            },
             options,
             cuts: Cuts::default(),
             open: OpenQuotes::default(),
             field: Vec::new(),
-            singly: 0,
+            reads_messages: false,
             odd: 1,
         }
     }
@@ -73,13 +81,30 @@ impl CsvDecoder {
     }
 
     pub(super) fn beginning(&self, head: &[u8], at_end: bool) -> Result<Option<Beginning>, ParseFailure> {
-        csv_header::beginning(&self.options, &self.columns.columns, head, at_end)
+        let mut beginning = csv_header::beginning(&self.options, &self.columns.columns, head, at_end)?;
+        if let Some(beginning) = &mut beginning {
+            // The search for a cut does not see quotes behind blanks.
+            beginning.layout.is_one_piece |= self.options.trim;
+        }
+        Ok(beginning)
     }
 
     pub(super) fn use_layout(&mut self, layout: &Layout) {
         self.layout = layout.csv.clone();
         self.open = OpenQuotes::default();
-        self.options.has_blanks = self.layout.has_blanks;
+        self.options.has_blanks = self.layout.has_blanks || self.options.trim;
+    }
+
+    /// Takes a message.
+    pub(super) fn message(&mut self, mut message: &[u8]) -> Result<(), String> {
+        self.reads_messages = true;
+        self.open = OpenQuotes::default();
+        while !message.is_empty()
+            && let Some(record) = self.single(message, true).map_err(|failure| failure.reason)?
+        {
+            message = &message[record.bytes..];
+        }
+        Ok(())
     }
 
     /// Passes over the first line of a record without end, if errors are ignored: what follows may be sound.
@@ -204,8 +229,12 @@ impl CsvDecoder {
         self.singly = self.singly.saturating_sub(1);
         if let Err(reason) = result {
             let record = &input[..extent.content];
-            let reason =
-                csv_advice::of_record(&self.options, &self.layout, record, self.columns.line, reason);
+            let reason = match self.reads_messages {
+                true => reason,
+                false => {
+                    csv_advice::of_record(&self.options, &self.layout, record, self.columns.line, reason)
+                }
+            };
             if !self.options.ignore_errors {
                 return Err(ParseFailure {
                     line: self.columns.line,
@@ -260,6 +289,9 @@ impl CsvDecoder {
             at = end + 1;
         }
         if index < width {
+            if self.options.fail_on_missing {
+                return Err(wrong_count(index, &self.layout));
+            }
             for index in index..width {
                 if let Some(column) = self.layout.fields[index] {
                     self.columns
@@ -272,8 +304,21 @@ impl CsvDecoder {
     }
 
     fn field(&mut self, index: usize, text: &[u8], quoted: bool) -> Result<(), String> {
+        let text = if self.options.trim && !quoted {
+            text.trim_ascii()
+        } else {
+            text
+        };
         match self.layout.fields.get(index) {
             Some(Some(column)) if self.columns.columns[*column].unread => Ok(()),
+            Some(Some(column)) if self.options.empty_is_null && text.is_empty() => {
+                self.columns.columns[*column].null()
+            }
+            Some(Some(column)) if self.columns.columns[*column].data_type().is_nested() => {
+                self.columns.fill_nested(*column, |column, damage| {
+                    put_nested(column, &self.options, text, quoted, damage)
+                })
+            }
             Some(Some(column)) => {
                 let filled = &mut self.columns.columns[*column];
                 let result = put(filled, &self.options, text, quoted);
@@ -282,8 +327,9 @@ impl CsvDecoder {
                 self.columns.settle(*column, result)
             }
             Some(None) => Ok(()),
+            None if self.options.ignore_trailing => Ok(()),
             // Spreadsheets write separators for empty columns, too.
-            None if text.iter().all(|byte| *byte == b' ') => Ok(()),
+            None if self.options.allow_trailing_delimiter && text.iter().all(|byte| *byte == b' ') => Ok(()),
             None => Err(wrong_count(index + 1, &self.layout)),
         }
     }
@@ -307,7 +353,11 @@ impl CsvDecoder {
             Some(column) => column.is_text(),
             None => record.contains(&b' '),
         };
-        if is_value || self.options.null_literal.as_deref() == Some(b"") {
+        if is_value
+            || self.reads_messages
+            || self.options.empty_is_null
+            || self.options.null_literal.as_deref() == Some(b"")
+        {
             return false;
         }
         self.columns.leave_out("rows left out that have no values", || {

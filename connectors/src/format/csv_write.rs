@@ -35,6 +35,7 @@ impl CsvEncoder {
         Ok(())
     }
 
+    /// Appends a row without a line end.
     pub(super) fn row(
         &self,
         out: &mut Vec<u8>,
@@ -42,16 +43,20 @@ impl CsvEncoder {
         row: usize,
     ) -> Result<(), ConnectorError> {
         let begin = out.len();
+        let null = self.options.null_literal.as_deref().unwrap_or_default();
         for (index, column) in columns.iter().enumerate() {
             if index > 0 {
                 out.push(self.options.delimiter);
             }
             if column.is_null(row) {
-                out.extend_from_slice(self.options.null_literal.as_deref().unwrap_or_default());
+                out.extend_from_slice(null);
                 continue;
             }
             let start = out.len();
-            column.write(out, row, Style::Sql);
+            match column.inner() {
+                Some(inner) => inner.join(out, row, Style::Sql, &self.options.element_delimiter, null),
+                None => column.write(out, row, Style::Sql),
+            }
             if self.must_quote(&out[start..], index == 0) {
                 self.quote(out, start)?;
             }
@@ -63,7 +68,6 @@ impl CsvEncoder {
         {
             out.splice(begin..begin, [quote, quote]);
         }
-        out.push(b'\n');
         Ok(())
     }
 

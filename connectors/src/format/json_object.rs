@@ -5,6 +5,7 @@
 //! one comparison a field.
 
 use super::json_scan::{self as scan, Fault, Number};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 
 /// Field names that are remembered; objects that have data for names are read without.
@@ -127,42 +128,8 @@ impl Fields {
                 }
                 guess = self.known[last].next;
             }
-            // What is known to stand between two values may have more blanks behind it here.
-            let mut first = json.get(at).copied().unwrap_or_default();
-            if first <= b' ' {
-                at = scan::blanks(json, at);
-                first = json.get(at).copied().unwrap_or_default();
-            }
-            let begin = at;
-            let value = match first {
-                b'"' => {
-                    let text = scan::text(json, at + 1)?;
-                    at = text.end + 1;
-                    let inner = &json[begin + 1..text.end];
-                    if text.escaped {
-                        Value::Escaped(inner)
-                    } else {
-                        Value::Text(inner)
-                    }
-                }
-                b'-' | b'0'..=b'9' => {
-                    let Number { end, whole } = scan::number(json, at)?;
-                    at = end;
-                    Value::Number(&json[begin..at], whole)
-                }
-                b'{' | b'[' => {
-                    at = scan::value(json, at)?;
-                    Value::Nested(&json[begin..at])
-                }
-                _ => {
-                    at = scan::word(json, at)?;
-                    if first == b'n' {
-                        Value::Null
-                    } else {
-                        Value::Boolean(&json[begin..at])
-                    }
-                }
-            };
+            let value;
+            (value, at) = value_at(json, at)?;
             match meaning {
                 Meaning::Column(column) => put(column, value).map_err(Trouble::Refused)?,
                 Meaning::Like(column) => self.like.push(column),
@@ -222,6 +189,72 @@ impl Fields {
     }
 }
 
+/// The value at `at`, and the place behind it.
+#[inline(always)]
+pub(super) fn value_at(json: &[u8], mut at: usize) -> Result<(Value<'_>, usize), Fault> {
+    // What is known to stand between two values may have more blanks behind it here.
+    let mut first = json.get(at).copied().unwrap_or_default();
+    if first <= b' ' {
+        at = scan::blanks(json, at);
+        first = json.get(at).copied().unwrap_or_default();
+    }
+    let begin = at;
+    let value = match first {
+        b'"' => {
+            let text = scan::text(json, at + 1)?;
+            at = text.end + 1;
+            let inner = &json[begin + 1..text.end];
+            if text.escaped {
+                Value::Escaped(inner)
+            } else {
+                Value::Text(inner)
+            }
+        }
+        b'-' | b'0'..=b'9' => {
+            let Number { end, whole } = scan::number(json, at)?;
+            at = end;
+            Value::Number(&json[begin..at], whole)
+        }
+        b'{' | b'[' => {
+            at = scan::value(json, at)?;
+            Value::Nested(&json[begin..at])
+        }
+        _ => {
+            at = scan::word(json, at)?;
+            if first == b'n' {
+                Value::Null
+            } else {
+                Value::Boolean(&json[begin..at])
+            }
+        }
+    };
+    Ok((value, at))
+}
+
+/// The members of a [`Value::Nested`], which is known to be JSON. Those of an array have empty names.
+pub(super) fn members(json: &[u8]) -> impl Iterator<Item = (Cow<'_, [u8]>, Value<'_>)> {
+    let mut at = 1;
+    std::iter::from_fn(move || {
+        let mut name = Cow::Borrowed(&json[..0]);
+        at = scan::blanks(json, at);
+        if at + 1 >= json.len() {
+            return None;
+        }
+        if json[0] == b'{' {
+            let (text, value) = scan::name(json, at).ok()?;
+            let written = &json[at + 1..text.end];
+            name = match text.escaped {
+                true => Cow::Owned(plain(written).into_bytes()),
+                false => Cow::Borrowed(written),
+            };
+            at = value;
+        }
+        let (value, end) = value_at(json, at).ok()?;
+        at = scan::blanks(json, end) + 1;
+        Some((name, value))
+    })
+}
+
 /// Whether two names are the same but for letter case, `_`, `-` and blanks.
 pub(super) fn like(one: &str, other: &str) -> bool {
     let letters = |name: &str| -> String {
@@ -231,8 +264,8 @@ pub(super) fn like(one: &str, other: &str) -> bool {
     letters(one) == letters(other)
 }
 
-/// A field's name without its escapes.
-fn plain(name: &[u8]) -> String {
+/// A text without its escapes.
+pub(super) fn plain(name: &[u8]) -> String {
     let mut plain = Vec::with_capacity(name.len());
     scan::unescape(name, &mut plain);
     String::from_utf8_lossy(&plain).into_owned()

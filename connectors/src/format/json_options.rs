@@ -4,6 +4,17 @@ use super::time::Separator;
 use crate::options::Options;
 use holdfast_dataflow::connector::ConnectorError;
 
+pub(super) const KEYS: &[&str] = &[
+    "json.ignore-parse-errors",
+    "json.fail-on-missing-field",
+    "json.timestamp-format.standard",
+    "json.map-null-key.mode",
+    "json.map-null-key.literal",
+    "json.encode.ignore-null-fields",
+    "json.encode.decimal-as-plain-number",
+    "json.decode.json-parser.enabled",
+];
+
 /// How JSON looks.
 #[derive(Debug, Clone)]
 pub(crate) struct JsonOptions {
@@ -16,6 +27,9 @@ pub(crate) struct JsonOptions {
 impl JsonOptions {
     pub(super) fn new(options: &Options<'_>) -> Result<Self, ConnectorError> {
         options.flag("json.encode.decimal-as-plain-number")?;
+        options.flag("json.decode.json-parser.enabled")?;
+        // No map has NULL as a key, so the modes do not differ.
+        options.choice("json.map-null-key.mode", &["FAIL", "DROP", "LITERAL"])?;
         let json = Self {
             ignore_errors: options.flag("json.ignore-parse-errors")?,
             fail_on_missing: options.flag("json.fail-on-missing-field")?,

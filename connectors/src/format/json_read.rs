@@ -7,6 +7,7 @@
 use super::column::Column;
 use super::columns::Columns;
 use super::json_layout::{JsonLayout, Next, next};
+use super::json_nested::JsonNested;
 use super::json_object::{Fields, Trouble, names};
 use super::json_options::JsonOptions;
 use super::json_scan::{self as scan, Fault};
@@ -26,7 +27,9 @@ const NAMES_MAX: usize = 12;
 /// Fills batches from JSON.
 pub(crate) struct JsonDecoder {
     options: JsonOptions,
-    columns: Columns,
+    pub(super) columns: Columns,
+    /// One for each column that is nested.
+    nested: Vec<Option<JsonNested>>,
     fields: Fields,
     layout: JsonLayout,
     /// Number of the current row, and of the last one that had each column.
@@ -44,6 +47,7 @@ impl JsonDecoder {
         Self {
             columns: Columns::new(schema, unread, options.ignore_errors),
             scratch: json_value::Scratch::new(options.separator(), schema.fields().len()),
+            nested: JsonNested::of_fields(schema.fields(), &options),
             options,
             fields: Fields::new(by_name),
             layout: JsonLayout::default(),
@@ -108,6 +112,12 @@ impl JsonDecoder {
             done.lines += 1;
         }
         Ok(done)
+    }
+
+    /// Takes a message, in which line ends are blanks.
+    #[inline]
+    pub(super) fn message(&mut self, message: &[u8]) -> Result<(), String> {
+        self.line(message.strip_prefix(b"\xef\xbb\xbf").unwrap_or(message))
     }
 
     fn line(&mut self, line: &[u8]) -> Result<(), String> {
@@ -242,6 +252,7 @@ impl JsonDecoder {
         self.row += 1;
         let (row, mut found) = (self.row, 0);
         let (columns, found_in, scratch) = (&mut self.columns, &mut self.found_in, &mut self.scratch);
+        let nested = &mut self.nested;
         let end = self.fields.object(json, at, |index, value| {
             // Of a field given twice the first counts, as in Flink.
             if std::mem::replace(&mut found_in[index], row) == row {
@@ -251,6 +262,10 @@ impl JsonDecoder {
             let column = &mut columns.columns[index];
             if column.unread || scratch.put_usual(&mut column.values, index, value) {
                 return Ok(());
+            }
+            if let Some(nested) = &mut nested[index] {
+                return columns
+                    .fill_nested(index, |column, damage| nested.put(column, value, scratch, damage));
             }
             let result = scratch.put(column, value);
             columns.settle(index, result)

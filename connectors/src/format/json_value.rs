@@ -33,9 +33,9 @@ impl Scratch {
         }
     }
 
-    /// Appends a value that is what most are: a whole number, a text without escapes, a time as this program writes it.
+    /// Appends a value that is what most are: a number, a text without escapes, a time as this program writes it.
     /// `false` if it is none of these.
-    #[inline]
+    #[inline(always)]
     pub(super) fn put_usual(&mut self, values: &mut Values, column: usize, value: Value<'_>) -> bool {
         match (value, values) {
             (Value::Number(_, Some(whole)), Values::I64(values)) => values.push(whole),
@@ -43,6 +43,11 @@ impl Scratch {
                 Ok(whole) => values.push(whole),
                 Err(_) => return false,
             },
+            (Value::Number(text, _), Values::F64(values)) => match lexical_core::parse(text) {
+                Ok(number) => values.push(number),
+                Err(_) => return false,
+            },
+            (Value::Boolean(text), Values::Bool(values)) => values.push(text == b"true"),
             (Value::Text(text), Values::Text(texts)) => texts.push(text),
             (Value::Text(text), Values::Timestamp(values, unit, zone)) => {
                 let mark = if self.separator == Separator::T {

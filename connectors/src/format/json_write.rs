@@ -1,10 +1,10 @@
-//! Batches to JSON lines. Pure.
+//! Batches to JSON objects. Pure.
 
 use super::json_options::JsonOptions;
-use super::text::{Kind, Style, TextColumn};
-use arrow::record_batch::RecordBatch;
+use super::text::{Inner, Kind, Style, TextColumn};
+use arrow::datatypes::Schema;
 
-/// Writes JSON lines.
+/// Writes JSON objects.
 pub(crate) struct JsonEncoder {
     options: JsonOptions,
 }
@@ -15,8 +15,7 @@ impl JsonEncoder {
     }
 
     /// `"name":` of every column.
-    pub(super) fn names(&self, rows: &RecordBatch) -> Vec<Vec<u8>> {
-        let schema = rows.schema();
+    pub(super) fn names(&self, schema: &Schema) -> Vec<Vec<u8>> {
         let name = |field: &arrow::datatypes::FieldRef| {
             let mut out = Vec::new();
             write_string(&mut out, field.name());
@@ -26,43 +25,103 @@ impl JsonEncoder {
         schema.fields().iter().map(name).collect()
     }
 
+    /// Appends a row without a line end.
     pub(super) fn row(&self, out: &mut Vec<u8>, columns: &[TextColumn<'_>], names: &[Vec<u8>], row: usize) {
-        let style = if self.options.iso_8601 {
-            Style::Iso8601
-        } else {
-            Style::Sql
-        };
+        self.object(out, columns, row, |out, index| {
+            out.extend_from_slice(&names[index])
+        });
+    }
+
+    #[inline]
+    fn object(
+        &self,
+        out: &mut Vec<u8>,
+        columns: &[TextColumn<'_>],
+        row: usize,
+        name: impl Fn(&mut Vec<u8>, usize),
+    ) {
         out.push(b'{');
-        let mut first = true;
-        for (column, name) in columns.iter().zip(names) {
-            let null = column.is_null(row);
-            if null && self.options.ignore_nulls {
+        for (index, column) in columns.iter().enumerate() {
+            if self.options.ignore_nulls && column.is_null(row) {
                 continue;
             }
-            if !first {
-                out.push(b',');
-            }
-            first = false;
-            out.extend_from_slice(name);
-            if null {
-                out.extend_from_slice(b"null");
-                continue;
-            }
-            match (column.kind(row), column.str(row)) {
-                (Kind::Text, Some(text)) => write_string(out, text),
-                (Kind::Bare, _) => column.write(out, row, style),
-                _ => {
-                    out.push(b'"');
-                    column.write(out, row, style);
-                    out.push(b'"');
+            name(out, index);
+            self.value(out, column, row);
+            out.push(b',');
+        }
+        close(out, b'}');
+    }
+
+    #[inline]
+    fn value(&self, out: &mut Vec<u8>, column: &TextColumn<'_>, row: usize) {
+        if column.is_null(row) {
+            return out.extend_from_slice(b"null");
+        }
+        if let Some(text) = column.str(row) {
+            return write_string(out, text);
+        }
+        if let Some(inner) = column.inner() {
+            return self.nested(out, inner, row);
+        }
+        let style = match self.options.iso_8601 {
+            true => Style::Iso8601,
+            false => Style::Sql,
+        };
+        if column.kind(row) == Kind::Bare {
+            return column.write(out, row, style);
+        }
+        out.push(b'"');
+        column.write(out, row, style);
+        out.push(b'"');
+    }
+
+    #[inline(never)]
+    fn nested(&self, out: &mut Vec<u8>, inner: &Inner<'_>, row: usize) {
+        match inner {
+            Inner::Row(fields, columns) => self.object(out, columns, row, |out, index| {
+                write_string(out, fields[index].name());
+                out.push(b':');
+            }),
+            Inner::Array(_, elements) => {
+                out.push(b'[');
+                for element in inner.places(row) {
+                    self.value(out, elements, element);
+                    out.push(b',');
                 }
+                close(out, b']');
+            }
+            Inner::Map(_, keys, values) => {
+                out.push(b'{');
+                for entry in inner.places(row) {
+                    self.value(out, keys, entry);
+                    out.push(b':');
+                    self.value(out, values, entry);
+                    out.push(b',');
+                }
+                close(out, b'}');
             }
         }
-        out.extend_from_slice(b"}\n");
     }
 }
 
-fn write_string(out: &mut Vec<u8>, text: &str) {
+/// Ends an object or array in which a comma follows every member.
+#[inline]
+pub(super) fn close(out: &mut Vec<u8>, bracket: u8) {
+    match out.last_mut() {
+        Some(last @ b',') => *last = bracket,
+        _ => out.push(bracket),
+    }
+}
+
+#[inline]
+pub(super) fn write_string(out: &mut Vec<u8>, text: &str) {
+    // A loop without an early exit is compiled to vector instructions.
+    let needs_escape = |found, byte: u8| found | (byte < b' ') | (byte == b'"') | (byte == b'\\');
+    if !text.bytes().fold(false, needs_escape) {
+        out.push(b'"');
+        out.extend_from_slice(text.as_bytes());
+        return out.push(b'"');
+    }
     // Strings always serialize, and writing to memory does not fail.
     if serde_json::to_writer(&mut *out, text).is_err() {
         out.extend_from_slice(b"null");

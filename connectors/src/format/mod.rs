@@ -1,8 +1,11 @@
-//! Text formats: from bytes to Arrow and back, by the options of a table. Pure; knows no files.
+//! Formats: from bytes to Arrow and back, by the options of a table. This file has the formats of text files, and
+//! [`message`] those of messages. All is pure but the client of the schema registry.
 
 mod advice;
+pub(crate) mod avro;
 mod column;
 mod columns;
+mod conform;
 mod csv_advice;
 mod csv_cuts;
 mod csv_fill;
@@ -18,6 +21,7 @@ mod digits;
 #[path = "../../../fuzz/src/formats.rs"]
 pub mod fuzz;
 mod json_layout;
+mod json_nested;
 mod json_object;
 mod json_options;
 mod json_read;
@@ -25,11 +29,15 @@ mod json_scan;
 mod json_value;
 mod json_write;
 mod layout;
+pub(crate) mod message;
+mod nested;
 mod plain;
+mod raw;
 mod text;
 pub(crate) mod time;
 
 pub(crate) use columns::check_schema;
+pub(crate) use conform::conform;
 pub(crate) use decimal::parse_decimal;
 pub(crate) use layout::{Beginning, HEAD_BYTES_MAX, Layout, Remark};
 pub(crate) use text::{Style, TextColumn};
@@ -44,30 +52,32 @@ use holdfast_dataflow::connector::ConnectorError;
 use json_options::JsonOptions;
 use json_read::JsonDecoder;
 use json_write::JsonEncoder;
+use raw::{RawDecoder, RawOptions};
 
-/// Options that only some formats have.
-const CSV_KEYS: [&str; 12] = [
-    "csv.field-delimiter",
-    "csv.disable-quote-character",
-    "csv.quote-character",
-    "csv.allow-comments",
-    "csv.ignore-parse-errors",
-    "csv.array-element-delimiter",
-    "csv.escape-character",
-    "csv.null-literal",
-    "csv.skip-header",
-    "csv.ignore-first-line",
-    "csv.write-bigdecimal-in-scientific-notation",
-    "format",
+/// Flink's formats whose records say what has changed.
+const CHANGE_FORMATS: [&str; 5] = [
+    "debezium-json",
+    "debezium-avro-confluent",
+    "canal-json",
+    "maxwell-json",
+    "ogg-json",
 ];
-const JSON_KEYS: [&str; 6] = [
-    "json.ignore-parse-errors",
-    "json.fail-on-missing-field",
-    "json.timestamp-format.standard",
-    "json.encode.ignore-null-fields",
-    "json.encode.decimal-as-plain-number",
-    "format",
-];
+
+/// The option `format`, which must be one of `names`.
+fn format_name(options: &Options<'_>, names: &[&'static str]) -> Result<&'static str, ConnectorError> {
+    let all = names.join(", ");
+    let name = options.required("format", &format!("one of {all}"))?;
+    if CHANGE_FORMATS
+        .iter()
+        .any(|known| name.eq_ignore_ascii_case(known))
+    {
+        let reason = format!(
+            "is not supported yet: it carries updates and deletions, and queries take new rows only. There are {all}"
+        );
+        return Err(options.wrong("format", &reason));
+    }
+    options.choice("format", names)
+}
 
 /// A table's format with its options.
 #[derive(Debug, Clone)]
@@ -76,25 +86,44 @@ pub(crate) enum Format {
     Csv(CsvOptions),
     /// JSON objects.
     Json(JsonOptions),
+    /// One column, as it is.
+    Raw(RawOptions),
 }
 
 /// The option keys that a table of this format may have.
 pub(crate) fn keys_of(table: &holdfast_dataflow::graph::TableSpec) -> Vec<&'static str> {
-    match table.options.get("format").map(|f| f.trim().to_ascii_lowercase()) {
-        Some(format) if format == "json" => JSON_KEYS.to_vec(),
-        Some(format) if format == "csv" => CSV_KEYS.to_vec(),
-        _ => CSV_KEYS.iter().chain(&JSON_KEYS).copied().collect(),
-    }
+    let format = table.options.get("format").map(|f| f.trim().to_ascii_lowercase());
+    let mut keys = match format.as_deref() {
+        Some("csv") => csv_options::KEYS.to_vec(),
+        Some("json") => json_options::KEYS.to_vec(),
+        Some("raw") => raw::KEYS.to_vec(),
+        _ => [csv_options::KEYS, json_options::KEYS, raw::KEYS].concat(),
+    };
+    keys.push("format");
+    keys
 }
 
 impl Format {
-    /// From the options `format`, `csv.*` and `json.*`.
+    /// From the options `format`, `csv.*`, `json.*` and `raw.*`.
     pub(crate) fn new(options: &Options<'_>) -> Result<Self, ConnectorError> {
-        options.required("format", "csv or json")?;
-        match options.choice("format", &["csv", "json"])? {
+        match format_name(options, &["csv", "json", "raw", "avro", "parquet"])? {
             "csv" => Ok(Self::Csv(CsvOptions::new(options)?)),
-            _ => Ok(Self::Json(JsonOptions::new(options)?)),
+            "json" => Ok(Self::Json(JsonOptions::new(options)?)),
+            "raw" => Ok(Self::Raw(RawOptions::of_lines(options)?)),
+            _ => Err(options.wrong("format", "is no format of texts, as csv, json and raw are")),
         }
+    }
+
+    /// Refuses columns that the format cannot hold.
+    pub(crate) fn check(&self, table: &str, schema: &Schema) -> Result<(), ConnectorError> {
+        check_schema(table, schema)?;
+        let mut fields = schema.fields().iter();
+        let checked = match self {
+            Self::Csv(_) => fields.try_for_each(|field| nested::check_for_csv(field)),
+            Self::Json(_) => fields.try_for_each(|field| nested::check_text_keys(field, "JSON")),
+            Self::Raw(raw) => raw.check(schema),
+        };
+        checked.map_err(|reason| ConnectorError::Definition(format!("table '{table}': {reason}")))
     }
 
     /// The usual ending of a file's name.
@@ -102,14 +131,16 @@ impl Format {
         match self {
             Self::Csv(_) => "csv",
             Self::Json(_) => "json",
+            Self::Raw(_) => "txt",
         }
     }
 
-    /// A decoder for a schema that [`check_schema`] has accepted. The `unread` columns, by their places, are NULL throughout.
+    /// A decoder for a schema that [`Self::check`] has accepted. The `unread` columns, by their places, are NULL throughout.
     pub(crate) fn decoder(&self, schema: &SchemaRef, unread: &[usize]) -> Decoder {
         match self {
             Self::Csv(options) => Decoder::Csv(CsvDecoder::new(schema, unread, options.clone())),
             Self::Json(options) => Decoder::Json(JsonDecoder::new(schema, unread, options.clone())),
+            Self::Raw(options) => Decoder::Raw(RawDecoder::new(schema, unread, options.clone())),
         }
     }
 
@@ -118,6 +149,7 @@ impl Format {
         match self {
             Self::Csv(options) => Encoder::Csv(CsvEncoder::new(options.clone())),
             Self::Json(options) => Encoder::Json(JsonEncoder::new(options.clone())),
+            Self::Raw(options) => Encoder::Raw(options.clone()),
         }
     }
 }
@@ -145,6 +177,7 @@ pub(crate) struct Decoded {
 pub(crate) enum Decoder {
     Csv(CsvDecoder),
     Json(JsonDecoder),
+    Raw(RawDecoder),
 }
 
 impl Decoder {
@@ -160,6 +193,7 @@ impl Decoder {
         match self {
             Self::Csv(csv) => csv.decode(input, at_end, first_line, max_rows),
             Self::Json(json) => json.decode(input, at_end, first_line, max_rows),
+            Self::Raw(raw) => raw.lines(input, at_end, first_line, max_rows),
         }
     }
 
@@ -169,6 +203,7 @@ impl Decoder {
         match self {
             Self::Csv(csv) => csv.beginning(head, at_end),
             Self::Json(json) => Ok(json.beginning(head, at_end)),
+            Self::Raw(_) => Ok(Some(Beginning::default())),
         }
     }
 
@@ -177,6 +212,7 @@ impl Decoder {
         match self {
             Self::Csv(csv) => csv.use_layout(layout),
             Self::Json(json) => json.use_layout(layout),
+            Self::Raw(_) => {}
         }
     }
 
@@ -185,6 +221,7 @@ impl Decoder {
         match self {
             Self::Csv(csv) => csv.remarks(),
             Self::Json(json) => json.remarks(),
+            Self::Raw(raw) => raw.columns.remarks(),
         }
     }
 
@@ -192,7 +229,7 @@ impl Decoder {
     pub(crate) fn drop_line(&mut self, input: &[u8]) -> Option<Decoded> {
         match self {
             Self::Csv(csv) => csv.drop_line(input),
-            Self::Json(_) => None,
+            Self::Json(_) | Self::Raw(_) => None,
         }
     }
 
@@ -201,6 +238,7 @@ impl Decoder {
         match self {
             Self::Csv(csv) => csv.rows(),
             Self::Json(json) => json.rows(),
+            Self::Raw(raw) => raw.columns.rows(),
         }
     }
 
@@ -209,6 +247,7 @@ impl Decoder {
         match self {
             Self::Csv(csv) => csv.flush(),
             Self::Json(json) => json.flush(),
+            Self::Raw(raw) => raw.columns.finish(),
         }
     }
 }
@@ -217,6 +256,7 @@ impl Decoder {
 pub(crate) enum Encoder {
     Csv(CsvEncoder),
     Json(JsonEncoder),
+    Raw(RawOptions),
 }
 
 impl Encoder {
@@ -224,7 +264,7 @@ impl Encoder {
     pub(crate) fn header(&self, out: &mut Vec<u8>, schema: &Schema) -> Result<(), ConnectorError> {
         match self {
             Self::Csv(csv) => csv.header(out, schema),
-            Self::Json(_) => Ok(()),
+            Self::Json(_) | Self::Raw(_) => Ok(()),
         }
     }
 
@@ -236,8 +276,8 @@ impl Encoder {
     /// The batch's column names as they stand in every row, if the format repeats them.
     pub(crate) fn names(&self, rows: &RecordBatch) -> Vec<Vec<u8>> {
         match self {
-            Self::Csv(_) => Vec::new(),
-            Self::Json(json) => json.names(rows),
+            Self::Csv(_) | Self::Raw(_) => Vec::new(),
+            Self::Json(json) => json.names(rows.schema_ref()),
         }
     }
 
@@ -250,12 +290,12 @@ impl Encoder {
         row: usize,
     ) -> Result<(), ConnectorError> {
         match self {
-            Self::Csv(csv) => csv.row(out, columns, row),
-            Self::Json(json) => {
-                json.row(out, columns, names, row);
-                Ok(())
-            }
+            Self::Csv(csv) => csv.row(out, columns, row)?,
+            Self::Json(json) => json.row(out, columns, names, row),
+            Self::Raw(raw) => raw.line(out, &columns[0], row)?,
         }
+        out.push(b'\n');
+        Ok(())
     }
 }
 

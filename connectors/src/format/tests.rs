@@ -367,7 +367,7 @@ fn options_that_do_not_do_are_refused() {
     for (key, value, text) in [
         ("csv.field-delimiter", "ab", "one ASCII character"),
         ("csv.field-delimiter", "\"", "also the quote"),
-        ("csv.array-element-delimiter", ";", "not supported"),
+        ("csv.array-element-delimiter", "", "must not be empty"),
         ("csv.ignore-parse-errors", "maybe", "Boolean"),
         (
             "csv.ignore-parse-error",

@@ -3,8 +3,9 @@
 
 use super::time;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, BooleanArray, PrimitiveArray, StringArray};
+use arrow::buffer::NullBuffer;
 use arrow::datatypes::{
-    DataType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type,
+    DataType, Date32Type, Decimal128Type, Fields, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type,
     Int64Type, Time32MillisecondType, Time32SecondType, Time64MicrosecondType, Time64NanosecondType,
     TimeUnit, TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType,
     TimestampSecondType,
@@ -12,6 +13,7 @@ use arrow::datatypes::{
 use base64::Engine as _;
 use holdfast_dataflow::connector::ConnectorError;
 use std::io::Write as _;
+use std::ops::Range;
 
 /// Where texts differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,11 +29,80 @@ pub(crate) enum Style {
 
 /// One column of a batch, ready to be written.
 pub(crate) struct TextColumn<'a> {
-    values: Values<'a>,
-    array: &'a dyn Array,
+    pub(super) values: Values<'a>,
+    nulls: Option<&'a NullBuffer>,
 }
 
-enum Values<'a> {
+/// The columns within a nested one. Arrays and maps have the offsets of their rows' members.
+pub(super) enum Inner<'a> {
+    Row(&'a Fields, Vec<TextColumn<'a>>),
+    Array(&'a [i32], TextColumn<'a>),
+    Map(&'a [i32], TextColumn<'a>, TextColumn<'a>),
+}
+
+impl<'a> Inner<'a> {
+    fn new(array: &'a ArrayRef) -> Result<Self, ConnectorError> {
+        if let Some(list) = array.as_list_opt::<i32>() {
+            return Ok(Self::Array(list.value_offsets(), TextColumn::new(list.values())?));
+        }
+        if let Some(map) = array.as_map_opt() {
+            let (keys, values) = (TextColumn::new(map.keys())?, TextColumn::new(map.values())?);
+            return Ok(Self::Map(map.value_offsets(), keys, values));
+        }
+        let row = array.as_struct();
+        let columns = row.columns().iter().map(TextColumn::new);
+        Ok(Self::Row(row.fields(), columns.collect::<Result<_, _>>()?))
+    }
+
+    /// The places of a row's fields, elements or entries.
+    pub(super) fn places(&self, row: usize) -> Range<usize> {
+        match self {
+            Self::Row(fields, _) => 0..fields.len(),
+            Self::Array(offsets, _) | Self::Map(offsets, ..) => {
+                offsets[row] as usize..offsets[row + 1] as usize
+            }
+        }
+    }
+
+    /// Appends a row's members with `between` between them.
+    pub(super) fn join(&self, out: &mut Vec<u8>, row: usize, style: Style, between: &[u8], null: &[u8]) {
+        let member = |out: &mut Vec<u8>, column: &TextColumn<'_>, row| match column.is_null(row) {
+            true => out.extend_from_slice(null),
+            false => column.write(out, row, style),
+        };
+        for (count, place) in self.places(row).enumerate() {
+            if count > 0 {
+                out.extend_from_slice(between);
+            }
+            match self {
+                Self::Row(_, columns) => member(out, &columns[place], row),
+                Self::Array(_, elements) => member(out, elements, place),
+                Self::Map(_, keys, values) => {
+                    member(out, keys, place);
+                    out.push(b'=');
+                    member(out, values, place);
+                }
+            }
+        }
+    }
+
+    /// As Flink's `print` has it in [`Style::Java`], and as its cast to a string otherwise.
+    #[inline(never)]
+    fn write(&self, out: &mut Vec<u8>, row: usize, style: Style) {
+        let (open, close) = match self {
+            Self::Row(..) if style == Style::Java => ("+I[", b']'),
+            Self::Row(..) => ("(", b')'),
+            Self::Array(..) => ("[", b']'),
+            Self::Map(..) => ("{", b'}'),
+        };
+        let null = if style == Style::Java { b"null" } else { b"NULL" };
+        out.extend_from_slice(open.as_bytes());
+        self.join(out, row, style, b", ", null);
+        out.push(close);
+    }
+}
+
+pub(super) enum Values<'a> {
     Bool(&'a BooleanArray),
     I8(&'a PrimitiveArray<Int8Type>),
     I16(&'a PrimitiveArray<Int16Type>),
@@ -46,6 +117,7 @@ enum Values<'a> {
     Time32(&'a [i32], TimeUnit),
     Time64(&'a [i64], TimeUnit),
     Timestamp(&'a [i64], TimeUnit, bool),
+    Nested(Box<Inner<'a>>),
 }
 
 /// How a value is quoted in JSON.
@@ -88,6 +160,7 @@ impl<'a> TextColumn<'a> {
             ),
             D::Time64(unit) => Values::Time64(array.as_primitive::<Time64NanosecondType>().values(), *unit),
             D::Timestamp(unit, zone) => Values::Timestamp(timestamps(array, *unit), *unit, zone.is_some()),
+            D::Struct(_) | D::List(_) | D::Map(..) => Values::Nested(Box::new(Inner::new(array)?)),
             other => {
                 return Err(ConnectorError::Definition(format!(
                     "columns of type {other} cannot be written as text"
@@ -96,18 +169,25 @@ impl<'a> TextColumn<'a> {
         };
         Ok(Self {
             values,
-            array: array.as_ref(),
+            nulls: array.nulls(),
         })
     }
 
     pub(crate) fn is_null(&self, row: usize) -> bool {
-        self.array.is_null(row)
+        self.nulls.is_some_and(|nulls| nulls.is_null(row))
+    }
+
+    pub(super) fn inner(&self) -> Option<&Inner<'a>> {
+        match &self.values {
+            Values::Nested(inner) => Some(inner),
+            _ => None,
+        }
     }
 
     /// How JSON quotes the value.
     pub(crate) fn kind(&self, row: usize) -> Kind {
         match &self.values {
-            Values::Text(_) => Kind::Text,
+            Values::Text(_) | Values::Nested(_) => Kind::Text,
             Values::F32(a) if !a.value(row).is_finite() => Kind::PlainText,
             Values::F64(a) if !a.value(row).is_finite() => Kind::PlainText,
             Values::Bool(_)
@@ -138,8 +218,8 @@ impl<'a> TextColumn<'a> {
             Values::I16(a) => write_integer(out, i64::from(a.value(row))),
             Values::I32(a) => write_integer(out, i64::from(a.value(row))),
             Values::I64(a) => write_integer(out, a.value(row)),
-            Values::F32(a) => write_float(out, &format!("{:e}", a.value(row)), f64::from(a.value(row))),
-            Values::F64(a) => write_float(out, &format!("{:e}", a.value(row)), a.value(row)),
+            Values::F32(a) => write_float(out, a.value(row)),
+            Values::F64(a) => write_float(out, a.value(row)),
             Values::Decimal(a, scale) => write_decimal(out, a.value(row), *scale),
             Values::Text(a) => out.extend_from_slice(a.value(row).as_bytes()),
             Values::Bytes(a) => write_bytes(out, a.value(row), style),
@@ -147,6 +227,7 @@ impl<'a> TextColumn<'a> {
             Values::Time32(v, unit) => write_time(out, i64::from(v[row]), *unit, style),
             Values::Time64(v, unit) => write_time(out, v[row], *unit, style),
             Values::Timestamp(v, unit, zoned) => write_timestamp(out, v[row], *unit, *zoned, style),
+            Values::Nested(inner) => inner.write(out, row, style),
         }
     }
 }
@@ -165,76 +246,45 @@ fn write_integer(out: &mut Vec<u8>, value: i64) {
     out.extend_from_slice(lexical_core::write(value, &mut buffer));
 }
 
-/// `scientific` is Rust's shortest form like `-1.25e-7`; Java writes plain digits between 1e-3 and 1e7.
-fn write_float(out: &mut Vec<u8>, scientific: &str, value: f64) {
-    if !value.is_finite() {
-        let text: &[u8] = if value.is_nan() {
-            b"NaN"
-        } else if value > 0.0 {
-            b"Infinity"
-        } else {
-            b"-Infinity"
-        };
-        out.extend_from_slice(text);
-        return;
+/// Java writes plain digits from 1e-3 up to 1e7, and `1.0E7` beyond.
+pub(super) fn write_float<F: lexical_core::ToLexical + std::fmt::LowerExp + Into<f64>>(
+    out: &mut Vec<u8>,
+    value: F,
+) {
+    let wide: f64 = value.into();
+    if (1e-3..1e7).contains(&wide.abs()) {
+        let mut buffer = [0u8; lexical_core::BUFFER_SIZE];
+        return out.extend_from_slice(lexical_core::write(value, &mut buffer));
     }
-    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((scientific, "0"));
-    let exponent: i32 = exponent.parse().unwrap_or(0);
-    let mantissa = match mantissa.strip_prefix('-') {
-        Some(rest) => {
+    if wide.is_nan() {
+        return out.extend_from_slice(b"NaN");
+    }
+    if wide == 0.0 || wide.is_infinite() {
+        if wide.is_sign_negative() {
             out.push(b'-');
-            rest
         }
-        None => mantissa,
-    };
-    let digits: Vec<u8> = mantissa.bytes().filter(u8::is_ascii_digit).collect();
-    if value == 0.0 {
-        out.extend_from_slice(b"0.0");
-    } else if (-3..7).contains(&exponent) {
-        write_plain(out, &digits, exponent);
-    } else {
-        out.push(digits[0]);
-        out.push(b'.');
-        out.extend_from_slice(if digits.len() > 1 { &digits[1..] } else { b"0" });
-        let _ = write!(out, "E{exponent}");
+        return out.extend_from_slice(if wide == 0.0 { b"0.0" } else { b"Infinity" });
     }
-}
-
-fn write_plain(out: &mut Vec<u8>, digits: &[u8], exponent: i32) {
-    let whole = usize::try_from(exponent + 1).unwrap_or(0);
-    if whole == 0 {
-        out.extend_from_slice(b"0.");
-        let zeros = usize::try_from(-exponent - 1).unwrap_or(0);
-        out.resize(out.len() + zeros, b'0');
-        out.extend_from_slice(digits);
-        return;
-    }
-    let head = whole.min(digits.len());
-    out.extend_from_slice(&digits[..head]);
-    out.resize(out.len() + whole - head, b'0');
-    out.push(b'.');
-    out.extend_from_slice(if digits.len() > whole {
-        &digits[whole..]
-    } else {
-        b"0"
-    });
+    let scientific = format!("{value:e}");
+    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
+    let fraction = if mantissa.contains('.') { "" } else { ".0" };
+    let _ = write!(out, "{mantissa}{fraction}E{exponent}");
 }
 
 fn write_decimal(out: &mut Vec<u8>, value: i128, scale: u32) {
-    let digits = value.unsigned_abs().to_string();
+    let mut buffer = [0u8; lexical_core::BUFFER_SIZE];
+    let digits = lexical_core::write(value.unsigned_abs(), &mut buffer);
     let scale = scale as usize;
+    let (whole, fraction) = digits.split_at(digits.len().saturating_sub(scale));
     if value < 0 {
         out.push(b'-');
     }
-    if scale == 0 {
-        out.extend_from_slice(digits.as_bytes());
-        return;
+    out.extend_from_slice(if whole.is_empty() { b"0" } else { whole });
+    if scale > 0 {
+        out.push(b'.');
+        out.resize(out.len() + scale - fraction.len(), b'0');
+        out.extend_from_slice(fraction);
     }
-    let padded = format!("{digits:0>width$}", width = scale + 1);
-    let (whole, fraction) = padded.split_at(padded.len() - scale);
-    out.extend_from_slice(whole.as_bytes());
-    out.push(b'.');
-    out.extend_from_slice(fraction.as_bytes());
 }
 
 fn write_bytes(out: &mut Vec<u8>, value: &[u8], style: Style) {
@@ -289,7 +339,7 @@ mod tests {
 
     fn float(value: f64) -> String {
         let mut out = Vec::new();
-        write_float(&mut out, &format!("{value:e}"), value);
+        write_float(&mut out, value);
         String::from_utf8(out).unwrap()
     }
 

@@ -160,37 +160,51 @@ pub(crate) fn from_unit(value: i64, unit: TimeUnit) -> (i64, u32) {
     (value.div_euclid(per_second), u32::try_from(fraction).unwrap_or(0))
 }
 
-fn push_digits(out: &mut Vec<u8>, value: u32, width: usize) {
-    let mut place = 10u32.pow(u32::try_from(width).unwrap_or(1) - 1);
-    while place > 0 {
-        out.push(b'0' + u8::try_from(value / place % 10).unwrap_or(0));
-        place /= 10;
+/// A time in another unit, as [`to_unit`] has it.
+pub(super) fn convert(value: i64, from: TimeUnit, to: TimeUnit) -> Option<i64> {
+    if from == to {
+        return Some(value);
     }
+    let (seconds, nanos) = from_unit(value, from);
+    to_unit(seconds, nanos, to)
+}
+
+#[inline]
+fn push_digits<const WIDTH: usize>(out: &mut Vec<u8>, mut value: u32) {
+    let mut digits = [b'0'; WIDTH];
+    for digit in digits.iter_mut().rev() {
+        *digit += (value % 10) as u8;
+        value /= 10;
+    }
+    out.extend_from_slice(&digits);
 }
 
 /// Writes `yyyy-MM-dd`.
 pub(crate) fn write_date(out: &mut Vec<u8>, days: i64) {
     let (year, month, day) = civil_from_days(days);
     match u32::try_from(year) {
-        Ok(year) if year <= 9999 => push_digits(out, year, 4),
+        Ok(year) if year <= 9999 => push_digits::<4>(out, year),
         _ => out.extend_from_slice(year.to_string().as_bytes()),
     }
     out.push(b'-');
-    push_digits(out, month, 2);
+    push_digits::<2>(out, month);
     out.push(b'-');
-    push_digits(out, day, 2);
+    push_digits::<2>(out, day);
 }
 
 /// Writes `HH:mm:ss[.f]` without trailing zeros.
 pub(crate) fn write_time(out: &mut Vec<u8>, seconds_of_day: u32, nanos: u32) {
-    push_digits(out, seconds_of_day / 3600, 2);
+    push_digits::<2>(out, seconds_of_day / 3600);
     out.push(b':');
-    push_digits(out, seconds_of_day / 60 % 60, 2);
+    push_digits::<2>(out, seconds_of_day / 60 % 60);
     out.push(b':');
-    push_digits(out, seconds_of_day % 60, 2);
+    push_digits::<2>(out, seconds_of_day % 60);
     if nanos > 0 {
         out.push(b'.');
-        push_digits(out, nanos, 9);
+        match nanos % 1_000_000 {
+            0 => push_digits::<3>(out, nanos / 1_000_000),
+            _ => push_digits::<9>(out, nanos),
+        }
         while out.last() == Some(&b'0') {
             out.pop();
         }
