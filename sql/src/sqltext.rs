@@ -3,6 +3,7 @@
 
 use crate::functions::Native;
 use crate::types;
+use arrow::array::ArrayRef;
 use datafusion_common::ScalarValue;
 use datafusion_expr::expr::{AggregateFunction, Case, InList};
 use datafusion_expr::{Expr, Operator};
@@ -154,6 +155,12 @@ pub(crate) fn native(function: &Native, args: &[Expr]) -> String {
             let all: Vec<String> = args.iter().map(text).collect();
             format!("({})", all.join(&format!(" {} ", function.name)))
         }
+        (".", [row]) => format!("{}.{}", text(row), identifier(fixed)),
+        ("[]", [of, index]) => format!("{}[{}]", text(of), text(index)),
+        ("ARRAY" | "MAP", _) => format!("{}[{}]", function.name, list(args)),
+        ("IS NOT DISTINCT FROM", [left, right]) => {
+            format!("({} {} {})", text(left), function.name, text(right))
+        }
         ("-", [value]) => format!("(- {})", text(value)),
         ("IN", [value, items @ ..]) => format!("{} IN ({})", text(value), list(items)),
         _ if fixed.is_empty() => format!("{}({})", function.name, list(args)),
@@ -175,10 +182,28 @@ fn literal(value: &ScalarValue) -> String {
         ScalarValue::Decimal128(Some(v), _, scale) => decimal(*v, *scale),
         ScalarValue::Float32(Some(x)) => format!("{x:e}"),
         ScalarValue::Float64(Some(x)) => format!("{x:e}"),
+        ScalarValue::Struct(row) => format!("ROW({})", literals(row.columns())),
+        ScalarValue::List(list) => format!("ARRAY[{}]", literals(&[list.value(0)])),
+        ScalarValue::Map(map) => format!("MAP[{}]", literals(map.value(0).columns())),
         ScalarValue::Date32(_) | ScalarValue::Time32Millisecond(_) => temporal(value),
         other if types::is_temporal(&other.data_type()) => temporal(other),
         other => other.to_string(),
     }
+}
+
+/// The values of columns, row by row.
+fn literals(columns: &[ArrayRef]) -> String {
+    let rows = 0..columns.first().map_or(0, |column| column.len());
+    let values = rows.flat_map(|row| {
+        columns
+            .iter()
+            .map(move |column| ScalarValue::try_from_array(column, row))
+    });
+    values
+        .flatten()
+        .map(|value| literal(&value))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 fn decimal(value: i128, scale: i8) -> String {

@@ -3,12 +3,20 @@
 
 use crate::error::{PlanError, Pos, Result};
 use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
-use sqlparser::ast::{self, CharacterLength, ExactNumberInfo};
+use holdfast_dataflow::nested;
+use sqlparser::ast::{self, ArrayElemTypeDef, CharacterLength, ExactNumberInfo};
+use std::collections::HashSet;
 
 /// The largest precision of a decimal.
 pub(crate) const DECIMAL_MAX: u8 = 38;
 
-/// The time zone of every TIMESTAMP_LTZ.
+/// Levels of ROW, ARRAY and MAP inside of each other. Whatever handles a value calls itself for each, on a worker's stack.
+pub(crate) const NESTING_MAX: usize = 32;
+
+/// Types inside of one type. `ROW(r, r)` doubles them with every view.
+const INNER_TYPES_MAX: usize = 1 << 16;
+
+/// What marks a TIMESTAMP_LTZ in Arrow, whatever the job's time zone is.
 pub(crate) const UTC: &str = "UTC";
 
 /// A declared type.
@@ -19,13 +27,15 @@ pub(crate) struct SqlType {
     pub length: Option<Length>,
 }
 
-/// What CHAR(n) and VARCHAR(n) ask of a CAST.
+/// What CHAR(n), VARCHAR(n) and TIMESTAMP(p) ask of a CAST.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Length {
     /// Cut and filled with blanks.
     Fixed(u64),
     /// Cut.
     Max(u64),
+    /// Fewer digits of a second than the Arrow type has.
+    Digits(u64),
 }
 
 impl SqlType {
@@ -42,16 +52,9 @@ impl SqlType {
 pub(crate) fn timestamp(precision: u64, local: bool, pos: Pos) -> Result<SqlType> {
     let unit = match precision {
         0 => TimeUnit::Second,
-        3 => TimeUnit::Millisecond,
-        6 => TimeUnit::Microsecond,
-        9 => TimeUnit::Nanosecond,
-        1..=8 => {
-            return Err(PlanError::unsupported(
-                pos,
-                &format!("a timestamp of precision {precision}"),
-                "use 0, 3, 6 or 9",
-            ));
-        }
+        1..=3 => TimeUnit::Millisecond,
+        4..=6 => TimeUnit::Microsecond,
+        7..=9 => TimeUnit::Nanosecond,
         _ => {
             return Err(PlanError::new(
                 pos,
@@ -59,10 +62,10 @@ pub(crate) fn timestamp(precision: u64, local: bool, pos: Pos) -> Result<SqlType
             ));
         }
     };
-    Ok(SqlType::plain(DataType::Timestamp(
-        unit,
-        local.then(|| UTC.into()),
-    )))
+    Ok(SqlType {
+        length: (!precision.is_multiple_of(3)).then_some(Length::Digits(precision)),
+        ..SqlType::plain(DataType::Timestamp(unit, local.then(|| UTC.into())))
+    })
 }
 
 /// The Arrow form of a type that the parser read.
@@ -75,7 +78,7 @@ pub(crate) fn from_ast(ty: &ast::DataType, pos: Pos) -> Result<SqlType> {
         T::SmallInt(None) => plain(DataType::Int16),
         T::Int(None) | T::Integer(None) => plain(DataType::Int32),
         T::BigInt(None) => plain(DataType::Int64),
-        T::Float(ExactNumberInfo::None) => plain(DataType::Float32),
+        T::Float(ExactNumberInfo::None) | T::Real => plain(DataType::Float32),
         T::Double(ExactNumberInfo::None) | T::DoublePrecision => plain(DataType::Float64),
         T::Decimal(info) | T::Dec(info) | T::Numeric(info) => decimal(*info, pos).map(SqlType::plain),
         T::String(None) => plain(DataType::Utf8),
@@ -86,11 +89,11 @@ pub(crate) fn from_ast(ty: &ast::DataType, pos: Pos) -> Result<SqlType> {
         T::Bytes(None) | T::Binary(_) | T::Varbinary(_) => plain(DataType::Binary),
         T::Date => plain(DataType::Date32),
         T::Time(precision, ast::TimezoneInfo::None | ast::TimezoneInfo::WithoutTimeZone) => {
-            if precision.unwrap_or(0) > 3 {
-                return Err(PlanError::unsupported(
+            // Flink keeps milliseconds, too, whatever is declared.
+            if let Some(digits @ 10..) = precision {
+                return Err(PlanError::new(
                     pos,
-                    "TIME with a precision above 3",
-                    "use TIME(3)",
+                    format!("the precision of a TIME is 0 to 9, not {digits}"),
                 ));
             }
             plain(DataType::Time32(TimeUnit::Millisecond))
@@ -111,14 +114,90 @@ pub(crate) fn from_ast(ty: &ast::DataType, pos: Pos) -> Result<SqlType> {
             };
             timestamp(precision, true, pos)
         }
+        T::Array(ArrayElemTypeDef::AngleBracket(element)) => {
+            sized(nested::array(from_ast(element, pos)?.data), pos)
+        }
+        T::Map(key, value) => sized(
+            nested::map(from_ast(key, pos)?.data, from_ast(value, pos)?.data),
+            pos,
+        ),
+        T::Struct(fields, _) => sized(row(fields, pos)?, pos),
         other => Err(PlanError::new(
             pos,
             format!(
                 "unknown or unsupported type {other}; the types are BOOLEAN, TINYINT, SMALLINT, INT, BIGINT, FLOAT, \
-                 DOUBLE, DECIMAL(p, s), CHAR(n), VARCHAR(n), STRING, BYTES, DATE, TIME, TIMESTAMP(p) and TIMESTAMP_LTZ(p)"
+                 DOUBLE, DECIMAL(p, s), CHAR(n), VARCHAR(n), STRING, BYTES, DATE, TIME, TIMESTAMP(p), TIMESTAMP_LTZ(p), \
+                 ARRAY<t>, MAP<k, v> and ROW<name t, ...>"
             ),
         )),
     }
+}
+
+fn row(fields: &[ast::StructField], pos: Pos) -> Result<DataType> {
+    let (mut seen, mut bound) = (HashSet::new(), Vec::new());
+    for field in fields {
+        let name = field
+            .field_name
+            .as_ref()
+            .ok_or_else(|| PlanError::new(pos, "a field of a ROW needs a name"))?;
+        let pos = pos.ident(name);
+        if !seen.insert(&name.value) {
+            return Err(PlanError::new(
+                pos,
+                format!("the field '{}' is defined twice", name.value),
+            ));
+        }
+        bound.push((&name.value, from_ast(&field.field_type, pos)?.data));
+    }
+    Ok(nested::row(bound))
+}
+
+fn sized(ty: DataType, pos: Pos) -> Result<SqlType> {
+    check_size(&ty, pos).map(|()| SqlType::plain(ty))
+}
+
+/// Refuses a type that is nested too deeply or has too many fields.
+pub(crate) fn check_size(ty: &DataType, pos: Pos) -> Result<()> {
+    let (mut open, mut count) = (vec![(ty, 0)], 0);
+    while let Some((ty, depth)) = open.pop() {
+        count += 1;
+        if depth > NESTING_MAX || count > INNER_TYPES_MAX {
+            return Err(PlanError::new(
+                pos,
+                format!("a type has at most {NESTING_MAX} levels and {INNER_TYPES_MAX} fields"),
+            ));
+        }
+        open.extend(inner(ty).into_iter().map(|ty| (ty, depth + 1)));
+    }
+    Ok(())
+}
+
+/// The types directly inside of a ROW, ARRAY or MAP.
+fn inner(ty: &DataType) -> Vec<&DataType> {
+    match ty {
+        DataType::Struct(fields) => fields.iter().map(|field| field.data_type()).collect(),
+        DataType::List(element) => vec![element.data_type()],
+        _ => nested::map_types(ty).map_or(Vec::new(), |(key, value)| vec![key, value]),
+    }
+}
+
+/// The inner types place by place, if both are ARRAYs, MAPs, or ROWs of as many fields.
+fn inner_pairs<'t>(a: &'t DataType, b: &'t DataType) -> Option<Vec<(&'t DataType, &'t DataType)>> {
+    let (left, right) = (inner(a), inner(b));
+    let alike =
+        a.is_nested() && std::mem::discriminant(a) == std::mem::discriminant(b) && left.len() == right.len();
+    alike.then(|| left.into_iter().zip(right).collect())
+}
+
+/// A ROW keeps the names of the first.
+fn common_nested(a: &DataType, b: &DataType) -> Option<DataType> {
+    let inner = inner_pairs(a, b)?.into_iter().map(|(a, b)| common(a, b));
+    let mut inner = inner.collect::<Option<Vec<_>>>()?.into_iter();
+    Some(match a {
+        DataType::Struct(fields) => nested::row(fields.iter().map(|field| field.name()).zip(inner)),
+        DataType::List(_) => nested::array(inner.next()?),
+        _ => nested::map(inner.next()?, inner.next()?),
+    })
 }
 
 fn decimal(info: ExactNumberInfo, pos: Pos) -> Result<DataType> {
@@ -199,6 +278,17 @@ pub fn name(ty: &DataType) -> String {
             format!("{kind}({})", precision(*unit))
         }
         DataType::Interval(_) => "INTERVAL".into(),
+        DataType::List(element) => format!("ARRAY<{}>", name(element.data_type())),
+        DataType::Map(..) => format!(
+            "MAP<{}>",
+            inner(ty).into_iter().map(name).collect::<Vec<_>>().join(", ")
+        ),
+        DataType::Struct(fields) => {
+            let fields = fields
+                .iter()
+                .map(|f| format!("`{}` {}", f.name().replace('`', "``"), name(f.data_type())));
+            format!("ROW<{}>", fields.collect::<Vec<_>>().join(", "))
+        }
         other => other.to_string(),
     }
 }
@@ -284,7 +374,7 @@ pub(crate) fn common(a: &DataType, b: &DataType) -> Option<DataType> {
         }
         (DataType::Date32, ts @ DataType::Timestamp(..))
         | (ts @ DataType::Timestamp(..), DataType::Date32) => Some(ts.clone()),
-        _ => None,
+        _ => common_nested(a, b),
     }
 }
 
@@ -321,7 +411,7 @@ pub(crate) fn implicit(from: &DataType, to: &DataType) -> bool {
         DataType::Float32 => is_numeric(from) && *from != DataType::Float64,
         DataType::Date32 | DataType::Time32(_) => matches!(from, DataType::Timestamp(_, None)),
         DataType::Timestamp(..) => matches!(from, DataType::Timestamp(..)),
-        _ => false,
+        _ => inner_pairs(from, to).is_some_and(|pairs| pairs.iter().all(|(from, to)| implicit(from, to))),
     }
 }
 
@@ -333,13 +423,15 @@ pub(crate) fn castable(from: &DataType, to: &DataType) -> bool {
     match (from, to) {
         (DataType::Interval(_), _) | (_, DataType::Interval(_)) => false,
         (_, DataType::Utf8) => true,
+        _ if from.is_nested() || to.is_nested() => {
+            inner_pairs(from, to).is_some_and(|pairs| pairs.iter().all(|(from, to)| castable(from, to)))
+        }
         (DataType::Utf8, _) => true,
         (DataType::Binary, _) | (_, DataType::Binary) => false,
         (DataType::Boolean, to) => is_numeric(to),
         (from, DataType::Boolean) => is_numeric(from),
         (DataType::Timestamp(..), to) => is_temporal(to),
-        (DataType::Date32, to) => matches!(to, DataType::Timestamp(..)),
-        (DataType::Time32(_), _) => false,
+        (DataType::Date32 | DataType::Time32(_), to) => matches!(to, DataType::Timestamp(..)),
         (from, to) => is_numeric(from) && is_numeric(to),
     }
 }

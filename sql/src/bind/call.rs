@@ -1,8 +1,8 @@
 //! Function calls: Flink's names, argument types and result types.
 
 use super::expr::Scope;
-use super::special::{self, Dispatched};
-use super::{Typed, aggregate, operator};
+use super::special;
+use super::{Typed, aggregate, collection, nested, operator};
 use crate::error::{PlanError, Pos, Result, did_you_mean};
 use crate::functions::java_time::{Formatter, Pattern};
 use crate::functions::{self, Arg, Def, Native, pattern};
@@ -132,9 +132,13 @@ pub(crate) fn function(scope: &Scope<'_>, call: &ast::Function) -> Result<Typed>
         return special::with_unit(scope, &name, &list.args);
     }
     let args = arguments(scope, &name, &call.args)?;
-    match special::dispatch(&name, args, pos)? {
-        Dispatched::Bound(bound) => Ok(bound),
-        Dispatched::Plain(args) => plain(scope, &name, args),
+    match name.as_str() {
+        "ROW" => nested::row(args, pos),
+        "ARRAY" => nested::array(args, pos),
+        "MAP" => nested::map(args, pos),
+        name if special::NAMES.contains(&name) => special::bind(name, args, pos),
+        name if collection::names().any(|known| known == name) => collection::bind(name, args, pos),
+        name => plain(scope, name, args),
     }
 }
 

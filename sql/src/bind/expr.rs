@@ -1,7 +1,7 @@
 //! Binds expressions: resolves columns, and hands operators, constants and calls to their files.
 
 use super::query::UNNAMED;
-use super::{Typed, call, literal, operator, size, special};
+use super::{Typed, call, literal, nested, operator, size, special};
 use crate::error::{PlanError, Pos, Result, did_you_mean, hint};
 use crate::functions::decimal::Op;
 use crate::functions::{Native, math, pattern, time};
@@ -82,6 +82,12 @@ impl Scope<'_> {
         match expr {
             ast::Expr::Identifier(name) => scope.column(None, name),
             ast::Expr::CompoundIdentifier(parts) => scope.compound(parts),
+            ast::Expr::CompoundFieldAccess { root, access_chain } => {
+                nested::access(scope, root, access_chain)
+            }
+            ast::Expr::Tuple(items) => {
+                nested::row(items.iter().map(|e| scope.bind(e)).collect::<Result<_>>()?, pos)
+            }
             ast::Expr::Nested(inner) => scope.bind(inner),
             ast::Expr::Value(value) => literal::value(&value.value, pos.or_span(value.span)),
             ast::Expr::TypedString(typed) => literal::typed_string(typed, pos),
@@ -199,18 +205,52 @@ impl Scope<'_> {
         Ok(Typed::new(f(Box::new(value.expr)), DataType::Boolean, self.pos))
     }
 
-    fn compound(&self, parts: &[Ident]) -> Result<Typed> {
-        match parts {
-            [name] => self.column(None, name),
-            [table, name] => self.column(Some(table), name),
-            [c, d, table, name] if c.value == "default_catalog" && d.value == "default_database" => {
-                self.column(Some(table), name)
+    /// `[[[catalog.]database.]table.]column[.field …]`. A table with that column goes before a column with that field.
+    pub(super) fn compound(&self, parts: &[Ident]) -> Result<Typed> {
+        let is_qualified = |pair: &[Ident]| {
+            let mut named = self.columns.named(&pair[1].value).iter();
+            named.any(|i| {
+                self.columns
+                    .schema()
+                    .qualified_field(*i)
+                    .0
+                    .is_some_and(|r| r.table() == pair[0].value)
+            })
+        };
+        let is_column = parts
+            .first()
+            .is_some_and(|first| !self.columns.named(&first.value).is_empty());
+        let table = parts
+            .windows(2)
+            .take(if is_column { 1 } else { 3 })
+            .position(is_qualified);
+        let (column, fields) = match &parts[table.unwrap_or(0)..] {
+            [first, name, fields @ ..] if table.is_some() || !is_column => {
+                (self.column(Some(first), name)?, fields)
             }
-            _ => Err(PlanError::unsupported(
-                self.pos,
-                "a nested field",
-                "ROW types are not supported yet",
-            )),
+            [name, fields @ ..] => (self.column(None, name)?, fields),
+            [] => return Err(PlanError::new(self.pos, "syntax error: expected a name")),
+        };
+        fields.iter().try_fold(column, nested::field)
+    }
+
+    /// The fields that `name.*` stands for, unless the name is a table's.
+    pub(super) fn row_fields(&self, name: &ast::ObjectName) -> Result<Option<Vec<(String, Typed)>>> {
+        let parts: Vec<Ident> = name
+            .0
+            .iter()
+            .filter_map(|part| part.as_ident().cloned())
+            .collect();
+        let is_table = |name: &Ident| {
+            self.columns
+                .schema()
+                .iter()
+                .any(|(r, _)| r.is_some_and(|r| r.table() == name.value))
+        };
+        match (parts.as_slice(), self.compound(&parts)) {
+            ([only], _) if is_table(only) => Ok(None),
+            ([.., last], Err(_)) if parts.len() == 1 || is_table(last) => Ok(None),
+            (_, row) => nested::all_fields(&row?).map(Some),
         }
     }
 
@@ -264,6 +304,17 @@ impl Scope<'_> {
                 .filter(|table| *table != UNNAMED)
                 .collect();
             tables.dedup();
+            let rows = schema
+                .fields()
+                .iter()
+                .filter(|f| matches!(f.data_type(), DataType::Struct(_)));
+            let row = did_you_mean(&table.value, rows.map(|f| f.name().as_str()));
+            if !row.is_empty() {
+                return PlanError::new(
+                    self.pos.ident(table),
+                    format!("unknown column '{}'{row}", table.value),
+                );
+            }
             let here = match tables.as_slice() {
                 [only] => format!("; the table here is called '{only}'"),
                 all => did_you_mean(&table.value, all.iter().copied()),
@@ -503,10 +554,6 @@ fn refused(expr: &ast::Expr, pos: Pos) -> PlanError {
         ast::Expr::RLike { .. } => ("RLIKE", "use REGEXP(text, pattern)"),
         ast::Expr::Overlay { .. } => ("OVERLAY", ""),
         ast::Expr::AtTimeZone { .. } => ("AT TIME ZONE", ""),
-        ast::Expr::Array(_) => ("an ARRAY", ""),
-        ast::Expr::Map(_) => ("a MAP", ""),
-        ast::Expr::Struct { .. } | ast::Expr::Tuple(_) => ("a ROW", ""),
-        ast::Expr::CompoundFieldAccess { .. } => ("access to a field or element", ""),
         ast::Expr::GroupingSets(_) => ("GROUPING SETS", "write one query for each set"),
         ast::Expr::Cube(_) => ("CUBE", "write one query for each set"),
         ast::Expr::Rollup(_) => ("ROLLUP", "write one query for each set"),

@@ -3,9 +3,11 @@
 
 pub(crate) mod aggregate;
 pub(crate) mod call;
+pub(crate) mod collection;
 pub(crate) mod expr;
 pub(crate) mod insert;
 pub(crate) mod literal;
+mod nested;
 pub(crate) mod operator;
 pub(crate) mod query;
 pub(crate) mod size;
@@ -13,6 +15,7 @@ pub(crate) mod special;
 pub(crate) mod window;
 
 use crate::error::Pos;
+use crate::functions::Native;
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
 use datafusion_expr::Expr;
@@ -32,6 +35,24 @@ impl Typed {
     /// A bound expression.
     pub(crate) fn new(expr: Expr, ty: DataType, pos: Pos) -> Self {
         Typed { expr, ty, pos }
+    }
+
+    /// A function applied to arguments of the types that it wants.
+    pub(crate) fn call(function: Native, args: Vec<Typed>, pos: Pos) -> Self {
+        let ty = function.result.clone();
+        Typed::new(
+            function.call(args.into_iter().map(|arg| arg.expr).collect()),
+            ty,
+            pos,
+        )
+    }
+
+    /// A condition, or its opposite.
+    pub(crate) fn negated(mut self, negated: bool) -> Self {
+        if negated {
+            self.expr = Expr::Not(Box::new(self.expr));
+        }
+        self
     }
 
     /// A constant.

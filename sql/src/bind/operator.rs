@@ -1,6 +1,6 @@
 //! Operators: which types they take, and the casts that make their operands equal.
 
-use super::{Typed, literal, size};
+use super::{Typed, literal, nested, size};
 use crate::error::{PlanError, Pos, Result};
 use crate::functions::decimal::{self, Op};
 use crate::functions::{Native, cast, compare as comparison, integer, logic, text, time};
@@ -98,6 +98,9 @@ fn comparand(typed: Typed, to: &DataType) -> Result<Typed> {
 /// `=`, `<>`, `<`, `<=`, `>`, `>=`, IS [NOT] DISTINCT FROM
 pub(crate) fn compare(left: Typed, op: Operator, right: Typed, pos: Pos) -> Result<Typed> {
     let (left, right) = comparable(left, right, pos)?;
+    if left.ty.is_nested() {
+        return nested::compare(left, op, right, pos);
+    }
     Ok(Typed::new(compared(left, op, right), DataType::Boolean, pos))
 }
 
@@ -148,6 +151,9 @@ pub(crate) fn boolean(typed: Typed, place: &str) -> Result<Typed> {
 pub(crate) fn between(value: Typed, negated: bool, low: Typed, high: Typed, pos: Pos) -> Result<Typed> {
     let (value_low, low) = comparable(value.clone(), low, pos)?;
     let (value_high, high) = comparable(value, high, pos)?;
+    if let Some(bound) = [&low, &high].into_iter().find(|bound| bound.ty.is_nested()) {
+        return Err(nested::unordered(&bound.ty, pos));
+    }
     let expr = if value_low.expr == value_high.expr && !types::is_float(&value_low.ty) {
         Expr::Between(Between::new(
             Box::new(value_low.expr),
@@ -198,6 +204,12 @@ pub(crate) fn in_list(value: Typed, list: Vec<Typed>, negated: bool, pos: Pos) -
         .map(|item| comparand(item, &ty))
         .collect::<Result<Vec<_>>>()?;
     let value = comparand(value, &ty)?;
+    if ty.is_nested() {
+        size::check(&value, list.len())?;
+        let equal = |item| Ok(nested::compare(value.clone(), Operator::Eq, item, pos)?.expr);
+        let any = any_of(list.into_iter().map(equal).collect::<Result<_>>()?);
+        return Ok(Typed::new(any, DataType::Boolean, pos).negated(negated));
+    }
     if types::is_float(&ty) {
         let args = std::iter::once(value).chain(list).map(|typed| typed.expr);
         let any = comparison::float_in().call(args.collect());
@@ -459,6 +471,15 @@ pub(crate) fn as_text(typed: Typed, what: &str) -> Result<Typed> {
         return Err(PlanError::new(
             typed.pos,
             format!("{what} does not take an INTERVAL"),
+        ));
+    }
+    if typed.ty.is_nested() {
+        return Err(PlanError::new(
+            typed.pos,
+            format!(
+                "{what} does not take {}: write CAST(... AS STRING)",
+                types::name(&typed.ty)
+            ),
         ));
     }
     coerce(typed, &DataType::Utf8)

@@ -336,6 +336,11 @@ fn select_list(scope: &Scope<'_>, items: &[SelectItem]) -> Result<(Vec<String>, 
         match item {
             SelectItem::Wildcard(_) => expand(scope, None, pos, &mut names, &mut outputs)?,
             SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(table), _) => {
+                if let Some(fields) = scope.row_fields(table)? {
+                    names.extend(fields.iter().map(|(name, _)| name.clone()));
+                    outputs.extend(fields.into_iter().map(|(_, value)| value));
+                    continue;
+                }
                 let table = simple_name(table, pos)?;
                 expand(scope, Some(&table.value), pos, &mut names, &mut outputs)?;
             }

@@ -44,23 +44,8 @@ pub(crate) const NAMES: &[&str] = &[
     "SECOND",
 ];
 
-/// What became of a call.
-pub(super) enum Dispatched {
-    /// It is one of these functions.
-    Bound(Typed),
-    /// It is another one; these are its arguments.
-    Plain(Vec<Typed>),
-}
-
 /// Binds a call of one of these functions.
-pub(super) fn dispatch(name: &str, args: Vec<Typed>, pos: Pos) -> Result<Dispatched> {
-    if !NAMES.contains(&name) {
-        return Ok(Dispatched::Plain(args));
-    }
-    bind(name, args, pos).map(Dispatched::Bound)
-}
-
-fn bind(name: &str, args: Vec<Typed>, pos: Pos) -> Result<Typed> {
+pub(super) fn bind(name: &str, args: Vec<Typed>, pos: Pos) -> Result<Typed> {
     match (name, args.len()) {
         ("COALESCE", 1..) | ("IFNULL", 2) => coalesce(args, pos),
         ("NULLIF", 2) => {

@@ -3,7 +3,7 @@
 
 use super::java_time::{self, parse_date, parse_time, parse_timestamp};
 use super::text::fit;
-use super::{Call, Evaluated, Native, string_at, time};
+use super::{Call, Evaluated, Native, cast_nested, string_at, time};
 use crate::types::{self, Length, SqlType};
 use arrow::array::{
     Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Decimal128Array, Float32Array, Float64Array,
@@ -13,8 +13,9 @@ use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{
     DataType, Decimal128Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, TimeUnit,
 };
-use chrono::{DateTime, NaiveDateTime, Timelike as _};
+use chrono::{DateTime, NaiveDateTime, SubsecRound as _, Timelike as _};
 use holdfast_common::text::may_be_float;
+use holdfast_dataflow::zone::Zone;
 use std::sync::Arc;
 
 /// The cast to a type.
@@ -23,11 +24,13 @@ pub(crate) fn cast(from: &DataType, to: &SqlType, is_try: bool) -> Native {
         None => (0, 0),
         Some(Length::Fixed(n)) => (1, n),
         Some(Length::Max(n)) => (2, n),
+        Some(Length::Digits(n)) => (3, n),
     };
     let name = match to.length {
         None => types::name(&to.data),
         Some(Length::Fixed(n)) => format!("CHAR({n})"),
         Some(Length::Max(n)) => format!("VARCHAR({n})"),
+        Some(Length::Digits(n)) => types::name(&to.data).replace(['3', '6', '9'], &n.to_string()),
     };
     Native::new(
         if is_try { "TRY_CAST" } else { "CAST" },
@@ -40,17 +43,36 @@ pub(crate) fn cast(from: &DataType, to: &SqlType, is_try: bool) -> Native {
         i64::try_from(length).unwrap_or(i64::MAX),
     ])
     .text(name)
-    .fallible(!is_try && *from == DataType::Utf8 && to.data != DataType::Utf8)
+    .fallible(!is_try && (*from == DataType::Utf8 || from.is_nested()) && to.data != DataType::Utf8)
 }
 
 fn evaluate(call: &Call<'_>) -> Evaluated {
-    let is_try = call.params[0] == 1;
-    let array = &call.args[0];
-    let out = match (array.data_type(), call.result) {
+    let out = convert(&call.args[0], call.result, call.params[0] == 1, call.zone)?;
+    Ok(match (call.params[1], usize::try_from(call.params[2])) {
+        (1, Ok(length)) => fit(&out, true, length),
+        (2, Ok(length)) => fit(&out, false, length),
+        (3, Ok(digits)) => {
+            let cut = |i| Some(time::instant_at(&out, i)?.trunc_subsecs(digits as u16));
+            time::from_instants((0..call.rows).map(cut), call.result)?
+        }
+        _ => out,
+    })
+}
+
+/// The values in another type.
+pub(super) fn convert(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone) -> Evaluated {
+    // An instant stays the same one, also in an hour that clocks show twice.
+    let zone = if time::is_instant(array.data_type()) && time::is_instant(to) {
+        Zone::UTC
+    } else {
+        zone
+    };
+    Ok(match (array.data_type(), to) {
         (from, to) if from == to => Arc::clone(array),
-        (DataType::Null, to) => arrow::array::new_null_array(to, call.rows),
-        (DataType::Utf8, to) => from_text(array, to, is_try)?,
-        (_, DataType::Utf8) => to_text(array)?,
+        (DataType::Null, to) => arrow::array::new_null_array(to, array.len()),
+        (from, to) if from.is_nested() => cast_nested::convert(array, to, is_try, zone)?,
+        (DataType::Utf8, to) => from_text(array, to, is_try, zone)?,
+        (_, DataType::Utf8) => to_text(array, zone)?,
         (from, to) if types::is_integer(from) && types::implicit(from, to) => arrow_cast(array, to, true)?,
         (from, to) if types::is_numeric(from) && types::is_integer(to) => to_integer(array, to)?,
         (from, DataType::Boolean) if types::is_numeric(from) => to_boolean(array)?,
@@ -65,18 +87,13 @@ fn evaluate(call: &Call<'_>) -> Evaluated {
         }
         (_, to @ DataType::Decimal128(..)) => arrow_cast(array, to, true)?,
         (DataType::Timestamp(..), to @ DataType::Timestamp(TimeUnit::Second, _)) => {
-            let cut = |i| time::instant_at(array, i).and_then(time::whole_seconds);
-            time::from_instants((0..array.len()).map(cut), to)?
+            let cut = |i| time::local_at(array, i, zone).and_then(time::whole_seconds);
+            time::from_locals((0..array.len()).map(cut), to, zone)?
         }
         (from, to) if types::is_temporal(from) && types::is_temporal(to) => {
-            time::from_instants((0..array.len()).map(|i| time::instant_at(array, i)), to)?
+            time::from_locals((0..array.len()).map(|i| time::local_at(array, i, zone)), to, zone)?
         }
         (_, to) => arrow_cast(array, to, is_try)?,
-    };
-    Ok(match (call.params[1], usize::try_from(call.params[2])) {
-        (1, Ok(length)) => fit(&out, true, length),
-        (2, Ok(length)) => fit(&out, false, length),
-        _ => out,
     })
 }
 
@@ -124,9 +141,9 @@ fn read<T>(
     Ok(out)
 }
 
-fn from_text(array: &ArrayRef, to: &DataType, is_try: bool) -> Evaluated {
+fn from_text(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone) -> Evaluated {
     let instants = |f: fn(&str) -> Option<NaiveDateTime>| {
-        read(array, to, is_try, f).and_then(|values| time::from_instants(values.into_iter(), to))
+        read(array, to, is_try, f).and_then(|values| time::from_locals(values.into_iter(), to, zone))
     };
     Ok(match to {
         DataType::Boolean => Arc::new(BooleanArray::from(read(array, to, is_try, parse_bool)?)),
@@ -224,7 +241,7 @@ fn unscaled(digits: &str, keep: i64, negative: bool) -> Option<i128> {
 }
 
 /// The value of every row as text.
-fn to_text(array: &ArrayRef) -> Evaluated {
+fn to_text(array: &ArrayRef, zone: Zone) -> Evaluated {
     let rows = 0..array.len();
     let texts: StringArray = match array.data_type() {
         DataType::Boolean => array
@@ -244,7 +261,8 @@ fn to_text(array: &ArrayRef) -> Evaluated {
             .collect(),
         DataType::Timestamp(unit, _) => rows
             .map(|i| {
-                time::instant_at(array, i).map(|at| java_time::format_timestamp(at, types::precision(*unit)))
+                time::local_at(array, i, zone)
+                    .map(|at| java_time::format_timestamp(at, types::precision(*unit)))
             })
             .collect(),
         DataType::Date32 => rows

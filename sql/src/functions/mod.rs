@@ -2,6 +2,8 @@
 //! types; nothing here resolves names or knows plans.
 
 pub(crate) mod cast;
+mod cast_nested;
+pub(crate) mod collection;
 pub(crate) mod compare;
 pub(crate) mod decimal;
 pub(crate) mod integer;
@@ -9,6 +11,7 @@ mod java_parse;
 pub(crate) mod java_time;
 pub(crate) mod logic;
 pub(crate) mod math;
+pub(crate) mod nested;
 pub(crate) mod pattern;
 pub(crate) mod text;
 pub(crate) mod time;
@@ -21,6 +24,7 @@ use datafusion_expr::expr::ScalarFunction;
 use datafusion_expr::{
     ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
 };
+use holdfast_dataflow::zone::Zone;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -39,6 +43,8 @@ pub(crate) struct Call<'a> {
     pub params: &'a [i64],
     /// Text that planning fixed.
     pub text: &'a str,
+    /// The job's time zone.
+    pub zone: Zone,
 }
 
 /// Evaluates a function.
@@ -57,14 +63,15 @@ pub(crate) struct Native {
     pub text: String,
     /// Whether a row can make it fail; such a function is not evaluated where AND, OR or CASE have decided already.
     pub fallible: bool,
+    zone: Zone,
     eval: Eval,
     signature: Signature,
 }
 
 impl PartialEq for Native {
     fn eq(&self, other: &Self) -> bool {
-        (self.name, &self.result, &self.params, &self.text)
-            == (other.name, &other.result, &other.params, &other.text)
+        (self.name, &self.result, &self.params, &self.text, self.zone)
+            == (other.name, &other.result, &other.params, &other.text, other.zone)
     }
 }
 
@@ -85,9 +92,24 @@ impl Native {
             params: Vec::new(),
             text: String::new(),
             fallible: false,
+            zone: Zone::UTC,
             eval,
             signature: any_arguments(),
         }
+    }
+
+    /// The function that an expression calls, if it is a call.
+    pub(crate) fn of(expr: &Expr) -> Option<&Native> {
+        match expr {
+            Expr::ScalarFunction(call) => call.func.inner().downcast_ref(),
+            _ => None,
+        }
+    }
+
+    /// Fixes the time zone.
+    pub(crate) fn zone(mut self, zone: Zone) -> Self {
+        self.zone = zone;
+        self
     }
 
     /// Fixes numbers.
@@ -152,6 +174,7 @@ impl ScalarUDFImpl for Native {
             result: &self.result,
             params: &self.params,
             text: &self.text,
+            zone: self.zone,
         };
         let array = (self.eval)(&call).map_err(DataFusionError::Execution)?;
         if constant {

@@ -1,4 +1,5 @@
-//! Functions over dates, times and timestamps. The session's time zone is UTC.
+//! Functions over dates, times and timestamps. A TIMESTAMP_LTZ is an instant, which has its date and its time of day in the
+//! job's time zone.
 
 use super::java_time::{self, Formatter, Pattern};
 use super::{Arg, Call, Def, Evaluated, Ret, collect_text, def, int_at, long_at, string_at};
@@ -11,6 +12,7 @@ use arrow::datatypes::{
     TimestampMillisecondType, TimestampNanosecondType, TimestampSecondType,
 };
 use chrono::{DateTime, Datelike, Days, Months, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta, Timelike};
+use holdfast_dataflow::zone::Zone;
 use std::sync::Arc;
 
 /// The functions of this file with fixed types.
@@ -169,6 +171,51 @@ pub(crate) fn instant_at(array: &ArrayRef, i: usize) -> Option<NaiveDateTime> {
     }
 }
 
+/// Whether a type is TIMESTAMP_LTZ.
+pub(crate) fn is_instant(ty: &DataType) -> bool {
+    matches!(ty, DataType::Timestamp(_, Some(_)))
+}
+
+/// What the zone's clocks show at an instant.
+pub(super) fn to_local(at: NaiveDateTime, zone: Zone) -> Option<NaiveDateTime> {
+    if zone.is_utc() {
+        return Some(at);
+    }
+    at.checked_add_signed(TimeDelta::seconds(
+        zone.offset_at_instant_s(at.and_utc().timestamp()),
+    ))
+}
+
+/// The instant at which the zone's clocks show a time.
+pub(super) fn to_instant(at: NaiveDateTime, zone: Zone) -> Option<NaiveDateTime> {
+    if zone.is_utc() {
+        return Some(at);
+    }
+    at.checked_sub_signed(TimeDelta::seconds(
+        zone.offset_at_local_s(at.and_utc().timestamp()),
+    ))
+}
+
+/// The zone in which values of a type are read: only an instant depends on the job's.
+pub(super) fn zone_of(ty: &DataType, zone: Zone) -> Zone {
+    if is_instant(ty) { zone } else { Zone::UTC }
+}
+
+/// Row `i` of a date, time or timestamp array, as the zone's clocks show it.
+pub(crate) fn local_at(array: &ArrayRef, i: usize, zone: Zone) -> Option<NaiveDateTime> {
+    to_local(instant_at(array, i)?, zone_of(array.data_type(), zone))
+}
+
+/// Dates or timestamps from what the zone's clocks show.
+pub(crate) fn from_locals(
+    values: impl Iterator<Item = Option<NaiveDateTime>>,
+    ty: &DataType,
+    zone: Zone,
+) -> Evaluated {
+    let zone = zone_of(ty, zone);
+    from_instants(values.map(|at| to_instant(at?, zone)), ty)
+}
+
 fn timestamps<T: ArrowTimestampType>(values: Vec<Option<i64>>, ty: &DataType) -> ArrayRef {
     Arc::new(
         values
@@ -323,8 +370,9 @@ fn part_of(at: NaiveDateTime, part: Part) -> i64 {
 /// `EXTRACT(part FROM time)`; `text` is the part.
 pub(crate) fn extract(call: &Call<'_>) -> Evaluated {
     let part = Part::parse(call.text).ok_or("no such part of a time")?;
+    let zone = if part == Part::Epoch { Zone::UTC } else { call.zone };
     let values: Int64Array = (0..call.rows)
-        .map(|i| instant_at(&call.args[0], i).map(|at| part_of(at, part)))
+        .map(|i| local_at(&call.args[0], i, zone).map(|at| part_of(at, part)))
         .collect();
     Ok(Arc::new(values))
 }
@@ -366,13 +414,20 @@ fn next(at: NaiveDateTime, part: Part) -> Option<NaiveDateTime> {
 pub(crate) fn round_to(call: &Call<'_>) -> Evaluated {
     let part = Part::parse(call.text).ok_or("no such part of a time")?;
     let up = call.params.first() == Some(&1);
+    let zone = zone_of(call.result, call.zone);
     let values = (0..call.rows).map(|i| {
-        let at = instant_at(&call.args[0], i)?;
+        let instant = instant_at(&call.args[0], i)?;
+        let at = to_local(instant, zone)?;
         let floor = floor_to(at, part)?;
-        if up && floor < at {
-            next(floor, part)
+        let rounded = if up && floor < at {
+            next(floor, part)?
         } else {
-            Some(floor)
+            floor
+        };
+        match part {
+            Part::Year | Part::Quarter | Part::Month | Part::Week | Part::Day => to_instant(rounded, zone),
+            // An hour that clocks show twice is two hours.
+            _ => instant.checked_add_signed(rounded - at),
         }
     });
     from_instants(values, call.result)
@@ -431,9 +486,11 @@ fn months_forward(from: NaiveDateTime, to: NaiveDateTime) -> Option<i64> {
 /// `TIMESTAMPDIFF(part, from, to)`: whole parts, as INT.
 pub(crate) fn timestamp_diff(call: &Call<'_>) -> Evaluated {
     let part = Part::parse(call.text).ok_or("no such part of a time")?;
+    let are_instants = call.args.iter().all(|arg| is_instant(arg.data_type()));
+    let zone = if are_instants { Zone::UTC } else { call.zone };
     let values: Int32Array = (0..call.rows)
         .map(|i| {
-            let at = |n: usize| floor_to(instant_at(&call.args[n], i)?, Part::Millisecond);
+            let at = |n: usize| floor_to(local_at(&call.args[n], i, zone)?, Part::Millisecond);
             let (from, to) = (at(0)?, at(1)?);
             let seconds = (to - from).num_milliseconds() / 1000;
             let whole = match part {

@@ -15,6 +15,7 @@ use datafusion_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, TableScan};
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::graph::{CalcSpec, OperatorSpec, SourceSpec, WatermarkSpec, WindowAssignSpec};
+use holdfast_dataflow::zone::Zone;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -68,6 +69,7 @@ pub(super) struct Lowering<'a> {
     registry: &'a dyn ConnectorRegistry,
     pub(super) dag: Dag,
     read: Reads,
+    pub(super) zone: Zone,
 }
 
 /// A reference to a column of a base.
@@ -107,10 +109,11 @@ pub(super) fn distinct_names(names: impl Iterator<Item = String>) -> Vec<String>
 }
 
 impl<'a> Lowering<'a> {
-    pub(super) fn new(registry: &'a dyn ConnectorRegistry, read: Reads) -> Self {
+    pub(super) fn new(registry: &'a dyn ConnectorRegistry, read: Reads, zone: Zone) -> Self {
         Lowering {
             registry,
             read,
+            zone,
             dag: Dag::default(),
         }
     }
@@ -203,10 +206,14 @@ impl<'a> Lowering<'a> {
             .source(&table.spec)
             .map_err(|e| PlanError::new(table.error_pos(&e.to_string()), e.to_string()))?;
         let pos = table.with_pos;
+        let local = |expr| super::zone::expr(expr, self.zone, pos);
         let computed = match &table.computed {
             Some(exprs) => Some(CalcSpec {
                 filter: None,
-                projection: Some(Compiler::new(&table.physical).all(exprs, pos)?),
+                projection: Some(
+                    Compiler::new(&table.physical)
+                        .all(&exprs.iter().map(local).collect::<Result<Vec<_>>>()?, pos)?,
+                ),
                 schema: Arc::clone(&table.schema),
             }),
             None => None,
@@ -214,7 +221,7 @@ impl<'a> Lowering<'a> {
         let watermark = match &table.watermark {
             Some((column, expr)) => Some(WatermarkSpec {
                 column: *column,
-                expression: Compiler::new(&table.schema).compile(expr, pos)?,
+                expression: Compiler::new(&table.schema).compile(&local(expr)?, pos)?,
             }),
             None => None,
         };

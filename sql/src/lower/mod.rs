@@ -7,6 +7,7 @@ mod flow;
 mod graph;
 mod optimize;
 mod reads;
+mod zone;
 
 use crate::bind::insert::BoundInsert;
 use crate::error::{PlanError, Pos, Result};
@@ -16,6 +17,7 @@ use holdfast_common::keygroup;
 use holdfast_common::limits::NAME_BYTES_MAX;
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::graph::JobGraph;
+use holdfast_dataflow::zone::Zone;
 
 /// The job of a script's INSERTs.
 pub(crate) fn lower(
@@ -42,13 +44,15 @@ pub(crate) fn lower(
         Some(name) => name,
         None => generated_name(&sinks),
     };
+    let zone = Zone::of(config).map_err(|reason| PlanError::new(Pos::default(), reason))?;
     let (mut plans, mut read) = (Vec::new(), reads::Reads::new());
     for insert in inserts {
-        let plan = optimize::optimize(insert.plan, insert.pos)?;
+        let plan = zone::plan(insert.plan, zone, insert.pos)?;
+        let plan = optimize::optimize(plan, insert.pos)?;
         reads::note_reads(&mut read, &plan, insert.pos)?;
         plans.push((insert.table, plan, insert.pos));
     }
-    let mut lowering = flow::Lowering::new(registry, read);
+    let mut lowering = flow::Lowering::new(registry, read, zone);
     for (table, plan, pos) in &plans {
         lowering.insert(table, plan, *pos)?;
     }

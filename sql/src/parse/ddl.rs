@@ -230,49 +230,8 @@ fn refuse_metadata(script: &ScriptParser<'_>) -> Result<()> {
 /// A type as Flink writes it.
 fn data_type(script: &mut ScriptParser<'_>) -> Result<SqlType> {
     let pos = script.pos();
-    let word = script.peek_word(0).unwrap_or_default();
-    if let "ARRAY" | "MAP" | "ROW" | "MULTISET" | "RAW" | "INTERVAL" | "STRUCTURED" | "VARIANT" =
-        word.as_str()
-    {
-        return Err(PlanError::unsupported(
-            pos,
-            &format!("the type {word}"),
-            "use plain columns",
-        ));
-    }
-    if word == "TIMESTAMP" {
-        return timestamp(script, pos);
-    }
-    let ty = script.parser.parse_data_type();
+    let ty = super::data_type::read(&mut script.parser);
     types::from_ast(&script.lift(ty)?, pos)
-}
-
-/// `TIMESTAMP [(p)] [WITHOUT TIME ZONE | WITH [LOCAL] TIME ZONE]`
-fn timestamp(script: &mut ScriptParser<'_>, pos: Pos) -> Result<SqlType> {
-    script.expect_words(&["TIMESTAMP"])?;
-    let mut precision = 6;
-    if script.parser.consume_token(&Token::LParen) {
-        let number = script.parser.parse_literal_uint();
-        precision = script.lift(number)?;
-        expect(script, &Token::RParen)?;
-    }
-    let local = if script.take_words(&["WITH"]) {
-        if !script.take_words(&["LOCAL"]) {
-            return Err(PlanError::unsupported(
-                pos,
-                "TIMESTAMP WITH TIME ZONE",
-                "use TIMESTAMP_LTZ",
-            ));
-        }
-        script.expect_words(&["TIME", "ZONE"])?;
-        true
-    } else {
-        if script.take_words(&["WITHOUT"]) {
-            script.expect_words(&["TIME", "ZONE"])?;
-        }
-        false
-    };
-    types::timestamp(precision, local, pos)
 }
 
 fn options(script: &mut ScriptParser<'_>, table: &mut CreateTable) -> Result<()> {

@@ -1,10 +1,14 @@
-//! Flink's lexical rules, as a dialect of sqlparser. Knows nothing of tables or types.
+//! Flink's lexical rules and its syntax of expressions, as a dialect of sqlparser. Knows nothing of tables.
 
-use sqlparser::ast::{BinaryOperator, Expr, Ident};
+use super::data_type;
+use sqlparser::ast::{
+    BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList,
+    FunctionArguments, Ident, ObjectName,
+};
 use sqlparser::dialect::{Dialect, Precedence};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
-use sqlparser::tokenizer::Token;
+use sqlparser::tokenizer::{Span, Token};
 use std::cell::Cell;
 
 /// Marks `TABLE name` in an argument list: the parsed form is `Expr::Prefixed` with this prefix.
@@ -92,13 +96,86 @@ impl Dialect for FlinkDialect {
             return Some(Err(ParserError::RecursionLimitExceeded));
         };
         self.left.set(left);
-        if !parser.peek_keyword(Keyword::TABLE)
-            || !matches!(parser.peek_nth_token_ref(1).token, Token::Word(_))
-        {
-            return None;
+        match (word_at(parser, 0).as_str(), &parser.peek_nth_token_ref(1).token) {
+            ("TABLE", Token::Word(_)) => Some(table_argument(parser)),
+            ("CAST", Token::LParen) => Some(cast(parser, CastKind::Cast)),
+            ("TRY_CAST", Token::LParen) => Some(cast(parser, CastKind::TryCast)),
+            (name @ ("ARRAY" | "MAP"), Token::LBracket) => Some(constructor(parser, name)),
+            _ => None,
         }
-        Some(table_argument(parser))
     }
+}
+
+/// The word so many tokens ahead, in capitals; empty if that token is quoted or no word.
+pub(super) fn word_at(parser: &Parser, n: usize) -> String {
+    match &parser.peek_nth_token_ref(n).token {
+        Token::Word(word) if word.quote_style.is_none() => word.value.to_uppercase(),
+        _ => String::new(),
+    }
+}
+
+/// Consumes a word, or several with blanks between them, if they come next.
+pub(super) fn take_word(parser: &mut Parser, words: &str) -> bool {
+    let is_next = words
+        .split(' ')
+        .enumerate()
+        .all(|(n, word)| word_at(parser, n) == word);
+    if is_next {
+        words.split(' ').for_each(|_| parser.advance_token());
+    }
+    is_next
+}
+
+/// The call that a piece of syntax stands for.
+pub(super) fn call(name: &str, span: Span, args: Vec<Expr>) -> Expr {
+    let args = args
+        .into_iter()
+        .map(|arg| FunctionArg::Unnamed(FunctionArgExpr::Expr(arg)));
+    Expr::Function(Function {
+        name: ObjectName::from(vec![Ident::with_span(span, name)]),
+        uses_odbc_syntax: false,
+        parameters: FunctionArguments::None,
+        args: FunctionArguments::List(FunctionArgumentList {
+            duplicate_treatment: None,
+            args: args.collect(),
+            clauses: Vec::new(),
+        }),
+        filter: None,
+        null_treatment: None,
+        over: None,
+        within_group: Vec::new(),
+    })
+}
+
+pub(super) fn cast_of(kind: CastKind, value: Expr, data_type: DataType) -> Expr {
+    Expr::Cast {
+        kind,
+        expr: Box::new(value),
+        data_type,
+        array: false,
+        format: None,
+    }
+}
+
+/// `CAST(value AS type)` with Flink's grammar of types.
+fn cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> {
+    parser.advance_token();
+    parser.expect_token(&Token::LParen)?;
+    let value = parser.parse_expr()?;
+    parser.expect_keyword(Keyword::AS)?;
+    let ty = data_type::read(parser)?;
+    data_type::nullability(parser);
+    parser.expect_token(&Token::RParen)?;
+    Ok(cast_of(kind, value, ty))
+}
+
+/// `ARRAY[…]` and `MAP[…]`
+fn constructor(parser: &mut Parser, name: &str) -> Result<Expr, ParserError> {
+    let span = parser.next_token().span;
+    parser.expect_token(&Token::LBracket)?;
+    let args = parser.parse_comma_separated0(Parser::parse_expr, Token::RBracket)?;
+    parser.expect_token(&Token::RBracket)?;
+    Ok(call(name, span, args))
 }
 
 /// `x [NOT] BETWEEN SYMMETRIC a AND b`: the bounds may stand in either order. ASYMMETRIC is what BETWEEN means anyway.
@@ -107,10 +184,7 @@ fn between_symmetric(
     parser: &mut Parser,
     value: &Expr,
 ) -> Option<Result<Expr, ParserError>> {
-    let word = |n: usize| match &parser.peek_nth_token_ref(n).token {
-        Token::Word(word) if word.quote_style.is_none() => word.value.to_uppercase(),
-        _ => String::new(),
-    };
+    let word = |n: usize| word_at(parser, n);
     let negated = word(0) == "NOT";
     let first = usize::from(negated);
     let symmetric = match (word(first).as_str(), word(first + 1).as_str()) {

@@ -1,6 +1,7 @@
 //! From script text to statements with positions. Knows the grammar, not the catalogue.
 
 pub(crate) mod characters;
+mod data_type;
 pub(crate) mod ddl;
 pub(crate) mod dialect;
 pub(crate) mod encoding;

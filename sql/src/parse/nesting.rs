@@ -165,6 +165,7 @@ pub(super) fn check(tokens: &[TokenWithSpan]) -> Result<()> {
 
 /// Two things that the parser follows without counting how deep it is.
 fn refuse_uncounted(tokens: &[&TokenWithSpan]) -> Result<()> {
+    let mut arrays = 0;
     for three in tokens.windows(3) {
         let [first, second, third] = three else {
             continue;
@@ -175,12 +176,17 @@ fn refuse_uncounted(tokens: &[&TokenWithSpan]) -> Result<()> {
                 "syntax error: expected a value after INTERVAL, found INTERVAL",
             ));
         }
-        let array = is(&first.token, Keyword::ARRAY) && is(&third.token, Keyword::ARRAY);
-        if array && second.token == Token::Lt {
-            return Err(PlanError::unsupported(
+        if is(&first.token, Keyword::ARRAY) && second.token == Token::Lt {
+            arrays = if is(&third.token, Keyword::ARRAY) {
+                arrays + 1
+            } else {
+                0
+            };
+        }
+        if arrays > SQL_NESTING_MAX {
+            return Err(PlanError::parser(
+                ParserError::RecursionLimitExceeded,
                 first.span.start.into(),
-                "the type ARRAY",
-                "use plain columns",
             ));
         }
     }

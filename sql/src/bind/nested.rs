@@ -1,0 +1,204 @@
+//! ROW, ARRAY and MAP in expressions: their constructors, their fields and elements, their equality.
+
+use super::expr::Scope;
+use super::{Typed, operator};
+use crate::error::{PlanError, Pos, Result, hint};
+use crate::functions::{Native, nested as values};
+use crate::types;
+use arrow::datatypes::DataType;
+use datafusion_common::ScalarValue;
+use datafusion_expr::Operator;
+use holdfast_dataflow::nested;
+use sqlparser::ast::{self, AccessExpr, Ident, Subscript};
+
+fn constructed(function: Native, args: Vec<Typed>, pos: Pos) -> Result<Typed> {
+    if args.is_empty() {
+        return Err(PlanError::new(
+            pos,
+            format!("{} needs at least one value", function.name),
+        ));
+    }
+    if let Some(interval) = args.iter().find(|arg| types::is_interval(&arg.ty)) {
+        return Err(PlanError::unsupported(
+            interval.pos,
+            &format!("an INTERVAL inside of {}", function.name),
+            "",
+        ));
+    }
+    types::check_size(&function.result, pos)?;
+    Ok(Typed::call(function, args, pos))
+}
+
+/// `ROW(a, b)` and `(a, b)`
+pub(super) fn row(args: Vec<Typed>, pos: Pos) -> Result<Typed> {
+    let fields = args
+        .iter()
+        .enumerate()
+        .map(|(i, arg)| (format!("EXPR${i}"), arg.ty.clone()));
+    let function = Native::new("ROW", nested::row(fields), |c| {
+        values::rows(c.args.to_vec(), None, c.result)
+    });
+    constructed(function, args, pos)
+}
+
+/// `ARRAY[a, b]`
+pub(super) fn array(args: Vec<Typed>, pos: Pos) -> Result<Typed> {
+    let (args, element) = operator::unify(args, "ARRAY")?;
+    constructed(
+        Native::new("ARRAY", nested::array(element), values::array),
+        args,
+        pos,
+    )
+}
+
+/// `MAP[key, value, …]`
+pub(super) fn map(args: Vec<Typed>, pos: Pos) -> Result<Typed> {
+    if !args.len().is_multiple_of(2) {
+        return Err(PlanError::new(
+            pos,
+            "MAP takes a value for each key: MAP['a', 1, 'b', 2]",
+        ));
+    }
+    let side = |first| operator::unify(args.iter().skip(first).step_by(2).cloned().collect(), "MAP");
+    let ((keys, key), (mapped, value)) = (side(0)?, side(1)?);
+    if let Some(null) = keys
+        .iter()
+        .find(|key| key.ty == DataType::Null || key.as_literal().is_some_and(ScalarValue::is_null))
+    {
+        return Err(PlanError::unsupported(null.pos, "NULL as the key of a MAP", ""));
+    }
+    let args = keys
+        .into_iter()
+        .zip(mapped)
+        .flat_map(<[Typed; 2]>::from)
+        .collect();
+    constructed(
+        Native::new("MAP", nested::map(key, value), values::map).fallible(true),
+        args,
+        pos,
+    )
+}
+
+/// `row.name`
+pub(super) fn field(row: Typed, name: &Ident) -> Result<Typed> {
+    let wrong = |text: String| Err(PlanError::new(row.pos.ident(name), text));
+    let name = name.value.as_str();
+    let DataType::Struct(fields) = &row.ty else {
+        let advice = match row.ty {
+            DataType::List(_) => format!(": name an element first, as in [1].{name}"),
+            DataType::Map(..) => format!(": write ['{name}']"),
+            _ => String::new(),
+        };
+        return wrong(format!("{} has no field '{name}'{advice}", types::name(&row.ty)));
+    };
+    let Some((index, found)) = fields.find(name) else {
+        let names = fields.iter().map(|field| field.name().as_str());
+        return wrong(format!("unknown field '{name}'{}", hint(name, "fields", names)));
+    };
+    let function = Native::new(".", found.data_type().clone(), |c| {
+        values::field(&c.args[0], c.params[0] as usize)
+    });
+    let pos = row.pos;
+    Ok(Typed::call(
+        function.params(vec![index as i64]).text(name),
+        vec![row],
+        pos,
+    ))
+}
+
+/// `row.*`: names and values.
+pub(super) fn all_fields(row: &Typed) -> Result<Vec<(String, Typed)>> {
+    let DataType::Struct(fields) = &row.ty else {
+        return Err(PlanError::new(
+            row.pos,
+            format!(".* takes a table or a ROW, not {}", types::name(&row.ty)),
+        ));
+    };
+    let named = |name: &String| Ok((name.clone(), field(row.clone(), &Ident::new(name))?));
+    fields.iter().map(|field| named(field.name())).collect()
+}
+
+/// `array[n]`, `map[key]`, `row['name']`
+fn item(of: Typed, index: Typed) -> Result<Typed> {
+    let pos = of.pos;
+    if let DataType::List(element) = &of.ty
+        && types::implicit(&index.ty, &DataType::Int64)
+    {
+        let index = operator::coerce(index, &DataType::Int64)?;
+        if let Some(ScalarValue::Int64(Some(n @ ..=0))) = index.as_literal() {
+            return Err(PlanError::new(
+                index.pos,
+                format!("the elements of an ARRAY are counted from 1, there is no [{n}]"),
+            ));
+        }
+        let function = Native::new("[]", element.data_type().clone(), values::element_at);
+        return Ok(Typed::call(function, vec![of, index], pos));
+    }
+    if let Some((key, value)) = nested::map_types(&of.ty)
+        && let Some(key) = types::common(key, &index.ty)
+    {
+        let function = Native::new("[]", value.clone(), values::value_at);
+        let map = nested::map(key.clone(), value.clone());
+        return Ok(Typed::call(
+            function,
+            vec![operator::coerce(of, &map)?, operator::coerce(index, &key)?],
+            pos,
+        ));
+    }
+    if let (DataType::Struct(_), Some(name)) = (&of.ty, index.as_text()) {
+        return field(of, &Ident::new(name));
+    }
+    let (of, by) = (types::name(&of.ty), types::name(&index.ty));
+    Err(PlanError::new(
+        index.pos,
+        format!("[] takes an ARRAY and an integer, or a MAP and its key, not {of} and {by}"),
+    ))
+}
+
+/// `t.items[1].price`
+pub(super) fn access(scope: &Scope<'_>, root: &ast::Expr, mut chain: &[AccessExpr]) -> Result<Typed> {
+    let mut value = match root {
+        ast::Expr::Identifier(first) => {
+            let mut parts = vec![first.clone()];
+            while let [AccessExpr::Dot(ast::Expr::Identifier(name)), rest @ ..] = chain {
+                parts.push(name.clone());
+                chain = rest;
+            }
+            scope.compound(&parts)?
+        }
+        other => scope.bind(other)?,
+    };
+    for step in chain {
+        value = match step {
+            AccessExpr::Dot(ast::Expr::Identifier(name)) => field(value, name)?,
+            AccessExpr::Subscript(Subscript::Index { index }) => item(value, scope.bind(index)?)?,
+            other => {
+                return Err(PlanError::new(
+                    scope.pos.at(other),
+                    format!("syntax error: expected .field or [index], found {other}"),
+                ));
+            }
+        };
+    }
+    Ok(value)
+}
+
+/// A comparison of two nested values of one type.
+pub(super) fn compare(left: Typed, op: Operator, right: Typed, pos: Pos) -> Result<Typed> {
+    let (name, null_is_value) = match op {
+        Operator::Eq | Operator::NotEq => ("=", 0),
+        Operator::IsNotDistinctFrom | Operator::IsDistinctFrom => ("IS NOT DISTINCT FROM", 1),
+        _ => return Err(unordered(&left.ty, pos)),
+    };
+    let function = Native::new(name, DataType::Boolean, values::equal).params(vec![null_is_value]);
+    Ok(Typed::call(function, vec![left, right], pos)
+        .negated(matches!(op, Operator::NotEq | Operator::IsDistinctFrom)))
+}
+
+/// The refusal of `<` and its like.
+pub(super) fn unordered(ty: &DataType, pos: Pos) -> PlanError {
+    PlanError::new(
+        pos,
+        format!("values of {} have no order: compare their parts", types::name(ty)),
+    )
+}

@@ -1,0 +1,87 @@
+//! CAST of ROW, ARRAY and MAP: to their like, with fields by their places, and to STRING.
+
+use super::nested::{self, Lists};
+use super::{Evaluated, cast, string_at};
+use arrow::array::{Array, ArrayRef, StringArray, new_null_array};
+use arrow::compute::concat;
+use arrow::datatypes::DataType;
+use holdfast_dataflow::nested::map_types;
+use holdfast_dataflow::zone::Zone;
+use std::sync::Arc;
+
+/// Casts what is inside. With `is_try` the whole value is NULL if a part of it fails.
+pub(super) fn convert(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone) -> Evaluated {
+    let all = strictly(array, to, zone);
+    if all.is_ok() || !is_try {
+        return all;
+    }
+    let one = |row| strictly(&array.slice(row, 1), to, zone).unwrap_or_else(|_| new_null_array(to, 1));
+    let rows: Vec<ArrayRef> = (0..array.len()).map(one).collect();
+    concat(&rows.iter().map(AsRef::as_ref).collect::<Vec<_>>()).map_err(|e| e.to_string())
+}
+
+fn strictly(array: &ArrayRef, to: &DataType, zone: Zone) -> Evaluated {
+    let inner = |array: &ArrayRef, to: &DataType| cast::convert(array, to, false, zone);
+    match (to, map_types(to)) {
+        (DataType::Struct(fields), _) => {
+            let columns = fields
+                .iter()
+                .enumerate()
+                .map(|(i, field)| inner(&nested::field(array, i)?, field.data_type()));
+            nested::rows(columns.collect::<Result<_, _>>()?, array.nulls().cloned(), to)
+        }
+        (DataType::List(element), _) => {
+            let lists = Lists::of(array)?;
+            lists.with(inner(&lists.values, element.data_type())?).arrays(to)
+        }
+        (_, Some((key, value))) => {
+            let maps = Lists::of(array)?;
+            let (keys, values) = maps.entries();
+            maps.with(inner(keys, key)?).maps(&inner(values, value)?, to)
+        }
+        _ => to_text(array, zone),
+    }
+}
+
+/// `(1, a)`, `[1, NULL]`, `{a=1, b=2}`
+fn to_text(array: &ArrayRef, zone: Zone) -> Evaluated {
+    fn at(texts: &ArrayRef, i: usize) -> &str {
+        string_at(texts, i).unwrap_or("NULL")
+    }
+    let texts = |array: &ArrayRef| cast::convert(array, &DataType::Utf8, false, zone);
+    let out: StringArray = match array.data_type() {
+        DataType::Struct(fields) => {
+            let fields = (0..fields.len())
+                .map(|i| texts(&nested::field(array, i)?))
+                .collect::<Result<Vec<_>, _>>()?;
+            let row = |i| {
+                fields
+                    .iter()
+                    .map(|field| at(field, i))
+                    .collect::<Vec<_>>()
+                    .join(", ")
+            };
+            (0..array.len())
+                .map(|i| array.is_valid(i).then(|| format!("({})", row(i))))
+                .collect()
+        }
+        DataType::List(_) => {
+            let lists = Lists::of(array)?;
+            let values = texts(&lists.values)?;
+            let rows = lists
+                .ranges()
+                .map(|range| Some(range?.map(|i| at(&values, i)).collect::<Vec<_>>()));
+            rows.map(|row| Some(format!("[{}]", row?.join(", ")))).collect()
+        }
+        _ => {
+            let maps = Lists::of(array)?;
+            let (keys, values) = (texts(maps.entries().0)?, texts(maps.entries().1)?);
+            let entry = |i| format!("{}={}", at(&keys, i), at(&values, i));
+            let rows = maps
+                .ranges()
+                .map(|range| Some(range?.map(entry).collect::<Vec<_>>()));
+            rows.map(|row| Some(format!("{{{}}}", row?.join(", ")))).collect()
+        }
+    };
+    Ok(Arc::new(out))
+}

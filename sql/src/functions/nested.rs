@@ -1,0 +1,273 @@
+//! Values of ROW, ARRAY and MAP: how they are made, taken apart and compared.
+
+use super::{Call, Evaluated, long_at, string_at, strings};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanArray, ListArray, MapArray, StructArray, UInt32Array, new_null_array,
+};
+use arrow::buffer::{NullBuffer, OffsetBuffer};
+use arrow::compute::{interleave, is_null, nullif, take};
+use arrow::datatypes::DataType;
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A column of arrays, or of maps as arrays of their entries.
+pub(crate) struct Lists {
+    offsets: OffsetBuffer<i32>,
+    nulls: Option<NullBuffer>,
+    /// The elements of all rows and no others. Arrow keeps those of NULLs and of rows that were sliced off, and a cast
+    /// must not fail on them.
+    pub values: ArrayRef,
+}
+
+impl Lists {
+    pub(crate) fn of(array: &ArrayRef) -> Result<Lists, String> {
+        let (offsets, values): (_, ArrayRef) = match (array.as_list_opt::<i32>(), array.as_map_opt()) {
+            (Some(list), _) => (list.offsets(), Arc::clone(list.values())),
+            (_, Some(map)) => (map.offsets(), Arc::new(map.entries().clone())),
+            _ => return Err(format!("{} is no ARRAY or MAP", array.data_type())),
+        };
+        let all = Lists {
+            offsets: offsets.clone(),
+            nulls: array.nulls().cloned(),
+            values,
+        };
+        let ranges = || all.ranges().map(Option::unwrap_or_default);
+        if ranges().map(|range| range.len()).sum::<usize>() == all.values.len() {
+            return Ok(all);
+        }
+        Ok(Lists {
+            offsets: OffsetBuffer::from_lengths(ranges().map(|range| range.len())),
+            values: pick(&all.values, ranges().flatten().map(Some))?,
+            nulls: all.nulls.clone(),
+        })
+    }
+
+    /// Rows with so many of the values each; `None` is NULL.
+    pub(crate) fn new(lengths: &[Option<usize>], values: ArrayRef) -> Lists {
+        Lists {
+            offsets: OffsetBuffer::from_lengths(lengths.iter().map(|length| length.unwrap_or(0))),
+            nulls: Some(lengths.iter().map(Option::is_some).collect()),
+            values,
+        }
+    }
+
+    /// Rows of elements, each named by one of the sources and its place there.
+    pub(crate) fn gather(
+        sources: &[&ArrayRef],
+        rows: impl Iterator<Item = Option<Vec<(usize, usize)>>>,
+    ) -> Result<Lists, String> {
+        let (mut lengths, mut picks) = (Vec::new(), Vec::new());
+        for row in rows {
+            lengths.push(row.as_ref().map(Vec::len));
+            picks.extend(row.into_iter().flatten());
+        }
+        let sources: Vec<&dyn Array> = sources.iter().map(|source| source.as_ref()).collect();
+        let values = interleave(&sources, &picks).map_err(|e| e.to_string())?;
+        Ok(Lists::new(&lengths, values))
+    }
+
+    /// Where a row's elements stand among the values.
+    pub(crate) fn range(&self, row: usize) -> Option<Range<usize>> {
+        let is_valid = self.nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
+        is_valid.then(|| self.offsets[row] as usize..self.offsets[row + 1] as usize)
+    }
+
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = Option<Range<usize>>> {
+        (0..self.offsets.len() - 1).map(|row| self.range(row))
+    }
+
+    /// The keys and the values of maps.
+    pub(crate) fn entries(&self) -> (&ArrayRef, &ArrayRef) {
+        let entries = self.values.as_struct();
+        (entries.column(0), entries.column(1))
+    }
+
+    /// The same rows with another value in the place of each.
+    pub(crate) fn with(&self, values: ArrayRef) -> Lists {
+        Lists {
+            offsets: self.offsets.clone(),
+            nulls: self.nulls.clone(),
+            values,
+        }
+    }
+
+    /// The column of arrays.
+    pub(crate) fn arrays(self, ty: &DataType) -> Evaluated {
+        let DataType::List(element) = ty else {
+            return Err(format!("{ty} is no ARRAY"));
+        };
+        let lists = ListArray::try_new(Arc::clone(element), self.offsets, self.values, self.nulls);
+        Ok(Arc::new(lists.map_err(|e| e.to_string())?))
+    }
+
+    /// The column of maps from these elements to `values`. Of equal keys the last one's value counts.
+    pub(crate) fn maps(&self, values: &ArrayRef, ty: &DataType) -> Evaluated {
+        let DataType::Map(entry, _) = ty else {
+            return Err(format!("{ty} is no MAP"));
+        };
+        if self.values.logical_null_count() > 0 {
+            return Err("the key of a MAP is NULL: give it a value with COALESCE".into());
+        }
+        let keys = identities(&self.values)?;
+        let last_of_each = |range: Range<usize>| {
+            let (mut places, mut picks) = (HashMap::new(), Vec::new());
+            for i in range {
+                let place = *places.entry(&keys[i]).or_insert(picks.len());
+                match picks.get_mut(place) {
+                    Some(pick) => *pick = (0, i),
+                    None => picks.push((0, i)),
+                }
+            }
+            picks
+        };
+        let entries = rows(
+            vec![Arc::clone(&self.values), Arc::clone(values)],
+            None,
+            entry.data_type(),
+        )?;
+        let kept = Lists::gather(&[&entries], self.ranges().map(|range| range.map(last_of_each)))?;
+        let maps = MapArray::try_new(
+            Arc::clone(entry),
+            kept.offsets,
+            kept.values.as_struct().clone(),
+            kept.nulls,
+            false,
+        );
+        Ok(Arc::new(maps.map_err(|e| e.to_string())?))
+    }
+}
+
+/// The values at these places; `None` is NULL.
+pub(crate) fn pick(values: &ArrayRef, places: impl Iterator<Item = Option<usize>>) -> Evaluated {
+    let places: UInt32Array = places.map(|place| place.map(|place| place as u32)).collect();
+    if values.is_empty() {
+        return Ok(new_null_array(values.data_type(), places.len()));
+    }
+    take(values, &places, None).map_err(|e| e.to_string())
+}
+
+/// A column of rows from the columns of their fields.
+pub(crate) fn rows(columns: Vec<ArrayRef>, nulls: Option<NullBuffer>, ty: &DataType) -> Evaluated {
+    let DataType::Struct(fields) = ty else {
+        return Err(format!("{ty} is no ROW"));
+    };
+    Ok(Arc::new(
+        StructArray::try_new(fields.clone(), columns, nulls).map_err(|e| e.to_string())?,
+    ))
+}
+
+/// One field of rows; NULL where the row is.
+pub(crate) fn field(rows: &ArrayRef, index: usize) -> Evaluated {
+    let column = rows.as_struct().column(index);
+    if rows.null_count() == 0 {
+        return Ok(Arc::clone(column));
+    }
+    is_null(rows)
+        .and_then(|hidden| nullif(column, &hidden))
+        .map_err(|e| e.to_string())
+}
+
+/// Of each value, bytes that only an equal value of its type has. The order of a map's entries does not count.
+pub(crate) fn identities(array: &ArrayRef) -> Result<Vec<Vec<u8>>, String> {
+    // NULL is one byte, all else begins with its length: values in a row cannot be mistaken for others.
+    let each = |bytes: &dyn Fn(usize) -> Vec<u8>| {
+        let framed = |bytes: Vec<u8>| [&[1][..], &bytes.len().to_le_bytes(), &bytes].concat();
+        Ok((0..array.len())
+            .map(|i| {
+                if array.is_null(i) {
+                    vec![0]
+                } else {
+                    framed(bytes(i))
+                }
+            })
+            .collect())
+    };
+    match array.data_type() {
+        DataType::Null => Ok(vec![vec![0]; array.len()]),
+        DataType::Boolean => each(&|i| vec![u8::from(array.as_boolean().value(i))]),
+        DataType::Utf8 => each(&|i| strings(array).value(i).into()),
+        DataType::Binary => each(&|i| array.as_binary::<i32>().value(i).into()),
+        DataType::Struct(_) => {
+            let fields = array
+                .as_struct()
+                .columns()
+                .iter()
+                .map(identities)
+                .collect::<Result<Vec<_>, _>>()?;
+            each(&|i| fields.iter().flat_map(|field| &field[i]).copied().collect())
+        }
+        ty @ (DataType::List(_) | DataType::Map(..)) => {
+            let lists = Lists::of(array)?;
+            let mut inner = identities(&lists.values)?;
+            if matches!(ty, DataType::Map(..)) {
+                lists.ranges().flatten().for_each(|range| inner[range].sort());
+            }
+            each(&|i| inner[lists.range(i).unwrap_or_default()].concat())
+        }
+        ty => {
+            let width = ty
+                .primitive_width()
+                .ok_or_else(|| format!("{ty} cannot be compared"))?;
+            let data = array.to_data();
+            each(&|i| data.buffers()[0][(data.offset() + i) * width..][..width].into())
+        }
+    }
+}
+
+/// `a = b`. With `params[0]` = 1 `IS NOT DISTINCT FROM`.
+pub(crate) fn equal(call: &Call<'_>) -> Evaluated {
+    let (a, b) = (&call.args[0], &call.args[1]);
+    let same = identities(a)?
+        .into_iter()
+        .zip(identities(b)?)
+        .map(|(a, b)| a == b);
+    let nulls = NullBuffer::union(a.nulls(), b.nulls()).filter(|_| call.params[0] == 0);
+    Ok(Arc::new(BooleanArray::new(same.collect(), nulls)))
+}
+
+/// Of each row the values of these columns.
+fn across<'a>(columns: impl Iterator<Item = &'a ArrayRef>, rows: usize) -> Result<Lists, String> {
+    let columns: Vec<&ArrayRef> = columns.collect();
+    let picks = |row| Some((0..columns.len()).map(|column| (column, row)).collect());
+    Lists::gather(&columns, (0..rows).map(picks))
+}
+
+/// `ARRAY[a, b]`
+pub(crate) fn array(call: &Call<'_>) -> Evaluated {
+    across(call.args.iter(), call.rows)?.arrays(call.result)
+}
+
+/// `MAP[key, value, …]`
+pub(crate) fn map(call: &Call<'_>) -> Evaluated {
+    let values = across(call.args.iter().skip(1).step_by(2), call.rows)?;
+    across(call.args.iter().step_by(2), call.rows)?.maps(&values.values, call.result)
+}
+
+/// `array[n]`, counted from 1; NULL outside of the array.
+pub(crate) fn element_at(call: &Call<'_>) -> Evaluated {
+    let lists = Lists::of(&call.args[0])?;
+    let place = |row| {
+        let n = usize::try_from(long_at(&call.args[1], row)?).ok()?;
+        lists.range(row)?.nth(n.checked_sub(1)?)
+    };
+    pick(&lists.values, (0..call.rows).map(place))
+}
+
+/// `map[key]`; NULL if there is none.
+pub(crate) fn value_at(call: &Call<'_>) -> Evaluated {
+    let (maps, wanted) = (Lists::of(&call.args[0])?, &call.args[1]);
+    let (keys, values) = maps.entries();
+    if let Some(keys) = keys.as_string_opt::<i32>() {
+        let place = |row| {
+            let wanted = string_at(wanted, row)?;
+            maps.range(row)?.rfind(|i| keys.value(*i) == wanted)
+        };
+        return pick(values, (0..call.rows).map(place));
+    }
+    let (keys, wanted) = (identities(keys)?, identities(wanted)?);
+    pick(
+        values,
+        (0..call.rows).map(|row| maps.range(row)?.rfind(|i| keys[*i] == wanted[row])),
+    )
+}

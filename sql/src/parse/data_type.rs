@@ -1,0 +1,147 @@
+//! The grammar of types, in a table's definition and in CAST. The parser reads the plain ones; ROW, ARRAY and MAP as Flink
+//! writes them are read here.
+
+use super::dialect::{take_word, word_at};
+use crate::types::NESTING_MAX;
+use sqlparser::ast::{ArrayElemTypeDef, DataType, Ident, ObjectName, StructBracketKind, StructField};
+use sqlparser::keywords::Keyword;
+use sqlparser::parser::{Parser, ParserError};
+use sqlparser::tokenizer::Token;
+
+type Parsed<T> = Result<T, ParserError>;
+
+/// Reads a type. A `NOT NULL` behind it is left to the caller.
+pub(crate) fn read(parser: &mut Parser) -> Parsed<DataType> {
+    let mut reader = Reader {
+        parser,
+        closed: false,
+    };
+    let ty = reader.with_suffixes(0)?;
+    if reader.closed {
+        return parser.expected_ref("one '>' less", parser.get_current_token());
+    }
+    Ok(ty)
+}
+
+/// Passes over `NULL` or `NOT NULL`.
+pub(super) fn nullability(parser: &mut Parser) {
+    let _ = parser.parse_keywords(&[Keyword::NOT, Keyword::NULL]) || parser.parse_keyword(Keyword::NULL);
+}
+
+struct Reader<'p, 'a> {
+    parser: &'p mut Parser<'a>,
+    /// `>>` is one token: its second half has closed the type around the one that was just read.
+    closed: bool,
+}
+
+fn array(element: DataType) -> DataType {
+    DataType::Array(ArrayElemTypeDef::AngleBracket(Box::new(element)))
+}
+
+/// A type that is only read in order to be refused by its name.
+fn multiset() -> DataType {
+    DataType::Custom(ObjectName::from(vec![Ident::new("MULTISET")]), Vec::new())
+}
+
+impl Reader<'_, '_> {
+    /// `INT`, `INT ARRAY`, `INT NOT NULL ARRAY ARRAY`
+    fn with_suffixes(&mut self, mut depth: usize) -> Parsed<DataType> {
+        let mut ty = self.single(depth)?;
+        while !self.closed {
+            let ahead = match word_at(self.parser, 0).as_str() {
+                "NOT" if word_at(self.parser, 1) == "NULL" => 2,
+                "NULL" => 1,
+                _ => 0,
+            };
+            ty = match word_at(self.parser, ahead).as_str() {
+                "ARRAY" => array(ty),
+                "MULTISET" => multiset(),
+                _ => break,
+            };
+            depth += 1;
+            self.check(depth)?;
+            nullability(self.parser);
+            self.parser.advance_token();
+        }
+        Ok(ty)
+    }
+
+    fn check(&self, depth: usize) -> Parsed<()> {
+        if depth > NESTING_MAX {
+            return self.expected(&format!("a type of at most {NESTING_MAX} levels"));
+        }
+        Ok(())
+    }
+
+    fn single(&mut self, depth: usize) -> Parsed<DataType> {
+        self.check(depth)?;
+        let word = word_at(self.parser, 0);
+        if !matches!(word.as_str(), "ARRAY" | "MULTISET" | "MAP" | "ROW") {
+            return self.parser.parse_data_type();
+        }
+        self.parser.advance_token();
+        if word == "ROW" && self.take(&Token::LParen) {
+            let row = self.fields(depth)?;
+            return if self.take(&Token::RParen) {
+                Ok(row)
+            } else {
+                self.expected("',' or ')'")
+            };
+        }
+        self.parser.expect_token(&Token::Lt)?;
+        let ty = match word.as_str() {
+            "ROW" => self.fields(depth)?,
+            "ARRAY" => array(self.inner(depth)?),
+            "MAP" => {
+                let key = self.inner(depth)?;
+                if !self.take(&Token::Comma) {
+                    return self.expected("',' and the type of the map's values");
+                }
+                DataType::Map(Box::new(key), Box::new(self.inner(depth)?))
+            }
+            _ => self.inner(depth).map(|_| multiset())?,
+        };
+        if !std::mem::take(&mut self.closed) && !self.take(&Token::Gt) {
+            if !self.take(&Token::ShiftRight) {
+                return self.expected(&format!("'>' at the end of the {word}"));
+            }
+            self.closed = true;
+        }
+        Ok(ty)
+    }
+
+    fn inner(&mut self, depth: usize) -> Parsed<DataType> {
+        let ty = self.with_suffixes(depth + 1)?;
+        if !self.closed {
+            nullability(self.parser);
+        }
+        Ok(ty)
+    }
+
+    /// `name type ['comment'], …`
+    fn fields(&mut self, depth: usize) -> Parsed<DataType> {
+        let mut fields = Vec::new();
+        loop {
+            fields.push(StructField {
+                field_name: Some(self.parser.parse_identifier()?),
+                field_type: self.inner(depth)?,
+                options: None,
+            });
+            let is_text = matches!(self.parser.peek_token_ref().token, Token::SingleQuotedString(_));
+            if !self.closed && (is_text || take_word(self.parser, "COMMENT")) {
+                self.parser.parse_literal_string()?;
+            }
+            if !self.take(&Token::Comma) {
+                return Ok(DataType::Struct(fields, StructBracketKind::AngleBrackets));
+            }
+        }
+    }
+
+    fn take(&mut self, token: &Token) -> bool {
+        !self.closed && self.parser.consume_token(token)
+    }
+
+    fn expected<T>(&self, what: &str) -> Parsed<T> {
+        self.parser.expected_ref(what, self.parser.peek_token_ref())
+    }
+}
