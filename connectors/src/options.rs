@@ -2,7 +2,10 @@
 
 use holdfast_common::config::ConfigValue;
 use holdfast_dataflow::connector::ConnectorError;
-use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::graph::{SCAN_PARALLELISM, SINK_PARALLELISM, TableSpec};
+
+/// Options that the planner reads.
+const OF_ALL_TABLES: [&str; 3] = ["connector", SCAN_PARALLELISM, SINK_PARALLELISM];
 
 /// A table's options.
 pub(crate) struct Options<'a> {
@@ -14,7 +17,11 @@ pub(crate) struct Options<'a> {
 impl<'a> Options<'a> {
     /// Takes the table's options if all of them are known.
     pub(crate) fn new<S: AsRef<str>>(table: &'a TableSpec, known: &[S]) -> Result<Self, ConnectorError> {
-        for key in table.options.keys().filter(|key| *key != "connector") {
+        for key in table
+            .options
+            .keys()
+            .filter(|key| !OF_ALL_TABLES.contains(&key.as_str()))
+        {
             if known.iter().any(|k| k.as_ref() == key) {
                 continue;
             }

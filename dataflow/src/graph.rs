@@ -6,6 +6,7 @@
 
 use crate::expr::ExprRef;
 use crate::identity;
+use crate::zone::Zone;
 use arrow::datatypes::{Schema, SchemaRef};
 use holdfast_common::VertexId;
 use sha2::{Digest, Sha256};
@@ -92,6 +93,11 @@ pub struct TableSpec {
     pub metadata: BTreeMap<usize, String>,
 }
 
+/// The option of any table that sets how many subtasks read it. The planner reads it, and connectors pass over it.
+pub const SCAN_PARALLELISM: &str = "scan.parallelism";
+/// The same for the subtasks that write it.
+pub const SINK_PARALLELISM: &str = "sink.parallelism";
+
 /// A table without columns, for tests to begin with.
 impl Default for TableSpec {
     fn default() -> Self {
@@ -170,6 +176,8 @@ pub enum WindowKind {
 pub struct WindowAssignSpec {
     /// The windows.
     pub kind: WindowKind,
+    /// The clocks that the windows go by: UTC unless event time is a `TIMESTAMP_LTZ`.
+    pub zone: Zone,
     /// The event-time column of the input.
     pub time_column: usize,
 }
@@ -179,6 +187,8 @@ pub struct WindowAssignSpec {
 pub struct WindowAggregateSpec {
     /// The windows.
     pub kind: WindowKind,
+    /// The clocks that the windows go by: UTC unless event time is a `TIMESTAMP_LTZ`.
+    pub zone: Zone,
     /// The event-time column of the input.
     pub time_column: usize,
     /// Grouping columns of the input, without the window's own columns. The in-edge is hashed by the same columns; with
@@ -221,7 +231,7 @@ pub struct AggregateSpec {
 }
 
 /// Aggregate functions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum AggregateFunction {
     /// Rows, or rows whose argument is not null.
     Count,
@@ -233,6 +243,32 @@ pub enum AggregateFunction {
     Min,
     /// Greatest value.
     Max,
+    /// The first value to arrive that is not null.
+    First,
+    /// The last value to arrive that is not null.
+    Last,
+    /// All values as an array, NULLs too, in the order of their arrival.
+    List,
+    /// The sum of the squared distances of DOUBLEs from their mean, of which variances are made.
+    SquaredDeviations,
+}
+
+impl AggregateFunction {
+    /// Its name in plans and errors.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Count => "COUNT",
+            Self::Sum => "SUM",
+            Self::Avg => "AVG",
+            Self::Min => "MIN",
+            Self::Max => "MAX",
+            Self::First => "FIRST_VALUE",
+            Self::Last => "LAST_VALUE",
+            Self::List => "ARRAY_AGG",
+            Self::SquaredDeviations => "SQUARED_DEVIATIONS",
+        }
+    }
 }
 
 /// Rows go from every subtask of one vertex to subtasks of another.

@@ -9,6 +9,7 @@ use crate::graph::{
     AggregateFunction, AggregateSpec, CalcSpec, JobGraph, OperatorSpec, SourceSpec, TableSpec, Vertex,
     WindowKind, WindowOutput,
 };
+use crate::zone::Zone;
 use arrow::datatypes::{DataType, Schema, TimeUnit};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -88,11 +89,15 @@ pub fn text(spec: &OperatorSpec) -> String {
         OperatorSpec::Source(source) => source_text(source),
         OperatorSpec::Calc(calc) => format!("Calc {}", calc_text(calc)),
         OperatorSpec::WindowAssign(w) => {
-            format!("WindowAssign {} on {}", windows_text(w.kind), w.time_column)
+            format!(
+                "WindowAssign {} on {}",
+                windows_text(w.kind, w.zone),
+                w.time_column
+            )
         }
         OperatorSpec::WindowAggregate(w) => format!(
             "WindowAggregate {} on {} keys [{}] [{}] output [{}]",
-            windows_text(w.kind),
+            windows_text(w.kind, w.zone),
             w.time_column,
             list(&w.keys, usize::to_string),
             list(&w.aggregates, aggregate_text),
@@ -140,8 +145,8 @@ fn calc_text(calc: &CalcSpec) -> String {
     text
 }
 
-fn windows_text(kind: WindowKind) -> String {
-    match kind {
+fn windows_text(kind: WindowKind, zone: Zone) -> String {
+    let text = match kind {
         WindowKind::Tumble { size_ms, offset_ms } => {
             format!("Tumble {{ size_ms: {size_ms}, offset_ms: {offset_ms} }}")
         }
@@ -150,6 +155,11 @@ fn windows_text(kind: WindowKind) -> String {
             size_ms,
             offset_ms,
         } => format!("Hop {{ slide_ms: {slide_ms}, size_ms: {size_ms}, offset_ms: {offset_ms} }}"),
+    };
+    if zone.is_utc() {
+        text
+    } else {
+        format!("{text} in {zone}")
     }
 }
 
@@ -170,6 +180,10 @@ fn function_text(function: AggregateFunction) -> &'static str {
         AggregateFunction::Avg => "Avg",
         AggregateFunction::Min => "Min",
         AggregateFunction::Max => "Max",
+        AggregateFunction::First => "First",
+        AggregateFunction::Last => "Last",
+        AggregateFunction::List => "List",
+        AggregateFunction::SquaredDeviations => "SquaredDeviations",
     }
 }
 
@@ -276,7 +290,7 @@ fn meaning(spec: &OperatorSpec, input: Option<&Schema>) -> (String, String) {
     };
     let state = format!(
         "windows {} by [{}] of [{}]",
-        windows_text(w.kind),
+        windows_text(w.kind, w.zone),
         list(&w.keys, type_of),
         list(&w.aggregates, |a| aggregate(a, &type_of))
     );

@@ -3,9 +3,10 @@
 use crate::types;
 use arrow::datatypes::Schema;
 use holdfast_dataflow::graph::{
-    AggregateFunction, AggregateSpec, CalcSpec, Edge, JobGraph, OperatorNode, OperatorSpec, Partitioning,
-    SourceSpec, TableSpec, Vertex, WindowAggregateSpec, WindowKind, WindowOutput,
+    AggregateSpec, CalcSpec, Edge, JobGraph, OperatorNode, OperatorSpec, Partitioning, SourceSpec, TableSpec,
+    Vertex, WindowAggregateSpec, WindowKind, WindowOutput,
 };
+use holdfast_dataflow::zone::Zone;
 use std::fmt::Write;
 
 /// The graph as a readable text: every vertex with its inputs and operators.
@@ -65,7 +66,7 @@ fn operator(node: &OperatorNode, input: &Schema) -> String {
         OperatorSpec::Calc(calc) => format!("Calc {}", calc_text(calc)),
         OperatorSpec::WindowAssign(assign) => format!(
             "WindowAssign {}",
-            window(assign.kind, name(input, assign.time_column))
+            window(assign.kind, assign.zone, name(input, assign.time_column))
         ),
         OperatorSpec::WindowAggregate(aggregate) => aggregate_text(aggregate, node, input),
         OperatorSpec::Sink(table) => format!("Sink {} ({})", table_text(table), columns(&table.schema)),
@@ -143,7 +144,12 @@ fn length(millis: i64) -> String {
     format!("{millis} ms")
 }
 
-fn window(kind: WindowKind, time: &str) -> String {
+fn window(kind: WindowKind, zone: Zone, time: &str) -> String {
+    let time = if zone.is_utc() {
+        time.to_owned()
+    } else {
+        format!("{time} in {zone}")
+    };
     let shift = |offset: i64| {
         if offset == 0 {
             String::new()
@@ -197,20 +203,14 @@ fn aggregate_text(aggregate: &WindowAggregateSpec, node: &OperatorNode, input: &
         .collect();
     format!(
         "WindowAggregate {} by({}) select({})",
-        window(aggregate.kind, name(input, aggregate.time_column)),
+        window(aggregate.kind, aggregate.zone, name(input, aggregate.time_column)),
         names(input, &aggregate.keys),
         outputs.join(", ")
     )
 }
 
 fn call(spec: &AggregateSpec, input: &Schema) -> String {
-    let function = match spec.function {
-        AggregateFunction::Count => "COUNT",
-        AggregateFunction::Sum => "SUM",
-        AggregateFunction::Avg => "AVG",
-        AggregateFunction::Min => "MIN",
-        AggregateFunction::Max => "MAX",
-    };
+    let function = spec.function.name();
     let distinct = if spec.distinct { "DISTINCT " } else { "" };
     let argument = spec.argument.map_or("*", |index| name(input, index));
     let filter = spec

@@ -8,6 +8,7 @@ use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError, ExprSche
 use datafusion_expr::logical_plan::{Extension, Projection, UserDefinedLogicalNodeCore};
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, TableSource};
 use holdfast_dataflow::graph::WindowKind;
+use holdfast_dataflow::zone::Zone;
 use std::cmp::Ordering;
 use std::collections::HashSet;
 use std::fmt;
@@ -40,9 +41,25 @@ pub(crate) struct Windows {
     pub size_ms: i64,
     /// Shift of the boundaries.
     pub offset_ms: i64,
+    /// Whether event time is a `TIMESTAMP_LTZ`; [`WindowTvf`] finds that out.
+    pub over_instants: bool,
 }
 
 impl Windows {
+    pub(crate) fn new(slide_ms: i64, size_ms: i64, offset_ms: i64) -> Self {
+        Windows {
+            slide_ms,
+            size_ms,
+            offset_ms,
+            over_instants: false,
+        }
+    }
+
+    /// The clocks that the windows go by, in a job of this zone.
+    pub(crate) fn zone(self, of_job: Zone) -> Zone {
+        if self.over_instants { of_job } else { Zone::UTC }
+    }
+
     /// Whether every instant lies in one window.
     pub(crate) fn tumbles(self) -> bool {
         self.slide_ms == self.size_ms
@@ -74,6 +91,8 @@ pub(crate) struct WindowTvf {
     pub time: Column,
     /// The windows.
     pub windows: Windows,
+    /// Of start, end and time.
+    names: [String; 3],
     schema: DFSchemaRef,
 }
 
@@ -83,26 +102,34 @@ impl WindowTvf {
         input: LogicalPlan,
         time: Column,
         windows: Windows,
+        names: [String; 3],
     ) -> Result<LogicalPlan, DataFusionError> {
-        let node = Self::new(input, time, windows)?;
+        let node = Self::new(input, time, windows, names)?;
         Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
     }
 
-    fn new(input: LogicalPlan, time: Column, windows: Windows) -> Result<Self, DataFusionError> {
+    fn new(
+        input: LogicalPlan,
+        time: Column,
+        mut windows: Windows,
+        names: [String; 3],
+    ) -> Result<Self, DataFusionError> {
         let time_type = input.schema().field_from_column(&time)?.data_type().clone();
+        windows.over_instants = matches!(time_type, DataType::Timestamp(_, Some(_)));
         let mut fields: Vec<_> = input
             .schema()
             .iter()
             .map(|(relation, field)| (relation.cloned(), Arc::clone(field)))
             .collect();
-        for (name, ty) in WINDOW_COLUMNS.iter().zip(window_types(&time_type)) {
-            fields.push((None, Arc::new(Field::new(*name, ty, true))));
+        for (name, ty) in names.iter().zip(window_types(&time_type)) {
+            fields.push((None, Arc::new(Field::new(name, ty, true))));
         }
         let schema = DFSchema::new_with_metadata(fields, Default::default())?;
         Ok(WindowTvf {
             input,
             time,
             windows,
+            names,
             schema: Arc::new(schema),
         })
     }
@@ -146,7 +173,7 @@ impl UserDefinedLogicalNodeCore for WindowTvf {
     }
 
     fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
-        WINDOW_COLUMNS.iter().map(|name| (*name).to_owned()).collect()
+        self.names.iter().cloned().collect()
     }
 
     fn fmt_for_explain(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -166,7 +193,7 @@ impl UserDefinedLogicalNodeCore for WindowTvf {
             .into_iter()
             .next()
             .ok_or_else(|| DataFusionError::Internal("a window table function has one input".into()))?;
-        Self::new(input, time, self.windows)
+        Self::new(input, time, self.windows, self.names.clone())
     }
 
     fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {

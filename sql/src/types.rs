@@ -39,7 +39,7 @@ pub(crate) enum Length {
 }
 
 impl SqlType {
-    fn plain(data: DataType) -> Self {
+    pub(crate) fn plain(data: DataType) -> Self {
         SqlType {
             data,
             nullable: true,

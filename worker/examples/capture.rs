@@ -55,6 +55,7 @@ fn run(keys: i64) -> Result<(), OperatorError> {
             size_ms: 1000,
             offset_ms: 0,
         },
+        zone: holdfast_dataflow::zone::Zone::UTC,
         time_column: 2,
         keys: vec![0],
         aggregates: vec![

@@ -60,6 +60,7 @@ fn run(name: &str, kind: WindowKind, keys: i64, text: bool) -> Result<(), Operat
     };
     let spec = WindowAggregateSpec {
         kind,
+        zone: holdfast_dataflow::zone::Zone::UTC,
         time_column: 2,
         keys: vec![0],
         aggregates: vec![

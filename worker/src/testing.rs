@@ -385,6 +385,7 @@ pub fn window_spec(slide_ms: i64, size_ms: i64) -> WindowAggregateSpec {
             size_ms,
             offset_ms: 0,
         },
+        zone: holdfast_dataflow::zone::Zone::UTC,
         time_column: 3,
         keys: vec![0],
         aggregates: aggregates(),

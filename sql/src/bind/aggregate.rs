@@ -1,7 +1,7 @@
 //! Aggregate functions and GROUP BY. The functions carry Flink's result types; workers evaluate them.
 
 use super::expr::{Place, Scope};
-use super::{Typed, call, operator};
+use super::{Typed, composed, group_window, operator};
 use crate::error::{self, PlanError, Pos, Result};
 use crate::functions::any_arguments;
 use crate::nodes;
@@ -20,10 +20,12 @@ use sqlparser::ast::{
 use std::sync::Arc;
 
 /// The aggregates that exist.
-pub(crate) const NAMES: &[&str] = &["COUNT", "SUM", "AVG", "MIN", "MAX"];
-
-/// Aggregates and ranking functions of Flink that are not there yet.
-const MISSING: &[&str] = &[
+pub(crate) const NAMES: &[&str] = &[
+    "COUNT",
+    "SUM",
+    "AVG",
+    "MIN",
+    "MAX",
     "STDDEV",
     "STDDEV_POP",
     "STDDEV_SAMP",
@@ -33,6 +35,11 @@ const MISSING: &[&str] = &[
     "FIRST_VALUE",
     "LAST_VALUE",
     "LISTAGG",
+    "ARRAY_AGG",
+];
+
+/// Aggregates and ranking functions of Flink that are not there yet.
+const MISSING: &[&str] = &[
     "COLLECT",
     "APPROX_COUNT_DISTINCT",
     "ROW_NUMBER",
@@ -45,7 +52,6 @@ const MISSING: &[&str] = &[
     "CUME_DIST",
     "JSON_OBJECTAGG",
     "JSON_ARRAYAGG",
-    "ARRAY_AGG",
     "SINGLE_VALUE",
 ];
 
@@ -57,7 +63,7 @@ pub(crate) fn is_aggregate(name: &str) -> bool {
 /// A function by name, with its result type fixed.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct FlinkAggregate {
-    name: &'static str,
+    function: AggregateFunction,
     result: DataType,
     signature: Signature,
 }
@@ -65,13 +71,7 @@ pub(crate) struct FlinkAggregate {
 impl FlinkAggregate {
     /// The form of the job graph.
     pub(crate) fn function(&self) -> AggregateFunction {
-        match self.name {
-            "COUNT" => AggregateFunction::Count,
-            "SUM" => AggregateFunction::Sum,
-            "AVG" => AggregateFunction::Avg,
-            "MIN" => AggregateFunction::Min,
-            _ => AggregateFunction::Max,
-        }
+        self.function
     }
 
     /// Type of the result.
@@ -82,7 +82,7 @@ impl FlinkAggregate {
 
 impl AggregateUDFImpl for FlinkAggregate {
     fn name(&self) -> &str {
-        self.name
+        self.function.name()
     }
 
     fn signature(&self) -> &Signature {
@@ -104,6 +104,9 @@ impl AggregateUDFImpl for FlinkAggregate {
 fn result_type(name: &str, arg: &DataType) -> Option<DataType> {
     match (name, arg) {
         ("COUNT", _) => Some(DataType::Int64),
+        (_, ty) if ty.is_nested() || ty.is_null() || types::is_interval(ty) => None,
+        ("FIRST_VALUE" | "LAST_VALUE", ty) => Some(ty.clone()),
+        ("ARRAY_AGG", ty) => Some(holdfast_dataflow::nested::array(ty.clone())),
         ("MIN" | "MAX", ty) => (types::is_numeric(ty)
             || types::is_temporal(ty)
             || matches!(ty, DataType::Utf8 | DataType::Boolean))
@@ -129,18 +132,45 @@ pub(crate) fn call(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Resul
     let FunctionArguments::List(list) = &call.args else {
         return Err(PlanError::new(pos, format!("{name} takes one argument")));
     };
-    if !list.clauses.is_empty() || call.null_treatment.is_some() {
+    let mut nulls = call.null_treatment;
+    for clause in &list.clauses {
+        let ast::FunctionArgumentClause::IgnoreOrRespectNulls(treatment) = clause else {
+            return Err(PlanError::unsupported(
+                pos,
+                &format!("ORDER BY or LIMIT in {name}"),
+                "",
+            ));
+        };
+        nulls = Some(*treatment);
+    }
+    if nulls == Some(ast::NullTreatment::RespectNulls) && name != "ARRAY_AGG" {
         return Err(PlanError::unsupported(
             pos,
-            &format!("ORDER BY, LIMIT or NULLS in {name}"),
+            &format!("RESPECT NULLS in {name}"),
             "",
         ));
     }
-    let distinct = list.duplicate_treatment == Some(DuplicateTreatment::Distinct);
     let inner = scope.at(Place::Aggregate);
-    let argument = match list.args.as_slice() {
-        [FunctionArg::Unnamed(FunctionArgExpr::Wildcard)] if name == "COUNT" && !distinct => None,
-        [FunctionArg::Unnamed(FunctionArgExpr::Expr(expr))] => Some(inner.bind(expr)?),
+    let filter = call
+        .filter
+        .as_ref()
+        .map(|filter| operator::boolean(inner.bind(filter)?, "FILTER"));
+    let mut rows = Rows {
+        distinct: list.duplicate_treatment == Some(DuplicateTreatment::Distinct),
+        filter: filter.transpose()?.map(|filter| filter.expr),
+        pos,
+    };
+    let value = match list.args.as_slice() {
+        [FunctionArg::Unnamed(FunctionArgExpr::Wildcard)] if name == "COUNT" && !rows.distinct => {
+            return rows.aggregate(AggregateFunction::Count, None);
+        }
+        [FunctionArg::Unnamed(FunctionArgExpr::Expr(value))] => inner.bind(value)?,
+        [
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(value)),
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(separator)),
+        ] if name == "LISTAGG" => {
+            return composed::listagg(&rows, inner.bind(value)?, Some(&inner.bind(separator)?));
+        }
         [_, _, ..] => {
             return Err(PlanError::unsupported(
                 pos,
@@ -150,43 +180,66 @@ pub(crate) fn call(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Resul
         }
         _ => return Err(PlanError::new(pos, format!("{name} takes one argument"))),
     };
-    let filter = match &call.filter {
-        Some(filter) => Some(operator::boolean(inner.bind(filter)?, "FILTER")?),
-        None => None,
+    if nulls == Some(ast::NullTreatment::IgnoreNulls) {
+        let has_value = value.expr.clone().is_not_null();
+        rows.filter = Some(rows.filter.into_iter().fold(has_value, Expr::and));
+    }
+    let function = match name {
+        "COUNT" => AggregateFunction::Count,
+        "SUM" => AggregateFunction::Sum,
+        "AVG" => AggregateFunction::Avg,
+        "MIN" => AggregateFunction::Min,
+        "MAX" => AggregateFunction::Max,
+        "FIRST_VALUE" => AggregateFunction::First,
+        "LAST_VALUE" => AggregateFunction::Last,
+        "ARRAY_AGG" => AggregateFunction::List,
+        "LISTAGG" => return composed::listagg(&rows, value, None),
+        _ => return composed::spread(&rows, name, value),
     };
-    build(name, argument, distinct, filter, pos)
+    rows.aggregate(function, Some(value))
 }
 
-fn build(
-    name: &'static str,
-    argument: Option<Typed>,
+/// Which rows of its group a call takes.
+pub(super) struct Rows {
     distinct: bool,
-    filter: Option<Typed>,
-    pos: Pos,
-) -> Result<Typed> {
-    // The number of rows of a constant is the number of rows.
-    let argument =
-        argument.filter(|a| !(name == "COUNT" && a.as_literal().is_some_and(|v| !v.is_null()) && !distinct));
-    let result = match &argument {
-        None => DataType::Int64,
-        Some(arg) => result_type(name, &arg.ty).ok_or_else(|| {
-            PlanError::new(arg.pos, format!("{name} does not take {}", types::name(&arg.ty)))
-        })?,
-    };
-    let function = FlinkAggregate {
-        name,
-        result: result.clone(),
-        signature: any_arguments(),
-    };
-    let expr = Expr::AggregateFunction(AggregateExpr::new_udf(
-        Arc::new(AggregateUDF::new_from_impl(function)),
-        argument.into_iter().map(|a| a.expr).collect(),
-        distinct,
-        filter.map(|f| Box::new(f.expr)),
-        Vec::new(),
-        None,
-    ));
-    Ok(Typed::new(expr, result, pos))
+    filter: Option<Expr>,
+    pub pos: Pos,
+}
+
+impl Rows {
+    /// An aggregate that workers know, over these rows.
+    pub(super) fn aggregate(&self, function: AggregateFunction, argument: Option<Typed>) -> Result<Typed> {
+        let name = function.name();
+        // The number of rows of a constant is the number of rows.
+        let counts = function == AggregateFunction::Count && !self.distinct;
+        let argument = argument.filter(|a| !(counts && a.as_literal().is_some_and(|v| !v.is_null())));
+        let result = match &argument {
+            None => DataType::Int64,
+            Some(arg) if self.distinct && arg.ty.is_nested() => return Err(nested_key("DISTINCT", arg)),
+            Some(arg) => result_type(name, &arg.ty).ok_or_else(|| {
+                PlanError::new(arg.pos, format!("{name} does not take {}", types::name(&arg.ty)))
+            })?,
+        };
+        let function = FlinkAggregate {
+            function,
+            result: result.clone(),
+            signature: any_arguments(),
+        };
+        let expr = Expr::AggregateFunction(AggregateExpr::new_udf(
+            Arc::new(AggregateUDF::new_from_impl(function)),
+            argument.into_iter().map(|a| a.expr).collect(),
+            self.distinct,
+            self.filter.clone().map(Box::new),
+            Vec::new(),
+            None,
+        ));
+        Ok(Typed::new(expr, result, self.pos))
+    }
+}
+
+fn nested_key(clause: &str, key: &Typed) -> PlanError {
+    let feature = format!("{clause} of a whole {}", types::name(&key.ty));
+    PlanError::unsupported(key.pos, &feature, "name its fields, or CAST it to STRING")
 }
 
 /// The expressions of GROUP BY.
@@ -203,13 +256,14 @@ pub(crate) fn group_by(scope: &Scope<'_>, group_by: &GroupByExpr) -> Result<Vec<
     };
     let mut bound = Vec::with_capacity(exprs.len());
     for expr in exprs {
-        if let ast::Expr::Function(function) = expr
-            && call::is_legacy_window(&function.name.to_string())
-        {
-            let name = function.name.to_string().to_uppercase();
-            return Err(call::legacy_window(&name, scope.pos.at(expr)));
+        if let Some((name, call)) = group_window::window_call(expr) {
+            bound.extend(group_window::keys(scope, &name, call)?);
+            continue;
         }
         let key = scope.at(Place::GroupBy).bind(expr)?;
+        if key.ty.is_nested() {
+            return Err(nested_key("GROUP BY", &key));
+        }
         if key.as_literal().is_some() {
             return Err(PlanError::new(
                 key.pos,

@@ -2,7 +2,7 @@
 
 use super::expr::Scope;
 use super::special;
-use super::{Typed, aggregate, collection, nested, operator};
+use super::{Typed, aggregate, collection, group_window, nested, operator};
 use crate::error::{PlanError, Pos, Result, did_you_mean};
 use crate::functions::java_time::{Formatter, Pattern};
 use crate::functions::{self, Arg, Def, Native, pattern};
@@ -75,24 +75,6 @@ const MISSING: &[&str] = &[
     "GROUPING_ID",
 ];
 
-/// Window functions of the older GROUP BY syntax.
-const LEGACY_WINDOWS: &[&str] = &[
-    "TUMBLE",
-    "HOP",
-    "SESSION",
-    "CUMULATE",
-    "TUMBLE_START",
-    "TUMBLE_END",
-    "TUMBLE_ROWTIME",
-    "TUMBLE_PROCTIME",
-    "HOP_START",
-    "HOP_END",
-    "HOP_ROWTIME",
-    "SESSION_START",
-    "SESSION_END",
-    "SESSION_ROWTIME",
-];
-
 /// Binds a call.
 pub(crate) fn function(scope: &Scope<'_>, call: &ast::Function) -> Result<Typed> {
     let name = call.name.to_string().replace('`', "").to_uppercase();
@@ -107,8 +89,8 @@ pub(crate) fn function(scope: &Scope<'_>, call: &ast::Function) -> Result<Typed>
     if !call.within_group.is_empty() {
         return Err(PlanError::unsupported(pos, "WITHIN GROUP", ""));
     }
-    if LEGACY_WINDOWS.contains(&name.as_str()) {
-        return Err(legacy_window(&name, pos));
+    if group_window::is_function(&name) {
+        return group_window::bound(scope, &name, call);
     }
     let bare = matches!(&call.args, FunctionArguments::None)
         || matches!(&call.args, FunctionArguments::List(list) if list.args.is_empty());
@@ -140,20 +122,6 @@ pub(crate) fn function(scope: &Scope<'_>, call: &ast::Function) -> Result<Typed>
         name if collection::names().any(|known| known == name) => collection::bind(name, args, pos),
         name => plain(scope, name, args),
     }
-}
-
-/// How a legacy group window is written today.
-pub(crate) fn legacy_window(name: &str, pos: Pos) -> PlanError {
-    PlanError::unsupported(
-        pos,
-        &format!("the group window function {name}"),
-        "write FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' HOUR)) and GROUP BY window_start, window_end",
-    )
-}
-
-/// Whether a function is one of the older group windows.
-pub(crate) fn is_legacy_window(name: &str) -> bool {
-    LEGACY_WINDOWS.contains(&name.to_uppercase().as_str())
 }
 
 fn arguments(scope: &Scope<'_>, name: &str, args: &FunctionArguments) -> Result<Vec<Typed>> {

@@ -29,6 +29,8 @@ pub(crate) enum Place {
     Aggregate,
     /// A computed column or a watermark.
     Table,
+    /// A row of VALUES.
+    Values,
 }
 
 impl Place {
@@ -40,6 +42,7 @@ impl Place {
             Place::Where => "WHERE",
             Place::GroupBy => "GROUP BY",
             Place::Aggregate => "an aggregate function",
+            Place::Values => "VALUES",
             Place::Table => "a table's definition",
         }
     }

@@ -4,7 +4,9 @@
 pub(crate) mod aggregate;
 pub(crate) mod call;
 pub(crate) mod collection;
+mod composed;
 pub(crate) mod expr;
+pub(crate) mod group_window;
 pub(crate) mod insert;
 pub(crate) mod literal;
 mod nested;
@@ -12,6 +14,7 @@ pub(crate) mod operator;
 pub(crate) mod query;
 pub(crate) mod size;
 pub(crate) mod special;
+mod values;
 pub(crate) mod window;
 
 use crate::error::Pos;

@@ -1,7 +1,7 @@
 //! Queries: FROM, WHERE, GROUP BY, HAVING, SELECT, UNION ALL, WITH. What Flink has beyond that is refused by name.
 
 use super::expr::{Place, Scope};
-use super::{Typed, aggregate, operator, size, window};
+use super::{Typed, aggregate, group_window, operator, size, values, window};
 use crate::catalog::{Catalog, Relation};
 use crate::error::{self, PlanError, Pos, Result};
 use crate::lookup::{self, Columns};
@@ -90,7 +90,7 @@ impl<'a> Binder<'a> {
                 let name = table.table_name.clone().unwrap_or_default();
                 self.named(&Ident::new(name), pos)
             }
-            SetExpr::Values(_) => Err(PlanError::unsupported(pos, "VALUES", "read rows from a table")),
+            SetExpr::Values(rows) => values::bind(rows, pos),
             _ => Err(PlanError::new(pos, "syntax error: expected SELECT")),
         }
     }
@@ -127,15 +127,18 @@ impl<'a> Binder<'a> {
         let mut plan = self.from(select, pos)?;
         let schema = Arc::clone(plan.schema());
         let columns = Columns::new(&schema);
+        let scope = Scope {
+            columns: &columns,
+            place: Place::Where,
+            pos,
+        };
         if let Some(condition) = &select.selection {
-            let scope = Scope {
-                columns: &columns,
-                place: Place::Where,
-                pos,
-            };
             let condition = operator::boolean(scope.bind(condition)?, "WHERE")?;
             plan = filter(plan, condition)?;
         }
+        plan = group_window::assign(&scope, plan, &select.group_by)?;
+        let schema = Arc::clone(plan.schema());
+        let columns = Columns::new(&schema);
         let scope = Scope {
             columns: &columns,
             place: Place::Select,
@@ -165,13 +168,14 @@ impl<'a> Binder<'a> {
 
     fn from(&self, select: &Select, pos: Pos) -> Result<LogicalPlan> {
         let (relation, joins) = match select.from.as_slice() {
-            [] => {
-                return Err(PlanError::unsupported(
-                    pos,
-                    "SELECT without FROM",
-                    "read rows from a table, for example with the connector 'datagen'",
-                ));
+            [] if select
+                .projection
+                .iter()
+                .any(|item| matches!(item, SelectItem::Wildcard(_))) =>
+            {
+                return Err(PlanError::new(pos, "SELECT * needs FROM"));
             }
+            [] => return values::numbers(1, pos),
             [only] => (&only.relation, &only.joins),
             [_, second, ..] => {
                 return Err(PlanError::unsupported(

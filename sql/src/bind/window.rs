@@ -179,7 +179,7 @@ fn bind(
             ));
         }
     }
-    WindowTvf::plan(input, column, windows).map_err(error::at(pos))
+    WindowTvf::plan(input, column, windows, WINDOW_COLUMNS.map(str::to_owned)).map_err(error::at(pos))
 }
 
 fn data(expr: &ast::Expr, name: &str, pos: Pos) -> Result<Ident> {
@@ -216,16 +216,7 @@ fn descriptor<'a>(expr: &'a ast::Expr, name: &str, pos: Pos) -> Result<&'a Ident
 }
 
 fn windows<'a>(name: &str, argument: &dyn Fn(&str) -> Option<&'a ast::Expr>, pos: Pos) -> Result<Windows> {
-    let length = |key: &str| {
-        let value = argument(key).map(|e| millis(e, name, key, pos)).transpose()?;
-        match value {
-            Some((value, at)) if value <= 0 => Err(PlanError::new(
-                at,
-                format!("the {key} of {name} must be positive"),
-            )),
-            value => Ok(value),
-        }
-    };
+    let length = |key: &str| argument(key).map(|e| length(e, name, key, pos)).transpose();
     let missing = || PlanError::new(pos, format!("{name} needs a SIZE"));
     let (size_ms, size_pos) = length("SIZE")?.ok_or_else(missing)?;
     let slide_ms = length("SLIDE")?.map_or(size_ms, |(slide, _)| slide);
@@ -239,11 +230,18 @@ fn windows<'a>(name: &str, argument: &dyn Fn(&str) -> Option<&'a ast::Expr>, pos
             format!("the SIZE of {name} ({size_ms} ms) must be a multiple of its SLIDE ({slide_ms} ms)"),
         ));
     }
-    Ok(Windows {
-        slide_ms,
-        size_ms,
-        offset_ms,
-    })
+    Ok(Windows::new(slide_ms, size_ms, offset_ms))
+}
+
+/// A size or a slide in milliseconds, and its place.
+pub(super) fn length(expr: &ast::Expr, name: &str, key: &str, pos: Pos) -> Result<(i64, Pos)> {
+    match millis(expr, name, key, pos)? {
+        (..=0, at) => Err(PlanError::new(
+            at,
+            format!("the {key} of {name} must be positive"),
+        )),
+        length => Ok(length),
+    }
 }
 
 fn millis(expr: &ast::Expr, name: &str, key: &str, pos: Pos) -> Result<(i64, Pos)> {
@@ -280,7 +278,7 @@ fn not_an_interval(name: &str, key: &str, pos: Pos) -> PlanError {
 }
 
 /// The time attribute that DESCRIPTOR names.
-fn time_column(input: &LogicalPlan, time: &Ident, name: &str, pos: Pos) -> Result<Column> {
+pub(super) fn time_column(input: &LogicalPlan, time: &Ident, name: &str, pos: Pos) -> Result<Column> {
     let pos = pos.ident(time);
     let schema = input.schema();
     let Some(index) = schema.fields().iter().position(|f| f.name() == &time.value) else {

@@ -43,7 +43,13 @@ impl Lowering<'_> {
                 size_ms: window.windows.slide_ms,
                 ..window.windows
             };
-            let time = attached_time(&branch, &window.roles, &roles)?;
+            // Where clocks skip an hour, the instant window_time does not tell the window's end.
+            let carried = if attached.zone(self.zone).is_utc() {
+                &window.roles[..]
+            } else {
+                &[]
+            };
+            let time = attached_time(&branch, carried, &roles)?;
             (branch, attached, Some(time))
         };
         let post = call.post.take();
@@ -126,6 +132,7 @@ impl Lowering<'_> {
         let id = self.dag.add(Node {
             spec: OperatorSpec::WindowAggregate(WindowAggregateSpec {
                 kind: build.windows.kind(),
+                zone: build.windows.zone(self.zone),
                 time_column,
                 keys,
                 aggregates,

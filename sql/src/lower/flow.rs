@@ -13,7 +13,7 @@ use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, DFSchema};
 use datafusion_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, TableScan};
-use holdfast_dataflow::connector::ConnectorRegistry;
+use holdfast_dataflow::connector::{Changelog, ConnectorRegistry};
 use holdfast_dataflow::graph::{CalcSpec, OperatorSpec, SourceSpec, WatermarkSpec, WindowAssignSpec};
 use holdfast_dataflow::zone::Zone;
 use std::collections::HashSet;
@@ -69,6 +69,7 @@ pub(super) struct Lowering<'a> {
     registry: &'a dyn ConnectorRegistry,
     pub(super) dag: Dag,
     read: Reads,
+    /// `table.local-time-zone`.
     pub(super) zone: Zone,
 }
 
@@ -124,16 +125,27 @@ impl<'a> Lowering<'a> {
 
     /// Adds the operators of one INSERT.
     pub(super) fn insert(&mut self, table: &Table, plan: &LogicalPlan, pos: Pos) -> Result<()> {
-        self.registry
+        let sink = self
+            .registry
             .sink(&table.spec)
             .map_err(|e| PlanError::new(table.error_pos(&e.to_string()), e.to_string()))?;
         let flow = self.flow(plan, pos)?;
         let base = self.materialize(flow, &table.physical, pos)?;
+        // One subtask writes all rows of a key: they stay in order, and two writers never wait for each other's locks.
+        let key = &table.spec.primary_key;
+        let is_flat = key
+            .iter()
+            .all(|column| !base.schema.field(*column).data_type().is_nested());
+        let by_key = sink.changelog() == Changelog::Upsert && !key.is_empty() && is_flat;
         self.dag.add(Node {
             spec: OperatorSpec::Sink(table.spec.clone()),
             schema: Arc::clone(&table.physical),
             inputs: base.inputs,
-            exchange: Exchange::Forward,
+            exchange: if by_key {
+                Exchange::Hash(key.clone())
+            } else {
+                Exchange::Forward
+            },
         });
         Ok(())
     }
@@ -373,6 +385,7 @@ impl<'a> Lowering<'a> {
         ));
         let spec = OperatorSpec::WindowAssign(WindowAssignSpec {
             kind: windows.kind(),
+            zone: windows.zone(self.zone),
             time_column,
         });
         Ok(Branch {

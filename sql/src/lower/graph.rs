@@ -1,8 +1,11 @@
 //! Chains operators into vertices, connects them, and gives every operator its stable identity.
 
 use super::dag::{Dag, Exchange};
+use crate::error::{PlanError, Pos, Result};
 use holdfast_common::VertexId;
-use holdfast_dataflow::graph::{Edge, JobGraph, OperatorNode, OperatorSpec, Vertex};
+use holdfast_dataflow::graph::{
+    Edge, JobGraph, OperatorNode, OperatorSpec, SCAN_PARALLELISM, SINK_PARALLELISM, Vertex,
+};
 use holdfast_dataflow::identity::Uids;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,8 +17,8 @@ pub(super) fn build(
     parallelism: u32,
     max_parallelism: u32,
     settings: BTreeMap<String, String>,
-) -> JobGraph {
-    let parallelisms = parallelisms(dag, parallelism);
+) -> Result<JobGraph> {
+    let parallelisms = parallelisms(dag, parallelism, max_parallelism)?;
     let uids = uids(dag);
     let mut vertices: Vec<Vertex> = Vec::new();
     let mut vertex_of: Vec<usize> = Vec::with_capacity(dag.nodes.len());
@@ -44,7 +47,7 @@ pub(super) fn build(
         let names: Vec<&str> = vertex.chain.iter().map(|o| o.name.as_str()).collect();
         vertex.name = names.join(" -> ");
     }
-    JobGraph {
+    Ok(JobGraph {
         name,
         edges: edges(dag, &parallelisms, &vertex_of),
         parallelism: vertices
@@ -55,21 +58,44 @@ pub(super) fn build(
         vertices,
         max_parallelism,
         settings,
-    }
+    })
 }
 
-/// Parallelism per operator: the job's, one where all rows meet, and downstream of that again one.
-fn parallelisms(dag: &Dag, parallelism: u32) -> Vec<u32> {
+/// Parallelism per operator: its table's or the job's, one where all rows meet, and without an exchange that of its input.
+fn parallelisms(dag: &Dag, parallelism: u32, max_parallelism: u32) -> Result<Vec<u32>> {
     let mut out: Vec<u32> = Vec::with_capacity(dag.nodes.len());
     for node in &dag.nodes {
         let widest = node.inputs.iter().map(|i| out[*i]).max();
-        out.push(match (&node.exchange, widest) {
+        let usual = match (&node.exchange, widest) {
             (Exchange::Single, _) => 1,
             (Exchange::Hash(_), _) | (Exchange::Forward, None) => parallelism,
             (Exchange::Forward, Some(widest)) => widest,
-        });
+        };
+        out.push(of_table(&node.spec, max_parallelism)?.unwrap_or(usual));
     }
-    out
+    Ok(out)
+}
+
+/// The parallelism that the options of a source or sink ask for.
+fn of_table(spec: &OperatorSpec, max_parallelism: u32) -> Result<Option<u32>> {
+    let (table, key) = match spec {
+        OperatorSpec::Source(source) => (&source.table, SCAN_PARALLELISM),
+        OperatorSpec::Sink(table) => (table, SINK_PARALLELISM),
+        _ => return Ok(None),
+    };
+    let Some(text) = table.options.get(key) else {
+        return Ok(None);
+    };
+    match text.trim().parse() {
+        Ok(subtasks) if (1..=max_parallelism).contains(&subtasks) => Ok(Some(subtasks)),
+        _ => Err(PlanError::new(
+            Pos::default(),
+            format!(
+                "table '{}': '{key}' is '{text}': write a number from 1 to pipeline.max-parallelism, which is {max_parallelism}",
+                table.name
+            ),
+        )),
+    }
 }
 
 /// The operator before, if this one runs in the same task: it takes the rows of one operator of the same parallelism
@@ -79,7 +105,8 @@ fn chained_to(dag: &Dag, id: usize, parallelisms: &[u32]) -> Option<usize> {
     let [input] = node.inputs.as_slice() else {
         return None;
     };
-    let chained = node.exchange == Exchange::Forward
+    let is_lone_sink = matches!(node.spec, OperatorSpec::Sink(_)) && parallelisms[id] == 1;
+    let chained = (node.exchange == Exchange::Forward || is_lone_sink)
         && parallelisms[*input] == parallelisms[id]
         && dag.consumers(*input) == 1;
     chained.then_some(*input)

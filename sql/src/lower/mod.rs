@@ -59,7 +59,7 @@ pub(crate) fn lower(
     let mut dag = lowering.finish();
     dag.absorb_projections();
     let settings = settings::job_settings(config);
-    Ok(graph::build(&dag, name, parallelism, max_parallelism, settings))
+    graph::build(&dag, name, parallelism, max_parallelism, settings)
 }
 
 /// As Flink names a job that has no name, cut to what the log takes.

@@ -53,10 +53,11 @@ fn check_edge(graph: &JobGraph, edge: &Edge) {
         Partitioning::Hash(columns) => {
             assert!(!columns.is_empty());
             assert!(columns.iter().all(|c| *c < edge.schema.fields().len()));
-            let OperatorSpec::WindowAggregate(spec) = &to.chain[0].spec else {
-                panic!("a hash edge into {}", to.name);
-            };
-            assert_eq!(*columns, spec.keys);
+            match &to.chain[0].spec {
+                OperatorSpec::WindowAggregate(spec) => assert_eq!(*columns, spec.keys),
+                OperatorSpec::Sink(table) => assert_eq!(*columns, table.primary_key),
+                _ => panic!("a hash edge into {}", to.name),
+            }
         }
     }
 }

@@ -15,8 +15,8 @@ use crate::{PlanError, Script, stack};
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Committable, ConnectorError, ConnectorRegistry, Sink, SinkContext, SinkWriter, Source, SourceContext,
-    SourceReader, SplitState,
+    Changelog, Committable, ConnectorError, ConnectorRegistry, Sink, SinkContext, SinkWriter, Source,
+    SourceContext, SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::{JobGraph, TableSpec};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 /// Takes every table, except for a connector 'unknown' and an option 'bad'.
 struct FakeRegistry;
 
-struct FakeTable;
+struct FakeTable(Changelog);
 
 fn check(table: &TableSpec) -> Result<(), ConnectorError> {
     let refuse = |what: &str| {
@@ -45,12 +45,16 @@ fn check(table: &TableSpec) -> Result<(), ConnectorError> {
 impl ConnectorRegistry for FakeRegistry {
     fn source(&self, table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
         check(table)?;
-        Ok(Arc::new(FakeTable))
+        Ok(Arc::new(FakeTable(Changelog::Append)))
     }
 
     fn sink(&self, table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError> {
         check(table)?;
-        Ok(Arc::new(FakeTable))
+        Ok(Arc::new(FakeTable(if table.connector == "jdbc" {
+            Changelog::Upsert
+        } else {
+            Changelog::Append
+        })))
     }
 }
 
@@ -69,6 +73,10 @@ impl Source for FakeTable {
 }
 
 impl Sink for FakeTable {
+    fn changelog(&self) -> Changelog {
+        self.0
+    }
+
     fn writer(&self, _: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         never()
     }

@@ -20,6 +20,7 @@ mod kill_everything;
 mod leader_kill;
 mod leader_sigterm;
 mod members;
+mod queries;
 mod query_rows;
 mod quorum_lost;
 mod random_faults;

@@ -3,11 +3,12 @@
 use super::OperatorError;
 use super::distinct::DistinctValues;
 use super::exact::{add_exact, divide, fits, wrap};
+use super::moments::Moments;
 use crate::state::column::{Column, Kind, Lane, Values};
-use crate::state::keys::{Value, put_value, take_value};
-use arrow::array::{Array, ArrayRef, AsArray};
-use arrow::buffer::BooleanBuffer;
-use arrow::datatypes::{DataType, Schema};
+use crate::state::keys::{KeyDecoder, Value, put_value, take_value};
+use arrow::array::{Array, ArrayRef, AsArray, ListArray};
+use arrow::buffer::{BooleanBuffer, OffsetBuffer};
+use arrow::datatypes::{DataType, FieldRef, Schema};
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::graph::{AggregateFunction, AggregateSpec};
 use std::sync::Arc;
@@ -45,16 +46,20 @@ pub enum Accumulator {
     SumExact(Vec<i128>, Vec<i64>),
     /// SUM and AVG of floats.
     SumFloat(Vec<f64>, Vec<i64>),
-    /// MIN and MAX of what fits an i64 (booleans too).
+    /// MIN, MAX, FIRST_VALUE and LAST_VALUE of what fits an i64 (booleans too).
     I64(Vec<i64>, Vec<bool>),
-    /// MIN and MAX of floats; NaN if there is nothing else.
+    /// The same of floats; NaN if there is nothing else.
     F64(Vec<f64>, Vec<bool>),
-    /// MIN and MAX of decimals.
+    /// The same of decimals.
     I128(Vec<i128>, Vec<bool>),
-    /// MIN and MAX of strings; shared, so that copying a column copies no strings.
+    /// The same of strings; shared, so that copying a column copies no strings.
     Bytes(Vec<Option<Arc<[u8]>>>),
     /// Distinct values by key number.
     Distinct(DistinctValues),
+    /// All values by key number.
+    List(DistinctValues),
+    /// What variances are made of.
+    Moments(Vec<Moments>),
 }
 
 impl Plan {
@@ -66,7 +71,7 @@ impl Plan {
         let field = spec.argument.map(|a| input.field(a));
         let text = format!(
             "{}({}{})",
-            format!("{:?}", spec.function).to_uppercase(),
+            spec.function.name(),
             if spec.distinct { "DISTINCT " } else { "" },
             field.map_or("*", |f| f.name().as_str())
         );
@@ -89,12 +94,13 @@ impl Plan {
             Some(DataType::Decimal128(_, s) | DataType::Decimal64(_, s) | DataType::Decimal32(_, s)) => *s,
             _ => 0,
         };
-        let extremum = matches!(spec.function, AggregateFunction::Min | AggregateFunction::Max);
+        use AggregateFunction::{First, Last, Max, Min};
+        let keeps_one = matches!(spec.function, Min | Max | First | Last);
         Ok(Self {
             spec: spec.clone(),
             kind,
             scale,
-            distinct: spec.distinct && !extremum,
+            distinct: spec.distinct && !keeps_one,
             text,
         })
     }
@@ -117,6 +123,8 @@ impl Plan {
             (AggregateFunction::Sum | AggregateFunction::Avg, Some(_)) => {
                 Accumulator::SumExact(Vec::new(), Vec::new())
             }
+            (AggregateFunction::List, _) => Accumulator::List(DistinctValues::default()),
+            (AggregateFunction::SquaredDeviations, _) => Accumulator::Moments(Vec::new()),
             (_, Some(Kind::I64 | Kind::Bool)) => Accumulator::I64(Vec::new(), Vec::new()),
             (_, Some(Kind::F64)) => Accumulator::F64(Vec::new(), Vec::new()),
             (_, Some(Kind::I128)) => Accumulator::I128(Vec::new(), Vec::new()),
@@ -153,7 +161,8 @@ impl Plan {
         let array = self.spec.argument.map(|a| batch.column(a));
         // Of a column without a type, only the logical ones are there.
         let nulls = array.and_then(|a| a.logical_nulls());
-        if let Some(nulls) = nulls.filter(|n| n.null_count() > 0) {
+        let keeps_nulls = self.spec.function == AggregateFunction::List;
+        if let Some(nulls) = nulls.filter(|n| n.null_count() > 0 && !keeps_nulls) {
             require(nulls.inner());
         }
         let column = match (array, self.kind) {
@@ -174,7 +183,7 @@ impl Plan {
         rows: &[u32],
         keys: &[u32],
     ) -> Result<(), OperatorError> {
-        let max = self.spec.function == AggregateFunction::Max;
+        let keep = Keep::of(self.spec.function);
         let counts = argument.counts.as_ref();
         let lane = argument.column.as_ref().map(|c| &c.lane);
         match (acc, lane) {
@@ -194,35 +203,38 @@ impl Plan {
                 n[k] += 1;
             }),
             (Accumulator::I64(best, seen), Some(Lane::I64(v))) => each(counts, rows, keys, |r, k| {
-                if !seen[k] || (v[r] < best[k]) != max {
+                if !seen[k] || keep.takes(v[r] < best[k]) {
                     (best[k], seen[k]) = (v[r], true);
                 }
             }),
             (Accumulator::I64(best, seen), Some(Lane::Bool(v))) => each(counts, rows, keys, |r, k| {
                 let value = i64::from(v.value(r));
-                if !seen[k] || (value < best[k]) != max {
+                if !seen[k] || keep.takes(value < best[k]) {
                     (best[k], seen[k]) = (value, true);
                 }
             }),
             (Accumulator::F64(best, seen), Some(Lane::F64(v))) => each(counts, rows, keys, |r, k| {
-                if !seen[k] || is_better(v[r], best[k], max) {
+                if !seen[k] || keep.takes_float(v[r], best[k]) {
                     (best[k], seen[k]) = (v[r], true);
                 }
             }),
             (Accumulator::I128(best, seen), Some(Lane::I128(v))) => each(counts, rows, keys, |r, k| {
-                if !seen[k] || (v[r] < best[k]) != max {
+                if !seen[k] || keep.takes(v[r] < best[k]) {
                     (best[k], seen[k]) = (v[r], true);
                 }
             }),
             (Accumulator::Bytes(best), Some(Lane::Bytes(offsets, data))) => {
                 each(counts, rows, keys, |r, k| {
                     let value = Lane::slice(offsets, data, r);
-                    if best[k].as_deref().is_none_or(|b| (value < b) != max) {
+                    if best[k].as_deref().is_none_or(|b| keep.takes(value < b)) {
                         best[k] = Some(value.into());
                     }
                 })
             }
-            (Accumulator::Distinct(values), Some(_)) => {
+            (Accumulator::Moments(all), Some(Lane::F64(v))) => {
+                each(counts, rows, keys, |r, k| all[k].add(v[r]))
+            }
+            (Accumulator::Distinct(values) | Accumulator::List(values), Some(_)) => {
                 let Some(column) = &argument.column else {
                     return Ok(());
                 };
@@ -230,7 +242,11 @@ impl Plan {
                 each(counts, rows, keys, |r, k| {
                     value.clear();
                     put_value(&mut value, column, r);
-                    values.add(k, &value);
+                    if self.distinct {
+                        values.add(k, &value)
+                    } else {
+                        values.push(k, &value)
+                    }
                 });
             }
             _ => {
@@ -259,7 +275,7 @@ impl Plan {
         keys: &[u32],
     ) -> Result<(), OperatorError> {
         use Accumulator as A;
-        let max = self.spec.function == AggregateFunction::Max;
+        let keep = Keep::of(self.spec.function);
         let pairs = || (first..).zip(keys.iter().map(|k| *k as usize));
         match (acc, other) {
             (A::Count(n), A::Count(m)) => pairs().for_each(|(i, k)| n[k] += m[i]),
@@ -271,32 +287,38 @@ impl Plan {
                 n[k] += m[i];
             }),
             (A::I64(best, seen), A::I64(v, has)) => pairs().filter(|(i, _)| has[*i]).for_each(|(i, k)| {
-                if !seen[k] || (v[i] < best[k]) != max {
+                if !seen[k] || keep.takes(v[i] < best[k]) {
                     (best[k], seen[k]) = (v[i], true);
                 }
             }),
             (A::F64(best, seen), A::F64(v, has)) => pairs().filter(|(i, _)| has[*i]).for_each(|(i, k)| {
-                if !seen[k] || is_better(v[i], best[k], max) {
+                if !seen[k] || keep.takes_float(v[i], best[k]) {
                     (best[k], seen[k]) = (v[i], true);
                 }
             }),
             (A::I128(best, seen), A::I128(v, has)) => pairs().filter(|(i, _)| has[*i]).for_each(|(i, k)| {
-                if !seen[k] || (v[i] < best[k]) != max {
+                if !seen[k] || keep.takes(v[i] < best[k]) {
                     (best[k], seen[k]) = (v[i], true);
                 }
             }),
             (A::Bytes(best), A::Bytes(v)) => pairs().for_each(|(i, k)| {
                 if let Some(value) = &v[i]
-                    && best[k].as_deref().is_none_or(|b| (**value < *b) != max)
+                    && best[k].as_deref().is_none_or(|b| keep.takes(**value < *b))
                 {
                     best[k] = Some(value.clone());
                 }
             }),
             (A::Distinct(values), A::Distinct(others)) => {
                 for (i, k) in pairs() {
-                    others.of(i).for_each(|value| values.add(k, value));
+                    others.in_order(i).for_each(|value| values.add(k, value));
                 }
             }
+            (A::List(values), A::List(others)) => {
+                for (i, k) in pairs() {
+                    others.in_order(i).for_each(|value| values.push(k, value));
+                }
+            }
+            (A::Moments(all), A::Moments(others)) => pairs().for_each(|(i, k)| all[k].merge(others[i])),
             _ => return Err(OperatorError(format!("{}: state of another kind", self.text))),
         }
         Ok(())
@@ -307,6 +329,11 @@ impl Plan {
     /// # Errors
     /// If a result does not fit its type.
     pub fn finish(&self, acc: &Accumulator, keys: &[u32]) -> Result<ArrayRef, OperatorError> {
+        if let (Accumulator::Distinct(values) | Accumulator::List(values), DataType::List(element)) =
+            (acc, &self.spec.result)
+        {
+            return lists(values, keys, element);
+        }
         let (values, valid) = self.results(acc, keys)?;
         values
             .into_array(valid, &self.spec.result)
@@ -369,6 +396,13 @@ impl Plan {
                 index().for_each(|k| values.push_bytes(best[k].as_deref().unwrap_or_default()));
                 (values, index().map(|k| best[k].is_some()).collect())
             }
+            Accumulator::Moments(all) => (
+                Values::F64(index().map(|k| all[k].squares).collect()),
+                index().map(|k| all[k].count > 0).collect(),
+            ),
+            Accumulator::List(_) => {
+                return Err(OperatorError(format!("{}: the result is no ARRAY", self.text)));
+            }
             Accumulator::Distinct(values) => {
                 let mut plain = self.plain();
                 plain.resize(keys.len());
@@ -402,6 +436,7 @@ impl Plan {
             (Accumulator::SumExact(sum, n), Some(Value::I128(v))) => {
                 add_exact((&mut sum[key], &mut n[key]), v, 1);
             }
+            (Accumulator::Moments(all), Some(Value::F64(v))) => all[key].add(v),
             (Accumulator::SumFloat(sum, n), Some(Value::F64(v))) => {
                 sum[key] += v;
                 n[key] += 1;
@@ -428,13 +463,58 @@ impl Plan {
             Accumulator::I128(..) => 6,
             Accumulator::Bytes(_) => 7,
             Accumulator::Distinct(..) => 8,
+            Accumulator::List(_) => 9,
+            Accumulator::Moments(_) => 10,
         }
     }
 }
 
-/// NaN counts only where there is nothing else: in Flink it does if it comes first, here the order decides nothing.
-fn is_better(value: f64, best: f64, max: bool) -> bool {
-    best.is_nan() || (!value.is_nan() && (value < best) != max)
+/// Which of two values an aggregate keeps that keeps one.
+#[derive(Clone, Copy)]
+struct Keep {
+    /// Whether the later value is taken if it is the lesser one, and if it is not.
+    if_less: bool,
+    otherwise: bool,
+}
+
+impl Keep {
+    fn of(function: AggregateFunction) -> Self {
+        Self {
+            if_less: matches!(function, AggregateFunction::Min | AggregateFunction::Last),
+            otherwise: matches!(function, AggregateFunction::Max | AggregateFunction::Last),
+        }
+    }
+
+    #[inline]
+    fn takes(self, is_less: bool) -> bool {
+        if is_less { self.if_less } else { self.otherwise }
+    }
+
+    /// For MIN and MAX, NaN counts only where there is nothing else: in Flink it does if it comes first, here the order
+    /// decides nothing.
+    fn takes_float(self, value: f64, kept: f64) -> bool {
+        if self.if_less == self.otherwise {
+            return self.otherwise;
+        }
+        kept.is_nan() || (!value.is_nan() && self.takes(value < kept))
+    }
+}
+
+/// The values of some keys as arrays; NULL for a key without any.
+fn lists(values: &DistinctValues, keys: &[u32], element: &FieldRef) -> Result<ArrayRef, OperatorError> {
+    let all = keys.iter().flat_map(|key| values.in_order(*key as usize));
+    let elements = KeyDecoder::new([element.data_type().clone()])?
+        .decode(all)?
+        .remove(0);
+    let lengths = || keys.iter().map(|key| values.count(*key as usize) as usize);
+    let valid = lengths().map(|length| length > 0).collect();
+    let offsets = OffsetBuffer::from_lengths(lengths());
+    Ok(Arc::new(ListArray::try_new(
+        element.clone(),
+        offsets,
+        elements,
+        Some(valid),
+    )?))
 }
 
 #[inline]

@@ -1,6 +1,7 @@
 //! The bytes of accumulators, key by key, and their growth. Must not know what the values mean.
 
 use super::accumulator::Accumulator;
+use super::moments::Moments;
 use crate::state::StateError;
 use crate::state::bytes::{Reader, Writer};
 
@@ -30,7 +31,8 @@ impl Accumulator {
                 seen.resize(len, false);
             }
             Self::Bytes(v) => v.resize(len, None),
-            Self::Distinct(values) => values.resize(len),
+            Self::Distinct(values) | Self::List(values) => values.resize(len),
+            Self::Moments(all) => all.resize(len, Moments::default()),
         }
     }
 
@@ -62,9 +64,14 @@ impl Accumulator {
                 out.u8(u8::from(v[key].is_some()));
                 out.bytes(v[key].as_deref().unwrap_or_default());
             }
-            Self::Distinct(values) => {
+            Self::Moments(all) => {
+                out.i64(all[key].count);
+                out.f64(all[key].mean);
+                out.f64(all[key].squares);
+            }
+            Self::Distinct(values) | Self::List(values) => {
                 out.u32(values.count(key));
-                values.of(key).for_each(|value| out.bytes(value));
+                values.in_order(key).for_each(|value| out.bytes(value));
             }
         }
     }
@@ -85,6 +92,18 @@ impl Accumulator {
                 let some = from.u8()? != 0;
                 let value = from.bytes()?;
                 v[key] = some.then(|| value.into());
+            }
+            Self::Moments(all) => {
+                all[key] = Moments {
+                    count: from.i64()?,
+                    mean: from.f64()?,
+                    squares: from.f64()?,
+                }
+            }
+            Self::List(values) => {
+                for _ in 0..from.u32()? {
+                    values.push(key, from.bytes()?);
+                }
             }
             Self::Distinct(values) => {
                 for _ in 0..from.u32()? {

@@ -25,8 +25,17 @@ impl DistinctValues {
 
     /// Adds a value to a key, if the key does not have it.
     pub fn add(&mut self, key: usize, value: &[u8]) {
+        self.insert(key, key as u32, value);
+    }
+
+    /// Adds a value to a key in any case: its entry begins with a number of its own. Not to be mixed with [`Self::add`].
+    pub fn push(&mut self, key: usize, value: &[u8]) {
+        self.insert(key, self.before.len() as u32, value);
+    }
+
+    fn insert(&mut self, key: usize, prefix: u32, value: &[u8]) {
         self.entry.clear();
-        self.entry.extend_from_slice(&(key as u32).to_be_bytes());
+        self.entry.extend_from_slice(&prefix.to_be_bytes());
         self.entry.extend_from_slice(value);
         if let (number, true) = self.entries.intern(key_hash(&self.entry), &self.entry) {
             let (newest, count) = self.newest[key];
@@ -39,6 +48,11 @@ impl DistinctValues {
     #[must_use]
     pub fn count(&self, key: usize) -> u32 {
         self.newest[key].1
+    }
+
+    /// A key's values in the order in which they came.
+    pub fn in_order(&self, key: usize) -> impl Iterator<Item = &[u8]> {
+        self.of(key).collect::<Vec<_>>().into_iter().rev()
     }
 
     /// A key's values, the newest first.

@@ -8,6 +8,7 @@ mod chain;
 mod distinct;
 mod exact;
 mod group_times;
+mod moments;
 mod sink;
 mod source;
 mod time;

@@ -221,6 +221,7 @@ fn one_window(
             size_ms: 1000,
             offset_ms: 0,
         },
+        zone: holdfast_dataflow::zone::Zone::UTC,
         time_column: 0,
         keys: vec![],
         output: (0..aggregates.len())
@@ -417,6 +418,7 @@ fn window_assignment_copies_a_row_per_window() {
             size_ms: 30,
             offset_ms: 0,
         },
+        zone: holdfast_dataflow::zone::Zone::UTC,
         time_column: 3,
     };
     let ms = || DataType::Timestamp(TimeUnit::Millisecond, None);

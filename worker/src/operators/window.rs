@@ -1,7 +1,13 @@
 //! Window arithmetic on milliseconds: panes (slices as long as the slide), windows made of panes, and what a watermark
 //! closes. Must not know rows or state.
+//!
+//! Panes and windows lie on the clocks of a zone, so that a day begins at its midnight. Watermarks are instants.
 
 use holdfast_dataflow::graph::WindowKind;
+use holdfast_dataflow::zone::Zone;
+
+/// Clocks are not turned back by more than this.
+const TURN_BACK_MS_MAX: i64 = 3 * 3_600_000;
 
 /// Windows of one length at regular distance. A tumbling window slides by its length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,6 +17,8 @@ pub struct Windows {
     /// Distance; the length is a multiple of it.
     pub slide_ms: i64,
     offset_ms: i64,
+    /// The clocks that the bounds are read on.
+    pub zone: Zone,
 }
 
 impl Windows {
@@ -36,13 +44,59 @@ impl Windows {
             size_ms,
             slide_ms,
             offset_ms: offset_ms.rem_euclid(slide_ms),
+            zone: Zone::UTC,
         })
+    }
+
+    /// The same windows on the clocks of a zone.
+    #[must_use]
+    pub fn in_zone(self, zone: Zone) -> Self {
+        Self { zone, ..self }
+    }
+
+    /// The last time on the clocks that a watermark has passed for good. Where clocks are about to be turned back, the
+    /// hour that comes twice stays open until its second round.
+    #[must_use]
+    pub fn passed(&self, watermark_ms: i64) -> i64 {
+        if self.zone.is_utc() || watermark_ms == i64::MIN || watermark_ms >= i64::MAX - TURN_BACK_MS_MAX {
+            return watermark_ms;
+        }
+        let offset = |instant_ms: i64| self.zone.offset_at_instant_s(instant_ms.div_euclid(1000));
+        let next_ms = watermark_ms + 1;
+        let (mut before_ms, mut after_ms) = (next_ms, next_ms + TURN_BACK_MS_MAX);
+        while offset(after_ms) < offset(next_ms) && after_ms - before_ms > 1 {
+            let middle_ms = before_ms.midpoint(after_ms);
+            if offset(middle_ms) == offset(next_ms) {
+                before_ms = middle_ms
+            } else {
+                after_ms = middle_ms
+            }
+        }
+        let least_to_come = self
+            .zone
+            .to_local_ms(next_ms)
+            .min(self.zone.to_local_ms(after_ms));
+        least_to_come.saturating_sub(1)
+    }
+
+    /// The event time of a window's result: the instant of its last millisecond, the later one of two.
+    #[must_use]
+    pub fn rowtime(&self, end_ms: i64) -> i64 {
+        let last_ms = end_ms - 1;
+        let first_ms = self.zone.to_instant_ms(last_ms);
+        let later_s = first_ms.saturating_add(TURN_BACK_MS_MAX).div_euclid(1000);
+        let second_ms = last_ms.saturating_sub(1000 * self.zone.offset_at_instant_s(later_s));
+        if self.zone.to_local_ms(second_ms) == last_ms {
+            second_ms
+        } else {
+            first_ms
+        }
     }
 
     /// Whether both have windows that end at the same moments, whatever their length.
     #[must_use]
     pub fn same_ends(&self, other: &Self) -> bool {
-        (self.slide_ms, self.offset_ms) == (other.slide_ms, other.offset_ms)
+        (self.slide_ms, self.offset_ms, self.zone) == (other.slide_ms, other.offset_ms, other.zone)
     }
 
     /// Windows that hold one instant.
@@ -62,14 +116,14 @@ impl Windows {
     /// Whether every window that holds a pane has been closed by the watermark.
     #[must_use]
     pub fn pane_closed(&self, pane_ms: i64, watermark_ms: i64) -> bool {
-        pane_ms.saturating_add(self.size_ms).saturating_sub(1) <= watermark_ms
+        pane_ms.saturating_add(self.size_ms).saturating_sub(1) <= self.passed(watermark_ms)
     }
 
     /// The greatest window end that a watermark closes: a window `[s, e)` closes when the watermark reaches `e - 1`.
     /// None if the watermark closes nothing.
     #[must_use]
     pub fn closed_end(&self, watermark_ms: i64) -> Option<i64> {
-        (watermark_ms != i64::MIN).then(|| self.pane_of(watermark_ms.saturating_add(1)))
+        (watermark_ms != i64::MIN).then(|| self.pane_of(self.passed(watermark_ms).saturating_add(1)))
     }
 
     /// The first window end after `closed` (all ends up to it are done) whose window holds the pane, if there is one.
@@ -138,6 +192,26 @@ mod tests {
         let end = windows.next_end(pane, None);
         assert_eq!(end, Some(i64::MAX));
         assert_eq!(windows.next_end(pane, end), None);
+    }
+
+    #[test]
+    fn an_hour_that_comes_twice_closes_after_its_second_round() {
+        const HOUR: i64 = 3_600_000;
+        // On 2024-10-27 at 01:00 UTC, Oslo turns its clocks from 03:00 back to 02:00.
+        let midnight = 1_729_987_200_000;
+        let kind = WindowKind::Tumble {
+            size_ms: HOUR / 2,
+            offset_ms: 0,
+        };
+        let windows = Windows::new(kind)
+            .unwrap()
+            .in_zone(Zone::parse("Europe/Oslo").unwrap());
+        let closed = |halves: i64| {
+            (windows.closed_end(midnight + halves * HOUR / 2 - 1).unwrap() - midnight) * 2 / HOUR
+        };
+        assert_eq!([-1, 0, 1, 2, 3, 4].map(closed), [3, 4, 4, 4, 5, 6]);
+        assert_eq!(windows.rowtime(midnight + 2 * HOUR), midnight - 1);
+        assert_eq!(windows.rowtime(midnight + 3 * HOUR), midnight + 2 * HOUR - 1);
     }
 
     #[test]

@@ -4,9 +4,9 @@
 
 use super::accumulator::Plan;
 use super::group_times::GroupTimes;
-use super::time::{from_millis, to_millis};
+use super::time::from_millis;
 use super::window::Windows;
-use super::window_assign::null_rowtime;
+use super::window_assign::clock_times;
 use super::window_blocks::Blocks;
 use super::window_firing::{Firing, FiringStep};
 use super::window_state::{self, Pane};
@@ -79,7 +79,7 @@ impl WindowAggregate {
                 schema.fields().len()
             )));
         }
-        let windows = Windows::new(spec.kind).map_err(OperatorError)?;
+        let windows = Windows::new(spec.kind).map_err(OperatorError)?.in_zone(spec.zone);
         Ok(Self {
             blocks: (windows.per_row() >= PANES_FOR_BLOCKS).then(|| Blocks::new(&windows)),
             windows,
@@ -129,7 +129,9 @@ impl WindowAggregate {
     fn due(&mut self) -> Option<i64> {
         while let Some((&start, _)) = self.panes.first_key_value() {
             match self.windows.next_end(start, self.closed) {
-                Some(end) => return (end.saturating_sub(1) <= self.watermark_ms).then_some(end),
+                Some(end) => {
+                    return (end.saturating_sub(1) <= self.windows.passed(self.watermark_ms)).then_some(end);
+                }
                 None => {
                     if let Some(blocks) = &mut self.blocks {
                         blocks.forget(start);
@@ -193,7 +195,7 @@ impl WindowAggregate {
                     .ok_or_else(|| OperatorError(format!("there is no grouping column {k}"))),
                 WindowOutput::Start => repeated(firing.end_ms - self.windows.size_ms, i),
                 WindowOutput::End => repeated(firing.end_ms, i),
-                WindowOutput::Time => repeated(firing.end_ms - 1, i),
+                WindowOutput::Time => repeated(self.windows.rowtime(firing.end_ms), i),
                 WindowOutput::Aggregate(a) => match (self.plans.get(a), firing.pane.accumulators().get(a)) {
                     (Some(plan), Some(accumulator)) => plan.finish(accumulator, keys),
                     _ => Err(OperatorError(format!("there is no aggregate {a}"))),
@@ -252,10 +254,7 @@ impl WindowAggregate {
 
 impl Operator for WindowAggregate {
     fn on_batch(&mut self, batch: RecordBatch, _out: &mut dyn Collector) -> Result<(), OperatorError> {
-        let (times, nulls) = to_millis(batch.column(self.spec.time_column))?;
-        if nulls.is_some() {
-            return Err(null_rowtime(&batch, self.spec.time_column));
-        }
+        let times = clock_times(&batch, self.spec.time_column, self.spec.zone)?;
         self.scratch.keys.fill(&batch, &self.spec.keys)?;
         self.split(&times);
         let arguments = self

@@ -3,9 +3,11 @@
 use super::time::{from_millis, to_millis};
 use super::window::Windows;
 use super::{Collector, Operator, OperatorError};
-use arrow::datatypes::SchemaRef;
+use arrow::buffer::ScalarBuffer;
+use arrow::datatypes::{DataType, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::graph::WindowAssignSpec;
+use holdfast_dataflow::zone::Zone;
 
 /// The operator of a [`WindowAssignSpec`].
 pub struct WindowAssign {
@@ -30,7 +32,7 @@ impl WindowAssign {
             ));
         }
         Ok(Self {
-            windows: Windows::new(spec.kind).map_err(OperatorError)?,
+            windows: Windows::new(spec.kind).map_err(OperatorError)?.in_zone(spec.zone),
             time_column: spec.time_column,
             schema,
             open: None,
@@ -40,11 +42,7 @@ impl WindowAssign {
 
 impl Operator for WindowAssign {
     fn on_batch(&mut self, batch: RecordBatch, out: &mut dyn Collector) -> Result<(), OperatorError> {
-        let column = batch.column(self.time_column);
-        let (times, nulls) = to_millis(column)?;
-        if nulls.is_some() {
-            return Err(null_rowtime(&batch, self.time_column));
-        }
+        let times = clock_times(&batch, self.time_column, self.windows.zone)?;
         let panes = times.iter().map(|t| self.windows.pane_of(*t)).collect();
         self.open = Some((batch, panes, 0));
         self.drain(out)
@@ -64,7 +62,7 @@ impl Operator for WindowAssign {
             .iter()
             .map(|s| s.saturating_add(self.windows.size_ms))
             .collect();
-        let times: Vec<i64> = ends.iter().map(|e| e - 1).collect();
+        let times: Vec<i64> = ends.iter().map(|e| self.windows.rowtime(*e)).collect();
         let input_columns = self.schema.fields().len() - 3;
         let mut columns = batch.columns().to_vec();
         for (i, values) in [starts, ends, times].iter().enumerate() {
@@ -79,8 +77,27 @@ impl Operator for WindowAssign {
     }
 }
 
+/// The event times of rows in milliseconds, as the clocks of a zone show them.
+pub(super) fn clock_times(
+    batch: &RecordBatch,
+    column: usize,
+    zone: Zone,
+) -> Result<ScalarBuffer<i64>, OperatorError> {
+    let array = batch.column(column);
+    let (times, None) = to_millis(array)? else {
+        return Err(null_rowtime(batch, column));
+    };
+    if zone.is_utc() || matches!(array.data_type(), DataType::Timestamp(_, None)) {
+        return Ok(times);
+    }
+    Ok(times
+        .iter()
+        .map(|instant_ms| zone.to_local_ms(*instant_ms))
+        .collect())
+}
+
 /// The failure of a row without event time.
-pub(super) fn null_rowtime(batch: &RecordBatch, column: usize) -> OperatorError {
+fn null_rowtime(batch: &RecordBatch, column: usize) -> OperatorError {
     let schema = batch.schema();
     OperatorError(format!(
         "the event-time column '{}' is NULL in a row that reaches a window; filter such rows out before the window \

@@ -30,7 +30,7 @@ impl WindowEnds {
         for node in nodes {
             // Windows that cannot be made are refused where their operator is built.
             if let OperatorSpec::WindowAggregate(spec) = &node.spec
-                && let Ok(windows) = Windows::new(spec.kind)
+                && let Ok(windows) = Windows::new(spec.kind).map(|windows| windows.in_zone(spec.zone))
                 && !all.iter().any(|known| known.same_ends(&windows))
             {
                 all.push(windows);
@@ -49,8 +49,8 @@ impl WindowEnds {
     #[must_use]
     pub fn lie_between(&self, time_ms: i64, announced_ms: i64, watermark_ms: i64) -> bool {
         let announced = self.reached(announced_ms);
-        let mut ends = self.reached(watermark_ms).zip(announced);
-        ends.any(|(end, announced)| end > time_ms.max(announced))
+        let mut ends = self.reached(watermark_ms).zip(announced).zip(&self.0);
+        ends.any(|((end, announced), windows)| end > windows.zone.to_local_ms(time_ms).max(announced))
     }
 
     /// The rows before which the watermark must be announced. `marks_ms` is what each row makes of the watermark once it

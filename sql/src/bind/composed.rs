@@ -1,0 +1,87 @@
+//! Aggregates that workers do not know: each is a function of those that they do.
+
+use super::aggregate::Rows;
+use super::{Typed, operator};
+use crate::error::{PlanError, Result};
+use crate::functions::{Call, Evaluated, Native};
+use crate::types::{self, SqlType};
+use arrow::array::{AsArray, Float64Array, StringArray};
+use arrow::datatypes::{DataType, Float64Type, Int64Type};
+use datafusion_expr::lit;
+use holdfast_dataflow::graph::AggregateFunction;
+use std::sync::Arc;
+
+/// `LISTAGG(text [, separator])`: the list of values, joined.
+pub(super) fn listagg(rows: &Rows, value: Typed, separator: Option<&Typed>) -> Result<Typed> {
+    let separator = match separator {
+        None => ",",
+        Some(given) => given
+            .as_text()
+            .ok_or_else(|| PlanError::new(given.pos, "the separator of LISTAGG is a text in quotes"))?,
+    };
+    let list = rows.aggregate(
+        AggregateFunction::List,
+        Some(operator::as_text(value, "LISTAGG")?),
+    )?;
+    let joined = Native::new("LISTAGG", DataType::Utf8, join).call(vec![list.expr, lit(separator)]);
+    Ok(Typed::new(joined, DataType::Utf8, rows.pos))
+}
+
+fn join(call: &Call<'_>) -> Evaluated {
+    let lists = call.args[0].as_list::<i32>().iter();
+    let joined = lists
+        .zip(call.args[1].as_string::<i32>())
+        .map(|(list, separator)| {
+            let (list, separator) = (list?, separator?);
+            let texts: Vec<&str> = list.as_string::<i32>().iter().flatten().collect();
+            (!texts.is_empty()).then(|| texts.join(separator))
+        });
+    Ok(Arc::new(joined.collect::<StringArray>()))
+}
+
+/// `VAR_POP`, `STDDEV_SAMP` and their like, from the squared deviations and their number. They have the type of `AVG`.
+pub(super) fn spread(rows: &Rows, name: &'static str, value: Typed) -> Result<Typed> {
+    let result = match &value.ty {
+        DataType::Decimal128(_, scale) => DataType::Decimal128(types::DECIMAL_MAX, (*scale).max(6)),
+        ty if types::is_numeric(ty) => ty.clone(),
+        ty => {
+            return Err(PlanError::new(
+                value.pos,
+                format!("{name} does not take {}", types::name(ty)),
+            ));
+        }
+    };
+    let value = operator::coerce(value, &DataType::Float64)?;
+    let squares = rows.aggregate(AggregateFunction::SquaredDeviations, Some(value.clone()))?;
+    let count = rows.aggregate(AggregateFunction::Count, Some(value))?;
+    let form = [
+        !name.ends_with("_POP"),
+        name.starts_with("STDDEV"),
+        types::is_integer(&result),
+    ];
+    let function = Native::new(name, DataType::Float64, divide).params(form.map(i64::from).to_vec());
+    let spread = Typed::new(
+        function.call(vec![squares.expr, count.expr]),
+        DataType::Float64,
+        rows.pos,
+    );
+    Ok(match result {
+        DataType::Float64 => spread,
+        other => operator::cast_to(spread, &SqlType::plain(other), false),
+    })
+}
+
+fn divide(call: &Call<'_>) -> Evaluated {
+    let [of_sample, is_root, is_cut] = [0, 1, 2].map(|n| call.params[n] == 1);
+    let squares = call.args[0].as_primitive::<Float64Type>().iter();
+    let spreads = squares
+        .zip(call.args[1].as_primitive::<Int64Type>())
+        .map(|(squares, count)| {
+            let freedom = Some(count? - i64::from(of_sample)).filter(|freedom| *freedom > 0)?;
+            let variance = squares? / freedom as f64;
+            let spread = if is_root { variance.sqrt() } else { variance };
+            // A whole result that rounding has left a trace too small must not be cut to the number below.
+            Some(if is_cut { spread + 1e-9 } else { spread })
+        });
+    Ok(Arc::new(spreads.collect::<Float64Array>()))
+}

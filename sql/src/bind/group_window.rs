@@ -1,0 +1,190 @@
+//! Group windows, the older spelling: `GROUP BY TUMBLE(ts, INTERVAL '1' HOUR)` with `TUMBLE_START(…)` and its like. They
+//! become a window table function whose three columns are named after the call, so that `TUMBLE_START` finds its column
+//! exactly if its arguments are those of GROUP BY.
+
+use super::expr::{Place, Scope};
+use super::{Typed, window};
+use crate::error::{self, PlanError, Result};
+use crate::functions::{Call, Evaluated, Native};
+use crate::nodes::{WindowTvf, Windows};
+use arrow::array::{AsArray, BooleanArray};
+use arrow::datatypes::{DataType, TimestampMillisecondType};
+use datafusion_common::Column;
+use datafusion_expr::logical_plan::Filter;
+use datafusion_expr::{Expr, LogicalPlan};
+use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident};
+use std::sync::Arc;
+
+/// What follows `TUMBLE_` and `HOP_`, in the order of a window's columns.
+const BOUNDS: [&str; 3] = ["START", "END", "ROWTIME"];
+
+/// `TUMBLE(ts, size)` or `HOP(ts, slide, size)`.
+struct GroupWindow<'a> {
+    kind: &'a str,
+    time: &'a Ident,
+    slide_ms: i64,
+    size_ms: i64,
+}
+
+impl<'a> GroupWindow<'a> {
+    /// Reads the arguments of `name`, which is the window or one of its bounds.
+    fn new(scope: &Scope<'_>, name: &'a str, call: &'a ast::Function) -> Result<Self> {
+        let pos = scope.pos;
+        let kind = name.split('_').next().unwrap_or(name);
+        if kind == "SESSION" {
+            return Err(PlanError::unsupported(
+                pos,
+                "the group window SESSION",
+                "use TUMBLE or HOP",
+            ));
+        }
+        let usage = || {
+            let slide = if kind == "HOP" {
+                "INTERVAL '5' MINUTE, "
+            } else {
+                ""
+            };
+            PlanError::new(
+                pos,
+                format!(
+                    "{name} is written {name}(ts, {slide}INTERVAL '1' HOUR), where ts is a time attribute"
+                ),
+            )
+        };
+        let FunctionArguments::List(list) = &call.args else {
+            return Err(usage());
+        };
+        let args = list.args.iter().map(|arg| match arg {
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Ok(expr),
+            _ => Err(usage()),
+        });
+        let (time, slide, size) = match (kind, args.collect::<Result<Vec<_>>>()?.as_slice()) {
+            ("TUMBLE", &[time, size]) => (time, size, size),
+            ("HOP", &[time, slide, size]) => (time, slide, size),
+            _ => return Err(usage()),
+        };
+        scope.at(Place::GroupBy).bind(time)?;
+        let time = match time {
+            ast::Expr::Identifier(column) => column,
+            ast::Expr::CompoundIdentifier(parts) => parts.last().ok_or_else(usage)?,
+            _ => return Err(usage()),
+        };
+        Ok(GroupWindow {
+            kind,
+            time,
+            size_ms: window::length(size, name, "SIZE", pos)?.0,
+            slide_ms: window::length(slide, name, "SLIDE", pos)?.0,
+        })
+    }
+
+    fn column_name(&self, bound: &str) -> String {
+        let (kind, time, slide_ms, size_ms) = (self.kind, &self.time.value, self.slide_ms, self.size_ms);
+        match kind {
+            "HOP" => format!("HOP_{bound}({time}, {slide_ms}, {size_ms})"),
+            _ => format!("{kind}_{bound}({time}, {size_ms})"),
+        }
+    }
+
+    /// A bound's column, if GROUP BY has this window.
+    fn column(&self, scope: &Scope<'_>, bound: &str) -> Option<Typed> {
+        let name = self.column_name(bound);
+        let index = *scope.columns.named(&name).first()?;
+        let ty = scope.columns.schema().field(index).data_type().clone();
+        Some(Typed::new(
+            Expr::Column(Column::new_unqualified(name)),
+            ty,
+            scope.pos,
+        ))
+    }
+}
+
+/// Whether a function, in capitals, is a group window or one of its bounds.
+pub(crate) fn is_function(name: &str) -> bool {
+    let (kind, bound) = name.split_once('_').unwrap_or((name, "START"));
+    matches!(kind, "TUMBLE" | "HOP" | "SESSION") && (BOUNDS.contains(&bound) || bound == "PROCTIME")
+}
+
+/// The name and the call, if an expression of GROUP BY is a window.
+pub(crate) fn window_call(expr: &ast::Expr) -> Option<(String, &ast::Function)> {
+    let ast::Expr::Function(call) = expr else {
+        return None;
+    };
+    let name = call.name.to_string().to_uppercase();
+    matches!(name.as_str(), "TUMBLE" | "HOP" | "SESSION").then_some((name, call))
+}
+
+/// `input` with the columns of the window that GROUP BY names, if it names one.
+pub(crate) fn assign(scope: &Scope<'_>, input: LogicalPlan, group_by: &GroupByExpr) -> Result<LogicalPlan> {
+    let GroupByExpr::Expressions(exprs, _) = group_by else {
+        return Ok(input);
+    };
+    let mut calls = exprs
+        .iter()
+        .filter_map(|expr| Some((scope.pos.at(expr), window_call(expr)?)));
+    let Some((pos, (name, call))) = calls.next() else {
+        return Ok(input);
+    };
+    if let Some((second, _)) = calls.next() {
+        return Err(PlanError::new(
+            second,
+            "GROUP BY takes one window: aggregate over the other one in a subquery",
+        ));
+    }
+    let group = GroupWindow::new(&Scope { pos, ..*scope }, &name, call)?;
+    let time = window::time_column(&input, group.time, &name, pos)?;
+    // Here the size need not be a multiple of the slide. Windows then slide by a divisor of both, and those between the
+    // wanted ones are left out.
+    let step_ms = greatest_divisor(group.slide_ms, group.size_ms);
+    let windows = Windows::new(step_ms, group.size_ms, 0);
+    let names = BOUNDS.map(|bound| group.column_name(bound));
+    let start = Expr::Column(Column::new_unqualified(&names[0]));
+    let plan = WindowTvf::plan(input, time, windows, names).map_err(error::at(pos))?;
+    if step_ms == group.slide_ms {
+        return Ok(plan);
+    }
+    let wanted =
+        Native::new("STARTS_A_SLIDE", DataType::Boolean, starts_a_slide).params(vec![group.slide_ms]);
+    let filter = Filter::try_new(wanted.call(vec![start]), Arc::new(plan));
+    filter.map(LogicalPlan::Filter).map_err(error::at(pos))
+}
+
+fn greatest_divisor(a: i64, b: i64) -> i64 {
+    if b == 0 { a } else { greatest_divisor(b, a % b) }
+}
+
+fn starts_a_slide(call: &Call<'_>) -> Evaluated {
+    let starts = call.args[0].as_primitive::<TimestampMillisecondType>();
+    Ok(Arc::new(BooleanArray::from_unary(starts, |start_ms| {
+        start_ms % call.params[0] == 0
+    })))
+}
+
+/// What a window in GROUP BY groups by: the columns that [`assign`] has added.
+pub(crate) fn keys(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Result<Vec<Typed>> {
+    let group = GroupWindow::new(scope, name, call)?;
+    Ok(BOUNDS
+        .iter()
+        .filter_map(|bound| group.column(scope, bound))
+        .collect())
+}
+
+/// Binds `TUMBLE_START(…)` and its like.
+pub(crate) fn bound(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Result<Typed> {
+    let pos = scope.pos;
+    let group = GroupWindow::new(scope, name, call)?;
+    match name.split_once('_') {
+        None => Err(PlanError::new(
+            pos,
+            format!("{name} stands in GROUP BY alone: select {name}_START or {name}_END"),
+        )),
+        Some((kind, "PROCTIME")) => Err(PlanError::unsupported(pos, name, &format!("use {kind}_ROWTIME"))),
+        Some((kind, bound)) => group.column(scope, bound).ok_or_else(|| {
+            PlanError::new(
+                pos,
+                format!(
+                    "{name} stands in SELECT or HAVING, and needs {kind} with the same arguments in GROUP BY"
+                ),
+            )
+        }),
+    }
+}

@@ -1,0 +1,137 @@
+//! `VALUES`, and SELECT without FROM. A `datagen` table counts the rows, and each column picks its value by that number:
+//! so the rows have positions in checkpoints like those of any source.
+
+use super::expr::{Place, Scope};
+use super::{Typed, operator};
+use crate::catalog::Table;
+use crate::error::{self, PlanError, Pos, Result};
+use crate::functions::any_arguments;
+use crate::lookup::Columns;
+use crate::nodes::{self, ScanSource};
+use arrow::array::{Array, AsArray, new_empty_array};
+use arrow::compute::interleave;
+use arrow::datatypes::{DataType, Field, Int64Type, Schema};
+use datafusion_common::{Column, DFSchema};
+use datafusion_expr::{
+    ColumnarValue, Expr, LogicalPlan, LogicalPlanBuilder, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
+    Signature,
+};
+use holdfast_dataflow::graph::TableSpec;
+use sqlparser::ast;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const TABLE: &str = "$values";
+const NUMBER: &str = "$row";
+
+/// A table of so many rows, at least one, numbered from 0.
+pub(super) fn numbers(rows: usize, pos: Pos) -> Result<LogicalPlan> {
+    let schema = Arc::new(Schema::new(vec![Field::new(NUMBER, DataType::Int64, false)]));
+    let options = [
+        (format!("fields.{NUMBER}.kind"), "sequence".to_owned()),
+        (format!("fields.{NUMBER}.start"), "0".to_owned()),
+        (format!("fields.{NUMBER}.end"), (rows - 1).to_string()),
+        // The rows keep their order.
+        ("scan.splits".to_owned(), "1".to_owned()),
+        ("scan.parallelism".to_owned(), "1".to_owned()),
+    ];
+    let table = Table {
+        name: TABLE.to_owned(),
+        schema: Arc::clone(&schema),
+        physical: Arc::clone(&schema),
+        computed: None,
+        watermark: None,
+        spec: TableSpec {
+            name: TABLE.to_owned(),
+            connector: "datagen".to_owned(),
+            options: options.into(),
+            schema,
+            ..TableSpec::default()
+        },
+        with_pos: pos,
+        option_pos: BTreeMap::new(),
+    };
+    let scan = LogicalPlanBuilder::scan(TABLE, Arc::new(ScanSource(Arc::new(table))), None);
+    scan.and_then(LogicalPlanBuilder::build).map_err(error::at(pos))
+}
+
+/// Binds `VALUES (…), (…)`. Each column has the common type of its values.
+pub(super) fn bind(values: &ast::Values, pos: Pos) -> Result<LogicalPlan> {
+    let nothing = DFSchema::empty();
+    let scope = Scope {
+        columns: &Columns::new(&nothing),
+        place: Place::Values,
+        pos,
+    };
+    let width = values.rows.first().map_or(0, |row| row.len());
+    if width == 0 {
+        return Err(PlanError::new(pos, "VALUES needs a row with a value"));
+    }
+    let mut columns: Vec<Vec<Typed>> = vec![Vec::new(); width];
+    for row in &values.rows {
+        if row.len() != width {
+            let at = row.first().map_or(pos, |value| pos.at(value));
+            return Err(PlanError::new(
+                at,
+                format!(
+                    "this row of VALUES has {} values, the first one has {width}",
+                    row.len()
+                ),
+            ));
+        }
+        for (column, value) in columns.iter_mut().zip(row.iter()) {
+            column.push(scope.bind(value)?);
+        }
+    }
+    let input = numbers(values.rows.len(), pos)?;
+    let number = Expr::Column(Column::from(input.schema().qualified_field(0)));
+    let picks = columns.into_iter().enumerate().map(|(index, column)| {
+        let (column, result) = operator::unify(column, "VALUES")?;
+        let args = std::iter::once(number.clone()).chain(column.into_iter().map(|value| value.expr));
+        let pick = ScalarUDF::new_from_impl(Pick {
+            result,
+            signature: any_arguments(),
+        });
+        Ok(pick.call(args.collect()).alias(format!("EXPR${index}")))
+    });
+    nodes::projection(picks.collect::<Result<_>>()?, input).map_err(error::at(pos))
+}
+
+/// `VALUES(number, value 0, value 1, …)`. It is no `Native`, which would make a column of each of thousands of constants.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Pick {
+    result: DataType,
+    signature: Signature,
+}
+
+impl ScalarUDFImpl for Pick {
+    fn name(&self) -> &str {
+        "VALUES"
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, _args: &[DataType]) -> datafusion_common::Result<DataType> {
+        Ok(self.result.clone())
+    }
+
+    fn invoke_with_args(&self, call: ScalarFunctionArgs) -> datafusion_common::Result<ColumnarValue> {
+        let numbers = call.args[0].to_array(call.number_rows)?;
+        if numbers.is_empty() {
+            return Ok(ColumnarValue::Array(new_empty_array(&self.result)));
+        }
+        let (mut arrays, mut places) = (Vec::new(), Vec::new());
+        for (row, number) in numbers.as_primitive::<Int64Type>().values().iter().enumerate() {
+            let (array, place) = match &call.args[1 + *number as usize] {
+                ColumnarValue::Scalar(value) => (value.to_array()?, 0),
+                ColumnarValue::Array(values) => (Arc::clone(values), row),
+            };
+            arrays.push(array);
+            places.push((row, place));
+        }
+        let arrays: Vec<&dyn Array> = arrays.iter().map(AsRef::as_ref).collect();
+        Ok(ColumnarValue::Array(interleave(&arrays, &places)?))
+    }
+}
