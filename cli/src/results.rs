@@ -11,7 +11,9 @@ use std::path::{Path, PathBuf};
 
 /// Rows that are shown.
 const ROWS: usize = 10;
-/// Results up to this size are sorted before they are shown; of larger ones the first rows of the first files are.
+/// Longer rows are cut.
+const ROW_CHARS_MAX: usize = 1000;
+/// Results in text up to this size are sorted before they are shown; of larger ones the first rows of the first files.
 const SORTED_BYTES_MAX: u64 = 64 << 20;
 
 /// A look at one job's results in a directory.
@@ -38,7 +40,7 @@ pub fn show(sinks: &[SinkInfo], job: &str) {
         let preview = job
             .parse::<JobId>()
             .map_err(std::io::Error::other)
-            .and_then(|job| preview(&dir, job, &sink.columns.join(",")));
+            .and_then(|job| preview(&dir, job, &sink.columns));
         match preview {
             Ok(preview) => print(&text(sink, &preview)),
             Err(error) => print(&format!("  (cannot be shown from here: {error})\n")),
@@ -115,8 +117,34 @@ fn is_written_by(path: &Path, job: JobId) -> bool {
     name.is_some_and(|name| holdfast_connectors::is_result_of(&name, job))
 }
 
-/// `header`: what the first line of each file may be instead of a row.
-fn preview(dir: &Path, job: JobId, header: &str) -> std::io::Result<Preview> {
+/// Whether a file's first line names its columns. Those of its partition do not stand in it.
+fn is_header(line: &str, columns: &[String], folder: &Path) -> bool {
+    let names_folder = |column: &str| {
+        folder
+            .iter()
+            .any(|name| name.to_string_lossy().starts_with(&format!("{column}=")))
+    };
+    let stored: Vec<&str> = columns
+        .iter()
+        .map(String::as_str)
+        .filter(|column| !names_folder(column))
+        .collect();
+    line == stored.join(",")
+}
+
+/// A row as it is shown: with its partition behind it, and without what a terminal would obey.
+fn shown_row(folder: &Path, row: &str) -> String {
+    let mut text: String = row.chars().take(ROW_CHARS_MAX).collect();
+    if text.len() < row.len() {
+        text.push('…');
+    }
+    if !folder.as_os_str().is_empty() {
+        text.push_str(&format!("  ({})", folder.display()));
+    }
+    text.replace(|c: char| c.is_control() && c != '\t', "\u{fffd}")
+}
+
+fn preview(dir: &Path, job: JobId, columns: &[String]) -> std::io::Result<Preview> {
     let mut found = Vec::new();
     files(dir, &mut found)?;
     let visible = found.len();
@@ -127,24 +155,46 @@ fn preview(dir: &Path, job: JobId, header: &str) -> std::io::Result<Preview> {
         others: visible - found.len(),
         ..Preview::default()
     };
-    let mut rows = Vec::new();
+    let (mut rows, mut count) = (Vec::new(), 0);
     for (path, _) in &found {
-        for (number, line) in BufReader::new(std::fs::File::open(path)?).lines().enumerate() {
-            let line = line?;
-            if number == 0 && line == header {
-                continue;
+        let is_enough = |rows: &Vec<_>| !whole && rows.len() >= ROWS;
+        if is_enough(&rows) {
+            break;
+        }
+        let folder = path
+            .strip_prefix(dir)
+            .ok()
+            .and_then(Path::parent)
+            .unwrap_or(Path::new(""));
+        if let Some(binary) = holdfast_connectors::first_rows(path, ROWS.saturating_sub(rows.len())) {
+            let (all, first) = binary?;
+            count += all;
+            rows.extend(first.into_iter().map(|row| (row, folder)));
+            continue;
+        }
+        for (number, line) in BufReader::new(std::fs::File::open(path)?)
+            .split(b'\n')
+            .enumerate()
+        {
+            let line = String::from_utf8_lossy(&line?).into_owned();
+            if number > 0 || !is_header(&line, columns, folder) {
+                count += 1;
+                rows.push((line, folder));
             }
-            rows.push(line);
-            if !whole && rows.len() >= ROWS {
-                preview.first = rows;
-                return Ok(preview);
+            if is_enough(&rows) {
+                break;
             }
         }
     }
-    preview.rows = Some(rows.len() as u64);
-    rows.sort_unstable();
-    rows.truncate(ROWS);
-    preview.first = rows;
+    if whole {
+        preview.rows = Some(count);
+        rows.sort_unstable();
+    }
+    preview.first = rows
+        .iter()
+        .take(ROWS)
+        .map(|(row, folder)| shown_row(folder, row))
+        .collect();
     Ok(preview)
 }
 
@@ -171,7 +221,7 @@ mod tests {
         std::fs::write(dir.path().join(".part-2.inprogress"), "z,9\n").unwrap();
         std::fs::create_dir(dir.path().join("_staging")).unwrap();
         std::fs::write(dir.path().join("_staging/x"), "y,8\n").unwrap();
-        let preview = preview(dir.path(), JOB, "k,n").unwrap();
+        let preview = preview(dir.path(), JOB, &["k".into(), "n".into()]).unwrap();
         assert_eq!(
             preview,
             Preview {
@@ -190,6 +240,28 @@ mod tests {
         assert_eq!(
             text(&sink, &preview),
             "  k,n\n  a,1\n  b,2\n  c,3\n  (3 rows in 2 files)\n  (the directory also holds 2 files that this job did not write)\n"
+        );
+    }
+
+    #[test]
+    fn partitions_and_binary_files_are_shown_as_text() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("day=1")).unwrap();
+        let name = |ending: &str| {
+            dir.path()
+                .join(format!("day=1/part-{}-0.{ending}", &JOB.to_string()[..16]))
+        };
+        std::fs::write(name("csv"), b"k\nx\xff\x1b\n").unwrap();
+        std::fs::write(
+            name("avro"),
+            include_bytes!("../../connectors/foreign/fastavro.avro"),
+        )
+        .unwrap();
+        let preview = preview(dir.path(), JOB, &["k".into(), "day".into()]).unwrap();
+        assert_eq!(preview.rows, Some(3));
+        assert_eq!(
+            preview.first[1..],
+            ["2,,y,  (day=1)", "x\u{fffd}\u{fffd}  (day=1)"]
         );
     }
 

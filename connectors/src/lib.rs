@@ -14,7 +14,7 @@ mod references;
 mod registry;
 mod steady;
 
-pub use file::is_result_of;
+pub use file::{first_rows, is_result_of};
 #[cfg(feature = "fuzz")]
 pub use format::fuzz;
 pub use registry::{registry, registry_with};

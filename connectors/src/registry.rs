@@ -113,6 +113,9 @@ mod tests {
         for (connector, format) in [
             ("filesystem", "csv"),
             ("filesystem", "json"),
+            ("filesystem", "avro"),
+            #[cfg(feature = "parquet")]
+            ("filesystem", "parquet"),
             ("datagen", ""),
             ("nexmark", ""),
             ("print", ""),

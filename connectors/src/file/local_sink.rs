@@ -2,9 +2,10 @@
 //! when the checkpoint's log entry exists. Any worker may have to rename the files of all, so all must see one directory.
 
 use super::names::{self, WriterNames};
-use super::part::{ClosedPart, Failure, PartWriter};
+use super::output::Output;
+use super::part::{Failure, Part, PartWriter, checksum};
+use super::partition::split_folder;
 use super::stream::io_error;
-use crate::format::Format;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
@@ -13,8 +14,8 @@ use rustix::fs::{CWD, RenameFlags};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 const VERSION: u32 = 1;
 
@@ -31,11 +32,17 @@ fn sync_directory(sync: SyncDirectory, directory: &Path) -> Result<(), Connector
     holdfast_storage::sync_names(&opened, sync).map_err(|e| sync_error(directory, &e))
 }
 
+/// The directory of a partition.
+fn below(directory: &Path, folder: &str) -> PathBuf {
+    folder
+        .split_terminator('/')
+        .fold(directory.to_owned(), |path, name| path.join(name))
+}
+
 /// A checked sink table.
 pub(super) struct LocalSink {
     directory: PathBuf,
-    format: Format,
-    roll_bytes: u64,
+    output: Arc<Output>,
     sync: SyncDirectory,
 }
 
@@ -44,6 +51,9 @@ pub(super) struct LocalSink {
 struct PreparedFile {
     v: u32,
     dir: PathBuf,
+    /// Its partition, which is part of `dir`, too.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    folder: String,
     tmp: String,
     name: String,
     size: u64,
@@ -52,11 +62,10 @@ struct PreparedFile {
 }
 
 impl LocalSink {
-    pub(super) fn new(directory: PathBuf, format: Format, roll_bytes: u64) -> Self {
+    pub(super) fn new(directory: PathBuf, output: Arc<Output>) -> Self {
         Self {
             directory,
-            format,
-            roll_bytes,
+            output,
             sync: File::sync_all,
         }
     }
@@ -68,20 +77,43 @@ impl LocalSink {
         self
     }
 
-    /// Wanted names in the directory; none if it does not exist. It may hold millions of others.
-    fn list(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<String>, ConnectorError> {
-        let failed = |e: std::io::Error| io_error("list", &self.directory, &e);
-        let entries = match std::fs::read_dir(&self.directory) {
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-            other => other.map_err(failed)?,
-        };
-        let mut names = Vec::new();
-        for entry in entries {
-            // Names that are no UTF-8 are nobody's of ours.
-            let name = entry.map_err(failed)?.file_name().into_string();
-            names.extend(name.ok().filter(|name| is_wanted(name)));
+    /// Wanted files in the directory and its partitions, by their paths below it. There may be millions of others.
+    /// The directories that are there are added to `listed`.
+    fn list(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+        listed: &mut BTreeSet<PathBuf>,
+    ) -> Result<Vec<String>, ConnectorError> {
+        use std::io::ErrorKind::{NotADirectory, NotFound};
+        let (mut paths, mut folders) = (Vec::new(), vec![(String::new(), 0)]);
+        while let Some((folder, depth)) = folders.pop() {
+            let directory = below(&self.directory, &folder);
+            let failed = |e: std::io::Error| io_error("list", &directory, &e);
+            let entries = match std::fs::read_dir(&directory) {
+                Err(e) if e.kind() == NotFound || (depth > 0 && e.kind() == NotADirectory) => continue,
+                other => other.map_err(failed)?,
+            };
+            listed.insert(directory.clone());
+            for entry in entries {
+                // Names that are no UTF-8 are not ours.
+                let name = entry
+                    .map_err(failed)?
+                    .file_name()
+                    .into_string()
+                    .unwrap_or_default();
+                if is_wanted(&name) {
+                    paths.push(format!("{folder}{name}"));
+                } else if self
+                    .output
+                    .partitioning
+                    .prefix(depth)
+                    .is_some_and(|prefix| name.starts_with(prefix))
+                {
+                    folders.push((format!("{folder}{name}/"), depth + 1));
+                }
+            }
         }
-        Ok(names)
+        Ok(paths)
     }
 
     /// Removes abandoned files until a listing shows none, and then once more.
@@ -102,7 +134,10 @@ impl LocalSink {
             if clean == 2 {
                 return Ok(());
             }
-            for name in abandoned {
+            for name in abandoned
+                .into_iter()
+                .flat_map(|path| self.output.to_remove_with(path))
+            {
                 let path = self.directory.join(name);
                 match std::fs::remove_file(&path) {
                     Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
@@ -128,14 +163,9 @@ impl Sink for LocalSink {
             &context.uid,
             context.attempt,
             context.subtask,
-            self.format.extension(),
+            self.output.extension,
         );
-        let parts = PartWriter::new(
-            self.directory.clone(),
-            names.clone(),
-            self.format.encoder(),
-            self.roll_bytes,
-        );
+        let parts = PartWriter::new(self.directory.clone(), names.clone(), self.output.clone());
         Ok(Box::new(LocalWriter {
             directory: self.directory.clone(),
             names,
@@ -182,15 +212,13 @@ impl Sink for LocalSink {
         restored: Option<CheckpointId>,
     ) -> Result<(), ConnectorError> {
         let is_abandoned = |name: &str| {
-            let parsed = names::parse(name, job, self.format.extension());
+            let parsed = names::parse(split_folder(name).1, job, self.output.extension);
             parsed.is_some_and(|name| name.is_abandoned(attempt, restored))
         };
-        self.sweep(|| self.list(is_abandoned), is_abandoned)?;
-        if !self.directory.exists() {
-            return Ok(());
-        }
+        let mut listed = BTreeSet::new();
+        self.sweep(|| self.list(is_abandoned, &mut listed), is_abandoned)?;
         // Also when nothing was left: whoever removed it may have died before this.
-        sync_directory(self.sync, &self.directory)
+        listed.iter().try_for_each(|dir| sync_directory(self.sync, dir))
     }
 
     fn location(&self) -> Option<String> {
@@ -269,20 +297,6 @@ fn check_published(prepared: &PreparedFile, tmp: &Path, name: &Path) -> Result<(
     )))
 }
 
-fn checksum(path: &Path) -> std::io::Result<(u64, u32)> {
-    let mut file = File::open(path)?;
-    let mut buffer = vec![0; holdfast_common::limits::SINK_BUFFER_BYTES];
-    let (mut size, mut crc) = (0, 0);
-    loop {
-        let read = file.read(&mut buffer)?;
-        if read == 0 {
-            return Ok((size, crc));
-        }
-        size += read as u64;
-        crc = crc32c::crc32c_append(crc, &buffer[..read]);
-    }
-}
-
 /// Renames without ever replacing. File systems that cannot do it in one step get a hard link, then lose the old name.
 fn rename_noreplace(from: &Path, to: &Path) -> std::io::Result<()> {
     use rustix::io::Errno;
@@ -343,7 +357,7 @@ struct Prepare {
     names: WriterNames,
     subtask: u32,
     checkpoint: CheckpointId,
-    parts: Vec<ClosedPart>,
+    parts: Vec<Part>,
     failure: Failure,
     sync: SyncDirectory,
 }
@@ -361,21 +375,34 @@ impl Prepare {
         result
     }
 
-    fn make_durable(&self, parts: Vec<ClosedPart>) -> Result<Vec<Committable>, ConnectorError> {
+    fn make_durable(&self, parts: Vec<Part>) -> Result<Vec<Committable>, ConnectorError> {
         let mut committables = Vec::with_capacity(parts.len());
         let synced = !inject::bug(bugs::PREPARE_NOT_SYNCED);
+        let mut touched = BTreeSet::new();
         for (index, part) in parts.into_iter().enumerate() {
             let tmp = self.names.pending(part.number, self.checkpoint);
             let path = part.temp.path();
             if synced {
                 // The rows come back by replay into another file: this one is never synced again.
-                part.file.sync_all().map_err(|e| sync_error(path, &e))?;
+                part.with_file(File::sync_all)?
+                    .map_err(|e| sync_error(path, &e))?;
             }
-            rename_noreplace(path, &self.directory.join(&tmp)).map_err(|e| io_error("rename", path, &e))?;
+            part.verify()?;
+            let dir = below(&self.directory, &part.folder);
+            if !part.folder.is_empty() {
+                std::fs::create_dir_all(&dir).map_err(|e| io_error("create the directory", &dir, &e))?;
+            }
+            // Also folders that were there: the process that made them may have died before its sync.
+            let within = dir
+                .ancestors()
+                .take_while(|above| above.starts_with(&self.directory));
+            touched.extend(within.map(Path::to_owned));
+            rename_noreplace(path, &dir.join(&tmp)).map_err(|e| io_error("rename", path, &e))?;
             part.temp.keep();
             let prepared = PreparedFile {
                 v: VERSION,
-                dir: self.directory.clone(),
+                dir,
+                folder: part.folder,
                 tmp,
                 name: self.names.committed(self.checkpoint, index),
                 size: part.size,
@@ -393,7 +420,10 @@ impl Prepare {
             });
         }
         if synced {
-            sync_directory(self.sync, &self.directory)?;
+            touched
+                .iter()
+                .rev()
+                .try_for_each(|dir| sync_directory(self.sync, dir))?;
         }
         Ok(committables)
     }
@@ -434,6 +464,7 @@ mod tests {
         let prepared = PreparedFile {
             v: VERSION,
             dir: "/nonexistent/out".into(),
+            folder: String::new(),
             tmp: ".a.pending".into(),
             name: "a.csv".into(),
             size: 8,

@@ -6,6 +6,7 @@
 //! them their names once the checkpoint is in the log. One worker does that for all: **workers on several machines need a
 //! directory that all of them share**, or an object store. So do sources: any worker may have to read any file.
 
+mod binary;
 mod content;
 mod cuts;
 mod fingerprint;
@@ -14,7 +15,10 @@ mod local_sink;
 mod names;
 mod object_commit;
 mod object_sink;
+mod origin;
+mod output;
 mod part;
+mod partition;
 mod path;
 mod pieces;
 mod position;
@@ -25,36 +29,50 @@ mod shares;
 mod source;
 mod split;
 mod stream;
+mod success;
+mod success_rule;
 mod table;
 mod utf16;
 mod watch;
 
+pub use binary::first_rows;
 pub use names::is_result_of;
 pub(crate) use source::FileSource;
 
-use crate::format::Format;
 use holdfast_dataflow::connector::{ConnectorError, Sink};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_storage::S3Settings;
 use std::sync::Arc;
-use table::TableOptions;
 
 /// A checked sink table: local files, or an object store by the path's scheme.
 pub(crate) fn sink(table: &TableSpec, s3: &S3Settings) -> Result<Arc<dyn Sink>, ConnectorError> {
-    let (options, TableOptions { roll_bytes, .. }) = TableOptions::new(table)?;
+    let (options, output) = output::Output::new(table)?;
     let path = options.required("path", "a directory, memory://… or s3://bucket/prefix")?;
-    let format = Format::new(&options)?;
-    if path.starts_with("memory://") || path.starts_with("s3://") {
-        return Ok(Arc::new(object_sink::ObjectSink::open(
-            &options, path, s3, format, roll_bytes,
-        )?));
-    }
-    let directory = path::resolve(&options, path)?;
-    Ok(Arc::new(local_sink::LocalSink::new(
-        directory, format, roll_bytes,
-    )))
+    let success = output.success.clone();
+    let (files, url): (Arc<dyn Sink>, _) = match path::object_url(path) {
+        Some(url) => (
+            Arc::new(object_sink::ObjectSink::open(&options, &url, s3, output)?),
+            url,
+        ),
+        None => {
+            let directory = path::resolve(&options, path)?;
+            let url = format!("file://{}", directory.display());
+            (Arc::new(local_sink::LocalSink::new(directory, output)), url)
+        }
+    };
+    Ok(match success {
+        Some(rule) => Arc::new(success::MarkingSink {
+            files,
+            rule,
+            url,
+            s3: s3.clone(),
+        }),
+        None => files,
+    })
 }
 
+#[cfg(test)]
+mod binary_tests;
 #[cfg(test)]
 mod coding_tests;
 #[cfg(test)]
@@ -63,6 +81,8 @@ mod commit_tests;
 mod growing_tests;
 #[cfg(test)]
 mod oddity_tests;
+#[cfg(test)]
+mod partition_tests;
 #[cfg(test)]
 mod piece_tests;
 #[cfg(test)]

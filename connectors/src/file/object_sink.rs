@@ -5,9 +5,10 @@
 
 use super::names::{self, WriterNames};
 use super::object_commit::complete_all;
-use super::part::{ClosedPart, PartWriter};
+use super::output::Output;
+use super::part::{Part, PartWriter};
+use super::partition::split_folder;
 use super::stream::io_error;
-use crate::format::Format;
 use crate::options::Options;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
@@ -31,6 +32,9 @@ const VERSION: u32 = 1;
 /// deadline after which a task fails.
 const TURN: Duration = Duration::from_secs(300);
 
+/// Files that are uploaded side by side: many partitions make many small files. Each holds one part in memory.
+const UPLOADS_AT_ONCE: usize = 8;
+
 /// A checked sink table.
 pub(super) struct ObjectSink {
     target: Arc<Target>,
@@ -39,8 +43,7 @@ pub(super) struct ObjectSink {
 pub(super) struct Target {
     pub(super) location: ObjectLocation,
     pub(super) multipart: Arc<dyn MultipartStore>,
-    format: Format,
-    roll_bytes: u64,
+    output: Arc<Output>,
 }
 
 /// An upload that waits to be completed.
@@ -49,6 +52,9 @@ pub(super) struct PreparedUpload {
     v: u32,
     /// Below the sink's path.
     pub(super) name: String,
+    /// Its partition, which is part of `name`, too.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    folder: String,
     pub(super) upload: String,
     pub(super) parts: Vec<String>,
     pub(super) size: u64,
@@ -72,8 +78,7 @@ impl ObjectSink {
         options: &Options<'_>,
         url: &str,
         s3: &S3Settings,
-        format: Format,
-        roll_bytes: u64,
+        output: Arc<Output>,
     ) -> Result<Self, ConnectorError> {
         let location =
             ObjectLocation::open(url, s3).map_err(|e| options.wrong("path", &format!("does not do: {e}")))?;
@@ -84,8 +89,7 @@ impl ObjectSink {
             target: Arc::new(Target {
                 location,
                 multipart,
-                format,
-                roll_bytes,
+                output,
             }),
         })
     }
@@ -100,14 +104,9 @@ impl Sink for ObjectSink {
             &context.uid,
             context.attempt,
             context.subtask,
-            self.target.format.extension(),
+            self.target.output.extension,
         );
-        let parts = PartWriter::new(
-            context.tmp_dir,
-            names.clone(),
-            self.target.format.encoder(),
-            self.target.roll_bytes,
-        );
+        let parts = PartWriter::new(context.tmp_dir, names.clone(), self.target.output.clone());
         Ok(Box::new(ObjectWriter {
             target: self.target.clone(),
             names,
@@ -158,11 +157,16 @@ impl Target {
         attempt: AttemptId,
         restored: Option<CheckpointId>,
     ) -> Result<(), ConnectorError> {
-        for path in self.abandoned(job, attempt, restored)? {
-            let (store, target) = (self.location.store.clone(), path.clone());
+        let abandoned = self.abandoned(job, attempt, restored)?;
+        for name in abandoned
+            .iter()
+            .flat_map(|path| self.output.to_remove_with(self.location.strip(path)))
+        {
+            let path = self.path(&name)?;
+            let (store, target) = (self.location.store.clone(), path);
             // A store does not mind if the object is gone already; whoever answers "not found" is not the store.
             let deleted = wait(STORAGE_DEADLINE, async move { store.delete(&target).await })?;
-            deleted.map_err(|e| self.failed("delete", &self.location.strip(&path), &e))?;
+            deleted.map_err(|e| self.failed("delete", &name, &e))?;
         }
         Ok(())
     }
@@ -179,7 +183,11 @@ impl Target {
             return self.abandoned_among_all(job, attempt, restored);
         };
         // Nothing but the job's own names: those of others may be no paths for the client, which fails for the whole page then.
-        let prefix = self.path(&names::results_of(job))?.to_string();
+        // Partitions are listed all in one, since a request for each would take too long.
+        let own = names::results_of(job);
+        let prefix = self
+            .path(self.output.partitioning.prefix(0).unwrap_or(&own))?
+            .to_string();
         let (mut found, mut options) = (Vec::new(), PaginatedListOptions::default());
         loop {
             let (pages, prefix) = (pages.clone(), prefix.clone());
@@ -193,14 +201,18 @@ impl Target {
             let mut pass_over = String::new();
             for object in page.result.objects {
                 let text = self.location.strip(&object.location);
-                let name = names::parse(&text, job, self.format.extension()).filter(|_| text > pass_over);
-                let Some(name) = name else {
+                if text <= pass_over {
+                    continue;
+                }
+                pass_over.clear();
+                let (folder, file) = split_folder(&text);
+                let Some(name) = names::parse(file, job, self.output.extension) else {
                     continue;
                 };
                 if name.is_abandoned(attempt, restored) {
                     found.push(object.location);
-                } else if let Some(place) = names::behind_known(name, &text, restored) {
-                    pass_over = place;
+                } else if let Some(place) = names::behind_known(name, file, restored) {
+                    pass_over = format!("{folder}{place}");
                 }
             }
             options = PaginatedListOptions::default();
@@ -234,9 +246,9 @@ impl Target {
                 Some(Err(e)) => return Err(self.failed("list", "", &e)),
             };
             let name = names::parse(
-                &self.location.strip(&object.location),
+                split_folder(&self.location.strip(&object.location)).1,
                 job,
-                self.format.extension(),
+                self.output.extension,
             );
             if name.is_some_and(|name| name.is_abandoned(attempt, restored)) {
                 found.push(object.location);
@@ -259,8 +271,36 @@ impl Target {
         }
     }
 
+    /// Uploads files side by side, and returns their records in the same order.
+    fn upload_all(
+        self: &Arc<Self>,
+        files: &[Closed],
+    ) -> Result<Vec<Result<Vec<u8>, ConnectorError>>, ConnectorError> {
+        let runtime = runtime()?;
+        let begin = |(_, name, part): Closed| {
+            let (target, (sender, receiver)) = (self.clone(), std::sync::mpsc::sync_channel(1));
+            runtime.spawn_blocking(move || {
+                let uploaded = target.upload(&name, &part);
+                // The caller's copy is the last one, and removes the temporary file.
+                drop(part);
+                let _ = sender.send(uploaded);
+            });
+            receiver
+        };
+        let running: Vec<_> = files.iter().cloned().map(begin).collect();
+        let records = running.into_iter().map(|receiver| {
+            // Every step of an upload has its deadline.
+            let prepared = receiver
+                .recv()
+                .map_err(|_| ConnectorError::Io("an upload has ended early".to_owned()))??;
+            serde_json::to_vec(&prepared)
+                .map_err(|e| ConnectorError::Conflict(format!("cannot record an upload: {e}")))
+        });
+        Ok(records.collect())
+    }
+
     /// Uploads a file's parts without completing the upload.
-    fn upload(&self, name: &str, part: &ClosedPart) -> Result<PreparedUpload, ConnectorError> {
+    fn upload(&self, name: &str, part: &Part) -> Result<PreparedUpload, ConnectorError> {
         let path = self.path(name)?;
         let (store, target) = (self.multipart.clone(), path.clone());
         let upload = wait(
@@ -285,15 +325,14 @@ impl Target {
         path: &ObjectPath,
         upload: &str,
         name: &str,
-        part: &ClosedPart,
+        part: &Part,
     ) -> Result<PreparedUpload, ConnectorError> {
         let mut ids = Vec::new();
         let mut offset = 0;
         while offset < part.size {
             let length = (part.size - offset).min(SINK_PART_BYTES as u64);
             let mut body = vec![0; usize::try_from(length).unwrap_or(SINK_PART_BYTES)];
-            part.file
-                .read_exact_at(&mut body, offset)
+            part.with_file(|file| file.read_exact_at(&mut body, offset))?
                 .map_err(|e| io_error("read", part.temp.path(), &e))?;
             let (store, path, upload) = (self.multipart.clone(), path.clone(), upload.to_owned());
             let index = ids.len();
@@ -310,6 +349,7 @@ impl Target {
         Ok(PreparedUpload {
             v: VERSION,
             name: name.to_owned(),
+            folder: part.folder.clone(),
             upload: upload.to_owned(),
             parts: ids,
             size: part.size,
@@ -324,6 +364,9 @@ fn later(error: ConnectorError) -> ConnectorError {
     ConnectorError::Later(error.to_string())
 }
 
+/// A file to be uploaded, with its checkpoint and its name in the store.
+type Closed = (CheckpointId, String, Arc<Part>);
+
 struct ObjectWriter {
     target: Arc<Target>,
     names: WriterNames,
@@ -335,7 +378,7 @@ struct ObjectWriter {
 
 #[derive(Default)]
 struct Waiting {
-    closed: Vec<(CheckpointId, String, ClosedPart)>,
+    closed: Vec<Closed>,
     done: Vec<Committable>,
 }
 
@@ -350,7 +393,10 @@ impl SinkWriter for ObjectWriter {
         let named: Vec<_> = parts
             .into_iter()
             .enumerate()
-            .map(|(index, part)| (checkpoint, self.names.committed(checkpoint, index), part))
+            .map(|(index, part)| {
+                let name = format!("{}{}", part.folder, self.names.committed(checkpoint, index));
+                (checkpoint, name, Arc::new(part))
+            })
             .collect();
         let mut queue = Some(named);
         // An earlier job may hold the lock for as long as its uploads take; this thread must not wait for it.
@@ -367,18 +413,18 @@ impl SinkWriter for ObjectWriter {
 
 /// Parts that could not be queued when they were closed; they are queued when the job runs or is dropped.
 struct Rest {
-    parts: Vec<(CheckpointId, String, ClosedPart)>,
+    parts: Vec<Closed>,
     waiting: Arc<Mutex<Waiting>>,
 }
 
 impl Rest {
-    fn upload(mut self, target: &Target, subtask: u32) -> Result<Vec<Committable>, ConnectorError> {
+    fn upload(mut self, target: &Arc<Target>, subtask: u32) -> Result<Vec<Committable>, ConnectorError> {
         // Also the time for which an earlier job holds the lock.
         let begun = Instant::now();
         let mut guard = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let waiting = &mut *guard;
         waiting.closed.append(&mut self.parts);
-        while let Some((checkpoint, name, part)) = waiting.closed.first() {
+        while !waiting.closed.is_empty() {
             if begun.elapsed() >= TURN {
                 let left = waiting.closed.len();
                 return Err(ConnectorError::Later(format!(
@@ -386,14 +432,26 @@ impl Rest {
                     TURN.as_secs()
                 )));
             }
-            let prepared = target.upload(name, part)?;
-            waiting.done.push(Committable {
-                checkpoint: *checkpoint,
-                subtask,
-                data: serde_json::to_vec(&prepared)
-                    .map_err(|e| ConnectorError::Conflict(format!("cannot record an upload: {e}")))?,
-            });
-            waiting.closed.remove(0);
+            let round = &waiting.closed[..waiting.closed.len().min(UPLOADS_AT_ONCE)];
+            let mut failure = None;
+            let mut at = 0;
+            for result in target.upload_all(round)? {
+                match result {
+                    Ok(data) => {
+                        let (checkpoint, ..) = waiting.closed.remove(at);
+                        waiting.done.push(Committable {
+                            checkpoint,
+                            subtask,
+                            data,
+                        });
+                    }
+                    Err(error) => {
+                        failure.get_or_insert(error);
+                        at += 1;
+                    }
+                }
+            }
+            failure.map_or(Ok(()), Err)?;
         }
         Ok(std::mem::take(&mut waiting.done))
     }
@@ -413,19 +471,8 @@ pub(super) fn wait<T: Send + 'static>(
     deadline: Duration,
     work: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, ConnectorError> {
-    static RUNTIME: OnceLock<std::io::Result<tokio::runtime::Runtime>> = OnceLock::new();
-    let runtime = RUNTIME.get_or_init(|| {
-        tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .thread_name("object-sink-io")
-            .enable_all()
-            .build()
-    });
-    let runtime = runtime
-        .as_ref()
-        .map_err(|e| ConnectorError::Io(format!("cannot start a thread for object stores: {e}")))?;
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-    let task = runtime.spawn(async move {
+    let task = runtime()?.spawn(async move {
         let _ = sender.send(work.await);
     });
     receiver.recv_timeout(deadline).map_err(|_| {
@@ -435,4 +482,18 @@ pub(super) fn wait<T: Send + 'static>(
             deadline.as_secs()
         ))
     })
+}
+
+fn runtime() -> Result<&'static tokio::runtime::Runtime, ConnectorError> {
+    static RUNTIME: OnceLock<std::io::Result<tokio::runtime::Runtime>> = OnceLock::new();
+    let runtime = RUNTIME.get_or_init(|| {
+        tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .thread_name("object-sink-io")
+            .enable_all()
+            .build()
+    });
+    runtime
+        .as_ref()
+        .map_err(|e| ConnectorError::Io(format!("cannot start a thread for object stores: {e}")))
 }

@@ -1,19 +1,38 @@
 //! One subtask's output between two barriers, in files of limited size. Where the files go when they are closed is the
 //! sink's business.
+//!
+//! Rows of a partitioned table are gathered, and then written one partition after the other. So only one file at a time has
+//! buffers, however many partitions there are.
 
+use super::binary::{BinaryEncoder, Reason};
 use super::names::WriterNames;
+use super::output::{Encoding, Output};
 use super::stream::io_error;
 use crate::format::Encoder;
+use arrow::array::UInt32Array;
+use arrow::compute::{concat_batches, take_record_batch};
+use arrow::error::ArrowError;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::limits::SINK_BUFFER_BYTES;
 use holdfast_dataflow::connector::ConnectorError;
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Files that one writer closes between two checkpoints. The last one grows beyond the size that was asked for.
 const CLOSED_MAX: usize = 1000;
+/// Files of one writer between two checkpoints, in all partitions: their records travel in one acknowledgement.
+const FILES_MAX: usize = 20_000;
+/// Files of partitions that keep their descriptors. Further ones are opened whenever they are written.
+const KEPT_OPEN_MAX: usize = 64;
+/// Rows that are gathered before they go to their partitions; twice this is held while they do.
+const GATHERED_BYTES_MAX: usize = 32 << 20;
+/// Columns of row groups in files that are not closed. Parquet keeps a description of each in memory for the file's end.
+const CHUNKS_MAX: usize = 100_000;
+/// Rows that are handed to a binary encoder at once. A file's size is looked at in between.
+const STEP_ROWS: usize = 1024;
 
 /// A file that is removed when nobody wants it any more.
 pub(super) struct TempFile {
@@ -40,10 +59,12 @@ impl Drop for TempFile {
     }
 }
 
-/// A complete file, written but not yet durable.
-pub(super) struct ClosedPart {
+/// A file that is written but not yet durable.
+pub(super) struct Part {
     pub(super) temp: TempFile,
-    pub(super) file: File,
+    file: Option<File>,
+    /// Its partition, with a slash at the end; empty in a table without partitions.
+    pub(super) folder: String,
     /// Unique within the writer.
     pub(super) number: u64,
     pub(super) size: u64,
@@ -51,14 +72,44 @@ pub(super) struct ClosedPart {
     pub(super) rows: u64,
 }
 
-struct OpenPart {
-    temp: TempFile,
-    file: File,
-    number: u64,
-    buffer: Vec<u8>,
-    size: u64,
-    crc32c: u32,
-    rows: u64,
+impl Part {
+    /// Calls `work` with the file, which is opened for that time if it has no descriptor.
+    pub(super) fn with_file<T>(&self, work: impl FnOnce(&File) -> T) -> Result<T, ConnectorError> {
+        if let Some(file) = &self.file {
+            return Ok(work(file));
+        }
+        let opened = OpenOptions::new().read(true).append(true).open(&self.temp.path);
+        Ok(work(&opened.map_err(|e| io_error("open", &self.temp.path, &e))?))
+    }
+
+    /// Reads a file again that was closed in between: the kernel may have forgotten that writing it back has failed.
+    pub(super) fn verify(&self) -> Result<(), ConnectorError> {
+        let path = &self.temp.path;
+        if self.file.is_some()
+            || checksum(path).map_err(|e| io_error("read", path, &e))? == (self.size, self.crc32c)
+        {
+            return Ok(());
+        }
+        Err(ConnectorError::Io(format!(
+            "'{}' does not hold what was written to it",
+            path.display()
+        )))
+    }
+}
+
+/// Size and checksum of a file.
+pub(super) fn checksum(path: &Path) -> std::io::Result<(u64, u32)> {
+    let mut file = File::open(path)?;
+    let mut buffer = vec![0; SINK_BUFFER_BYTES];
+    let (mut size, mut crc) = (0, 0);
+    loop {
+        let read = file.read(&mut buffer)?;
+        if read == 0 {
+            return Ok((size, crc));
+        }
+        size += read as u64;
+        crc = crc32c::crc32c_append(crc, &buffer[..read]);
+    }
 }
 
 /// The first failure of a writer. What was lost with it can only come back by replay, so every later call fails too and
@@ -84,23 +135,37 @@ impl Failure {
 pub(super) struct PartWriter {
     directory: PathBuf,
     names: WriterNames,
-    encoder: Encoder,
-    roll_bytes: u64,
+    output: Arc<Output>,
     next_number: u64,
-    open: Option<OpenPart>,
-    closed: Vec<ClosedPart>,
+    gathered: Gathered,
+    /// By folder.
+    open: BTreeMap<String, OpenPart>,
+    /// See [`CHUNKS_MAX`].
+    chunks: usize,
+    closed: Vec<Part>,
     pub(super) failure: Failure,
 }
 
+/// Rows that have not gone to their partitions yet.
+#[derive(Default)]
+struct Gathered {
+    batches: Vec<RecordBatch>,
+    bytes: usize,
+    rows: u32,
+    /// Each folder's rows, counted through all batches.
+    folders: BTreeMap<String, Vec<u32>>,
+}
+
 impl PartWriter {
-    pub(super) fn new(directory: PathBuf, names: WriterNames, encoder: Encoder, roll_bytes: u64) -> Self {
+    pub(super) fn new(directory: PathBuf, names: WriterNames, output: Arc<Output>) -> Self {
         Self {
             directory,
             names,
-            encoder,
-            roll_bytes,
+            output,
             next_number: 0,
-            open: None,
+            gathered: Gathered::default(),
+            open: BTreeMap::new(),
+            chunks: 0,
             closed: Vec::new(),
             failure: Failure::default(),
         }
@@ -108,93 +173,233 @@ impl PartWriter {
 
     pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
         self.failure.check()?;
-        let result = self.try_write(rows);
-        if let Err(error) = &result {
-            self.failure.set(error);
-        }
-        result
-    }
-
-    fn try_write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
-        let columns = self.encoder.columns(rows)?;
-        let names = self.encoder.names(rows);
-        for row in 0..rows.num_rows() {
-            let part = match &mut self.open {
-                Some(part) => part,
-                None => {
-                    let mut part = create(&self.directory, &self.names, self.next_number)?;
-                    self.next_number += 1;
-                    self.encoder.header(&mut part.buffer, rows.schema_ref())?;
-                    self.open.insert(part)
-                }
-            };
-            self.encoder.row(&mut part.buffer, &columns, &names, row)?;
-            part.rows += 1;
-            if part.buffer.len() >= SINK_BUFFER_BYTES {
-                part.flush()?;
-            }
-            let is_full = part.size + part.buffer.len() as u64 >= self.roll_bytes;
-            // Closed ones stay open files until they are synced.
-            if is_full && self.closed.len() < CLOSED_MAX {
-                self.close()?;
-            }
-        }
-        Ok(())
-    }
-
-    fn close(&mut self) -> Result<(), ConnectorError> {
-        if let Some(mut part) = self.open.take() {
-            part.flush()?;
-            self.closed.push(ClosedPart {
-                temp: part.temp,
-                file: part.file,
-                number: part.number,
-                size: part.size,
-                crc32c: part.crc32c,
-                rows: part.rows,
-            });
-        }
-        Ok(())
+        let result = match self.output.partitioning.is_none() {
+            true => self.write_to("", rows),
+            false => self.gather(rows),
+        };
+        result.inspect_err(|error| self.failure.set(error))
     }
 
     /// Everything that was written since the last call.
-    pub(super) fn take(&mut self) -> Result<Vec<ClosedPart>, ConnectorError> {
+    pub(super) fn take(&mut self) -> Result<Vec<Part>, ConnectorError> {
         self.failure.check()?;
-        if let Err(error) = self.close() {
-            self.failure.set(&error);
-            return Err(error);
-        }
+        let result = self.distribute().and_then(|()| self.close_all());
+        result.inspect_err(|error| self.failure.set(error))?;
         Ok(std::mem::take(&mut self.closed))
+    }
+
+    fn gather(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
+        let Self { gathered, output, .. } = self;
+        output.partitioning.folders(rows, |folder| {
+            if let Some(known) = gathered.folders.get_mut(folder) {
+                known.push(gathered.rows);
+            } else {
+                check_count(gathered.folders.len(), folder)?;
+                if let Some(rule) = &output.success {
+                    // A folder without a time is refused before it has a file.
+                    rule.due_ms(folder, 0)?;
+                }
+                gathered.folders.insert(folder.to_owned(), vec![gathered.rows]);
+            }
+            gathered.rows += 1;
+            Ok(())
+        })?;
+        let stored = rows.project(&output.stored).map_err(not_divided)?;
+        gathered.bytes += stored.get_array_memory_size() + rows.num_rows() * size_of::<u32>();
+        gathered.batches.push(stored);
+        if gathered.bytes >= GATHERED_BYTES_MAX {
+            self.distribute()?;
+        }
+        Ok(())
+    }
+
+    fn distribute(&mut self) -> Result<(), ConnectorError> {
+        let Gathered { batches, folders, .. } = std::mem::take(&mut self.gathered);
+        let Some(first) = batches.first() else {
+            return Ok(());
+        };
+        let all = concat_batches(first.schema_ref(), &batches).map_err(not_divided)?;
+        drop(batches);
+        for (folder, rows) in folders {
+            self.write_to(
+                &folder,
+                &take_record_batch(&all, &UInt32Array::from(rows)).map_err(not_divided)?,
+            )?;
+            if let Some(open) = self.open.get_mut(&folder) {
+                self.chunks += if open.held_bytes() > 0 {
+                    all.num_columns()
+                } else {
+                    0
+                };
+                open.set_aside()?;
+            }
+            if self.chunks > CHUNKS_MAX {
+                self.close_all()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn write_to(&mut self, folder: &str, rows: &RecordBatch) -> Result<(), ConnectorError> {
+        let mut next = 0;
+        while next < rows.num_rows() {
+            let mut open = match self.open.remove(folder) {
+                Some(open) => open,
+                None => self.create(folder)?,
+            };
+            let roll_bytes = if self.closed.len() < CLOSED_MAX {
+                self.output.roll_bytes
+            } else {
+                u64::MAX
+            };
+            next += open.write(rows, next, roll_bytes)?;
+            if open.part.size + (open.buffer.len() + open.held_bytes()) as u64 >= roll_bytes {
+                self.closed.push(open.close()?);
+            } else {
+                self.open.insert(folder.to_owned(), open);
+            }
+        }
+        Ok(())
+    }
+
+    fn close_all(&mut self) -> Result<(), ConnectorError> {
+        self.chunks = 0;
+        for open in std::mem::take(&mut self.open).into_values() {
+            self.closed.push(open.close()?);
+        }
+        Ok(())
+    }
+
+    fn create(&mut self, folder: &str) -> Result<OpenPart, ConnectorError> {
+        let count = self.open.len() + self.closed.len();
+        check_count(count, folder)?;
+        let number = self.next_number;
+        self.next_number += 1;
+        let path = self.directory.join(self.names.in_progress(number));
+        let file = File::create_new(&path).map_err(|e| io_error("create", &path, &e))?;
+        let part = Part {
+            temp: TempFile { path, keep: false },
+            file: (folder.is_empty() || count < KEPT_OPEN_MAX).then_some(file),
+            folder: folder.to_owned(),
+            number,
+            size: 0,
+            crc32c: 0,
+            rows: 0,
+        };
+        let encoder = match &self.output.encoding {
+            Encoding::Text(format) => PartEncoder::Text(format.encoder()),
+            Encoding::Binary(new) => PartEncoder::Binary(new().map_err(not_encoded)?),
+        };
+        Ok(OpenPart {
+            part,
+            encoder,
+            buffer: Vec::new(),
+        })
     }
 }
 
-fn create(directory: &Path, names: &WriterNames, number: u64) -> Result<OpenPart, ConnectorError> {
-    let path = directory.join(names.in_progress(number));
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create_new(true)
-        .open(&path)
-        .map_err(|e| io_error("create", &path, &e))?;
-    Ok(OpenPart {
-        temp: TempFile { path, keep: false },
-        file,
-        number,
-        buffer: Vec::with_capacity(SINK_BUFFER_BYTES + SINK_BUFFER_BYTES / 8),
-        size: 0,
-        crc32c: 0,
-        rows: 0,
-    })
+fn check_count(files: usize, folder: &str) -> Result<(), ConnectorError> {
+    if files < FILES_MAX {
+        return Ok(());
+    }
+    Err(ConnectorError::Data(format!(
+        "partition '{folder}' needs a file, and the subtask has begun {FILES_MAX} since the last checkpoint: partition by \
+         columns with fewer values, or shorten 'execution.checkpointing.interval'"
+    )))
+}
+
+fn not_divided(error: ArrowError) -> ConnectorError {
+    ConnectorError::Data(format!("cannot divide rows among partitions: {error}"))
+}
+
+fn not_encoded(reason: Reason) -> ConnectorError {
+    ConnectorError::Data(format!("cannot encode rows: {reason}"))
+}
+
+enum PartEncoder {
+    Text(Encoder),
+    Binary(Box<dyn BinaryEncoder>),
+}
+
+struct OpenPart {
+    part: Part,
+    encoder: PartEncoder,
+    buffer: Vec<u8>,
 }
 
 impl OpenPart {
+    /// Takes rows from `first` on, at least one, and returns how many.
+    fn write(&mut self, rows: &RecordBatch, first: usize, roll_bytes: u64) -> Result<usize, ConnectorError> {
+        let Self {
+            part,
+            encoder,
+            buffer,
+        } = self;
+        let mut count = 0;
+        match encoder {
+            PartEncoder::Text(encoder) => {
+                if part.rows == 0 {
+                    encoder.header(buffer, rows.schema_ref())?;
+                }
+                let (columns, names) = (encoder.columns(rows)?, encoder.names(rows));
+                let room = roll_bytes.saturating_sub(part.size).min(SINK_BUFFER_BYTES as u64);
+                for row in first..rows.num_rows() {
+                    encoder.row(buffer, &columns, &names, row)?;
+                    count += 1;
+                    if buffer.len() as u64 >= room {
+                        break;
+                    }
+                }
+            }
+            PartEncoder::Binary(encoder) => {
+                count = STEP_ROWS.min(rows.num_rows() - first);
+                encoder
+                    .write(&rows.slice(first, count), buffer)
+                    .map_err(not_encoded)?;
+            }
+        }
+        part.rows += count as u64;
+        if buffer.len() >= SINK_BUFFER_BYTES {
+            self.flush()?;
+        }
+        Ok(count)
+    }
+
+    fn held_bytes(&self) -> usize {
+        match &self.encoder {
+            PartEncoder::Text(_) => 0,
+            PartEncoder::Binary(encoder) => encoder.held_bytes(),
+        }
+    }
+
+    /// Writes what it holds and gives up its memory.
+    fn set_aside(&mut self) -> Result<(), ConnectorError> {
+        if let PartEncoder::Binary(encoder) = &mut self.encoder {
+            encoder.flush(&mut self.buffer).map_err(not_encoded)?;
+        }
+        self.flush()?;
+        self.buffer = Vec::new();
+        Ok(())
+    }
+
+    fn close(mut self) -> Result<Part, ConnectorError> {
+        if let PartEncoder::Binary(encoder) = &mut self.encoder {
+            encoder.finish(&mut self.buffer).map_err(not_encoded)?;
+        }
+        self.flush()?;
+        Ok(self.part)
+    }
+
     fn flush(&mut self) -> Result<(), ConnectorError> {
-        self.file
-            .write_all(&self.buffer)
-            .map_err(|e| io_error("write", &self.temp.path, &e))?;
-        self.size += self.buffer.len() as u64;
-        self.crc32c = crc32c::crc32c_append(self.crc32c, &self.buffer);
-        self.buffer.clear();
+        let Self { part, buffer, .. } = self;
+        if buffer.is_empty() {
+            return Ok(());
+        }
+        let written = part.with_file(|mut file| file.write_all(buffer))?;
+        written.map_err(|e| io_error("write", &part.temp.path, &e))?;
+        part.size += buffer.len() as u64;
+        part.crc32c = crc32c::crc32c_append(part.crc32c, buffer);
+        buffer.clear();
         Ok(())
     }
 }

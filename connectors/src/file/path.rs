@@ -4,6 +4,15 @@ use crate::options::Options;
 use holdfast_dataflow::connector::ConnectorError;
 use std::path::PathBuf;
 
+/// The URL of a path on an object store. Flink has a scheme for each of its S3 clients.
+pub(super) fn object_url(text: &str) -> Option<String> {
+    match text.split_once("://")? {
+        ("s3" | "s3a" | "s3p" | "s3n", rest) => Some(format!("s3://{rest}")),
+        ("memory", _) => Some(text.to_owned()),
+        _ => None,
+    }
+}
+
 /// An absolute path: `file://` is taken off, a relative path begins at the process's working directory.
 pub(super) fn resolve(options: &Options<'_>, text: &str) -> Result<PathBuf, ConnectorError> {
     let path = match text.strip_prefix("file:") {

@@ -11,12 +11,12 @@
 //! Only the newest split of a file is kept.
 
 use super::head::{failure, preamble, tell};
-use super::pieces::{file_of, owner};
+use super::pieces::owner;
 use super::position::{Identity, LISTED, Position};
 use super::source::{FileTable, Files};
 use super::split::{Split, millis};
 use super::stream::{Stamp, Stream, is_gone};
-use crate::format::{Decoded, Decoder};
+use crate::format::{Decoded, Decoder, Format};
 use crate::steady::SteadyTime;
 use holdfast_common::limits::{SOURCE_FILES_OPEN_MAX, SOURCE_POLL_BYTES_MAX};
 use holdfast_dataflow::connector::{
@@ -33,6 +33,7 @@ const STEP_MS: u64 = 1_000;
 
 pub(super) struct FileReader {
     pub(super) table: Arc<FileTable>,
+    format: Format,
     pub(super) context: SourceContext,
     /// Of a watched table the newest split of every file.
     pub(super) splits: Vec<Split>,
@@ -71,14 +72,14 @@ enum Step {
 impl FileReader {
     pub(super) fn new(
         table: Arc<FileTable>,
+        format: Format,
         context: SourceContext,
         restored: Vec<SplitState>,
     ) -> Result<Self, ConnectorError> {
-        let decoder = table.format.decoder(&table.schema, &table.unread);
-        let own_name = table.own_name();
-        let was_one = restored.iter().any(|state| file_of(&state.split_id) == own_name);
+        let decoder = format.decoder(&table.origins.content, &table.origins.unread);
         let mut reader = Self {
-            is_one_file: table.root.is_file() || (was_one && is_gone(&table.root)),
+            is_one_file: table.is_one_file(&restored),
+            format,
             table,
             context,
             splits: Vec::new(),
@@ -110,11 +111,7 @@ impl FileReader {
 
     /// The files that are there.
     pub(super) fn files(&self) -> Result<Files, ConnectorError> {
-        match self.table.files() {
-            // Whether it may be gone is decided where it is missed.
-            Err(_) if self.is_one_file && is_gone(&self.table.root) => Ok(Files::new()),
-            files => files,
-        }
+        self.table.files_if_there(self.is_one_file)
     }
 
     pub(super) fn push(
@@ -164,14 +161,14 @@ impl FileReader {
             return Ok(true);
         }
         let split = &mut self.splits[index];
-        if split.position.piece.is_none() && !split.begin_piece(&self.table.format)? {
+        if split.position.piece.is_none() && !split.begin_piece(&self.format)? {
             self.finish(index);
             return Ok(false);
         }
         let opened = Stream::open(&split.path, &split.position);
         let Some(interval) = self.table.monitor else {
             let (mut stream, stamp) = opened?;
-            stream.end_at(split.end(&self.table.format)?);
+            stream.end_at(split.end(&self.format)?);
             (split.position.size, split.position.mtime_ns) = (stamp.size, stamp.mtime_ns);
             self.open.insert(index, stream);
             return Ok(true);
@@ -251,8 +248,15 @@ impl FileReader {
         for remark in self.decoder.remarks() {
             tell(&self.context.notes, &self.splits[index], remark);
         }
-        let split = self.splits[index].number;
-        Ok((rows.num_rows() > 0).then_some(SourceBatch { split, rows }))
+        if rows.num_rows() == 0 {
+            return Ok(None);
+        }
+        let split = &self.splits[index];
+        let rows = self.table.origins.complete(rows, &split.path, &split.position)?;
+        Ok(Some(SourceBatch {
+            split: split.number,
+            rows,
+        }))
     }
 
     /// Closes a file. A watched one may be opened again, and must be the same up to there then.

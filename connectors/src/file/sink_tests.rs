@@ -21,10 +21,20 @@ pub(super) struct World {
     dir: TempDir,
     pub(super) path: String,
     pub(super) sink: Arc<dyn Sink>,
+    pub(super) table: holdfast_dataflow::graph::TableSpec,
 }
 
 impl World {
     pub(super) fn new(path: Option<&str>, options: &[(&str, &str)]) -> Self {
+        Self::of(path, options, &COLUMNS, &[])
+    }
+
+    pub(super) fn of(
+        path: Option<&str>,
+        options: &[(&str, &str)],
+        columns: &[(&str, DataType)],
+        partitioned_by: &[usize],
+    ) -> Self {
         let dir = TempDir::new().unwrap();
         let name = dir.path().file_name().unwrap().to_str().unwrap();
         let path = path.map_or_else(
@@ -33,10 +43,15 @@ impl World {
         );
         let mut all = vec![("path", path.as_str()), ("format", "csv")];
         all.extend_from_slice(options);
-        let sink = registry()
-            .sink(&test_table("filesystem", &all, &COLUMNS))
-            .unwrap();
-        Self { dir, path, sink }
+        let mut table = test_table("filesystem", &all, columns);
+        table.partitioned_by = partitioned_by.to_vec();
+        let sink = registry().sink(&table).unwrap();
+        Self {
+            dir,
+            path,
+            sink,
+            table,
+        }
     }
 
     pub(super) fn writer(&self, attempt: u64, subtask: u32) -> Box<dyn SinkWriter> {
@@ -62,7 +77,7 @@ impl World {
     /// Visible names with their content.
     pub(super) fn visible(&self) -> BTreeMap<String, String> {
         if self.path.starts_with("memory://") {
-            return in_memory(&self.path);
+            return objects(&self.path);
         }
         let mut all = self.all();
         all.retain(|name, _| !name.starts_with('.'));
@@ -89,7 +104,8 @@ impl World {
     }
 }
 
-fn in_memory(url: &str) -> BTreeMap<String, String> {
+pub(super) fn objects(url: &str) -> BTreeMap<String, String> {
+    use futures::TryStreamExt as _;
     use holdfast_storage::object_store::{ObjectStore as _, ObjectStoreExt as _};
     let location = ObjectLocation::open(url, &S3Settings::default()).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -97,10 +113,10 @@ fn in_memory(url: &str) -> BTreeMap<String, String> {
         let mut all = BTreeMap::new();
         for object in location
             .store
-            .list_with_delimiter(Some(&location.prefix))
+            .list(Some(&location.prefix))
+            .try_collect::<Vec<_>>()
             .await
             .unwrap()
-            .objects
         {
             let body = location
                 .store
@@ -395,11 +411,9 @@ fn json_lines_and_damaged_records() {
 
 /// A sink on `world`'s directory that makes directories durable in its own way.
 fn local(world: &World, sync: super::local_sink::SyncDirectory) -> super::local_sink::LocalSink {
-    use crate::options::Options;
     let table = test_table("filesystem", &[("path", "x"), ("format", "csv")], &COLUMNS);
-    let options = Options::new(&table, &["path", "format"]).unwrap();
-    let format = crate::format::Format::new(&options).unwrap();
-    super::local_sink::LocalSink::new(world.path.clone().into(), format, 1 << 20).syncing_by(sync)
+    let (_, output) = super::output::Output::new(&table).unwrap();
+    super::local_sink::LocalSink::new(world.path.clone().into(), output).syncing_by(sync)
 }
 
 #[test]

@@ -1,11 +1,12 @@
 //! The `filesystem` source table, and which files it has. Knows no positions.
 
-use super::pieces::PIECE_BYTES;
+use super::binary::BinaryReader;
+use super::origin::Origins;
+use super::partition::Partitioning;
+use super::pieces::{PIECE_BYTES, file_of};
 use super::reader::FileReader;
-use super::stream::{Stamp, io_error, stamp_of};
-use super::table::TableOptions;
-use crate::format::Format;
-use arrow::datatypes::SchemaRef;
+use super::stream::{Stamp, io_error, is_gone, stamp_of};
+use super::table::{FileFormat, TableOptions};
 use holdfast_common::limits::SOURCE_FILES_MAX;
 use holdfast_dataflow::connector::{ConnectorError, Source, SourceContext, SourceReader, SplitState};
 use holdfast_dataflow::graph::TableSpec;
@@ -22,15 +23,14 @@ const DEPTH_MAX: u32 = 16;
 /// A checked source table.
 pub(crate) struct FileSource {
     table: Arc<FileTable>,
+    format: FileFormat,
 }
 
 /// What a reader needs of the table.
 pub(super) struct FileTable {
     pub(super) root: PathBuf,
-    pub(super) format: Format,
-    pub(super) schema: SchemaRef,
-    /// Columns that nobody reads, by their places.
-    pub(super) unread: Vec<usize>,
+    pub(super) origins: Origins,
+    partitioning: Partitioning,
     /// How often the directory is looked through; `None` reads what is there and ends.
     pub(super) monitor: Option<Duration>,
     /// Size at which a file is cut.
@@ -52,18 +52,32 @@ pub(super) type Files = BTreeMap<String, Found>;
 
 impl FileSource {
     pub(crate) fn new(table: &TableSpec) -> Result<Self, ConnectorError> {
-        let (options, TableOptions { monitor, pattern, .. }) = TableOptions::new(table)?;
+        let (
+            options,
+            TableOptions {
+                monitor,
+                pattern,
+                format,
+                partitioning,
+                ..
+            },
+        ) = TableOptions::new(table)?;
         let path = options.required("path", "a file or directory")?;
         Ok(Self {
             table: Arc::new(FileTable {
                 root: super::path::resolve(&options, path)?,
-                format: Format::new(&options)?,
-                schema: table.schema.clone(),
-                unread: table.unread.clone(),
+                origins: Origins::new(
+                    table,
+                    &options,
+                    &partitioning,
+                    matches!(format, FileFormat::Binary(_)),
+                )?,
+                partitioning,
                 monitor,
                 piece_bytes: PIECE_BYTES,
                 pattern,
             }),
+            format,
         })
     }
 
@@ -87,11 +101,30 @@ impl Source for FileSource {
         context: SourceContext,
         restored: Vec<SplitState>,
     ) -> Result<Box<dyn SourceReader>, ConnectorError> {
-        Ok(Box::new(FileReader::new(self.table.clone(), context, restored)?))
+        let table = self.table.clone();
+        Ok(match self.format.clone() {
+            FileFormat::Text(format) => Box::new(FileReader::new(table, format, context, restored)?),
+            FileFormat::Binary(format) => Box::new(BinaryReader::new(table, format, context, restored)?),
+        })
     }
 }
 
 impl FileTable {
+    /// Whether the table is one file, or was when it was read.
+    pub(super) fn is_one_file(&self, restored: &[SplitState]) -> bool {
+        let own_name = self.own_name();
+        let was_one = restored.iter().any(|state| file_of(&state.split_id) == own_name);
+        self.root.is_file() || (was_one && is_gone(&self.root))
+    }
+
+    /// As [`Self::files`]; none if the table's one file is gone. Whether it may be is decided where it is missed.
+    pub(super) fn files_if_there(&self, is_one_file: bool) -> Result<Files, ConnectorError> {
+        match self.files() {
+            Err(_) if is_one_file && is_gone(&self.root) => Ok(Files::new()),
+            files => files,
+        }
+    }
+
     /// All files that are there.
     pub(super) fn files(&self) -> Result<Files, ConnectorError> {
         let mut all = Walk::default();
@@ -153,7 +186,12 @@ impl FileTable {
         for entry in entries {
             let entry = entry.map_err(failed)?;
             let file_name = name_of(&entry.file_name());
-            if file_name.starts_with('.') || file_name.starts_with('_') {
+            // The name of a partition column may begin like a hidden one.
+            let is_partition = self
+                .partitioning
+                .prefix(depth as usize)
+                .is_some_and(|p| file_name.starts_with(p));
+            if file_name.starts_with(['.', '_']) && !is_partition {
                 continue;
             }
             let path = entry.path();

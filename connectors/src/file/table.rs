@@ -1,25 +1,48 @@
 //! The options of a `filesystem` table. One job may write a table and another read it, so it can carry the options of
-//! both sides, and all are checked whichever side is used. Knows no files.
+//! both sides, and all names are checked whichever side is used. Knows no files.
 
-use crate::format;
+use super::binary::{self, BinaryFormat};
+use super::partition::{DEFAULT_NAME_KEY, Partitioning};
+use super::success_rule;
+use crate::format::{self, Format};
 use crate::options::Options;
+use arrow::datatypes::{Fields, Schema, SchemaRef};
 use holdfast_common::config::MemorySize;
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::graph::TableSpec;
 use regex::Regex;
+use std::sync::Arc;
 use std::time::Duration;
 
-const KEYS: [&str; 6] = [
+const KEYS: [&str; 13] = [
     "path",
     "source.monitor-interval",
     "source.path.regex-pattern",
     "sink.rolling-policy.file-size",
     "sink.rolling-policy.rollover-interval",
     "sink.rolling-policy.check-interval",
+    "sink.rolling-policy.inactivity-interval",
+    "sink.shuffle-by-partition.enable",
+    "source.report-statistics",
+    "auto-compaction",
+    "compaction.file-size",
+    "compaction.parallelism",
+    DEFAULT_NAME_KEY,
 ];
 
-/// What both sides need beside path and format.
+#[derive(Clone)]
+pub(super) enum FileFormat {
+    Text(Format),
+    Binary(Arc<dyn BinaryFormat>),
+}
+
+/// What both sides need beside the path.
 pub(super) struct TableOptions {
+    pub(super) format: FileFormat,
+    pub(super) partitioning: Partitioning,
+    /// Places of the columns that stand in the files.
+    pub(super) stored: Vec<usize>,
+    pub(super) stored_schema: SchemaRef,
     /// How often a source looks through the directory; `None` reads what is there and ends.
     pub(super) monitor: Option<Duration>,
     /// Which paths a source reads.
@@ -29,18 +52,66 @@ pub(super) struct TableOptions {
 }
 
 impl TableOptions {
-    /// Checks a table's columns and every option but path and format.
+    /// Checks a table's columns and options.
     pub(super) fn new(table: &TableSpec) -> Result<(Options<'_>, Self), ConnectorError> {
+        let name = table
+            .options
+            .get("format")
+            .map(|name| name.trim().to_ascii_lowercase());
+        let binary = name.as_deref().and_then(binary::named);
+        if binary.is_none() && name.as_deref() == Some("parquet") {
+            return Err(ConnectorError::Definition(format!(
+                "table '{}': this binary was built without Parquet: build it with the feature 'parquet'",
+                table.name
+            )));
+        }
         let mut known = KEYS.to_vec();
-        known.extend(format::keys_of(table));
+        known.extend(success_rule::keys());
+        known.extend(
+            binary
+                .as_ref()
+                .map_or_else(|| format::keys_of(table), |format| format.keys().to_vec()),
+        );
         let options = Options::new(table, &known)?;
-        format::check_schema(&table.name, &table.schema)?;
+        let is_stored =
+            |place: &usize| !table.partitioned_by.contains(place) && !table.metadata.contains_key(place);
+        let stored: Vec<usize> = (0..table.schema.fields().len()).filter(is_stored).collect();
+        if stored.is_empty() {
+            return Err(ConnectorError::Definition(format!(
+                "table '{}' has no columns that stand in its files: it needs one beside partition and metadata columns",
+                table.name
+            )));
+        }
+        let fields: Fields = stored
+            .iter()
+            .map(|place| table.schema.fields()[*place].clone())
+            .collect();
+        let stored_schema = Arc::new(Schema::new(fields));
+        let format = match binary {
+            Some(format) => FileFormat::Binary(format),
+            None => {
+                let format = Format::new(&options)?;
+                format.check(&table.name, &stored_schema)?;
+                FileFormat::Text(format)
+            }
+        };
         // Flink closes files by time so that their rows do not wait too long for the checkpoint that shows them. Here every
-        // checkpoint closes all files: no row waits longer than it would there, whatever these two say.
+        // checkpoint closes all files: no row waits longer than it would there, whatever these three say.
         interval(&options, "sink.rolling-policy.rollover-interval")?;
         interval(&options, "sink.rolling-policy.check-interval")?;
+        interval(&options, "sink.rolling-policy.inactivity-interval")?;
+        // These change how many files Flink makes and how it plans, never the rows.
+        options.flag("sink.shuffle-by-partition.enable")?;
+        options.flag("auto-compaction")?;
+        options.value::<MemorySize>("compaction.file-size")?;
+        options.value::<u32>("compaction.parallelism")?;
+        options.choice("source.report-statistics", &["ALL", "NONE"])?;
         let roll: Option<MemorySize> = options.value("sink.rolling-policy.file-size")?;
         let checked = Self {
+            format,
+            partitioning: Partitioning::new(table, &options)?,
+            stored,
+            stored_schema,
             monitor: interval(&options, "source.monitor-interval")?,
             pattern: pattern(&options)?,
             // Flink's default.

@@ -21,7 +21,7 @@ use std::path::PathBuf;
 
 /// Files that are gone and still remembered, should they come back. Each new file takes the place of the oldest one, so that
 /// a directory that is not mounted for a while is forgotten by nobody.
-const GONE_FILES_MAX: usize = 10_000;
+pub(super) const GONE_FILES_MAX: usize = 10_000;
 
 /// Bytes that are not the same in two files by chance. A file that begins with so many of another and has its name is that file:
 /// programs write a file anew when something is added to it, and keep the old one under another name.

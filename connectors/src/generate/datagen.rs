@@ -1,6 +1,6 @@
 //! The `datagen` table: options as in Flink, rows as a function of (`seed`, row number).
 
-use super::datagen_column::ColumnRule;
+use super::datagen_nested::{ValueRule, inner_fields};
 use super::reader::Generator;
 use crate::options::Options;
 use arrow::datatypes::SchemaRef;
@@ -52,11 +52,11 @@ impl ExactSizeIterator for RowNumbers {}
 
 pub(super) struct Datagen {
     schema: SchemaRef,
-    columns: Vec<ColumnRule>,
+    columns: Vec<ValueRule>,
     rows: Option<u64>,
     rate: u64,
     splits: u32,
-    /// Of texts and bytes, whose lengths are given.
+    /// Of nested values, and of texts and bytes whose lengths are given.
     row_bytes: u64,
 }
 
@@ -80,7 +80,15 @@ fn lengths(table: &TableSpec) -> u64 {
 impl Datagen {
     pub(super) fn new(table: &TableSpec) -> Result<Self, ConnectorError> {
         let mut known: Vec<String> = TABLE_KEYS.iter().map(|k| (*k).to_owned()).collect();
-        for field in table.schema.fields() {
+        let mut fields: Vec<_> = table
+            .schema
+            .fields()
+            .iter()
+            .rev()
+            .map(|field| field.as_ref().clone())
+            .collect();
+        while let Some(field) = fields.pop() {
+            fields.extend(inner_fields(&field));
             known.extend(
                 COLUMN_KEYS
                     .iter()
@@ -96,20 +104,22 @@ impl Datagen {
         let mut rows: Option<u64> = options.value("number-of-rows")?;
         let mut columns = Vec::with_capacity(table.schema.fields().len());
         for (index, field) in table.schema.fields().iter().enumerate() {
-            let rule = ColumnRule::new(&options, field, seed, index as u64 + 1, rate)?;
+            let rule = ValueRule::new(&options, field, seed, index as u64 + 1, rate)?;
             // As in Flink, the source ends when a sequence does.
             if let Some(length) = rule.sequence_length() {
                 rows = Some(rows.map_or(length, |r| r.min(length)));
             }
             columns.push(rule);
         }
+        let nested = columns.iter().filter(|rule| matches!(rule, ValueRule::Nested(_)));
+        let row_bytes = lengths(table) + nested.map(ValueRule::bytes).sum::<u64>();
         Ok(Self {
             schema: table.schema.clone(),
             columns,
             rows,
             rate,
             splits: splits(&options)?,
-            row_bytes: lengths(table),
+            row_bytes,
         })
     }
 }
@@ -137,12 +147,9 @@ impl Generator for Datagen {
             stride,
             left: count,
         };
-        let arrays = self
-            .columns
-            .iter()
-            .map(|rule| rule.array(numbers.clone()))
-            .collect();
-        RecordBatch::try_new(self.schema.clone(), arrays)
+        let arrays: Result<_, _> = self.columns.iter().map(|rule| rule.array(&numbers, 0)).collect();
+        arrays
+            .and_then(|arrays| RecordBatch::try_new(self.schema.clone(), arrays))
             .map_err(|e| ConnectorError::Data(format!("cannot build generated rows: {e}")))
     }
 }

@@ -22,6 +22,7 @@ const MS_PER_DAY: i64 = 86_400_000;
 const LENGTH_MAX: usize = 1 << 20;
 
 /// The rule of one column.
+#[derive(Clone)]
 pub(super) struct ColumnRule {
     data_type: DataType,
     kind: Kind,
@@ -31,6 +32,7 @@ pub(super) struct ColumnRule {
     null_share: u64,
 }
 
+#[derive(Clone)]
 enum Kind {
     /// `start + row`.
     Sequence {
@@ -66,13 +68,13 @@ enum Kind {
 }
 
 /// One column's options.
-struct Keys<'o, 'a> {
-    options: &'o Options<'a>,
-    column: &'o str,
+pub(super) struct Keys<'o, 'a> {
+    pub(super) options: &'o Options<'a>,
+    pub(super) column: &'o str,
 }
 
 impl Keys<'_, '_> {
-    fn key(&self, what: &str) -> String {
+    pub(super) fn key(&self, what: &str) -> String {
         format!("fields.{}.{what}", self.column)
     }
 
@@ -80,7 +82,7 @@ impl Keys<'_, '_> {
         self.options.value(&self.key(what))
     }
 
-    fn number<T: std::str::FromStr>(&self, what: &str) -> Result<Option<T>, ConnectorError> {
+    pub(super) fn number<T: std::str::FromStr>(&self, what: &str) -> Result<Option<T>, ConnectorError> {
         let key = self.key(what);
         self.options
             .text(&key)
@@ -97,16 +99,33 @@ impl Keys<'_, '_> {
         let scale = u32::try_from(scale).unwrap_or(0);
         let parse = |text: &str| {
             let reason = "is no number of this column's type";
-            parse_decimal(text.trim().as_bytes(), precision, scale).ok_or_else(|| self.wrong(what, reason))
+            // As in Flink, a bound beyond the type is the type's.
+            let most = 10i128.pow(u32::from(precision)) - 1;
+            parse_decimal(text.trim().as_bytes(), 38, scale)
+                .map(|bound| bound.clamp(-most, most))
+                .ok_or_else(|| self.wrong(what, reason))
         };
         self.options.text(&self.key(what)).map(parse).transpose()
+    }
+
+    /// The option `null-rate`, of 2^32.
+    pub(super) fn null_share(&self, field: &Field) -> Result<u64, ConnectorError> {
+        let null_rate: f64 = self.number("null-rate")?.unwrap_or(0.0);
+        if !(0.0..=1.0).contains(&null_rate) || (null_rate > 0.0 && !field.is_nullable()) {
+            return Err(self.wrong(
+                "null-rate",
+                "must be between 0 and 1, and 0 for a NOT NULL column",
+            ));
+        }
+        // Exact for every rate that is written in decimal digits, up to the last of 32 bits.
+        Ok((null_rate * 4_294_967_296.0) as u64)
     }
 
     fn wrong(&self, what: &str, reason: &str) -> ConnectorError {
         self.options.wrong(&self.key(what), reason)
     }
 
-    fn refuse(&self, whats: &[&str], why: &str) -> Result<(), ConnectorError> {
+    pub(super) fn refuse(&self, whats: &[&str], why: &str) -> Result<(), ConnectorError> {
         match whats.iter().find(|w| self.options.text(&self.key(w)).is_some()) {
             Some(what) => Err(self.wrong(what, why)),
             None => Ok(()),
@@ -126,17 +145,19 @@ impl ColumnRule {
             options,
             column: field.name(),
         };
-        let null_rate: f64 = keys.number("null-rate")?.unwrap_or(0.0);
-        if !(0.0..=1.0).contains(&null_rate) || (null_rate > 0.0 && !field.is_nullable()) {
-            return Err(keys.wrong(
-                "null-rate",
-                "must be between 0 and 1, and 0 for a NOT NULL column",
-            ));
-        }
-        let kind = if options.choice(&keys.key("kind"), &["random", "sequence"])? == "sequence" {
+        let null_share = keys.null_share(field)?;
+        // Flink draws these even if they are called a sequence.
+        let is_drawn = matches!(
+            field.data_type(),
+            DataType::Boolean | DataType::Date32 | DataType::Time32(_)
+        );
+        let is_sequence = options.choice(&keys.key("kind"), &["random", "sequence"])? == "sequence";
+        let kind = if is_sequence && !is_drawn {
             sequence(&keys, field.data_type())?
         } else {
-            keys.refuse(&["start", "end"], "is for 'kind' = 'sequence' only")?;
+            if !is_sequence {
+                keys.refuse(&["start", "end"], "is for 'kind' = 'sequence' only")?;
+            }
             random(&keys, field.data_type(), rate)?
         };
         Ok(Self {
@@ -144,9 +165,24 @@ impl ColumnRule {
             kind,
             seed,
             stream,
-            // Exact for every rate that is written in decimal digits, up to the last of 32 bits.
-            null_share: (null_rate * 4_294_967_296.0) as u64,
+            null_share,
         })
+    }
+
+    /// The same rule with other random values, unless `salt` is 0.
+    pub(super) fn salted(&self, salt: u64) -> Self {
+        Self {
+            seed: self.seed ^ salt,
+            ..self.clone()
+        }
+    }
+
+    /// Of one value.
+    pub(super) fn bytes_max(&self) -> u64 {
+        match self.kind {
+            Kind::Text { length, .. } | Kind::Bytes { length, .. } => length as u64 + 16,
+            _ => 16,
+        }
     }
 
     /// Rows until a sequence ends.
@@ -239,6 +275,9 @@ impl ColumnRule {
     }
 
     fn bytes(&self, row: u64) -> Option<Vec<u8>> {
+        if let Kind::Sequence { .. } = self.kind {
+            return self.integer(row).map(|v| v.to_be_bytes().to_vec());
+        }
         let mut draws = self.draws(row)?;
         let Kind::Bytes { length, variable } = self.kind else {
             return None;
@@ -400,7 +439,7 @@ fn sequence(keys: &Keys<'_, '_>, data_type: &DataType) -> Result<Kind, Connector
         return Err(keys.wrong("end", "lies before 'start'"));
     }
     let limit = match data_type {
-        DataType::Utf8 | DataType::Float32 | DataType::Float64 => (i64::MIN, i64::MAX),
+        DataType::Utf8 | DataType::Binary | DataType::Float32 | DataType::Float64 => (i64::MIN, i64::MAX),
         DataType::Decimal128(p, s) => {
             let whole = u32::from(*p)
                 .saturating_sub(u32::try_from(*s).unwrap_or(0))

@@ -2,6 +2,7 @@
 
 mod datagen;
 mod datagen_column;
+mod datagen_nested;
 mod hash;
 mod nexmark;
 mod nexmark_events;

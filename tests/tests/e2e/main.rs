@@ -21,6 +21,7 @@ mod leader_kill;
 mod leader_sigterm;
 mod members;
 mod queries;
+mod partitions;
 mod query_rows;
 mod quorum_lost;
 mod random_faults;

@@ -1,0 +1,301 @@
+//! Parquet files. The library is used with one reader type and one writer type, since each further one is compiled anew.
+
+use super::{Batches, BinaryEncoder, BinaryFormat, NewEncoder, Reason, Selection, bytes_at};
+use crate::file::origin::cast;
+use crate::options::Options;
+use arrow::datatypes::{DataType, FieldRef, Fields, Schema, SchemaRef, TimeUnit};
+use arrow::record_batch::RecordBatch;
+use holdfast_common::config::MemorySize;
+use holdfast_common::limits::SOURCE_POLL_BYTES_MAX;
+use holdfast_dataflow::connector::ConnectorError;
+use parquet::arrow::arrow_reader::{
+    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder,
+};
+use parquet::arrow::arrow_writer::ArrowWriterOptions;
+use parquet::arrow::{ArrowWriter, ProjectionMask};
+use parquet::basic::{Compression, GzipLevel, Type, ZstdLevel};
+use parquet::file::properties::{WriterProperties, WriterVersion};
+use std::fs::File;
+use std::sync::Arc;
+
+const MAGIC: &[u8] = b"PAR1";
+/// Bytes of either end that a file is known by. The last ones hold sizes and statistics of its columns.
+const KNOWN_BY_BYTES: u64 = 16 << 10;
+/// Rows that are decoded at once, unless they are wide.
+const BATCH_ROWS: u64 = 8192;
+/// Largest row group or page that options may ask for: it is held in memory.
+const SIZE_MAX: usize = 1 << 30;
+
+pub(super) struct Parquet;
+
+impl BinaryFormat for Parquet {
+    fn name(&self) -> &'static str {
+        "parquet"
+    }
+
+    fn magic(&self) -> &'static [u8] {
+        MAGIC
+    }
+
+    fn keys(&self) -> &'static [&'static str] {
+        &[
+            "format",
+            "parquet.compression",
+            "parquet.compression.codec.zstd.level",
+            "parquet.block.size",
+            "parquet.page.size",
+            "parquet.dictionary.page.size",
+            "parquet.enable.dictionary",
+            "parquet.writer.version",
+            "parquet.write.int64.timestamp",
+            "parquet.timestamp.time.unit",
+            "parquet.utc-timezone",
+            "parquet.batch-size",
+            "parquet.writer.max-padding",
+            "parquet.validation",
+        ]
+    }
+
+    fn may_be_cut(&self) -> bool {
+        true
+    }
+
+    fn fingerprint(&self, file: &File, size: u64) -> Result<Option<u64>, Reason> {
+        let mut ends = bytes_at(file, 0..size.min(KNOWN_BY_BYTES))?;
+        ends.extend(bytes_at(file, size.saturating_sub(KNOWN_BY_BYTES)..size)?);
+        Ok(ends
+            .ends_with(MAGIC)
+            .then(|| xxhash_rust::xxh3::xxh3_64_with_seed(&ends, size)))
+    }
+
+    fn read(&self, file: File, selection: &Selection<'_>) -> Result<Batches, Reason> {
+        let footer = with_wide_int96(footer(&file)?, selection.columns)?;
+        let last_byte = file.metadata()?.len().saturating_sub(1);
+        let (mut groups, mut skip, mut begin, mut row_bytes) = (Vec::new(), selection.skip, 0u64, 1);
+        for (index, group) in footer.metadata().row_groups().iter().enumerate() {
+            // By sizes, since some writers note wrong offsets. Every group falls to exactly one piece either way.
+            let is_selected = selection.bytes.contains(&begin.min(last_byte));
+            begin = begin.saturating_add(u64::try_from(group.compressed_size())?);
+            let rows = u64::try_from(group.num_rows())?;
+            if is_selected && groups.is_empty() && skip >= rows {
+                skip -= rows;
+            } else if is_selected {
+                groups.push(index);
+                row_bytes = row_bytes.max(u64::try_from(group.total_byte_size())? / rows.max(1));
+            }
+            if group
+                .columns()
+                .iter()
+                .any(|c| matches!(c.compression(), Compression::BROTLI(_) | Compression::LZO))
+            {
+                return Err(
+                    "it is compressed with Brotli or LZO: write it with Snappy, Zstandard, gzip or LZ4"
+                        .into(),
+                );
+            }
+        }
+        let fields = footer.schema().fields();
+        let is_wanted = |root: &usize| {
+            selection
+                .columns
+                .is_none_or(|all| declared(all, &fields[*root]).is_some())
+        };
+        let mut roots: Vec<usize> = (0..fields.len()).filter(is_wanted).collect();
+        if roots.is_empty() && selection.columns.is_some_and(|all| !all.fields().is_empty()) {
+            // No name matches: the caller tells people which names the file has.
+            roots.extend(0..fields.len());
+        }
+        let mask = ProjectionMask::roots(footer.parquet_schema(), roots);
+        let batch_rows = (SOURCE_POLL_BYTES_MAX as u64 / row_bytes).clamp(1, BATCH_ROWS);
+        let mut builder = ParquetRecordBatchReaderBuilder::new_with_metadata(file, footer)
+            .with_projection(mask)
+            .with_row_groups(groups)
+            .with_batch_size(usize::try_from(batch_rows)?);
+        if skip > 0 {
+            builder = builder.with_offset(usize::try_from(skip)?);
+        }
+        Ok(Box::new(builder.build()?.map(|rows| Ok(rows?))))
+    }
+
+    fn count_rows(&self, file: File) -> Result<u64, Reason> {
+        Ok(u64::try_from(
+            footer(&file)?.metadata().file_metadata().num_rows(),
+        )?)
+    }
+
+    fn encoders(&self, options: &Options<'_>, schema: &SchemaRef) -> Result<NewEncoder, ConnectorError> {
+        let unit = match options.choice("parquet.timestamp.time.unit", &["micros", "millis", "nanos"])? {
+            "millis" => TimeUnit::Millisecond,
+            "nanos" => TimeUnit::Nanosecond,
+            _ => TimeUnit::Microsecond,
+        };
+        // As in Flink, the unit counts only with this option.
+        let has_unit = options.flag("parquet.write.int64.timestamp")?;
+        let mut stored = |leaf: &DataType| match leaf {
+            DataType::Timestamp(_, zone) if has_unit => DataType::Timestamp(unit, zone.clone()),
+            // Parquet has no seconds: they would be plain numbers.
+            DataType::Timestamp(TimeUnit::Second, zone) => {
+                DataType::Timestamp(TimeUnit::Millisecond, zone.clone())
+            }
+            other => other.clone(),
+        };
+        let fields: Fields = schema
+            .fields()
+            .iter()
+            .map(|field| map_leaves(field, &mut stored))
+            .collect();
+        let (schema, properties) = (Arc::new(Schema::new(fields)), properties(options)?);
+        Ok(Box::new(move || {
+            let options = ArrowWriterOptions::new()
+                .with_properties(properties.clone())
+                .with_skip_arrow_metadata(true);
+            let writer = ArrowWriter::try_new_with_options(Vec::new(), schema.clone(), options)?;
+            Ok(Box::new(ParquetEncoder {
+                writer,
+                schema: schema.clone(),
+            }))
+        }))
+    }
+}
+
+/// Arrow's own schema in a file only says how its writer held the values in memory.
+fn footer(file: &File) -> Result<ArrowReaderMetadata, Reason> {
+    Ok(ArrowReaderMetadata::load(
+        file,
+        ArrowReaderOptions::new().with_skip_arrow_metadata(true),
+    )?)
+}
+
+fn declared<'a>(columns: &'a Schema, found: &FieldRef) -> Option<&'a FieldRef> {
+    let name = found.name().to_lowercase();
+    columns
+        .fields()
+        .iter()
+        .find(|column| column.name().to_lowercase() == name)
+}
+
+/// The library reads the INT96 timestamps of Flink, Spark and Hive as nanoseconds, which wrap around behind the year 2262.
+/// They are read as microseconds unless the table asks for more.
+fn with_wide_int96(
+    footer: ArrowReaderMetadata,
+    columns: Option<&Schema>,
+) -> Result<ArrowReaderMetadata, Reason> {
+    let mut leaves = footer.parquet_schema().columns().iter();
+    let widen = |field: &FieldRef| {
+        let mut wants_nanos = false;
+        if let Some(column) = columns.and_then(|columns| declared(columns, field)) {
+            map_leaves(column, &mut |leaf| {
+                wants_nanos |= matches!(leaf, DataType::Timestamp(TimeUnit::Nanosecond, _));
+                leaf.clone()
+            });
+        }
+        map_leaves(
+            field,
+            &mut |leaf| match leaves.next().map(|stored| stored.physical_type()) {
+                Some(Type::INT96) if !wants_nanos => DataType::Timestamp(TimeUnit::Microsecond, None),
+                _ => leaf.clone(),
+            },
+        )
+    };
+    let fields: Fields = footer.schema().fields().iter().map(widen).collect();
+    if fields == *footer.schema().fields() {
+        return Ok(footer);
+    }
+    let options = ArrowReaderOptions::new().with_schema(Arc::new(Schema::new(fields)));
+    Ok(ArrowReaderMetadata::try_new(footer.metadata().clone(), options)?)
+}
+
+/// A field with other types at its leaves, which are visited in the order of Parquet's columns.
+fn map_leaves(field: &FieldRef, leaf: &mut dyn FnMut(&DataType) -> DataType) -> FieldRef {
+    let data_type = match field.data_type() {
+        DataType::Struct(fields) => {
+            DataType::Struct(fields.iter().map(|field| map_leaves(field, leaf)).collect())
+        }
+        DataType::List(element) => DataType::List(map_leaves(element, leaf)),
+        DataType::Map(entries, is_sorted) => DataType::Map(map_leaves(entries, leaf), *is_sorted),
+        other => leaf(other),
+    };
+    Arc::new(field.as_ref().clone().with_data_type(data_type))
+}
+
+fn properties(options: &Options<'_>) -> Result<WriterProperties, ConnectorError> {
+    let size = |key: &str, default: usize| match options
+        .value::<MemorySize>(key)?
+        .map(|size| usize::try_from(size.0))
+    {
+        None => Ok(default),
+        Some(Ok(size @ 1..=SIZE_MAX)) => Ok(size),
+        Some(_) => Err(options.wrong(key, "must be between 1 byte and 1 gb")),
+    };
+    let codecs = ["SNAPPY", "UNCOMPRESSED", "GZIP", "ZSTD", "LZ4", "LZ4_RAW"];
+    let compression = match options.choice("parquet.compression", &codecs)? {
+        "SNAPPY" => Compression::SNAPPY,
+        "GZIP" => Compression::GZIP(GzipLevel::default()),
+        "ZSTD" => {
+            let key = "parquet.compression.codec.zstd.level";
+            let level = ZstdLevel::try_new(options.value::<u32>(key)?.unwrap_or(3).cast_signed());
+            Compression::ZSTD(level.map_err(|_| options.wrong(key, "must be between 1 and 22"))?)
+        }
+        "LZ4" => Compression::LZ4,
+        "LZ4_RAW" => Compression::LZ4_RAW,
+        _ => Compression::UNCOMPRESSED,
+    };
+    let version = match options.choice(
+        "parquet.writer.version",
+        &["v1", "v2", "PARQUET_1_0", "PARQUET_2_0"],
+    )? {
+        "v1" | "PARQUET_1_0" => WriterVersion::PARQUET_1_0,
+        _ => WriterVersion::PARQUET_2_0,
+    };
+    Ok(WriterProperties::builder()
+        .set_compression(compression)
+        .set_writer_version(version)
+        .set_max_row_group_bytes(Some(size("parquet.block.size", 128 << 20)?))
+        .set_data_page_size_limit(size("parquet.page.size", 1 << 20)?)
+        .set_dictionary_page_size_limit(size("parquet.dictionary.page.size", 1 << 20)?)
+        .set_dictionary_enabled(options.value("parquet.enable.dictionary")?.unwrap_or(true))
+        // Lists and maps get the inner names that Parquet prescribes.
+        .set_coerce_types(true)
+        .build())
+}
+
+struct ParquetEncoder {
+    /// It counts its offsets itself, so that what it has written can be taken away.
+    writer: ArrowWriter<Vec<u8>>,
+    schema: SchemaRef,
+}
+
+impl ParquetEncoder {
+    fn hand_over(&mut self, out: &mut Vec<u8>) {
+        out.extend(std::mem::take(self.writer.inner_mut()));
+    }
+}
+
+impl BinaryEncoder for ParquetEncoder {
+    fn write(&mut self, rows: &RecordBatch, out: &mut Vec<u8>) -> Result<(), Reason> {
+        let columns = rows.columns().iter().zip(self.schema.fields());
+        let columns = columns.map(|(values, field)| {
+            cast(values, field.data_type()).map_err(|e| format!("column '{}': {e}", field.name()))
+        });
+        let rows = RecordBatch::try_new(self.schema.clone(), columns.collect::<Result<_, _>>()?)?;
+        self.writer.write(&rows)?;
+        self.hand_over(out);
+        Ok(())
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.writer.in_progress_size()
+    }
+
+    fn flush(&mut self, out: &mut Vec<u8>) -> Result<(), Reason> {
+        self.writer.flush()?;
+        self.hand_over(out);
+        Ok(())
+    }
+
+    fn finish(&mut self, out: &mut Vec<u8>) -> Result<(), Reason> {
+        self.writer.finish()?;
+        self.hand_over(out);
+        Ok(())
+    }
+}

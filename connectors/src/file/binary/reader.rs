@@ -1,0 +1,554 @@
+//! Reads a subtask's binary files, in the order that the reader of text files has. A position's offset counts rows, and its
+//! identity holds the file's fingerprint.
+//!
+//! In a watched directory a file counts once it has its end. Its fingerprint decides which subtask reads it, so that the
+//! same one sees it again under a new name.
+
+use super::{Batches, BinaryFormat, Reason, Selection, identify};
+use crate::file::pieces::{Cutting, file_of, id_of, owner, piece_of, stem_of};
+use crate::file::position::{Identity, LISTED, Piece, Position};
+use crate::file::source::{FileTable, Files, Found};
+use crate::file::split::millis;
+use crate::file::stream::{Stamp, io_error, is_gone, stamp_of};
+use crate::file::watch::GONE_FILES_MAX;
+use crate::format::conform;
+use crate::steady::SteadyTime;
+use arrow::record_batch::RecordBatch;
+use holdfast_dataflow::connector::{
+    ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitState,
+};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fs::File;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Files that are read side by side for event time: each holds a page of every column.
+const OPEN_MAX: usize = 16;
+/// A watched file that stands still for so long without its end is told of.
+const INCOMPLETE_MS: u64 = 60_000;
+
+pub(in crate::file) struct BinaryReader {
+    table: Arc<FileTable>,
+    format: Arc<dyn BinaryFormat>,
+    context: SourceContext,
+    is_one_file: bool,
+    /// By their numbers. Of a file that has grown only the newest split is kept.
+    splits: BTreeMap<usize, BinarySplit>,
+    listed: usize,
+    /// Splits that are not finished, with their files once those are open.
+    unfinished: BTreeMap<usize, Option<OpenFile>>,
+    /// Finished splits that were not reported yet.
+    finished: VecDeque<usize>,
+    /// All files of a watched directory at the last scan, so that unchanged ones are not opened again.
+    seen: BTreeMap<String, Seen>,
+    time: SteadyTime,
+    next_scan_ms: u64,
+}
+
+struct BinarySplit {
+    id: String,
+    path: PathBuf,
+    position: Position,
+}
+
+struct OpenFile {
+    batches: Batches,
+    /// Decoded and not yet emitted.
+    rest: Option<RecordBatch>,
+}
+
+struct Seen {
+    stamp: Stamp,
+    fingerprint: Option<u64>,
+    /// When to tell that it lacks its end.
+    tell_at_ms: Option<u64>,
+}
+
+impl BinarySplit {
+    fn name(&self) -> &str {
+        self.position.moved_to.as_deref().unwrap_or(file_of(&self.id))
+    }
+
+    fn fingerprint(&self) -> Option<u64> {
+        self.position.identity.map(|identity| identity.first_line)
+    }
+
+    /// Whether the file system takes a file for this one. Two files may have the same content, and both count.
+    fn is_same_object(&self, stamp: Stamp) -> bool {
+        self.position
+            .identity
+            .is_some_and(|known| known.object == stamp.object)
+            || self.position.mtime_ns == stamp.mtime_ns
+    }
+}
+
+/// Names the file in what goes wrong. The libraries panic on some damaged files.
+fn reading<T>(path: &Path, work: impl FnOnce() -> Result<T, Reason>) -> Result<T, ConnectorError> {
+    let result = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err("the file is damaged".into()));
+    result.map_err(|reason| match reason.downcast_ref() {
+        Some(error) => io_error("read", path, error),
+        None => ConnectorError::Data(format!("{}: {reason}", path.display())),
+    })
+}
+
+impl BinaryReader {
+    pub(in crate::file) fn new(
+        table: Arc<FileTable>,
+        format: Arc<dyn BinaryFormat>,
+        context: SourceContext,
+        restored: Vec<SplitState>,
+    ) -> Result<Self, ConnectorError> {
+        let mut reader = Self {
+            is_one_file: table.is_one_file(&restored),
+            table,
+            format,
+            context,
+            splits: BTreeMap::new(),
+            listed: 0,
+            unfinished: BTreeMap::new(),
+            finished: VecDeque::new(),
+            seen: BTreeMap::new(),
+            time: SteadyTime::default(),
+            next_scan_ms: 0,
+        };
+        let files = reader.table.files_if_there(reader.is_one_file)?;
+        if restored.is_empty() && reader.table.monitor.is_none() {
+            reader.share_out(&files);
+        }
+        for state in restored.into_iter().filter(|state| state.split_id != LISTED) {
+            let name = file_of(&state.split_id);
+            let split = BinarySplit {
+                path: files
+                    .get(name)
+                    .map_or_else(|| reader.table.root.join(name), |found| found.path.clone()),
+                position: Position::decode(&state.split_id, &state.position)?,
+                id: state.split_id,
+            };
+            if reader.reads(&split.id, split.fingerprint()) {
+                let number = reader.push(split);
+                if state.finished {
+                    reader.finish(number);
+                }
+            }
+        }
+        Ok(reader)
+    }
+
+    fn share_out(&mut self, files: &Files) {
+        let unit = if self.format.may_be_cut() {
+            self.table.piece_bytes
+        } else {
+            u64::MAX
+        };
+        for (name, found) in files {
+            let cutting = Cutting::new(found.stamp.size, unit);
+            for number in 0..cutting.count {
+                let id = id_of(name, number);
+                if self.reads(&id, None) {
+                    let piece = (cutting.count > 1).then(|| Piece {
+                        cutting,
+                        begin: cutting.begin_of(number),
+                        number,
+                    });
+                    let position = Position {
+                        piece,
+                        size: found.stamp.size,
+                        ..Position::default()
+                    };
+                    self.push(BinarySplit {
+                        id,
+                        path: found.path.clone(),
+                        position,
+                    });
+                }
+            }
+        }
+    }
+
+    fn reads(&self, id: &str, fingerprint: Option<u64>) -> bool {
+        let (me, all) = (self.context.subtask, self.context.parallelism);
+        match fingerprint.filter(|_| self.table.monitor.is_some() && !self.is_one_file) {
+            Some(fingerprint) => fingerprint % u64::from(all.max(1)) == u64::from(me),
+            None => owner(file_of(id), piece_of(id), all) == me,
+        }
+    }
+
+    fn push(&mut self, split: BinarySplit) -> usize {
+        let number = self.listed;
+        self.listed += 1;
+        self.splits.insert(number, split);
+        self.unfinished.insert(number, None);
+        number
+    }
+
+    fn finish(&mut self, number: usize) {
+        if self.unfinished.remove(&number).is_some() {
+            self.finished.push_back(number);
+        }
+    }
+
+    /// The next rows of a split, if it has some now.
+    fn step(&mut self, number: usize, max_rows: usize) -> Result<Option<RecordBatch>, ConnectorError> {
+        let (Some(split), Some(slot)) = (self.splits.get_mut(&number), self.unfinished.get_mut(&number))
+        else {
+            return Ok(None);
+        };
+        if slot.is_none() {
+            let batches = reading(&split.path, || {
+                open(&self.table, &*self.format, &split.path, &mut split.position)
+            })?;
+            *slot = batches.map(|batches| OpenFile { batches, rest: None });
+        }
+        let Some(file) = slot else {
+            // A scan says what became of it.
+            self.seen.remove(split.name());
+            self.next_scan_ms = 0;
+            return Ok(None);
+        };
+        let rows = match file.rest.take() {
+            Some(rows) => rows,
+            None => {
+                let Some(found) = reading(&split.path, || file.batches.next().transpose())? else {
+                    self.finish(number);
+                    return Ok(None);
+                };
+                table_rows(&self.table, &self.context, split, found)?
+            }
+        };
+        let count = rows.num_rows().min(max_rows);
+        file.rest = (count < rows.num_rows()).then(|| rows.slice(count, rows.num_rows() - count));
+        split.position.offset += count as u64;
+        Ok((count > 0).then(|| rows.slice(0, count)))
+    }
+}
+
+/// Opens a file at a position. `None` if a watched file is no longer the one that the last scan has found.
+fn open(
+    table: &FileTable,
+    format: &dyn BinaryFormat,
+    path: &Path,
+    position: &mut Position,
+) -> Result<Option<Batches>, Reason> {
+    let is_watched = table.monitor.is_some();
+    let file = match File::open(path) {
+        Err(_) if is_watched && is_gone(path) => return Ok(None),
+        file => file?,
+    };
+    let stamp = stamp_of(&file.metadata()?);
+    let is_begun = position.offset > 0;
+    // A file that was not begun may be mended while the job restarts.
+    if !is_watched && !is_begun && position.piece.is_none() {
+        position.size = stamp.size;
+    }
+    if position.size == 0 {
+        return Ok(Some(Box::new(std::iter::empty())));
+    }
+    let fingerprint = identify(format, &file, position.size.min(stamp.size))?;
+    let is_other = fingerprint != position.identity.map(|identity| identity.first_line);
+    if is_watched && is_other {
+        return Ok(None);
+    }
+    if (is_begun && is_other) || stamp.size < position.size {
+        let rows = position.offset;
+        return Err(format!(
+            "it was changed after {rows} rows had been read; files of a source must not change"
+        )
+        .into());
+    }
+    let first_line = fingerprint.ok_or("it lacks its end: it is cut off, damaged, or still being written")?;
+    position.identity = Some(Identity {
+        first_line,
+        object: stamp.object,
+    });
+    position.mtime_ns = stamp.mtime_ns;
+    let selection = Selection {
+        bytes: position.piece.map_or(0..position.size, |piece| {
+            piece.begin..piece.cutting.begin_of(piece.number + 1)
+        }),
+        skip: position.offset,
+        columns: Some(&table.origins.content),
+    };
+    format.read(file, &selection).map(Some)
+}
+
+/// Rows of a file as rows of the table.
+fn table_rows(
+    table: &FileTable,
+    context: &SourceContext,
+    split: &BinarySplit,
+    found: RecordBatch,
+) -> Result<RecordBatch, ConnectorError> {
+    let wanted = &table.origins.content;
+    if split.position.offset == 0 && piece_of(&split.id) == 0 {
+        let names: BTreeSet<String> = found
+            .schema_ref()
+            .fields()
+            .iter()
+            .map(|field| field.name().to_lowercase())
+            .collect();
+        for column in wanted
+            .fields()
+            .iter()
+            .filter(|column| !names.contains(&column.name().to_lowercase()))
+        {
+            let example = || {
+                format!(
+                    "{} has no column '{}' beside {names:?}",
+                    split.path.display(),
+                    column.name()
+                )
+            };
+            context.notes.tell(
+                "columns that a file lacks and that are NULL in its rows",
+                1,
+                example,
+            );
+        }
+    }
+    let rows = match wanted.fields().is_empty() {
+        true => found,
+        false => reading(&split.path, || Ok(conform(&found, wanted)?))?,
+    };
+    table.origins.complete(rows, &split.path, &split.position)
+}
+
+/// Of a watched directory.
+impl BinaryReader {
+    /// This subtask's complete files, by fingerprint and name.
+    fn complete_files(&mut self, now_ms: u64) -> Result<BTreeMap<(u64, String), Found>, ConnectorError> {
+        let (mut before, mut mine) = (std::mem::take(&mut self.seen), BTreeMap::new());
+        let files = self.table.files_if_there(self.is_one_file)?;
+        for (name, found) in files.into_iter().filter(|(_, found)| found.is_wanted) {
+            let (path, stamp) = (&found.path, found.stamp);
+            let mut seen = match before.remove(&name).filter(|seen| seen.stamp == stamp) {
+                Some(seen) => seen,
+                None => {
+                    let fingerprint =
+                        match reading(path, || identify(&*self.format, &File::open(path)?, stamp.size)) {
+                            Err(_) if is_gone(path) => continue,
+                            fingerprint => fingerprint?,
+                        };
+                    let tells = fingerprint.is_none() && stamp.size > 0 && self.context.subtask == 0;
+                    Seen {
+                        stamp,
+                        fingerprint,
+                        tell_at_ms: tells.then_some(now_ms + INCOMPLETE_MS),
+                    }
+                }
+            };
+            if seen.tell_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
+                self.context
+                    .notes
+                    .tell("files that are not read while they lack their end", 1, || {
+                        path.display().to_string()
+                    });
+            }
+            if let Some(fingerprint) = seen.fingerprint.filter(|_| self.reads(&name, seen.fingerprint)) {
+                mine.insert((fingerprint, name.clone()), found);
+            }
+            self.seen.insert(name, seen);
+        }
+        Ok(mine)
+    }
+
+    fn scan(&mut self, now_ms: u64) -> Result<(), ConnectorError> {
+        let mut free = self.complete_files(now_ms)?;
+        let (mut again, mut moved, mut lost) = (Vec::new(), Vec::new(), Vec::new());
+        for (number, split) in &self.splits {
+            let key = (split.fingerprint().unwrap_or(0), split.name().to_owned());
+            match (!split.position.is_gone).then(|| free.remove(&key)).flatten() {
+                Some(found) => again.push((*number, key.1, found)),
+                None => moved.push((*number, key.0, split)),
+            }
+        }
+        for (number, fingerprint, split) in moved {
+            let mut alike = free
+                .range((fingerprint, String::new())..)
+                .take_while(|(key, _)| key.0 == fingerprint);
+            let key = alike
+                .find(|(_, found)| split.is_same_object(found.stamp))
+                .map(|(key, _)| key.clone());
+            match key.and_then(|key| free.remove_entry(&key)) {
+                Some(((_, name), found)) => again.push((number, name, found)),
+                None => lost.push(number),
+            }
+        }
+        for (number, name, found) in again {
+            self.find_again(number, name, found);
+        }
+        for number in lost {
+            self.lose(number)?;
+        }
+        if !free.is_empty() {
+            self.take_new(free);
+        }
+        Ok(())
+    }
+
+    fn find_again(&mut self, number: usize, name: String, found: Found) {
+        let Some(mut split) = self.splits.remove(&number) else {
+            return;
+        };
+        split.path = found.path;
+        split.position.moved_to = (name != file_of(&split.id)).then_some(name);
+        split.position.is_gone = false;
+        split.position.mtime_ns = found.stamp.mtime_ns;
+        if found.stamp.size > split.position.size && !self.unfinished.contains_key(&number) {
+            // A finished split never speaks again, so appended blocks are a new one.
+            split.id = format!("{}//{}", stem_of(&split.id), split.position.size);
+            split.position.size = found.stamp.size;
+            self.push(split);
+        } else {
+            self.splits.insert(number, split);
+        }
+    }
+
+    /// A split's file is not among the complete ones.
+    fn lose(&mut self, number: usize) -> Result<(), ConnectorError> {
+        let Some(split) = self.splits.get_mut(&number) else {
+            return Ok(());
+        };
+        let in_its_place = self.seen.get(split.name());
+        let is_being_written = in_its_place.is_some_and(|seen| seen.fingerprint.is_none());
+        match self.unfinished.get(&number) {
+            // It can be read to its end as long as it is open.
+            Some(Some(_)) => {}
+            None => split.position.is_gone |= !is_being_written,
+            // Nothing was read of it: if it comes back, it is new.
+            Some(None) if split.position.offset == 0 => {
+                self.splits.remove(&number);
+                self.finish(number);
+            }
+            Some(None) if in_its_place.is_none() => {
+                return Err(ConnectorError::Data(format!(
+                    "file '{}' is gone; the job had read {} rows of it. Is its file system mounted here?",
+                    split.path.display(),
+                    split.position.offset
+                )));
+            }
+            Some(None) => {
+                if !is_being_written {
+                    let example =
+                        || format!("{}: behind row {}", split.path.display(), split.position.offset);
+                    self.context.notes.tell(
+                        "files that were replaced before all of them was read",
+                        1,
+                        example,
+                    );
+                }
+                // Whenever it is found again, it counts as grown and is read on.
+                split.position.size = 0;
+                self.finish(number);
+            }
+        }
+        Ok(())
+    }
+
+    fn take_new(&mut self, free: BTreeMap<(u64, String), Found>) {
+        let gone = self.splits.iter().filter(|(_, split)| split.position.is_gone);
+        let gone: Vec<usize> = gone.map(|(number, _)| *number).collect();
+        for number in &gone[..gone.len().saturating_sub(GONE_FILES_MAX).min(free.len())] {
+            self.splits.remove(number);
+        }
+        let mut stems: BTreeSet<String> = self
+            .splits
+            .values()
+            .map(|split| stem_of(&split.id).to_owned())
+            .collect();
+        let mut new: Vec<_> = free.into_iter().collect();
+        new.sort_by(|a, b| a.0.1.cmp(&b.0.1));
+        for ((fingerprint, name), Found { path, stamp, .. }) in new {
+            let mut id = format!("{name}//~{fingerprint:x}");
+            while !stems.insert(id.clone()) {
+                id.push('+');
+            }
+            let position = Position {
+                size: stamp.size,
+                mtime_ns: stamp.mtime_ns,
+                identity: Some(Identity {
+                    first_line: fingerprint,
+                    object: stamp.object,
+                }),
+                ..Position::default()
+            };
+            self.push(BinarySplit { id, path, position });
+        }
+    }
+
+    /// Scans if that is due. Returns the time until the next scan.
+    fn watch(&mut self, interval: Duration) -> Result<Duration, ConnectorError> {
+        let longest_ms = millis(interval).saturating_mul(2).max(1_000);
+        let mut now_ms = self.time.at(self.context.clock.now_ms(), longest_ms);
+        if now_ms >= self.next_scan_ms {
+            self.scan(now_ms)?;
+            // A large directory takes longer than its interval.
+            now_ms = self.time.at(self.context.clock.now_ms(), longest_ms);
+            self.next_scan_ms = now_ms.saturating_add(millis(interval));
+        }
+        Ok(Duration::from_millis(self.next_scan_ms - now_ms))
+    }
+}
+
+impl SourceReader for BinaryReader {
+    fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
+        self.poll_least(max_rows, &|_| 0)
+    }
+
+    fn poll_least(
+        &mut self,
+        max_rows: usize,
+        event_time_ms: &dyn Fn(usize) -> i64,
+    ) -> Result<SourcePoll, ConnectorError> {
+        let until_scan = self
+            .table
+            .monitor
+            .map(|interval| self.watch(interval))
+            .transpose()?;
+        if let Some(number) = self.finished.pop_front() {
+            return Ok(SourcePoll::SplitFinished(number));
+        }
+        let readable = self.unfinished.keys().copied().take(OPEN_MAX);
+        let Some(split) = readable.min_by_key(|number| event_time_ms(*number)) else {
+            // Event time must not wait for a subtask that can never have the table's one file.
+            let may_get_more = !self.is_one_file || self.reads(&self.table.own_name(), None);
+            return Ok(until_scan
+                .filter(|_| may_get_more)
+                .map_or(SourcePoll::End, SourcePoll::Pending));
+        };
+        Ok(match self.step(split, max_rows.max(1))? {
+            Some(rows) => SourcePoll::Batch(SourceBatch { split, rows }),
+            None => SourcePoll::Pending(Duration::ZERO),
+        })
+    }
+
+    fn splits(&self) -> Vec<String> {
+        self.splits_from(0)
+    }
+
+    fn splits_from(&self, first: usize) -> Vec<String> {
+        let id = |number| {
+            self.splits
+                .get(&number)
+                .map(|split| split.id.clone())
+                .unwrap_or_default()
+        };
+        (first..self.listed).map(id).collect()
+    }
+
+    fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
+        let state = |id: &str, position: &Position, finished| SplitState {
+            split_id: id.to_owned(),
+            position: position.encode(),
+            finished,
+        };
+        if self.splits.is_empty() && self.table.monitor.is_none() {
+            return Ok(vec![state(LISTED, &Position::default(), true)]);
+        }
+        let splits = self.splits.iter();
+        Ok(splits
+            .map(|(number, split)| state(&split.id, &split.position, !self.unfinished.contains_key(number)))
+            .collect())
+    }
+}

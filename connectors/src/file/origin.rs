@@ -1,0 +1,176 @@
+//! Where each column of a source comes from: a file's content, its folders, or what the file system says of it. Pure.
+
+use super::partition::{DEFAULT_NAME_KEY, Partitioning, split_folder, value_in};
+use super::position::Position;
+use crate::options::Options;
+use arrow::array::{
+    ArrayRef, Int64Array, StringArray, TimestampMillisecondArray, UInt32Array, new_null_array,
+};
+use arrow::compute::{CastOptions, cast_with_options, take};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::error::ArrowError;
+use arrow::record_batch::RecordBatch;
+use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::graph::TableSpec;
+use std::path::Path;
+use std::sync::Arc;
+
+const METADATA: [(&str, Origin); 4] = [
+    ("file.path", Origin::Path),
+    ("file.name", Origin::Name),
+    ("file.size", Origin::Size),
+    ("file.modification-time", Origin::Modified),
+];
+
+#[derive(Debug, Clone, Copy)]
+enum Origin {
+    /// By its place among the decoded columns.
+    Content(usize),
+    Unread,
+    Folder,
+    Path,
+    Name,
+    Size,
+    Modified,
+}
+
+/// The origins of a table's columns.
+pub(super) struct Origins {
+    schema: SchemaRef,
+    origins: Vec<Origin>,
+    default_name: String,
+    /// The columns that are decoded from files.
+    pub(super) content: SchemaRef,
+    /// Places in `content` that the query does not read.
+    pub(super) unread: Vec<usize>,
+}
+
+impl Origins {
+    /// `drops_unread`: the format finds columns by name, and need not know of those that the query does not read.
+    pub(super) fn new(
+        table: &TableSpec,
+        options: &Options<'_>,
+        partitioning: &Partitioning,
+        drops_unread: bool,
+    ) -> Result<Self, ConnectorError> {
+        let (mut origins, mut content, mut unread) = (Vec::new(), Vec::new(), Vec::new());
+        for (place, field) in table.schema.fields().iter().enumerate() {
+            let is_unread = table.unread.contains(&place);
+            origins.push(match table.metadata.get(&place) {
+                Some(key) => metadata(options, field, key)?,
+                None if table.partitioned_by.contains(&place) => Origin::Folder,
+                None if is_unread && drops_unread => Origin::Unread,
+                None => {
+                    unread.extend(is_unread.then_some(content.len()));
+                    content.push(field.clone());
+                    Origin::Content(content.len() - 1)
+                }
+            });
+        }
+        Ok(Self {
+            schema: table.schema.clone(),
+            origins,
+            default_name: partitioning.default_name.clone(),
+            content: Arc::new(Schema::new_with_metadata(
+                content,
+                table.schema.metadata().clone(),
+            )),
+            unread,
+        })
+    }
+
+    /// The table's rows, from the decoded columns of a file.
+    pub(super) fn complete(
+        &self,
+        rows: RecordBatch,
+        path: &Path,
+        file: &Position,
+    ) -> Result<RecordBatch, ConnectorError> {
+        if self.content.fields().len() == self.origins.len() {
+            return Ok(rows);
+        }
+        let path = path.to_string_lossy();
+        let (folders, name) = split_folder(&path);
+        let first = UInt32Array::from_value(0, rows.num_rows());
+        let column = |origin: Origin, field: &Field| {
+            let value: ArrayRef = match origin {
+                Origin::Content(place) => return Ok(rows.column(place).clone()),
+                Origin::Unread => return Ok(new_null_array(field.data_type(), rows.num_rows())),
+                Origin::Folder => self.of_folder(folders, field)?,
+                Origin::Path => text(&path),
+                Origin::Name => text(name),
+                Origin::Size => Arc::new(Int64Array::from(vec![file.size.cast_signed()])),
+                Origin::Modified => {
+                    Arc::new(TimestampMillisecondArray::from(vec![file.mtime_ns / 1_000_000]))
+                }
+            };
+            let repeated = cast(&value, field.data_type()).and_then(|value| take(&value, &first, None));
+            repeated.map_err(|e| format!("column '{}': {e}", field.name()))
+        };
+        let columns = self.origins.iter().zip(self.schema.fields());
+        let columns: Result<_, String> = columns.map(|(origin, field)| column(*origin, field)).collect();
+        columns
+            .and_then(|columns| RecordBatch::try_new(self.schema.clone(), columns).map_err(|e| e.to_string()))
+            .map_err(|reason| ConnectorError::Data(format!("{path}: {reason}")))
+    }
+
+    fn of_folder(&self, folders: &str, field: &Field) -> Result<ArrayRef, String> {
+        let name = field.name();
+        let Some(mut value) = value_in(folders, name) else {
+            return Err(format!(
+                "the table is partitioned by '{name}', and the file lies in no folder '{name}=…': move it there, or leave it \
+                 out with 'source.path.regex-pattern'"
+            ));
+        };
+        if value == self.default_name {
+            return Ok(new_null_array(field.data_type(), 1));
+        }
+        // Java leaves seconds out if they are zero.
+        if matches!(field.data_type(), DataType::Timestamp(..)) && value.matches(':').count() == 1 {
+            value = format!("{}:00", value.trim_end_matches('Z'));
+        }
+        cast(&text(&value), field.data_type()).map_err(|_| {
+            format!(
+                "column '{name}': the folder's value '{}' is not of the column's type: declare the column as STRING, or set \
+                 '{DEFAULT_NAME_KEY}' if the value stands for NULL",
+                value.escape_debug()
+            )
+        })
+    }
+}
+
+fn metadata(options: &Options<'_>, field: &Field, key: &str) -> Result<Origin, ConnectorError> {
+    let Some((_, origin)) = METADATA.iter().find(|(name, _)| *name == key) else {
+        let known = METADATA.map(|(name, _)| name).join(", ");
+        return Err(options.wrong_column(
+            field.name(),
+            &format!("asks for the metadata '{key}'; files have {known}"),
+        ));
+    };
+    let declared = field.data_type();
+    let (fits, own_type) = match origin {
+        Origin::Size => (declared.is_numeric(), "BIGINT"),
+        Origin::Modified => (declared.is_temporal(), "TIMESTAMP_LTZ(3)"),
+        _ => (*declared == DataType::Utf8, "STRING"),
+    };
+    match fits {
+        true => Ok(*origin),
+        false => Err(options.wrong_column(field.name(), &format!("holds '{key}': declare it as {own_type}"))),
+    }
+}
+
+fn text(value: &str) -> ArrayRef {
+    Arc::new(StringArray::from(vec![value]))
+}
+
+/// A cast that fails where Arrow's usual one makes NULL.
+pub(super) fn cast(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
+    cast_with_options(
+        values,
+        to,
+        &CastOptions {
+            safe: false,
+            ..CastOptions::default()
+        },
+    )
+}
