@@ -66,7 +66,19 @@ fn number(column: &str, data_type: &DataType, text: &str) -> Option<String> {
             strange.push(c);
         }
     }
-    if strange.len() > 4 {
+    // In `1:30`, `1/2` or `1.5k` what is no digit is part of the value.
+    let within = text.trim_matches(|c: char| !c.is_ascii_digit());
+    let has_exponent = text.replace(',', ".").parse::<f64>().is_ok() && within.contains(['e', 'E']);
+    let is_one_number = within
+        .chars()
+        .all(|c| c.is_ascii_digit() || c.is_whitespace() || ".,'’_".contains(c));
+    let has_factor =
+        ["k", "K", "M", "B", "G"].contains(&text.rsplit(|c: char| c.is_ascii_digit()).next()?.trim());
+    if strange.len() > 6
+        || strange.iter().filter(|c| c.is_alphabetic()).count() > 3
+        || has_factor
+        || !(is_one_number || has_exponent)
+    {
         return Some(format!(
             "declare the column STRING and cut the number out: REGEXP_EXTRACT({column}, …)"
         ));
@@ -78,11 +90,22 @@ fn number(column: &str, data_type: &DataType, text: &str) -> Option<String> {
         match c {
             '.' if !comma_is_decimal && text.matches('.').count() == 1 => {}
             ',' if comma_is_decimal => {}
+            'e' | 'E' if has_exponent => {}
+            // Accountants put negative amounts in brackets.
+            '(' if text.find('(') < text.find(within) => read = format!("REPLACE({read}, '(', '-')"),
+            '−' | '–' | '—' | '－' => read = format!("REPLACE({read}, '{c}', '-')"),
+            '\'' => read = format!("REPLACE({read}, '''', '')"),
             c => read = format!("REPLACE({read}, '{c}', '')"),
         }
     }
     if comma_is_decimal {
         read = format!("REPLACE({read}, ',', '.')");
+    }
+    if text
+        .strip_suffix('-')
+        .is_some_and(|rest| rest.ends_with(|c: char| c.is_ascii_digit()))
+    {
+        read = format!("CASE WHEN {column} LIKE '%-' THEN '-' ELSE '' END || REPLACE({read}, '-', '')");
     }
     let read = match strange.contains(&'%') {
         true => format!("CAST({read} AS DOUBLE) / 100"),
@@ -113,7 +136,13 @@ fn time(column: &str, data_type: &DataType, text: &str) -> Option<String> {
             _ => format!("declare the column BIGINT and write TO_TIMESTAMP_LTZ({column}, 3)"),
         });
     }
-    if plain::timestamp(text.as_bytes(), true).is_some() {
+    // JSON is stricter than CSV: a text may be refused that has neither a zone nor a time too many.
+    let has_too_much = if is_date {
+        text.contains(':')
+    } else {
+        plain::timestamp(text.as_bytes(), false).is_none()
+    };
+    if has_too_much && plain::timestamp(text.as_bytes(), true).is_some() {
         return Some(match is_date {
             true => "it has a time: declare the column TIMESTAMP(3) and CAST it to DATE".to_owned(),
             false => "it names a time zone: declare the column TIMESTAMP_LTZ(3)".to_owned(),
@@ -134,7 +163,7 @@ fn time(column: &str, data_type: &DataType, text: &str) -> Option<String> {
     })
 }
 
-/// The patterns that a date may have whose year stands last.
+/// The patterns that a date may have whose year stands first or last.
 fn patterns(text: &str) -> Vec<String> {
     let (day, clock) = text.split_once([' ', 'T']).unwrap_or((text, ""));
     let Some(mark) = day.chars().find(|c| matches!(c, '.' | '/' | '-')) else {
@@ -149,7 +178,8 @@ fn patterns(text: &str) -> Vec<String> {
     else {
         return Vec::new();
     };
-    if first.len() > 2 || second.len() > 2 || !matches!(year.len(), 2 | 4) {
+    let year_is_first = first.len() == 4 && year.len() <= 2 && !text.contains('T');
+    if (first.len() > 2 && !year_is_first) || second.len() > 2 || !matches!(year.len(), 2 | 4) {
         return Vec::new();
     }
     let letters = |letter: &str, part: &str| letter.repeat(part.len());
@@ -163,6 +193,13 @@ fn patterns(text: &str) -> Vec<String> {
         (_, false) => " HH:mm:ss",
         (_, true) => " hh:mm:ss a",
     };
+    if year_is_first {
+        return vec![format!(
+            "yyyy{mark}{}{mark}{}{clock}",
+            letters("M", second),
+            letters("d", year)
+        )];
+    }
     let year = "y".repeat(year.len());
     let mut patterns = Vec::new();
     if first_number <= 31 && second_number <= 12 {
@@ -230,6 +267,19 @@ mod tests {
             (timestamp.clone(), "2024-03-15T08:30:00Z", "TIMESTAMP_LTZ(3)"),
             (DataType::Date32, "45366", "DATE '1899-12-30'"),
             (timestamp.clone(), "1710489600000", "TO_TIMESTAMP_LTZ(c, 3)"),
+            (DataType::Float64, "−7.25", "REPLACE(c, '−', '-')"),
+            (
+                DataType::Float64,
+                "(7.25)",
+                "REPLACE(REPLACE(c, '(', '-'), ')', '')",
+            ),
+            (DataType::Float64, "7.25-", "LIKE '%-' THEN '-'"),
+            (DataType::Float64, "1,5E+03", "CAST(REPLACE(c, ',', '.') AS"),
+            (DataType::Int32, "1'234", "REPLACE(c, '''', '')"),
+            (DataType::Int32, "1:30", "REGEXP_EXTRACT"),
+            (DataType::Float64, "1.5k", "REGEXP_EXTRACT"),
+            (DataType::Date32, "2024/03/15", "TO_DATE(c, 'yyyy/MM/dd')"),
+            (timestamp.clone(), "2024/03/15 08:30", "'yyyy/MM/dd HH:mm'"),
             (DataType::Boolean, "ja", "c = 'ja'"),
         ] {
             let found = of_value("c", &data_type, text.as_bytes()).unwrap();
