@@ -88,9 +88,8 @@ fn recovery_finds_what_is_abandoned_among_many_objects_of_several_sinks() {
     foreign.iter().for_each(|name| put(name));
     world.recover(2, Some(290));
     let left = world.visible();
-    // A listing of the directory does not show what lies deeper.
-    assert_eq!(left.len(), 3 * 290 + 2);
+    assert_eq!(left.len(), 3 * 290 + foreign.len());
     assert!(left.keys().all(|name| !name.contains("-00000291-")));
     world.recover(3, None);
-    assert_eq!(world.visible().len(), 2);
+    assert_eq!(world.visible().len(), foreign.len());
 }
