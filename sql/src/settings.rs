@@ -1,15 +1,110 @@
-//! `SET`: job settings of a script over those of the cluster. Keys, types and allowed values live in
-//! `holdfast_common::config`.
+//! `SET` and `RESET`: job settings of a script over those of the cluster. Keys, types and allowed values live in
+//! `holdfast_common::config`; a few keys steer only how a script is read, and live here.
 
 use crate::error::{PlanError, Pos, Result};
-use holdfast_common::config::{Configuration, Scope, options};
+use holdfast_common::config::{
+    ConfigError, Configuration, Ruling, Scope, options, present_name, rule_for_job,
+};
+use holdfast_dataflow::zone::Zone;
 use std::collections::BTreeMap;
 
-/// Applies one SET.
-pub(crate) fn apply(config: &mut Configuration, key: &str, value: &str, pos: Pos) -> Result<()> {
-    // What Flink has and Holdfast has not changes nothing.
-    let applied = config.set_for_job(key, value).map(drop);
-    applied.map_err(|e| PlanError::new(pos, e.to_string()))
+const DML_SYNC: &str = "table.dml-sync";
+const NOT_NULL: &str = "table.exec.sink.not-null-enforcer";
+const COLUMN_WIDTHS: [&str; 2] = [
+    "table.display.max-column-width",
+    "sql-client.display.max-column-width",
+];
+/// Flink's default.
+const COLUMN_WIDTH: u16 = 30;
+
+/// What a script has set, by the keys' present names.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Settings {
+    /// Everything, as the script has it.
+    pub written: BTreeMap<String, String>,
+    /// What a job takes along.
+    kept: BTreeMap<&'static str, String>,
+}
+
+impl Settings {
+    /// Applies one SET. `false` if it has no effect.
+    pub(crate) fn set(&mut self, key: &str, value: &str, pos: Pos) -> Result<bool> {
+        let (name, value) = (present_name(key), value.trim());
+        let is = |words: &[&str]| words.iter().any(|word| word.eq_ignore_ascii_case(value));
+        let require = |fits: bool, wanted: &str| match fits {
+            true => Ok(true),
+            false => Err(PlanError::new(pos, format!("'{key}' is {wanted}, not '{value}'"))),
+        };
+        let counts = match name {
+            DML_SYNC => require(is(&["true", "false"]), "true or false")?,
+            NOT_NULL => require(is(&["error", "drop"]), "ERROR or DROP")?,
+            _ if COLUMN_WIDTHS.contains(&name) => value.parse::<u16>().is_ok(),
+            "sql-client.execution.result-mode" => is(&["tableau"]),
+            // Results are the same wherever state lies.
+            "state.backend.type" if is(&["rocksdb", "forst"]) => false,
+            _ => match rule_for_job(key, value) {
+                Ok(Ruling::Kept { key, value }) => {
+                    self.kept.insert(key, value);
+                    Zone::of(&self.over(&Configuration::new())?)
+                        .map_err(|reason| PlanError::new(pos, reason))?;
+                    true
+                }
+                // A SET does not change a running cluster of Flink's either.
+                Ok(Ruling::NoEffect) | Err(ConfigError::OfProcess { .. }) => false,
+                Err(error) => return Err(PlanError::new(pos, error.to_string())),
+            },
+        };
+        self.written.insert(name.to_owned(), value.to_owned());
+        Ok(counts)
+    }
+
+    /// Takes back the SET of a key.
+    pub(crate) fn reset(&mut self, key: &str, pos: Pos) -> Result<()> {
+        if let Err(error @ ConfigError::UnknownKey { .. }) = rule_for_job(key, "") {
+            return Err(PlanError::new(pos, error.to_string()));
+        }
+        self.written.remove(present_name(key));
+        self.kept.remove(present_name(key));
+        Ok(())
+    }
+
+    /// The configuration of a job.
+    pub(crate) fn over(&self, base: &Configuration) -> Result<Configuration> {
+        let mut config = base.clone();
+        for (key, value) in &self.kept {
+            config.set(key, value).map_err(refused)?;
+        }
+        Ok(config)
+    }
+
+    fn is(&self, key: &str, word: &str) -> bool {
+        self.written
+            .get(key)
+            .is_some_and(|value| value.eq_ignore_ascii_case(word))
+    }
+
+    /// Whether the statement after an INSERT waits for the end of its job.
+    pub(crate) fn waits(&self) -> bool {
+        self.is(DML_SYNC, "true")
+    }
+
+    /// Whether an INSERT leaves out a row with NULL for a NOT NULL column. Otherwise such a row fails the job.
+    pub(crate) fn drops_nulls(&self) -> bool {
+        self.is(NOT_NULL, "drop")
+    }
+
+    /// Characters that a client shows of a text.
+    pub(crate) fn column_width(&self) -> u16 {
+        let set = COLUMN_WIDTHS
+            .iter()
+            .find_map(|key| self.written.get(*key)?.parse().ok());
+        set.unwrap_or(COLUMN_WIDTH)
+    }
+}
+
+/// The refusal of a setting that has no place in the script.
+pub(crate) fn refused(error: ConfigError) -> PlanError {
+    PlanError::new(Pos::default(), error.to_string())
 }
 
 /// Every explicit setting of a job: the graph's `settings`.
@@ -27,7 +122,6 @@ mod tests {
 
     #[test]
     fn a_refusal_keeps_its_place() {
-        let mut config = Configuration::new();
         let pos = Pos { line: 4, column: 7 };
         for (key, value, text) in [
             (
@@ -35,27 +129,34 @@ mod tests {
                 "fixed-dely",
                 "did you mean 'fixed-delay'?",
             ),
-            ("state.backend.type", "rocksdb", "is hashmap, not 'rocksdb'"),
+            ("state.backend.type", "rocks", "is hashmap, not 'rocks'"),
             ("parallelism.default", "40000", "is 1 to 32768, not '40000'"),
-            ("rest.port", "many", "is read when a process starts"),
+            (
+                "table.exec.state.tll",
+                "1 h",
+                "did you mean 'table.exec.state.ttl'?",
+            ),
+            ("table.local-time-zone", "Oslo", "did you mean 'Europe/Oslo'?"),
         ] {
-            let error = apply(&mut config, key, value, pos).expect_err(key);
+            let error = Settings::default().set(key, value, pos).expect_err(key);
             assert_eq!((error.line, error.column), (4, 7), "{error}");
             assert!(error.message.contains(text), "{error}");
         }
-        assert_eq!(config, Configuration::new());
     }
 
     #[test]
     fn settings_of_exactly_once_jobs_in_flink_are_taken() {
-        let mut config = Configuration::new();
         for (key, value) in [
             ("execution.checkpointing.mode", "EXACTLY_ONCE"),
             ("execution.checkpointing.max-concurrent-checkpoints", "1"),
             ("execution.checkpointing.unaligned.enabled", "false"),
             ("execution.checkpointing.incremental", "false"),
         ] {
-            assert_eq!(apply(&mut config, key, value, Pos::default()), Ok(()), "{key}");
+            assert_eq!(
+                Settings::default().set(key, value, Pos::default()),
+                Ok(true),
+                "{key}"
+            );
         }
     }
 }

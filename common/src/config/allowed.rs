@@ -115,8 +115,8 @@ mod tests {
              failurerate, exponential-delay, exponentialdelay, not 'fixed-dely'; did you mean 'fixed-delay'?"
         );
         assert_eq!(
-            refusal("execution.runtime-mode", "BATCH"),
-            "'execution.runtime-mode' is STREAMING, not 'BATCH'"
+            refusal("execution.runtime-mode", "fast"),
+            "'execution.runtime-mode' is one of STREAMING, BATCH, AUTOMATIC, not 'fast'"
         );
         assert_eq!(
             refusal("parallelism.default", "0"),

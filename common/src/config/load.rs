@@ -424,7 +424,7 @@ mod tests {
     fn a_value_that_is_not_allowed_is_refused_wherever_it_stands() {
         let file = Entry {
             key: "execution.runtime-mode".into(),
-            value: "BATCH".into(),
+            value: "fast".into(),
             origin: Origin::File {
                 path: "h.yaml".into(),
                 line: 3,
@@ -435,7 +435,7 @@ mod tests {
         for (entry, place) in [
             (
                 &file,
-                "h.yaml:3: 'execution.runtime-mode' is STREAMING, not 'BATCH'",
+                "h.yaml:3: 'execution.runtime-mode' is one of STREAMING, BATCH, AUTOMATIC, not 'fast'",
             ),
             (
                 &environment[0],

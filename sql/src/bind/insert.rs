@@ -1,17 +1,19 @@
 //! INSERT INTO: maps a query's columns to the table's, with the casts that Flink does by itself.
 
+use super::expr::{Place, Scope};
 use super::query::Binder;
 use super::{Typed, call, operator};
 use crate::catalog::{Catalog, Table};
 use crate::error::{self, PlanError, Pos, Result, hint};
-use crate::lookup;
+use crate::lookup::{self, Columns};
 use crate::nodes;
-use crate::parse::script::Insert;
+use crate::parse::statement::Insert;
 use crate::types;
-use datafusion_common::{Column, ScalarValue};
-use datafusion_expr::{Expr, LogicalPlan};
+use arrow::datatypes::DataType;
+use datafusion_common::{Column, DFSchema, ScalarValue};
+use datafusion_expr::{Expr, Filter, LogicalPlan};
 use sqlparser::ast::{SelectItem, SetExpr};
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 /// An INSERT whose plan has exactly the table's physical columns.
@@ -25,12 +27,13 @@ pub(crate) struct BoundInsert {
     pub pos: Pos,
 }
 
-/// Binds an INSERT.
-pub(crate) fn bind(catalog: &Catalog, insert: &Insert) -> Result<BoundInsert> {
+/// Binds an INSERT. With `drops_nulls` it leaves out rows that have NULL for a NOT NULL column.
+pub(crate) fn bind(catalog: &Catalog, insert: &Insert, drops_nulls: bool) -> Result<BoundInsert> {
     let pos = insert.pos;
-    let table = Arc::clone(catalog.sink(&insert.table, pos)?);
-    let targets = targets(&table, insert)?;
-    let plan = Binder::new(catalog).query(&insert.query, pos)?;
+    let table = catalog.sink(&insert.table)?;
+    let mut constants = partition(&table, insert)?;
+    let targets = targets(&table, insert, &constants)?;
+    let mut plan = Binder::new(catalog).query(&insert.query, pos)?;
     let given = plan.schema().fields().len();
     let places = places(insert);
     let mut sources = vec![None; table.physical.fields().len()];
@@ -54,27 +57,76 @@ pub(crate) fn bind(catalog: &Catalog, insert: &Insert) -> Result<BoundInsert> {
         ));
     }
     let mut outputs = Vec::with_capacity(table.physical.fields().len());
-    for (field, source) in table.physical.fields().iter().zip(sources) {
+    let mut required = Vec::new();
+    for (index, (field, source)) in table.physical.fields().iter().zip(sources).enumerate() {
         let value = match source {
             Some(source) => {
                 let (relation, input) = plan.schema().qualified_field(source);
                 let column = Expr::Column(Column::new(relation.cloned(), input.name()));
                 let place = places.get(source).copied().unwrap_or(pos);
                 let nullable = input.is_nullable();
+                if drops_nulls && nullable && !field.is_nullable() {
+                    required.push(Typed::new(column.clone().is_not_null(), DataType::Boolean, place));
+                }
                 (Typed::new(column, input.data_type().clone(), place), nullable)
             }
-            None => (Typed::literal(ScalarValue::Null, pos), true),
+            None => (
+                constants
+                    .remove(&index)
+                    .unwrap_or_else(|| Typed::literal(ScalarValue::Null, pos)),
+                true,
+            ),
         };
         outputs.push(assign(&table, field, value)?.alias(field.name()));
+    }
+    if !required.is_empty() {
+        let filter = Filter::try_new(operator::logic(required, true, pos)?.expr, Arc::new(plan));
+        plan = LogicalPlan::Filter(filter.map_err(error::at(pos))?);
     }
     let plan = nodes::projection(outputs, plan).map_err(error::at(pos))?;
     Ok(BoundInsert { table, plan, pos })
 }
 
+/// The values of `PARTITION (column = constant, …)` by their columns' indexes.
+fn partition(table: &Table, insert: &Insert) -> Result<BTreeMap<usize, Typed>> {
+    let (mut constants, no_columns) = (BTreeMap::new(), DFSchema::empty());
+    for (column, value) in &insert.partition {
+        let (pos, name) = (insert.pos.ident(column), &column.value);
+        let refuse = |reason: String| {
+            Err(PlanError::new(
+                pos,
+                format!("PARTITION: the column '{name}' {reason}"),
+            ))
+        };
+        let index = table.physical.index_of(name).ok();
+        let Some(index) = index.filter(|index| table.spec.partitioned_by.contains(index)) else {
+            return refuse(format!(
+                "is not in the PARTITIONED BY of the table {}",
+                table.name
+            ));
+        };
+        let scope = Scope {
+            columns: &Columns::new(&no_columns),
+            place: Place::Table,
+            pos,
+        };
+        let (value, ty) = (scope.bind(value)?, table.physical.field(index).data_type());
+        if !types::castable(&value.ty, ty) {
+            return refuse(format!("is {}, not {}", types::name(ty), types::name(&value.ty)));
+        }
+        if constants.insert(index, operator::coerce(value, ty)?).is_some() {
+            return refuse("is named twice".to_owned());
+        }
+    }
+    Ok(constants)
+}
+
 /// Indexes of the physical columns that the query's columns go to.
-fn targets(table: &Table, insert: &Insert) -> Result<Vec<usize>> {
+fn targets(table: &Table, insert: &Insert, constants: &BTreeMap<usize, Typed>) -> Result<Vec<usize>> {
     if insert.columns.is_empty() {
-        return Ok((0..table.physical.fields().len()).collect());
+        return Ok((0..table.physical.fields().len())
+            .filter(|index| !constants.contains_key(index))
+            .collect());
     }
     let mut targets = Vec::with_capacity(insert.columns.len());
     let (places, mut seen) = (lookup::places(&table.physical), HashSet::new());
@@ -92,7 +144,7 @@ fn targets(table: &Table, insert: &Insert) -> Result<Vec<usize>> {
                 ),
             ));
         };
-        if !seen.insert(index) {
+        if !seen.insert(index) || constants.contains_key(&index) {
             return Err(PlanError::new(
                 pos,
                 format!("the column '{}' is named twice", column.value),

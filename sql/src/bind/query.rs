@@ -6,7 +6,7 @@ use crate::catalog::{Catalog, Relation};
 use crate::error::{self, PlanError, Pos, Result};
 use crate::lookup::{self, Columns};
 use crate::nodes::{self, ScanSource};
-use crate::parse::script::simple_name;
+use crate::parse::name::{self, Name};
 use crate::types;
 use arrow::datatypes::DataType;
 use datafusion_common::{Column, TableReference};
@@ -87,8 +87,8 @@ impl<'a> Binder<'a> {
                 }
             }
             SetExpr::Table(table) => {
-                let name = table.table_name.clone().unwrap_or_default();
-                self.named(&Ident::new(name), pos)
+                let parts = table.schema_name.iter().chain(&table.table_name);
+                self.named(&parts.map(Ident::new).collect::<Vec<_>>(), pos)
             }
             SetExpr::Values(rows) => values::bind(rows, pos),
             _ => Err(PlanError::new(pos, "syntax error: expected SELECT")),
@@ -96,24 +96,29 @@ impl<'a> Binder<'a> {
     }
 
     /// A table, view or WITH query by name.
-    pub(crate) fn named(&self, name: &Ident, pos: Pos) -> Result<LogicalPlan> {
-        let pos = pos.ident(name);
-        let qualifier = TableReference::bare(name.value.clone());
-        if let Some((_, plan)) = self.ctes.iter().rev().find(|(known, _)| *known == name.value) {
+    pub(crate) fn named(&self, parts: &[Ident], pos: Pos) -> Result<LogicalPlan> {
+        let name = Name::of(parts, pos)?;
+        let (pos, bare) = (name.pos, &name.last.value);
+        let qualifier = TableReference::bare(bare.clone());
+        // Stored scripts may name a WITH query as if it lay in the default database.
+        let may_be_cte = name
+            .qualifiers
+            .last()
+            .is_none_or(|database| database == "default_database");
+        if may_be_cte && let Some((_, plan)) = self.ctes.iter().rfind(|(known, _)| known == bare) {
             return alias(plan.clone(), qualifier, pos);
         }
-        match self.catalog.relation(&name.value) {
-            Some(Relation::View(plan)) => alias(plan.clone(), qualifier, pos),
-            Some(Relation::Table(table)) => {
-                let source = Arc::new(ScanSource(Arc::clone(table)));
+        match self.catalog.relation(&name) {
+            Ok((_, Relation::View { plan, .. })) => alias(LogicalPlan::clone(plan), qualifier, pos),
+            Ok((_, Relation::Table { table, .. })) => {
+                let source = Arc::new(ScanSource(self.catalog.used(table, &name)?));
                 LogicalPlanBuilder::scan(qualifier, source, None)
                     .and_then(LogicalPlanBuilder::build)
                     .map_err(error::at(pos))
             }
-            None => {
+            Err(mut error) => {
                 let ctes = self.ctes.iter().map(|(name, _)| name.as_str());
-                let mut error = self.catalog.unknown(&name.value, pos, std::iter::empty());
-                let hint = error::did_you_mean(&name.value, ctes);
+                let hint = error::did_you_mean(bare, ctes);
                 if !error.message.contains("did you mean") {
                     error.message += &hint;
                 }
@@ -215,7 +220,7 @@ impl<'a> Binder<'a> {
                 }
                 let plan = match args {
                     Some(args) => window::table_function(self, &name.to_string(), &args.args, pos)?,
-                    None => self.named(&simple_name(name, pos)?, pos)?,
+                    None => self.named(&name::parts(name), pos)?,
                 };
                 aliased(plan, alias.as_ref(), pos)
             }
@@ -345,7 +350,7 @@ fn select_list(scope: &Scope<'_>, items: &[SelectItem]) -> Result<(Vec<String>, 
                     outputs.extend(fields.into_iter().map(|(_, value)| value));
                     continue;
                 }
-                let table = simple_name(table, pos)?;
+                let table = Name::of(&name::parts(table), pos)?.last;
                 expand(scope, Some(&table.value), pos, &mut names, &mut outputs)?;
             }
             SelectItem::UnnamedExpr(expr) => {

@@ -182,7 +182,7 @@ fn bind(
     WindowTvf::plan(input, column, windows, WINDOW_COLUMNS.map(str::to_owned)).map_err(error::at(pos))
 }
 
-fn data(expr: &ast::Expr, name: &str, pos: Pos) -> Result<Ident> {
+fn data(expr: &ast::Expr, name: &str, pos: Pos) -> Result<Vec<Ident>> {
     let parts = match expr {
         ast::Expr::Prefixed { prefix, value } if prefix.value == TABLE_ARGUMENT => match value.as_ref() {
             ast::Expr::CompoundIdentifier(parts) => parts.as_slice(),
@@ -191,8 +191,7 @@ fn data(expr: &ast::Expr, name: &str, pos: Pos) -> Result<Ident> {
         _ => &[],
     };
     match parts {
-        [table] => Ok(table.clone()),
-        [.., table] if parts[0].value.starts_with("default_") => Ok(table.clone()),
+        [_, ..] => Ok(parts.to_vec()),
         _ => Err(PlanError::new(
             pos.at(expr),
             format!("the first argument of {name} is TABLE t, where t is a table or view"),

@@ -1,110 +1,213 @@
 //! The grammar of CREATE TABLE. Checks syntax only; names and types are checked by the catalogue.
 
+use super::name::Name;
 use super::script::ScriptParser;
 use crate::error::{PlanError, Pos, Result};
 use crate::types::{self, SqlType};
 use sqlparser::ast::{Expr, Ident};
-use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
+use std::collections::{BTreeMap, HashSet};
 
 /// A table's definition.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct CreateTable {
-    pub name: Ident,
+    pub name: Name,
+    pub temporary: bool,
     pub if_not_exists: bool,
     pub columns: Vec<ColumnDef>,
     pub watermark: Option<WatermarkDef>,
     pub primary_key: Option<(Pos, Vec<Ident>)>,
-    /// Options in the order of the text: key, place of the key, value.
-    pub options: Vec<(String, Pos, String)>,
+    pub comment: Option<String>,
+    pub partitioned_by: Vec<Ident>,
+    /// In the order of the text. Of two with the same key the later one counts, as in Flink.
+    pub options: Vec<TableOption>,
     /// Place of WITH, or of the statement's end if there is none.
     pub with_pos: Pos,
+    pub like: Option<Like>,
+}
+
+impl CreateTable {
+    /// Lays options over the table's.
+    pub(crate) fn set_options(&mut self, options: &[TableOption]) {
+        let keys: HashSet<&String> = options.iter().map(|option| &option.key).collect();
+        self.options.retain(|option| !keys.contains(&option.key));
+        self.options.extend_from_slice(options);
+    }
+
+    /// About how many columns, operators and options it has. A long text counts as several.
+    pub(crate) fn parts(&self) -> usize {
+        let of_text = |text: &String| 1 + text.len() / 64;
+        let columns = self.columns.iter().map(|column| {
+            let own = of_text(&column.name.value) + column.comment.as_ref().map_or(0, of_text);
+            match &column.kind {
+                ColumnKind::Physical(_) => own,
+                ColumnKind::Metadata { key, .. } => own + of_text(key),
+                ColumnKind::Computed { text, .. } => own + text.len(),
+            }
+        });
+        let options = self.options.iter().map(|o| of_text(&o.key) + of_text(&o.value));
+        columns
+            .chain(options)
+            .chain(self.watermark.iter().map(|mark| mark.text.len()))
+            .sum()
+    }
+}
+
+/// `'key' = 'value'`
+#[derive(Debug, Clone)]
+pub(crate) struct TableOption {
+    pub key: String,
+    pub pos: Pos,
+    pub value: String,
 }
 
 /// One column.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct ColumnDef {
     pub name: Ident,
     pub kind: ColumnKind,
+    pub comment: Option<String>,
 }
 
 /// Where a column's value comes from.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) enum ColumnKind {
-    /// The connector.
+    /// The connector's record.
     Physical(SqlType),
-    /// An expression over the physical columns.
-    Computed(Box<Expr>),
+    /// What the connector knows of the record. A virtual one is only read.
+    Metadata {
+        ty: SqlType,
+        key: String,
+        is_virtual: bool,
+    },
+    /// An expression over the connector's columns.
+    Computed { expression: Box<Expr>, text: String },
+}
+
+impl ColumnKind {
+    /// The type of a column that the connector has.
+    pub(crate) fn declared(&self) -> Option<&SqlType> {
+        match self {
+            Self::Physical(ty) | Self::Metadata { ty, .. } => Some(ty),
+            Self::Computed { .. } => None,
+        }
+    }
 }
 
 /// `WATERMARK FOR column AS expression`
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct WatermarkDef {
     pub column: Ident,
     pub expression: Expr,
+    pub text: String,
     pub pos: Pos,
 }
 
-/// Everything after `CREATE [TEMPORARY] TABLE`.
-pub(crate) fn create_table(script: &mut ScriptParser<'_>) -> Result<CreateTable> {
-    let if_not_exists = script.take_words(&["IF", "NOT", "EXISTS"]);
-    let name = script.name()?;
+/// `LIKE base (EXCLUDING OPTIONS …)`
+#[derive(Debug, Clone)]
+pub(crate) struct Like {
+    pub base: Name,
+    parts: BTreeMap<&'static str, Merging>,
+}
+
+/// What LIKE does with one part of the base table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Merging {
+    Including,
+    Excluding,
+    Overwriting,
+}
+
+impl Like {
+    const PARTS: [&str; 8] = [
+        "ALL",
+        "CONSTRAINTS",
+        "DISTRIBUTION",
+        "PARTITIONS",
+        "GENERATED",
+        "METADATA",
+        "OPTIONS",
+        "WATERMARKS",
+    ];
+
+    pub(crate) fn merging(&self, part: &str) -> Merging {
+        match self.parts.get(part).or(self.parts.get("ALL")) {
+            Some(merging) => *merging,
+            None if part == "OPTIONS" => Merging::Overwriting,
+            None => Merging::Including,
+        }
+    }
+
+    pub(crate) fn can_overwrite(part: &str) -> bool {
+        matches!(part, "GENERATED" | "METADATA" | "OPTIONS" | "WATERMARKS")
+    }
+}
+
+/// Everything after `CREATE [TEMPORARY] TABLE`, up to an AS.
+pub(super) fn create_table(script: &mut ScriptParser<'_>, temporary: bool) -> Result<CreateTable> {
+    let (if_not_exists, name) = (script.if_not_exists(), script.name()?);
     let mut table = CreateTable {
         name,
+        temporary,
         if_not_exists,
         columns: Vec::new(),
         watermark: None,
         primary_key: None,
+        comment: None,
+        partitioned_by: Vec::new(),
         options: Vec::new(),
         with_pos: Pos::default(),
+        like: None,
     };
-    refuse_clause(script)?;
-    if script.peek_word(0).as_deref() == Some("WITH") {
+    if !matches!(
+        script.peek_word(0).as_deref(),
+        Some("COMMENT" | "PARTITIONED" | "WITH" | "LIKE" | "AS")
+    ) {
+        script.list(|script| element(script, &mut table))?;
+    }
+    table.comment = script.comment()?;
+    if script.peek_word(0).as_deref() == Some("DISTRIBUTED") {
         return Err(PlanError::unsupported(
             script.pos(),
-            "CREATE TABLE without columns (LIKE or AS SELECT)",
-            "write the columns out",
+            "DISTRIBUTED BY",
+            "leave it out",
         ));
     }
-    expect(script, &Token::LParen)?;
-    loop {
-        element(script, &mut table)?;
-        if !script.parser.consume_token(&Token::Comma) {
-            break;
-        }
+    if script.take_words(&["PARTITIONED", "BY"]) {
+        table.partitioned_by = script.list(ScriptParser::ident)?;
     }
-    expect(script, &Token::RParen)?;
-    script.comment()?;
-    refuse_clause(script)?;
     table.with_pos = script.pos();
-    if script.take_words(&["WITH"]) {
-        options(script, &mut table)?;
+    table.options = with_options(script)?;
+    if script.take_words(&["LIKE"]) {
+        table.like = Some(like(script)?);
     }
-    refuse_clause(script)?;
     Ok(table)
 }
 
-fn expect(script: &mut ScriptParser<'_>, token: &Token) -> Result<()> {
-    if script.parser.consume_token(token) {
-        Ok(())
-    } else {
-        Err(script.unexpected(&format!("'{token}'")))
+fn like(script: &mut ScriptParser<'_>) -> Result<Like> {
+    let (base, mut parts) = (script.name()?, BTreeMap::new());
+    let has_parts = script.parser.consume_token(&Token::LParen);
+    while has_parts && !script.parser.consume_token(&Token::RParen) {
+        let pos = script.pos();
+        let merging = match script.peek_word(0).as_deref() {
+            Some("INCLUDING") => Merging::Including,
+            Some("EXCLUDING") => Merging::Excluding,
+            Some("OVERWRITING") => Merging::Overwriting,
+            _ => return Err(script.unexpected("INCLUDING, EXCLUDING, OVERWRITING or ')'")),
+        };
+        script.parser.next_token();
+        let mut possible = Like::PARTS.to_vec();
+        possible.retain(|part| merging != Merging::Overwriting || Like::can_overwrite(part));
+        let Some(part) = possible.iter().find(|part| script.take_words(&[part])) else {
+            return Err(script.unexpected(&format!("one of {}", possible.join(", "))));
+        };
+        if parts.insert(*part, merging).is_some() {
+            return Err(PlanError::new(pos, format!("LIKE names {part} twice")));
+        }
+        // Flink's manual has commas here, and its parser has none.
+        let _ = script.parser.consume_token(&Token::Comma);
     }
-}
-
-/// Clauses of Flink's CREATE TABLE that are not there yet.
-fn refuse_clause(script: &ScriptParser<'_>) -> Result<()> {
-    let (feature, advice) = match script.peek_word(0).as_deref() {
-        Some("PARTITIONED") => ("PARTITIONED BY", "leave it out"),
-        Some("DISTRIBUTED") => ("DISTRIBUTED BY", "leave it out"),
-        Some("LIKE") => ("CREATE TABLE ... LIKE", "write the columns out"),
-        Some("AS") => (
-            "CREATE TABLE ... AS SELECT",
-            "write CREATE TABLE, then INSERT INTO",
-        ),
-        _ => return Ok(()),
-    };
-    Err(PlanError::unsupported(script.pos(), feature, advice))
+    Ok(Like { base, parts })
 }
 
 /// A column, a watermark or a constraint.
@@ -117,27 +220,19 @@ fn element(script: &mut ScriptParser<'_>, table: &mut CreateTable) -> Result<()>
         }
         (Some("PRIMARY"), Some("KEY")) => {
             script.expect_words(&["PRIMARY", "KEY"])?;
-            let columns = parenthesized(script)?;
+            let columns = script.list(ScriptParser::ident)?;
             primary_key(script, table, pos, columns)
         }
         (Some("CONSTRAINT"), _) => {
             script.expect_words(&["CONSTRAINT"])?;
             script.name()?;
             script.expect_words(&["PRIMARY", "KEY"])?;
-            let columns = parenthesized(script)?;
+            let columns = script.list(ScriptParser::ident)?;
             primary_key(script, table, pos, columns)
         }
         (Some("UNIQUE"), Some("KEY") | None) => Err(PlanError::unsupported(pos, "UNIQUE", "leave it out")),
         _ => column(script, table),
     }
-}
-
-fn parenthesized(script: &mut ScriptParser<'_>) -> Result<Vec<Ident>> {
-    expect(script, &Token::LParen)?;
-    let columns = script.parser.parse_comma_separated(Parser::parse_identifier);
-    let columns = script.lift(columns)?;
-    expect(script, &Token::RParen)?;
-    Ok(columns)
 }
 
 fn primary_key(
@@ -170,14 +265,14 @@ fn watermark(script: &mut ScriptParser<'_>, table: &mut CreateTable, pos: Pos) -
         ));
     }
     script.expect_words(&["AS"])?;
-    let expression = script.parser.parse_expr();
-    let expression = script.lift(expression)?;
+    let (expression, text) = script.expression()?;
     if table.watermark.is_some() {
         return Err(PlanError::new(pos, "the table has a second WATERMARK"));
     }
     table.watermark = Some(WatermarkDef {
         column,
         expression,
+        text,
         pos,
     });
     Ok(())
@@ -187,43 +282,40 @@ fn column(script: &mut ScriptParser<'_>, table: &mut CreateTable) -> Result<()> 
     let name = script.parser.parse_identifier();
     let name = script.lift(name)?;
     if script.take_words(&["AS"]) {
-        let expression = script.parser.parse_expr();
-        let kind = ColumnKind::Computed(Box::new(script.lift(expression)?));
-        script.comment()?;
-        table.columns.push(ColumnDef { name, kind });
+        let (expression, text) = script.expression()?;
+        let kind = ColumnKind::Computed {
+            expression: Box::new(expression),
+            text,
+        };
+        let comment = script.comment()?;
+        table.columns.push(ColumnDef { name, kind, comment });
         return Ok(());
     }
-    refuse_metadata(script)?;
     let mut ty = data_type(script)?;
-    refuse_metadata(script)?;
     if script.take_words(&["NOT", "NULL"]) {
         ty.nullable = false;
     } else {
         script.take_words(&["NULL"]);
     }
+    let kind = if script.take_words(&["METADATA"]) {
+        let key = match script.take_words(&["FROM"]) {
+            true => script.string("the metadata's name in single quotes")?,
+            false => name.value.clone(),
+        };
+        let is_virtual = script.take_words(&["VIRTUAL"]);
+        ColumnKind::Metadata { ty, key, is_virtual }
+    } else {
+        ColumnKind::Physical(ty)
+    };
     let pos = script.pos();
     if script.take_words(&["PRIMARY", "KEY"]) {
         primary_key(script, table, pos, vec![name.clone()])?;
     }
-    script.comment()?;
+    let comment = script.comment()?;
     if !matches!(script.parser.peek_token_ref().token, Token::Comma | Token::RParen) {
         return Err(script.unexpected("',' or ')' after the column"));
     }
-    table.columns.push(ColumnDef {
-        name,
-        kind: ColumnKind::Physical(ty),
-    });
-    Ok(())
-}
-
-fn refuse_metadata(script: &ScriptParser<'_>) -> Result<()> {
-    if script.peek_word(0).as_deref() == Some("METADATA") {
-        return Err(PlanError::unsupported(
-            script.pos(),
-            "a METADATA column",
-            "the connectors here offer no metadata; leave the column out",
-        ));
-    }
+    table.columns.push(ColumnDef { name, kind, comment });
     Ok(())
 }
 
@@ -234,30 +326,21 @@ fn data_type(script: &mut ScriptParser<'_>) -> Result<SqlType> {
     types::from_ast(&script.lift(ty)?, pos)
 }
 
-fn options(script: &mut ScriptParser<'_>, table: &mut CreateTable) -> Result<()> {
-    expect(script, &Token::LParen)?;
-    loop {
-        let pos = script.pos();
-        let key = string(script, "an option's name in single quotes")?;
-        expect(script, &Token::Eq)?;
-        let value = string(script, "the option's value in single quotes")?;
-        if table.options.iter().any(|(known, _, _)| *known == key) {
-            return Err(PlanError::new(pos, format!("the option '{key}' is given twice")));
-        }
-        table.options.push((key, pos, value));
-        if !script.parser.consume_token(&Token::Comma) {
-            break;
-        }
+/// `WITH (options)`, if it is there.
+pub(super) fn with_options(script: &mut ScriptParser<'_>) -> Result<Vec<TableOption>> {
+    if !script.take_words(&["WITH"]) || script.parser.consume_tokens(&[Token::LParen, Token::RParen]) {
+        return Ok(Vec::new());
     }
-    expect(script, &Token::RParen)
+    options(script)
 }
 
-fn string(script: &mut ScriptParser<'_>, expected: &str) -> Result<String> {
-    match script.parser.peek_token_ref().token.clone() {
-        Token::SingleQuotedString(text) => {
-            script.parser.next_token();
-            Ok(text)
-        }
-        _ => Err(script.unexpected(expected)),
-    }
+/// `('key' = 'value', …)`
+pub(super) fn options(script: &mut ScriptParser<'_>) -> Result<Vec<TableOption>> {
+    script.list(|script| {
+        let pos = script.pos();
+        let key = script.string("an option's name in single quotes")?;
+        script.expect(&Token::Eq)?;
+        let value = script.string("the option's value in single quotes")?;
+        Ok(TableOption { key, pos, value })
+    })
 }

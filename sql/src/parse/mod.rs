@@ -1,11 +1,16 @@
 //! From script text to statements with positions. Knows the grammar, not the catalogue.
 
+pub(crate) mod boundary;
 pub(crate) mod characters;
+mod client;
 mod data_type;
 pub(crate) mod ddl;
 pub(crate) mod dialect;
 pub(crate) mod encoding;
+pub(crate) mod hints;
 mod missing;
+pub(crate) mod name;
 mod nesting;
 pub(crate) mod script;
+pub(crate) mod statement;
 mod zones;

@@ -1,66 +1,20 @@
-//! Splits a script into statements: every one that Holdfast knows, and a refusal by name for every other that Flink
-//! knows.
+//! Splits a script into statements, and reads those that make jobs. `client` and `ddl` read the others.
 
-use super::ddl::{self, CreateTable};
 use super::dialect::FlinkDialect;
+use super::hints::Hints;
+use super::name::{self, Name};
+use super::statement::{Insert, Statement, StatementKind};
 use super::{characters, missing, nesting, zones};
 use crate::error::{PlanError, Pos, Result};
 use holdfast_common::limits::SQL_RETRIES_MAX;
-use sqlparser::ast::{Ident, ObjectName, Query};
+use sqlparser::ast::{Expr, Ident, Query};
 use sqlparser::parser::{Parser, ParserError};
-use sqlparser::tokenizer::{Location, Token, TokenWithSpan, Tokenizer, Whitespace};
+use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 
-/// A statement with its place.
-#[derive(Debug)]
-pub(crate) struct Statement {
-    /// The first word's place.
-    pub pos: Pos,
-    /// What it says.
-    pub kind: StatementKind,
-}
-
-/// What a statement says.
-#[derive(Debug)]
-pub(crate) enum StatementKind {
-    /// `SET 'key' = 'value'`
-    Set {
-        key: String,
-        key_pos: Pos,
-        value: String,
-    },
-    /// `CREATE TABLE`
-    CreateTable(Box<CreateTable>),
-    /// `CREATE VIEW name [(columns)] AS query`
-    CreateView(Box<CreateView>),
-    /// `DROP TABLE` or `DROP VIEW`
-    Drop { name: Ident, if_exists: bool },
-    /// One INSERT outside of a statement set.
-    Insert(Box<Insert>),
-    /// `EXECUTE STATEMENT SET BEGIN ... END`
-    StatementSet(Vec<Insert>),
-}
-
-/// A view's definition.
-#[derive(Debug)]
-pub(crate) struct CreateView {
-    pub name: Ident,
-    pub if_not_exists: bool,
-    pub columns: Vec<Ident>,
-    pub query: Query,
-}
-
-/// One `INSERT INTO`.
-#[derive(Debug)]
-pub(crate) struct Insert {
-    pub pos: Pos,
-    pub table: Ident,
-    pub columns: Vec<Ident>,
-    pub query: Query,
-}
-
-/// A parser over the whole script, which also keeps the text for raw `SET` values.
+/// A parser over the whole script, which also keeps its text.
 pub(crate) struct ScriptParser<'a> {
     text: &'a str,
+    offsets: Offsets,
     end: Pos,
     dialect: &'a FlinkDialect,
     pub(crate) parser: Parser<'a>,
@@ -91,6 +45,7 @@ fn read(text: &str, statements: &mut Vec<Statement>) -> Result<()> {
     let parser = Parser::new(&dialect).with_tokens_with_locations(tokens);
     let mut script = ScriptParser {
         text,
+        offsets: Offsets::of(text),
         end,
         dialect: &dialect,
         parser,
@@ -103,23 +58,18 @@ fn read(text: &str, statements: &mut Vec<Statement>) -> Result<()> {
         let start = script.pos();
         let missing = |error| missing::before(text, start, error);
         let statement = script.statement().map_err(missing)?;
-        script.end_of_statement().map_err(missing)?;
+        let quits = matches!(statement.kind, StatementKind::Quit);
         statements.push(statement);
+        if quits {
+            return Ok(());
+        }
     }
 }
 
-/// Hints are comments to the tokenizer; ignoring one silently would change what the user asked for.
 fn refuse_strange_tokens(tokens: &[TokenWithSpan]) -> Result<()> {
     for token in tokens {
         let pos = token.span.start.into();
         match &token.token {
-            Token::Whitespace(Whitespace::MultiLineComment(text)) if text.starts_with('+') => {
-                return Err(PlanError::unsupported(
-                    pos,
-                    "a hint (/*+ ... */)",
-                    "put the options into the table's WITH clause",
-                ));
-            }
             Token::DoubleQuotedString(text) => {
                 return Err(PlanError::new(
                     pos,
@@ -200,12 +150,75 @@ impl<'a> ScriptParser<'a> {
         )
     }
 
-    /// A simple name; a catalogue and database before it must be Flink's defaults.
-    pub(crate) fn name(&mut self) -> Result<Ident> {
+    /// Requires this token.
+    pub(super) fn expect(&mut self, token: &Token) -> Result<()> {
+        match self.parser.consume_token(token) {
+            true => Ok(()),
+            false => Err(self.unexpected(&format!("'{token}'"))),
+        }
+    }
+
+    pub(super) fn name(&mut self) -> Result<Name> {
         let pos = self.pos();
         let name = self.parser.parse_object_name(false);
-        let name = self.lift(name)?;
-        simple_name(&name, pos)
+        Name::of(&name::parts(&self.lift(name)?), pos)
+    }
+
+    pub(super) fn ident(&mut self) -> Result<Ident> {
+        let ident = self.parser.parse_identifier();
+        self.lift(ident)
+    }
+
+    pub(super) fn string(&mut self, expected: &str) -> Result<String> {
+        let Token::SingleQuotedString(text) = self.parser.peek_token_ref().token.clone() else {
+            return Err(self.unexpected(expected));
+        };
+        self.parser.next_token();
+        Ok(text)
+    }
+
+    /// An expression and its text.
+    pub(super) fn expression(&mut self) -> Result<(Expr, String)> {
+        let start = self.pos();
+        let expression = self.parser.parse_expr();
+        Ok((self.lift(expression)?, self.text_since(start).to_owned()))
+    }
+
+    /// `(item, item, …)`
+    pub(super) fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
+        self.expect(&Token::LParen)?;
+        let mut items = vec![item(self)?];
+        while self.parser.consume_token(&Token::Comma) {
+            items.push(item(self)?);
+        }
+        self.expect(&Token::RParen)?;
+        Ok(items)
+    }
+
+    /// The text from `start` to the end of the last token that has been read.
+    pub(super) fn text_since(&self, start: Pos) -> &'a str {
+        let mut read = (0..self.parser.index()).rev().map(|at| self.parser.token_at(at));
+        let last = read.find(|t| !matches!(t.token, Token::Whitespace(_) | Token::EOF));
+        let end = last.map_or(start, |token| token.span.end.into());
+        self.text
+            .get(self.offsets.byte(start)..self.offsets.byte(end))
+            .unwrap_or_default()
+    }
+
+    /// Takes the text up to the statement's end.
+    pub(super) fn rest(&mut self) -> &'a str {
+        let start = self.offsets.byte(self.pos());
+        while !self.at_end() {
+            self.parser.next_token();
+        }
+        match self.parser.peek_token_ref().token {
+            Token::EOF => &self.text[start..],
+            _ => &self.text[start..self.offsets.byte(self.pos())],
+        }
+    }
+
+    pub(super) fn at_end(&self) -> bool {
+        matches!(self.parser.peek_token_ref().token, Token::EOF | Token::SemiColon)
     }
 
     fn end_of_statement(&mut self) -> Result<()> {
@@ -217,164 +230,95 @@ impl<'a> ScriptParser<'a> {
     }
 
     fn statement(&mut self) -> Result<Statement> {
+        let first = self.parser.index();
+        let explained = self.take_words(&["EXPLAIN"]);
+        if explained && !self.take_words(&["PLAN", "FOR"]) {
+            // The plan has one form, whatever details are asked for.
+            let details = [
+                "ESTIMATED_COST",
+                "CHANGELOG_MODE",
+                "JSON_EXECUTION_PLAN",
+                "PLAN_ADVICE",
+            ];
+            while details.iter().any(|word| self.take_words(&[word]))
+                && self.parser.consume_token(&Token::Comma)
+            {}
+        }
         let pos = self.pos();
+        let executed = self.take_words(&["EXECUTE"]);
         let kind = match self.peek_word(0).as_deref() {
-            Some("SET") => self.set()?,
-            Some("CREATE") => self.create(pos)?,
-            Some("DROP") => self.drop(pos)?,
-            Some("INSERT") => StatementKind::Insert(Box::new(self.insert()?)),
-            Some("EXECUTE" | "BEGIN") => self.statement_set(pos)?,
-            Some(word) => return Err(refused_statement(pos, word)),
+            Some("INSERT") => StatementKind::Inserts(vec![self.insert()?]),
+            Some("STATEMENT" | "BEGIN") => self.statement_set(pos)?,
+            _ if self.at_query() => StatementKind::Query(Box::new(self.query()?)),
+            _ if explained || executed => {
+                return Err(self.unexpected("SELECT, INSERT INTO or STATEMENT SET BEGIN"));
+            }
+            Some(word) => {
+                self.parser.next_token();
+                self.client_statement(word, pos)?
+            }
             None => return Err(self.unexpected("a statement")),
         };
-        Ok(Statement { pos, kind })
-    }
-
-    fn set(&mut self) -> Result<StatementKind> {
-        self.parser.next_token();
-        let key_pos = self.pos();
-        if matches!(self.parser.peek_token_ref().token, Token::EOF | Token::SemiColon) {
-            return Err(self.unexpected("SET 'key' = 'value'"));
-        }
-        if let Token::SingleQuotedString(key) = self.parser.peek_token_ref().token.clone() {
-            self.parser.next_token();
-            let equals = self.parser.expect_token(&Token::Eq);
-            self.lift(equals)?;
-            let Token::SingleQuotedString(value) = self.parser.peek_token_ref().token.clone() else {
-                return Err(self.unexpected("a value in single quotes"));
-            };
-            self.parser.next_token();
-            return Ok(StatementKind::Set { key, key_pos, value });
-        }
-        self.raw_set(key_pos)
-    }
-
-    /// `SET key = value` without quotes: the value is the text up to the semicolon, as in Flink's old client.
-    fn raw_set(&mut self, key_pos: Pos) -> Result<StatementKind> {
-        let start = self.parser.peek_token_ref().span.start;
-        while !matches!(self.parser.peek_token_ref().token, Token::EOF | Token::SemiColon) {
-            self.parser.next_token();
-        }
-        let next = self.parser.peek_token_ref();
-        let end = (next.token != Token::EOF).then_some(next.span.start);
-        let raw = &self.text[offset(self.text, start)..end.map_or(self.text.len(), |e| offset(self.text, e))];
-        let (key, value) = raw.split_once('=').ok_or_else(|| {
-            PlanError::new(
-                key_pos,
-                "syntax error: SET is written SET 'key' = 'value'".to_owned(),
-            )
-        })?;
-        let unquote = |text: &str| {
-            let text = text.trim();
-            text.strip_prefix('\'')
-                .and_then(|t| t.strip_suffix('\''))
-                .unwrap_or(text)
-                .to_owned()
+        let is_last = self.parser.peek_token_ref().token == Token::EOF;
+        self.end_of_statement()?;
+        // A hint may be the last thing in the script.
+        let end = if is_last { usize::MAX } else { self.parser.index() };
+        let tokens = (first..end).map(|at| self.parser.token_at(at));
+        let hints = Hints::among(tokens.take_while(|token| token.token != Token::EOF))?;
+        let text = match is_last {
+            true => format!("{}\n;", self.text[self.offsets.byte(pos)..].trim_end()),
+            false => self.text_since(pos).to_owned(),
         };
-        Ok(StatementKind::Set {
-            key: unquote(key),
-            key_pos,
-            value: unquote(value),
-        })
-    }
-
-    fn create(&mut self, pos: Pos) -> Result<StatementKind> {
-        self.parser.next_token();
-        if self.take_words(&["OR", "REPLACE"]) {
-            return Err(PlanError::unsupported(
-                pos,
-                "CREATE OR REPLACE",
-                "write CREATE once",
-            ));
-        }
-        self.take_words(&["TEMPORARY"]);
-        match self.peek_word(0).as_deref() {
-            Some("TABLE") => {
-                self.parser.next_token();
-                Ok(StatementKind::CreateTable(Box::new(ddl::create_table(self)?)))
-            }
-            Some("VIEW") => {
-                self.parser.next_token();
-                Ok(StatementKind::CreateView(Box::new(self.create_view()?)))
-            }
-            Some(word) => Err(PlanError::unsupported(pos, &format!("CREATE {word}"), "")),
-            None => Err(self.unexpected("TABLE or VIEW")),
-        }
-    }
-
-    /// Scripts that are typed into Flink's client begin with it, so that they can be typed again.
-    fn drop(&mut self, pos: Pos) -> Result<StatementKind> {
-        self.parser.next_token();
-        self.take_words(&["TEMPORARY"]);
-        match self.peek_word(0) {
-            Some(word) if matches!(word.as_str(), "TABLE" | "VIEW") => {
-                self.parser.next_token();
-                let if_exists = self.take_words(&["IF", "EXISTS"]);
-                let name = self.name()?;
-                Ok(StatementKind::Drop { name, if_exists })
-            }
-            Some(word) => Err(PlanError::unsupported(
-                pos,
-                &format!("DROP {word}"),
-                "a script begins with nothing that could be dropped; leave the statement out",
-            )),
-            None => Err(self.unexpected("TABLE or VIEW")),
-        }
-    }
-
-    fn create_view(&mut self) -> Result<CreateView> {
-        let if_not_exists = self.take_words(&["IF", "NOT", "EXISTS"]);
-        let name = self.name()?;
-        let columns = self.column_list()?;
-        self.comment()?;
-        self.expect_words(&["AS"])?;
-        let query = self.query()?;
-        Ok(CreateView {
-            name,
-            if_not_exists,
-            columns,
-            query,
+        Ok(Statement {
+            pos,
+            text,
+            explained,
+            hints,
+            kind,
         })
     }
 
     /// `COMMENT 'text'`, if it is there.
-    pub(crate) fn comment(&mut self) -> Result<()> {
-        if self.take_words(&["COMMENT"]) {
-            let text = self.parser.parse_literal_string();
-            self.lift(text)?;
+    pub(crate) fn comment(&mut self) -> Result<Option<String>> {
+        if !self.take_words(&["COMMENT"]) {
+            return Ok(None);
         }
-        Ok(())
+        let text = self.parser.parse_literal_string();
+        self.lift(text).map(Some)
     }
 
     /// `(a, b, c)`, if it is there. A parenthesis that opens a query is left alone.
-    fn column_list(&mut self) -> Result<Vec<Ident>> {
+    pub(super) fn column_list(&mut self) -> Result<Vec<Ident>> {
         if self.parser.peek_token_ref().token != Token::LParen
+            || self.parser.peek_nth_token_ref(1).token == Token::LParen
             || matches!(self.peek_word(1).as_deref(), Some("SELECT" | "WITH" | "VALUES"))
         {
             return Ok(Vec::new());
         }
-        self.parser.next_token();
-        let columns = self.parser.parse_comma_separated(Parser::parse_identifier);
-        let columns = self.lift(columns)?;
-        let close = self.parser.expect_token(&Token::RParen);
-        self.lift(close)?;
-        Ok(columns)
+        self.list(Self::ident)
     }
 
-    fn query(&mut self) -> Result<Query> {
-        match self.peek_word(0).as_deref() {
-            Some("VALUES") => {
-                return Err(PlanError::unsupported(
-                    self.pos(),
-                    "VALUES",
-                    "read rows from a table, for example with the connector 'datagen' or 'filesystem'",
-                ));
-            }
-            Some("SELECT" | "WITH" | "TABLE") => {}
-            _ if self.parser.peek_token_ref().token == Token::LParen => {}
-            _ => return Err(self.unexpected("SELECT")),
+    fn at_query(&self) -> bool {
+        matches!(
+            self.peek_word(0).as_deref(),
+            Some("SELECT" | "WITH" | "TABLE" | "VALUES")
+        ) || self.parser.peek_token_ref().token == Token::LParen
+    }
+
+    pub(super) fn query(&mut self) -> Result<Query> {
+        if !self.at_query() {
+            return Err(self.unexpected("SELECT"));
         }
-        let query = self.parser.parse_query();
+        let is_table = self.peek_word(0).as_deref() == Some("TABLE");
+        let query = if is_table && self.parser.peek_nth_token_ref(2).token != Token::Period {
+            // Behind `TABLE t` the parser would swallow two more tokens.
+            let tokens = vec![self.parser.next_token(), self.parser.next_token()];
+            Parser::new(self.dialect)
+                .with_tokens_with_locations(tokens)
+                .parse_query()
+        } else {
+            self.parser.parse_query()
+        };
         self.lift(query).map(|q| *q)
     }
 
@@ -390,18 +334,22 @@ impl<'a> ScriptParser<'a> {
         }
         self.expect_words(&["INTO"])?;
         let table = self.name()?;
-        if self.peek_word(0).as_deref() == Some("PARTITION") {
-            return Err(PlanError::unsupported(
-                self.pos(),
-                "INSERT INTO ... PARTITION",
-                "select the partition's value as a column",
-            ));
+        let mut partition = Vec::new();
+        if self.take_words(&["PARTITION"]) {
+            partition = self.list(|script| {
+                let column = script.ident()?;
+                script.expect(&Token::Eq)?;
+                Ok((column, script.expression()?.0))
+            })?;
         }
         let columns = self.column_list()?;
         let query = self.query()?;
+        // The last row of a key wins in any case.
+        self.take_words(&["ON", "CONFLICT", "DO", "DEDUPLICATE"]);
         Ok(Insert {
             pos,
             table,
+            partition,
             columns,
             query,
         })
@@ -409,13 +357,8 @@ impl<'a> ScriptParser<'a> {
 
     /// `EXECUTE STATEMENT SET BEGIN ... END` and the older `BEGIN STATEMENT SET; ... END`.
     fn statement_set(&mut self, pos: Pos) -> Result<StatementKind> {
-        if self.take_words(&["EXECUTE"]) {
-            if !self.take_words(&["STATEMENT", "SET", "BEGIN"]) {
-                if self.peek_word(0).as_deref() == Some("INSERT") {
-                    return Ok(StatementKind::Insert(Box::new(self.insert()?)));
-                }
-                return Err(self.unexpected("STATEMENT SET BEGIN"));
-            }
+        if self.take_words(&["STATEMENT"]) {
+            self.expect_words(&["SET", "BEGIN"])?;
         } else {
             self.expect_words(&["BEGIN", "STATEMENT", "SET"])?;
             let semicolon = self.parser.expect_token(&Token::SemiColon);
@@ -439,66 +382,46 @@ impl<'a> ScriptParser<'a> {
         if inserts.is_empty() {
             return Err(PlanError::new(pos, "the statement set has no INSERT"));
         }
-        Ok(StatementKind::StatementSet(inserts))
+        Ok(StatementKind::Inserts(inserts))
     }
 }
 
-fn refused_statement(pos: Pos, word: &str) -> PlanError {
-    let advice = match word {
-        "SELECT" | "WITH" | "VALUES" => "write INSERT INTO a table, for example with the connector 'print'",
-        "EXPLAIN" => "use the command `holdfast explain FILE.sql`",
-        "RESET" => "leave the SET out",
-        "ALTER" => "a script defines its own tables and views; leave the statement out",
-        "USE" | "SHOW" | "DESCRIBE" | "DESC" | "LOAD" | "UNLOAD" | "ADD" | "REMOVE" | "UPDATE" | "DELETE"
-        | "ANALYZE" | "CALL" | "TRUNCATE" | "COMPILE" | "STOP" | "HELP" | "QUIT" | "EXIT" | "CLEAR" => "",
-        _ => {
-            return PlanError::new(
-                pos,
-                format!(
-                    "syntax error: expected a statement (SET, CREATE TABLE, CREATE VIEW, INSERT INTO, EXECUTE \
-                     STATEMENT SET), found {word}"
-                ),
-            );
-        }
-    };
-    let name = match word {
-        "SELECT" | "WITH" | "VALUES" => "a query outside of INSERT INTO".to_owned(),
-        word => format!("the statement {word}"),
-    };
-    PlanError::unsupported(pos, &name, advice)
+/// Where places lie in a text.
+pub(super) struct Offsets {
+    /// Characters before each line.
+    lines: Vec<usize>,
+    /// Bytes before each character, and before the end.
+    characters: Vec<usize>,
 }
 
-/// The last part of a name whose other parts are Flink's default catalogue and database.
-pub(crate) fn simple_name(name: &ObjectName, pos: Pos) -> Result<Ident> {
-    let idents: Option<Vec<&Ident>> = name.0.iter().map(|part| part.as_ident()).collect();
-    let idents = idents.unwrap_or_default();
-    let texts: Vec<&str> = idents.iter().map(|i| i.value.as_str()).collect();
-    match (texts.as_slice(), idents.last()) {
-        ([_] | ["default_database", _] | ["default_catalog", "default_database", _], Some(last)) => {
-            Ok((*last).clone())
+impl Offsets {
+    pub(super) fn of(text: &str) -> Self {
+        let line_ends = text.chars().zip(1..).filter(|(c, _)| *c == '\n');
+        Offsets {
+            lines: std::iter::once(0)
+                .chain(line_ends.map(|(_, count)| count))
+                .collect(),
+            characters: text
+                .char_indices()
+                .map(|(at, _)| at)
+                .chain([text.len()])
+                .collect(),
         }
-        _ => Err(PlanError::unsupported(
-            pos,
-            &format!("the catalogue or database of '{name}'"),
-            "every table lives in default_catalog.default_database: write its bare name",
-        )),
     }
-}
 
-/// Byte offset of a location; the text's length if it lies behind the end.
-fn offset(text: &str, location: Location) -> usize {
-    let mut line = 1;
-    let mut column = 1;
-    for (at, c) in text.char_indices() {
-        if (line, column) == (location.line, location.column) {
-            return at;
-        }
-        if c == '\n' {
-            line += 1;
-            column = 1;
-        } else {
-            column += 1;
-        }
+    /// Characters before a place; all of them if it is not in the text.
+    pub(super) fn character(&self, pos: Pos) -> usize {
+        let all = self.characters.len() - 1;
+        let line = pos
+            .line
+            .checked_sub(1)
+            .and_then(|line| self.lines.get(line as usize));
+        line.map_or(all, |before| {
+            all.min(before + pos.column.saturating_sub(1) as usize)
+        })
     }
-    text.len()
+
+    fn byte(&self, pos: Pos) -> usize {
+        self.characters[self.character(pos)]
+    }
 }

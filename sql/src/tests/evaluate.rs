@@ -2,8 +2,10 @@
 
 use super::golden::{check, folder};
 use super::plan_after;
+use crate::Script;
+use crate::bind::query::Binder;
+use crate::parse::{script, statement::StatementKind};
 use crate::types;
-use crate::{Binder, Configuration, Script, StatementKind, script};
 use arrow::array::{
     ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int8Array, Int32Array, Int64Array,
     RecordBatch, StringArray, TimestampMicrosecondArray, TimestampMillisecondArray,
@@ -103,17 +105,17 @@ fn texts(rows: &RecordBatch) -> String {
 
 /// The type that a query's first column has.
 fn type_of(prelude: &str, query: &str) -> Result<String, String> {
-    let mut job = Script::new(Configuration::new());
+    let mut job = Script::default();
     job.read(prelude).map_err(|e| e.to_string())?;
     let insert = format!("INSERT INTO t {query}");
     let (mut statements, end) = script::parse(&insert);
     end.map_err(|e| e.to_string())?;
     let statement = statements.remove(0);
-    let StatementKind::Insert(insert) = statement.kind else {
+    let StatementKind::Inserts(inserts) = statement.kind else {
         panic!("an INSERT");
     };
     let plan = Binder::new(&job.catalog)
-        .query(&insert.query, statement.pos)
+        .query(&inserts[0].query, statement.pos)
         .map_err(|e| e.message)?;
     Ok(types::name(plan.schema().field(0).data_type()))
 }

@@ -97,11 +97,11 @@ impl Sink for FakeTable {
 /// Plans a script after a prelude of tables, so that positions are the script's own.
 pub(crate) fn plan_after(prelude: &str, sql: &str) -> Result<JobGraph, PlanError> {
     stack::deep(|| {
-        let mut job = Script::new(Configuration::new());
+        let mut job = Script::default();
         for text in [prelude, sql] {
             job.read(text)?;
         }
-        let graph = job.finish(&FakeRegistry)?;
+        let graph = job.finish(&Configuration::new(), &FakeRegistry)?;
         invariants::check(&graph);
         Ok(graph)
     })?

@@ -1,27 +1,28 @@
-//! The script's tables and views. Binds their definitions; knows nothing of connectors beyond the options' text.
+//! One table: binds its definition, and says what its connector gets.
 
 use crate::bind::expr::{Place, Scope};
 use crate::bind::operator;
 use crate::error::{self, PlanError, Pos, Result, did_you_mean};
 use crate::lookup::{self, Columns};
-use crate::parse::ddl::{ColumnKind, CreateTable, WatermarkDef};
+use crate::parse::ddl::{ColumnKind, CreateTable, TableOption, WatermarkDef};
 use crate::types;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use datafusion_common::{DFSchema, TableReference};
-use datafusion_expr::{Expr, LogicalPlan};
+use datafusion_expr::Expr;
+use holdfast_dataflow::connector::COLLECT;
 use holdfast_dataflow::graph::TableSpec;
 use sqlparser::ast::Ident;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 /// A table with everything bound.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Table {
     /// Its name.
     pub name: String,
     /// All columns, computed ones included.
     pub schema: SchemaRef,
-    /// What the connector reads or writes.
+    /// What the connector reads or writes, metadata included.
     pub physical: SchemaRef,
     /// One expression per column over the physical ones, if any column is computed.
     pub computed: Option<Vec<Expr>>,
@@ -33,9 +34,94 @@ pub(crate) struct Table {
     pub with_pos: Pos,
     /// Place of every option.
     pub option_pos: BTreeMap<String, Pos>,
+    /// Place of its CREATE TABLE, which tells it from other tables that have had its name.
+    pub declared: Pos,
+    /// The options that come from a hint.
+    pub(super) hint: Vec<TableOption>,
+    /// Places of the VIRTUAL columns among the connector's, in their order.
+    read_only: Vec<usize>,
 }
 
 impl Table {
+    /// A table that has only the connector's columns.
+    pub(crate) fn plain(spec: TableSpec, pos: Pos) -> Self {
+        Table {
+            name: spec.name.clone(),
+            schema: Arc::clone(&spec.schema),
+            physical: Arc::clone(&spec.schema),
+            computed: None,
+            watermark: None,
+            spec,
+            with_pos: pos,
+            option_pos: BTreeMap::new(),
+            declared: pos,
+            hint: Vec::new(),
+            read_only: Vec::new(),
+        }
+    }
+
+    fn set_options(&mut self, options: &[TableOption]) {
+        for TableOption { key, pos, value } in options.iter().cloned() {
+            self.option_pos.insert(key.clone(), pos);
+            if key == "connector" {
+                self.spec.connector = value;
+            } else {
+                self.spec.options.insert(key, value);
+            }
+        }
+    }
+
+    /// The table with a hint's options over its own.
+    pub(super) fn hinted(&self, options: &[TableOption]) -> Self {
+        let mut table = self.clone();
+        table.set_options(options);
+        table.hint = options.to_vec();
+        table
+    }
+
+    /// Only a table that is used needs a connector: others may be there for LIKE.
+    pub(super) fn check_connector(&self) -> Result<()> {
+        let reason = match self.spec.connector.as_str() {
+            "" => "needs WITH ('connector' = '...', ...)",
+            COLLECT => "cannot have the 'connector' 'collect': a SELECT without INSERT INTO shows its rows",
+            _ => return Ok(()),
+        };
+        Err(PlanError::new(
+            self.error_pos(reason),
+            format!("the table '{}' {reason}", self.name),
+        ))
+    }
+
+    /// The table as an INSERT sees it: without computed and VIRTUAL columns.
+    pub(crate) fn written(&self) -> Self {
+        // A column that stays moves up by the number of VIRTUAL ones before it.
+        let moved = |place: &usize| {
+            self.read_only
+                .binary_search(place)
+                .err()
+                .map(|before| place - before)
+        };
+        let fields = self.physical.fields().iter().enumerate();
+        let fields: Fields = fields
+            .filter_map(|(place, field)| moved(&place).map(|_| Arc::clone(field)))
+            .collect();
+        let metadata = self.spec.metadata.iter();
+        let spec = TableSpec {
+            schema: Arc::new(Schema::new(fields)),
+            primary_key: self.spec.primary_key.iter().filter_map(moved).collect(),
+            partitioned_by: self.spec.partitioned_by.iter().filter_map(moved).collect(),
+            metadata: metadata
+                .filter_map(|(place, key)| Some((moved(place)?, key.clone())))
+                .collect(),
+            ..self.spec.clone()
+        };
+        Table {
+            with_pos: self.with_pos,
+            option_pos: self.option_pos.clone(),
+            ..Table::plain(spec, self.declared)
+        }
+    }
+
     /// Where an error of the connector belongs: the first option that its text names, else the WITH clause.
     pub(crate) fn error_pos(&self, message: &str) -> Pos {
         self.option_pos
@@ -46,128 +132,23 @@ impl Table {
     }
 }
 
-/// Tables and views by name.
-#[derive(Debug, Default)]
-pub(crate) struct Catalog {
-    tables: BTreeMap<String, Arc<Table>>,
-    views: BTreeMap<String, LogicalPlan>,
-}
-
-/// What a name in FROM stands for.
-pub(crate) enum Relation<'a> {
-    Table(&'a Arc<Table>),
-    View(&'a LogicalPlan),
-}
-
-impl Catalog {
-    /// The table or view of a name.
-    pub(crate) fn relation(&self, name: &str) -> Option<Relation<'_>> {
-        self.tables
-            .get(name)
-            .map(Relation::Table)
-            .or_else(|| self.views.get(name).map(Relation::View))
-    }
-
-    /// The target of an INSERT.
-    pub(crate) fn sink(&self, name: &Ident, pos: Pos) -> Result<&Arc<Table>> {
-        let pos = pos.ident(name);
-        match self.relation(&name.value) {
-            Some(Relation::Table(table)) => Ok(table),
-            Some(Relation::View(_)) => Err(PlanError::new(
-                pos,
-                format!("'{}' is a view: INSERT INTO needs a table", name.value),
-            )),
-            None => Err(self.unknown(&name.value, pos, std::iter::empty())),
-        }
-    }
-
-    /// The error for a name that is not there.
-    pub(crate) fn unknown<'a>(
-        &'a self,
-        name: &str,
-        pos: Pos,
-        more: impl Iterator<Item = &'a str>,
-    ) -> PlanError {
-        let known = self.tables.keys().chain(self.views.keys()).map(String::as_str);
-        PlanError::new(
-            pos,
-            format!("unknown table '{name}'{}", did_you_mean(name, known.chain(more))),
-        )
-    }
-
-    /// Whether a name is free; with IF NOT EXISTS, a taken one is no error.
-    fn free(&self, name: &Ident, if_not_exists: bool, pos: Pos) -> Result<bool> {
-        if self.relation(&name.value).is_none() {
-            return Ok(true);
-        }
-        if if_not_exists {
-            return Ok(false);
-        }
-        Err(PlanError::new(
-            pos.ident(name),
-            format!("a table or view '{}' exists already", name.value),
-        ))
-    }
-
-    /// Adds a view whose query is bound. Its columns get the view's names.
-    pub(crate) fn add_view(
-        &mut self,
-        name: &Ident,
-        if_not_exists: bool,
-        plan: LogicalPlan,
-        pos: Pos,
-    ) -> Result<()> {
-        if self.free(name, if_not_exists, pos)? {
-            self.views.insert(name.value.clone(), plan);
-        }
-        Ok(())
-    }
-
-    /// Forgets a table or view. What has been planned over it stays.
-    pub(crate) fn drop(&mut self, name: &Ident, if_exists: bool, pos: Pos) -> Result<()> {
-        let known = self.tables.remove(&name.value).is_some() | self.views.remove(&name.value).is_some();
-        if known || if_exists {
-            return Ok(());
-        }
-        Err(PlanError::new(
-            pos.ident(name),
-            format!(
-                "there is no table or view '{}' to drop: a script begins with none; leave the statement out",
-                name.value
-            ),
-        ))
-    }
-
-    /// All tables.
-    pub(crate) fn tables(&self) -> impl Iterator<Item = &Table> {
-        self.tables.values().map(AsRef::as_ref)
-    }
-
-    /// Binds and adds a table.
-    pub(crate) fn add_table(&mut self, def: &CreateTable, pos: Pos) -> Result<()> {
-        if self.free(&def.name, def.if_not_exists, pos)? {
-            let table = bind_table(def, pos)?;
-            self.tables.insert(table.name.clone(), Arc::new(table));
-        }
-        Ok(())
-    }
-}
-
-fn bind_table(def: &CreateTable, pos: Pos) -> Result<Table> {
-    let name = def.name.value.clone();
+/// Binds a definition. `name` is what plans and errors call the table.
+pub(super) fn bind(def: &CreateTable, name: String, pos: Pos) -> Result<Table> {
     check_names(def, pos)?;
-    let key = primary_key(def)?;
-    let physical: Fields = def
-        .columns
-        .iter()
-        .filter_map(|column| match &column.kind {
-            ColumnKind::Physical(ty) => {
-                let nullable = ty.nullable && !key.contains(&column.name.value.as_str());
-                Some(Field::new(&column.name.value, ty.data.clone(), nullable))
-            }
-            ColumnKind::Computed(_) => None,
-        })
-        .collect();
+    let key = def.primary_key.as_ref().map_or(&[][..], |(_, key)| key);
+    let key = physical_names(def, "PRIMARY KEY", key, pos)?;
+    let partitions = physical_names(def, "PARTITIONED BY", &def.partitioned_by, pos)?;
+    let (mut physical, mut metadata, mut read_only) = (Vec::new(), BTreeMap::new(), Vec::new());
+    for column in &def.columns {
+        if let ColumnKind::Metadata { key, is_virtual, .. } = &column.kind {
+            metadata.insert(physical.len(), key.clone());
+            read_only.extend(is_virtual.then_some(physical.len()));
+        }
+        if let Some(ty) = column.kind.declared() {
+            let nullable = ty.nullable && !key.contains(&column.name.value.as_str());
+            physical.push(Field::new(&column.name.value, ty.data.clone(), nullable));
+        }
+    }
     if physical.is_empty() {
         return Err(PlanError::new(
             pos,
@@ -175,45 +156,29 @@ fn bind_table(def: &CreateTable, pos: Pos) -> Result<Table> {
         ));
     }
     let physical = Arc::new(Schema::new(physical));
-    let (schema, computed) = columns(def, &name, &physical, pos)?;
+    let (schema, computed) = columns(def, &def.name.last.value, &physical, pos)?;
     let watermark = match &def.watermark {
-        Some(watermark) => Some(bind_watermark(watermark, &name, &schema)?),
+        Some(watermark) => Some(bind_watermark(watermark, &def.name.last.value, &schema)?),
         None => None,
     };
-    let mut options: BTreeMap<String, String> = def
-        .options
-        .iter()
-        .map(|(key, _, value)| (key.clone(), value.clone()))
-        .collect();
-    let connector = options.remove("connector").ok_or_else(|| {
-        PlanError::new(
-            def.with_pos,
-            format!("the table '{name}' needs WITH ('connector' = '...', ...)"),
-        )
-    })?;
-    Ok(Table {
-        spec: TableSpec {
-            name: name.clone(),
-            connector,
-            options,
-            schema: Arc::clone(&physical),
-            unread: Vec::new(),
-            primary_key: places(&physical, &key),
-            partitioned_by: Vec::new(),
-            metadata: BTreeMap::new(),
-        },
+    let spec = TableSpec {
         name,
+        primary_key: places(&physical, &key),
+        partitioned_by: places(&physical, &partitions),
+        metadata,
+        schema: physical,
+        ..TableSpec::default()
+    };
+    let mut table = Table {
         schema,
-        physical,
         computed,
         watermark,
         with_pos: def.with_pos,
-        option_pos: def
-            .options
-            .iter()
-            .map(|(key, pos, _)| (key.clone(), *pos))
-            .collect(),
-    })
+        read_only,
+        ..Table::plain(spec, pos)
+    };
+    table.set_options(&def.options);
+    Ok(table)
 }
 
 /// Where columns stand in a schema.
@@ -226,8 +191,16 @@ fn places(schema: &Schema, names: &[&str]) -> Vec<usize> {
 }
 
 fn check_names(def: &CreateTable, pos: Pos) -> Result<()> {
-    let mut seen = HashSet::new();
+    let (mut seen, mut metadata) = (HashSet::new(), HashSet::new());
     for column in &def.columns {
+        if let ColumnKind::Metadata { key, .. } = &column.kind
+            && !metadata.insert(key)
+        {
+            return Err(PlanError::new(
+                pos.ident(&column.name),
+                format!("two columns have the metadata '{key}': compute the second one from the first"),
+            ));
+        }
         if !seen.insert(&column.name.value) {
             return Err(PlanError::new(
                 pos.ident(&column.name),
@@ -238,11 +211,13 @@ fn check_names(def: &CreateTable, pos: Pos) -> Result<()> {
     Ok(())
 }
 
-/// Names of the primary key's columns.
-fn primary_key(def: &CreateTable) -> Result<Vec<&str>> {
-    let Some((pos, columns)) = &def.primary_key else {
-        return Ok(Vec::new());
-    };
+/// The names in a clause that takes only physical columns.
+fn physical_names<'a>(
+    def: &CreateTable,
+    clause: &str,
+    columns: &'a [Ident],
+    pos: Pos,
+) -> Result<Vec<&'a str>> {
     for column in columns {
         let physical = def
             .columns
@@ -251,11 +226,16 @@ fn primary_key(def: &CreateTable) -> Result<Vec<&str>> {
         if !physical {
             return Err(PlanError::new(
                 pos.ident(column),
-                format!("PRIMARY KEY: the table has no physical column '{}'", column.value),
+                format!("{clause}: the table has no physical column '{}'", column.value),
             ));
         }
     }
-    Ok(columns.iter().map(|c| c.value.as_str()).collect())
+    let mut seen = HashSet::new();
+    Ok(columns
+        .iter()
+        .map(|c| c.value.as_str())
+        .filter(|name| seen.insert(*name))
+        .collect())
 }
 
 fn scope_schema(table: &str, schema: &Schema) -> Result<DFSchema> {
@@ -280,7 +260,7 @@ fn columns(
     let mut exprs = Vec::with_capacity(def.columns.len());
     for column in &def.columns {
         match &column.kind {
-            ColumnKind::Physical(_) => {
+            ColumnKind::Physical(_) | ColumnKind::Metadata { .. } => {
                 let index = places.get(column.name.value.as_str());
                 let index = index.ok_or_else(|| PlanError::new(pos, "a physical column is missing"))?;
                 fields.push(physical.field(*index).clone());
@@ -288,13 +268,13 @@ fn columns(
                     &column.name.value,
                 )));
             }
-            ColumnKind::Computed(expr) => {
+            ColumnKind::Computed { expression, .. } => {
                 let scope = Scope {
                     columns: &over,
                     place: Place::Table,
                     pos: pos.ident(&column.name),
                 };
-                let bound = scope.bind(expr)?;
+                let bound = scope.bind(expression)?;
                 if matches!(bound.ty, DataType::Null | DataType::Interval(_)) {
                     return Err(PlanError::new(
                         bound.pos,

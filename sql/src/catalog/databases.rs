@@ -1,0 +1,237 @@
+//! Catalogs and their databases, and what a qualified name means. All of them live in memory.
+
+use crate::error::{PlanError, Pos, Result, hint};
+use crate::parse::ddl::TableOption;
+use crate::parse::name::Name;
+use std::collections::{BTreeMap, BTreeSet};
+
+const DEFAULT_CATALOG: &str = "default_catalog";
+const DEFAULT_DATABASE: &str = "default_database";
+const IN_MEMORY: &str = "generic_in_memory";
+
+/// A database's full name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Database {
+    pub catalog: String,
+    pub name: String,
+}
+
+/// The full name of a table or view.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FullName {
+    pub database: Database,
+    pub name: String,
+}
+
+impl FullName {
+    /// The name without Flink's defaults. It is part of operators' uids.
+    pub(crate) fn short(&self) -> String {
+        match (self.database.catalog.as_str(), self.database.name.as_str()) {
+            (DEFAULT_CATALOG, DEFAULT_DATABASE) => self.name.clone(),
+            (DEFAULT_CATALOG, database) => format!("{database}.{}", self.name),
+            (catalog, database) => format!("{catalog}.{database}.{}", self.name),
+        }
+    }
+}
+
+/// The databases of one catalog.
+#[derive(Debug)]
+struct Members {
+    default: String,
+    all: BTreeSet<String>,
+}
+
+impl Members {
+    fn new(default: &str) -> Self {
+        Members {
+            default: default.to_owned(),
+            all: BTreeSet::from([default.to_owned()]),
+        }
+    }
+}
+
+/// All databases by their catalogs.
+#[derive(Debug)]
+pub(crate) struct Databases {
+    catalogs: BTreeMap<String, Members>,
+    pub current: Database,
+}
+
+impl Default for Databases {
+    fn default() -> Self {
+        Databases {
+            catalogs: BTreeMap::from([(DEFAULT_CATALOG.to_owned(), Members::new(DEFAULT_DATABASE))]),
+            current: Database {
+                catalog: DEFAULT_CATALOG.to_owned(),
+                name: DEFAULT_DATABASE.to_owned(),
+            },
+        }
+    }
+}
+
+impl Databases {
+    pub(crate) fn catalogs(&self) -> impl Iterator<Item = &str> + Clone {
+        self.catalogs.keys().map(String::as_str)
+    }
+
+    fn members(&self, catalog: &str, pos: Pos) -> Result<&Members> {
+        self.catalogs.get(catalog).ok_or_else(|| {
+            let hint = hint(catalog, "catalogs", self.catalogs());
+            PlanError::new(pos, format!("unknown catalog '{catalog}'{hint}"))
+        })
+    }
+
+    pub(crate) fn of_catalog(&self, catalog: &str, pos: Pos) -> Result<&BTreeSet<String>> {
+        Ok(&self.members(catalog, pos)?.all)
+    }
+
+    /// Refuses a database that is not there.
+    pub(crate) fn check(&self, database: &Database, pos: Pos) -> Result<()> {
+        let all = self.of_catalog(&database.catalog, pos)?;
+        if all.contains(&database.name) {
+            return Ok(());
+        }
+        let hint = hint(&database.name, "databases", all.iter().map(String::as_str));
+        Err(PlanError::new(
+            pos,
+            format!("unknown database '{}'{hint}", database.name),
+        ))
+    }
+
+    fn complete(&self, parts: &[String], whole: &Name) -> Result<Database> {
+        let (catalog, name) = match parts {
+            [] => (&self.current.catalog, &self.current.name),
+            [name] => (&self.current.catalog, name),
+            [catalog, name] => (catalog, name),
+            _ => {
+                let text =
+                    format!("the name '{whole}' has too many parts: a full name is catalog.database.table");
+                return Err(PlanError::new(whole.pos, text));
+            }
+        };
+        Ok(Database {
+            catalog: catalog.clone(),
+            name: name.clone(),
+        })
+    }
+
+    /// What the name of a table or view means, whether it is there or not.
+    pub(crate) fn full_name(&self, name: &Name) -> Result<FullName> {
+        Ok(FullName {
+            database: self.complete(&name.qualifiers, name)?,
+            name: name.last.value.clone(),
+        })
+    }
+
+    /// What the name of a database means, whether it is there or not.
+    fn database(&self, name: &Name) -> Result<Database> {
+        let mut parts = name.qualifiers.clone();
+        parts.push(name.last.value.clone());
+        self.complete(&parts, name)
+    }
+
+    /// The database of a name.
+    pub(crate) fn existing(&self, name: &Name) -> Result<Database> {
+        let database = self.database(name)?;
+        self.check(&database, name.pos)?;
+        Ok(database)
+    }
+
+    pub(crate) fn create(&mut self, name: &Name, if_not_exists: bool) -> Result<()> {
+        let database = self.database(name)?;
+        self.members(&database.catalog, name.pos)?;
+        let members = self.catalogs.get_mut(&database.catalog);
+        if members.is_some_and(|members| members.all.insert(database.name)) || if_not_exists {
+            return Ok(());
+        }
+        Err(PlanError::new(
+            name.pos,
+            format!("the database '{name}' exists already"),
+        ))
+    }
+
+    pub(super) fn remove(&mut self, database: &Database, pos: Pos) -> Result<()> {
+        if *database == self.current {
+            return Err(PlanError::new(
+                pos,
+                format!(
+                    "the database '{}' is in use: USE another one first",
+                    database.name
+                ),
+            ));
+        }
+        if let Some(members) = self.catalogs.get_mut(&database.catalog) {
+            members.all.remove(&database.name);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn create_catalog(
+        &mut self,
+        name: &str,
+        if_not_exists: bool,
+        options: &[TableOption],
+        pos: Pos,
+    ) -> Result<()> {
+        let option = |key: &str| options.iter().rfind(|option| option.key == key);
+        let kind = option("type").ok_or_else(|| {
+            PlanError::new(
+                pos,
+                format!("the catalog '{name}' needs WITH ('type' = '{IN_MEMORY}')"),
+            )
+        })?;
+        if kind.value != IN_MEMORY {
+            return Err(PlanError::unsupported(
+                kind.pos,
+                &format!("a catalog of the type '{}'", kind.value),
+                &format!("write '{IN_MEMORY}', and declare its tables with CREATE TABLE"),
+            ));
+        }
+        let known = ["type", "default-database", "property-version"];
+        if let Some(other) = options
+            .iter()
+            .find(|option| !known.contains(&option.key.as_str()))
+        {
+            let hint = hint(&other.key, "options", known.into_iter());
+            return Err(PlanError::new(
+                other.pos,
+                format!("a catalog has no option '{}'{hint}", other.key),
+            ));
+        }
+        if self.catalogs.contains_key(name) && !if_not_exists {
+            return Err(PlanError::new(
+                pos,
+                format!("the catalog '{name}' exists already"),
+            ));
+        }
+        let default = option("default-database").map_or("default", |option| &option.value);
+        self.catalogs
+            .entry(name.to_owned())
+            .or_insert_with(|| Members::new(default));
+        Ok(())
+    }
+
+    pub(super) fn remove_catalog(&mut self, name: &str, if_exists: bool, pos: Pos) -> Result<()> {
+        if name == self.current.catalog {
+            return Err(PlanError::new(
+                pos,
+                format!("the catalog '{name}' is in use: USE CATALOG another one first"),
+            ));
+        }
+        if !if_exists {
+            self.members(name, pos)?;
+        }
+        self.catalogs.remove(name);
+        Ok(())
+    }
+
+    pub(crate) fn use_catalog(&mut self, name: &str, pos: Pos) -> Result<()> {
+        if name != self.current.catalog {
+            self.current = Database {
+                catalog: name.to_owned(),
+                name: self.members(name, pos)?.default.clone(),
+            };
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,307 @@
+//! The script's tables and views by their names. Knows nothing of connectors beyond the options' text.
+
+mod databases;
+mod like;
+mod table;
+
+pub(crate) use databases::{Database, FullName};
+pub(crate) use table::Table;
+
+use crate::error::{self, PlanError, Pos, Result, did_you_mean};
+use crate::nodes::{self, ScanSource};
+use crate::parse::ddl::CreateTable;
+use crate::parse::hints::Hints;
+use crate::parse::name::Name;
+use crate::parse::statement::{Alteration, CreateView};
+use databases::Databases;
+use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_expr::LogicalPlan;
+use holdfast_common::limits::SQL_PARTS_MAX;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// What a name stands for.
+#[derive(Debug, Clone)]
+pub(crate) enum Relation {
+    Table {
+        table: Arc<Table>,
+        definition: Arc<CreateTable>,
+    },
+    View {
+        plan: Arc<LogicalPlan>,
+        query_text: String,
+    },
+}
+
+/// Under what a relation is kept. A temporary one hides a permanent one of the same name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Key {
+    pub name: FullName,
+    pub temporary: bool,
+}
+
+/// Tables and views by name.
+#[derive(Debug, Default)]
+pub(crate) struct Catalog {
+    pub databases: Databases,
+    /// The hints of the statement that is being bound.
+    pub hints: Hints,
+    relations: BTreeMap<Key, Relation>,
+    /// Columns and options that LIKE has copied: few words can make many.
+    copied: usize,
+    /// Tables to which a hint or LIKE has added options, by [`Table::declared`].
+    completed: RefCell<BTreeSet<Pos>>,
+}
+
+impl Catalog {
+    /// The relation of a name; of two, the one that is `temporary` or not.
+    fn find(&self, name: &Name, temporary: bool) -> Result<Option<(&Key, &Relation)>> {
+        let name = self.databases.full_name(name)?;
+        let get = |temporary| {
+            self.relations.get_key_value(&Key {
+                name: name.clone(),
+                temporary,
+            })
+        };
+        Ok(get(temporary).or_else(|| get(!temporary)))
+    }
+
+    /// The table or view of a name.
+    pub(crate) fn relation(&self, name: &Name) -> Result<(&Key, &Relation)> {
+        if let Some(found) = self.find(name, true)? {
+            return Ok(found);
+        }
+        let wanted = self.databases.full_name(name)?;
+        self.databases.check(&wanted.database, name.pos)?;
+        let hint = match self.relations.keys().find(|key| key.name.name == wanted.name) {
+            Some(key) => {
+                let Database { catalog, name } = &key.name.database;
+                format!("; did you mean '{catalog}.{name}.{}'?", wanted.name)
+            }
+            None => did_you_mean(&wanted.name, self.within(&wanted.database).map(|(name, _)| name)),
+        };
+        Err(PlanError::new(name.pos, format!("unknown table '{name}'{hint}")))
+    }
+
+    /// The relations of a database, in the order of their names.
+    pub(crate) fn within<'a>(
+        &'a self,
+        database: &'a Database,
+    ) -> impl Iterator<Item = (&'a str, &'a Relation)> {
+        let within = self
+            .relations
+            .iter()
+            .filter(move |(key, _)| key.name.database == *database);
+        within.map(|(key, relation)| (key.name.name.as_str(), relation))
+    }
+
+    /// All tables, with their bare names.
+    pub(crate) fn tables(&self) -> impl Iterator<Item = (&str, &Table)> {
+        self.relations
+            .iter()
+            .filter_map(|(key, relation)| match relation {
+                Relation::Table { table, .. } => Some((key.name.name.as_str(), table.as_ref())),
+                Relation::View { .. } => None,
+            })
+    }
+
+    /// A table as a query or an INSERT uses it: with the options of the hint behind its name.
+    pub(crate) fn used(&self, table: &Arc<Table>, name: &Name) -> Result<Arc<Table>> {
+        let table = match self.hints.take(&name.last) {
+            Some(options) => {
+                self.completed.borrow_mut().insert(table.declared);
+                Arc::new(table.hinted(options))
+            }
+            None => Arc::clone(table),
+        };
+        table.check_connector()?;
+        Ok(table)
+    }
+
+    /// Whether a table may be right although no connector takes its own options.
+    pub(crate) fn may_be_incomplete(&self, table: &Table) -> bool {
+        table.spec.connector.is_empty() || self.completed.borrow().contains(&table.declared)
+    }
+
+    fn table(&self, name: &Name, wanted_by: &str) -> Result<(&Arc<Table>, &CreateTable)> {
+        match self.relation(name)?.1 {
+            Relation::Table { table, definition } => Ok((table, definition)),
+            Relation::View { .. } => Err(PlanError::new(
+                name.pos,
+                format!("'{name}' is a view: {wanted_by} needs a table"),
+            )),
+        }
+    }
+
+    /// The target of an INSERT.
+    pub(crate) fn sink(&self, name: &Name) -> Result<Arc<Table>> {
+        let (table, _) = self.table(name, "INSERT INTO")?;
+        Ok(Arc::new(self.used(table, name)?.written()))
+    }
+
+    /// The key of a new relation; with IF NOT EXISTS, none if the name is taken.
+    fn free(&self, name: &Name, temporary: bool, if_not_exists: bool) -> Result<Option<Key>> {
+        let key = Key {
+            name: self.databases.full_name(name)?,
+            temporary,
+        };
+        // As in Flink, a temporary relation needs no database.
+        if !temporary {
+            self.databases.check(&key.name.database, name.pos)?;
+        }
+        match self.find(name, temporary)? {
+            Some(_) if if_not_exists => Ok(None),
+            Some((taken, _)) if *taken == key => Err(taken_already(name)),
+            _ => Ok(Some(key)),
+        }
+    }
+
+    /// Adds a view whose query is bound.
+    pub(crate) fn add_view(&mut self, view: CreateView, plan: LogicalPlan) -> Result<()> {
+        if let Some(key) = self.free(&view.name, view.temporary, view.if_not_exists)? {
+            let (plan, query_text) = (Arc::new(plan), view.query_text);
+            self.relations.insert(key, Relation::View { plan, query_text });
+        }
+        Ok(())
+    }
+
+    /// Binds and adds a table.
+    pub(crate) fn add_table(&mut self, mut definition: CreateTable, pos: Pos) -> Result<()> {
+        let Some(key) = self.free(&definition.name, definition.temporary, definition.if_not_exists)? else {
+            return Ok(());
+        };
+        if let Some(like) = &definition.like {
+            let (table, base) = self.table(&like.base, "LIKE")?;
+            self.completed.borrow_mut().insert(table.declared);
+            definition = like::merge(base, &definition, like)?;
+            self.count_copy(&definition, pos)?;
+        }
+        let table = Arc::new(table::bind(&definition, key.name.short(), pos)?);
+        let definition = Arc::new(definition);
+        self.relations.insert(key, Relation::Table { table, definition });
+        Ok(())
+    }
+
+    fn count_copy(&mut self, definition: &CreateTable, pos: Pos) -> Result<()> {
+        self.copied += definition.parts();
+        if self.copied > SQL_PARTS_MAX {
+            let text = format!(
+                "LIKE and ALTER copy more than {SQL_PARTS_MAX} columns, operators and options: split the script"
+            );
+            return Err(PlanError::new(pos, text));
+        }
+        Ok(())
+    }
+
+    /// Forgets a table or view. What has been planned over it stays.
+    pub(crate) fn drop(&mut self, name: &Name, temporary: bool, if_exists: bool) -> Result<()> {
+        let key = self.find(name, temporary)?.map(|(key, _)| key.clone());
+        if key.and_then(|key| self.relations.remove(&key)).is_some() || if_exists {
+            return Ok(());
+        }
+        Err(PlanError::new(
+            name.pos,
+            format!(
+                "there is no table or view '{name}' to drop: a script begins with none; write IF EXISTS before the name"
+            ),
+        ))
+    }
+
+    pub(crate) fn alter(&mut self, name: &Name, if_exists: bool, change: &Alteration) -> Result<()> {
+        if if_exists && self.find(name, true)?.is_none() {
+            return Ok(());
+        }
+        match change {
+            Alteration::Rename(to) => self.rename(name, to),
+            Alteration::Set(options) => self.redefine(name, |table| table.set_options(options)),
+            Alteration::Reset(keys) => {
+                self.redefine(name, |table| table.options.retain(|o| !keys.contains(&o.key)))
+            }
+        }
+    }
+
+    fn rename(&mut self, name: &Name, to: &Name) -> Result<()> {
+        let (old, relation) = self.relation(name)?;
+        let (old, mut relation) = (old.clone(), relation.clone());
+        let mut new = old.clone();
+        new.name.name.clone_from(&to.last.value);
+        if !to.qualifiers.is_empty() && self.databases.full_name(to)? != new.name {
+            return Err(PlanError::new(
+                to.pos,
+                format!("'{name}' stays in its database: write the new name alone"),
+            ));
+        }
+        if self.relations.contains_key(&new) {
+            return Err(taken_already(to));
+        }
+        if let Relation::Table { table, definition } = &mut relation {
+            self.count_copy(definition, name.pos)?;
+            let table = Arc::make_mut(table);
+            (table.name, table.spec.name) = (new.name.short(), new.name.short());
+        }
+        self.relations.remove(&old);
+        self.relations.insert(new, relation);
+        Ok(())
+    }
+
+    /// Changes a table's options, also for the views that read it.
+    fn redefine(&mut self, name: &Name, change: impl FnOnce(&mut CreateTable)) -> Result<()> {
+        let key = self.relation(name)?.0.clone();
+        let (old, definition) = self.table(name, "ALTER TABLE")?;
+        let (declared, mut definition) = (old.declared, definition.clone());
+        change(&mut definition);
+        self.count_copy(&definition, name.pos)?;
+        let table = Arc::new(table::bind(&definition, key.name.short(), declared)?);
+        for relation in self.relations.values_mut() {
+            if let Relation::View { plan, .. } = relation {
+                *plan = Arc::new(reading(plan, &table, name.pos)?);
+            }
+        }
+        let definition = Arc::new(definition);
+        self.relations.insert(key, Relation::Table { table, definition });
+        Ok(())
+    }
+
+    pub(crate) fn drop_database(&mut self, name: &Name, if_exists: bool, cascade: bool) -> Result<()> {
+        let database = match self.databases.existing(name) {
+            Err(_) if if_exists => return Ok(()),
+            found => found?,
+        };
+        let belongs = |key: &Key| key.name.database == database && !key.temporary;
+        if !cascade && self.relations.keys().any(belongs) {
+            return Err(PlanError::new(
+                name.pos,
+                format!("the database '{name}' is not empty: write CASCADE to drop its tables, too"),
+            ));
+        }
+        self.databases.remove(&database, name.pos)?;
+        self.relations.retain(|key, _| !belongs(key));
+        Ok(())
+    }
+
+    pub(crate) fn drop_catalog(&mut self, name: &str, if_exists: bool, pos: Pos) -> Result<()> {
+        self.databases.remove_catalog(name, if_exists, pos)?;
+        self.relations
+            .retain(|key, _| key.temporary || key.name.database.catalog != name);
+        Ok(())
+    }
+}
+
+fn taken_already(name: &Name) -> PlanError {
+    PlanError::new(name.pos, format!("a table or view '{name}' exists already"))
+}
+
+/// A view's plan that reads `table` where it read the table's earlier definition.
+fn reading(plan: &LogicalPlan, table: &Table, pos: Pos) -> Result<LogicalPlan> {
+    let replaced = plan.clone().transform(|mut node| {
+        if let LogicalPlan::TableScan(scan) = &mut node
+            && let Some(old) = nodes::scanned(&scan.source).filter(|old| old.declared == table.declared)
+        {
+            scan.source = Arc::new(ScanSource(Arc::new(table.hinted(&old.hint))));
+            return Ok(Transformed::yes(node));
+        }
+        Ok(Transformed::no(node))
+    });
+    replaced.map(|plan| plan.data).map_err(error::at(pos))
+}

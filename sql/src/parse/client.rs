@@ -1,0 +1,293 @@
+//! The grammar of the statements around jobs: settings, catalogs, databases, views, DROP, ALTER and SHOW.
+
+use super::ddl;
+use super::script::ScriptParser;
+use super::statement::{Alteration, CreateView, Definition, Listing, Pattern, Show, StatementKind};
+use crate::error::{PlanError, Pos, Result};
+use sqlparser::tokenizer::Token;
+
+fn define(definition: Definition) -> StatementKind {
+    StatementKind::Define(Box::new(definition))
+}
+
+fn show(show: Show) -> StatementKind {
+    StatementKind::Show(Box::new(show))
+}
+
+fn unquote(text: &str) -> String {
+    let text = text.trim();
+    let inside = text.strip_prefix('\'').and_then(|t| t.strip_suffix('\''));
+    inside.unwrap_or(text).to_owned()
+}
+
+impl ScriptParser<'_> {
+    /// The rest of the statement that begins with `word` at `pos`.
+    pub(super) fn client_statement(&mut self, word: &str, pos: Pos) -> Result<StatementKind> {
+        Ok(match word {
+            "SET" if self.at_end() => show(Show::Settings),
+            "SET" => define(self.set()?),
+            "RESET" if self.at_end() => define(Definition::Reset(None)),
+            "RESET" => {
+                let key_pos = self.pos();
+                define(Definition::Reset(Some((unquote(self.rest()), key_pos))))
+            }
+            "CREATE" => self.create(pos)?,
+            "DROP" => self.drop(pos)?,
+            "ALTER" => define(self.alter(pos)?),
+            "USE" if self.take_words(&["CATALOG"]) => define(Definition::UseCatalog(self.ident()?)),
+            "USE" if self.take_words(&["MODULES"]) => {
+                return Err(PlanError::unsupported(pos, "USE MODULES", ""));
+            }
+            "USE" => define(Definition::UseDatabase(self.name()?)),
+            "SHOW" if self.take_words(&["JOBS"]) => StatementKind::ShowJobs,
+            "SHOW" => show(self.show(pos)?),
+            "DESCRIBE" | "DESC" => {
+                self.take_words(&["EXTENDED"]);
+                show(Show::List(Listing::Columns(self.name()?), None))
+            }
+            "STOP" => self.stop()?,
+            "ADD" | "REMOVE" => {
+                self.expect_words(&["JAR"])?;
+                self.string("the jar's path in single quotes")?;
+                StatementKind::NoEffect(if word == "ADD" { "ADD JAR" } else { "REMOVE JAR" })
+            }
+            "HELP" => StatementKind::Help,
+            "CLEAR" => StatementKind::Clear,
+            "QUIT" | "EXIT" => StatementKind::Quit,
+            "LOAD" | "UNLOAD" | "UPDATE" | "DELETE" | "ANALYZE" | "CALL" | "TRUNCATE" | "COMPILE"
+            | "REPLACE" => {
+                return Err(PlanError::unsupported(pos, &format!("the statement {word}"), ""));
+            }
+            _ => {
+                return Err(PlanError::new(
+                    pos,
+                    format!(
+                        "syntax error: expected a statement (SET, CREATE, INSERT INTO, SELECT, SHOW, ...), found {word}"
+                    ),
+                ));
+            }
+        })
+    }
+
+    /// Refuses the next word by its name, behind the words that were understood.
+    fn refusal(&self, pos: Pos, understood: &str, expected: &str) -> PlanError {
+        match self.peek_word(0) {
+            Some(word) => PlanError::unsupported(
+                pos,
+                &format!("{understood} {word}"),
+                &format!("{understood} takes {expected}"),
+            ),
+            None => self.unexpected(expected),
+        }
+    }
+
+    fn set(&mut self) -> Result<Definition> {
+        let key_pos = self.pos();
+        let (key, value) = if matches!(self.parser.peek_token_ref().token, Token::SingleQuotedString(_)) {
+            let key = self.string("a key")?;
+            self.expect(&Token::Eq)?;
+            (key, self.string("a value in single quotes")?)
+        } else {
+            // Without quotes the value is the text up to the semicolon, as in Flink's old client.
+            let (key, value) = self
+                .rest()
+                .split_once('=')
+                .ok_or_else(|| PlanError::new(key_pos, "syntax error: SET is written SET 'key' = 'value'"))?;
+            (unquote(key), unquote(value))
+        };
+        Ok(Definition::Set { key, key_pos, value })
+    }
+
+    fn create(&mut self, pos: Pos) -> Result<StatementKind> {
+        if self.take_words(&["OR", "REPLACE"]) {
+            return Err(PlanError::unsupported(
+                pos,
+                "CREATE OR REPLACE",
+                "write DROP ... IF EXISTS, then CREATE",
+            ));
+        }
+        let temporary = self.take_words(&["TEMPORARY"]);
+        if self.take_words(&["TABLE"]) {
+            let table = Box::new(ddl::create_table(self, temporary)?);
+            if table.like.is_none() && self.take_words(&["AS"]) {
+                return Ok(StatementKind::CreateTableAs(table, Box::new(self.query()?)));
+            }
+            return Ok(define(Definition::CreateTable(table)));
+        }
+        if self.take_words(&["VIEW"]) {
+            return Ok(define(Definition::CreateView(Box::new(
+                self.create_view(temporary)?,
+            ))));
+        }
+        if self.take_words(&["DATABASE"]) {
+            let (if_not_exists, name) = (self.if_not_exists(), self.name()?);
+            // A database in memory has no use for its comment and its options.
+            self.comment()?;
+            ddl::with_options(self)?;
+            return Ok(define(Definition::CreateDatabase { name, if_not_exists }));
+        }
+        if self.take_words(&["CATALOG"]) {
+            let (if_not_exists, name) = (self.if_not_exists(), self.ident()?);
+            self.comment()?;
+            let options = ddl::with_options(self)?;
+            return Ok(define(Definition::CreateCatalog {
+                name,
+                if_not_exists,
+                options,
+            }));
+        }
+        self.take_words(&["SYSTEM"]);
+        Err(self.refusal(pos, "CREATE", "TABLE, VIEW, DATABASE or CATALOG"))
+    }
+
+    pub(super) fn if_not_exists(&mut self) -> bool {
+        self.take_words(&["IF", "NOT", "EXISTS"])
+    }
+
+    fn if_exists(&mut self) -> bool {
+        self.take_words(&["IF", "EXISTS"])
+    }
+
+    fn table_or_view(&mut self) -> bool {
+        self.take_words(&["TABLE"]) || self.take_words(&["VIEW"])
+    }
+
+    fn create_view(&mut self, temporary: bool) -> Result<CreateView> {
+        let (if_not_exists, name) = (self.if_not_exists(), self.name()?);
+        let columns = self.column_list()?;
+        self.comment()?;
+        self.expect_words(&["AS"])?;
+        let start = self.pos();
+        let query = self.query()?;
+        let query_text = self.text_since(start).to_owned();
+        Ok(CreateView {
+            name,
+            temporary,
+            if_not_exists,
+            columns,
+            query,
+            query_text,
+        })
+    }
+
+    fn drop(&mut self, pos: Pos) -> Result<StatementKind> {
+        let temporary = self.take_words(&["TEMPORARY"]);
+        if self.table_or_view() {
+            let (if_exists, name) = (self.if_exists(), self.name()?);
+            return Ok(define(Definition::Drop {
+                name,
+                temporary,
+                if_exists,
+            }));
+        }
+        if self.take_words(&["DATABASE"]) {
+            let (if_exists, name) = (self.if_exists(), self.name()?);
+            let cascade = !self.take_words(&["RESTRICT"]) && self.take_words(&["CASCADE"]);
+            return Ok(define(Definition::DropDatabase {
+                name,
+                if_exists,
+                cascade,
+            }));
+        }
+        if self.take_words(&["CATALOG"]) {
+            let (if_exists, name) = (self.if_exists(), self.ident()?);
+            return Ok(define(Definition::DropCatalog { name, if_exists }));
+        }
+        self.take_words(&["SYSTEM"]);
+        if self.take_words(&["FUNCTION", "IF", "EXISTS"]) {
+            self.name()?;
+            return Ok(StatementKind::NoEffect("DROP FUNCTION"));
+        }
+        Err(self.refusal(pos, "DROP", "TABLE, VIEW, DATABASE or CATALOG"))
+    }
+
+    fn alter(&mut self, pos: Pos) -> Result<Definition> {
+        if !self.table_or_view() {
+            return Err(self.refusal(pos, "ALTER", "TABLE or VIEW"));
+        }
+        let (if_exists, name) = (self.if_exists(), self.name()?);
+        let change = if self.take_words(&["RENAME", "TO"]) {
+            Alteration::Rename(self.name()?)
+        } else if self.take_words(&["SET"]) {
+            Alteration::Set(ddl::options(self)?)
+        } else if self.take_words(&["RESET"]) {
+            Alteration::Reset(self.list(|script| script.string("an option's name in single quotes"))?)
+        } else {
+            return Err(self.refusal(self.pos(), "ALTER ...", "RENAME TO, SET or RESET"));
+        };
+        Ok(Definition::Alter {
+            name,
+            if_exists,
+            change,
+        })
+    }
+
+    fn show(&mut self, pos: Pos) -> Result<Show> {
+        let listing = if self.take_words(&["CURRENT", "CATALOG"]) {
+            return Ok(Show::CurrentCatalog);
+        } else if self.take_words(&["CURRENT", "DATABASE"]) {
+            return Ok(Show::CurrentDatabase);
+        } else if self.take_words(&["CREATE"]) {
+            if !self.table_or_view() {
+                return Err(self.refusal(pos, "SHOW CREATE", "TABLE or VIEW"));
+            }
+            return Ok(Show::Create(self.name()?));
+        } else if self.take_words(&["CATALOGS"]) {
+            Listing::Catalogs
+        } else if self.take_words(&["DATABASES"]) {
+            Listing::Databases(self.within(Self::ident)?)
+        } else if self.take_words(&["TABLES"]) {
+            Listing::Tables(self.within(Self::name)?)
+        } else if self.take_words(&["VIEWS"]) {
+            Listing::Views(self.within(Self::name)?)
+        } else if self.take_words(&["COLUMNS"]) {
+            Listing::Columns(self.within(Self::name)?.ok_or_else(|| self.unexpected("FROM"))?)
+        } else if self.take_words(&["FUNCTIONS"]) {
+            Listing::Functions
+        } else if self.take_words(&["USER", "FUNCTIONS"]) {
+            Listing::UserFunctions
+        } else if self.take_words(&["JARS"]) {
+            Listing::Jars
+        } else if self.take_words(&["MODULES"]) {
+            Listing::Modules
+        } else {
+            let known = "TABLES, VIEWS, COLUMNS, CREATE TABLE, DATABASES, CATALOGS, CURRENT DATABASE, FUNCTIONS or JOBS";
+            return Err(self.refusal(pos, "SHOW", known));
+        };
+        if self.at_end() {
+            return Ok(Show::List(listing, None));
+        }
+        let (negated, ignores_case) = (self.take_words(&["NOT"]), self.take_words(&["ILIKE"]));
+        if !ignores_case && !self.take_words(&["LIKE"]) {
+            return Err(self.unexpected("';' or LIKE"));
+        }
+        let text = self.string("a pattern in single quotes")?;
+        Ok(Show::List(
+            listing,
+            Some(Pattern {
+                text,
+                negated,
+                ignores_case,
+            }),
+        ))
+    }
+
+    /// `FROM name` or `IN name`, if it is there.
+    fn within<T>(&mut self, name: fn(&mut Self) -> Result<T>) -> Result<Option<T>> {
+        let is_there = self.take_words(&["FROM"]) || self.take_words(&["IN"]);
+        is_there.then(|| name(self)).transpose()
+    }
+
+    fn stop(&mut self) -> Result<StatementKind> {
+        self.expect_words(&["JOB"])?;
+        let id = self.string("the job's id in single quotes")?;
+        if self.peek_word(0).as_deref() == Some("WITH") {
+            return Err(PlanError::unsupported(
+                self.pos(),
+                "STOP JOB ... WITH SAVEPOINT or WITH DRAIN",
+                "without them the job is cancelled",
+            ));
+        }
+        Ok(StatementKind::StopJob(id))
+    }
+}

@@ -1,0 +1,108 @@
+//! Hints: `/*+ OPTIONS('key' = 'value'), … */`. The tokenizer takes them for comments, so they are kept beside the
+//! statement, by the place where the token before them ends.
+
+use super::ddl::TableOption;
+use super::dialect::FlinkDialect;
+use crate::error::{PlanError, Pos, Result};
+use sqlparser::ast::Ident;
+use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whitespace};
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+/// The hints of one statement.
+#[derive(Debug, Default)]
+pub(crate) struct Hints {
+    options: BTreeMap<Pos, Hint>,
+    /// Names of all other hints. They steer joins and state, and change no result here.
+    pub others: Vec<String>,
+}
+
+#[derive(Debug, Default)]
+struct Hint {
+    pos: Pos,
+    options: Vec<TableOption>,
+    taken: Cell<bool>,
+}
+
+impl Hints {
+    /// Finds the hints among a statement's tokens.
+    pub(super) fn among<'a>(tokens: impl Iterator<Item = &'a TokenWithSpan>) -> Result<Self> {
+        let (mut hints, mut behind) = (Hints::default(), Pos::default());
+        for token in tokens {
+            match &token.token {
+                Token::Whitespace(Whitespace::MultiLineComment(text)) if text.starts_with('+') => {
+                    let pos = token.span.start.into();
+                    hints.read(&text[1..], behind, pos).ok_or_else(|| {
+                        PlanError::new(
+                            pos,
+                            "syntax error: a hint is written /*+ OPTIONS('key' = 'value', ...) */",
+                        )
+                    })?;
+                }
+                Token::Whitespace(_) => {}
+                _ => behind = token.span.end.into(),
+            }
+        }
+        Ok(hints)
+    }
+
+    fn read(&mut self, text: &str, behind: Pos, pos: Pos) -> Option<()> {
+        let mut tokens = Tokenizer::new(&FlinkDialect::default(), text).tokenize().ok()?;
+        tokens.retain(|token| !matches!(token, Token::Whitespace(_)));
+        let mut rest = tokens.as_slice();
+        while let [Token::Word(name), after @ ..] = rest {
+            let (arguments, after) = match after {
+                [Token::LParen, inside @ ..] => {
+                    let close = inside.iter().position(|token| *token == Token::RParen)?;
+                    (&inside[..close], &inside[close + 1..])
+                }
+                _ => (&[][..], after),
+            };
+            rest = after.strip_prefix(&[Token::Comma]).unwrap_or(after);
+            match name.value.to_uppercase().as_str() {
+                "OPTIONS" => {
+                    let hint = self.options.entry(behind).or_default();
+                    hint.pos = pos;
+                    for pair in arguments.split(|token| *token == Token::Comma) {
+                        hint.options.push(option(pair, pos)?);
+                    }
+                }
+                // A misspelt OPTIONS must not pass for a hint without effect.
+                other if strsim::damerau_levenshtein(other, "OPTIONS") <= 2 => return None,
+                other => self.others.push(other.to_owned()),
+            }
+        }
+        rest.is_empty().then_some(())
+    }
+
+    /// The options that stand behind a table's name.
+    pub(crate) fn take(&self, name: &Ident) -> Option<&[TableOption]> {
+        let hint = self.options.get(&name.span.end.into())?;
+        hint.taken.set(true);
+        Some(&hint.options)
+    }
+
+    /// Refuses options that no table has taken.
+    pub(crate) fn check_taken(&self) -> Result<()> {
+        match self.options.values().find(|hint| !hint.taken.get()) {
+            Some(hint) => Err(PlanError::new(
+                hint.pos,
+                "the hint OPTIONS belongs directly behind the name of a table, before its alias; a view takes none",
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
+fn option(pair: &[Token], pos: Pos) -> Option<TableOption> {
+    let [key, Token::Eq, Token::SingleQuotedString(value)] = pair else {
+        return None;
+    };
+    let key = match key {
+        Token::SingleQuotedString(key) => key.clone(),
+        Token::Word(word) => word.value.clone(),
+        _ => return None,
+    };
+    let value = value.clone();
+    Some(TableOption { key, pos, value })
+}

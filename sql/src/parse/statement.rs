@@ -1,0 +1,147 @@
+//! Statements as they are written, before any name is looked up.
+
+use super::ddl::{CreateTable, TableOption};
+use super::hints::Hints;
+use super::name::Name;
+use crate::error::Pos;
+use sqlparser::ast::{Expr, Ident, Query};
+
+/// A statement with its place.
+#[derive(Debug)]
+pub(crate) struct Statement {
+    /// The first word's place; of an EXPLAIN, that of the statement which it explains.
+    pub pos: Pos,
+    /// The text from there, with a semicolon at its end.
+    pub text: String,
+    /// EXPLAIN stands before it.
+    pub explained: bool,
+    pub hints: Hints,
+    pub kind: StatementKind,
+}
+
+/// What a statement says.
+#[derive(Debug)]
+pub(crate) enum StatementKind {
+    Define(Box<Definition>),
+    /// One INSERT, or those of a statement set.
+    Inserts(Vec<Insert>),
+    /// `CREATE TABLE … AS query`
+    CreateTableAs(Box<CreateTable>, Box<Query>),
+    /// A query outside of an INSERT.
+    Query(Box<Query>),
+    Show(Box<Show>),
+    ShowJobs,
+    StopJob(String),
+    /// A statement that has nothing to do here, by its name.
+    NoEffect(&'static str),
+    Help,
+    Clear,
+    Quit,
+}
+
+/// A statement that changes what later ones mean.
+#[derive(Debug)]
+pub(crate) enum Definition {
+    Set {
+        key: String,
+        key_pos: Pos,
+        value: String,
+    },
+    /// Of one key, or of all.
+    Reset(Option<(String, Pos)>),
+    CreateTable(Box<CreateTable>),
+    CreateView(Box<CreateView>),
+    /// `DROP TABLE` or `DROP VIEW`
+    Drop {
+        name: Name,
+        temporary: bool,
+        if_exists: bool,
+    },
+    Alter {
+        name: Name,
+        if_exists: bool,
+        change: Alteration,
+    },
+    CreateDatabase {
+        name: Name,
+        if_not_exists: bool,
+    },
+    DropDatabase {
+        name: Name,
+        if_exists: bool,
+        cascade: bool,
+    },
+    UseDatabase(Name),
+    CreateCatalog {
+        name: Ident,
+        if_not_exists: bool,
+        options: Vec<TableOption>,
+    },
+    DropCatalog {
+        name: Ident,
+        if_exists: bool,
+    },
+    UseCatalog(Ident),
+}
+
+/// What ALTER changes.
+#[derive(Debug)]
+pub(crate) enum Alteration {
+    Rename(Name),
+    Set(Vec<TableOption>),
+    Reset(Vec<String>),
+}
+
+/// A question about definitions.
+#[derive(Debug)]
+pub(crate) enum Show {
+    List(Listing, Option<Pattern>),
+    CurrentCatalog,
+    CurrentDatabase,
+    Create(Name),
+    Settings,
+}
+
+/// What SHOW lists, and from where.
+#[derive(Debug)]
+pub(crate) enum Listing {
+    Catalogs,
+    Databases(Option<Ident>),
+    Tables(Option<Name>),
+    Views(Option<Name>),
+    Columns(Name),
+    Functions,
+    UserFunctions,
+    Jars,
+    Modules,
+}
+
+/// `[NOT] LIKE 'text'`, or ILIKE.
+#[derive(Debug)]
+pub(crate) struct Pattern {
+    pub text: String,
+    pub negated: bool,
+    pub ignores_case: bool,
+}
+
+/// A view's definition.
+#[derive(Debug)]
+pub(crate) struct CreateView {
+    pub name: Name,
+    pub temporary: bool,
+    pub if_not_exists: bool,
+    pub columns: Vec<Ident>,
+    pub query: Query,
+    pub query_text: String,
+}
+
+/// One `INSERT INTO`.
+#[derive(Debug)]
+pub(crate) struct Insert {
+    pub pos: Pos,
+    pub table: Name,
+    /// `PARTITION (column = constant, …)`
+    pub partition: Vec<(Ident, Expr)>,
+    pub columns: Vec<Ident>,
+    pub query: Query,
+}

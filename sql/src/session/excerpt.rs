@@ -1,0 +1,61 @@
+//! Some statements of a script, each at its own line and column, with blanks where the others stood.
+
+use crate::error::Pos;
+
+#[derive(Debug, Clone)]
+pub(super) struct Excerpt {
+    text: String,
+    /// The place of the next character.
+    end: Pos,
+}
+
+impl Default for Excerpt {
+    fn default() -> Self {
+        Excerpt {
+            text: String::new(),
+            end: Pos { line: 1, column: 1 },
+        }
+    }
+}
+
+impl Excerpt {
+    pub(super) fn text(&self) -> &str {
+        &self.text
+    }
+
+    pub(super) fn line(&self) -> u32 {
+        self.end.line
+    }
+
+    fn push(&mut self, c: char) {
+        self.text.push(c);
+        self.end.column += 1;
+        if c == '\n' {
+            self.end = Pos {
+                line: self.end.line + 1,
+                column: 1,
+            };
+        }
+    }
+
+    /// Adds a statement at `pos`, or at the end if that lies behind it.
+    pub(super) fn add(&mut self, pos: Pos, statement: &str) {
+        while self.end < pos {
+            self.push(if self.end.line < pos.line { '\n' } else { ' ' });
+        }
+        statement.chars().for_each(|c| self.push(c));
+    }
+
+    /// The text with one statement more.
+    pub(super) fn with(&self, pos: Pos, statement: &str) -> String {
+        let mut longer = self.clone();
+        longer.add(pos, statement);
+        longer.text
+    }
+
+    pub(super) fn end_line(&mut self) {
+        if self.end.column > 1 {
+            self.push('\n');
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! The statements that make a job: INSERTs, a query for the client, and `CREATE TABLE … AS`.
+
+use super::JobKind;
+use crate::bind::insert::{self, BoundInsert};
+use crate::bind::query::Binder;
+use crate::bind::{Typed, operator, size};
+use crate::catalog::{Catalog, Table};
+use crate::error::{self, PlanError, Pos, Result};
+use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable};
+use crate::parse::statement::Insert;
+use crate::settings::{Settings, refused};
+use crate::types::SqlType;
+use crate::{lower, nodes};
+use arrow::datatypes::{DataType, Field, Fields, Schema};
+use datafusion_expr::{Expr, LogicalPlan};
+use holdfast_common::config::{Configuration, options};
+use holdfast_dataflow::connector::{COLLECT, ConnectorRegistry};
+use holdfast_dataflow::graph::{JobGraph, OperatorSpec, TableSpec};
+use sqlparser::ast::{Ident, LimitClause, Query};
+use std::sync::Arc;
+
+/// A job with its names and types resolved.
+pub(super) struct BoundJob {
+    inserts: Vec<BoundInsert>,
+    pub settings: Settings,
+    pub kind: JobKind,
+}
+
+impl BoundJob {
+    pub(super) fn of_inserts(catalog: &Catalog, settings: &Settings, inserts: &[Insert]) -> Result<Self> {
+        let (mut all, mut parts) = (Vec::new(), 0_usize);
+        for insert in inserts {
+            let bound = insert::bind(catalog, insert, settings.drops_nulls())?;
+            parts = parts.saturating_add(size::check_query(&bound.plan, bound.pos)?);
+            size::check_parts(parts, bound.pos)?;
+            all.push(bound);
+        }
+        Ok(BoundJob {
+            inserts: all,
+            settings: settings.clone(),
+            kind: JobKind::Insert {
+                waits: settings.waits(),
+            },
+        })
+    }
+
+    pub(super) fn of_query(
+        catalog: &Catalog,
+        settings: &Settings,
+        mut query: Query,
+        pos: Pos,
+    ) -> Result<Self> {
+        let limit = take_limit(&mut query, pos)?;
+        let plan = in_local_time(Binder::new(catalog).query(&query, pos)?, pos)?;
+        let fields = plan.schema().fields().iter();
+        let fields: Fields = fields
+            .map(|f| Field::new(f.name(), f.data_type().clone(), true))
+            .collect();
+        let spec = TableSpec {
+            name: COLLECT.to_owned(),
+            connector: COLLECT.to_owned(),
+            schema: Arc::new(Schema::new(fields)),
+            ..TableSpec::default()
+        };
+        let table = Arc::new(Table::plain(spec, pos));
+        let column_width = settings.column_width();
+        Ok(BoundJob {
+            inserts: vec![BoundInsert { table, plan, pos }],
+            settings: settings.clone(),
+            kind: JobKind::Query { limit, column_width },
+        })
+    }
+
+    pub(super) fn lower(self, base: &Configuration, registry: &dyn ConnectorRegistry) -> Result<JobGraph> {
+        let mut config = self.settings.over(base)?;
+        if matches!(self.kind, JobKind::Query { .. }) {
+            query_defaults(&mut config)?;
+        }
+        let pos = self.inserts.first().map(|insert| insert.pos).unwrap_or_default();
+        let mut graph = lower::lower(self.inserts, &config, registry)?;
+        apply_runtime_mode(
+            &mut graph,
+            &config.get(&options::RUNTIME_MODE).map_err(refused)?,
+            pos,
+        )?;
+        Ok(graph)
+    }
+}
+
+/// Makes every TIMESTAMP_LTZ a TIMESTAMP: a client shows it in the session's time zone, which the sink does not know.
+fn in_local_time(plan: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
+    let mut outputs = Vec::new();
+    for (relation, field) in plan.schema().iter() {
+        let mut value = Typed::new(Expr::from((relation, field)), field.data_type().clone(), pos);
+        if let DataType::Timestamp(unit, Some(_)) = field.data_type() {
+            value = operator::coerce(value, &DataType::Timestamp(*unit, None))?;
+        }
+        outputs.push(value.expr.alias(field.name()));
+    }
+    nodes::projection(outputs, plan).map_err(error::at(pos))
+}
+
+/// Flink's name of a query. As there, a failure ends a query unless somebody has asked for checkpoints or restarts.
+fn query_defaults(config: &mut Configuration) -> Result<()> {
+    let (name, restarts) = (options::JOB_NAME.info.key, options::RESTART_TYPE.info.key);
+    if !config.is_set(name) {
+        config.set(name, COLLECT).map_err(refused)?;
+    }
+    if !config.is_set(restarts) && !config.is_set(options::CHECKPOINT_INTERVAL.info.key) {
+        config.set(restarts, "none").map_err(refused)?;
+    }
+    Ok(())
+}
+
+/// A batch job has no watermarks: its windows close at the end of the input, so no row is late.
+fn apply_runtime_mode(graph: &mut JobGraph, mode: &str, pos: Pos) -> Result<()> {
+    if mode.eq_ignore_ascii_case("STREAMING") {
+        return Ok(());
+    }
+    let operators = graph.vertices.iter_mut().flat_map(|vertex| &mut vertex.chain);
+    let sources = operators.filter_map(|operator| match &mut operator.spec {
+        OperatorSpec::Source(source) => Some(source),
+        _ => None,
+    });
+    let sources: Vec<_> = sources.collect();
+    match sources.iter().find(|source| !source.bounded) {
+        None => sources.into_iter().for_each(|source| source.watermark = None),
+        Some(endless) if mode.eq_ignore_ascii_case("BATCH") => {
+            return Err(PlanError::new(
+                pos,
+                format!(
+                    "the table '{}' has no end, and 'execution.runtime-mode' is BATCH: give the table an end, or set STREAMING",
+                    endless.table.name
+                ),
+            ));
+        }
+        Some(_) => {}
+    }
+    Ok(())
+}
+
+/// Takes `LIMIT n` or `FETCH FIRST n ROWS ONLY` off a query. Other forms stay, and binding refuses them.
+fn take_limit(query: &mut Query, pos: Pos) -> Result<Option<u64>> {
+    let count = match (&query.limit_clause, &query.fetch) {
+        (
+            Some(LimitClause::LimitOffset {
+                limit: Some(count),
+                offset: None,
+                limit_by,
+            }),
+            None,
+        ) if limit_by.is_empty() => Some(count),
+        (None, Some(fetch)) if !fetch.percent && !fetch.with_ties => fetch.quantity.as_ref(),
+        _ => return Ok(None),
+    };
+    let rows = count.map_or(Ok(1), |count| {
+        let rows = count.to_string().parse();
+        rows.map_err(|_| {
+            PlanError::new(
+                pos.at(count),
+                format!("LIMIT takes a number of rows, not {count}"),
+            )
+        })
+    })?;
+    (query.limit_clause, query.fetch) = (None, None);
+    Ok(Some(rows))
+}
+
+/// Gives the table of `CREATE TABLE … AS` the query's columns, and makes the INSERT that fills it. As in Flink, declared
+/// columns come first, unless the query has one of the same name.
+pub(super) fn complete_table(
+    catalog: &Catalog,
+    table: &mut CreateTable,
+    query: Query,
+    pos: Pos,
+) -> Result<Insert> {
+    let plan = Binder::new(catalog).query(&query, pos)?;
+    let mut selected = Vec::new();
+    for field in plan.schema().fields() {
+        let declared = table
+            .columns
+            .iter()
+            .position(|column| column.name.value == *field.name());
+        selected.push(match declared {
+            Some(place) => table.columns.remove(place),
+            None if *field.data_type() == DataType::Null => {
+                return Err(PlanError::new(
+                    pos,
+                    format!(
+                        "the column '{}' has no type: write CAST(NULL AS ...)",
+                        field.name()
+                    ),
+                ));
+            }
+            None => ColumnDef {
+                name: Ident::new(field.name()),
+                kind: ColumnKind::Physical(SqlType {
+                    data: field.data_type().clone(),
+                    nullable: true,
+                    length: None,
+                }),
+                comment: None,
+            },
+        });
+    }
+    let columns = selected.iter().map(|column| column.name.clone()).collect();
+    table.columns.extend(selected);
+    Ok(Insert {
+        pos,
+        table: table.name.clone(),
+        partition: Vec::new(),
+        columns,
+        query,
+    })
+}

@@ -1,0 +1,138 @@
+//! A client's session: turns statements into the steps that they ask for, and runs nothing.
+//!
+//! Every job becomes a script of its own: the definitions before it, then its statement. That script is what the log holds
+//! and what [`crate::plan`] takes. Its statements keep their lines and columns, so an error in it has its place in the
+//! user's text. A session's only state is the text of its definitions, which it reads again before new statements.
+
+mod excerpt;
+mod job;
+pub(crate) mod script;
+mod show;
+
+use crate::error::{PlanError, Pos};
+use excerpt::Excerpt;
+use holdfast_dataflow::connector::ConnectorRegistry;
+use std::collections::BTreeSet;
+
+/// The definitions and settings that statements have made so far.
+#[derive(Debug, Clone, Default)]
+pub struct Session {
+    definitions: Excerpt,
+    names: BTreeSet<String>,
+}
+
+/// What a text asks for.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Agenda {
+    /// In the order of the text.
+    pub steps: Vec<Step>,
+    /// Keys, hints and statements that are taken and change nothing.
+    pub without_effect: BTreeSet<String>,
+}
+
+/// One thing for a client to do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// Submit a job.
+    Run(JobScript),
+    /// Show the plan of this script of one job.
+    Explain(String),
+    /// Show a table.
+    Rows {
+        /// Its header.
+        columns: Vec<&'static str>,
+        /// Its cells, secrets hidden.
+        rows: Vec<Vec<String>>,
+    },
+    /// Show a text, whose secrets are hidden.
+    Text(String),
+    /// `SHOW JOBS`
+    ShowJobs,
+    /// `STOP JOB 'id'`
+    StopJob(String),
+    /// `HELP`
+    Help,
+    /// `CLEAR`
+    Clear,
+    /// `QUIT` or `EXIT`; no step follows.
+    Quit,
+}
+
+/// One job as a script of its own.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JobScript {
+    /// The script.
+    pub sql: String,
+    /// Where the job's statement begins.
+    pub pos: Pos,
+    /// What the client does after submitting it.
+    pub kind: JobKind,
+}
+
+/// Where a job's rows go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JobKind {
+    /// Into tables.
+    Insert {
+        /// The next step waits for the job's end: `table.dml-sync`.
+        waits: bool,
+    },
+    /// To the client.
+    Query {
+        /// The client cancels the job after so many rows.
+        limit: Option<u64>,
+        /// Characters that the client shows of a text.
+        column_width: u16,
+    },
+}
+
+impl Agenda {
+    /// The jobs among the steps.
+    pub fn jobs(&self) -> impl Iterator<Item = &JobScript> {
+        self.steps.iter().filter_map(|step| match step {
+            Step::Run(job) => Some(job),
+            _ => None,
+        })
+    }
+
+    /// Refuses a text without a job.
+    ///
+    /// # Errors
+    /// If it has none.
+    pub fn require_job(&self) -> Result<(), PlanError> {
+        self.jobs().next().map(drop).ok_or_else(script::no_job)
+    }
+}
+
+impl Session {
+    /// Takes all statements of a text, or none. Names and types are checked; [`crate::plan`] checks the rest of each job.
+    ///
+    /// # Errors
+    /// The first mistake. Its line counts from the session's beginning: see [`Self::next_line`].
+    pub fn read(&mut self, text: &str, registry: &dyn ConnectorRegistry) -> Result<Agenda, PlanError> {
+        let sql = format!("{}{text}", self.definitions.text());
+        let first_line = self.next_line();
+        let (agenda, session) = crate::with_script(&sql, registry, |script| {
+            script.first_line = first_line;
+            script.read(&sql)?;
+            let mut definitions = std::mem::take(&mut script.definitions);
+            definitions.end_line();
+            let names = show::names(&script.catalog);
+            Ok((script.agenda(&sql), Session { definitions, names }))
+        })?;
+        *self = session;
+        Ok(agenda)
+    }
+
+    /// The number that the first line of the next text has in errors. Lower ones belong to earlier texts.
+    #[must_use]
+    pub fn next_line(&self) -> u32 {
+        self.definitions.line()
+    }
+
+    /// Names of catalogs, databases, tables, views, columns and functions, for completion.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        let functions = show::functions().into_iter();
+        self.names.iter().map(String::as_str).chain(functions)
+    }
+}

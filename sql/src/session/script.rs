@@ -1,0 +1,273 @@
+//! Goes through a script's statements in their order: keeps the definitions, binds the jobs and notes the steps.
+
+use super::excerpt::Excerpt;
+use super::job::{self, BoundJob};
+use super::{Agenda, JobScript, Step, show};
+use crate::bind::query::{Binder, rename};
+use crate::catalog::Catalog;
+use crate::error::{PlanError, Pos, Result};
+use crate::parse::script::parse;
+use crate::parse::statement::{Definition, Statement, StatementKind};
+use crate::settings::Settings;
+use crate::testing;
+use holdfast_common::config::Configuration;
+use holdfast_common::limits::{SCRIPT_JOBS_MAX, SCRIPT_STEPS_BYTES_MAX};
+use holdfast_dataflow::connector::ConnectorRegistry;
+use holdfast_dataflow::graph::JobGraph;
+use std::collections::HashSet;
+
+/// What the statements so far have made.
+#[derive(Default)]
+pub(crate) struct Script {
+    pub catalog: Catalog,
+    /// Statements before this line have been read before, and their notes told.
+    pub(super) first_line: u32,
+    pub(super) definitions: Excerpt,
+    settings: Settings,
+    agenda: Agenda,
+    steps_bytes: usize,
+    first_job: Option<BoundJob>,
+}
+
+pub(super) fn no_job() -> PlanError {
+    PlanError::new(
+        Pos::default(),
+        "the script has no INSERT INTO and no SELECT, so there is nothing to run",
+    )
+}
+
+impl Script {
+    /// Takes all statements of a text, up to the first that is wrong.
+    pub(crate) fn read(&mut self, sql: &str) -> Result<()> {
+        let (statements, end) = parse(sql);
+        statements.into_iter().try_for_each(|s| self.statement(s))?;
+        end
+    }
+
+    /// The graph of the script's only job.
+    pub(crate) fn finish(
+        &mut self,
+        base: &Configuration,
+        registry: &dyn ConnectorRegistry,
+    ) -> Result<JobGraph> {
+        if let Some(second) = self.agenda.jobs().nth(1) {
+            return Err(PlanError::new(
+                second.pos,
+                "a second job begins here, in a script that is planned as one job",
+            ));
+        }
+        let job = self.first_job.take().ok_or_else(no_job)?;
+        job.lower(base, registry).map(testing::as_planned)
+    }
+
+    /// The steps of `sql`, which has been read.
+    pub(super) fn agenda(&mut self, sql: &str) -> Agenda {
+        let mut agenda = std::mem::take(&mut self.agenda);
+        if let [Step::Run(only)] = agenda.steps.as_mut_slice() {
+            sql.clone_into(&mut only.sql);
+            return agenda;
+        }
+        let (all, mut number) = (agenda.jobs().count(), 0);
+        for step in &mut agenda.steps {
+            if let Step::Run(job) = step {
+                number += 1;
+                // A repeated submission is compared job by job. This line tells it from one with more jobs.
+                job.sql += &format!("\n-- job {number} of {all}\n");
+            }
+        }
+        agenda
+    }
+
+    /// Why a script is refused: `error`, unless a table before it is used that no connector can read or write. Whoever has
+    /// no such connector need not mend what comes behind it.
+    pub(crate) fn first_of_all(
+        &self,
+        sql: &str,
+        registry: &dyn ConnectorRegistry,
+        error: PlanError,
+    ) -> PlanError {
+        let place = |error: &PlanError| (error.line == 0, error.line, error.column);
+        let is_used = |name: &str| {
+            let words = sql.split(|c: char| !(c.is_alphanumeric() || c == '_' || c == '$'));
+            words.filter(|word| *word == name).nth(1).is_some()
+        };
+        let refused = self.catalog.tables().filter_map(|(name, table)| {
+            if table.declared.line < self.first_line || self.catalog.may_be_incomplete(table) {
+                return None;
+            }
+            let reason = registry.source(&table.spec).err()?.to_string();
+            registry.sink(&table.written().spec).err()?;
+            Some(PlanError::new(table.error_pos(&reason), reason)).filter(|_| is_used(name))
+        });
+        let first = refused.min_by_key(place);
+        first
+            .filter(|first| place(first) < place(&error))
+            .unwrap_or(error)
+    }
+
+    fn statement(&mut self, statement: Statement) -> Result<()> {
+        let Statement {
+            pos,
+            text,
+            explained,
+            hints,
+            kind,
+        } = statement;
+        for name in &hints.others {
+            self.no_effect(format!("the hint {name}"), pos);
+        }
+        self.catalog.hints = hints;
+        match kind {
+            StatementKind::Define(definition) => {
+                self.define(*definition, pos)?;
+                self.definitions.add(pos, &text);
+            }
+            StatementKind::Inserts(inserts) => {
+                let job = BoundJob::of_inserts(&self.catalog, &self.settings, &inserts)?;
+                self.job(job, explained, &text, pos)?;
+            }
+            StatementKind::Query(query) => {
+                let job = BoundJob::of_query(&self.catalog, &self.settings, *query, pos)?;
+                self.job(job, explained, &text, pos)?;
+            }
+            StatementKind::CreateTableAs(mut table, query) => {
+                let insert = job::complete_table(&self.catalog, &mut table, *query, pos)?;
+                // Later jobs need the table without the job that fills it.
+                let declaration = show::declaration(&self.catalog.databases.full_name(&table.name)?, &table);
+                self.define(Definition::CreateTable(table), pos)?;
+                let job = BoundJob::of_inserts(&self.catalog, &self.settings, &[insert])?;
+                self.job(job, false, &text, pos)?;
+                self.definitions.add(pos, &declaration);
+            }
+            StatementKind::Show(what) => {
+                self.step(show::answer(&self.catalog, &self.settings, &what, pos)?, pos)?
+            }
+            StatementKind::ShowJobs => self.step(Step::ShowJobs, pos)?,
+            StatementKind::StopJob(id) => self.step(Step::StopJob(id), pos)?,
+            StatementKind::NoEffect(name) => self.no_effect(name.to_owned(), pos),
+            StatementKind::Help => self.step(Step::Help, pos)?,
+            StatementKind::Clear => self.step(Step::Clear, pos)?,
+            StatementKind::Quit => self.step(Step::Quit, pos)?,
+        }
+        self.catalog.hints.check_taken()
+    }
+
+    fn define(&mut self, definition: Definition, pos: Pos) -> Result<()> {
+        let catalog = &mut self.catalog;
+        match definition {
+            Definition::Set { key, key_pos, value } => self.set(&key, &value, key_pos)?,
+            Definition::Reset(Some((key, key_pos))) => self.settings.reset(&key, key_pos)?,
+            Definition::Reset(None) => self.settings = Settings::default(),
+            Definition::CreateTable(table) => {
+                let mut seen = HashSet::new();
+                for option in table
+                    .options
+                    .iter()
+                    .rev()
+                    .filter(|option| !seen.insert(&option.key))
+                {
+                    self.no_effect(
+                        format!("the first of two options '{}' of {}", option.key, table.name),
+                        pos,
+                    );
+                }
+                self.catalog.add_table(*table, pos)?;
+            }
+            Definition::CreateView(view) => {
+                let plan = Binder::new(catalog).query(&view.query, pos)?;
+                let plan = rename(plan, &view.columns, pos)?;
+                catalog.add_view(*view, plan)?;
+            }
+            Definition::Drop {
+                name,
+                temporary,
+                if_exists,
+            } => catalog.drop(&name, temporary, if_exists)?,
+            Definition::Alter {
+                name,
+                if_exists,
+                change,
+            } => catalog.alter(&name, if_exists, &change)?,
+            Definition::CreateDatabase { name, if_not_exists } => {
+                catalog.databases.create(&name, if_not_exists)?
+            }
+            Definition::DropDatabase {
+                name,
+                if_exists,
+                cascade,
+            } => catalog.drop_database(&name, if_exists, cascade)?,
+            Definition::UseDatabase(name) => catalog.databases.current = catalog.databases.existing(&name)?,
+            Definition::CreateCatalog {
+                name,
+                if_not_exists,
+                options,
+            } => {
+                catalog
+                    .databases
+                    .create_catalog(&name.value, if_not_exists, &options, pos.ident(&name))?;
+            }
+            Definition::DropCatalog { name, if_exists } => {
+                catalog.drop_catalog(&name.value, if_exists, pos.ident(&name))?
+            }
+            Definition::UseCatalog(name) => catalog.databases.use_catalog(&name.value, pos.ident(&name))?,
+        }
+        Ok(())
+    }
+
+    fn set(&mut self, key: &str, value: &str, pos: Pos) -> Result<()> {
+        if !self.settings.set(key, value, pos)? {
+            self.no_effect(format!("'{key}'"), pos);
+        }
+        // Logs hold scripts whose only job counts on a SET behind it. The script of one job among several ends with the job.
+        if let Some(job) = &mut self.first_job {
+            job.settings.set(key, value, pos)?;
+        }
+        Ok(())
+    }
+
+    fn no_effect(&mut self, what: String, pos: Pos) {
+        if pos.line >= self.first_line {
+            self.agenda.without_effect.insert(what);
+        }
+    }
+
+    fn job(&mut self, job: BoundJob, explained: bool, text: &str, pos: Pos) -> Result<()> {
+        let (sql, kind) = (self.definitions.with(pos, text), job.kind);
+        if explained {
+            return self.step(Step::Explain(sql), pos);
+        }
+        if self.agenda.jobs().count() == SCRIPT_JOBS_MAX {
+            return Err(PlanError::new(
+                pos,
+                format!(
+                    "a script has at most {SCRIPT_JOBS_MAX} jobs: put INSERTs between EXECUTE STATEMENT SET BEGIN and END"
+                ),
+            ));
+        }
+        self.first_job.get_or_insert(job);
+        self.step(Step::Run(JobScript { sql, pos, kind }), pos)
+    }
+
+    fn step(&mut self, step: Step, pos: Pos) -> Result<()> {
+        self.steps_bytes += match &step {
+            Step::Run(JobScript { sql: text, .. }) | Step::Explain(text) | Step::Text(text) => text.len(),
+            Step::Rows { rows, .. } => rows
+                .iter()
+                .flatten()
+                .map(|cell| size_of::<String>() + cell.len())
+                .sum(),
+            _ => 0,
+        };
+        if self.steps_bytes > SCRIPT_STEPS_BYTES_MAX {
+            return Err(PlanError::new(
+                pos,
+                format!(
+                    "the script's answers and jobs, each with the definitions before it, exceed {} MiB: split the script",
+                    SCRIPT_STEPS_BYTES_MAX >> 20
+                ),
+            ));
+        }
+        self.agenda.steps.push(step);
+        Ok(())
+    }
+}

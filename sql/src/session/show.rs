@@ -1,0 +1,298 @@
+//! The answers to SHOW and DESCRIBE, with the headers that Flink gives them.
+
+use super::Step;
+use crate::bind::{aggregate, special};
+use crate::catalog::{Catalog, FullName, Relation, Table};
+use crate::error::{PlanError, Pos, Result};
+use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable};
+use crate::parse::statement::{Listing, Pattern, Show};
+use crate::settings::Settings;
+use crate::types::{self, Length, SqlType};
+use arrow::array::StringArray;
+use arrow::compute::kernels::comparison::{ilike, like};
+use arrow::datatypes::{DataType, Field, Fields};
+use holdfast_common::secrets;
+use sqlparser::ast::Ident;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A header and rows.
+type Rows = (Vec<&'static str>, Vec<Vec<String>>);
+
+pub(super) fn answer(catalog: &Catalog, settings: &Settings, what: &Show, pos: Pos) -> Result<Step> {
+    let current = &catalog.databases.current;
+    let (columns, rows) = match what {
+        Show::List(listing, None) => list(catalog, listing, pos)?,
+        Show::List(listing, Some(pattern)) => matching(list(catalog, listing, pos)?, pattern, pos)?,
+        Show::CurrentCatalog => sorted("current catalog name", [current.catalog.as_str()]),
+        Show::CurrentDatabase => sorted("current database name", [current.name.as_str()]),
+        Show::Settings => {
+            let rows = settings
+                .written
+                .iter()
+                .map(|(key, value)| vec![key.clone(), secrets::shown(key, value)]);
+            (vec!["key", "value"], rows.collect())
+        }
+        Show::Create(name) => {
+            let (key, relation) = catalog.relation(name)?;
+            let (kind, body) = match relation {
+                Relation::Table { definition, .. } => ("TABLE", table_body(definition, "\n")),
+                Relation::View { query_text, .. } => {
+                    let names: Vec<String> = fields(relation).iter().map(|f| quoted(f.name())).collect();
+                    ("VIEW", format!("({})\nAS {query_text}", names.join(", ")))
+                }
+            };
+            let text = format!(
+                "{} {kind} {} {body};",
+                create(key.temporary),
+                qualified(&key.name)
+            );
+            return Ok(Step::Text(secrets::hide_script(&text)));
+        }
+    };
+    Ok(Step::Rows { columns, rows })
+}
+
+fn sorted<'a>(header: &'static str, names: impl IntoIterator<Item = &'a str>) -> Rows {
+    let names: BTreeSet<&str> = names.into_iter().collect();
+    (
+        vec![header],
+        names.into_iter().map(|name| vec![name.to_owned()]).collect(),
+    )
+}
+
+fn list(catalog: &Catalog, listing: &Listing, pos: Pos) -> Result<Rows> {
+    let databases = &catalog.databases;
+    Ok(match listing {
+        Listing::Catalogs => sorted("catalog name", databases.catalogs()),
+        Listing::Databases(of) => {
+            let of = of.as_ref().map_or(&databases.current.catalog, |name| &name.value);
+            sorted(
+                "database name",
+                databases.of_catalog(of, pos)?.iter().map(String::as_str),
+            )
+        }
+        Listing::Tables(of) | Listing::Views(of) => {
+            let named = of.as_ref().map(|name| databases.existing(name)).transpose()?;
+            // As in Flink, views are among the tables.
+            let all = matches!(listing, Listing::Tables(_));
+            let within = catalog.within(named.as_ref().unwrap_or(&databases.current));
+            let wanted = within.filter(|(_, relation)| all || matches!(relation, Relation::View { .. }));
+            sorted(
+                if all { "table name" } else { "view name" },
+                wanted.map(|(name, _)| name),
+            )
+        }
+        Listing::Columns(name) => describe(catalog.relation(name)?.1),
+        Listing::Functions => sorted("function name", functions()),
+        Listing::UserFunctions => sorted("function name", []),
+        Listing::Jars => sorted("jars", []),
+        Listing::Modules => sorted("module name", ["core"]),
+    })
+}
+
+/// The rows whose first cell fits a pattern.
+fn matching((columns, rows): Rows, pattern: &Pattern, pos: Pos) -> Result<Rows> {
+    let names = StringArray::from_iter_values(rows.iter().map(|row| &row[0]));
+    let compare = if pattern.ignores_case { ilike } else { like };
+    let fits = compare(&names, &StringArray::new_scalar(&pattern.text))
+        .map_err(|error| PlanError::new(pos, format!("the pattern of LIKE cannot be used: {error}")))?;
+    let rows = rows
+        .into_iter()
+        .zip(fits.values())
+        .filter(|(_, fits)| *fits != pattern.negated);
+    Ok((columns, rows.map(|(row, _)| row).collect()))
+}
+
+/// Names of all functions.
+pub(super) fn functions<'a>() -> Vec<&'a str> {
+    let fixed = crate::functions::defs().map(|def| def.name);
+    fixed
+        .chain(special::NAMES.iter().chain(aggregate::NAMES).copied())
+        .collect()
+}
+
+/// Names that a statement can use without a qualifier.
+pub(super) fn names(catalog: &Catalog) -> BTreeSet<String> {
+    let (databases, mut names) = (&catalog.databases, BTreeSet::new());
+    names.extend(databases.catalogs().map(str::to_owned));
+    names.extend(
+        databases
+            .of_catalog(&databases.current.catalog, Pos::default())
+            .into_iter()
+            .flatten()
+            .cloned(),
+    );
+    for (name, relation) in catalog.within(&databases.current) {
+        names.insert(name.to_owned());
+        names.extend(fields(relation).iter().map(|field| field.name().clone()));
+    }
+    names
+}
+
+fn fields(relation: &Relation) -> &Fields {
+    match relation {
+        Relation::Table { table, .. } => table.schema.fields(),
+        Relation::View { plan, .. } => plan.schema().fields(),
+    }
+}
+
+fn describe(relation: &Relation) -> Rows {
+    let mut columns = vec!["name", "type", "null", "key", "extras", "watermark"];
+    let mut rows: Vec<Vec<String>> = match relation {
+        Relation::Table { table, definition } => {
+            if definition.columns.iter().any(|column| column.comment.is_some()) {
+                columns.push("comment");
+            }
+            (0..definition.columns.len())
+                .map(|place| describe_column(table, definition, place))
+                .collect()
+        }
+        Relation::View { .. } => {
+            let fields = fields(relation).iter();
+            fields
+                .map(|f| vec![f.name().clone(), types::name(f.data_type()), nullable(f)])
+                .collect()
+        }
+    };
+    rows.iter_mut()
+        .for_each(|row| row.resize(columns.len(), String::new()));
+    (columns, rows)
+}
+
+fn nullable(field: &Field) -> String {
+    field.is_nullable().to_string().to_uppercase()
+}
+
+fn describe_column(table: &Table, definition: &CreateTable, place: usize) -> Vec<String> {
+    let (column, field) = (&definition.columns[place], table.schema.field(place));
+    let ty = column
+        .kind
+        .declared()
+        .map_or_else(|| types::name(field.data_type()), type_text);
+    let watermark = definition
+        .watermark
+        .as_ref()
+        .filter(|mark| mark.column.value == *field.name());
+    let key = definition.primary_key.iter().flat_map(|(_, key)| key);
+    let key: Vec<&str> = key.map(|name| name.value.as_str()).collect();
+    vec![
+        field.name().clone(),
+        ty + watermark.map_or("", |_| " *ROWTIME*"),
+        nullable(field),
+        match key.contains(&field.name().as_str()) {
+            true => format!("PRI({})", key.join(", ")),
+            false => String::new(),
+        },
+        extras(&column.kind).unwrap_or_default(),
+        watermark.map(|mark| mark.text.clone()).unwrap_or_default(),
+        column.comment.clone().unwrap_or_default(),
+    ]
+}
+
+fn type_text(ty: &SqlType) -> String {
+    match (&ty.data, ty.length) {
+        (DataType::Utf8, Some(Length::Fixed(length))) => format!("CHAR({length})"),
+        (DataType::Utf8, Some(Length::Max(length))) => format!("VARCHAR({length})"),
+        (other, _) => types::name(other),
+    }
+}
+
+fn extras(kind: &ColumnKind) -> Option<String> {
+    match kind {
+        ColumnKind::Physical(_) => None,
+        ColumnKind::Metadata { key, is_virtual, .. } => Some(format!(
+            "METADATA FROM {}{}",
+            string(key),
+            if *is_virtual { " VIRTUAL" } else { "" }
+        )),
+        ColumnKind::Computed { text, .. } => Some(format!("AS {text}")),
+    }
+}
+
+fn quoted(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
+}
+
+fn string(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+fn qualified(name: &FullName) -> String {
+    [&name.database.catalog, &name.database.name, &name.name]
+        .map(|part| quoted(part))
+        .join(".")
+}
+
+fn create(temporary: bool) -> &'static str {
+    if temporary { "CREATE TEMPORARY" } else { "CREATE" }
+}
+
+/// The statement that declares a table, on one line and with its secrets.
+pub(super) fn declaration(name: &FullName, table: &CreateTable) -> String {
+    let condition = if table.if_not_exists { "IF NOT EXISTS " } else { "" };
+    format!(
+        "{} TABLE {condition}{} {};",
+        create(table.temporary),
+        qualified(name),
+        table_body(table, "")
+    )
+}
+
+fn column_text(column: &ColumnDef) -> String {
+    let (ty, mut words) = (column.kind.declared(), vec![quoted(&column.name.value)]);
+    words.extend(ty.map(|ty| type_text(ty) + if ty.nullable { "" } else { " NOT NULL" }));
+    words.extend(extras(&column.kind));
+    words.extend(
+        column
+            .comment
+            .iter()
+            .map(|text| format!("COMMENT {}", string(text))),
+    );
+    words.join(" ")
+}
+
+/// What follows a table's name in CREATE TABLE.
+fn table_body(table: &CreateTable, line_end: &str) -> String {
+    let names = |names: &[Ident]| {
+        names
+            .iter()
+            .map(|name| quoted(&name.value))
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    let block = |items: Vec<String>| {
+        format!(
+            "({line_end}  {}{line_end})",
+            items.join(&format!(",{line_end}  "))
+        )
+    };
+    let mut elements: Vec<String> = table.columns.iter().map(column_text).collect();
+    if let Some(mark) = &table.watermark {
+        elements.push(format!(
+            "WATERMARK FOR {} AS {}",
+            quoted(&mark.column.value),
+            mark.text
+        ));
+    }
+    if let Some((_, key)) = &table.primary_key {
+        elements.push(format!("PRIMARY KEY ({}) NOT ENFORCED", names(key)));
+    }
+    let mut clauses = vec![block(elements)];
+    clauses.extend(
+        table
+            .comment
+            .iter()
+            .map(|text| format!("COMMENT {}", string(text))),
+    );
+    if !table.partitioned_by.is_empty() {
+        clauses.push(format!("PARTITIONED BY ({})", names(&table.partitioned_by)));
+    }
+    let options: BTreeMap<&String, &String> = table.options.iter().map(|o| (&o.key, &o.value)).collect();
+    if !options.is_empty() {
+        let pairs = options
+            .iter()
+            .map(|(key, value)| format!("{} = {}", string(key), string(value)));
+        clauses.push(format!("WITH {}", block(pairs.collect())));
+    }
+    clauses.join(" ")
+}
