@@ -18,7 +18,6 @@ use datafusion_expr::{
 };
 use holdfast_dataflow::graph::TableSpec;
 use sqlparser::ast;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const TABLE: &str = "$values";
@@ -35,22 +34,14 @@ pub(super) fn numbers(rows: usize, pos: Pos) -> Result<LogicalPlan> {
         ("scan.splits".to_owned(), "1".to_owned()),
         ("scan.parallelism".to_owned(), "1".to_owned()),
     ];
-    let table = Table {
+    let spec = TableSpec {
         name: TABLE.to_owned(),
-        schema: Arc::clone(&schema),
-        physical: Arc::clone(&schema),
-        computed: None,
-        watermark: None,
-        spec: TableSpec {
-            name: TABLE.to_owned(),
-            connector: "datagen".to_owned(),
-            options: options.into(),
-            schema,
-            ..TableSpec::default()
-        },
-        with_pos: pos,
-        option_pos: BTreeMap::new(),
+        connector: "datagen".to_owned(),
+        options: options.into(),
+        schema,
+        ..TableSpec::default()
     };
+    let table = Table::plain(spec, pos);
     let scan = LogicalPlanBuilder::scan(TABLE, Arc::new(ScanSource(Arc::new(table))), None);
     scan.and_then(LogicalPlanBuilder::build).map_err(error::at(pos))
 }
