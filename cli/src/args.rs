@@ -26,8 +26,10 @@ pub enum Command {
     Coordinator(ProcessArgs),
     /// Run one worker
     Worker(ProcessArgs),
-    /// Submit a job and follow it until it ends
+    /// Submit a script's jobs and follow them until they end
     Run(RunArgs),
+    /// Type SQL statements at a prompt, or run those of a file or of standard input
+    Sql(SqlArgs),
     /// List jobs
     Jobs(Target),
     /// Show a job
@@ -211,7 +213,7 @@ pub struct ProcessArgs {
 /// Of `run`.
 #[derive(Debug, Args)]
 pub struct RunArgs {
-    /// The SQL script
+    /// The SQL script; - for standard input
     #[arg(value_name = "FILE.sql")]
     pub file: PathBuf,
     /// Submit only
@@ -223,6 +225,23 @@ pub struct RunArgs {
     /// Key under which a repeated submission is recognised [default: a fresh one]
     #[arg(long, value_name = "KEY")]
     pub idempotency_key: Option<String>,
+    /// Which cluster
+    #[command(flatten)]
+    pub target: Target,
+}
+
+/// Of `sql`.
+#[derive(Debug, Args)]
+pub struct SqlArgs {
+    /// A script to run instead of the prompt; the jobs of its INSERTs stay running
+    #[arg(long, short, value_name = "FILE.sql")]
+    pub file: Option<PathBuf>,
+    /// A script of definitions and settings that is read first
+    #[arg(long, short, value_name = "FILE.sql")]
+    pub init: Option<PathBuf>,
+    /// A job setting; a SET overrides it; may be repeated
+    #[arg(short = 'D', value_name = "KEY=VALUE")]
+    pub define: Vec<String>,
     /// Which cluster
     #[command(flatten)]
     pub target: Target,
@@ -242,7 +261,7 @@ pub struct JobArgs {
 /// Of `explain`.
 #[derive(Debug, Args)]
 pub struct ExplainArgs {
-    /// The SQL script
+    /// The SQL script; - for standard input
     #[arg(value_name = "FILE.sql")]
     pub file: PathBuf,
     /// Which cluster; without a running one, the plan is made here

@@ -23,6 +23,7 @@ mod pids;
 mod process;
 mod random;
 mod results;
+mod sql;
 mod up;
 
 use args::{Cli, Command, ConfigCommand};
@@ -83,6 +84,7 @@ async fn run(command: &Command) -> Result<Exit, Failure> {
         Command::Down(args) => up::down(args).await,
         Command::Supervise(args) => up::supervise(args).await,
         Command::Run(args) => commands::run(args).await,
+        Command::Sql(args) => sql::sql(args).await,
         Command::Jobs(target) => commands::jobs(target).await,
         Command::Job(args) => commands::job(args).await,
         Command::Cancel(args) => commands::cancel(args).await,

@@ -47,7 +47,7 @@ async fn resolve(client: &Client, text: &str) -> Result<String, Failure> {
             "the job's id is empty; `holdfast jobs` lists the jobs".to_owned(),
         ));
     }
-    if text.len() == 32 {
+    if text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
         return Ok(text);
     }
     let answer: JobIds = client.read(&Call::get("/v1/jobs")).await?;

@@ -9,22 +9,34 @@ mod status;
 pub use explain::{explain, planned_here, planned_there};
 pub use jobs::{cancel, checkpoints, exceptions, job, jobs};
 pub use members::members;
-pub use run::{run, submit_file};
+pub use run::{Submitted, fresh_key, run, settings_query, submit};
 pub use status::status;
 
 use crate::args::{Output, Target};
 use crate::client::{Call, Client, ClientError};
 use crate::exit::{Exit, Failure};
+use holdfast_common::limits::SQL_TEXT_BYTES_MAX;
+use holdfast_sql::PlanError;
 use hyper::StatusCode;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::io::Read;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::time::Duration;
 
 /// Between two looks whether anybody still reads.
 const READER_LOOK: Duration = Duration::from_millis(200);
+
+/// Stands for standard input where a script's file is named.
+pub const STANDARD_INPUT: &str = "-";
+
+impl From<PlanError> for Failure {
+    fn from(error: PlanError) -> Self {
+        Failure::usage(error.to_string())
+    }
+}
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
@@ -94,9 +106,36 @@ fn print_json(value: &Value) -> Result<(), Failure> {
 /// # Errors
 /// With exit code 2 if it cannot be read, or is no text.
 pub fn read_script(path: &Path) -> Result<String, Failure> {
-    let bytes = std::fs::read(path);
-    let bytes = bytes.map_err(|e| Failure::usage(format!("cannot read {}: {e}", path.display())))?;
-    holdfast_sql::decode(&bytes).map_err(|e| Failure::usage(format!("{}: {e}", path.display())))
+    let bytes = match path == Path::new(STANDARD_INPUT) {
+        true => standard_input(),
+        false => std::fs::read(path),
+    };
+    let bytes = bytes.map_err(|e| Failure::usage(format!("cannot read {}: {e}", script_name(path))))?;
+    holdfast_sql::decode(&bytes).map_err(|e| Failure::usage(e.to_string()).in_file(path))
+}
+
+fn standard_input() -> std::io::Result<Vec<u8>> {
+    // The longest script in UTF-16, with its byte order mark.
+    const BYTES_MAX: usize = 2 * SQL_TEXT_BYTES_MAX + 2;
+    let mut bytes = Vec::new();
+    if std::io::stdin()
+        .take(BYTES_MAX as u64 + 1)
+        .read_to_end(&mut bytes)?
+        > BYTES_MAX
+    {
+        return Err(std::io::Error::other(format!(
+            "a script has at most {SQL_TEXT_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(bytes)
+}
+
+/// What messages call a script's file.
+pub fn script_name(path: &Path) -> String {
+    match path == Path::new(STANDARD_INPUT) {
+        true => "standard input".to_owned(),
+        false => path.display().to_string(),
+    }
 }
 
 #[cfg(test)]

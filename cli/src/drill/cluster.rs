@@ -3,7 +3,7 @@
 use super::storage;
 use crate::args::{DrillArgs, UpArgs};
 use crate::client::{Call, Client, Outcome, Safety, target};
-use crate::commands::submit_file;
+use crate::commands::{fresh_key, submit};
 use crate::config_file;
 use crate::exit::Failure;
 use crate::files::{ClusterFile, PidStamp, ProcessEntry, cluster_path, read_json};
@@ -238,7 +238,8 @@ impl Cluster {
     /// # Errors
     /// If it is refused.
     pub async fn submit(&self, sql: &str) -> Result<String, Failure> {
-        let job = submit_file(&self.client, Path::new("the drill's job"), sql, "", None).await?;
+        let job = submit(&self.client, sql, "", &fresh_key(), 1).await;
+        let job = job.map_err(|failure| failure.in_file(Path::new("the drill's job")))?;
         Ok(job.id)
     }
 

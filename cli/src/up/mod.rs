@@ -11,16 +11,17 @@ mod settings;
 mod size;
 mod supervisor;
 
-use crate::args::{DirArgs, SuperviseArgs, UpArgs};
+use crate::args::{DirArgs, Output, SuperviseArgs, Target, UpArgs};
 use crate::client::{Call, Client, target};
-use crate::commands::{planned_here, planned_there, print, read_script, submit_file};
+use crate::commands::{planned_here, print};
 use crate::exit::{Exit, Failure};
 use crate::files::{Layout, PidStamp, SupervisorFile, here, layout_path, read_json, supervisor_path};
 use crate::links::{self, Served};
 use crate::news::{self, News};
 use crate::output::several;
 use crate::process::stop_signal;
-use crate::{follow, pids, results};
+use crate::sql::{Afterwards, Runner, Script};
+use crate::{follow, pids};
 use anyhow::Context;
 use claim::{Claim, Held};
 use health::Healthy;
@@ -41,12 +42,6 @@ const HANDOVER: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(200);
 /// Three stages of ten seconds, and the kills.
 const DOWN_PATIENCE: Duration = Duration::from_secs(60);
-
-/// A script that is to be submitted.
-struct Script {
-    file: PathBuf,
-    sql: String,
-}
 
 /// `up`.
 ///
@@ -91,10 +86,12 @@ pub async fn up(args: &UpArgs) -> Result<Exit, Failure> {
     // Before the first process exists: a signal that comes while they are being started must stop them too.
     let stop = stop_signal().map_err(|e| Failure::error(format!("cannot listen for signals: {e}")))?;
     let (running, relays) = start(&dir, &layout, &base, !args.no_restart, args.relays).await?;
+    let mut runner = runner(&dir, Afterwards::Follow);
     let outcome = tokio::select! {
-        outcome = use_cluster(&dir, &running, &scripts, &replaced) => outcome,
+        outcome = use_cluster(&dir, &running, &mut runner, &scripts, &replaced) => outcome,
         () = stop => Ok(if scripts.is_empty() { Exit::Ok } else { Exit::Interrupted }),
     };
+    runner.cancel_queries().await;
     if outcome.as_ref().is_ok_and(|exit| *exit == Exit::Interrupted)
         && let Ok(coordinators) = target::of_directory(&dir)
     {
@@ -152,12 +149,11 @@ fn introduce(dir: &Path, layout: &Layout) {
 fn scripts(files: &[PathBuf]) -> Result<Vec<Script>, Failure> {
     let mut scripts = Vec::new();
     for file in files {
-        let sql = read_script(file)?;
-        planned_here(file, &sql)?;
-        scripts.push(Script {
-            file: file.clone(),
-            sql,
-        });
+        let script = Script::with_jobs(file)?;
+        for sql in script.agenda.scripts() {
+            planned_here(&script, sql)?;
+        }
+        scripts.push(script);
     }
     Ok(scripts)
 }
@@ -201,6 +197,7 @@ async fn start(
 async fn use_cluster(
     dir: &Path,
     running: &Running,
+    runner: &mut Runner,
     scripts: &[Script],
     replaced: &Replaced,
 ) -> Result<Exit, Failure> {
@@ -214,23 +211,11 @@ async fn use_cluster(
     }
     let client = Client::new(target::of_directory(dir)?);
     tell_of_earlier_jobs(&client).await?;
-    let jobs = submit(&client, scripts).await?;
-    let ends = tokio::select! {
-        ends = follow::follow(&client, &jobs, follow::Show::Here, Some(running.news())) => ends?,
-        failure = broken(given_up) => return Err(failure),
-    };
-    follow::report(&client, &ends).await;
-    for (script, end) in scripts
-        .iter()
-        .zip(&ends)
-        .filter(|(_, end)| end.state == "FINISHED")
-    {
-        // Without a plan there is nothing to show; the job has finished all the same.
-        if let Ok(explained) = planned_there(&client, &script.sql).await {
-            results::show(&explained.sinks, &end.id);
-        }
+    runner.news = Some(running.news());
+    tokio::select! {
+        outcome = runner.run(scripts, std::future::pending()) => outcome,
+        failure = broken(given_up) => Err(failure),
     }
-    Ok(follow::exit_of(&ends))
 }
 
 /// Tells of processes that are given up, and other news, for as long as the cluster stays.
@@ -295,18 +280,15 @@ async fn tell_of_earlier_jobs(client: &Client) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn submit(client: &Client, scripts: &[Script]) -> Result<Vec<String>, Failure> {
-    let mut jobs = Vec::new();
-    for script in scripts {
-        let job = submit_file(client, &script.file, &script.sql, "", None).await?;
-        print(&format!(
-            "submitted {} as job {}\n",
-            script.file.display(),
-            job.id
-        ));
-        jobs.push(job.id);
-    }
-    Ok(jobs)
+fn runner(dir: &Path, afterwards: Afterwards) -> Runner {
+    let target = Target {
+        dir: Some(dir.to_owned()),
+        rest: None,
+        output: Output::Table,
+    };
+    let mut runner = Runner::new(target, afterwards);
+    runner.names_files = true;
+    runner
 }
 
 /// Starts the supervisor in the background, waits until the cluster is healthy, submits, and leaves.
@@ -392,7 +374,12 @@ async fn leave_running(
     if !scripts.is_empty() {
         tell_of_earlier_jobs(&client).await?;
     }
-    submit(&client, scripts).await?;
+    let exit = runner(dir, Afterwards::Detach)
+        .run(scripts, std::future::pending())
+        .await?;
+    if exit != Exit::Ok {
+        return Ok(exit);
+    }
     print(&format!(
         "it stays; `holdfast down --dir {}` stops it\n",
         dir.display()

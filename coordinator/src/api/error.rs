@@ -3,6 +3,7 @@
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use holdfast_common::JobId;
 use holdfast_machine::command::Rejection;
 use holdfast_raft::{MembershipError, ProposeError};
 use holdfast_sql::PlanError;
@@ -56,6 +57,25 @@ impl ApiError {
         Self {
             kind: Kind::NotLeader,
             ..Self::unavailable(message)
+        }
+    }
+
+    /// The refusal of a script's job after these were submitted. Nobody may take the request for one without effect and
+    /// send it again without a key.
+    pub(crate) fn after_jobs(self, submitted: &[JobId]) -> Self {
+        if submitted.is_empty() {
+            return self;
+        }
+        let ids: Vec<String> = submitted.iter().map(JobId::to_string).collect();
+        let message = format!(
+            "the script's first jobs are submitted ({}), and a repetition with the same Idempotency-Key adds the others; job {}: {}",
+            ids.join(", "),
+            ids.len() + 1,
+            self.message
+        );
+        match self.status {
+            StatusCode::SERVICE_UNAVAILABLE => Self::outcome_unknown(message),
+            status => Self::new(status, message),
         }
     }
 

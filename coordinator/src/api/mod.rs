@@ -20,6 +20,7 @@ pub mod view;
 pub use error::ApiError;
 pub use levels::Members;
 pub use server::serve;
+pub use submit::key_of_job;
 
 use crate::live::{LiveReceiver, LiveView};
 use forward::Forwarder;

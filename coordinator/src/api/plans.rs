@@ -85,12 +85,19 @@ pub(crate) async fn plan(
     base: Configuration,
     registry: Arc<dyn ConnectorRegistry>,
 ) -> Result<Result<JobGraph, PlanError>, String> {
+    in_turn(move || holdfast_sql::plan(&sql, &base, registry.as_ref())).await
+}
+
+/// Does a planner's work on a thread for blocking work, a few at a time.
+pub(crate) async fn in_turn<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, String> {
     static TURNS: Semaphore = Semaphore::const_new(REST_PLANS_AT_ONCE);
     let turn = TURNS.acquire().await.map_err(|error| error.to_string())?;
     let planning = move || {
         // Whoever asked may be gone: the turn is over when the work is.
         let _turn = turn;
-        holdfast_sql::plan(&sql, &base, registry.as_ref())
+        work()
     };
     holdfast_runtime::blocking(planning)
         .await

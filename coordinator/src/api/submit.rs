@@ -2,8 +2,8 @@
 
 use super::config::with_request;
 use super::handlers::{job_id, kv_json};
-use super::plans::plan;
-use super::view::plan::{Explanation, explanation};
+use super::plans::{in_turn, plan};
+use super::view::plan::{Explanations, explanation};
 use super::{Api, ApiError};
 use axum::Json;
 use axum::extract::{Path, Query, State};
@@ -18,7 +18,8 @@ use holdfast_common::{JobId, NodeId};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::command::{Command, Response as Answered};
 use holdfast_raft::{MemberAddr, ProposeError};
-use serde_json::json;
+use holdfast_sql::{Agenda, JobKind, Session, Step};
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -80,9 +81,9 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, ApiError> {
 }
 
 /// A key that was used for another script is a mistake; taken for a repetition, this script would never run.
-fn refuse_another_script(submitted: Option<&str>, body: &Bytes) -> Result<(), ApiError> {
+fn refuse_another_script(submitted: Option<&str>, body: &[u8]) -> Result<(), ApiError> {
     match submitted {
-        Some(sql) if !body.is_empty() && sql.as_bytes() != &body[..] => Err(ApiError::new(
+        Some(sql) if !body.is_empty() && sql.as_bytes() != body => Err(ApiError::new(
             StatusCode::UNPROCESSABLE_ENTITY,
             "this Idempotency-Key belongs to a job with another script: give every submission a new key, and repeat the \
              same one only with the same script",
@@ -108,12 +109,76 @@ async fn planned(api: &Api, sql: String, settings: &BTreeMap<String, String>) ->
     Ok(graph)
 }
 
-fn accepted(job: JobId, existing: bool) -> Response {
-    let body = json!({ "jobid": job.to_string(), "jobUrl": format!("/v1/jobs/{job}"), "existing": existing });
+/// The idempotency key of a script's job, counted from 1. The first has the submission's own.
+#[must_use]
+pub fn key_of_job(key: &str, number: usize) -> String {
+    match number {
+        1 => key.to_owned(),
+        _ => format!("{key}#{number}"),
+    }
+}
+
+/// Takes a script apart into its jobs.
+async fn agenda(api: &Api, sql: String) -> Result<Agenda, ApiError> {
+    let registry = api.deps.registry.clone();
+    let outcome = in_turn(move || Session::default().read(&sql, registry.as_ref())).await;
+    let agenda = outcome.map_err(|e| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, e))??;
+    agenda.require_job()?;
+    Ok(agenda)
+}
+
+/// Refuses what one request cannot do.
+fn check_submission(agenda: &Agenda, key: Option<&str>) -> Result<(), ApiError> {
+    let jobs = agenda.jobs().count();
+    let refusal = if jobs == 0 {
+        "the script only explains its jobs: send it to /v1/sql/explain"
+    } else if agenda.steps.iter().any(|step| matches!(step, Step::StopJob(_))) {
+        "STOP JOB needs a client: run the script with `holdfast sql`, or send PATCH /v1/jobs/ID"
+    } else if agenda
+        .jobs()
+        .take(jobs - 1)
+        .any(|job| job.kind == JobKind::Insert { waits: true })
+    {
+        "with 'table.dml-sync' a job waits for the one before it, which a request cannot: run the script with `holdfast run`"
+    } else if key.is_some_and(|key| key_of_job(key, jobs).len() > IDEMPOTENCY_KEY_BYTES_MAX) {
+        "Idempotency-Key leaves no room for the numbers of the script's jobs: make it four characters shorter"
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::bad_request(refusal))
+}
+
+/// The job that the log has under a key. It must have this script.
+fn submitted_before(api: &Api, key: Option<&str>, sql: &[u8]) -> Result<Option<JobId>, ApiError> {
+    let state = api.deps.handle.state();
+    let job = key.and_then(|key| state.submissions.get(key).copied());
+    let job = job.filter(|_| !inject::bug(bugs::SUBMIT_TWICE));
+    refuse_another_script(job.and_then(|job| state.jobs.get(&job)).map(|job| &*job.sql), sql)?;
+    Ok(job)
+}
+
+fn job_json(job: JobId, existing: bool) -> Value {
+    json!({ "jobid": job.to_string(), "jobUrl": format!("/v1/jobs/{job}"), "existing": existing })
+}
+
+/// The first job's fields, and all jobs.
+fn accepted(jobs: Vec<Value>, agenda: &Agenda) -> Response {
+    let mut body = jobs.first().cloned().unwrap_or_default();
+    body["jobs"] = jobs.into();
+    if !agenda.without_effect.is_empty() {
+        body["without_effect"] = json!(agenda.without_effect);
+    }
     (StatusCode::ACCEPTED, Json(body)).into_response()
 }
 
-/// `POST /v1/jobs`: the script is planned here, so that a wrong one is refused with its line and column.
+/// A job of a script before any is proposed.
+enum Prepared {
+    InLog(JobId),
+    Planned(JobGraph, Option<String>),
+}
+
+/// `POST /v1/jobs`: all jobs are planned before the first is proposed, so that a wrong script is refused as a whole, with
+/// its line and column. Each job is an entry of its own; a repetition with the same key adds those that are missing.
 pub(crate) async fn submit(
     State(api): Shared,
     Query(settings): Settings,
@@ -121,22 +186,62 @@ pub(crate) async fn submit(
     body: Bytes,
 ) -> Result<Response, ApiError> {
     let key = idempotency_key(&headers)?;
-    // A retry is answered from the log without planning: what the script reads may be gone by now.
-    if let Some(job) = key
-        .as_ref()
-        .and_then(|k| api.deps.handle.state().submissions.get(k).copied())
-        .filter(|_| !inject::bug(bugs::SUBMIT_TWICE))
-    {
-        refuse_another_script(api.deps.handle.state().jobs.get(&job).map(|job| &*job.sql), &body)?;
-        return Ok(accepted(job, true));
+    let key = key.as_deref();
+    let read = async {
+        let agenda = agenda(&api, sql_text(&headers, &body)?).await?;
+        check_submission(&agenda, key).map(|()| agenda)
+    };
+    let agenda = match read.await {
+        Ok(agenda) => agenda,
+        // A retry may come without its script.
+        Err(error) => {
+            let job = submitted_before(&api, key, &body)?.ok_or(error)?;
+            return Ok(accepted(vec![job_json(job, true)], &Agenda::default()));
+        }
+    };
+    let mut prepared = Vec::new();
+    for (script, number) in agenda.jobs().zip(1..).collect::<Vec<_>>() {
+        let key = key.map(|key| key_of_job(key, number));
+        // A retry is answered from the log without planning: what the script reads may be gone by now.
+        let job = match submitted_before(&api, key.as_deref(), script.sql.as_bytes())? {
+            Some(job) => Prepared::InLog(job),
+            None => Prepared::Planned(planned(&api, script.sql.clone(), &settings).await?, key),
+        };
+        prepared.push((script, job));
     }
-    let sql = sql_text(&headers, &body)?;
-    let graph = planned(&api, sql.clone(), &settings).await?;
+    let (mut ids, mut jobs) = (Vec::new(), Vec::new());
+    for (script, job) in prepared {
+        let (id, existing) = match job {
+            Prepared::InLog(id) => (id, true),
+            Prepared::Planned(graph, key) => propose_job(&api, &script.sql, graph, key)
+                .await
+                .map_err(|error| error.after_jobs(&ids))?,
+        };
+        let mut job = job_json(id, existing);
+        if let JobKind::Query {
+            limit: Some(rows), ..
+        } = script.kind
+        {
+            job["limit"] = rows.into();
+        }
+        ids.push(id);
+        jobs.push(job);
+    }
+    Ok(accepted(jobs, &agenda))
+}
+
+/// Logs a job. Returns its id, and whether the log had it before.
+async fn propose_job(
+    api: &Api,
+    sql: &str,
+    graph: JobGraph,
+    key: Option<String>,
+) -> Result<(JobId, bool), ApiError> {
     let fingerprint = graph.fingerprint();
     let command = Command::SubmitJob {
         job: JobId(api.deps.random.next_u128()),
         name: graph.name.clone(),
-        sql,
+        sql: sql.to_owned(),
         settings: graph.settings.clone(),
         fingerprint: fingerprint.clone(),
         parallelism: graph.parallelism,
@@ -148,12 +253,15 @@ pub(crate) async fn submit(
         Answered::Submitted { job, existing } => {
             if existing {
                 // It came into the log while this one was planned.
-                refuse_another_script(api.deps.handle.state().jobs.get(&job).map(|job| &*job.sql), &body)?;
+                refuse_another_script(
+                    api.deps.handle.state().jobs.get(&job).map(|job| &*job.sql),
+                    sql.as_bytes(),
+                )?;
             } else {
                 api.plans.put(&fingerprint, Arc::new(graph));
                 tracing::info!(%job, "job submitted");
             }
-            Ok(accepted(job, existing))
+            Ok((job, existing))
         }
         other => Err(unexpected(&other)),
     }
@@ -172,14 +280,18 @@ pub(crate) async fn explain(
     Query(settings): Settings,
     headers: HeaderMap,
     body: Bytes,
-) -> Result<Json<Explanation>, ApiError> {
-    let sql = sql_text(&headers, &body)?;
-    let graph = planned(&api, sql, &settings).await?;
-    Ok(Json(explanation(
-        &graph,
-        api.deps.registry.as_ref(),
-        holdfast_sql::explain(&graph),
-    )))
+) -> Result<Json<Explanations>, ApiError> {
+    let agenda = agenda(&api, sql_text(&headers, &body)?).await?;
+    let mut jobs = Vec::new();
+    for sql in agenda.scripts().collect::<Vec<_>>() {
+        let graph = planned(&api, sql.to_owned(), &settings).await?;
+        jobs.push(explanation(
+            &graph,
+            api.deps.registry.as_ref(),
+            holdfast_sql::explain(&graph),
+        ));
+    }
+    Ok(Json(Explanations::of(jobs)))
 }
 
 /// `PATCH /v1/jobs/:id?mode=cancel`.

@@ -9,6 +9,8 @@ mod job;
 pub(crate) mod script;
 mod show;
 
+pub use show::functions;
+
 use crate::error::{PlanError, Pos};
 use excerpt::Excerpt;
 use holdfast_dataflow::connector::ConnectorRegistry;
@@ -95,12 +97,20 @@ impl Agenda {
         })
     }
 
-    /// Refuses a text without a job.
+    /// The scripts of all jobs, whether they are to be run or explained.
+    pub fn scripts(&self) -> impl Iterator<Item = &str> {
+        self.steps.iter().filter_map(|step| match step {
+            Step::Run(JobScript { sql, .. }) | Step::Explain(sql) => Some(sql.as_str()),
+            _ => None,
+        })
+    }
+
+    /// Refuses a text without a job to run or to explain.
     ///
     /// # Errors
     /// If it has none.
     pub fn require_job(&self) -> Result<(), PlanError> {
-        self.jobs().next().map(drop).ok_or_else(script::no_job)
+        self.scripts().next().map(drop).ok_or_else(script::no_job)
     }
 }
 
@@ -130,9 +140,8 @@ impl Session {
         self.definitions.line()
     }
 
-    /// Names of catalogs, databases, tables, views, columns and functions, for completion.
+    /// Names of catalogs, databases, tables, views and columns, for completion.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        let functions = show::functions().into_iter();
-        self.names.iter().map(String::as_str).chain(functions)
+        self.names.iter().map(String::as_str)
     }
 }

@@ -104,7 +104,8 @@ fn matching((columns, rows): Rows, pattern: &Pattern, pos: Pos) -> Result<Rows> 
 }
 
 /// Names of all functions.
-pub(super) fn functions<'a>() -> Vec<&'a str> {
+#[must_use]
+pub fn functions() -> Vec<&'static str> {
     let fixed = crate::functions::defs().map(|def| def.name);
     fixed
         .chain(special::NAMES.iter().chain(aggregate::NAMES).copied())

@@ -8,6 +8,7 @@ mod fuzz;
 mod golden;
 mod invariants;
 mod reference;
+mod sessions;
 mod stable;
 mod uids;
 

@@ -2,7 +2,7 @@
 
 use holdfast_common::secrets;
 use holdfast_dataflow::connector::ConnectorRegistry;
-use holdfast_dataflow::graph::{Edge, JobGraph, Partitioning, Vertex};
+use holdfast_dataflow::graph::{Edge, JobGraph, OperatorSpec, Partitioning, Vertex};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -104,6 +104,30 @@ fn input(edge: &Edge) -> PlanInput {
 }
 
 /// Answer of `/v1/sql/explain`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Explanations {
+    /// The script's first job.
+    #[serde(flatten)]
+    first: Option<Explanation>,
+    /// All its jobs, if it has several.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    jobs: Vec<Explanation>,
+}
+
+impl Explanations {
+    /// The answer for a script with these jobs.
+    #[must_use]
+    pub fn of(mut jobs: Vec<Explanation>) -> Self {
+        let first = if jobs.len() > 1 {
+            jobs.first().cloned()
+        } else {
+            jobs.pop()
+        };
+        Self { first, jobs }
+    }
+}
+
+/// What one job would be.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
     /// The job's name.
@@ -118,6 +142,9 @@ pub struct Explanation {
     pub text: String,
     /// The plan for programs.
     pub plan: Plan,
+    /// Whether all its sources end.
+    #[serde(default)]
+    pub bounded: bool,
     /// Where results go.
     pub sinks: Vec<SinkInfo>,
     /// The settings in force that are not defaults.
@@ -140,7 +167,9 @@ pub struct SinkInfo {
 /// What a script would become.
 #[must_use]
 pub fn explanation(graph: &JobGraph, registry: &dyn ConnectorRegistry, text: String) -> Explanation {
+    let mut operators = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
     Explanation {
+        bounded: !operators.any(|o| matches!(&o.spec, OperatorSpec::Source(source) if !source.bounded)),
         name: graph.name.clone(),
         parallelism: graph.parallelism,
         max_parallelism: graph.max_parallelism,

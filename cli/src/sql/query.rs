@@ -1,0 +1,211 @@
+//! Fetches the rows of SELECTs and shows them as they come.
+
+use super::tableau::{Tableau, printable};
+use crate::args::Output;
+use crate::client::{Call, Client, ClientError, Safety, encode};
+use crate::commands::print;
+use crate::exit::{Exit, Failure};
+use crate::follow::notes;
+use crate::output::several;
+use holdfast_coordinator::api::view::jobs::JobDetails;
+use holdfast_coordinator::api::view::results::ResultPage;
+use hyper::Method;
+use serde_json::json;
+use std::io::IsTerminal;
+use std::time::{Duration, Instant};
+
+/// How long the cluster may wait for rows before it answers, for all queries together.
+const WAIT_MS: usize = 1000;
+/// Silence of the whole cluster after which a query is given up.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Between two signs of life while nobody takes the output, well within `client.heartbeat.timeout`.
+const KEEP_ALIVE: Duration = Duration::from_secs(1);
+/// The user hears of a query that has not started after so long.
+const SLOW_START: Duration = Duration::from_secs(3);
+/// For a question beside the rows.
+const QUICK: Duration = Duration::from_secs(3);
+
+/// The queries that run.
+#[derive(Debug, Default)]
+pub struct Queries {
+    open: Vec<Query>,
+    /// The job whose header stands above the last row.
+    on_screen: Option<String>,
+}
+
+#[derive(Debug)]
+struct Query {
+    job: String,
+    limit: usize,
+    text_width: usize,
+    tableau: Option<Tableau>,
+    cursor: Option<String>,
+    rows: usize,
+    restarts: u32,
+    /// When it was submitted, until it has started or the user has heard that it waits.
+    starting: Option<Instant>,
+}
+
+impl Queries {
+    pub fn add(&mut self, job: String, limit: Option<u64>, text_width: u16) {
+        self.open.push(Query {
+            job,
+            limit: limit.and_then(|rows| rows.try_into().ok()).unwrap_or(usize::MAX),
+            text_width: text_width.into(),
+            tableau: None,
+            cursor: None,
+            rows: 0,
+            restarts: 0,
+            starting: Some(Instant::now()),
+        });
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// Shows rows until all queries have ended. After an error or an interruption [`Self::cancel`] ends the others.
+    pub async fn show(&mut self, client: &Client, output: Output) -> Result<(), Failure> {
+        let mut turn = 0;
+        while !self.open.is_empty() {
+            turn %= self.open.len();
+            let wait_ms = WAIT_MS / self.open.len();
+            let query = &mut self.open[turn];
+            let page = query.fetch(client, wait_ms).await?;
+            query.tell_news(&page);
+            let text = query.text(&page, output, &mut self.on_screen);
+            let has_enough = query.rows == query.limit;
+            self.write(client, text).await;
+            if !has_enough && !page.done {
+                turn += 1;
+                continue;
+            }
+            self.open[turn].close(client, output, page.done).await;
+            let query = self.open.remove(turn);
+            self.on_screen = None;
+            if !has_enough && page.status != "FINISHED" {
+                let (exit, what) = match page.status.as_str() {
+                    "CANCELED" => (Exit::Canceled, "was cancelled"),
+                    _ => (Exit::Error, "failed"),
+                };
+                let message = format!("the query {what} (job {}){}", query.job, cause(&page));
+                return Err(Failure { exit, message });
+            }
+        }
+        Ok(())
+    }
+
+    /// Prints, and keeps the queries alive while a pager holds the output up.
+    async fn write(&self, client: &Client, text: String) {
+        let mut writing = tokio::task::spawn_blocking(move || print(&text));
+        while tokio::time::timeout(KEEP_ALIVE, &mut writing).await.is_err() {
+            for query in &self.open {
+                let path = format!("/v1/jobs/{}/result?limit=0&wait=0", query.job);
+                // The next fetch tells if anything is wrong.
+                let _ = client.call(&Call::get(path).deadline(QUICK)).await;
+            }
+        }
+    }
+
+    /// Ends all queries.
+    pub async fn cancel(self, client: &Client, output: Output) {
+        for query in self.open {
+            query.close(client, output, false).await;
+        }
+    }
+}
+
+fn cause(page: &ResultPage) -> String {
+    page.error
+        .as_ref()
+        .map(|error| format!(": {}", printable(error)))
+        .unwrap_or_default()
+}
+
+impl Query {
+    async fn fetch(&mut self, client: &Client, wait_ms: usize) -> Result<ResultPage, Failure> {
+        let mut path = format!("/v1/jobs/{}/result?wait={wait_ms}", self.job);
+        if let Some(cursor) = &self.cursor {
+            path += &format!("&cursor={}", encode(cursor));
+        }
+        let call = Call::get(path).deadline(SILENCE_MAX).retry_for(SILENCE_MAX);
+        let mut page: ResultPage = client.read(&call).await?;
+        page.rows.truncate(self.limit - self.rows);
+        self.rows += page.rows.len();
+        self.cursor = Some(page.cursor.clone());
+        Ok(page)
+    }
+
+    fn tell_news(&mut self, page: &ResultPage) {
+        if page.restarts > self.restarts {
+            self.restarts = page.restarts;
+            say!(
+                "the query restarts, and rows since its last checkpoint come again{}",
+                cause(page)
+            );
+        }
+        if page.status == "RUNNING" || page.done || page.restarts > 0 {
+            self.starting = None;
+        }
+        if self
+            .starting
+            .take_if(|since| since.elapsed() > SLOW_START)
+            .is_some()
+        {
+            say!("the query has not started yet: `holdfast status` shows whether slots are free");
+        }
+    }
+
+    /// A page's rows, under a header unless the rows above are this query's.
+    fn text(&mut self, page: &ResultPage, output: Output, on_screen: &mut Option<String>) -> String {
+        let mut text = String::new();
+        if page.columns.is_empty() || (page.rows.is_empty() && self.tableau.is_some()) {
+            return text;
+        }
+        // A file or a pipe gets every text whole.
+        let layout = || Tableau::of_query(&page.columns, self.text_width, std::io::stdout().is_terminal());
+        let tableau = self.tableau.get_or_insert_with(layout);
+        if on_screen.replace(self.job.clone()).as_ref() != Some(&self.job) {
+            text = match output {
+                Output::Table => tableau.header(),
+                Output::Json => format!("{}\n", json!({ "jobid": self.job, "columns": page.columns })),
+            };
+        }
+        text.extend(page.rows.iter().map(|row| match output {
+            Output::Table => tableau.row(row),
+            Output::Json => format!("{}\n", json!(row)),
+        }));
+        text
+    }
+
+    /// Cancels the job unless it `has_ended`, and says how many rows were shown and which were left out.
+    async fn close(&self, client: &Client, output: Output, has_ended: bool) {
+        let path = format!("/v1/jobs/{}", self.job);
+        let details = client.read::<JobDetails>(&Call::get(&path).deadline(QUICK)).await;
+        if !has_ended {
+            let call = Call::new(Method::PATCH, format!("{path}?mode=cancel"), Safety::Repeatable);
+            match client.call(&call.deadline(QUICK)).await {
+                // A job that has ended meanwhile is refused.
+                Ok(_) | Err(ClientError::Refused { .. }) => {}
+                Err(error) => say!(
+                    "job {} runs until the cluster misses its client: {error}",
+                    self.job
+                ),
+            }
+        }
+        if let (Output::Table, Some(tableau)) = (output, &self.tableau) {
+            let border = if self.rows > 0 {
+                tableau.border()
+            } else {
+                String::new()
+            };
+            print(&format!(
+                "{border}Received a total of {}\n",
+                several(self.rows, "row")
+            ));
+        }
+        if let Some(details) = details.ok().filter(|details| !details.notes.is_empty()) {
+            say!("{}", notes::lines(&details.notes, notes::KINDS_SHOWN).trim_end());
+        }
+    }
+}
