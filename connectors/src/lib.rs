@@ -1,4 +1,4 @@
-//! The connectors: `filesystem`, `kafka`, `datagen`, `nexmark`, `print` and `blackhole`, with Flink's names and options.
+//! The connectors: `filesystem`, `kafka`, `jdbc`, `datagen`, `nexmark`, `print` and `blackhole`, with Flink's names and options.
 //!
 //! Sources are a pure function of their positions. Sinks make nothing visible before their committables are committed.
 //! Nothing here knows of checkpoints beyond that, nor of the cluster.
@@ -7,6 +7,8 @@ mod collect;
 mod file;
 mod format;
 mod generate;
+#[cfg(feature = "jdbc")]
+mod jdbc;
 mod kafka;
 mod options;
 mod plain;

@@ -7,8 +7,8 @@ use holdfast_dataflow::graph::TableSpec;
 use holdfast_storage::S3Settings;
 use std::sync::Arc;
 
-const SOURCES: [&str; 4] = ["datagen", "filesystem", "kafka", "nexmark"];
-const SINKS: [&str; 4] = ["blackhole", "filesystem", "kafka", "print"];
+const SOURCES: [&str; 5] = ["datagen", "filesystem", "jdbc", "kafka", "nexmark"];
+const SINKS: [&str; 5] = ["blackhole", "filesystem", "jdbc", "kafka", "print"];
 
 /// All connectors, with S3 credentials from the environment.
 #[must_use]
@@ -35,6 +35,10 @@ impl ConnectorRegistry for Registry {
             "kafka" => Ok(Arc::new(kafka::KafkaSource::new(table)?)),
             "datagen" => Ok(Arc::new(generate::datagen(table)?)),
             "nexmark" => Ok(Arc::new(generate::nexmark(table)?)),
+            #[cfg(feature = "jdbc")]
+            "jdbc" => Ok(Arc::new(crate::jdbc::JdbcSource::new(table)?)),
+            #[cfg(not(feature = "jdbc"))]
+            "jdbc" => Err(without_jdbc(table)),
             other if SINKS.contains(&other) => Err(ConnectorError::Definition(format!(
                 "table '{}': connector '{other}' can only be written to; sources are {}",
                 table.name,
@@ -51,6 +55,10 @@ impl ConnectorRegistry for Registry {
             "print" => Ok(Arc::new(plain::PrintSink::new(table)?)),
             "blackhole" => Ok(Arc::new(plain::BlackholeSink::new(table)?)),
             COLLECT => Ok(Arc::new(crate::collect::CollectSink::new(table)?)),
+            #[cfg(feature = "jdbc")]
+            "jdbc" => Ok(Arc::new(crate::jdbc::JdbcSink::new(table)?)),
+            #[cfg(not(feature = "jdbc"))]
+            "jdbc" => Err(without_jdbc(table)),
             other if SOURCES.contains(&other) => Err(ConnectorError::Definition(format!(
                 "table '{}': connector '{other}' can only be read from; sinks are {}",
                 table.name,
@@ -63,6 +71,14 @@ impl ConnectorRegistry for Registry {
     fn cells(&self, rows: &arrow::record_batch::RecordBatch) -> Result<Vec<Cells>, ConnectorError> {
         crate::collect::cells(rows)
     }
+}
+
+#[cfg(not(feature = "jdbc"))]
+fn without_jdbc(table: &TableSpec) -> ConnectorError {
+    ConnectorError::Definition(format!(
+        "table '{}': this binary has no connector 'jdbc'; build it with `--features jdbc`",
+        table.name
+    ))
 }
 
 fn unknown(table: &TableSpec) -> ConnectorError {

@@ -5,6 +5,7 @@
 
 pub mod binary;
 pub mod cluster;
+pub mod database;
 pub mod disk;
 pub mod flights;
 pub mod job;

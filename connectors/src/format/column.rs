@@ -23,7 +23,7 @@ use holdfast_common::text::may_be_float;
 use std::sync::Arc;
 
 /// The type's name in SQL.
-pub(super) fn sql_name(data_type: &DataType) -> String {
+pub(crate) fn sql_name(data_type: &DataType) -> String {
     use DataType as D;
     match data_type {
         D::Boolean => "BOOLEAN".into(),

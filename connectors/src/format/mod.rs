@@ -36,6 +36,7 @@ mod raw;
 mod text;
 pub(crate) mod time;
 
+pub(crate) use column::sql_name;
 pub(crate) use columns::check_schema;
 pub(crate) use conform::conform;
 pub(crate) use decimal::parse_decimal;

@@ -15,6 +15,8 @@ mod full_disk;
 mod handover;
 mod hung;
 mod idempotent_submit;
+mod jdbc;
+mod jdbc_steps;
 mod kafka;
 mod kill_everything;
 mod leader_kill;

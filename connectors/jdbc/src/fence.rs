@@ -1,0 +1,103 @@
+//! Keeps late writes out. A worker that was counted as lost may still hold rows, and a statement that was given up may
+//! still wait for a lock; either would put an old value over a newer one.
+//!
+//! Each subtask of a sink has one seat at the server. A writer ends the connection that holds its seat before it writes,
+//! unless that connection is of a newer attempt; then the writer gives up. Nothing is stored, and every user may end their
+//! own connections.
+
+use crate::connection::Connection;
+use crate::mysql::MySql;
+use crate::postgres::Postgres;
+use crate::{Cause, Error};
+use std::time::Duration;
+
+const LOOK_AGAIN: Duration = Duration::from_millis(20);
+
+/// Who writes.
+#[derive(Debug, Clone, Copy)]
+pub struct Seat {
+    /// The same for all attempts of one subtask of one job's sink, and for nobody else.
+    pub id: u64,
+    /// Greater for each new attempt.
+    pub attempt: u64,
+}
+
+impl Seat {
+    pub(crate) fn label(self) -> String {
+        format!("{:016x} {}", self.id, self.attempt)
+    }
+
+    /// Returns when no other connection holds the seat.
+    pub(crate) async fn take(self, connection: &mut Connection) -> Result<(), Error> {
+        let taken = match connection {
+            Connection::Postgres(postgres) => self.by_label(postgres).await,
+            Connection::MySql(mysql) => self.by_lock(mysql).await,
+        };
+        match taken {
+            Err(error) if !matches!(error.cause, Cause::Passing | Cause::Superseded) => {
+                tracing::warn!(%error, "the database cannot keep out the writes of older attempts");
+                Ok(())
+            }
+            taken => taken,
+        }
+    }
+
+    fn yield_to(self, attempt: u64) -> Result<(), Error> {
+        match attempt > self.attempt {
+            true => Err(Error::new(
+                Cause::Superseded,
+                format!("attempt {attempt} of the job has taken over"),
+            )),
+            false => Ok(()),
+        }
+    }
+
+    async fn by_label(self, postgres: &Postgres) -> Result<(), Error> {
+        let attempt = format!(
+            "substring(application_name FROM ' {:016x} ([0-9]+)$')::numeric",
+            self.id
+        );
+        let others = "FROM pg_stat_activity WHERE usename = session_user AND pid <> pg_backend_pid()";
+        let end = format!(
+            "SELECT pg_terminate_backend(pid) {others} AND {attempt} <= {}",
+            self.attempt
+        );
+        while let Some(newest) = postgres
+            .number(&format!("SELECT max({attempt}) {others}"))
+            .await?
+        {
+            self.yield_to(newest)?;
+            postgres.number(&end).await?;
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+        Ok(())
+    }
+
+    /// MySQL shows no label of a connection and lists no locks, but it tells who holds a lock of a given name. So a
+    /// connection shows its attempt by one lock for each bit that is set.
+    async fn by_lock(self, mysql: &mut MySql) -> Result<(), Error> {
+        let seat = format!("holdfast {:016x}", self.id);
+        let own = (0..u64::BITS).filter(|bit| (self.attempt >> bit) & 1 == 1);
+        let own: Vec<_> = own
+            .map(|bit| format!(", GET_LOCK(CONCAT('{seat} {bit} ', CONNECTION_ID()), 0)"))
+            .collect();
+        mysql.number(&format!("SELECT 0{}", own.concat())).await?;
+        let who = format!("SELECT IS_USED_LOCK('{seat}')");
+        while mysql.number(&format!("SELECT GET_LOCK('{seat}', 0)")).await? != Some(1) {
+            if let Some(holder) = mysql.number(&who).await? {
+                let bits = (0..u64::BITS)
+                    .map(|bit| format!("((IS_USED_LOCK('{seat} {bit} {holder}') IS NOT NULL) << {bit})"));
+                let sql = format!("SELECT {}", bits.collect::<Vec<_>>().join(" | "));
+                self.yield_to(mysql.number(&sql).await?.unwrap_or(0))?;
+                // The holder may have gone by itself meanwhile.
+                if let Err(error) = mysql.number(&format!("KILL {holder}")).await
+                    && mysql.number(&who).await? == Some(holder)
+                {
+                    return Err(error);
+                }
+            }
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+        Ok(())
+    }
+}

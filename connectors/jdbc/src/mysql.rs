@@ -1,0 +1,283 @@
+//! MySQL and MariaDB, through `mysql_async`.
+
+use crate::connection::KEEPALIVE;
+use crate::scan::RowStream;
+use crate::table::Parameter;
+use crate::tls::{self, Mode, Tls};
+use crate::{Cause, Dialect, Error, Kind, Table};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use mysql_async::consts::ColumnType;
+use mysql_async::prelude::Queryable;
+use mysql_async::{ClientIdentity, Conn, DriverError, IoError, OptsBuilder, Row, SslOpts, Value};
+use std::collections::BTreeMap;
+
+/// Each number of rows is a statement of its own, and the server has one limit for those of all its clients.
+const STATEMENTS_KEPT: usize = 8;
+
+/// The connection is `None` only while it is dropped.
+pub(crate) struct MySql(Option<Conn>);
+
+/// The client would read an abandoned answer to its end in the background, without a deadline. A connection that has
+/// begun to disconnect just closes.
+impl Drop for MySql {
+    fn drop(&mut self) {
+        if let Some(connection) = self.0.take() {
+            let _ = connection.disconnect().now_or_never();
+        }
+    }
+}
+
+fn ssl_options(tls: &Tls) -> Result<SslOpts, Error> {
+    let verifies = tls.mode >= Mode::VerifyCa;
+    let identity = match &tls.identity {
+        Some((chain, key)) => Some(ClientIdentity::new(
+            tls::read(chain)?.into(),
+            tls::read(key)?.into(),
+        )),
+        None => None,
+    };
+    Ok(SslOpts::default()
+        .with_root_certs(tls.trusted()?.iter().map(|der| der.to_vec().into()).collect())
+        .with_disable_built_in_roots(verifies)
+        .with_danger_accept_invalid_certs(!verifies)
+        .with_client_identity(identity))
+}
+
+/// The statements that set a session up.
+fn setup(table: &Table) -> Vec<String> {
+    let parameters = &table.database.parameters;
+    let mut settings = vec!["NAMES utf8mb4"];
+    settings.extend(parameters.text("sessionVariables"));
+    settings.push("autocommit = 1");
+    // A server that is not strict cuts values off in silence.
+    if !parameters.is("jdbcCompliantTruncation", &["false"]) {
+        settings.push("sql_mode = CONCAT(@@sql_mode, ',STRICT_ALL_TABLES')");
+    }
+    if table.columns.iter().any(|column| column.kind == Kind::Instant) {
+        settings.push("time_zone = '+00:00'");
+    }
+    settings.iter().map(|setting| format!("SET {setting}")).collect()
+}
+
+fn parameter((column, value): &Parameter<'_>) -> Result<Value, Error> {
+    let Some(bytes) = value else {
+        return Ok(Value::NULL);
+    };
+    let text = || String::from_utf8_lossy(bytes);
+    let value = match column.kind {
+        Kind::Boolean | Kind::Integer => text().parse().ok().map(Value::Int),
+        Kind::Float | Kind::Double => text()
+            .parse()
+            .ok()
+            .filter(|n| f64::is_finite(*n))
+            .map(Value::Double),
+        _ => Some(Value::Bytes(bytes.to_vec())),
+    };
+    value.ok_or_else(|| {
+        Error::new(
+            Cause::Value,
+            format!("column '{}': MySQL cannot store {}", column.name, text()),
+        )
+    })
+}
+
+/// A value as text. The server's own text has only six digits of a FLOAT.
+fn text(value: Value, stored: ColumnType, wanted: Kind, zero_is_null: bool) -> Option<Vec<u8>> {
+    let fraction = |micros| {
+        if micros == 0 {
+            String::new()
+        } else {
+            format!(".{micros:06}")
+        }
+    };
+    let text = match value {
+        Value::NULL => return None,
+        Value::Bytes(bits) if stored == ColumnType::MYSQL_TYPE_BIT && wanted != Kind::Bytes => bits
+            .iter()
+            .fold(0, |number, byte| (number << 8) | u64::from(*byte))
+            .to_string(),
+        Value::Bytes(bytes) => return Some(bytes),
+        Value::Int(number) => number.to_string(),
+        Value::UInt(number) => number.to_string(),
+        Value::Float(number) => number.to_string(),
+        Value::Double(number) => number.to_string(),
+        Value::Date(0, 0, 0, ..) if zero_is_null => return None,
+        Value::Date(year, month, day, ..) if stored == ColumnType::MYSQL_TYPE_DATE => {
+            format!("{year:04}-{month:02}-{day:02}")
+        }
+        Value::Date(year, month, day, hour, minute, second, micros) => {
+            format!(
+                "{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}{}",
+                fraction(micros)
+            )
+        }
+        Value::Time(negative, days, hours, minute, second, micros) => {
+            let sign = if negative { "-" } else { "" };
+            let hours = u64::from(days) * 24 + u64::from(hours);
+            format!("{sign}{hours:02}:{minute:02}:{second:02}{}", fraction(micros))
+        }
+    };
+    Some(text.into_bytes())
+}
+
+#[derive(Default)]
+struct Index {
+    unique: bool,
+    columns: Vec<String>,
+}
+
+impl MySql {
+    pub(crate) async fn open(table: &Table, host: &str, port: u16, mode: Mode) -> Result<Self, Error> {
+        let database = &table.database;
+        let options = OptsBuilder::default()
+            .ip_or_hostname(host)
+            .tcp_port(port)
+            // Else the client changes to whatever socket file the server names.
+            .prefer_socket(false)
+            .tcp_keepalive(Some(KEEPALIVE))
+            .user(database.user.as_ref())
+            .pass(database.password.as_ref())
+            .db_name(database.name.as_ref())
+            .stmt_cache_size(STATEMENTS_KEPT)
+            .ssl_opts(
+                (mode != Mode::Disable)
+                    .then(|| ssl_options(&database.tls))
+                    .transpose()?,
+            )
+            .setup(setup(table));
+        Ok(Self(Some(Conn::new(options).await?)))
+    }
+
+    fn connection(&mut self) -> Result<&mut Conn, Error> {
+        self.0
+            .as_mut()
+            .ok_or_else(|| Error::new(Cause::Passing, "the connection is closed"))
+    }
+
+    pub(crate) async fn execute(&mut self, sql: &str, parameters: &[Parameter<'_>]) -> Result<(), Error> {
+        let values = parameters.iter().map(parameter).collect::<Result<Vec<_>, _>>()?;
+        Ok(self.connection()?.exec_drop(sql, values).await?)
+    }
+
+    /// The first value of a query's answer.
+    pub(crate) async fn number(&mut self, sql: &str) -> Result<Option<u64>, Error> {
+        let row: Option<Row> = self.connection()?.query_first(sql).await?;
+        Ok(row.and_then(|row| row.get_opt(0)?.ok()))
+    }
+
+    /// A table's indexes by name; none for a view, or if the server does not show them.
+    async fn indexes(&mut self, table: &Table) -> Result<BTreeMap<String, Index>, Error> {
+        let shown = self
+            .connection()?
+            .query(format!("SHOW INDEX FROM {}", table.sql_name()))
+            .await;
+        let rows: Vec<Row> = match shown.map_err(Error::from) {
+            Err(error) if error.cause == Cause::Passing => return Err(error),
+            shown => shown.unwrap_or_default(),
+        };
+        let mut indexes = BTreeMap::<String, Index>::new();
+        for row in rows {
+            let field = |name| -> String { row.get_opt(name).and_then(Result::ok).unwrap_or_default() };
+            let index = indexes.entry(field("Key_name")).or_default();
+            index.unique = field("Non_unique") == "0";
+            index.columns.push(field("Column_name"));
+        }
+        Ok(indexes)
+    }
+
+    /// Has the server prepare a write, which finds what is missing before the first row comes.
+    pub(crate) async fn check(&mut self, table: &Table) -> Result<(), Error> {
+        self.connection()?.prep(table.put(1)).await?;
+        let in_key = |name: &String| {
+            table
+                .key
+                .iter()
+                .any(|place| table.columns[*place].name.eq_ignore_ascii_case(name))
+        };
+        let is_key = |index: &Index| {
+            index.unique && index.columns.len() == table.key.len() && index.columns.iter().all(in_key)
+        };
+        // No error: Flink runs such a script, and a view shows no indexes.
+        if !table.key.is_empty() && !self.indexes(table).await?.values().any(is_key) {
+            tracing::warn!(
+                table = table.name,
+                key = table.column_list(&table.key),
+                "the database's table has no unique index on the PRIMARY KEY, so rows are not replaced by that key"
+            );
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn scan(
+        &mut self,
+        table: &Table,
+        kinds: Vec<Kind>,
+        columns: &str,
+        filter: &str,
+    ) -> Result<RowStream<'_>, Error> {
+        // Rows must come in the same order each time. InnoDB stores them by primary key, so that order costs no sort.
+        let indexes = self.indexes(table).await?;
+        let rest = match indexes.get("PRIMARY") {
+            Some(key) => {
+                let names: Vec<_> = key
+                    .columns
+                    .iter()
+                    .map(|name| Dialect::MySql.quote(name))
+                    .collect();
+                format!("{filter} ORDER BY {}", names.join(", "))
+            }
+            None if indexes.is_empty() => filter.to_owned(),
+            None => format!("USE INDEX () {filter}"),
+        };
+        let connection = self.connection()?;
+        // By default the server gives up on a reader that back-pressure holds for a minute.
+        connection.query_drop("SET net_write_timeout = 86400").await?;
+        let sql = format!("SELECT {columns} FROM {} {rest}", table.sql_name());
+        let zero_is_null = table
+            .database
+            .parameters
+            .is("zeroDateTimeBehavior", &["converttonull"]);
+        let rows = connection
+            .exec_stream(sql, ())
+            .await?
+            .map_ok(move |mut row: Row| {
+                let stored = row.columns();
+                let values = stored.iter().enumerate().map(|(at, column)| {
+                    text(row.take(at)?, column.column_type(), *kinds.get(at)?, zero_is_null)
+                });
+                values.collect()
+            });
+        Ok(rows.err_into().boxed_local())
+    }
+}
+
+impl From<mysql_async::Error> for Error {
+    fn from(error: mysql_async::Error) -> Self {
+        use mysql_async::Error::{Driver, Io, Server};
+        let refusal = match error {
+            Server(refusal) => refusal,
+            Io(IoError::Io(io)) => return Self::of_io(&io),
+            Driver(DriverError::ConnectionClosed | DriverError::PacketOutOfOrder) => {
+                return Self::new(Cause::Passing, "connection closed");
+            }
+            Driver(DriverError::NoClientSslFlagFromServer) => {
+                return Self::new(Cause::Tls, "server does not support TLS");
+            }
+            other => return Self::new(Cause::Refused, other.to_string()),
+        };
+        let (cause, advice) = match refusal.code {
+            // Too many connections, a shutdown, a lock's timeout, a deadlock, a primary that has become a replica, a
+            // statement or a connection that was ended.
+            1040 | 1053 | 1205 | 1213 | 1290 | 1317 | 1927 | 4031 => (Cause::Passing, ""),
+            1045 => (Cause::Refused, "; check 'username' and 'password'"),
+            1146 => (Cause::Schema, "; create the table first, or correct 'table-name'"),
+            _ if refusal.state.starts_with("08") => (Cause::Passing, ""),
+            _ if refusal.state.starts_with("22") => (Cause::Value, ""),
+            _ => (Cause::Refused, ""),
+        };
+        Self::new(
+            cause,
+            format!("{} (error {}){advice}", refusal.message, refusal.code),
+        )
+    }
+}

@@ -1,0 +1,297 @@
+//! JDBC URLs, read as the drivers of PostgreSQL, MySQL and MariaDB read them. Pure.
+//!
+//! A URL may hold a password, so no message quotes it.
+
+use crate::Dialect;
+use crate::tls::{Mode, Tls};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Where a database is and how to log in. It has no `Debug`, since it holds the password.
+#[derive(Clone)]
+pub struct Database {
+    /// Its kind.
+    pub dialect: Dialect,
+    /// For how long a lost connection is tried again.
+    pub reconnect_timeout: Duration,
+    /// Tried in this order.
+    pub(crate) hosts: Vec<(String, u16)>,
+    pub(crate) name: Option<String>,
+    pub(crate) user: Option<String>,
+    pub(crate) password: Option<String>,
+    pub(crate) tls: Tls,
+    pub(crate) connect_timeout: Duration,
+    pub(crate) socket_timeout: Option<Duration>,
+    pub(crate) parameters: Parameters,
+}
+
+/// What stands behind the `?`, by names in lower case.
+#[derive(Clone)]
+pub(crate) struct Parameters(BTreeMap<String, String>);
+
+impl Parameters {
+    fn parse(query: &str) -> Self {
+        let pairs = query.split('&').map(|pair| {
+            // URLs are often copied out of XML files.
+            let pair = pair.trim().trim_start_matches("amp;");
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            (name.to_ascii_lowercase(), decode(&value.replace('+', " ")))
+        });
+        Self(pairs.collect())
+    }
+
+    pub(crate) fn text(&self, name: &str) -> Option<&str> {
+        self.0.get(&name.to_ascii_lowercase()).map(String::as_str)
+    }
+
+    /// Whether a parameter is one of `words`, however its case, hyphens and underscores are.
+    pub(crate) fn is(&self, name: &str, words: &[&str]) -> bool {
+        let word = self
+            .text(name)
+            .map(|text| text.to_ascii_lowercase().replace(['-', '_'], ""));
+        word.is_some_and(|word| words.contains(&word.as_str()))
+    }
+
+    fn flag(&self, name: &str) -> Result<Option<bool>, String> {
+        match self.text(name) {
+            None => Ok(None),
+            Some(_) if self.is(name, &["", "true", "yes", "1"]) => Ok(Some(true)),
+            Some(_) if self.is(name, &["false", "no", "0"]) => Ok(Some(false)),
+            Some(_) => Err(format!("has a parameter {name} that is neither true nor false")),
+        }
+    }
+
+    /// Zero means no limit to the drivers and the default here.
+    fn timeout(&self, name: &str, dialect: Dialect) -> Result<Option<Duration>, String> {
+        let number = self.text(name).unwrap_or("0").parse::<u32>();
+        let number = number.map_err(|_| format!("has a parameter {name} that is no number"))?;
+        Ok((number > 0).then(|| match dialect {
+            Dialect::Postgres => Duration::from_secs(number.into()),
+            Dialect::MySql => Duration::from_millis(number.into()),
+        }))
+    }
+
+    fn tls_mode(&self, scheme: &str) -> Result<Mode, String> {
+        const MODES: [(&[&str], Mode); 5] = [
+            (&["disable", "disabled", "false"], Mode::Disable),
+            (&["allow", "prefer", "preferred"], Mode::Prefer),
+            (&["require", "required", "trust"], Mode::Require),
+            (&["verifyca"], Mode::VerifyCa),
+            (&["verifyfull", "verifyidentity", "true"], Mode::VerifyFull),
+        ];
+        if self.text("sslmode").is_some() {
+            let found = MODES.iter().find(|(words, _)| self.is("sslmode", words));
+            return found.map(|(_, mode)| *mode).ok_or_else(|| {
+                "has an sslmode that is not one of disable, prefer, require, verify-ca, verify-full"
+                    .to_owned()
+            });
+        }
+        let on = |name| self.flag(name).map(|flag| flag == Some(true));
+        let unchecked = on("trustServerCertificate")?
+            || self.is("sslfactory", &["org.postgresql.ssl.nonvalidatingfactory"]);
+        let wanted = self.flag(if scheme == "postgresql" { "ssl" } else { "useSSL" })?;
+        Ok(match (scheme, wanted) {
+            ("mysql" | "mariadb", Some(false)) => Mode::Disable,
+            ("mysql", _) if on("verifyServerCertificate")? => Mode::VerifyCa,
+            ("mysql", _) if on("requireSSL")? => Mode::Require,
+            ("mysql", _) | (_, None | Some(false)) => Mode::Prefer,
+            _ if unchecked => Mode::Require,
+            _ => Mode::VerifyFull,
+        })
+    }
+
+    fn tls(&self, scheme: &str) -> Result<Tls, String> {
+        // Drivers pass over parameters that they do not know. A wish for protection must not be lost that way.
+        const KNOWN: [&str; 7] = [
+            "ssl",
+            "sslmode",
+            "sslrootcert",
+            "sslcert",
+            "sslkey",
+            "sslfactory",
+            "sslnegotiation",
+        ];
+        for name in self.0.keys().filter(|name| !KNOWN.contains(&name.as_str())) {
+            if name.starts_with("ssl") || name.contains("keystore") || name.contains("truststore") {
+                return Err(format!(
+                    "has the parameter {}, which is not supported; TLS takes sslmode and PEM files in sslrootcert, sslcert and sslkey",
+                    name.escape_debug()
+                ));
+            }
+        }
+        let path = |name| self.text(name).map(str::to_owned);
+        if path("sslcert").is_some() != path("sslkey").is_some() {
+            return Err("needs both of sslcert and sslkey, or neither".to_owned());
+        }
+        Ok(Tls {
+            mode: self.tls_mode(scheme)?,
+            authorities: path("sslrootcert")
+                .or_else(|| path("serverSslCert"))
+                .filter(|path| path != "system"),
+            identity: path("sslcert").zip(path("sslkey")),
+        })
+    }
+}
+
+fn decode(text: &str) -> String {
+    percent_encoding::percent_decode_str(text)
+        .decode_utf8_lossy()
+        .into_owned()
+}
+
+fn host(text: &str, default_port: u16) -> Option<(String, u16)> {
+    let (name, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
+        Some((name, port)) => (name, port.parse().ok()?),
+        None => (text, default_port),
+    };
+    if let Some(address) = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')) {
+        return Some((address.parse::<std::net::Ipv6Addr>().ok()?.to_string(), port));
+    }
+    let name = if name.is_empty() { "localhost" } else { name };
+    let is_name = name.chars().all(|c| c.is_alphanumeric() || "-._".contains(c));
+    is_name.then(|| (name.to_owned(), port))
+}
+
+impl Database {
+    /// Reads a URL, with the login that stands beside it.
+    ///
+    /// # Errors
+    /// What is wrong, as the rest of a sentence whose subject is the URL.
+    pub fn parse(url: &str, user: Option<&str>, password: Option<&str>) -> Result<Self, String> {
+        let (scheme, rest) = url
+            .strip_prefix("jdbc:")
+            .and_then(|rest| rest.split_once(':'))
+            .unwrap_or_default();
+        let (dialect, port) = match scheme {
+            "postgresql" => (Dialect::Postgres, 5432),
+            "mysql" | "mariadb" => (Dialect::MySql, 3306),
+            _ => return Err("must begin with jdbc:postgresql:, jdbc:mysql: or jdbc:mariadb:; other databases are not supported".to_owned()),
+        };
+        let malformed =
+            || format!("must look like jdbc:{scheme}://host:{port}/database?name=value&name=value");
+        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (authority, name) = match place.split_once("//") {
+            Some(("" | "loadbalance:" | "sequential:" | "replication:" | "failover:", rest)) => {
+                rest.split_once('/').unwrap_or((rest, ""))
+            }
+            None if dialect == Dialect::Postgres => ("", place.trim_start_matches('/')),
+            _ => return Err(malformed()),
+        };
+        // A login that slipped into the name would be quoted by the server.
+        if name.contains(['=', '@']) {
+            return Err(malformed());
+        }
+        let (login, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
+        let (login_user, login_password) = login.split_once(':').unwrap_or((login, ""));
+        let hosts: Option<_> = hosts.split(',').map(|text| host(text.trim(), port)).collect();
+        let parameters = Parameters::parse(query);
+        let decoded = |text: &str| (!text.is_empty()).then(|| decode(text));
+        let choose = |beside: Option<&str>, parameter, before_host| {
+            let chosen = match dialect {
+                Dialect::Postgres => parameters.text(parameter).or(beside),
+                Dialect::MySql => beside.or(parameters.text(parameter)),
+            };
+            chosen.map(str::to_owned).or_else(|| decoded(before_host))
+        };
+        Ok(Self {
+            dialect,
+            reconnect_timeout: Duration::from_secs(60),
+            hosts: hosts.ok_or_else(malformed)?,
+            name: decoded(name),
+            user: choose(user, "user", login_user),
+            password: choose(password, "password", login_password),
+            tls: parameters.tls(scheme)?,
+            connect_timeout: parameters
+                .timeout("connectTimeout", dialect)?
+                .unwrap_or(Duration::from_secs(30)),
+            socket_timeout: parameters.timeout("socketTimeout", dialect)?,
+            parameters,
+        })
+    }
+}
+
+/// `host:port/database`.
+impl std::fmt::Display for Database {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let hosts = self.hosts.iter().map(|(host, port)| match host.contains(':') {
+            true => format!("[{host}]:{port}"),
+            false => format!("{host}:{port}"),
+        });
+        let name = self.name.as_deref().unwrap_or_default();
+        write!(
+            f,
+            "{}/{}",
+            hosts.collect::<Vec<_>>().join(","),
+            name.escape_debug()
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn urls_are_read_as_people_write_them() {
+        for (url, place, mode) in [
+            ("postgresql:shop", "localhost:5432/shop", Mode::Prefer),
+            (
+                "postgresql://a,[::1]:7/my%20db?ssl=true",
+                "a:5432,[::1]:7/my db",
+                Mode::VerifyFull,
+            ),
+            (
+                "postgresql://a/d?stringtype=unspecified&sslmode=require",
+                "a:5432/d",
+                Mode::Require,
+            ),
+            (
+                "mysql://a/d?serverTimezone=Asia/Shanghai&amp;useSSL=false",
+                "a:3306/d",
+                Mode::Disable,
+            ),
+            ("mysql://u:p@a:1?useSSL=true", "a:1/", Mode::Prefer),
+            (
+                "mysql:loadbalance://a,b/d?sslMode=VERIFY_IDENTITY",
+                "a:3306,b:3306/d",
+                Mode::VerifyFull,
+            ),
+            ("mariadb://a/d?useSsl=true", "a:3306/d", Mode::VerifyFull),
+            (
+                "mariadb://a/d?useSsl&trustServerCertificate=true",
+                "a:3306/d",
+                Mode::Require,
+            ),
+        ] {
+            let database = Database::parse(&format!("jdbc:{url}"), None, None).unwrap();
+            assert_eq!(
+                (database.to_string().as_str(), database.tls.mode),
+                (place, mode),
+                "{url}"
+            );
+        }
+        let password = |url, beside| Database::parse(url, None, beside).unwrap().password.unwrap();
+        assert_eq!(password("jdbc:postgresql://a/d?password=a%26b", Some("c")), "a&b");
+        assert_eq!(password("jdbc:mysql://a/d?password=a", Some("c")), "c");
+        assert_eq!(password("jdbc:mysql://u:p%40q@a/d", None), "p@q");
+    }
+
+    #[test]
+    fn refusals_keep_the_password_to_themselves() {
+        for (url, reason) in [
+            ("jdbc:oracle:thin:u/sesame@a", "other databases"),
+            ("jdbc:mysql://u:sesame/x@a/d", "must look like"),
+            ("jdbc:mysql://a/d;password=sesame", "must look like"),
+            ("jdbc:mysql://a/d?trustCertificateKeyStorePassword=sesame", "PEM"),
+            ("jdbc:postgresql://a/d?password=sesame&sslmod=require", "sslmod,"),
+            (
+                "jdbc:postgresql://a/d?sslmode=require;password=sesame",
+                "not one of",
+            ),
+        ] {
+            let error = Database::parse(url, None, None).err().unwrap();
+            assert!(error.contains(reason) && !error.contains("sesame"), "{error}");
+        }
+    }
+}

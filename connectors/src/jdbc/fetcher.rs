@@ -1,0 +1,167 @@
+//! The task that reads a subtask's splits from the database, one after the other.
+//!
+//! Rows come in the table's own order, as in Flink: a sort by other columns would make rows late for a watermark. A split
+//! goes on after an interruption by passing over as many rows as were emitted. Their checksum shows whether they are still
+//! the same rows; if not, the split is read anew and the job says so.
+
+use super::table::JdbcTable;
+use futures::TryStreamExt;
+use holdfast_dataflow::connector::SourceContext;
+use holdfast_jdbc::{Cause, Error, Range, Rows, Scanner};
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Long rows end a piece early.
+const PIECE_BYTES_MAX: usize = 4 << 20;
+/// New connections for one split; after them the job's restart strategy decides.
+const RETRIES_MAX: u32 = 3;
+
+/// What was emitted of a split.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Position {
+    rows: u64,
+    /// The sum of the rows' hashes, which does not depend on their order.
+    checksum: u64,
+}
+
+impl Position {
+    const VERSION: u8 = 1;
+
+    pub(super) fn pass(&mut self, row: &[Option<Vec<u8>>]) {
+        let hash = row.iter().fold(0, |hash: u64, value| match value {
+            Some(text) => xxh3_64_with_seed(text, hash),
+            None => xxh3_64_with_seed(b"", !hash),
+        });
+        self.rows += 1;
+        self.checksum = self.checksum.wrapping_add(hash);
+    }
+
+    pub(super) fn encode(self) -> Vec<u8> {
+        [
+            &[Self::VERSION][..],
+            &self.rows.to_le_bytes(),
+            &self.checksum.to_le_bytes(),
+        ]
+        .concat()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (rows, checksum) = bytes.strip_prefix(&[Self::VERSION])?.split_first_chunk()?;
+        Some(Self {
+            rows: u64::from_le_bytes(*rows),
+            checksum: u64::from_le_bytes(checksum.try_into().ok()?),
+        })
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Split {
+    pub id: String,
+    /// `None` is the whole table.
+    pub range: Option<Range>,
+    pub position: Position,
+    pub finished: bool,
+}
+
+pub(super) enum Arrival {
+    /// Rows of the split with this index, and its position behind them.
+    Rows(usize, Rows, Position),
+    Finished(usize),
+    Failed(Error),
+}
+
+enum Outcome {
+    Finished,
+    Changed,
+}
+
+pub(super) struct Fetcher {
+    pub table: Arc<JdbcTable>,
+    /// The places of the columns that are read.
+    pub columns: Vec<usize>,
+    pub piece_rows: usize,
+    pub arrivals: mpsc::Sender<Arrival>,
+    pub context: SourceContext,
+}
+
+impl Fetcher {
+    pub(super) async fn run(self, splits: Vec<Split>) {
+        if splits.iter().any(|split| !split.finished)
+            && let Err(error) = self.read_all(splits).await
+        {
+            self.send(Arrival::Failed(error)).await;
+        }
+    }
+
+    async fn send(&self, arrival: Arrival) {
+        // A reader that is gone ends this task too.
+        let _ = self.arrivals.send(arrival).await;
+        self.context.wake.wake();
+    }
+
+    async fn read_all(&self, splits: Vec<Split>) -> Result<(), Error> {
+        let mut scanner = Scanner::open(&self.table.remote).await?;
+        for (index, mut split) in splits
+            .into_iter()
+            .enumerate()
+            .filter(|(_, split)| !split.finished)
+        {
+            let mut retries = 0;
+            loop {
+                match self.read(&mut scanner, index, &mut split).await {
+                    Ok(Outcome::Finished) => break,
+                    Ok(Outcome::Changed) => {
+                        let what = "rows may be repeated: their table changed while its scan was interrupted";
+                        let emitted = std::mem::take(&mut split.position).rows;
+                        self.context
+                            .notes
+                            .tell(what, emitted, || format!("{}, {}", self.table, split.id));
+                    }
+                    Err(error) if error.cause == Cause::Passing && retries < RETRIES_MAX => {
+                        retries += 1;
+                        tracing::warn!(table = self.table.remote.name, %error, retries, "reading on with a new connection");
+                    }
+                    Err(error) => return Err(error),
+                }
+                scanner = scanner.reopen().await?;
+            }
+            self.send(Arrival::Finished(index)).await;
+        }
+        Ok(())
+    }
+
+    async fn read(
+        &self,
+        scanner: &mut Scanner<'_>,
+        index: usize,
+        split: &mut Split,
+    ) -> Result<Outcome, Error> {
+        let mut rows = scanner.scan(&self.columns, split.range.as_ref()).await?;
+        let mut position = Position::default();
+        while position.rows < split.position.rows
+            && let Some(row) = rows.try_next().await?
+        {
+            position.pass(&row);
+        }
+        if position != split.position {
+            return Ok(Outcome::Changed);
+        }
+        let mut piece = Rows::new(self.columns.len());
+        while let Some(row) = rows.try_next().await? {
+            position.pass(&row);
+            for value in &row {
+                piece.push(value.as_deref());
+            }
+            if piece.count() >= self.piece_rows || piece.bytes() >= PIECE_BYTES_MAX {
+                let full = std::mem::replace(&mut piece, Rows::new(self.columns.len()));
+                self.send(Arrival::Rows(index, full, position)).await;
+                split.position = position;
+            }
+        }
+        if piece.count() > 0 {
+            self.send(Arrival::Rows(index, piece, position)).await;
+        }
+        Ok(Outcome::Finished)
+    }
+}

@@ -1,0 +1,238 @@
+//! The sink: gathers rows on the slot's thread, and hands them to a task that writes them. A checkpoint waits until the
+//! database has committed all rows before its barrier, so there is nothing to commit afterwards.
+
+use super::encode;
+use super::table::{self, JdbcTable, KEYS};
+use crate::options::Options;
+use arrow::record_batch::RecordBatch;
+use holdfast_common::limits::BATCH_ROWS;
+use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_dataflow::connector::{
+    Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkTurn, SinkWriter,
+    Wake,
+};
+use holdfast_dataflow::graph::TableSpec;
+use holdfast_jdbc::{Changes, Seat, Writer};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
+
+/// A buffer of this size is flushed whatever the options say.
+const BUFFER_BYTES_MAX: usize = 8 << 20;
+
+#[derive(Clone)]
+pub(crate) struct JdbcSink {
+    table: Arc<JdbcTable>,
+    flush_rows: usize,
+    flush_interval: Option<Duration>,
+    retries_max: u32,
+}
+
+impl JdbcSink {
+    pub(crate) fn new(spec: &TableSpec) -> Result<Self, ConnectorError> {
+        let options = Options::new(spec, KEYS)?;
+        let interval = options
+            .value("sink.buffer-flush.interval")?
+            .unwrap_or(Duration::from_secs(1));
+        Ok(Self {
+            table: Arc::new(JdbcTable::new(spec, &options)?),
+            flush_rows: table::rows(&options, "sink.buffer-flush.max-rows", 100)?.unwrap_or(usize::MAX),
+            flush_interval: (!interval.is_zero()).then_some(interval),
+            retries_max: options.value("sink.max-retries")?.unwrap_or(3),
+        })
+    }
+
+    async fn run(
+        &self,
+        seat: Seat,
+        flushes: &mut mpsc::UnboundedReceiver<Flush>,
+        progress: &Progress,
+    ) -> Result<(), holdfast_jdbc::Error> {
+        let mut writer = Writer::open(&self.table.remote, seat, self.retries_max).await?;
+        while let Some(flush) = flushes.recv().await {
+            match flush {
+                Flush::Rows(changes) => writer.write(&changes).await?,
+                // Nobody listens if the checkpoint was given up.
+                Flush::Barrier(passed) => passed.send(()).unwrap_or(()),
+            }
+            progress.under_way.fetch_sub(1, Ordering::SeqCst);
+            progress.wake.wake();
+        }
+        Ok(())
+    }
+}
+
+impl Sink for JdbcSink {
+    fn changelog(&self) -> Changelog {
+        match self.table.remote.key.is_empty() {
+            true => Changelog::Append,
+            false => Changelog::Upsert,
+        }
+    }
+
+    fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
+        let name = format!("{} {} {}", context.job, context.uid, context.subtask);
+        let seat = Seat {
+            id: xxhash_rust::xxh3::xxh3_64(name.as_bytes()),
+            attempt: context.attempt.0,
+        };
+        let progress = Arc::new(Progress {
+            under_way: AtomicUsize::new(0),
+            failure: OnceLock::new(),
+            wake: context.wake,
+        });
+        let (flushes, mut waiting) = mpsc::unbounded_channel();
+        let (sink, told) = (self.clone(), progress.clone());
+        let task = super::spawn(move || async move {
+            // The failure is there before `waiting` is dropped with the barriers in it.
+            if let Err(error) = sink.run(seat, &mut waiting, &told).await {
+                told.failure.get_or_init(|| sink.table.failed(&error));
+                told.wake.wake();
+            }
+        });
+        Ok(Box::new(JdbcWriter {
+            sink: self.clone(),
+            buffer: Changes::new(self.table.remote.columns.len()),
+            waiting_since_ms: None,
+            flushes,
+            progress,
+            _task: task,
+        }))
+    }
+
+    fn commits(&self) -> bool {
+        false
+    }
+
+    fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {
+        Ok(())
+    }
+
+    fn recover(&self, _: JobId, _: AttemptId, _: Option<CheckpointId>) -> Result<(), ConnectorError> {
+        Ok(())
+    }
+}
+
+enum Flush {
+    Rows(Changes),
+    Barrier(std::sync::mpsc::Sender<()>),
+}
+
+/// What the task tells the slot.
+struct Progress {
+    under_way: AtomicUsize,
+    failure: OnceLock<ConnectorError>,
+    wake: Wake,
+}
+
+impl Progress {
+    fn failure(&self, table: &JdbcTable) -> ConnectorError {
+        self.failure.get().cloned().unwrap_or_else(|| table.ended())
+    }
+}
+
+struct JdbcWriter {
+    sink: JdbcSink,
+    buffer: Changes,
+    waiting_since_ms: Option<u64>,
+    /// `turn` bounds it.
+    flushes: mpsc::UnboundedSender<Flush>,
+    progress: Arc<Progress>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl JdbcWriter {
+    fn send(&self, flush: Flush) -> Result<(), ConnectorError> {
+        self.progress.under_way.fetch_add(1, Ordering::SeqCst);
+        self.flushes
+            .send(flush)
+            .map_err(|_| self.progress.failure(&self.sink.table))
+    }
+
+    fn flush(&mut self) -> Result<(), ConnectorError> {
+        let empty = Changes::new(self.sink.table.remote.columns.len());
+        let changes = std::mem::replace(&mut self.buffer, empty);
+        self.waiting_since_ms = None;
+        self.send(Flush::Rows(changes))
+    }
+
+    fn gather(&mut self, rows: &RecordBatch, deletes: impl Fn(usize) -> bool) -> Result<(), ConnectorError> {
+        let table = &self.sink.table;
+        let mut text = Vec::new();
+        for row in 0..rows.num_rows() {
+            for column in rows.columns() {
+                text.clear();
+                if column.is_valid(row) {
+                    encode::value(&mut text, column, row, table.remote.database.dialect)
+                        .map_err(|e| ConnectorError::Data(format!("{table}: {e}")))?;
+                }
+                self.buffer.rows.push(column.is_valid(row).then_some(&text));
+            }
+            self.buffer.deletes.push(deletes(row));
+        }
+        Ok(())
+    }
+}
+
+impl SinkWriter for JdbcWriter {
+    fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, ConnectorError> {
+        if self.progress.failure.get().is_some() || self.flushes.is_closed() {
+            return Err(self.progress.failure(&self.sink.table));
+        }
+        let rows = self.buffer.rows.count();
+        if rows == 0 {
+            return Ok(SinkTurn::Ready(None));
+        }
+        // A clock that was set back flushes early, never late.
+        let waited = Duration::from_millis(now_ms.abs_diff(*self.waiting_since_ms.get_or_insert(now_ms)));
+        let is_full =
+            rows >= self.sink.flush_rows.max(BATCH_ROWS) || self.buffer.rows.bytes() >= BUFFER_BYTES_MAX;
+        // While the database works on one flush the next one grows, so a slow database gets fewer statements.
+        match self.progress.under_way.load(Ordering::SeqCst) {
+            0 => {}
+            1 if !is_full => return Ok(SinkTurn::Ready(None)),
+            _ => return Ok(SinkTurn::Full),
+        }
+        let left = self
+            .sink
+            .flush_interval
+            .map(|interval| interval.saturating_sub(waited));
+        if is_full || rows >= self.sink.flush_rows || left == Some(Duration::ZERO) {
+            self.flush()?;
+            return Ok(SinkTurn::Ready(None));
+        }
+        Ok(SinkTurn::Ready(left))
+    }
+
+    fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
+        self.gather(rows, |_| false)
+    }
+
+    fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+        if self.sink.changelog() == Changelog::Append {
+            let table = &self.sink.table;
+            return Err(ConnectorError::Definition(format!(
+                "{table} needs a PRIMARY KEY to take updates"
+            )));
+        }
+        self.gather(rows, |row| {
+            matches!(kinds[row], RowKind::UpdateBefore | RowKind::Delete)
+        })
+    }
+
+    fn prepare(&mut self, _: CheckpointId) -> Result<PrepareJob, ConnectorError> {
+        self.flush()?;
+        let (barrier, passed) = std::sync::mpsc::channel();
+        self.send(Flush::Barrier(barrier))?;
+        let (table, progress) = (self.sink.table.clone(), self.progress.clone());
+        // The wait ends: each step of the task has a deadline, and a task that ends drops the barrier.
+        Ok(Box::new(move || {
+            passed
+                .recv()
+                .map(|()| Vec::new())
+                .map_err(|_| progress.failure(&table))
+        }))
+    }
+}

@@ -1,0 +1,329 @@
+//! Private PostgreSQL and MariaDB servers from Debian's packages `postgresql` and `mariadb-server`. Statements go through
+//! the servers' own clients, so that our connector is not its own judge.
+
+use crate::wait::{self, LATER, SOON};
+use crate::{binary, process};
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
+use std::fs::File;
+use std::net::TcpListener;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
+use tempfile::TempDir;
+
+/// The database that every server has. Its user and password are the same word.
+pub const SHOP: &str = "shop";
+/// Who runs the servers in root's place: PostgreSQL refuses root.
+const NOBODY: u32 = 65534;
+
+/// Whether tests with databases are to run. Says so if they are not.
+#[must_use]
+pub fn wanted() -> bool {
+    let wanted = std::env::var("HOLDFAST_DATABASES").is_ok_and(|value| value == "1");
+    if !wanted {
+        println!(
+            "    skipped: needs HOLDFAST_DATABASES=1 and the packages postgresql, mariadb-server and openssl"
+        );
+    }
+    wanted
+}
+
+/// Which server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Product {
+    /// PostgreSQL.
+    Postgres,
+    /// MariaDB.
+    MariaDb,
+}
+
+/// A server on 127.0.0.1. Dropping it ends it and removes its files.
+pub struct Server {
+    /// Which one.
+    pub product: Product,
+    /// Where it listens.
+    pub port: u16,
+    home: TempDir,
+    child: Option<Child>,
+}
+
+/// Below the ports of outgoing connections, one of which could take the port while its server is dead.
+fn free_port() -> Result<u16> {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    let next =
+        |_| u16::try_from(24_100 + (std::process::id() + NEXT.fetch_add(1, Ordering::Relaxed)) % 400).ok();
+    (0..400)
+        .filter_map(next)
+        .find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
+        .context("no port is free")
+}
+
+fn postgres_program(name: &str) -> Result<PathBuf> {
+    let versions = std::fs::read_dir("/usr/lib/postgresql")
+        .into_iter()
+        .flatten()
+        .flatten();
+    let programs = versions.map(|version| version.path().join("bin").join(name));
+    programs
+        .filter(|program| program.exists())
+        .max()
+        .context("install the package postgresql")
+}
+
+fn run(command: Command) -> Result<String> {
+    let call = format!("{command:?}");
+    let said = binary::run_command(command, call, LATER)?.expect_code(0)?;
+    Ok(said.stdout.trim_end_matches('\n').to_owned())
+}
+
+fn children_of(parent: i32) -> Result<Vec<i32>> {
+    let line = format!("\nPPid:\t{parent}\n");
+    let pids = std::fs::read_dir("/proc")?
+        .flatten()
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    Ok(pids
+        .filter(|pid| {
+            std::fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|status| status.contains(&line))
+        })
+        .collect())
+}
+
+impl Server {
+    /// A new server on a free port.
+    ///
+    /// # Errors
+    /// If it is not installed or does not come up.
+    pub fn start(product: Product) -> Result<Self> {
+        Self::start_on(product, free_port()?)
+    }
+
+    /// A new server on this port.
+    ///
+    /// # Errors
+    /// As [`Self::start`], or if the port is taken.
+    pub fn start_on(product: Product, port: u16) -> Result<Self> {
+        let home = tempfile::Builder::new().prefix("holdfast-database-").tempdir()?;
+        if nix::unistd::geteuid().is_root() {
+            std::os::unix::fs::chown(home.path(), Some(NOBODY), Some(NOBODY))?;
+        }
+        let mut server = Self {
+            product,
+            port,
+            home,
+            child: None,
+        };
+        run(match product {
+            Product::Postgres => server.command(postgres_program("initdb")?, "-D data -U root -E UTF8 --no-locale --no-sync --auth-local=trust --auth-host=scram-sha-256"),
+            Product::MariaDb => server.command("mariadb-install-db", "--no-defaults --datadir=~/data --auth-root-authentication-method=normal --skip-test-db --skip-name-resolve --innodb-log-file-size=16M"),
+        })?;
+        server.restart()?;
+        server.add_database(SHOP)?;
+        Ok(server)
+    }
+
+    /// A `~` in the arguments is the server's directory.
+    fn command(&self, program: impl AsRef<Path>, arguments: &str) -> Command {
+        let home = self.home.path();
+        let mut command = Command::new(program.as_ref());
+        command.args(
+            arguments
+                .split_whitespace()
+                .map(|argument| argument.replace('~', &home.to_string_lossy())),
+        );
+        command
+            .current_dir(home)
+            .env_clear()
+            .env("PATH", "/usr/sbin:/usr/bin:/bin")
+            .env("TMPDIR", home);
+        if nix::unistd::geteuid().is_root() {
+            command.uid(NOBODY).gid(NOBODY);
+        }
+        command
+    }
+
+    /// Starts a killed server on its files and its port, and waits until it answers.
+    ///
+    /// # Errors
+    /// With its log, if it does not.
+    pub fn restart(&mut self) -> Result<()> {
+        ensure!(self.child.is_none(), "the server runs already");
+        let port = self.port;
+        TcpListener::bind(("127.0.0.1", port)).with_context(|| format!("port {port} is taken"))?;
+        let with_tls = |arguments| {
+            if self.file("server.pem").exists() {
+                arguments
+            } else {
+                ""
+            }
+        };
+        // Neither server is in UTC, so that a time in the wrong zone shows. Killing a process loses nothing unsynced.
+        let mut command = match self.product {
+            Product::Postgres => {
+                let tls = with_tls(
+                    "--ssl=on --ssl_cert_file=~/server.pem --ssl_key_file=~/server.key --ssl_ca_file=~/authority.pem",
+                );
+                let arguments = format!(
+                    "-D data -h 127.0.0.1 -p {port} -k ~ --fsync=off --timezone=UTC-9 --dynamic_shared_memory_type=mmap {tls}"
+                );
+                self.command(postgres_program("postgres")?, &arguments)
+            }
+            Product::MariaDb => {
+                let tls = with_tls("--ssl-cert=~/server.pem --ssl-key=~/server.key --ssl-ca=~/authority.pem");
+                let arguments = format!(
+                    "--no-defaults --datadir=~/data --bind-address=127.0.0.1 --port={port} --socket=~/socket --pid-file=~/pid
+                     --skip-name-resolve --character-set-server=utf8mb4 --default-time-zone=+09:00 --sql-mode=
+                     --innodb-log-file-size=16M --innodb-flush-log-at-trx-commit=2 {tls}"
+                );
+                self.command("mariadbd", &arguments)
+            }
+        };
+        let log = File::options().create(true).append(true).open(self.file("log"))?;
+        self.child = Some(
+            command
+                .stdin(Stdio::null())
+                .stdout(log.try_clone()?)
+                .stderr(log)
+                .spawn()?,
+        );
+        wait::until("the database to answer", LATER, || {
+            self.as_root("SELECT 1").map(|_| Some(()))
+        })
+        .with_context(|| std::fs::read_to_string(self.file("log")).unwrap_or_default())
+    }
+
+    /// `kill -9` of all its processes.
+    ///
+    /// # Errors
+    /// If it does not run.
+    pub fn kill_9(&mut self) -> Result<()> {
+        let mut child = self.child.take().context("the server does not run")?;
+        let pid = child.id().cast_signed();
+        // A stopped parent neither forks nor reaps, so its children's pids stay theirs.
+        process::send(pid, Signal::SIGSTOP)?;
+        let children = children_of(pid)?;
+        children
+            .iter()
+            .try_for_each(|pid| process::send(*pid, Signal::SIGKILL))?;
+        child.kill()?;
+        child.wait()?;
+        wait::until_true("the server's processes to end", SOON, || {
+            Ok(!children.iter().any(|pid| process::alive(*pid)))
+        })
+    }
+
+    /// Starts the server again; it then takes [`SHOP`] only by TLS with a certificate. Among its [`Self::file`]s
+    /// `authority.pem` has signed `server.pem`, which is for 127.0.0.1, and `shop.pem`, whose key is `shop.key`.
+    ///
+    /// # Errors
+    /// Without `openssl`.
+    pub fn restart_with_tls(&mut self) -> Result<()> {
+        let signed = "-CA authority.pem -CAkey authority.key -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1";
+        for (name, more) in [("authority", ""), ("server", signed), (SHOP, signed)] {
+            let key = format!("-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key");
+            run(self.command(
+                "openssl",
+                &format!("req -x509 {key} -subj /CN={name} -out {name}.pem {more}"),
+            ))?;
+        }
+        if self.product == Product::Postgres {
+            let rules = "local all all trust\nhostssl all all all scram-sha-256 clientcert=verify-ca\n";
+            std::fs::write(self.file("data/pg_hba.conf"), rules)?;
+        } else {
+            self.as_root("ALTER USER shop REQUIRE X509")?;
+        }
+        self.kill_9()?;
+        self.restart()
+    }
+
+    /// A file in the server's directory.
+    #[must_use]
+    pub fn file(&self, name: &str) -> PathBuf {
+        self.home.path().join(name)
+    }
+
+    /// Creates a database with an ordinary user; both and the password are `name`.
+    ///
+    /// # Errors
+    /// If the server refuses.
+    pub fn add_database(&self, name: &str) -> Result<()> {
+        if self.product == Product::Postgres {
+            self.as_root(&format!("CREATE USER {name} PASSWORD '{name}'"))?;
+            self.as_root(&format!("CREATE DATABASE {name} OWNER {name}"))?;
+        } else {
+            self.as_root(&format!(
+                "CREATE DATABASE {name}; GRANT ALL ON {name}.* TO {name} IDENTIFIED BY '{name}'"
+            ))?;
+        }
+        Ok(())
+    }
+
+    /// The JDBC URL of [`SHOP`].
+    #[must_use]
+    pub fn url(&self) -> String {
+        format!(
+            "jdbc:{}://127.0.0.1:{}/{SHOP}",
+            self.either("postgresql", "mysql"),
+            self.port
+        )
+    }
+
+    /// The one of two that is for this server.
+    pub fn either<T>(&self, postgres: T, mariadb: T) -> T {
+        match self.product {
+            Product::Postgres => postgres,
+            Product::MariaDb => mariadb,
+        }
+    }
+
+    /// [`Self::sql_in`] the database [`SHOP`].
+    ///
+    /// # Errors
+    /// If the server refuses.
+    pub fn sql(&self, sql: &str) -> Result<String> {
+        self.sql_in(SHOP, sql)
+    }
+
+    /// Runs statements. The answer has a line for each row, with tabs between values and `NULL` for none.
+    ///
+    /// # Errors
+    /// If the server refuses.
+    pub fn sql_in(&self, database: &str, sql: &str) -> Result<String> {
+        self.client(self.either(database, "root"), database, sql)
+    }
+
+    fn as_root(&self, sql: &str) -> Result<String> {
+        self.client("root", self.either("postgres", "mysql"), sql)
+    }
+
+    /// By the server's own socket file, so a statement never reaches another server.
+    fn client(&self, user: &str, database: &str, sql: &str) -> Result<String> {
+        let mut command;
+        if self.product == Product::Postgres {
+            let arguments = format!("-XAtq -P null=NULL -h ~ -p {} -U {user} -d {database}", self.port);
+            command = self.command(postgres_program("psql")?, &arguments);
+            command.args(["-F", "\t", "-c", sql]);
+        } else {
+            let arguments = format!(
+                "--no-defaults -BNr --default-character-set=utf8mb4 -S ~/socket -u {user} -D {database}"
+            );
+            command = self.command("mariadb", &arguments);
+            command.args(["-e", sql]);
+        }
+        run(command)
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            // On SIGQUIT PostgreSQL ends its children and gives its shared memory back.
+            let _ = process::send(
+                child.id().cast_signed(),
+                self.either(Signal::SIGQUIT, Signal::SIGKILL),
+            );
+            let _ = child.wait();
+        }
+    }
+}

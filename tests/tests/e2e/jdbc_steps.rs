@@ -1,0 +1,369 @@
+//! The `jdbc` connector stepped by hand against real servers, for what a script cannot bring about at a chosen moment:
+//! deletions, an old attempt that writes late, a scan that is interrupted. Runs where HOLDFAST_DATABASES=1.
+
+use anyhow::Result;
+use arrow::array::{AsArray, Int64Array, RecordBatch, StringArray};
+use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
+use holdfast_common::clock::SystemClock;
+use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_dataflow::connector::RowKind::{Delete, Insert, UpdateAfter, UpdateBefore};
+use holdfast_dataflow::connector::{
+    SinkContext, SinkTurn, SinkWriter, SourceContext, SourcePoll, SourceReader, SplitState, Wake,
+};
+use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::notes::Notes;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tests::cluster::OnlyOne;
+use tests::database::{self, Product, SHOP, Server};
+use tests::wait::{self, LATER, SOON};
+
+#[test]
+fn jdbc_step_by_step() -> Result<()> {
+    if !database::wanted() {
+        return Ok(());
+    }
+    // Other stories measure times.
+    let _alone = OnlyOne::acquire()?;
+    for product in [Product::Postgres, Product::MariaDb] {
+        println!("    {product:?}");
+        let mut server = Server::start(product)?;
+        server.sql("CREATE TABLE items (id int PRIMARY KEY, word varchar(5))")?;
+        the_last_change_of_a_key_wins(&server)?;
+        an_old_attempt_is_shut_out(&server)?;
+        rows_are_flushed_by_time_and_number(&server)?;
+        refusals_name_their_cause(&server)?;
+        an_absent_server_holds_the_writer_back(&mut server)?;
+        an_interrupted_scan_is_exact(&mut server)?;
+        tls_checks_what_the_url_asks_for(&mut server)?;
+    }
+    Ok(())
+}
+
+fn schema() -> SchemaRef {
+    Arc::new(Schema::new(vec![
+        Field::new("id", DataType::Int64, false),
+        Field::new("word", DataType::Utf8, true),
+    ]))
+}
+
+fn table(server: &Server, more: &[(&str, &str)]) -> TableSpec {
+    let url = server.url();
+    let options = [
+        ("url", url.as_str()),
+        ("table-name", "items"),
+        ("username", SHOP),
+        ("password", SHOP),
+    ];
+    TableSpec {
+        name: "t".into(),
+        connector: "jdbc".into(),
+        options: options
+            .iter()
+            .chain(more)
+            .map(|(key, value)| ((*key).into(), (*value).into()))
+            .collect(),
+        schema: schema(),
+        primary_key: vec![0],
+        ..TableSpec::default()
+    }
+}
+
+fn rows(rows: &[(i64, &str)]) -> RecordBatch {
+    let (ids, words): (Vec<_>, Vec<_>) = rows.iter().copied().unzip();
+    RecordBatch::try_new(
+        schema(),
+        vec![
+            Arc::new(Int64Array::from(ids)),
+            Arc::new(StringArray::from(words)),
+        ],
+    )
+    .unwrap()
+}
+
+fn writer_of(table: &TableSpec, job: JobId, attempt: u64) -> Result<Box<dyn SinkWriter>> {
+    Ok(holdfast_connectors::registry().sink(table)?.writer(SinkContext {
+        job,
+        attempt: AttemptId(attempt),
+        uid: "sink".into(),
+        subtask: 0,
+        parallelism: 1,
+        clock: Arc::new(SystemClock),
+        tmp_dir: std::env::temp_dir(),
+        wake: Wake::default(),
+    })?)
+}
+
+fn writer(table: &TableSpec) -> Result<Box<dyn SinkWriter>> {
+    writer_of(table, JobId(1), 1)
+}
+
+/// Writes rows and takes a checkpoint.
+fn put(writer: &mut Box<dyn SinkWriter>, values: &[(i64, &str)]) -> Result<()> {
+    writer.write(&rows(values))?;
+    writer.prepare(CheckpointId(1))?()?;
+    Ok(())
+}
+
+#[track_caller]
+fn refused(result: Result<()>, parts: &[&str]) {
+    let error = result.unwrap_err().to_string();
+    println!("      {error}");
+    assert!(
+        error.contains("table 't'") && !error.contains("sesame"),
+        "{error}"
+    );
+    assert!(
+        parts.iter().all(|part| error.contains(part)),
+        "{parts:?}: {error}"
+    );
+}
+
+fn the_last_change_of_a_key_wins(server: &Server) -> Result<()> {
+    let mut items = writer(&table(server, &[]))?;
+    put(&mut items, &[(1, "a"), (2, "a"), (3, "a"), (1, "b"), (4, "a")])?;
+    let changed = rows(&[(2, "a"), (3, "a"), (3, "c"), (5, "a"), (5, "a"), (4, "a")]);
+    items.change(
+        &changed,
+        &[Delete, UpdateBefore, UpdateAfter, Insert, Delete, Delete],
+    )?;
+    put(&mut items, &[(4, "d")])?;
+    assert_eq!(server.sql("SELECT * FROM items ORDER BY id")?, "1\tb\n3\tc\n4\td");
+
+    // Two spellings of one key.
+    server.sql("CREATE TABLE spelt (id int, word int PRIMARY KEY)")?;
+    let mut spelt = writer(&TableSpec {
+        primary_key: vec![1],
+        ..table(server, &[("table-name", "spelt")])
+    })?;
+    put(&mut spelt, &[(1, "7"), (2, "07")])?;
+    assert_eq!(server.sql("SELECT * FROM spelt")?, "2\t7");
+
+    // A key of all columns, and more rows than one statement has.
+    server.sql("CREATE TABLE pairs (id int, word varchar(5), PRIMARY KEY (id, word))")?;
+    let mut pairs = writer(&TableSpec {
+        primary_key: vec![1, 0],
+        ..table(server, &[("table-name", "pairs")])
+    })?;
+    let many: Vec<_> = (0..1002).map(|id| (id, "a")).collect();
+    put(&mut pairs, &many)?;
+    pairs.change(&rows(&many[1..]), &[Delete; 1001])?;
+    put(&mut pairs, &many[..1])?;
+    assert_eq!(server.sql("SELECT * FROM pairs")?, "0\ta");
+    Ok(())
+}
+
+fn an_old_attempt_is_shut_out(server: &Server) -> Result<()> {
+    let attempt = |number| writer_of(&table(server, &[]), JobId(2), number);
+    let mut old = attempt(7)?;
+    put(&mut old, &[(1, "old")])?;
+    let mut new = attempt(12)?;
+    put(&mut new, &[(1, "new")])?;
+    refused(put(&mut old, &[(1, "late")]), &["attempt 12 "]);
+    refused(put(&mut attempt(9)?, &[(1, "late")]), &["attempt 12 "]);
+    assert_eq!(server.sql("SELECT word FROM items WHERE id = 1")?, "new");
+    // Another job has a seat of its own.
+    put(&mut writer(&table(server, &[]))?, &[(1, "other")])
+}
+
+fn rows_are_flushed_by_time_and_number(server: &Server) -> Result<()> {
+    let mut writer = writer(&table(server, &[("sink.buffer-flush.max-rows", "2")]))?;
+    writer.write(&rows(&[(10, "due")]))?;
+    assert_eq!(writer.turn(0)?, SinkTurn::Ready(Some(Duration::from_secs(1))));
+    assert_eq!(writer.turn(999)?, SinkTurn::Ready(Some(Duration::from_millis(1))));
+    for (more, expected) in [(&[][..], "1"), (&[(11, "due"), (12, "due")], "3")] {
+        writer.write(&rows(more))?;
+        wait::until_true("a flush", SOON, || {
+            writer.turn(1000)?;
+            Ok(server.sql("SELECT COUNT(*) FROM items WHERE word = 'due'")? == expected)
+        })?;
+    }
+    Ok(())
+}
+
+fn refusals_name_their_cause(server: &Server) -> Result<()> {
+    let write =
+        |options: &[(&str, &str)], values: &[(i64, &str)]| put(&mut writer(&table(server, options))?, values);
+    server.sql("CREATE TABLE narrow (id int PRIMARY KEY); CREATE TABLE keyless (id int, word text)")?;
+    refused(
+        write(&[("password", "sesame")], &[]),
+        &["check 'username' and 'password'"],
+    );
+    refused(
+        write(&[("table-name", "absent")], &[]),
+        &["absent", "create the table"],
+    );
+    refused(write(&[("table-name", "narrow")], &[]), &["narrow", "word"]);
+    refused(
+        write(&[], &[(1, "fits"), (2, "lengthy")]),
+        &["column 'word'", "too long"],
+    );
+    refused(write(&[], &[(1 << 40, "a")]), &["column 'id'", "of range"]);
+    if server.product == Product::Postgres {
+        refused(write(&[("table-name", "keyless")], &[]), &["unique index"]);
+        server.sql(r#"CREATE SCHEMA side; CREATE TABLE side."Items" (LIKE items INCLUDING ALL)"#)?;
+        let url = format!("{}?currentSchema=side&stringtype=unspecified", server.url());
+        refused(
+            write(&[("url", &url), ("table-name", "Items")], &[]),
+            &["does not exist"],
+        );
+        write(&[("url", &url), ("table-name", "\"Items\"")], &[(1, "a")])?;
+    }
+    Ok(())
+}
+
+fn an_absent_server_holds_the_writer_back(server: &mut Server) -> Result<()> {
+    let mut patient = writer_of(&table(server, &[]), JobId(3), 1)?;
+    let mut hasty = writer(&table(server, &[("connection.max-retry-timeout", "1s")]))?;
+    put(&mut patient, &[])?;
+    put(&mut hasty, &[])?;
+    server.kill_9()?;
+    let mut taken = 0;
+    while patient.turn(0)? != SinkTurn::Full {
+        patient.write(&rows(&[(taken, "held")]))?;
+        taken += 1;
+        assert!(taken < 10_000, "the writer takes rows without a limit");
+    }
+    refused(put(&mut hasty, &[(1, "a")]), &["away for 1s"]);
+    server.restart()?;
+    put(&mut patient, &[])?;
+    assert_eq!(
+        server.sql("SELECT COUNT(*) FROM items WHERE word = 'held'")?,
+        taken.to_string()
+    );
+    Ok(())
+}
+
+fn reader(
+    table: &TableSpec,
+    (subtask, parallelism): (u32, u32),
+    restored: &[SplitState],
+    notes: &Arc<Notes>,
+) -> Result<Box<dyn SourceReader>> {
+    let context = SourceContext {
+        job: JobId(1),
+        subtask,
+        parallelism,
+        clock: Arc::new(SystemClock),
+        bad_records: Arc::default(),
+        notes: notes.clone(),
+        wake: Wake::default(),
+    };
+    Ok(holdfast_connectors::registry()
+        .source(table)?
+        .reader(context, restored.to_vec())?)
+}
+
+/// The next ids, until there are `enough` or the table ends.
+fn read(reader: &mut Box<dyn SourceReader>, enough: usize) -> Result<Vec<i64>> {
+    let (mut ids, began) = (Vec::new(), Instant::now());
+    while ids.len() < enough {
+        assert!(began.elapsed() < LATER, "the scan stands still");
+        match reader.poll(4096)? {
+            SourcePoll::Batch(batch) => ids.extend(batch.rows.column(0).as_primitive::<Int64Type>().values()),
+            SourcePoll::Pending(_) => std::thread::sleep(Duration::from_millis(1)),
+            SourcePoll::SplitFinished(_) => {}
+            SourcePoll::End => break,
+        }
+    }
+    Ok(ids)
+}
+
+fn an_interrupted_scan_is_exact(server: &mut Server) -> Result<()> {
+    const ALL: usize = usize::MAX;
+    // Every id twice, in no order. The view has more bytes than sockets hold.
+    let numbers = server.either("generate_series(1, 4000) AS seq", "seq_1_to_4000");
+    server.sql(&format!(
+        "CREATE TABLE heap (id int, word text); CREATE INDEX by_id ON heap (id);
+         INSERT INTO heap SELECT seq * 77 % 2000, 'w' FROM {numbers};
+         CREATE VIEW wide AS SELECT id, REPEAT(word, 5000) AS word FROM heap"
+    ))?;
+    let is_exact = |mut ids: Vec<i64>| {
+        ids.sort_unstable();
+        ids.into_iter().eq((0..4000).map(|at| at / 2))
+    };
+    let notes = Arc::default();
+
+    let mut wide = reader(
+        &table(server, &[("table-name", "wide"), ("scan.fetch-size", "50")]),
+        (0, 1),
+        &[],
+        &notes,
+    )?;
+    let before = read(&mut wide, 100)?;
+    server.kill_9()?;
+    server.restart()?;
+    assert!(is_exact([before, read(&mut wide, ALL)?].concat()));
+
+    let parted = table(
+        server,
+        &[
+            ("table-name", "heap"),
+            ("scan.fetch-size", "100"),
+            ("scan.partition.column", "id"),
+            ("scan.partition.num", "3"),
+            ("scan.partition.lower-bound", "0"),
+            ("scan.partition.upper-bound", "1999"),
+        ],
+    );
+    let mut first = reader(&parted, (0, 1), &[], &notes)?;
+    let before = read(&mut first, 2000)?;
+    let saved = first.snapshot()?;
+    drop(first);
+    server.sql(server.either("VACUUM ANALYZE heap", "ANALYZE TABLE heap"))?;
+    let rest = |share| read(&mut reader(&parted, share, &saved, &notes)?, ALL);
+    assert!(is_exact([before.clone(), rest((0, 2))?, rest((1, 2))?].concat()));
+    assert_eq!(notes.list(), []);
+
+    // Passing over a number of rows would now lose one: the second partition is read anew.
+    server.sql(&format!("DELETE FROM heap WHERE id = {}", before[1999]))?;
+    assert_eq!(
+        rest((0, 1))?.len().to_string(),
+        server.sql("SELECT COUNT(*) FROM heap WHERE id >= 666")?
+    );
+    assert!(notes.list()[0].to_string().contains("partition 1"));
+
+    let name = server.either("(SELECT * FROM spelt WHERE id = 2) AS s", "spelt");
+    assert_eq!(
+        read(
+            &mut reader(&table(server, &[("table-name", name)]), (0, 1), &[], &notes)?,
+            ALL
+        )?,
+        [2]
+    );
+    Ok(())
+}
+
+fn tls_checks_what_the_url_asks_for(server: &mut Server) -> Result<()> {
+    let write =
+        |server: &Server, url: String| put(&mut writer(&table(server, &[("url", &url)]))?, &[(1, "tls")]);
+    refused(
+        write(server, format!("{}?sslmode=require", server.url())),
+        &["does not support TLS"],
+    );
+    server.restart_with_tls()?;
+    let [authority, certificate, key] =
+        ["authority.pem", "shop.pem", "shop.key"].map(|name| server.file(name).display().to_string());
+    let url = format!("{}?sslcert={certificate}&sslkey={key}", server.url());
+    let verified = format!("{url}&sslmode=verify-full&sslrootcert={authority}");
+    write(server, url.clone())?;
+    write(server, format!("{url}&sslmode=require"))?;
+    write(server, verified.clone())?;
+    refused(
+        write(server, format!("{url}&sslmode=disable")),
+        &["cannot connect"],
+    );
+    refused(
+        write(
+            server,
+            format!("{url}&sslmode=verify-ca&sslrootcert={certificate}"),
+        ),
+        &["UnknownIssuer"],
+    );
+    let by_name = verified.replace("127.0.0.1", "localhost");
+    refused(write(server, by_name.clone()), &["not valid for name"]);
+    if server.product == Product::Postgres {
+        write(server, by_name.replace("verify-full", "verify-ca"))?;
+    }
+    Ok(())
+}
