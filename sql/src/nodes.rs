@@ -3,6 +3,7 @@
 
 use crate::catalog::Table;
 use crate::lookup::Columns;
+use crate::lower::drawn::Drawing;
 use arrow::datatypes::{DataType, Field, SchemaRef, TimeUnit};
 use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError, ExprSchema};
 use datafusion_expr::logical_plan::{Extension, Projection, UserDefinedLogicalNodeCore};
@@ -291,6 +292,10 @@ pub(crate) fn props(plan: &LogicalPlan) -> Props {
             out
         }
         LogicalPlan::Union(union) => union_props(&union.inputs, width),
+        LogicalPlan::Extension(extension) if let Some(drawing) = Drawing::of(extension) => {
+            let columns: Vec<Expr> = plan.schema().columns().into_iter().map(Expr::Column).collect();
+            carried(&props(&drawing.input), drawing.input.schema(), &columns)
+        }
         LogicalPlan::Extension(extension) => match window_tvf(extension) {
             Some(tvf) => {
                 let mut out = Props::nothing(width);

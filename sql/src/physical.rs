@@ -2,12 +2,13 @@
 //! their right side only where the left one has not decided, as a user of Flink expects of `b <> 0 AND a / b > 1`.
 
 use crate::error::{self, PlanError, Pos, Result};
+use crate::functions::drawn::{self, Draw, Drawer};
 use crate::functions::{Native, logic};
 use crate::lookup;
 use crate::sqltext;
 use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::compute::kernels::boolean::{and_kleene, or_kleene};
-use arrow::datatypes::{DataType, Schema};
+use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{DFSchema, DataFusionError};
 use datafusion_expr::execution_props::ExecutionProps;
@@ -15,7 +16,7 @@ use datafusion_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion_expr::{ColumnarValue, Expr, Operator};
 use datafusion_physical_expr::expressions::{BinaryExpr, CastExpr, Column as PhysicalColumn};
 use datafusion_physical_expr::{PhysicalExpr, ScalarFunctionExpr, create_physical_expr};
-use holdfast_dataflow::expr::{ExprError, ExprRef, RowExpr};
+use holdfast_dataflow::expr::{ExprError, ExprRef, RowExpr, World};
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -42,6 +43,54 @@ impl RowExpr for PlannedExpr {
     fn describe(&self) -> String {
         self.text.clone()
     }
+}
+
+/// An expression with draws, which it reads as columns before those of the batch.
+#[derive(Debug)]
+struct DrawingExpr {
+    text: String,
+    over_columns: ExprRef,
+    draws: Vec<Draw>,
+    /// One for each draw, once a subtask has the expression.
+    drawers: Vec<Drawer>,
+}
+
+impl RowExpr for DrawingExpr {
+    fn evaluate(&self, batch: &RecordBatch) -> std::result::Result<ArrayRef, ExprError> {
+        let failed = |reason| ExprError {
+            expression: self.text.clone(),
+            reason,
+        };
+        if self.drawers.is_empty() {
+            return Err(failed(drawn::NO_WORLD.into()));
+        }
+        let drawn = self.drawers.iter().map(|drawer| drawer.next(batch.num_rows()));
+        let columns = drawn.chain(batch.columns().iter().cloned()).collect();
+        let schema = Arc::new(with_draws(&self.draws, batch.schema_ref()));
+        let batch = RecordBatch::try_new(schema, columns).map_err(|e| failed(e.to_string()))?;
+        self.over_columns.evaluate(&batch).map_err(|e| failed(e.reason))
+    }
+
+    fn describe(&self) -> String {
+        self.text.clone()
+    }
+
+    fn in_world(&self, world: &World) -> Option<ExprRef> {
+        Some(Arc::new(DrawingExpr {
+            text: self.text.clone(),
+            over_columns: Arc::clone(&self.over_columns),
+            draws: self.draws.clone(),
+            drawers: self.draws.iter().map(|draw| Drawer::new(*draw, world)).collect(),
+        }))
+    }
+}
+
+fn with_draws(draws: &[Draw], schema: &Schema) -> Schema {
+    let drawn = draws
+        .iter()
+        .enumerate()
+        .map(|(n, draw)| Arc::new(Field::new(drawn::column_name(n), draw.data_type(), true)));
+    Schema::new(drawn.chain(schema.fields().iter().cloned()).collect::<Vec<_>>())
 }
 
 /// The cause, in words that do not name libraries.
@@ -82,6 +131,18 @@ impl<'a> Compiler<'a> {
             let physical = Arc::new(PhysicalColumn::new(&column.name, *index));
             return Ok(Arc::new(PlannedExpr { text, physical }));
         }
+        let mut draws = Vec::new();
+        let plain = drawn::as_columns(expr.clone(), &mut draws).map_err(error::at(pos))?;
+        if !draws.is_empty() {
+            let draws: Vec<Draw> = draws.iter().filter_map(Draw::of).collect();
+            let over_columns = Compiler::new(&with_draws(&draws, self.schema)).compile(&plain, pos)?;
+            return Ok(Arc::new(DrawingExpr {
+                text,
+                over_columns,
+                draws,
+                drawers: Vec::new(),
+            }));
+        }
         // DataFusion looks through all columns for each name: it gets only those that the expression reads.
         let read: BTreeSet<usize> = expr
             .column_refs()
@@ -94,7 +155,7 @@ impl<'a> Compiler<'a> {
             .project(&read)
             .map_err(|e| PlanError::new(pos, e.to_string()))?;
         let columns = DFSchema::try_from(narrow).map_err(error::at(pos))?;
-        let flat = merge_cases(expr.clone()).map_err(error::at(pos))?;
+        let flat = merge_cases(plain).map_err(error::at(pos))?;
         let physical = create_physical_expr(
             &flat,
             &columns,

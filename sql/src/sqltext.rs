@@ -163,6 +163,7 @@ pub(crate) fn native(function: &Native, args: &[Expr]) -> String {
         }
         ("-", [value]) => format!("(- {})", text(value)),
         ("IN", [value, items @ ..]) => format!("{} IN ({})", text(value), list(items)),
+        (_, []) => format!("{}({fixed})", function.name),
         _ if fixed.is_empty() => format!("{}({})", function.name, list(args)),
         _ => format!("{}({}, '{fixed}')", function.name, list(args)),
     }

@@ -4,7 +4,7 @@
 
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, StringArray, TimestampMillisecondArray};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef, TimeUnit, TimestampMillisecondType};
-use holdfast_common::clock::Clock;
+use holdfast_common::clock::{Clock, Random};
 use holdfast_common::{AttemptId, CheckpointId, JobId, VertexId};
 use holdfast_dataflow::connector::*;
 use holdfast_dataflow::expr::{ExprError, RowExpr};
@@ -24,6 +24,16 @@ pub struct ManualClock(pub AtomicU64);
 impl Clock for ManualClock {
     fn now_ms(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Stands in for random bits.
+#[derive(Default)]
+pub struct Counter(AtomicU64);
+
+impl Random for Counter {
+    fn next_u64(&self) -> u64 {
+        self.0.fetch_add(1, Ordering::Relaxed)
     }
 }
 

@@ -2,74 +2,28 @@
 
 use super::expr::Scope;
 use super::special;
-use super::{Typed, aggregate, collection, group_window, nested, operator};
+use super::{Typed, aggregate, collection, drawn, group_window, json, nested, operator};
 use crate::error::{PlanError, Pos, Result, did_you_mean};
 use crate::functions::java_time::{Formatter, Pattern};
-use crate::functions::{self, Arg, Def, Native, pattern};
+use crate::functions::{self, Arg, Def, Native, bytes, pattern, printf, time_text};
 use crate::types;
 use arrow::array::Array;
 use arrow::datatypes::DataType;
+use datafusion_common::ScalarValue;
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArguments};
-
-/// Functions of Flink whose value depends on when or where they are called.
-const NONDETERMINISTIC: &[&str] = &[
-    "NOW",
-    "CURRENT_TIMESTAMP",
-    "CURRENT_DATE",
-    "CURRENT_TIME",
-    "LOCALTIME",
-    "LOCALTIMESTAMP",
-    "CURRENT_ROW_TIMESTAMP",
-    "CURRENT_WATERMARK",
-    "PROCTIME",
-    "RAND",
-    "RAND_INTEGER",
-    "UUID",
-    "CURRENT_DATABASE",
-];
 
 /// Functions that Flink has and that are not there yet.
 const MISSING: &[&str] = &[
-    "MD5",
-    "SHA1",
-    "SHA2",
-    "TRUNCATE",
-    "TO_BASE64",
-    "FROM_BASE64",
-    "ENCODE",
-    "DECODE",
-    "PARSE_URL",
-    "OVERLAY",
-    "STR_TO_MAP",
-    "JSON_VALUE",
-    "JSON_QUERY",
-    "JSON_EXISTS",
-    "JSON_STRING",
-    "JSON_OBJECT",
-    "JSON_ARRAY",
-    "IS_JSON",
-    "CARDINALITY",
-    "ELEMENT",
-    "CONVERT_TZ",
-    "TYPEOF",
-    "IS_ALPHA",
-    "IS_DECIMAL",
-    "IS_DIGIT",
+    "CURRENT_WATERMARK",
+    "CURRENT_DATABASE",
     "SOURCE_WATERMARK",
-    "UNHEX",
-    "ELT",
-    "TRANSLATE",
-    "REGEXP_COUNT",
-    "REGEXP_INSTR",
-    "REGEXP_SUBSTR",
-    "REGEXP_EXTRACT_ALL",
-    "ARRAY_CONTAINS",
+    "TYPEOF",
+    "PARSE_JSON",
+    "TRY_PARSE_JSON",
+    "OBJECT_OF",
+    "OBJECT_UPDATE",
     "ARRAY_AGG",
-    "BTRIM_ARRAY",
     "PERCENTILE",
-    "URL_ENCODE",
-    "URL_DECODE",
-    "OVERLAPS",
     "GROUPING",
     "GROUP_ID",
     "GROUPING_ID",
@@ -92,15 +46,6 @@ pub(crate) fn function(scope: &Scope<'_>, call: &ast::Function) -> Result<Typed>
     if group_window::is_function(&name) {
         return group_window::bound(scope, &name, call);
     }
-    let bare = matches!(&call.args, FunctionArguments::None)
-        || matches!(&call.args, FunctionArguments::List(list) if list.args.is_empty());
-    if NONDETERMINISTIC.contains(&name.as_str()) || (name == "UNIX_TIMESTAMP" && bare) {
-        return Err(PlanError::unsupported(
-            pos,
-            &format!("the function {name}, whose value differs from call to call,"),
-            "results must be the same after a recovery; use a column of the input",
-        ));
-    }
     if aggregate::is_aggregate(&name) {
         return aggregate::call(scope, &name, call);
     }
@@ -118,6 +63,10 @@ pub(crate) fn function(scope: &Scope<'_>, call: &ast::Function) -> Result<Typed>
         "ROW" => nested::row(args, pos),
         "ARRAY" => nested::array(args, pos),
         "MAP" => nested::map(args, pos),
+        name if drawn::NAMES.contains(&name) || (name == "UNIX_TIMESTAMP" && args.is_empty()) => {
+            drawn::bind(name, args, pos)
+        }
+        name if json::NAMES.contains(&name) => json::bind(name, &args, pos),
         name if special::NAMES.contains(&name) => special::bind(name, args, pos),
         name if collection::names().any(|known| known == name) => collection::bind(name, args, pos),
         name => plain(scope, name, args),
@@ -183,17 +132,24 @@ pub(crate) fn plain(scope: &Scope<'_>, name: &str, args: Vec<Typed>) -> Result<T
     Ok(Typed::new(function.call(exprs), ty, pos))
 }
 
+/// Every function's name.
+pub(crate) fn names<'a>() -> impl Iterator<Item = &'a str> {
+    let listed = [special::NAMES, drawn::NAMES, json::NAMES, aggregate::NAMES].concat();
+    let all: Vec<&str> = functions::defs()
+        .map(|def| def.name)
+        .chain(collection::names())
+        .chain(listed)
+        .collect();
+    all.into_iter()
+}
+
 fn unknown(name: &str, pos: Pos) -> PlanError {
     if MISSING.contains(&name) {
         return PlanError::unsupported(pos, &format!("the function {name}"), "");
     }
-    let names = functions::defs()
-        .map(|d| d.name)
-        .chain(special::NAMES.iter().copied())
-        .chain(aggregate::NAMES.iter().copied());
     PlanError::new(
         pos,
-        format!("unknown function {name}{}", did_you_mean(name, names)),
+        format!("unknown function {name}{}", did_you_mean(name, names())),
     )
 }
 
@@ -208,6 +164,7 @@ fn argument(def: &Def, wanted: Arg, arg: Typed) -> Result<Typed> {
         Arg::Bytes if matches!(arg.ty, DataType::Utf8 | DataType::Binary | DataType::Null) => {
             DataType::Binary
         }
+        Arg::Any if types::castable(&arg.ty, &DataType::Utf8) => return Ok(arg),
         Arg::Time if types::is_temporal(&arg.ty) => return Ok(arg),
         Arg::Time | Arg::TextOrCode if matches!(arg.ty, DataType::Utf8 | DataType::Null) => DataType::Utf8,
         Arg::TextOrCode if types::implicit(&arg.ty, &DataType::Int32) => DataType::Int32,
@@ -228,20 +185,33 @@ fn argument(def: &Def, wanted: Arg, arg: Typed) -> Result<Typed> {
     operator::coerce(arg, &to)
 }
 
-/// Constant patterns are checked before the job runs.
+/// Constant patterns, and constant names of zones and character sets, are checked before the job runs.
 pub(super) fn check_patterns(name: &str, args: &[Typed]) -> Result<()> {
-    let Some((pos, text)) = args.get(1).and_then(|a| a.as_text().map(|t| (a.pos, t))) else {
-        return Ok(());
-    };
-    let date = |formatter| Pattern::compile(text, formatter).map(|_| ());
-    let checked = match name {
-        "REGEXP" | "REGEXP_REPLACE" | "REGEXP_EXTRACT" => pattern::compile(text).map(|_| ()),
-        "TO_TIMESTAMP" => date(Formatter::New),
-        "DATE_FORMAT" if args[0].ty != DataType::Utf8 => date(Formatter::New),
-        "DATE_FORMAT" | "FROM_UNIXTIME" | "UNIX_TIMESTAMP" | "TO_DATE" => date(Formatter::Simple),
+    for (place, arg) in args.iter().enumerate() {
+        let checked = match arg.as_literal() {
+            Some(ScalarValue::Utf8(Some(text))) => check_text(name, place, text, &args[0].ty),
+            Some(ScalarValue::Int32(Some(bits))) if name == "SHA2" => bytes::sha2_of(*bits).map(drop),
+            _ => Ok(()),
+        };
+        checked.map_err(|reason| PlanError::new(arg.pos, reason))?;
+    }
+    Ok(())
+}
+
+fn check_text(name: &str, place: usize, text: &str, first: &DataType) -> std::result::Result<(), String> {
+    let date = |formatter| Pattern::compile(text, formatter);
+    match (name, place) {
+        (_, 1) if name.starts_with("REGEXP") => pattern::compile(text).map(drop),
+        ("STR_TO_MAP", 1 | 2) => pattern::compile(text).map(drop),
+        ("TO_TIMESTAMP" | "TO_TIMESTAMP_LTZ", 1) => date(Formatter::New)?.readable().map(drop),
+        ("UNIX_TIMESTAMP" | "TO_DATE", 1) => date(Formatter::Simple)?.readable().map(drop),
+        ("DATE_FORMAT", 1) if *first != DataType::Utf8 => date(Formatter::New).map(drop),
+        ("DATE_FORMAT" | "FROM_UNIXTIME", 1) => date(Formatter::Simple).map(drop),
+        ("CONVERT_TZ", 1 | 2) | ("TO_TIMESTAMP_LTZ", 2) => time_text::zone_named(text).map(drop),
+        ("ENCODE" | "DECODE", 1) => bytes::Charset::parse(text).map(drop),
+        ("PRINTF", 0) => printf::conversions(text).map(drop),
         _ => Ok(()),
-    };
-    checked.map_err(|reason| PlanError::new(pos, reason))
+    }
 }
 
 /// An expression that fails on NULL: what INSERT puts before a NOT NULL column.

@@ -1,7 +1,7 @@
 //! Binds expressions: resolves columns, and hands operators, constants and calls to their files.
 
 use super::query::UNNAMED;
-use super::{Typed, call, literal, nested, operator, size, special};
+use super::{Typed, call, literal, nested, operator, period, size, special};
 use crate::error::{PlanError, Pos, Result, did_you_mean, hint};
 use crate::functions::decimal::Op;
 use crate::functions::{Native, math, pattern, time};
@@ -83,6 +83,11 @@ impl Scope<'_> {
     fn any(&self, expr: &ast::Expr) -> Result<Typed> {
         let (scope, pos) = (self, self.pos);
         match expr {
+            ast::Expr::Identifier(name)
+                if name.value.eq_ignore_ascii_case("PI") && self.columns.named(&name.value).is_empty() =>
+            {
+                call::plain(scope, "PI", Vec::new())
+            }
             ast::Expr::Identifier(name) => scope.column(None, name),
             ast::Expr::CompoundIdentifier(parts) => scope.compound(parts),
             ast::Expr::CompoundFieldAccess { root, access_chain } => {
@@ -100,6 +105,11 @@ impl Scope<'_> {
                 op: op @ (BinaryOperator::And | BinaryOperator::Or),
                 ..
             } => scope.logic(expr, op),
+            ast::Expr::BinaryOp {
+                left,
+                op: BinaryOperator::Overlaps,
+                right,
+            } => period::overlaps(scope, left, right),
             ast::Expr::BinaryOp { left, op, right } => scope.binary(left, op, right),
             ast::Expr::IsDistinctFrom(a, b) => {
                 operator::compare(scope.bind(a)?, Operator::IsDistinctFrom, scope.bind(b)?, pos)
@@ -167,8 +177,26 @@ impl Scope<'_> {
             ast::Expr::Extract { field, expr, .. } => self.extract(&field.to_string(), expr),
             ast::Expr::Ceil { expr, field } => self.floor_ceil("CEIL", expr, field),
             ast::Expr::Floor { expr, field } => self.floor_ceil("FLOOR", expr, field),
-            ast::Expr::Position { expr, r#in } => {
-                call::plain(self, "LOCATE", vec![self.bind(expr)?, self.bind(r#in)?])
+            ast::Expr::SimilarTo {
+                negated,
+                expr,
+                pattern,
+                escape_char,
+            } => Ok(self
+                .similar(expr, pattern, escape_char.as_ref().map(|v| &v.value))?
+                .negated(*negated)),
+            ast::Expr::Overlay {
+                expr,
+                overlay_what,
+                overlay_from,
+                overlay_for,
+            } => {
+                let args = [expr, overlay_what, overlay_from].into_iter().chain(overlay_for);
+                call::plain(
+                    self,
+                    "OVERLAY",
+                    args.map(|e| self.bind(e)).collect::<Result<_>>()?,
+                )
             }
             ast::Expr::Substring {
                 expr,
@@ -433,6 +461,36 @@ impl Scope<'_> {
         operator::case(whens, results, otherwise, self.pos)
     }
 
+    /// The character behind ESCAPE; empty without one.
+    fn escape(&self, escape: Option<&Value>) -> Result<String> {
+        match escape {
+            None => Ok(String::new()),
+            Some(Value::SingleQuotedString(text)) if text.chars().count() == 1 => Ok(text.clone()),
+            Some(other) => Err(PlanError::new(
+                self.pos,
+                format!("ESCAPE takes one character, not {other}"),
+            )),
+        }
+    }
+
+    fn similar(&self, value: &ast::Expr, pattern: &ast::Expr, escape: Option<&Value>) -> Result<Typed> {
+        let pattern = self.bind(pattern)?;
+        let Some(text) = pattern.as_text() else {
+            return Err(PlanError::unsupported(
+                pattern.pos,
+                "SIMILAR TO a pattern that is no constant",
+                "use REGEXP(text, pattern)",
+            ));
+        };
+        let regex = pattern::similar_regex(text, self.escape(escape)?.chars().next())
+            .map_err(|e| PlanError::new(pattern.pos, e))?;
+        call::plain(
+            self,
+            "REGEXP",
+            vec![self.bind(value)?, Typed::literal(regex.into(), pattern.pos)],
+        )
+    }
+
     fn like(
         &self,
         value: &ast::Expr,
@@ -450,16 +508,7 @@ impl Scope<'_> {
                 ));
             }
         }
-        let escape = match escape {
-            None => String::new(),
-            Some(Value::SingleQuotedString(text)) if text.chars().count() == 1 => text.clone(),
-            Some(other) => {
-                return Err(PlanError::new(
-                    pos,
-                    format!("ESCAPE takes one character, not {other}"),
-                ));
-            }
-        };
+        let escape = self.escape(escape)?;
         if let Some(text) = pattern.as_text() {
             pattern::like_regex(text, escape.chars().next()).map_err(|e| PlanError::new(pattern.pos, e))?;
         }
@@ -552,10 +601,8 @@ fn refused(expr: &ast::Expr, pos: Pos) -> PlanError {
         ast::Expr::InSubquery { .. } => ("IN (SELECT ...)", "list the values"),
         ast::Expr::Exists { .. } => ("EXISTS (SELECT ...)", ""),
         ast::Expr::Subquery(_) => ("a scalar subquery", ""),
-        ast::Expr::SimilarTo { .. } => ("SIMILAR TO", "use REGEXP(text, pattern)"),
         ast::Expr::ILike { .. } => ("ILIKE", "use LOWER(text) LIKE pattern"),
         ast::Expr::RLike { .. } => ("RLIKE", "use REGEXP(text, pattern)"),
-        ast::Expr::Overlay { .. } => ("OVERLAY", ""),
         ast::Expr::AtTimeZone { .. } => ("AT TIME ZONE", ""),
         ast::Expr::GroupingSets(_) => ("GROUPING SETS", "write one query for each set"),
         ast::Expr::Cube(_) => ("CUBE", "write one query for each set"),

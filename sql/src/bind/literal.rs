@@ -188,7 +188,7 @@ fn interval_scalar(months: i64, millis: i64) -> ScalarValue {
 pub(crate) fn interval(interval: &Interval, pos: Pos) -> Result<Typed> {
     let text = match interval.value.as_ref() {
         AstExpr::Value(v) => match &v.value {
-            Value::SingleQuotedString(text) => text.as_str(),
+            Value::SingleQuotedString(text) | Value::Number(text, _) => text.as_str(),
             _ => return Err(interval_form(pos)),
         },
         _ => return Err(interval_form(pos)),

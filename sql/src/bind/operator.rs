@@ -1,6 +1,6 @@
 //! Operators: which types they take, and the casts that make their operands equal.
 
-use super::{Typed, literal, nested, size};
+use super::{Typed, literal, nested, period, size};
 use crate::error::{PlanError, Pos, Result};
 use crate::functions::decimal::{self, Op};
 use crate::functions::{Native, cast, compare as comparison, integer, logic, text, time};
@@ -97,7 +97,14 @@ fn comparand(typed: Typed, to: &DataType) -> Result<Typed> {
 
 /// `=`, `<>`, `<`, `<=`, `>`, `>=`, IS [NOT] DISTINCT FROM
 pub(crate) fn compare(left: Typed, op: Operator, right: Typed, pos: Pos) -> Result<Typed> {
-    let (left, right) = comparable(left, right, pos)?;
+    // Flink reads a text as a number where it asks which is greater, and refuses to ask whether they are equal.
+    let orders = matches!(op, Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq);
+    let (left, right) = match (left.ty.clone(), right.ty.clone()) {
+        (DataType::Utf8, number) | (number, DataType::Utf8) if orders && types::is_numeric(&number) => {
+            (coerce(left, &number)?, coerce(right, &number)?)
+        }
+        _ => comparable(left, right, pos)?,
+    };
     if left.ty.is_nested() {
         return nested::compare(left, op, right, pos);
     }
@@ -392,13 +399,19 @@ fn no_arithmetic(left: &Typed, op: Op, right: &Typed, pos: Pos) -> PlanError {
 /// A time plus or minus a constant interval.
 fn with_interval(left: Typed, op: Op, right: Typed, pos: Pos) -> Result<Typed> {
     let (at, interval, sign) = match op {
+        Op::Multiply => {
+            let multiple =
+                period::multiple(&left, &right, pos).or_else(|| period::multiple(&right, &left, pos));
+            return multiple.ok_or_else(|| no_arithmetic(&left, op, &right, pos));
+        }
         Op::Add if types::is_interval(&left.ty) => (right, left, 1),
         Op::Add => (left, right, 1),
         Op::Subtract if types::is_interval(&right.ty) => (left, right, -1),
         _ => return Err(no_arithmetic(&left, op, &right, pos)),
     };
     let Some(ScalarValue::IntervalMonthDayNano(Some(value))) = interval.as_literal() else {
-        return Err(no_arithmetic(&at, op, &interval, pos));
+        return period::add_multiple(&at, &interval, sign, pos)
+            .ok_or_else(|| no_arithmetic(&at, op, &interval, pos));
     };
     let (months, millis) = literal::interval_parts(value);
     let possible = match &at.ty {

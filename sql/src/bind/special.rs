@@ -4,7 +4,7 @@ use super::call::{check_patterns, wrong_count};
 use super::expr::Scope;
 use super::{Typed, operator};
 use crate::error::{PlanError, Pos, Result};
-use crate::functions::{self, Native, math, time};
+use crate::functions::{self, Native, math, time, time_text};
 use crate::types;
 use arrow::array::{Array, ArrayRef};
 use arrow::datatypes::{DataType, TimeUnit};
@@ -27,6 +27,7 @@ pub(crate) const NAMES: &[&str] = &[
     "CEIL",
     "CEILING",
     "ROUND",
+    "TRUNCATE",
     "TO_TIMESTAMP",
     "TO_DATE",
     "TO_TIMESTAMP_LTZ",
@@ -72,9 +73,17 @@ pub(super) fn bind(name: &str, args: Vec<Typed>, pos: Pos) -> Result<Typed> {
         }
         ("FLOOR", 1) => floor_ceil("FLOOR", one(args, pos)?, pos),
         ("CEIL" | "CEILING", 1) => floor_ceil("CEIL", one(args, pos)?, pos),
-        ("ROUND", 1 | 2) => round(args, pos),
-        ("TO_TIMESTAMP", 1 | 2) => to_time("TO_TIMESTAMP", time::to_timestamp, ts3(None), args, pos),
-        ("TO_DATE", 1 | 2) => to_time("TO_DATE", time::to_date, DataType::Date32, args, pos),
+        ("ROUND", 1 | 2) => round("ROUND", |c| math::round(c, false), args, pos),
+        ("TRUNCATE", 1 | 2) => round("TRUNCATE", |c| math::round(c, true), args, pos),
+        ("TO_TIMESTAMP", 1 | 2) => to_time("TO_TIMESTAMP", time_text::to_timestamp, ts3(None), args, pos),
+        ("TO_DATE", 1 | 2) => to_time("TO_DATE", time_text::to_date, DataType::Date32, args, pos),
+        ("TO_TIMESTAMP_LTZ", 1..=3) if args[0].ty == DataType::Utf8 => to_time(
+            "TO_TIMESTAMP_LTZ",
+            time_text::to_timestamp_ltz,
+            ts3(Some(types::UTC)),
+            args,
+            pos,
+        ),
         ("TO_TIMESTAMP_LTZ", 1 | 2) => to_timestamp_ltz(args, pos),
         ("YEAR" | "QUARTER" | "MONTH" | "WEEK" | "HOUR" | "MINUTE" | "SECOND", 1) => {
             let part = time::Part::parse(name).ok_or_else(|| wrong_count(name, name, pos))?;
@@ -244,12 +253,12 @@ pub(crate) fn extract(part: time::Part, arg: Typed, pos: Pos) -> Result<Typed> {
     Ok(Typed::new(function.call(vec![arg.expr]), DataType::Int64, pos))
 }
 
-fn round(args: Vec<Typed>, pos: Pos) -> Result<Typed> {
+fn round(name: &'static str, eval: functions::Eval, args: Vec<Typed>, pos: Pos) -> Result<Typed> {
     let mut args = args.into_iter();
     let Some(value) = args.next() else {
-        return Err(wrong_count("ROUND", "ROUND(number [, digits])", pos));
+        return Err(wrong_count(name, &format!("{name}(number [, digits])"), pos));
     };
-    let value = number("ROUND", value)?;
+    let value = number(name, value)?;
     let digits = match args.next() {
         Some(digits) if types::implicit(&digits.ty, &DataType::Int32) => {
             operator::coerce(digits, &DataType::Int32)?
@@ -257,7 +266,7 @@ fn round(args: Vec<Typed>, pos: Pos) -> Result<Typed> {
         Some(digits) => {
             return Err(PlanError::new(
                 digits.pos,
-                format!("the digits of ROUND are INT, not {}", types::name(&digits.ty)),
+                format!("the digits of {name} are INT, not {}", types::name(&digits.ty)),
             ));
         }
         None => Typed::literal(ScalarValue::Int32(Some(0)), pos),
@@ -274,7 +283,7 @@ fn round(args: Vec<Typed>, pos: Pos) -> Result<Typed> {
     } else {
         working
     };
-    let rounded = Native::new("ROUND", result.clone(), math::round).call(vec![value.expr, digits.expr]);
+    let rounded = Native::new(name, result.clone(), eval).call(vec![value.expr, digits.expr]);
     operator::coerce(Typed::new(rounded, result, pos), &to)
 }
 
@@ -317,11 +326,16 @@ fn to_time(
 }
 
 fn to_timestamp_ltz(args: Vec<Typed>, pos: Pos) -> Result<Typed> {
-    let usage = "TO_TIMESTAMP_LTZ(BIGINT [, 0 or 3])";
-    let wanted = [DataType::Int64, DataType::Int32];
-    let mut bound = Vec::with_capacity(args.len());
-    for (arg, ty) in args.into_iter().zip(wanted) {
-        if !types::implicit(&arg.ty, &ty) {
+    let usage = "TO_TIMESTAMP_LTZ(number [, precision]) or TO_TIMESTAMP_LTZ(STRING [, pattern [, zone]])";
+    // Flink keeps the fraction of a DOUBLE, and cuts that of a DECIMAL off.
+    let number = if types::is_float(&args[0].ty) {
+        DataType::Float64
+    } else {
+        DataType::Int64
+    };
+    let (mut bound, mut digits) = (Vec::with_capacity(args.len()), 3);
+    for (arg, ty) in args.into_iter().zip([number, DataType::Int32]) {
+        if !(types::implicit(&arg.ty, &ty) || (bound.is_empty() && types::is_numeric(&arg.ty))) {
             return Err(PlanError::new(
                 arg.pos,
                 format!(
@@ -331,17 +345,13 @@ fn to_timestamp_ltz(args: Vec<Typed>, pos: Pos) -> Result<Typed> {
             ));
         }
         let arg = operator::coerce(arg, &ty)?;
-        if let (DataType::Int32, Some(ScalarValue::Int32(Some(p)))) = (&ty, arg.as_literal())
-            && ![0, 3].contains(p)
-        {
-            return Err(PlanError::new(
-                arg.pos,
-                format!("the precision is 0 (seconds) or 3 (milliseconds), not {p}"),
-            ));
+        if let (DataType::Int32, Some(ScalarValue::Int32(Some(p)))) = (&ty, arg.as_literal()) {
+            time::epoch_units(*p).map_err(|reason| PlanError::new(arg.pos, reason))?;
+            digits = p.unsigned_abs().max(3);
         }
         bound.push(arg.expr);
     }
-    let ty = ts3(Some(types::UTC));
+    let ty = types::timestamp(digits.into(), true, pos)?.data;
     let function = Native::new("TO_TIMESTAMP_LTZ", ty.clone(), time::to_timestamp_ltz).fallible(true);
     Ok(Typed::new(function.call(bound), ty, pos))
 }
@@ -364,14 +374,17 @@ pub(super) fn with_unit(scope: &Scope<'_>, name: &str, args: &[FunctionArg]) -> 
     };
     let part = time::Part::parse(&unit.value)
         .filter(|part| {
-            use time::Part::{Day, Hour, Minute, Month, Quarter, Second, Week, Year};
-            matches!(part, Year | Quarter | Month | Week | Day | Hour | Minute | Second)
+            use time::Part::{Day, Hour, Millisecond, Minute, Month, Quarter, Second, Week, Year};
+            matches!(
+                part,
+                Year | Quarter | Month | Week | Day | Hour | Minute | Second | Millisecond
+            )
         })
         .ok_or_else(|| {
             PlanError::new(
                 pos.ident(unit),
                 format!(
-                    "{} is no unit: YEAR, QUARTER, MONTH, WEEK, DAY, HOUR, MINUTE or SECOND",
+                    "{} is no unit: YEAR, QUARTER, MONTH, WEEK, DAY, HOUR, MINUTE, SECOND or MILLISECOND",
                     unit.value
                 ),
             )
@@ -388,10 +401,11 @@ pub(super) fn with_unit(scope: &Scope<'_>, name: &str, args: &[FunctionArg]) -> 
         };
         let second = instant(second, usage)?;
         let sub_day = matches!(part, time::Part::Hour | time::Part::Minute | time::Part::Second);
-        let ty = if second.ty == DataType::Date32 && sub_day {
-            ts3(None)
-        } else {
-            second.ty.clone()
+        let is_fine = part == time::Part::Millisecond;
+        let ty = match &second.ty {
+            DataType::Date32 if sub_day || is_fine => ts3(None),
+            DataType::Timestamp(TimeUnit::Second, zone) if is_fine => ts3(zone.as_deref()),
+            ty => ty.clone(),
         };
         let function = Native::new("TIMESTAMPADD", ty.clone(), time::timestamp_add)
             .text(part.name())

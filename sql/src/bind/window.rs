@@ -292,6 +292,9 @@ pub(super) fn time_column(input: &LogicalPlan, time: &Ident, name: &str, pos: Po
         ));
     };
     let (relation, field) = schema.qualified_field(index);
+    if super::drawn::is_proctime(input, index) {
+        return Err(super::drawn::proctime_window(name, pos));
+    }
     if !nodes::props(input).rowtime.get(index).copied().unwrap_or(false) {
         let ty = field.data_type();
         return Err(PlanError::new(

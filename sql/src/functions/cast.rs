@@ -184,7 +184,7 @@ fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-fn parse_float<T: std::str::FromStr>(text: &str) -> Option<T> {
+pub(super) fn parse_float<T: std::str::FromStr>(text: &str) -> Option<T> {
     may_be_float(text.as_bytes()).then(|| text.parse().ok())?
 }
 

@@ -85,3 +85,28 @@ fn to_text(array: &ArrayRef, zone: Zone) -> Evaluated {
     };
     Ok(Arc::new(out))
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::functions::strings;
+    use arrow::array::BooleanArray;
+    use holdfast_dataflow::nested::array;
+
+    #[test]
+    fn elements_of_nulls_and_of_rows_that_were_sliced_off_fail_no_cast() {
+        let rows = ["before", "1", "hidden", "2", "after"].map(|text| Some(vec![Some(text)]));
+        let texts = Lists::of_texts(&rows)
+            .arrays(&array(DataType::Utf8))
+            .unwrap()
+            .slice(1, 3);
+        let texts = arrow::compute::nullif(&texts, &BooleanArray::from(vec![false, true, false])).unwrap();
+        let numbers = strictly(&texts, &array(DataType::Int32), Zone::UTC).unwrap();
+        let shown = to_text(&numbers, Zone::UTC).unwrap();
+        assert_eq!(
+            strings(&shown).iter().collect::<Vec<_>>(),
+            [Some("[1]"), None, Some("[2]")]
+        );
+    }
+}

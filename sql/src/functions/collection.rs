@@ -98,7 +98,13 @@ pub(crate) fn remove(call: &Call<'_>) -> Evaluated {
 pub(crate) fn slice(call: &Call<'_>) -> Evaluated {
     chosen(call, &Lists::of(&call.args[0])?, |row, range| {
         let length = range.len() as i64;
-        let place = |n: i32| (i64::from(n) + if n < 0 { length + 1 } else { 0 }).max(1) as usize;
+        let place = |n: i32| {
+            if n < 0 {
+                (i64::from(n) + length + 1).max(0) as usize
+            } else {
+                n.max(1) as usize
+            }
+        };
         let last = call
             .args
             .get(2)
@@ -106,7 +112,7 @@ pub(crate) fn slice(call: &Call<'_>) -> Evaluated {
         Some(
             range
                 .take(place(last))
-                .skip(place(int_at(&call.args[1], row)?) - 1)
+                .skip(place(int_at(&call.args[1], row)?).saturating_sub(1))
                 .collect(),
         )
     })

@@ -3,6 +3,7 @@
 
 use super::java_time::{DAYS, Formatter, Item, MONTHS, Pattern, in_month, nanos, number, on_day};
 use chrono::{Datelike, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta};
+use holdfast_dataflow::zone::Zone;
 
 /// What reading has found so far; missing parts are the epoch's.
 #[derive(Debug, Default, Clone, Copy)]
@@ -18,6 +19,7 @@ struct Parts {
     minute: i64,
     second: i64,
     nanos: i64,
+    offset: Option<Zone>,
 }
 
 /// Most digits of a number.
@@ -30,13 +32,21 @@ const CENTURY_FROM: i64 = 1947;
 impl Pattern {
     /// Reads a time; `None` if the text does not fit.
     pub(crate) fn parse(&self, text: &str) -> Option<NaiveDateTime> {
+        Some(self.parse_with_offset(text)?.0)
+    }
+
+    /// The same with the text's offset from UTC. Flink drops the one that the newer formatter has read.
+    pub(crate) fn parse_with_offset(&self, text: &str) -> Option<(NaiveDateTime, Option<Zone>)> {
         match self.formatter {
-            Formatter::Simple => self.read(text)?.0.lenient(),
+            Formatter::Simple => self
+                .read(text)
+                .and_then(|(parts, _)| Some((parts.lenient()?, parts.offset))),
             Formatter::New => self
                 .read(text)
                 .filter(|(_, rest)| rest.is_empty())
                 .and_then(|(parts, _)| parts.exact())
-                .or_else(|| plain(text)),
+                .or_else(|| plain(text))
+                .map(|at| (at, None)),
         }
     }
 
@@ -87,6 +97,11 @@ impl Parts {
         } else {
             text
         };
+        if "XZz".contains(letter) {
+            let rest = start.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "+-:/_".contains(c));
+            self.offset = Some(super::time_text::zone_named(&start[..start.len() - rest.len()]).ok()?);
+            return Some(rest);
+        }
         if !Item::Field(letter, count).is_number() {
             return self.name(start, letter, count, simple);
         }

@@ -1,6 +1,7 @@
 //! Java's date patterns (`yyyy-MM-dd HH:mm:ss`), and the plain forms of dates and times that CAST reads and writes.
 
-use chrono::{Datelike, NaiveDate, NaiveDateTime, NaiveTime, Timelike};
+use chrono::{Datelike, Days, NaiveDate, NaiveDateTime, NaiveTime, Timelike};
+use holdfast_dataflow::zone::Zone;
 use std::fmt::Write;
 
 /// Which of Java's formatters reads and writes a pattern.
@@ -32,7 +33,7 @@ pub(super) enum Item {
 impl Item {
     /// Whether it is a field that is written in digits.
     pub(super) fn is_number(&self) -> bool {
-        matches!(self, Item::Field(letter, count) if !"aE".contains(*letter) && (*letter != 'M' || *count < 3))
+        matches!(self, Item::Field(letter, count) if !"aEXZz".contains(*letter) && (*letter != 'M' || *count < 3))
     }
 }
 
@@ -65,8 +66,8 @@ impl Pattern {
     pub(crate) fn compile(pattern: &str, formatter: Formatter) -> Result<Pattern, String> {
         let wrong = |what: &str| format!("the date pattern '{pattern}': {what}");
         let letters = match formatter {
-            Formatter::New => "yuMdHhkKmsSaEDQ",
-            Formatter::Simple => "yMdHhkKmsSaED",
+            Formatter::New => "yuMdHhkKmsSaEDQYwXZz",
+            Formatter::Simple => "yMdHhkKmsSaEDYwXZz",
         };
         let mut items = Vec::new();
         let mut open = Vec::new();
@@ -99,12 +100,32 @@ impl Pattern {
         Ok(Pattern { formatter, items })
     }
 
-    /// Writes a time.
-    pub(crate) fn format(&self, at: NaiveDateTime) -> String {
+    /// The pattern, if texts can be read by it. With the year of a week Flink reads another date than the text says.
+    pub(crate) fn readable(&self) -> Result<&Self, String> {
+        if self
+            .items
+            .iter()
+            .any(|item| matches!(item, Item::Field('Y' | 'w', _)))
+        {
+            return Err(
+                "the letters Y and w of a date pattern count weeks, and read no date: the year is yyyy"
+                    .into(),
+            );
+        }
+        Ok(self)
+    }
+
+    /// Writes what a zone's clocks show at an instant.
+    pub(crate) fn format(&self, instant: NaiveDateTime, zone: Zone) -> String {
+        let at = super::time::to_local(instant, zone).unwrap_or(instant);
         let mut out = String::new();
         for item in &self.items {
             match item {
                 Item::Text(text) => out += text,
+                Item::Field('z', _) => out += &zone.abbreviation(instant.and_utc().timestamp()),
+                Item::Field(letter @ ('X' | 'Z'), count) => {
+                    out += &offset((at - instant).num_minutes(), *letter, *count)
+                }
                 Item::Field(letter, count) => field(&mut out, at, *letter, *count),
                 Item::Open(_) | Item::Close => {}
             }
@@ -128,6 +149,23 @@ fn quoted(chars: &mut std::iter::Peekable<std::str::Chars<'_>>, pattern: &str) -
     }
 }
 
+/// `Z`, `+02`, `+0200` or `+02:00`.
+fn offset(minutes: i64, letter: char, count: usize) -> String {
+    let hours = format!("{}{:02}", if minutes < 0 { '-' } else { '+' }, minutes.abs() / 60);
+    match (letter, count, minutes.abs() % 60) {
+        ('X', ..) if minutes == 0 => "Z".into(),
+        ('X', 1, 0) => hours,
+        ('X', 3.., rest) => format!("{hours}:{rest:02}"),
+        (.., rest) => format!("{hours}{rest:02}"),
+    }
+}
+
+/// The Saturday with which a week ends in Java's English: the week belongs to that day's year.
+fn week_end(at: NaiveDateTime) -> NaiveDateTime {
+    at.checked_add_days(Days::new((6 - at.weekday().num_days_from_sunday()).into()))
+        .unwrap_or(at)
+}
+
 fn field(out: &mut String, at: NaiveDateTime, letter: char, count: usize) {
     let mut number = |value: u32| {
         let _ = write!(out, "{value:0count$}");
@@ -138,6 +176,8 @@ fn field(out: &mut String, at: NaiveDateTime, letter: char, count: usize) {
         'M' if count == 3 => *out += &MONTHS[at.month0() as usize][..3],
         'M' if count > 3 => *out += MONTHS[at.month0() as usize],
         'M' => number(at.month()),
+        'Y' => field(out, week_end(at), 'y', count),
+        'w' => number(week_end(at).ordinal0() / 7 + 1),
         'Q' => number(at.month0() / 3 + 1),
         'd' => number(at.day()),
         'D' => number(at.ordinal()),
@@ -266,7 +306,9 @@ mod tests {
     #[test]
     fn patterns_write() {
         let time = at("2013-07-04 15:08:09.123");
-        let write = |pattern: &str, formatter| Pattern::compile(pattern, formatter).map(|p| p.format(time));
+        let write = |pattern: &str, formatter| {
+            Pattern::compile(pattern, formatter).map(|p| p.format(time, Zone::UTC))
+        };
         for (pattern, expected) in [
             ("yyyy-MM-dd HH:mm:ss", "2013-07-04 15:08:09"),
             ("yyyyMMdd", "20130704"),
@@ -278,7 +320,7 @@ mod tests {
             assert_eq!(write(pattern, Formatter::New).unwrap(), expected);
         }
         assert_eq!(write("yy[-MM]", Formatter::Simple).unwrap(), "13[-07]");
-        for wrong in ["yyyy-ww", "'open", "yyyy]"] {
+        for wrong in ["yyyy-bb", "'open", "yyyy]"] {
             assert!(write(wrong, Formatter::New).is_err(), "{wrong}");
         }
     }

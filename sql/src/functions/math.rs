@@ -148,8 +148,8 @@ pub(crate) fn floor_ceil(call: &Call<'_>) -> Evaluated {
     }
 }
 
-/// `ROUND(x [, digits])`: half away from zero, on the decimal digits.
-pub(crate) fn round(call: &Call<'_>) -> Evaluated {
+/// `ROUND(x [, digits])`: half away from zero, on the decimal digits. `TRUNCATE` `cuts` them off.
+pub(crate) fn round(call: &Call<'_>, cuts: bool) -> Evaluated {
     let digits = |i: usize| match call.args.get(1) {
         Some(digits) => int_at(digits, i),
         None => Some(0),
@@ -162,6 +162,7 @@ pub(crate) fn round(call: &Call<'_>) -> Evaluated {
                     Some(round_double(
                         (!values.is_null(i)).then(|| values.value(i))?,
                         digits(i)?,
+                        cuts,
                     ))
                 })
                 .collect();
@@ -177,7 +178,7 @@ pub(crate) fn round(call: &Call<'_>) -> Evaluated {
             let out: Decimal128Array = (0..call.rows)
                 .map(|i| {
                     let value = (!values.is_null(i)).then(|| values.value(i))?;
-                    let rounded = round_integer(value, from - digits(i)?.min(from));
+                    let rounded = round_integer(value, from - digits(i)?.min(from), cuts);
                     Some(rescale(rounded, from, to))
                 })
                 .collect();
@@ -188,7 +189,7 @@ pub(crate) fn round(call: &Call<'_>) -> Evaluated {
             let out: Int64Array = (0..call.rows)
                 .map(|i| {
                     let value = (!values.is_null(i)).then(|| values.value(i))?;
-                    Some(round_integer(i128::from(value), -digits(i)?) as i64)
+                    Some(round_integer(i128::from(value), -digits(i)?, cuts) as i64)
                 })
                 .collect();
             Ok(Arc::new(out))
@@ -203,7 +204,7 @@ fn rescale(value: i128, from: i32, to: i32) -> i128 {
 }
 
 /// Rounds the last `places` digits away, half away from zero.
-fn round_integer(value: i128, places: i32) -> i128 {
+fn round_integer(value: i128, places: i32, cuts: bool) -> i128 {
     if places <= 0 {
         return value;
     }
@@ -213,7 +214,7 @@ fn round_integer(value: i128, places: i32) -> i128 {
     let unit = 10i128.pow(places.unsigned_abs());
     let rest = value % unit;
     let down = value - rest;
-    if rest.abs() * 2 >= unit {
+    if !cuts && rest.abs() * 2 >= unit {
         down + unit * value.signum()
     } else {
         down
@@ -221,7 +222,7 @@ fn round_integer(value: i128, places: i32) -> i128 {
 }
 
 /// Rounds the shortest decimal form of a double, so that 2.675 becomes 2.68 as its reader expects.
-fn round_double(value: f64, digits: i32) -> f64 {
+pub(super) fn round_double(value: f64, digits: i32, cuts: bool) -> f64 {
     if !value.is_finite() {
         return value;
     }
@@ -231,7 +232,7 @@ fn round_double(value: f64, digits: i32) -> f64 {
     let Ok(unscaled) = format!("{whole}{fraction}").parse::<i128>() else {
         return value;
     };
-    let rounded = round_integer(unscaled, places);
+    let rounded = round_integer(unscaled, places, cuts);
     if rounded == 0 {
         return 0.0;
     }
@@ -255,9 +256,9 @@ mod tests {
             (0.1, 5, 0.1),
             (1e300, 2, 1e300),
         ] {
-            assert_eq!(round_double(value, digits), expected, "{value} {digits}");
+            assert_eq!(round_double(value, digits, false), expected, "{value} {digits}");
         }
-        assert_eq!(round_integer(15, 1), 20);
-        assert_eq!(round_integer(-14, 1), -10);
+        assert_eq!(round_integer(15, 1, false), 20);
+        assert_eq!(round_integer(-14, 1, false), -10);
     }
 }

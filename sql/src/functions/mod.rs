@@ -1,20 +1,26 @@
 //! Scalar functions with Flink's behaviour, as functions over Arrow arrays. Binding chooses them and fixes their
 //! types; nothing here resolves names or knows plans.
 
+mod address;
+pub(crate) mod bytes;
 pub(crate) mod cast;
 mod cast_nested;
 pub(crate) mod collection;
 pub(crate) mod compare;
 pub(crate) mod decimal;
+pub(crate) mod drawn;
 pub(crate) mod integer;
 mod java_parse;
 pub(crate) mod java_time;
+pub(crate) mod json;
 pub(crate) mod logic;
 pub(crate) mod math;
 pub(crate) mod nested;
 pub(crate) mod pattern;
+pub(crate) mod printf;
 pub(crate) mod text;
 pub(crate) mod time;
+pub(crate) mod time_text;
 
 use crate::sqltext;
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
@@ -64,6 +70,7 @@ pub(crate) struct Native {
     /// Whether a row can make it fail; such a function is not evaluated where AND, OR or CASE have decided already.
     pub fallible: bool,
     zone: Zone,
+    draw: Option<drawn::Draw>,
     eval: Eval,
     signature: Signature,
 }
@@ -93,6 +100,7 @@ impl Native {
             text: String::new(),
             fallible: false,
             zone: Zone::UTC,
+            draw: None,
             eval,
             signature: any_arguments(),
         }
@@ -214,6 +222,8 @@ pub(crate) enum Arg {
     TextOrCode,
     /// STRING, or any integer as BIGINT.
     TextOrLong,
+    /// Any value that has a text, as it is.
+    Any,
 }
 
 /// What a function returns.
@@ -229,6 +239,12 @@ pub(crate) enum Ret {
     Double,
     /// BOOLEAN.
     Bool,
+    /// BYTES.
+    Bytes,
+    /// An ARRAY of STRING.
+    Texts,
+    /// A MAP from STRING to STRING.
+    TextMap,
 }
 
 impl Ret {
@@ -239,6 +255,9 @@ impl Ret {
             Ret::Long => DataType::Int64,
             Ret::Double => DataType::Float64,
             Ret::Bool => DataType::Boolean,
+            Ret::Bytes => DataType::Binary,
+            Ret::Texts => holdfast_dataflow::nested::array(DataType::Utf8),
+            Ret::TextMap => holdfast_dataflow::nested::map(DataType::Utf8, DataType::Utf8),
         }
     }
 }
@@ -281,6 +300,14 @@ pub(crate) const fn def(
 }
 
 impl Def {
+    /// The same as one that rows can make fail.
+    pub(crate) const fn failing(self) -> Def {
+        Def {
+            fallible: true,
+            ..self
+        }
+    }
+
     /// `SUBSTRING(STRING, INT [, INT])`
     pub(crate) fn usage(&self) -> String {
         let mut text = format!("{}(", self.name);
@@ -296,6 +323,7 @@ impl Def {
                 Arg::Bytes => "BYTES",
                 Arg::TextOrCode => "STRING or INT",
                 Arg::TextOrLong => "STRING or BIGINT",
+                Arg::Any => "value",
             };
             text += &if optional {
                 format!(" [{comma}{name}]")
@@ -316,7 +344,10 @@ pub(crate) fn defs() -> impl Iterator<Item = &'static Def> {
         .iter()
         .chain(math::DEFS)
         .chain(pattern::DEFS)
-        .chain(time::DEFS)
+        .chain(time_text::DEFS)
+        .chain(bytes::DEFS)
+        .chain(address::DEFS)
+        .chain(json::write::DEFS)
 }
 
 /// The strings of an argument.
@@ -345,4 +376,14 @@ pub(crate) fn long_at(array: &ArrayRef, i: usize) -> Option<i64> {
 /// An array of strings, one per row.
 pub(crate) fn collect_text(call: &Call<'_>, f: impl FnMut(usize) -> Option<String>) -> Evaluated {
     Ok(Arc::new((0..call.rows).map(f).collect::<StringArray>()))
+}
+
+/// The same where a row can fail.
+pub(crate) fn try_text(call: &Call<'_>, f: impl FnMut(usize) -> Option<Result<String, String>>) -> Evaluated {
+    Ok(Arc::new(
+        (0..call.rows)
+            .map(f)
+            .map(Option::transpose)
+            .collect::<Result<StringArray, _>>()?,
+    ))
 }

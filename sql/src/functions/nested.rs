@@ -2,10 +2,11 @@
 
 use super::{Call, Evaluated, long_at, string_at, strings};
 use arrow::array::{
-    Array, ArrayRef, AsArray, BooleanArray, ListArray, MapArray, StructArray, UInt32Array, new_null_array,
+    Array, ArrayRef, AsArray, BooleanArray, ListArray, MapArray, StringArray, StructArray, UInt32Array,
+    new_null_array,
 };
 use arrow::buffer::{NullBuffer, OffsetBuffer};
-use arrow::compute::{interleave, is_null, nullif, take};
+use arrow::compute::{and_kleene, interleave, is_null, nullif, take};
 use arrow::datatypes::DataType;
 use std::collections::HashMap;
 use std::ops::Range;
@@ -50,6 +51,15 @@ impl Lists {
             nulls: Some(lengths.iter().map(Option::is_some).collect()),
             values,
         }
+    }
+
+    /// Rows of strings.
+    pub(crate) fn of_texts(rows: &[Option<Vec<Option<&str>>>]) -> Lists {
+        let lengths: Vec<_> = rows.iter().map(|row| row.as_ref().map(Vec::len)).collect();
+        Lists::new(
+            &lengths,
+            Arc::new(rows.iter().flatten().flatten().copied().collect::<StringArray>()),
+        )
     }
 
     /// Rows of elements, each named by one of the sources and its place there.
@@ -217,13 +227,27 @@ pub(crate) fn identities(array: &ArrayRef) -> Result<Vec<Vec<u8>>, String> {
 
 /// `a = b`. With `params[0]` = 1 `IS NOT DISTINCT FROM`.
 pub(crate) fn equal(call: &Call<'_>) -> Evaluated {
-    let (a, b) = (&call.args[0], &call.args[1]);
+    Ok(Arc::new(same(&call.args[0], &call.args[1], call.params[0] == 1)?))
+}
+
+/// As in Flink, a NULL field leaves open whether two rows are equal, and a NULL element equals another.
+fn same(a: &ArrayRef, b: &ArrayRef, null_is_value: bool) -> Result<BooleanArray, String> {
+    if let DataType::Struct(fields) = a.data_type()
+        && !null_is_value
+    {
+        return (0..fields.len()).try_fold(BooleanArray::from(vec![true; a.len()]), |all, i| {
+            and_kleene(&all, &same(&field(a, i)?, &field(b, i)?, false)?).map_err(|e| e.to_string())
+        });
+    }
     let same = identities(a)?
         .into_iter()
         .zip(identities(b)?)
         .map(|(a, b)| a == b);
-    let nulls = NullBuffer::union(a.nulls(), b.nulls()).filter(|_| call.params[0] == 0);
-    Ok(Arc::new(BooleanArray::new(same.collect(), nulls)))
+    let nulls = NullBuffer::union(a.logical_nulls().as_ref(), b.logical_nulls().as_ref());
+    Ok(BooleanArray::new(
+        same.collect(),
+        nulls.filter(|_| !null_is_value),
+    ))
 }
 
 /// Of each row the values of these columns.

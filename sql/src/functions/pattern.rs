@@ -1,8 +1,9 @@
 //! LIKE and the regular expressions. A pattern that does not compile fails the evaluation with the reason.
 
-use super::{Arg, Call, Def, Evaluated, Ret, collect_text, def, int_at, string_at};
+use super::nested::Lists;
+use super::{Arg, Call, Def, Evaluated, Ret, def, int_at, string_at};
 use Arg::{Int, Text};
-use arrow::array::BooleanArray;
+use arrow::array::{BooleanArray, Int32Array, StringArray};
 use regex::Regex;
 use std::sync::Arc;
 
@@ -20,6 +21,18 @@ pub(crate) const DEFS: &[Def] = &[
         fallible: true,
         ..def("REGEXP", &[Text, Text], 0, Ret::Bool, matches)
     },
+    def("REGEXP_COUNT", &[Text, Text], 0, Ret::Int, count).failing(),
+    def("REGEXP_INSTR", &[Text, Text], 0, Ret::Int, position).failing(),
+    def("REGEXP_SUBSTR", &[Text, Text], 0, Ret::Text, extract).failing(),
+    def(
+        "REGEXP_EXTRACT_ALL",
+        &[Text, Text, Int],
+        1,
+        Ret::Texts,
+        extract_all,
+    )
+    .failing(),
+    def("STR_TO_MAP", &[Text, Text, Text], 2, Ret::TextMap, str_to_map).failing(),
 ];
 
 /// The last pattern compiled: patterns are constant over a batch as good as always.
@@ -129,79 +142,136 @@ pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
     Regex::new(&written).map_err(|e| told(e.to_string().lines().last().unwrap_or_default()))
 }
 
-/// As Java's `Matcher.replaceAll`, which also takes an empty match right behind another one.
-fn replace_all(regex: &Regex, text: &str, with: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    let (mut copied, mut at) = (0, 0);
-    while let Some(found) = regex.find_at(text, at) {
-        out.push_str(&text[copied..found.start()]);
-        out.push_str(with);
-        copied = found.end();
-        let next = text[copied..].chars().next().map(char::len_utf8);
-        at = match (found.is_empty(), next) {
-            (false, _) => copied,
-            (true, Some(width)) => copied + width,
-            (true, None) => break,
+/// All matches as Java finds them: also an empty one right behind another.
+fn find_all<'t>(regex: &Regex, text: &'t str) -> impl Iterator<Item = regex::Match<'t>> {
+    std::iter::successors(regex.find(text), move |last| {
+        let skipped = if last.is_empty() {
+            text[last.end()..].chars().next()?.len_utf8()
+        } else {
+            0
         };
+        regex.find_at(text, last.end() + skipped)
+    })
+}
+
+fn replace_all(regex: &Regex, text: &str, with: &str) -> String {
+    let (mut out, mut copied) = (String::with_capacity(text.len()), 0);
+    for found in find_all(regex, text) {
+        out.extend([&text[copied..found.start()], with]);
+        copied = found.end();
     }
-    out.push_str(&text[copied..]);
-    out
+    out + &text[copied..]
+}
+
+/// Of each row what `f` makes of its pattern, its text and its number.
+fn each<'a, T>(
+    call: &Call<'a>,
+    f: impl Fn(&Regex, &'a str, usize) -> Option<T>,
+) -> Result<Vec<Option<T>>, String> {
+    let mut compiled = Compiled::default();
+    let row = |i| match string_at(&call.args[0], i).zip(string_at(&call.args[1], i)) {
+        Some((text, pattern)) => Ok(f(compiled.get(pattern)?, text, i)),
+        None => Ok(None),
+    };
+    (0..call.rows).map(row).collect()
 }
 
 fn replace(call: &Call<'_>) -> Evaluated {
-    let mut compiled = Compiled::default();
-    let mut failure = None;
-    let array = collect_text(call, |i| {
-        let text = string_at(&call.args[0], i)?;
-        let (pattern, with) = (string_at(&call.args[1], i)?, string_at(&call.args[2], i)?);
-        match compiled.get(pattern) {
-            Ok(regex) => Some(replace_all(regex, text, with)),
-            Err(reason) => {
-                failure = Some(reason);
-                None
-            }
-        }
-    });
-    failure.map_or(array, Err)
+    let texts = each(call, |regex, text, i| {
+        Some(replace_all(regex, text, string_at(&call.args[2], i)?))
+    })?;
+    Ok(Arc::new(StringArray::from(texts)))
+}
+
+/// The group that the third argument names.
+fn group(call: &Call<'_>, i: usize, default: usize) -> Option<usize> {
+    call.args
+        .get(2)
+        .map_or(Some(default), |group| int_at(group, i)?.try_into().ok())
 }
 
 fn extract(call: &Call<'_>) -> Evaluated {
-    let mut compiled = Compiled::default();
-    let mut failure = None;
-    let array = collect_text(call, |i| {
-        let text = string_at(&call.args[0], i)?;
-        let pattern = string_at(&call.args[1], i)?;
-        let group = match call.args.get(2) {
-            Some(group) => usize::try_from(int_at(group, i)?).ok()?,
-            None => 0,
-        };
-        match compiled.get(pattern) {
-            Ok(regex) => Some(regex.captures(text)?.get(group)?.as_str().to_owned()),
-            Err(reason) => {
-                failure = Some(reason);
-                None
-            }
-        }
-    });
-    failure.map_or(array, Err)
+    let texts = each(call, |regex, text, i| {
+        Some(regex.captures(text)?.get(group(call, i, 0)?)?.as_str())
+    })?;
+    Ok(Arc::new(StringArray::from(texts)))
+}
+
+fn extract_all(call: &Call<'_>) -> Evaluated {
+    let rows = each(call, |regex, text, i| {
+        let group = group(call, i, 1).filter(|group| *group < regex.captures_len())?;
+        Some(
+            find_all(regex, text)
+                .map(|found| Some(regex.captures_at(text, found.start())?.get(group)?.as_str()))
+                .collect(),
+        )
+    })?;
+    Lists::of_texts(&rows).arrays(call.result)
 }
 
 fn matches(call: &Call<'_>) -> Evaluated {
-    let mut compiled = Compiled::default();
-    let mut failure = None;
-    let array: BooleanArray = (0..call.rows)
-        .map(|i| {
-            let text = string_at(&call.args[0], i)?;
-            match compiled.get(string_at(&call.args[1], i)?) {
-                Ok(regex) => Some(regex.is_match(text)),
-                Err(reason) => {
-                    failure = Some(reason);
-                    None
-                }
+    Ok(Arc::new(BooleanArray::from(each(call, |regex, text, _| {
+        Some(regex.is_match(text))
+    })?)))
+}
+
+fn count(call: &Call<'_>) -> Evaluated {
+    Ok(Arc::new(Int32Array::from(each(call, |regex, text, _| {
+        Some(find_all(regex, text).count() as i32)
+    })?)))
+}
+
+fn position(call: &Call<'_>) -> Evaluated {
+    let places = each(call, |regex, text, _| {
+        Some(
+            regex
+                .find(text)
+                .map_or(0, |found| text[..found.start()].chars().count() as i32 + 1),
+        )
+    })?;
+    Ok(Arc::new(Int32Array::from(places)))
+}
+
+/// `STR_TO_MAP(text [, between pairs, inside of a pair])`: both delimiters are regular expressions.
+fn str_to_map(call: &Call<'_>) -> Evaluated {
+    let (mut between, mut inside) = (Compiled::default(), Compiled::default());
+    let (mut keys, mut values) = (vec![None; call.rows], vec![None; call.rows]);
+    for i in 0..call.rows {
+        let arg = |n: usize, default| call.args.get(n).map_or(Some(default), |arg| string_at(arg, i));
+        let (Some(text), Some(first), Some(second)) = (arg(0, ""), arg(1, ","), arg(2, "=")) else {
+            continue;
+        };
+        let mut pairs: Vec<&str> = between.get(first)?.split(text).collect();
+        while pairs.pop_if(|pair| pair.is_empty()).is_some() {}
+        let inside = inside.get(second)?;
+        let side = |n| Some(pairs.iter().map(|pair| inside.splitn(pair, 2).nth(n)).collect());
+        (keys[i], values[i]) = (side(0), side(1));
+    }
+    Lists::of_texts(&keys).maps(&Lists::of_texts(&values).values, call.result)
+}
+
+/// The regular expression of a pattern of SIMILAR TO. As in Flink, a point is any character.
+pub(crate) fn similar_regex(pattern: &str, escape: Option<char>) -> Result<String, String> {
+    let (mut regex, mut chars, mut classes) = (String::new(), pattern.chars(), 0usize);
+    while let Some(c) = chars.next() {
+        match c {
+            _ if Some(c) == escape => {
+                let next = chars
+                    .next()
+                    .ok_or_else(|| format!("the pattern '{pattern}' ends with its escape character"))?;
+                regex += &regex::escape(&next.to_string());
             }
-        })
-        .collect();
-    failure.map_or(Ok(Arc::new(array)), Err)
+            '%' if classes == 0 => regex += "(?s:.*)",
+            '_' if classes == 0 => regex.push('.'),
+            '\\' | '$' => regex.extend(['\\', c]),
+            _ => {
+                classes = (classes + usize::from(c == '[')).saturating_sub(usize::from(c == ']'));
+                // The name of a class, as in `[[:DIGIT:]]`.
+                regex.push(if classes > 1 { c.to_ascii_lowercase() } else { c });
+            }
+        }
+    }
+    Ok(format!("^(?:{regex})$"))
 }
 
 /// The regular expression of a LIKE pattern.

@@ -1,11 +1,10 @@
 //! Functions over strings. Positions count characters, not bytes.
 
-use super::{Arg, Call, Def, Evaluated, Ret, collect_text, def, int_at, string_at};
+use super::nested::Lists;
+use super::{Arg, Call, Def, Evaluated, Ret, cast, collect_text, def, int_at, long_at, printf, string_at};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int32Array};
 use arrow::datatypes::DataType;
-use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 use std::borrow::Cow;
-use std::fmt::Write;
 use std::sync::Arc;
 
 use Arg::{Int, Text};
@@ -42,7 +41,7 @@ pub(crate) const DEFS: &[Def] = &[
     def("CHAR_LENGTH", &[Text], 0, Ret::Int, length),
     def("CHARACTER_LENGTH", &[Text], 0, Ret::Int, length),
     def("LOCATE", &[Text, Text, Int], 1, Ret::Int, locate),
-    def("INSTR", &[Text, Text], 0, Ret::Int, instr),
+    def("INSTR", &[Text, Text, Int, Int], 2, Ret::Int, instr),
     def("STARTSWITH", &[Text, Text], 0, Ret::Bool, |c| {
         test(c, |s, t| s.starts_with(t))
     }),
@@ -57,13 +56,35 @@ pub(crate) const DEFS: &[Def] = &[
         repeats: true,
         ..def("CONCAT_WS", &[Text, Text], 1, Ret::Text, concat_ws)
     },
-    def("SHA224", &[Arg::Bytes], 0, Ret::Text, digest::<Sha224>),
-    def("SHA256", &[Arg::Bytes], 0, Ret::Text, digest::<Sha256>),
-    def("SHA384", &[Arg::Bytes], 0, Ret::Text, digest::<Sha384>),
-    def("SHA512", &[Arg::Bytes], 0, Ret::Text, digest::<Sha512>),
+    def(
+        "OVERLAY",
+        &[Text, Text, Arg::Long, Arg::Long],
+        1,
+        Ret::Text,
+        overlay,
+    ),
+    def("TRANSLATE", &[Text, Text, Text], 0, Ret::Text, translate),
+    def("SPLIT", &[Text, Text], 0, Ret::Texts, split),
+    def("IS_DIGIT", &[Text], 0, Ret::Bool, |c| {
+        is(c, |s| s.bytes().all(|b| b.is_ascii_digit()))
+    }),
+    def("IS_ALPHA", &[Text], 0, Ret::Bool, |c| {
+        is(c, |s| s.chars().all(char::is_alphabetic))
+    }),
+    def("IS_DECIMAL", &[Text], 0, Ret::Bool, |c| {
+        is(c, |s| cast::parse_float::<f64>(s.trim()).is_some())
+    }),
+    Def {
+        repeats: true,
+        ..def("ELT", &[Arg::Long, Text], 0, Ret::Text, elt)
+    },
+    Def {
+        repeats: true,
+        ..def("PRINTF", &[Arg::OnlyText, Arg::Any], 1, Ret::Text, printf::printf).failing()
+    },
 ];
 
-fn map(call: &Call<'_>, f: impl Fn(&str) -> String) -> Evaluated {
+pub(super) fn map(call: &Call<'_>, f: impl Fn(&str) -> String) -> Evaluated {
     collect_text(call, |i| string_at(&call.args[0], i).map(&f))
 }
 
@@ -302,13 +323,33 @@ fn locate(call: &Call<'_>) -> Evaluated {
     })
 }
 
+/// `INSTR(text, part [, start [, nth]])`; from a negative start backwards.
 fn instr(call: &Call<'_>) -> Evaluated {
     numbers(call, |i| {
-        Some(find(
-            string_at(&call.args[1], i)?,
-            string_at(&call.args[0], i)?,
-            1,
-        ))
+        let (text, part) = (string_at(&call.args[0], i)?, string_at(&call.args[1], i)?);
+        let Some(start) = call.args.get(2) else {
+            return Some(find(part, text, 1));
+        };
+        let start = int_at(start, i)?;
+        let skipped = usize::try_from(call.args.get(3).map_or(Some(1), |nth| int_at(nth, i))?)
+            .ok()?
+            .checked_sub(1)?;
+        let places = text
+            .char_indices()
+            .zip(1..)
+            .filter(|((at, _), _)| text[*at..].starts_with(part));
+        let places: Vec<usize> = places.map(|(_, place)| place).collect();
+        let away = start.unsigned_abs() as usize;
+        let last = (text.chars().count() + 2).saturating_sub(away + part.chars().count());
+        let found = match start {
+            0 => None,
+            1.. => places.into_iter().filter(|place| *place >= away).nth(skipped),
+            _ => places
+                .into_iter()
+                .filter(|place| *place <= last)
+                .nth_back(skipped),
+        };
+        Some(found.unwrap_or(0))
     })
 }
 
@@ -352,16 +393,67 @@ pub(crate) fn fit(array: &ArrayRef, fixed: bool, length: usize) -> ArrayRef {
     Arc::new(fitted)
 }
 
-fn digest<D: Digest>(call: &Call<'_>) -> Evaluated {
-    let bytes = call.args[0].as_binary::<i32>();
+/// As in Flink, a start outside of the text changes nothing, and a length below 1 cuts the rest off.
+fn overlay(call: &Call<'_>) -> Evaluated {
     collect_text(call, |i| {
-        (!bytes.is_null(i)).then(|| {
-            D::digest(bytes.value(i))
-                .iter()
-                .fold(String::new(), |mut text, byte| {
-                    let _ = write!(text, "{byte:02x}");
-                    text
-                })
-        })
+        let (text, with) = (string_at(&call.args[0], i)?, string_at(&call.args[1], i)?);
+        let count = |array| Some(usize::try_from(long_at(array, i)?).unwrap_or(0));
+        let (start, length) = (
+            count(&call.args[2])?,
+            call.args.get(3).map_or(Some(with.chars().count()), count)?,
+        );
+        if start == 0 || start > text.chars().count() {
+            return Some(text.to_owned());
+        }
+        let rest = text.chars().skip(start - 1 + length).filter(|_| length > 0);
+        Some(
+            text.chars()
+                .take(start - 1)
+                .chain(with.chars())
+                .chain(rest)
+                .collect(),
+        )
+    })
+}
+
+fn translate(call: &Call<'_>) -> Evaluated {
+    collect_text(call, |i| {
+        let [from, to] = [1, 2].map(|n| string_at(&call.args[n], i).unwrap_or_default());
+        let other = |c| {
+            from.chars()
+                .position(|known| known == c)
+                .map_or(Some(c), |n| to.chars().nth(n))
+        };
+        Some(string_at(&call.args[0], i)?.chars().filter_map(other).collect())
+    })
+}
+
+/// An empty delimiter gives the characters.
+fn split(call: &Call<'_>) -> Evaluated {
+    let row = |i| {
+        let (text, delimiter) = (string_at(&call.args[0], i)?, string_at(&call.args[1], i)?);
+        let keeps_empty = !text.is_empty() && !delimiter.is_empty();
+        Some(
+            text.split(delimiter)
+                .filter(|part| keeps_empty || !part.is_empty())
+                .map(Some)
+                .collect(),
+        )
+    };
+    Lists::of_texts(&(0..call.rows).map(row).collect::<Vec<_>>()).arrays(call.result)
+}
+
+/// A test that NULL and the empty text fail.
+fn is(call: &Call<'_>, holds: fn(&str) -> bool) -> Evaluated {
+    let row = |i| Some(string_at(&call.args[0], i).is_some_and(|text| !text.is_empty() && holds(text)));
+    Ok(Arc::new((0..call.rows).map(row).collect::<BooleanArray>()))
+}
+
+fn elt(call: &Call<'_>) -> Evaluated {
+    collect_text(call, |i| {
+        let n = usize::try_from(long_at(&call.args[0], i)?)
+            .ok()
+            .filter(|n| *n > 0)?;
+        string_at(call.args.get(n)?, i).map(str::to_owned)
     })
 }

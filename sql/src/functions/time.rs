@@ -1,53 +1,18 @@
 //! Functions over dates, times and timestamps. A TIMESTAMP_LTZ is an instant, which has its date and its time of day in the
 //! job's time zone.
 
-use super::java_time::{self, Formatter, Pattern};
-use super::{Arg, Call, Def, Evaluated, Ret, collect_text, def, int_at, long_at, string_at};
+use super::{Call, Evaluated, int_at, long_at};
 use arrow::array::{
     Array, ArrayData, ArrayRef, AsArray, Date32Array, Int32Array, Int64Array, PrimitiveArray, make_array,
 };
 use arrow::buffer::Buffer;
 use arrow::datatypes::{
-    ArrowTimestampType, DataType, Date32Type, Time32MillisecondType, TimeUnit, TimestampMicrosecondType,
-    TimestampMillisecondType, TimestampNanosecondType, TimestampSecondType,
+    ArrowTimestampType, DataType, Date32Type, Float64Type, Time32MillisecondType, TimeUnit,
+    TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType, TimestampSecondType,
 };
 use chrono::{DateTime, Datelike, Days, Months, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta, Timelike};
 use holdfast_dataflow::zone::Zone;
 use std::sync::Arc;
-
-/// The functions of this file with fixed types.
-pub(crate) const DEFS: &[Def] = &[
-    Def {
-        fallible: true,
-        ..def(
-            "DATE_FORMAT",
-            &[Arg::Time, Arg::OnlyText],
-            0,
-            Ret::Text,
-            date_format,
-        )
-    },
-    Def {
-        fallible: true,
-        ..def(
-            "FROM_UNIXTIME",
-            &[Arg::Long, Arg::OnlyText],
-            1,
-            Ret::Text,
-            from_unixtime,
-        )
-    },
-    Def {
-        fallible: true,
-        ..def(
-            "UNIX_TIMESTAMP",
-            &[Arg::OnlyText, Arg::OnlyText],
-            1,
-            Ret::Long,
-            unix_timestamp,
-        )
-    },
-];
 
 /// A part of a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +34,8 @@ pub(crate) enum Part {
     IsoYear,
     IsoDayOfWeek,
     Decade,
+    Century,
+    Millennium,
 }
 
 const PARTS: &[(&str, Part)] = &[
@@ -89,6 +56,8 @@ const PARTS: &[(&str, Part)] = &[
     ("ISOYEAR", Part::IsoYear),
     ("ISODOW", Part::IsoDayOfWeek),
     ("DECADE", Part::Decade),
+    ("CENTURY", Part::Century),
+    ("MILLENNIUM", Part::Millennium),
 ];
 
 impl Part {
@@ -104,7 +73,10 @@ impl Part {
 
     /// Whether FLOOR and CEIL know it.
     pub(crate) fn can_round(self) -> bool {
-        !matches!(self, Part::IsoYear | Part::IsoDayOfWeek | Part::Decade)
+        !matches!(
+            self,
+            Part::IsoYear | Part::IsoDayOfWeek | Part::Decade | Part::Century | Part::Millennium
+        )
     }
 
     /// Its name.
@@ -116,7 +88,7 @@ impl Part {
     }
 }
 
-fn split(ticks: i64, per_second: i64) -> Option<NaiveDateTime> {
+pub(super) fn split(ticks: i64, per_second: i64) -> Option<NaiveDateTime> {
     let seconds = ticks.div_euclid(per_second);
     let nanos = ticks.rem_euclid(per_second) * (1_000_000_000 / per_second);
     DateTime::from_timestamp(seconds, u32::try_from(nanos).ok()?).map(|t| t.naive_utc())
@@ -364,15 +336,17 @@ fn part_of(at: NaiveDateTime, part: Part) -> i64 {
         Part::IsoYear => i64::from(at.iso_week().year()),
         Part::IsoDayOfWeek => i64::from(at.weekday().number_from_monday()),
         Part::Decade => i64::from(at.year().div_euclid(10)),
+        Part::Century => i64::from((at.year() + 99) / 100),
+        Part::Millennium => i64::from((at.year() + 999) / 1000),
     }
 }
 
 /// `EXTRACT(part FROM time)`; `text` is the part.
 pub(crate) fn extract(call: &Call<'_>) -> Evaluated {
     let part = Part::parse(call.text).ok_or("no such part of a time")?;
-    let zone = if part == Part::Epoch { Zone::UTC } else { call.zone };
+    // As in Flink, the EPOCH of an instant is counted on the zone's clocks, too.
     let values: Int64Array = (0..call.rows)
-        .map(|i| local_at(&call.args[0], i, zone).map(|at| part_of(at, part)))
+        .map(|i| local_at(&call.args[0], i, call.zone).map(|at| part_of(at, part)))
         .collect();
     Ok(Arc::new(values))
 }
@@ -443,6 +417,7 @@ fn step(part: Part, n: i64) -> Option<(i64, i64)> {
         Part::Hour => (0, n.checked_mul(3_600_000)?),
         Part::Minute => (0, n.checked_mul(60_000)?),
         Part::Second => (0, n.checked_mul(1000)?),
+        Part::Millisecond => (0, n),
         _ => return None,
     })
 }
@@ -501,111 +476,11 @@ pub(crate) fn timestamp_diff(call: &Call<'_>) -> Evaluated {
                 Part::Day => seconds / 86_400,
                 Part::Hour => seconds / 3600,
                 Part::Minute => seconds / 60,
+                // Flink counts whole seconds here, too.
+                Part::Millisecond => seconds * 1000,
                 _ => seconds,
             };
             Some(whole as i32)
-        })
-        .collect();
-    Ok(Arc::new(values))
-}
-
-/// A formatter with the last pattern compiled.
-struct Compiled(Formatter, Option<(String, Pattern)>);
-
-impl Compiled {
-    fn get(&mut self, pattern: &str) -> Result<&Pattern, String> {
-        if self.1.as_ref().is_none_or(|(known, _)| known != pattern) {
-            self.1 = Some((pattern.to_owned(), Pattern::compile(pattern, self.0)?));
-        }
-        self.1.as_ref().map(|(_, p)| p).ok_or_else(String::new)
-    }
-}
-
-/// Flink's default pattern.
-const DEFAULT_PATTERN: &str = "yyyy-MM-dd HH:mm:ss";
-
-/// The pattern of row `i`: the second argument, the default if the call has none, `None` if it is NULL.
-fn pattern_at<'c>(call: &'c Call<'_>, i: usize) -> Option<&'c str> {
-    match call.args.get(1) {
-        Some(pattern) => string_at(pattern, i),
-        None => Some(DEFAULT_PATTERN),
-    }
-}
-
-fn formatted(
-    call: &Call<'_>,
-    formatter: Formatter,
-    at: impl Fn(usize) -> Option<NaiveDateTime>,
-) -> Evaluated {
-    let mut compiled = Compiled(formatter, None);
-    let mut failure = None;
-    let array = collect_text(call, |i| {
-        let (at, pattern) = (at(i)?, pattern_at(call, i)?);
-        match compiled.get(pattern) {
-            Ok(pattern) => Some(pattern.format(at)),
-            Err(reason) => {
-                failure = Some(reason);
-                None
-            }
-        }
-    });
-    failure.map_or(array, Err)
-}
-
-/// `DATE_FORMAT(time or text, pattern)`: NULL for a text that is no time.
-fn date_format(call: &Call<'_>) -> Evaluated {
-    let time = &call.args[0];
-    if *time.data_type() == DataType::Utf8 {
-        let plain = Pattern::compile(DEFAULT_PATTERN, Formatter::Simple)?;
-        return formatted(call, Formatter::Simple, |i| plain.parse(string_at(time, i)?));
-    }
-    formatted(call, Formatter::New, |i| instant_at(time, i))
-}
-
-fn from_unixtime(call: &Call<'_>) -> Evaluated {
-    formatted(call, Formatter::Simple, |i| split(long_at(&call.args[0], i)?, 1))
-}
-
-/// Instants that texts name by a pattern.
-fn parsed(call: &Call<'_>, formatter: Formatter) -> Result<Vec<Option<NaiveDateTime>>, String> {
-    let mut compiled = Compiled(formatter, None);
-    let mut out = Vec::with_capacity(call.rows);
-    for i in 0..call.rows {
-        out.push(match (string_at(&call.args[0], i), pattern_at(call, i)) {
-            (Some(text), Some(pattern)) => compiled.get(pattern)?.parse(text),
-            _ => None,
-        });
-    }
-    Ok(out)
-}
-
-/// `TO_TIMESTAMP`: NULL for a text that does not fit.
-pub(crate) fn to_timestamp(call: &Call<'_>) -> Evaluated {
-    if call.args.len() > 1 {
-        return from_instants(parsed(call, Formatter::New)?.into_iter(), call.result);
-    }
-    let plain = |i| java_time::parse_timestamp(string_at(&call.args[0], i)?);
-    from_instants((0..call.rows).map(plain), call.result)
-}
-
-/// `TO_DATE`: NULL for a text that does not fit.
-pub(crate) fn to_date(call: &Call<'_>) -> Evaluated {
-    if call.args.len() > 1 {
-        return from_instants(parsed(call, Formatter::Simple)?.into_iter(), call.result);
-    }
-    let plain = |i| Some(java_time::parse_date(string_at(&call.args[0], i)?)?.and_time(NaiveTime::MIN));
-    from_instants((0..call.rows).map(plain), call.result)
-}
-
-/// Seconds since the epoch; the least BIGINT for a text that does not fit, as in Flink.
-fn unix_timestamp(call: &Call<'_>) -> Evaluated {
-    let values: Int64Array = parsed(call, Formatter::Simple)?
-        .into_iter()
-        .enumerate()
-        .map(|(i, at)| {
-            string_at(&call.args[0], i)?;
-            pattern_at(call, i)?;
-            Some(at.map_or(i64::MIN, |at| at.and_utc().timestamp_millis() / 1000))
         })
         .collect();
     Ok(Arc::new(values))
@@ -615,28 +490,39 @@ fn unix_timestamp(call: &Call<'_>) -> Evaluated {
 /// milliseconds are meant would otherwise take event time to the year 57,000, and make all others late.
 const LTZ_MS: std::ops::RangeInclusive<i64> = -62_167_219_200_000..=253_402_300_799_999;
 
-/// `TO_TIMESTAMP_LTZ(number, precision)`, precision 0 (seconds) or 3 (milliseconds).
+/// The units in a second of a number that `TO_TIMESTAMP_LTZ` reads.
+pub(crate) fn epoch_units(precision: i32) -> Result<i64, String> {
+    match precision {
+        0..=9 => Ok(10i64.pow(precision.unsigned_abs())),
+        _ => Err(format!(
+            "the precision of TO_TIMESTAMP_LTZ is 0 (seconds) to 9 (nanoseconds), not {precision}"
+        )),
+    }
+}
+
+/// `TO_TIMESTAMP_LTZ(BIGINT or DOUBLE, precision)`
 pub(crate) fn to_timestamp_ltz(call: &Call<'_>) -> Evaluated {
+    let DataType::Timestamp(unit, _) = call.result else {
+        return Err(format!("{} is no timestamp", call.result));
+    };
+    let (numbers, wanted) = (&call.args[0], ticks_per_second(*unit));
+    let doubles = numbers.as_primitive_opt::<Float64Type>();
     let mut out = Vec::with_capacity(call.rows);
     for i in 0..call.rows {
-        let precision = match call.args.get(1) {
-            Some(precision) => int_at(precision, i),
-            None => Some(3),
-        };
-        let (Some(number), Some(precision)) = (long_at(&call.args[0], i), precision) else {
-            out.push(None);
-            continue;
-        };
-        let at_ms = match precision {
-            0 => number.checked_mul(1000),
-            3 => Some(number),
-            other => {
-                return Err(format!(
-                    "the precision of TO_TIMESTAMP_LTZ is 0 or 3, not {other}"
-                ));
-            }
-        };
-        out.push(at_ms.filter(|at_ms| LTZ_MS.contains(at_ms)));
+        let precision = call.args.get(1).map_or(Some(3), |precision| int_at(precision, i));
+        let given = precision
+            .filter(|_| numbers.is_valid(i))
+            .map(epoch_units)
+            .transpose()?;
+        let ticks = given.and_then(|given| match doubles {
+            Some(doubles) => Some(doubles.value(i) * (wanted as f64 / given as f64))
+                .filter(|x| x.abs() < i64::MAX as f64)
+                .map(|x| x as i64),
+            None if given == wanted => long_at(numbers, i),
+            None if given < wanted => long_at(numbers, i)?.checked_mul(wanted / given),
+            None => Some(long_at(numbers, i)?.div_euclid(given / wanted)),
+        });
+        out.push(ticks.filter(|ticks| LTZ_MS.contains(&(ticks / (wanted / 1000)))));
     }
     timestamp_array(out, call.result)
 }

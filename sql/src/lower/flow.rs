@@ -2,6 +2,7 @@
 //! and become one Calc where rows leave for an exchange, a window or a sink; over a union, one in each of its inputs.
 
 use super::dag::{Dag, Exchange, Node};
+use super::drawn::Drawing;
 use super::reads::{Reads, unread};
 use crate::catalog::Table;
 use crate::error::{self, PlanError, Pos, Result};
@@ -189,6 +190,9 @@ impl<'a> Lowering<'a> {
                 Ok(all)
             }
             LogicalPlan::Aggregate(aggregate) => Ok(vec![self.aggregate(aggregate, plan.schema(), pos)?]),
+            LogicalPlan::Extension(extension) if let Some(drawing) = Drawing::of(extension) => {
+                Ok(vec![self.drawing(drawing, pos)?])
+            }
             LogicalPlan::Extension(extension) => match nodes::window_tvf(extension) {
                 Some(tvf) => Ok(vec![self.window(tvf, pos)?]),
                 None => Err(unexpected(plan, pos)),

@@ -3,6 +3,7 @@
 
 mod aggregate;
 mod dag;
+pub(crate) mod drawn;
 mod flow;
 mod graph;
 mod optimize;
@@ -45,9 +46,11 @@ pub(crate) fn lower(
         None => generated_name(&sinks),
     };
     let zone = Zone::of(config).map_err(|reason| PlanError::new(Pos::default(), reason))?;
+    let mut draws = Vec::new();
     let (mut plans, mut read) = (Vec::new(), reads::Reads::new());
     for insert in inserts {
         let plan = zone::plan(insert.plan, zone, insert.pos)?;
+        let plan = drawn::separate(plan, &mut draws, insert.pos)?;
         let plan = optimize::optimize(plan, insert.pos)?;
         reads::note_reads(&mut read, &plan, insert.pos)?;
         plans.push((insert.table, plan, insert.pos));

@@ -1,6 +1,6 @@
 //! Flink's lexical rules and its syntax of expressions, as a dialect of sqlparser. Knows nothing of tables.
 
-use super::data_type;
+use super::{data_type, json};
 use sqlparser::ast::{
     BinaryOperator, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList,
     FunctionArguments, Ident, ObjectName,
@@ -62,6 +62,9 @@ impl Dialect for FlinkDialect {
         if let Some(between) = between_symmetric(self, parser, left) {
             return Some(between);
         }
+        if let Some(test) = json::is_json(parser, left) {
+            return Some(Ok(test));
+        }
         let negated = parser.parse_keywords(&[IS, NOT, DISTINCT, FROM]);
         if !negated && !parser.parse_keywords(&[IS, DISTINCT, FROM]) {
             return None;
@@ -100,6 +103,11 @@ impl Dialect for FlinkDialect {
             ("TABLE", Token::Word(_)) => Some(table_argument(parser)),
             ("CAST", Token::LParen) => Some(cast(parser, CastKind::Cast)),
             ("TRY_CAST", Token::LParen) => Some(cast(parser, CastKind::TryCast)),
+            ("POSITION", Token::LParen) => Some(position(self, parser)),
+            (name @ ("JSON_VALUE" | "JSON_QUERY" | "JSON_EXISTS"), Token::LParen) => {
+                Some(json::query(parser, name))
+            }
+            (name @ ("JSON_OBJECT" | "JSON_ARRAY"), Token::LParen) => Some(json::constructor(parser, name)),
             (name @ ("ARRAY" | "MAP"), Token::LBracket) => Some(constructor(parser, name)),
             _ => None,
         }
@@ -167,6 +175,20 @@ fn cast(parser: &mut Parser, kind: CastKind) -> Result<Expr, ParserError> {
     data_type::nullability(parser);
     parser.expect_token(&Token::RParen)?;
     Ok(cast_of(kind, value, ty))
+}
+
+/// `POSITION(part IN text [FROM start])`
+fn position(dialect: &FlinkDialect, parser: &mut Parser) -> Result<Expr, ParserError> {
+    let span = parser.next_token().span;
+    parser.expect_token(&Token::LParen)?;
+    let mut args = vec![parser.parse_subexpr(dialect.prec_value(Precedence::Between))?];
+    parser.expect_keyword(Keyword::IN)?;
+    args.push(parser.parse_expr()?);
+    if parser.parse_keyword(Keyword::FROM) {
+        args.push(parser.parse_expr()?);
+    }
+    parser.expect_token(&Token::RParen)?;
+    Ok(call("LOCATE", span, args))
 }
 
 /// `ARRAY[…]` and `MAP[…]`

@@ -8,6 +8,7 @@ pub(crate) mod ddl;
 pub(crate) mod dialect;
 pub(crate) mod encoding;
 pub(crate) mod hints;
+mod json;
 mod missing;
 pub(crate) mod name;
 mod nesting;

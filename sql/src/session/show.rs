@@ -1,7 +1,7 @@
 //! The answers to SHOW and DESCRIBE, with the headers that Flink gives them.
 
 use super::Step;
-use crate::bind::{aggregate, special};
+use crate::bind::call;
 use crate::catalog::{Catalog, FullName, Relation, Table};
 use crate::error::{PlanError, Pos, Result};
 use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable};
@@ -106,10 +106,7 @@ fn matching((columns, rows): Rows, pattern: &Pattern, pos: Pos) -> Result<Rows> 
 /// Names of all functions.
 #[must_use]
 pub fn functions() -> Vec<&'static str> {
-    let fixed = crate::functions::defs().map(|def| def.name);
-    fixed
-        .chain(special::NAMES.iter().chain(aggregate::NAMES).copied())
-        .collect()
+    call::names().collect()
 }
 
 /// Names that a statement can use without a qualifier.

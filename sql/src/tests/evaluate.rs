@@ -8,12 +8,12 @@ use crate::parse::{script, statement::StatementKind};
 use crate::types;
 use arrow::array::{
     ArrayRef, BooleanArray, Date32Array, Decimal128Array, Float64Array, Int8Array, Int32Array, Int64Array,
-    RecordBatch, StringArray, TimestampMicrosecondArray, TimestampMillisecondArray,
+    RecordBatch, RecordBatchOptions, StringArray, TimestampMicrosecondArray, TimestampMillisecondArray,
 };
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::{DataType, Schema};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
-use holdfast_dataflow::expr::ExprError;
+use holdfast_dataflow::expr::{ExprError, ExprRef, World};
 use holdfast_dataflow::graph::{CalcSpec, JobGraph, OperatorSpec};
 use std::sync::Arc;
 
@@ -61,10 +61,11 @@ fn batch(schema: &Arc<Schema>) -> RecordBatch {
 }
 
 /// What a worker does with a Calc.
-fn calc(spec: &CalcSpec, batch: RecordBatch) -> Result<RecordBatch, ExprError> {
+pub(super) fn calc(spec: &CalcSpec, batch: RecordBatch, world: &World) -> Result<RecordBatch, ExprError> {
+    let ready = |expr: &ExprRef| expr.in_world(world).unwrap_or_else(|| Arc::clone(expr));
     let batch = match &spec.filter {
         Some(filter) => {
-            let mask = filter.evaluate(&batch)?;
+            let mask = ready(filter).evaluate(&batch)?;
             filter_record_batch(&batch, arrow::array::AsArray::as_boolean(&mask)).unwrap()
         }
         None => batch,
@@ -74,9 +75,10 @@ fn calc(spec: &CalcSpec, batch: RecordBatch) -> Result<RecordBatch, ExprError> {
     };
     let columns = projection
         .iter()
-        .map(|e| e.evaluate(&batch))
+        .map(|e| ready(e).evaluate(&batch))
         .collect::<Result<Vec<_>, _>>()?;
-    Ok(RecordBatch::try_new(Arc::clone(&spec.schema), columns).unwrap())
+    let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+    Ok(RecordBatch::try_new_with_options(Arc::clone(&spec.schema), columns, &options).unwrap())
 }
 
 /// Runs the one vertex of a job that only reads, computes and writes.
@@ -86,7 +88,9 @@ pub(super) fn run(graph: &JobGraph) -> Result<RecordBatch, ExprError> {
     for node in &graph.vertices[0].chain {
         match &node.spec {
             OperatorSpec::Source(source) => rows = Some(batch(&source.table.schema)),
-            OperatorSpec::Calc(spec) => rows = Some(calc(spec, rows.take().unwrap())?),
+            OperatorSpec::Calc(spec) => {
+                rows = Some(calc(spec, rows.take().unwrap(), &super::drawn::world())?)
+            }
             OperatorSpec::Sink(_) => {}
             other => panic!("unexpected {}", other.describe()),
         }
@@ -148,6 +152,24 @@ fn expressions() {
         let results: Vec<String> = cases.lines().map(|line| evaluate(prelude, line)).collect();
         results.join("\n")
     });
+}
+
+/// `golden/flink.txt` holds Flink's answers, so nothing here rewrites it.
+#[test]
+fn constants_have_flinks_values() {
+    let prelude = "SET 'table.local-time-zone' = 'Europe/Oslo';
+                   CREATE TABLE t (j INT) WITH ('connector' = 'datagen')";
+    let cases = include_str!("../../golden/flink.txt")
+        .lines()
+        .filter_map(|line| line.split_once("  →  "));
+    let mut wrong = Vec::new();
+    for (expression, expected) in cases {
+        let found = evaluate(prelude, &format!("CAST(({expression}) AS STRING) WHERE j = 2"));
+        if found.strip_prefix("STRING: ") != Some(expected) {
+            wrong.push(format!("{expression}: {found} instead of {expected}"));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod deep;
+mod drawn;
 mod evaluate;
 mod examples;
 mod fuzz;

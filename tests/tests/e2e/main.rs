@@ -10,6 +10,7 @@ mod cancel;
 mod commands;
 mod connectors;
 mod corrupt_snapshot;
+mod drawn;
 mod first_run;
 mod full_disk;
 mod handover;

@@ -140,7 +140,14 @@ async fn run_until(
         leader: leader.subscribe(),
         runtime: runtime.clone(),
     });
-    let engine = Engine::start(engine_config, Arc::clone(&registry), clock.clone(), runtime).await?;
+    let engine = Engine::start(
+        engine_config,
+        Arc::clone(&registry),
+        clock.clone(),
+        random.clone(),
+        runtime,
+    )
+    .await?;
     tracing::info!(
         worker = resource_id,
         data = engine.0.data_addr(),

@@ -17,11 +17,12 @@ use crate::operators::{
     WindowAssign, WindowEnds,
 };
 use arrow::datatypes::SchemaRef;
-use holdfast_common::clock::SharedClock;
+use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::config::options::{BUFFER_TIMEOUT, HEARTBEAT_TIMEOUT, IDLE_TIMEOUT, WATERMARK_INTERVAL};
 use holdfast_common::keygroup::range_of;
 use holdfast_common::{CheckpointId, Incarnation, VertexId};
 use holdfast_dataflow::connector::{ConnectorRegistry, SinkContext, SourceContext, SplitState};
+use holdfast_dataflow::expr::World;
 use holdfast_dataflow::graph::{
     Edge, OperatorNode, OperatorSpec, Partitioning, SourceSpec, TableSpec, Vertex,
 };
@@ -39,6 +40,8 @@ pub struct Site {
     pub registry: Arc<dyn ConnectorRegistry>,
     /// Stamps.
     pub clock: SharedClock,
+    /// What `UUID()` and `RAND()` draw from.
+    pub random: SharedRandom,
     /// Where events go.
     pub events: EventQueue,
     /// Temporary files of sinks.
@@ -47,6 +50,15 @@ pub struct Site {
     pub wakers: BTreeMap<u32, Arc<Waker>>,
     /// Ends the attempt's links.
     pub stop: CancellationToken,
+}
+
+impl Site {
+    fn world(&self) -> World {
+        World {
+            clock: self.clock.clone(),
+            random: self.random.clone(),
+        }
+    }
 }
 
 /// An attempt's tasks here, not yet connected.
@@ -325,6 +337,7 @@ impl Builder<'_> {
             window_ends: WindowEnds::of(&self.d.graph),
         };
         SourceHead::new(spec, reader, &splits, timing, self.site.clock.now_ms())
+            .map(|head| head.in_world(&self.site.world()))
             .map_err(|e| EngineError::Connector(e.0))
     }
 
@@ -341,7 +354,7 @@ impl Builder<'_> {
             OperatorSpec::Source(_) => {
                 return Err(EngineError::Invalid("a source stands inside a chain".to_owned()));
             }
-            OperatorSpec::Calc(spec) => Box::new(Calc::new(spec.clone())),
+            OperatorSpec::Calc(spec) => Box::new(Calc::new(spec.clone()).in_world(&self.site.world())),
             OperatorSpec::WindowAssign(spec) => {
                 Box::new(WindowAssign::new(spec, node.schema.clone()).map_err(invalid)?)
             }

@@ -60,7 +60,7 @@ use crate::exchange::{Hub, Peer};
 use build::{Built, Site, build};
 use cell::{Mail, TaskCell};
 use events::EventQueue;
-use holdfast_common::clock::SharedClock;
+use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::config::address::join;
 use holdfast_common::limits::{CANCEL_DEADLINE, HANG_DEADLINE};
 use holdfast_common::{AttemptId, CheckpointId, JobId, VertexId};
@@ -87,6 +87,7 @@ struct Inner {
     me: Peer,
     registry: Arc<dyn ConnectorRegistry>,
     clock: SharedClock,
+    random: SharedRandom,
     runtime: Handle,
     hub: Arc<Hub>,
     slots: Vec<Slot>,
@@ -120,6 +121,7 @@ impl Engine {
         config: EngineConfig,
         registry: Arc<dyn ConnectorRegistry>,
         clock: SharedClock,
+        random: SharedRandom,
         runtime: Handle,
     ) -> Result<(Self, EngineEvents), EngineError> {
         let bind = std::net::SocketAddr::from((config.bind, config.data_port));
@@ -156,6 +158,7 @@ impl Engine {
             me,
             registry,
             clock,
+            random,
             runtime,
             hub,
             threads: Threads::new(slots.len()),
@@ -229,6 +232,7 @@ impl Engine {
             incarnation: inner.me.incarnation,
             registry: inner.registry.clone(),
             clock: inner.clock.clone(),
+            random: inner.random.clone(),
             events: inner.events.clone(),
             tmp_dir: inner.config.tmp_dir.clone(),
             wakers: placed

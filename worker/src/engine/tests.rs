@@ -118,6 +118,7 @@ impl Sim {
             incarnation: me,
             registry: self.world.registry(),
             clock: self.clock.clone(),
+            random: Arc::new(crate::testing::Counter::default()),
             events: self.events.clone(),
             tmp_dir: std::path::PathBuf::new(),
             wakers: BTreeMap::new(),

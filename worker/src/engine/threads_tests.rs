@@ -34,9 +34,15 @@ async fn cluster(world: Arc<World>, count: u32) -> Cluster {
             incarnation: Incarnation(u128::from(i) + 1),
         };
         let clock = Arc::new(ManualClock::default());
-        let (engine, mut receiver) = Engine::start(config, world.registry(), clock, Handle::current())
-            .await
-            .unwrap();
+        let (engine, mut receiver) = Engine::start(
+            config,
+            world.registry(),
+            clock,
+            Arc::new(crate::testing::Counter::default()),
+            Handle::current(),
+        )
+        .await
+        .unwrap();
         engines.push(engine);
         let sender = sender.clone();
         tokio::spawn(async move {

@@ -86,9 +86,30 @@ pub fn decode_rows(bytes: &Bytes, schema: &SchemaRef) -> Result<RecordBatch, Str
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use arrow::array::{Decimal128Array, Int64Array, StringArray};
+    use arrow::array::{
+        ArrayRef, Decimal128Array, Int64Array, Int64Builder, ListBuilder, MapBuilder, StringArray,
+        StringBuilder, StructArray,
+    };
     use arrow::datatypes::{DataType, Field, Schema};
     use std::sync::Arc;
+
+    #[test]
+    fn nested_rows_come_back_slices_included() {
+        let mut maps = MapBuilder::new(None, StringBuilder::new(), ListBuilder::new(Int64Builder::new()));
+        for row in 0..5 {
+            for entry in 0..row {
+                maps.keys().append_value(entry.to_string());
+                maps.values().append_value([Some(row), None]);
+            }
+            maps.append(row > 0).unwrap();
+        }
+        let column = StructArray::try_from(vec![("m", Arc::new(maps.finish()) as ArrayRef)]).unwrap();
+        let rows = RecordBatch::try_from_iter([("r", Arc::new(column) as ArrayRef)]).unwrap();
+        for rows in [rows.clone(), rows.slice(2, 2), rows.slice(5, 0)] {
+            let bytes = Bytes::from(encode_rows(&rows).unwrap());
+            assert_eq!(decode_rows(&bytes, &rows.schema()).unwrap(), rows);
+        }
+    }
 
     #[test]
     fn rows_come_back_slices_included() {

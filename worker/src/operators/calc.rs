@@ -5,7 +5,7 @@ use arrow::array::{Array, AsArray};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::DataType;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
-use holdfast_dataflow::expr::ExprError;
+use holdfast_dataflow::expr::{ExprError, World};
 use holdfast_dataflow::graph::CalcSpec;
 
 impl From<ExprError> for OperatorError {
@@ -24,6 +24,23 @@ impl Calc {
     #[must_use]
     pub fn new(spec: CalcSpec) -> Self {
         Self { spec }
+    }
+
+    /// Hands the time and random bits to the expressions that ask for them.
+    #[must_use]
+    pub fn in_world(mut self, world: &World) -> Self {
+        for expr in self
+            .spec
+            .projection
+            .iter_mut()
+            .flatten()
+            .chain(&mut self.spec.filter)
+        {
+            if let Some(drawing) = expr.in_world(world) {
+                *expr = drawing;
+            }
+        }
+        self
     }
 
     /// Filters and projects one batch.

@@ -12,6 +12,7 @@ use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::{ConnectorError, SourcePoll, SourceReader};
+use holdfast_dataflow::expr::World;
 use holdfast_dataflow::graph::{SourceSpec, WatermarkSpec};
 use holdfast_proto::snapshot::SplitState;
 use std::collections::{BTreeMap, VecDeque};
@@ -112,6 +113,18 @@ impl SourceHead {
             .collect();
         head.list_splits(&finished);
         Ok(head)
+    }
+
+    /// Hands the time and random bits to computed columns and the watermark.
+    #[must_use]
+    pub fn in_world(mut self, world: &World) -> Self {
+        self.computed = self.computed.map(|calc| calc.in_world(world));
+        if let Some(watermark) = &mut self.watermark
+            && let Some(drawing) = watermark.expression.in_world(world)
+        {
+            watermark.expression = drawing;
+        }
+        self
     }
 
     fn list_splits(&mut self, finished: &BTreeMap<&str, bool>) {

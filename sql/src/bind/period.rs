@@ -1,0 +1,94 @@
+//! Spans of time beyond a constant interval: `n * INTERVAL …`, and `OVERLAPS`.
+
+use super::expr::Scope;
+use super::{Typed, literal, operator, special};
+use crate::error::{PlanError, Pos, Result};
+use crate::functions::decimal::Op;
+use crate::functions::{Native, time};
+use crate::types;
+use arrow::datatypes::{DataType, TimeUnit};
+use datafusion_common::ScalarValue;
+use datafusion_expr::{Expr, Operator};
+use sqlparser::ast;
+
+/// A constant interval times an integer. Only [`add_multiple`] gives it a value.
+pub(super) fn multiple(interval: &Typed, factor: &Typed, pos: Pos) -> Option<Typed> {
+    if interval.as_literal().is_none() || !types::is_integer(&factor.ty) {
+        return None;
+    }
+    let function = Native::new("*", interval.ty.clone(), |_| {
+        Err("a multiple of an INTERVAL can only be added to a time".into())
+    });
+    let factor = operator::coerce(factor.clone(), &DataType::Int64).ok()?;
+    Some(Typed::call(function, vec![interval.clone(), factor], pos))
+}
+
+/// A time plus (`sign` 1) or minus (-1) a [`multiple`], if that is what they are.
+pub(super) fn add_multiple(at: &Typed, multiple: &Typed, sign: i64, pos: Pos) -> Option<Typed> {
+    let Expr::ScalarFunction(call) = &multiple.expr else {
+        return None;
+    };
+    let (
+        "*",
+        [
+            Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(interval)), _),
+            factor,
+        ],
+    ) = (call.name(), call.args.as_slice())
+    else {
+        return None;
+    };
+    let (months, millis) = literal::interval_parts(interval);
+    let ty = match &at.ty {
+        DataType::Date32 if millis % 86_400_000 != 0 => DataType::Timestamp(TimeUnit::Millisecond, None),
+        DataType::Timestamp(TimeUnit::Second, zone) if millis % 1000 != 0 => {
+            DataType::Timestamp(TimeUnit::Millisecond, zone.clone())
+        }
+        ty if types::is_temporal(ty) => ty.clone(),
+        _ => return None,
+    };
+    let (part, each) = if months == 0 {
+        (time::Part::Millisecond, millis)
+    } else {
+        (time::Part::Month, months)
+    };
+    let count = Typed::new(
+        factor.clone() * datafusion_expr::lit(sign * each),
+        DataType::Int64,
+        pos,
+    );
+    let function = Native::new("TIMESTAMPADD", ty, time::timestamp_add)
+        .text(part.name())
+        .fallible(true);
+    Some(Typed::call(function, vec![count, at.clone()], pos))
+}
+
+/// `(start, end or interval) OVERLAPS (start, end or interval)`. Periods that touch overlap.
+pub(super) fn overlaps(scope: &Scope<'_>, left: &ast::Expr, right: &ast::Expr) -> Result<Typed> {
+    let pos = scope.pos;
+    let period = |expr: &ast::Expr| {
+        let (start, mut end) = match expr {
+            ast::Expr::Tuple(items) if items.len() == 2 => (scope.bind(&items[0])?, scope.bind(&items[1])?),
+            _ => {
+                return Err(PlanError::new(
+                    pos.at(expr),
+                    "OVERLAPS takes (start, end) or (start, INTERVAL ...) on each side",
+                ));
+            }
+        };
+        if types::is_interval(&end.ty) {
+            end = operator::arithmetic(start.clone(), Op::Add, end, pos)?;
+        }
+        let (both, _) = operator::unify(vec![start, end], "a period")?;
+        Ok((
+            special::bind("LEAST", both.clone(), pos)?,
+            special::bind("GREATEST", both, pos)?,
+        ))
+    };
+    let (left, right) = (period(left)?, period(right)?);
+    let both = vec![
+        operator::compare(left.1, Operator::GtEq, right.0, pos)?,
+        operator::compare(right.1, Operator::GtEq, left.0, pos)?,
+    ];
+    operator::logic(both, true, pos)
+}

@@ -1,0 +1,210 @@
+//! Functions that read times from texts and write them, by Java's patterns.
+
+use super::java_time::{self, Formatter, Pattern};
+use super::time::{from_instants, instant_at, split, to_instant, zone_of};
+use super::{Arg, Call, Def, Evaluated, Ret, def, long_at, string_at, try_text};
+use arrow::array::Int64Array;
+use arrow::datatypes::DataType;
+use chrono::{NaiveDateTime, NaiveTime, TimeDelta};
+use holdfast_dataflow::zone::Zone;
+use std::sync::Arc;
+
+/// The functions of this file with fixed types.
+pub(crate) const DEFS: &[Def] = &[
+    Def {
+        fallible: true,
+        ..def(
+            "DATE_FORMAT",
+            &[Arg::Time, Arg::OnlyText],
+            0,
+            Ret::Text,
+            date_format,
+        )
+    },
+    Def {
+        fallible: true,
+        ..def(
+            "FROM_UNIXTIME",
+            &[Arg::Long, Arg::OnlyText],
+            1,
+            Ret::Text,
+            from_unixtime,
+        )
+    },
+    Def {
+        fallible: true,
+        ..def(
+            "UNIX_TIMESTAMP",
+            &[Arg::OnlyText, Arg::OnlyText],
+            1,
+            Ret::Long,
+            unix_timestamp,
+        )
+    },
+    def("CONVERT_TZ", &[Arg::OnlyText; 3], 0, Ret::Text, convert_tz).failing(),
+];
+
+/// A formatter with the last pattern compiled.
+struct Compiled(Formatter, Option<(String, Pattern)>);
+
+impl Compiled {
+    fn get(&mut self, pattern: &str) -> Result<&Pattern, String> {
+        if self.1.as_ref().is_none_or(|(known, _)| known != pattern) {
+            self.1 = Some((pattern.to_owned(), Pattern::compile(pattern, self.0)?));
+        }
+        self.1.as_ref().map(|(_, p)| p).ok_or_else(String::new)
+    }
+}
+
+/// Flink's default pattern.
+const DEFAULT_PATTERN: &str = "yyyy-MM-dd HH:mm:ss";
+
+/// The pattern of row `i`: the second argument, the default if the call has none, `None` if it is NULL.
+fn pattern_at<'c>(call: &'c Call<'_>, i: usize) -> Option<&'c str> {
+    match call.args.get(1) {
+        Some(pattern) => string_at(pattern, i),
+        None => Some(DEFAULT_PATTERN),
+    }
+}
+
+/// Instants as the zone's clocks show them.
+fn formatted(
+    call: &Call<'_>,
+    formatter: Formatter,
+    zone: Zone,
+    at: impl Fn(usize) -> Option<NaiveDateTime>,
+) -> Evaluated {
+    let mut compiled = Compiled(formatter, None);
+    try_text(call, |i| {
+        let at = at(i)?;
+        Some(
+            compiled
+                .get(pattern_at(call, i)?)
+                .map(|pattern| pattern.format(at, zone)),
+        )
+    })
+}
+
+/// `DATE_FORMAT(time or text, pattern)`: NULL for a text that is no time.
+fn date_format(call: &Call<'_>) -> Evaluated {
+    let time = &call.args[0];
+    if *time.data_type() == DataType::Utf8 {
+        let plain = Pattern::compile(DEFAULT_PATTERN, Formatter::Simple)?;
+        return formatted(call, Formatter::Simple, call.zone, |i| {
+            later_instant(plain.parse(string_at(time, i)?)?, call.zone)
+        });
+    }
+    formatted(call, Formatter::New, zone_of(time.data_type(), call.zone), |i| {
+        instant_at(time, i)
+    })
+}
+
+fn from_unixtime(call: &Call<'_>) -> Evaluated {
+    formatted(call, Formatter::Simple, call.zone, |i| {
+        split(long_at(&call.args[0], i)?, 1)
+    })
+}
+
+/// Instants that texts name by a pattern, in the zone unless they have an offset.
+fn parsed(call: &Call<'_>, formatter: Formatter, zone: Zone) -> Result<Vec<Option<NaiveDateTime>>, String> {
+    let mut compiled = Compiled(formatter, None);
+    let mut out = Vec::with_capacity(call.rows);
+    for i in 0..call.rows {
+        out.push(match (string_at(&call.args[0], i), pattern_at(call, i)) {
+            (Some(text), Some(pattern)) => {
+                let read = compiled.get(pattern)?.readable()?.parse_with_offset(text);
+                read.and_then(|(at, offset)| later_instant(at, offset.unwrap_or(zone)))
+            }
+            _ => None,
+        });
+    }
+    Ok(out)
+}
+
+/// `TO_TIMESTAMP`: NULL for a text that does not fit.
+pub(crate) fn to_timestamp(call: &Call<'_>) -> Evaluated {
+    if call.args.len() > 1 {
+        return from_instants(parsed(call, Formatter::New, Zone::UTC)?.into_iter(), call.result);
+    }
+    let plain = |i| java_time::parse_timestamp(string_at(&call.args[0], i)?);
+    from_instants((0..call.rows).map(plain), call.result)
+}
+
+/// `TO_DATE`: NULL for a text that does not fit.
+pub(crate) fn to_date(call: &Call<'_>) -> Evaluated {
+    if call.args.len() > 1 {
+        return from_instants(
+            parsed(call, Formatter::Simple, Zone::UTC)?.into_iter(),
+            call.result,
+        );
+    }
+    let plain = |i| Some(java_time::parse_date(string_at(&call.args[0], i)?)?.and_time(NaiveTime::MIN));
+    from_instants((0..call.rows).map(plain), call.result)
+}
+
+/// Seconds since the epoch; the least BIGINT for a text that does not fit, as in Flink.
+fn unix_timestamp(call: &Call<'_>) -> Evaluated {
+    let values: Int64Array = parsed(call, Formatter::Simple, call.zone)?
+        .into_iter()
+        .enumerate()
+        .map(|(i, at)| {
+            string_at(&call.args[0], i)?;
+            pattern_at(call, i)?;
+            Some(at.map_or(i64::MIN, |at| at.and_utc().timestamp_millis() / 1000))
+        })
+        .collect();
+    Ok(Arc::new(values))
+}
+
+/// The instant of a time as SimpleDateFormat finds it: of an hour that clocks show twice, the second.
+fn later_instant(at: NaiveDateTime, zone: Zone) -> Option<NaiveDateTime> {
+    if let Zone::Named(_) = zone {
+        let local_s = at.and_utc().timestamp();
+        let next_day_s = zone.offset_at_instant_s(local_s + 86_400);
+        if zone.offset_at_instant_s(local_s - next_day_s) == next_day_s {
+            return at.checked_sub_signed(TimeDelta::seconds(next_day_s));
+        }
+    }
+    to_instant(at, zone)
+}
+
+/// The zone of a name, or of one of Java's common abbreviations. Flink takes an unknown name for UTC without a word.
+pub(crate) fn zone_named(name: &str) -> Result<Zone, String> {
+    Zone::parse(match name {
+        "PST" => "America/Los_Angeles",
+        "CST" => "America/Chicago",
+        "CTT" => "Asia/Shanghai",
+        "IST" => "Asia/Kolkata",
+        "JST" => "Asia/Tokyo",
+        name => name,
+    })
+}
+
+/// `CONVERT_TZ(text, from, to)`: NULL for a text that is no time.
+fn convert_tz(call: &Call<'_>) -> Evaluated {
+    let plain = Pattern::compile(DEFAULT_PATTERN, Formatter::Simple)?;
+    try_text(call, |i| {
+        let at = plain.parse(string_at(&call.args[0], i)?)?;
+        match (
+            zone_named(string_at(&call.args[1], i)?),
+            zone_named(string_at(&call.args[2], i)?),
+        ) {
+            (Ok(from), Ok(to)) => Some(Ok(plain.format(later_instant(at, from)?, to))),
+            (Err(reason), _) | (_, Err(reason)) => Some(Err(reason)),
+        }
+    })
+}
+
+/// `TO_TIMESTAMP_LTZ(text [, pattern [, zone]])`. As in Flink the zone is UTC by default, whatever the job's is.
+pub(crate) fn to_timestamp_ltz(call: &Call<'_>) -> Evaluated {
+    let times = to_timestamp(call)?;
+    let Some(zones) = call.args.get(2) else {
+        return Ok(times);
+    };
+    let mut instants = Vec::with_capacity(call.rows);
+    for i in 0..call.rows {
+        let zone = string_at(zones, i).map(zone_named).transpose()?;
+        instants.push(zone.and_then(|zone| to_instant(instant_at(&times, i)?, zone)));
+    }
+    from_instants(instants.into_iter(), call.result)
+}
