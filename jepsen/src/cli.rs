@@ -3,6 +3,7 @@
 
 use crate::env::{clean, preflight::Preflight};
 use crate::history::Verdict;
+use crate::kafka::campaign::Campaign;
 use crate::plan::generate::{self, Wishes};
 use crate::plan::{self, Plan, shrink};
 use crate::runner::{Outcome, Runner};
@@ -27,6 +28,13 @@ struct Cli {
 enum Command {
     /// Runs clusters under faults that a seed draws, and judges what clients saw.
     Run(RunArgs),
+    /// Runs Kafka → window → Kafka with transactions under dense faults, on brokers from the jars in HOLDFAST_KAFKA_LIBS.
+    Kafka {
+        #[command(flatten)]
+        campaign: Campaign,
+        #[command(flatten)]
+        place: Place,
+    },
     /// Carries out a plan again.
     Replay(ReplayArgs),
     /// Judges stored runs again, with the checkers as they are now.
@@ -212,6 +220,10 @@ pub fn main() -> ExitCode {
 fn dispatch(command: Command) -> Result<Verdict> {
     match command {
         Command::Run(args) => run(&args),
+        Command::Kafka { campaign, place } => {
+            let runner = Runner::new(&place.dir)?;
+            finish(&runner, &campaign.run(&runner)?)
+        }
         Command::Replay(args) => replay(&args),
         Command::Judge { runs } => judge::judge(&runs),
         Command::Shrink(args) => shrink_plan(&args),

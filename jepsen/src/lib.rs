@@ -8,6 +8,7 @@ pub mod env;
 pub mod fault;
 pub mod history;
 pub mod judge;
+pub mod kafka;
 pub mod model;
 mod mutant_page;
 pub mod mutant_recipes;

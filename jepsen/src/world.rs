@@ -1,6 +1,7 @@
 //! What workloads see of a run: the clock, the history, the coordinators, the clients' namespaces.
 
 use crate::history::{Event, Kind, Nanos};
+use crate::kafka::Toolbox;
 use anyhow::{Context, Result};
 use nix::time::{ClockId, clock_gettime};
 use std::collections::BTreeMap;
@@ -64,6 +65,8 @@ pub struct WorldSpec {
     pub checkpoint_ms: u64,
     /// Slots of all workers together.
     pub slots: u32,
+    /// Kafka's tools, if the run has brokers.
+    pub kafka: Option<Toolbox>,
 }
 
 struct Inner {
@@ -284,6 +287,20 @@ impl World {
         let recent = record.events.iter().rev().take(20_000);
         let mut answered = recent.filter(|e| e.kind == Kind::Ok && e.workload == workload);
         answered.any(|e| e.t >= since)
+    }
+
+    /// Whether something was noted of a workload since a moment.
+    #[must_use]
+    pub fn noted_since(&self, since: Nanos, workload: &str, f: &str) -> bool {
+        let record = self.inner.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = record.events.iter().rfind(|e| e.workload == workload && e.f == f);
+        last.is_some_and(|e| e.t >= since)
+    }
+
+    /// Kafka's tools, if the run has brokers.
+    #[must_use]
+    pub fn kafka(&self) -> Option<&Toolbox> {
+        self.inner.spec.kafka.as_ref()
     }
 
     /// Somebody begins to look at something that goes on record: the output of a client process, a sink's directory.

@@ -16,6 +16,7 @@ pub mod eos;
 pub mod faults;
 pub mod fencing;
 pub mod jobs;
+pub mod kafka;
 pub mod liveness;
 pub mod mutate;
 pub mod ops;

@@ -25,6 +25,7 @@
 //! - `gone`, `changed`, `torn`: `job`, `sink`, `file`
 //! - `ended`: `job`, `state`: seen by a linearizable read; the last scan came after it
 //! - `overdue`: `job`: after healing it had not ended by its deadline, and nobody looked any longer
+//! - `kafka`: see [`crate::check::kafka`]
 //! - `nemesis`: `nemesis`: the fault's name: `outcome` (`installed`, `skipped`, `indeterminate`), `targets`; `phase` =
 //!   `heal` when it ends
 //! - `cluster`: `node:c1`: `start`, `exit`, `role`, `renew`, `log`: `exit`: `expected`; `role`: `role`, `term`; `renew`

@@ -98,7 +98,11 @@ impl Cluster {
     /// If a process cannot be started.
     pub fn start(env: Arc<Env>, world: World, setup: &Setup<'_>) -> Result<Self> {
         let mut nodes = BTreeMap::new();
-        for place in env.places().iter().filter(|place| place.role != Role::Client) {
+        for place in env
+            .places()
+            .iter()
+            .filter(|place| !matches!(place.role, Role::Client | Role::Kafka))
+        {
             let node = Node::new(&env, place, setup)?;
             nodes.insert(place.name.clone(), Mutex::new(node));
         }
@@ -125,7 +129,7 @@ impl Cluster {
             let begins = match place.role {
                 Role::Coordinator => place.number <= swarm.voters,
                 Role::Worker => true,
-                Role::Objects | Role::Client => false,
+                Role::Objects | Role::Client | Role::Kafka => false,
             };
             if begins {
                 let extra = setup

@@ -1,4 +1,5 @@
-//! What the switch reads of a frame: its destination, and by TCP's ports the plane that it belongs to.
+//! What the switch reads of a frame: its destination, by TCP's ports the plane that it belongs to, and which request to
+//! Kafka it begins.
 
 use crate::plan::Plane;
 
@@ -10,6 +11,8 @@ pub const REST_PORT: u16 = 8081;
 pub const DATA_PORT: u16 = 7200;
 /// Port of the object server.
 pub const OBJECT_PORT: u16 = 9000;
+/// Port of Kafka's brokers.
+pub const KAFKA_PORT: u16 = 9092;
 
 /// The Ethernet destination; `None` of a torn frame.
 #[must_use]
@@ -35,7 +38,20 @@ pub fn plane(frame: &[u8]) -> Plane {
     }
 }
 
-fn tcp_ports(frame: &[u8]) -> Option<(u16, u16)> {
+/// The number of the request to a broker that a frame begins with.
+#[must_use]
+pub fn kafka_request(frame: &[u8]) -> Option<u16> {
+    let (_, to) = tcp_ports(frame)?;
+    let segment = tcp_segment(frame)?;
+    let payload = segment.get(usize::from(segment.get(12)? >> 4) * 4..)?;
+    // Length (4 bytes), number (2), version (2), correlation (4), length of the client's name (2). The high bytes are 0.
+    match payload {
+        [0, _, _, _, 0, number, 0, _, _, _, _, _, 0, _, ..] if to == KAFKA_PORT => Some(u16::from(*number)),
+        _ => None,
+    }
+}
+
+fn tcp_segment(frame: &[u8]) -> Option<&[u8]> {
     const ETHERNET: usize = 14;
     if frame.get(12..14)? != [0x08, 0x00] {
         return None;
@@ -44,7 +60,11 @@ fn tcp_ports(frame: &[u8]) -> Option<(u16, u16)> {
     if *frame.get(ETHERNET + 9)? != 6 {
         return None;
     }
-    let tcp = frame.get(ETHERNET + header..)?;
+    frame.get(ETHERNET + header..)
+}
+
+fn tcp_ports(frame: &[u8]) -> Option<(u16, u16)> {
+    let tcp = tcp_segment(frame)?;
     let port = |at: usize| Some(u16::from_be_bytes([*tcp.get(at)?, *tcp.get(at + 1)?]));
     Some((port(0)?, port(2)?))
 }

@@ -12,7 +12,9 @@ pub mod preflight;
 pub mod relay;
 pub mod switch;
 mod sys;
+pub mod trap;
 
+use crate::kafka::Brokers;
 use crate::plan::{Mode, Storage, Swarm};
 use anyhow::{Context, Result};
 use cgroup::Cgroup;
@@ -23,7 +25,7 @@ use relay::Relays;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use switch::Switch;
 
 /// What every name of a run begins with.
@@ -48,6 +50,8 @@ pub enum Role {
     Objects,
     /// A client.
     Client,
+    /// A broker, or the node of Kafka's tools. It outlives the run.
+    Kafka,
 }
 
 /// A node's addresses.
@@ -77,6 +81,7 @@ pub struct Env {
     disks: BTreeMap<String, Mutex<Disk>>,
     cgroups: BTreeMap<String, Cgroup>,
     sinks: Storage,
+    brokers: Option<Arc<Brokers>>,
 }
 
 impl Env {
@@ -84,15 +89,8 @@ impl Env {
     ///
     /// # Errors
     /// If something cannot be made; what was made is removed again.
-    pub fn create(mode: Mode, swarm: &Swarm, seed: u64) -> Result<Self> {
-        let tag = format!(
-            "{PREFIX}{:x}{:03x}",
-            std::process::id(),
-            crate::world::monotonic_ns() % 0xfff
-        );
-        let home = std::env::temp_dir().join(&tag);
-        std::fs::create_dir_all(&home).with_context(|| home.display().to_string())?;
-        std::fs::write(home.join("owner"), std::process::id().to_string())?;
+    pub fn create(mode: Mode, swarm: &Swarm, seed: u64, brokers: Option<Arc<Brokers>>) -> Result<Self> {
+        let (tag, home) = new_home()?;
         // From here on everything is removed by dropping it.
         let mut env = Self {
             places: places(mode, swarm, &tag)?,
@@ -103,6 +101,7 @@ impl Env {
             disks: BTreeMap::new(),
             cgroups: BTreeMap::new(),
             sinks: swarm.sinks,
+            brokers,
         };
         if mode == Mode::Isolated {
             env.isolate(seed)?;
@@ -118,8 +117,17 @@ impl Env {
 
     fn isolate(&mut self, seed: u64) -> Result<()> {
         let ports: Vec<Port> = self.places.iter().filter_map(port_of).collect();
-        let taps = netns::create(&ports)?;
-        let macs: Vec<[u8; 6]> = ports.iter().map(Port::mac).collect();
+        let mut taps = netns::create(&ports)?;
+        if let Some(brokers) = &self.brokers {
+            taps.extend(brokers.plug(&ports)?);
+            self.places.extend(brokers.places());
+        }
+        let macs: Vec<[u8; 6]> = self
+            .places
+            .iter()
+            .filter_map(port_of)
+            .map(|port| port.mac())
+            .collect();
         self.switch = Some(Switch::start(taps, &macs, seed)?);
         let nodes = self.places.iter().filter(|p| has_disk(p.role));
         let mut disks: Vec<(String, u64)> = nodes.map(|p| (p.name.clone(), DISK_MIB)).collect();
@@ -159,6 +167,12 @@ impl Env {
     pub fn place(&self, name: &str) -> Result<&Place> {
         let found = self.places.iter().find(|place| place.name == name);
         found.with_context(|| format!("there is no node {name}"))
+    }
+
+    /// Kafka's brokers, if the run has any.
+    #[must_use]
+    pub fn brokers(&self) -> Option<&Arc<Brokers>> {
+        self.brokers.as_ref()
     }
 
     /// A node's port on the switch.
@@ -290,6 +304,10 @@ impl Net<'_> {
 impl Drop for Env {
     fn drop(&mut self) {
         self.switch = None;
+        if let Some(Err(error)) = self.brokers.as_ref().map(|brokers| brokers.unplug()) {
+            eprintln!("jepsen: the brokers' network: {error:#}");
+        }
+        self.places.retain(|place| place.role != Role::Kafka);
         self.relays = None;
         self.disks.clear();
         self.cgroups.clear();
@@ -303,6 +321,23 @@ impl Drop for Env {
             eprintln!("jepsen: still mounted, `jepsen clean` removes it later: {mounted:?}");
         }
     }
+}
+
+/// A new tag and its directory, which tells [`clean`] that this process owns both.
+pub(crate) fn new_home() -> Result<(String, PathBuf)> {
+    let tag = format!(
+        "{PREFIX}{:x}{:03x}",
+        std::process::id(),
+        crate::world::monotonic_ns() % 0xfff
+    );
+    let home = std::env::temp_dir().join(&tag);
+    // Brokers that outlive runs have a tag of this process too.
+    if home.exists() {
+        return new_home();
+    }
+    std::fs::create_dir_all(&home).with_context(|| home.display().to_string())?;
+    std::fs::write(home.join("owner"), std::process::id().to_string())?;
+    Ok((tag, home))
 }
 
 fn has_disk(role: Role) -> bool {

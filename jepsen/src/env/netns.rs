@@ -83,6 +83,21 @@ fn configure(port: &Port, all: &[Port]) -> Result<()> {
     let _ = writeln!(batch, "link set eth0 address {} mtu {MTU}", port.mac_text());
     let _ = writeln!(batch, "addr add {}/24 dev eth0", port.ip);
     let _ = writeln!(batch, "link set eth0 up");
+    add_neighbours(port, all, batch)
+}
+
+/// Tells each of `ports` how to reach `others`, which were made apart from them.
+///
+/// # Errors
+/// If a tool fails.
+pub fn introduce(ports: &[Port], others: &[Port]) -> Result<()> {
+    ports
+        .iter()
+        .try_for_each(|port| add_neighbours(port, others, String::new()))
+}
+
+/// Runs the commands of `batch` first.
+fn add_neighbours(port: &Port, all: &[Port], mut batch: String) -> Result<()> {
     for other in all.iter().filter(|other| other.ip != port.ip) {
         let _ = writeln!(
             batch,

@@ -2,6 +2,7 @@
 
 use super::frame;
 use super::links::{Rule, Table};
+use super::trap::Trap;
 use crate::plan::Plane;
 use crate::seed::Stream;
 use anyhow::{Context, Result};
@@ -13,7 +14,7 @@ use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -32,6 +33,19 @@ struct Shared {
     touched: Vec<AtomicU64>,
     dropped: Vec<AtomicU64>,
     ports: usize,
+    trap: Mutex<Option<Trap>>,
+    /// Frames of a trap that was opened, each with the port that it goes to.
+    freed: Mutex<Vec<(usize, Vec<u8>)>>,
+}
+
+impl Shared {
+    fn trap(&self) -> MutexGuard<'_, Option<Trap>> {
+        self.trap.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn freed(&self) -> MutexGuard<'_, Vec<(usize, Vec<u8>)>> {
+        self.freed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// The running switch.
@@ -80,6 +94,8 @@ impl Switch {
             touched: counters(),
             dropped: counters(),
             ports,
+            trap: Mutex::default(),
+            freed: Mutex::default(),
         });
         let by_mac = macs.iter().enumerate().map(|(at, mac)| (*mac, at)).collect();
         let mut carrier = Carrier {
@@ -117,6 +133,25 @@ impl Switch {
     /// Removes all rules.
     pub fn clear(&self) {
         self.change(Table::clear);
+    }
+
+    /// Sets the one trap that a switch has.
+    pub fn set_trap(&self, trap: Trap) {
+        *self.shared.trap() = Some(trap);
+    }
+
+    /// The port that the trap has caught.
+    #[must_use]
+    pub fn caught(&self) -> Option<usize> {
+        self.shared.trap().as_ref()?.caught
+    }
+
+    /// Removes the trap. Its frames arrive, whatever the rules say.
+    pub fn open_trap(&self) {
+        let trap = self.shared.trap().take();
+        self.shared
+            .freed()
+            .extend(trap.into_iter().flat_map(|trap| trap.kept));
     }
 
     fn change(&self, change: impl FnOnce(&mut Table)) {
@@ -214,6 +249,14 @@ impl Carrier {
             let Some(to) = frame::destination(frame).and_then(|mac| self.by_mac.get(&mac).copied()) else {
                 continue;
             };
+            if self
+                .shared
+                .trap()
+                .as_mut()
+                .is_some_and(|trap| trap.takes(from, to, frame))
+            {
+                continue;
+            }
             let plane = frame::plane(frame);
             self.carry(from, to, plane, table, frame);
         }
@@ -244,6 +287,9 @@ impl Carrier {
     }
 
     fn deliver_due(&mut self) {
+        for (to, frame) in self.shared.freed().drain(..) {
+            self.send(to, &frame);
+        }
         let now = Instant::now();
         while self.late.peek().is_some_and(|Reverse(next)| next.due <= now) {
             if let Some(Reverse(late)) = self.late.pop() {

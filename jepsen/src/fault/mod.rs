@@ -6,12 +6,14 @@
 mod checkpoints;
 mod disk;
 mod effects;
+mod kafka;
 mod machine;
 mod members;
 mod network;
 mod process;
 mod recovery;
 mod resolve;
+mod rounds;
 mod storage;
 
 use crate::check::words::note;
@@ -174,6 +176,19 @@ impl Nemesis {
             let world = self.tools.cluster.world();
             world.record(note(world.now(), "nemesis", "nemesis", "control"));
         }
+        if plan.swarm.brokers > 0 {
+            let (tools, steps, failures) =
+                (self.tools.clone(), plan.steps.clone(), Arc::clone(&self.failures));
+            let name = std::thread::Builder::new().name("rounds".into());
+            self.threads.push(name.spawn(move || {
+                let failed = rounds::play(&tools, &steps);
+                failures
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .extend(failed);
+            })?);
+            return Ok(());
+        }
         let begin = Instant::now();
         for step in &plan.steps {
             let (tools, step, failures) = (self.tools.clone(), step.clone(), Arc::clone(&self.failures));
@@ -197,6 +212,17 @@ impl Nemesis {
     #[must_use]
     pub fn heal_everything(mut self) -> Vec<String> {
         self.end();
+        // A killed broker is healed only when it serves again.
+        if let Some(Err(error)) = self
+            .tools
+            .cluster
+            .env()
+            .brokers()
+            .map(|brokers| brokers.wait_ready())
+        {
+            let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+            failures.push(format!("{error:#}"));
+        }
         let world = self.tools.cluster.world();
         if let Some(net) = self.tools.cluster.env().net() {
             net.clear();
@@ -316,6 +342,10 @@ fn install(tools: &Tools, step: &Step) -> Result<Outcome> {
         Fault::Storage { mode, share, ms } => storage::misbehave(tools, mode, *share, *ms),
         Fault::MemberRemove { target } => members::remove(tools, target),
         Fault::MemberAdd => members::add(tools),
+        Fault::KillBroker { number } => kafka::kill_broker(tools, *number),
+        Fault::PauseBroker { number } => kafka::pause_broker(tools, *number),
+        Fault::KillCommitter => kafka::kill_committer(tools),
+        Fault::Late { request } => kafka::late(tools, *request),
         Fault::Transfer => members::transfer(tools),
         Fault::Cpu { target, percent } => machine::cpu(tools, target, *percent),
         Fault::Memory { target, above_mib } => machine::memory(tools, target, *above_mib),

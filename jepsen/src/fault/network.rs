@@ -113,6 +113,16 @@ fn cut(scene: &Scene, shape: &Shape, resolve: impl Fn(&Target) -> Vec<String>) -
             both(&mut links, &targets, &scene.coordinators);
             targets
         }
+        Shape::Between(target, others) => {
+            let targets = resolve(target);
+            both(&mut links, &targets, &resolve(others));
+            targets
+        }
+        Shape::OneWay(target, others) => {
+            let targets = resolve(target);
+            one_way(&mut links, &targets, &resolve(others));
+            targets
+        }
         Shape::WorkersApart => {
             both(&mut links, &scene.workers, &scene.workers);
             scene.workers.clone()

@@ -35,14 +35,21 @@ impl Tools {
 
     /// The nodes that a target means now; running ones, except by name.
     pub(crate) fn resolve(&self, target: &Target) -> Vec<String> {
+        let brokers = self.cluster.env().brokers().map(|brokers| brokers.names());
         let (coordinators, workers) = (self.cluster.coordinators(), self.cluster.workers());
         let leader = self.cluster.leader();
-        resolve(target, leader.as_deref(), &coordinators, &workers)
+        resolve(
+            target,
+            leader.as_deref(),
+            &coordinators,
+            &workers,
+            &brokers.unwrap_or_default(),
+        )
     }
 
     /// The workers that a target means, if only these are there.
     pub(crate) fn resolve_among(&self, target: &Target, workers: &[String]) -> Vec<String> {
-        resolve(target, None, &[], workers)
+        resolve(target, None, &[], workers, &[])
     }
 
     /// Every coordinator and worker that the plan has, running or not.
@@ -58,6 +65,7 @@ fn resolve(
     leader: Option<&str>,
     coordinators: &[String],
     workers: &[String],
+    brokers: &[String],
 ) -> Vec<String> {
     let nth = |names: Vec<&String>, n: u64| -> Vec<String> {
         let at = (n as usize).checked_rem(names.len());
@@ -86,6 +94,8 @@ fn resolve(
         Target::Worker(n) => nth(workers.iter().collect(), *n),
         Target::Workers => workers.to_vec(),
         Target::All => coordinators.iter().chain(workers).cloned().collect(),
+        Target::Broker(n) => nth(brokers.iter().collect(), *n),
+        Target::Brokers => brokers.to_vec(),
         Target::Node(name) => vec![name.clone()],
     }
 }
@@ -111,15 +121,16 @@ mod tests {
     fn roles_become_names() {
         let names = |list: &[&str]| list.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
         let (c, w) = (names(&["c1", "c2", "c3"]), names(&["w1", "w2"]));
-        let get = |target: &Target| resolve(target, Some("c2"), &c, &w);
+        let get = |target: &Target| resolve(target, Some("c2"), &c, &w, &names(&["b1", "b2"]));
+        assert_eq!(get(&Target::Broker(3)), ["b2"]);
         assert_eq!(get(&Target::Leader), ["c2"]);
         assert_eq!(get(&Target::Follower(0)), ["c1"]);
         assert_eq!(get(&Target::Follower(3)), ["c3"]);
         assert_eq!(get(&Target::Majority), ["c2", "c1"]);
         assert_eq!(get(&Target::Worker(1)), ["w2"]);
         assert_eq!(get(&Target::All).len(), 5);
-        assert!(resolve(&Target::Leader, None, &c, &w).is_empty());
-        assert!(resolve(&Target::Worker(0), None, &c, &[]).is_empty());
+        assert!(resolve(&Target::Leader, None, &c, &w, &[]).is_empty());
+        assert!(resolve(&Target::Worker(0), None, &c, &[], &[]).is_empty());
     }
 
     #[test]

@@ -132,6 +132,7 @@ fn draw_swarm(seed: u64, faults: &[&str], wishes: &Wishes) -> Swarm {
             Storage::File
         },
         clients: 2,
+        brokers: 0,
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod disks;
 pub mod generate;
+pub mod rounds;
 pub mod shrink;
 
 use anyhow::{Context, Result, ensure};
@@ -151,6 +152,9 @@ pub struct Swarm {
     pub sinks: Storage,
     /// Namespaces for clients.
     pub clients: u32,
+    /// Kafka's brokers. A plan with brokers is carried out in [`rounds`].
+    #[serde(default)]
+    pub brokers: u8,
 }
 
 impl Swarm {
@@ -181,6 +185,10 @@ pub enum Target {
     Workers,
     /// Every coordinator and worker.
     All,
+    /// One of Kafka's brokers; the number chooses.
+    Broker(u64),
+    /// Every broker.
+    Brokers,
     /// By name.
     Node(String),
 }
@@ -226,6 +234,10 @@ pub enum Shape {
     WorkersApart,
     /// The targets from snapshot storage.
     FromStorage(Target),
+    /// The first from the second.
+    Between(Target, Target),
+    /// Nothing that the first send reaches the second.
+    OneWay(Target, Target),
 }
 
 /// A fault and its parameters.
@@ -367,6 +379,23 @@ pub enum Fault {
     MemberAdd,
     /// Leadership is handed over.
     Transfer,
+    /// `SIGKILL` to one of Kafka's brokers; started again when the step ends.
+    KillBroker {
+        /// Chooses the broker.
+        number: u64,
+    },
+    /// `SIGSTOP` to a broker, then `SIGCONT`.
+    PauseBroker {
+        /// Chooses the broker.
+        number: u64,
+    },
+    /// `SIGKILL` to the worker whose commit is on its way to Kafka.
+    KillCommitter,
+    /// A worker is cut off as it sends a request to Kafka. The request arrives after the job has committed without it.
+    Late {
+        /// Which request.
+        request: rounds::Request,
+    },
     /// A CPU quota.
     Cpu {
         /// Whose.

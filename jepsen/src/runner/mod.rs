@@ -17,14 +17,15 @@ use crate::env::{Env, OBJECTS, Role};
 use crate::fault::Nemesis;
 use crate::history::{Checker, Event, Finding, Verdict};
 use crate::judge;
+use crate::kafka::Brokers;
 use crate::plan::{Plan, Storage};
 use crate::report;
 use crate::workload::{self, Workload};
 use crate::world::{NodeAddr, ObjectServer, Sinks, World, WorldSpec};
 use anyhow::{Context, Result, bail, ensure};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
@@ -61,6 +62,8 @@ pub struct Runner {
     pub runs: PathBuf,
     /// Set when the user wants to stop.
     pub interrupted: Arc<AtomicBool>,
+    /// Kafka's brokers, kept from one run to the next.
+    brokers: Mutex<Option<Arc<Brokers>>>,
 }
 
 /// What came of a run.
@@ -142,6 +145,7 @@ impl Runner {
             binary,
             runs: runs.canonicalize()?,
             interrupted,
+            brokers: Mutex::default(),
         })
     }
 
@@ -196,6 +200,10 @@ impl Runner {
         let findings = judge::findings(&material.history, checkers);
         let harness_failed = info.harness_error.is_some();
         info.verdict = judge::verdict(plan, &material.history, &findings, harness_failed)?;
+        if info.verdict != Verdict::Valid {
+            // What this run left open in Kafka must not count against the next one.
+            *self.brokers.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        }
         info.duration_ms = began.elapsed().as_millis() as u64;
         judge::store(&dir, &info, &findings)?;
         if let Err(error) = report::write_report(&dir, &info, &material.history, &findings) {
@@ -209,9 +217,21 @@ impl Runner {
         })
     }
 
+    /// The brokers of the last run if they are as many, else new ones.
+    fn brokers(&self, count: u8) -> Result<Option<Arc<Brokers>>> {
+        let mut kept = self.brokers.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.take_if(|brokers| brokers.names().len() != usize::from(count));
+        if kept.is_none() && count > 0 {
+            let results = self.runs.parent().unwrap_or(&self.runs);
+            *kept = Some(Arc::new(Brokers::start(count, results)?));
+        }
+        Ok(kept.clone())
+    }
+
     fn carry_out(&self, plan: &Plan, dir: &Path, info: &mut RunInfo, material: &mut Material) -> Result<()> {
         let logs = dir.join("logs");
-        let env = Arc::new(Env::create(plan.mode, &plan.swarm, plan.seed)?);
+        let brokers = self.brokers(plan.swarm.brokers)?;
+        let env = Arc::new(Env::create(plan.mode, &plan.swarm, plan.seed, brokers)?);
         let world = World::new(world_spec(&env, plan), &dir.join("history.jsonl"))?;
         let setup = Setup {
             plan,
@@ -420,6 +440,7 @@ fn nodes(cluster: &Cluster) -> Vec<NodeInfo> {
             Role::Worker => "worker",
             Role::Objects => "storage",
             Role::Client => "client",
+            Role::Kafka => "kafka",
         }
         .to_owned(),
         log,
@@ -463,5 +484,6 @@ fn world_spec(env: &Env, plan: &Plan) -> WorldSpec {
         storage_settings: config::storage_settings(env, &plan.swarm),
         checkpoint_ms: plan.swarm.checkpoint_ms,
         slots: plan.swarm.workers * plan.swarm.slots,
+        kafka: env.brokers().map(|brokers| brokers.toolbox()),
     }
 }

@@ -7,6 +7,7 @@ pub mod client;
 mod http;
 mod input;
 mod jobs;
+mod kafka;
 mod kv;
 mod observe;
 mod output;
@@ -50,7 +51,8 @@ pub trait Workload: Send {
     async fn finish(&mut self, world: &World) -> Result<()>;
 }
 
-/// All workloads. `rescale` is missing: the product cannot change a running job's parallelism yet.
+/// All workloads but `kafka`, which has plans and a command of its own.
+/// `rescale` is missing: the product cannot change a running job's parallelism yet.
 ///
 /// - `register` writes, compares and reads keys; `jobs` submits and cancels jobs, and repeats requests.
 /// - `eos` runs jobs of numbered rows, plain and in windows; `files` reads them from sixteen growing files and cancels jobs at
@@ -79,6 +81,7 @@ pub fn by_name(name: &str, seed: u64) -> Option<Box<dyn Workload>> {
         "catalogue" => Box::new(stream::StreamWorkload::new(stream::Kind::Catalogue, seed)),
         "attempts" => Box::new(stream::StreamWorkload::new(stream::Kind::Attempts, seed)),
         "files" => Box::new(stream::StreamWorkload::new(stream::Kind::Files, seed)),
+        "kafka" => Box::new(kafka::KafkaWorkload::default()),
         "control" => Box::new(ControlWorkload),
         _ => return None,
     })

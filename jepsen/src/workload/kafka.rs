@@ -1,0 +1,249 @@
+//! The workload `kafka`: one endless job reads numbers from a topic, sums them up in windows and writes the results to another
+//! topic in transactions. [`crate::check::kafka`] says what goes on record.
+
+use super::client::{Command, Reply};
+use super::process::ClientProcess;
+use super::{Workload, judges};
+use crate::check::kafka::{self, ENDED, KEYS, READ, Record, SEEN, TRANSACTIONS, WINDOW, WORKLOAD};
+use crate::check::words::{UNENDED, note};
+use crate::history::{Checker, Event};
+use crate::kafka::{Lines, Toolbox};
+use crate::world::World;
+use anyhow::{Context, Result};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::process::Child;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// One window of numbers is written this often, so that nearly every checkpoint has rows to commit.
+const PERIOD: Duration = Duration::from_millis(100);
+/// Lines of the consumer that come within this time make one event.
+const LOOK: Duration = Duration::from_millis(20);
+/// For the job to be accepted, to end, and for its transactions to end after it.
+const PATIENCE: Duration = Duration::from_secs(20);
+/// For all due rows to be read after healing. Far below the transactions' timeout: Kafka must not clean up for the job.
+const DRAINED: Duration = Duration::from_secs(45);
+/// A consumer that has printed nothing for so long after the job's end has read everything.
+const SILENCE: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct KafkaWorkload(Option<Running>);
+
+struct Running {
+    toolbox: Toolbox,
+    /// How the names of the run's topics and transactions begin.
+    name: String,
+    job: String,
+    observer: ClientProcess,
+    /// Numbers that the producer was given.
+    written: Arc<AtomicU64>,
+    feeder: JoinSet<Result<()>>,
+    watcher: Lines,
+}
+
+fn script(world: &World, name: &str, bootstrap: &str) -> String {
+    let kafka =
+        format!("'connector' = 'kafka', 'properties.bootstrap.servers' = '{bootstrap}', 'format' = 'json'");
+    let (parallelism, checkpoint_ms, step_ms) = (2 + world.seed() % 2, world.checkpoint_ms(), 1000 / WINDOW);
+    format!(
+        "SET 'pipeline.name' = '{name}';
+SET 'parallelism.default' = '{parallelism}';
+SET 'execution.checkpointing.interval' = '{checkpoint_ms} ms';
+SET 'pipeline.auto-watermark-interval' = '50 ms';
+SET 'restart-strategy.exponential-delay.max-backoff' = '100 ms';
+CREATE TABLE numbers (
+  n BIGINT,
+  k AS MOD(n, {KEYS}),
+  ts AS TO_TIMESTAMP_LTZ(n * {step_ms}, 3),
+  WATERMARK FOR ts AS ts - INTERVAL '1' SECOND
+) WITH ({kafka}, 'topic' = '{name}-in', 'scan.startup.mode' = 'earliest-offset');
+CREATE TABLE windows (f BIGINT, c BIGINT, s BIGINT) WITH (
+  {kafka}, 'topic' = '{name}-out', 'sink.partitioner' = 'round-robin',
+  'sink.delivery-guarantee' = 'exactly-once', 'sink.transactional-id-prefix' = '{name}'
+);
+INSERT INTO windows SELECT MIN(n), COUNT(*), SUM(n)
+  FROM TABLE(TUMBLE(TABLE numbers, DESCRIPTOR(ts), INTERVAL '1' SECOND)) GROUP BY window_start, window_end, k;
+"
+    )
+}
+
+fn event(world: &World, f: &str) -> Event {
+    note(world.now(), "reader", WORKLOAD, f)
+}
+
+fn log(world: &World) -> PathBuf {
+    world.dir().join("logs/tools.log")
+}
+
+/// Writes numbers until it is aborted. Each is its own key, which spreads them over the partitions.
+async fn feed(mut producer: Child, written: Arc<AtomicU64>) -> Result<()> {
+    let mut input = producer.stdin.take().context("no input of the producer")?;
+    loop {
+        let first = written.fetch_add(WINDOW, Ordering::SeqCst);
+        let lines: String = (first..first + WINDOW)
+            .map(|n| format!("{n}\t{{\"n\":{n}}}\n"))
+            .collect();
+        input
+            .write_all(lines.as_bytes())
+            .await
+            .context("ConsoleProducer has ended; see logs/tools.log")?;
+        tokio::time::sleep(PERIOD).await;
+    }
+}
+
+impl Running {
+    /// Reads both topics from their beginning, and cancels the job once the due rows are there.
+    async fn read_and_cancel(&mut self, world: &World) -> Result<()> {
+        let due = self.written.load(Ordering::SeqCst);
+        let topics = format!("{}-(in|out)", self.name);
+        let mut consumer = self
+            .toolbox
+            .consumer(&["--include", &topics, "--from-beginning"], &log(world))?;
+        let mut missing: BTreeSet<u64> = kafka::due_results(due).collect();
+        let mut lines = Vec::new();
+        let deadline = Instant::now() + DRAINED;
+        while !missing.is_empty()
+            && let Ok(line) = timeout_at(deadline, consumer.next()).await
+        {
+            let line = line?;
+            if let Some(Record::Output { f, .. }) = Record::read(&line) {
+                missing.remove(&f);
+            }
+            lines.push(line);
+        }
+        // Rows that appear only with the cancel were behind an open transaction. They must not count as delivered.
+        let delivered = missing.is_empty();
+        let ended = self.cancel(world).await?;
+        self.feeder.try_join_next().transpose()?.transpose()?;
+        self.feeder.shutdown().await;
+        while delivered
+            && ended
+            && let Ok(line) = timeout(SILENCE, consumer.next()).await
+        {
+            lines.push(line?);
+        }
+        world.record(event(world, READ).with("due", due).with("lines", lines));
+        Ok(())
+    }
+
+    /// Answers whether the job has ended.
+    async fn cancel(&mut self, world: &World) -> Result<bool> {
+        let job = self.job.clone();
+        self.observer.tell(&Command::Cancel { job }).await?;
+        let Some(Reply { state, reason, .. }) = self.observer.reply(PATIENCE).await else {
+            world.record(event(world, UNENDED).with("job", self.job.as_str()));
+            return Ok(false);
+        };
+        world.record(Event {
+            error: reason,
+            ..event(world, ENDED).with("state", state)
+        });
+        Ok(true)
+    }
+
+    async fn list_transactions(&self, world: &World) -> Result<()> {
+        let deadline = Instant::now() + PATIENCE;
+        let list = loop {
+            let mut list = self.toolbox.transactions(&["list"]).await?;
+            list.retain(|row| row.starts_with(&self.name));
+            if !list.iter().any(|row| kafka::is_open(row)) || Instant::now() > deadline {
+                break list;
+            }
+            tokio::time::sleep(SILENCE).await;
+        };
+        let output = format!("{}-out", self.name);
+        let find = async |topic: &str| {
+            // Without the 0 the tool passes over transactions that are younger than 15 minutes.
+            let args = ["find-hanging", "--max-transaction-timeout", "0", "--topic", topic];
+            self.toolbox.transactions(&args).await
+        };
+        // Each transaction also writes its checkpoint's number as a group's offset.
+        let (of_rows, of_marks, (commits, aborts)) = tokio::try_join!(
+            find(&output),
+            find("__consumer_offsets"),
+            self.toolbox.markers(&output)
+        )?;
+        let told = event(world, TRANSACTIONS)
+            .with("list", list)
+            .with("hanging", [of_rows, of_marks].concat());
+        world.record(told.with("commits", commits).with("aborts", aborts));
+        Ok(())
+    }
+}
+
+#[tonic::async_trait]
+impl Workload for KafkaWorkload {
+    fn name(&self) -> &'static str {
+        WORKLOAD
+    }
+
+    fn checkers(&self) -> Vec<Box<dyn Checker>> {
+        let mut checkers = judges(&["commands"]);
+        checkers.push(Box::new(kafka::Transactions));
+        checkers
+    }
+
+    async fn setup(&mut self, world: &World) -> Result<()> {
+        let toolbox = world.kafka().context("the plan has no brokers")?.clone();
+        let name = format!("run{}", world.epoch_ns());
+        let (input, output) = (format!("{name}-in"), format!("{name}-out"));
+        tokio::try_join!(toolbox.create_topic(&input), toolbox.create_topic(&output))?;
+        let (written, mut feeder) = (Arc::default(), JoinSet::new());
+        feeder.spawn(feed(toolbox.producer(&input, &log(world))?, Arc::clone(&written)));
+        // A consumer of one partition joins no group, whose rebalancing would hold it up after each fault of a broker.
+        let partition = ["--topic", &output, "--partition", "0", "--offset", "earliest"];
+        let watcher = toolbox.consumer(&partition, &log(world))?;
+        let mut observer = ClientProcess::start(world, "observe", 0, BTreeMap::new())?;
+        let sql = script(world, &name, &toolbox.bootstrap);
+        // As for a bounded job, the observer is to tell why it ended.
+        observer
+            .tell(&Command::Submit {
+                tag: name.clone(),
+                sql,
+                bounded: true,
+            })
+            .await?;
+        let job = observer
+            .reply(PATIENCE)
+            .await
+            .context("the job was not accepted")?
+            .job;
+        self.0 = Some(Running {
+            toolbox,
+            name,
+            job,
+            observer,
+            written,
+            feeder,
+            watcher,
+        });
+        Ok(())
+    }
+
+    async fn run(&mut self, world: &World) -> Result<()> {
+        let running = self.0.as_mut().context("not set up")?;
+        while !world.stopping() {
+            let (mut lines, deadline) = (Vec::new(), Instant::now() + LOOK);
+            while let Ok(line) = timeout_at(deadline, running.watcher.next()).await {
+                lines.push(line?);
+            }
+            if !lines.is_empty() {
+                world.record(event(world, SEEN).with("lines", lines));
+            }
+        }
+        Ok(())
+    }
+
+    async fn finish(&mut self, world: &World) -> Result<()> {
+        let mut running = self.0.take().context("not set up")?;
+        running.read_and_cancel(world).await?;
+        running.list_transactions(world).await?;
+        running.observer.tell(&Command::Final).await?;
+        running.observer.end(PATIENCE).await
+    }
+}
