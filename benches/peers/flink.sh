@@ -9,14 +9,21 @@
 #   flink.sh revive NAME  starts one again that was killed
 #   flink.sh stop
 #
+# Or one JobManager and one TaskManager with the Kafka connector, as children of the caller:
+#
+#   flink.sh setup-kafka  fetches Flink and the connector (from Maven Central); REST will be on PORT, RPC on the next one
+#   flink.sh run NAME     becomes the jobmanager, the taskmanager or the submitter (Submitter.java)
+#
+# FLINK_VERSION is the Flink to fetch, unless FLINK_JARS names a folder with its jars; that folder is only read.
 # WORK is where everything lies, logs in WORK/log; target/peers/flink unless it is set.
 # TUNED=1 shortens the timeouts for lost leaders and workers as far as Flink works with; CHECKPOINT is the interval.
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
-version=2.2.1
+version=${FLINK_VERSION:-2.2.1}
+connector=5.0.0-2.2
 work=$(realpath -m "${WORK:-target/peers/flink}")
-jars=$work/flink/deps/lib
+jars=${FLINK_JARS:-$work/flink/deps/lib}
 debian=/usr/share/java
 ensemble=127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183
 
@@ -31,7 +38,7 @@ modules+=(--add-opens=java.base/sun.nio.ch=ALL-UNNAMED)
 flink_java() {
     local memory=$1
     shift
-    exec java "-Xmx$memory" "${modules[@]}" "-Dlog4j.configurationFile=file:$work/log4j.properties" -cp "$jars/*" "$@"
+    exec java "-Xmx$memory" "${modules[@]}" "-Dlog4j.configurationFile=file:$work/log4j.properties" -cp "$jars/*:$work/extra/*" "$@"
 }
 
 # in_background NAME COMMAND...
@@ -42,15 +49,11 @@ in_background() {
     echo $! >"$work/log/$name.pid"
 }
 
-setup() {
+install_flink() {
     mkdir -p "$work/flink"
     if [ ! -d "$jars" ]; then
         pip download --quiet --no-deps --no-binary :all: --dest "$work" "apache-flink-libraries==$version"
         tar --extract --gzip --strip-components=1 --directory "$work/flink" --file "$(ls "$work"/apache*flink*.tar.gz)"
-    fi
-    if ! compgen -G "$debian/zookeeper-3*.jar" >/dev/null; then
-        apt-get update -qq
-        apt-get install -qq --yes --no-install-recommends zookeeper
     fi
     cat >"$work/log4j.properties" <<-END
 	rootLogger.level = INFO
@@ -60,9 +63,46 @@ setup() {
 	appender.out.layout.type = PatternLayout
 	appender.out.layout.pattern = %d{HH:mm:ss,SSS} %-5p %c{1} %m%n
 	END
+}
+
+setup() {
+    install_flink
+    if ! compgen -G "$debian/zookeeper-3*.jar" >/dev/null; then
+        apt-get update -qq
+        apt-get install -qq --yes --no-install-recommends zookeeper
+    fi
     mkdir -p "$work/classes"
     javac -cp "$jars/*" -d "$work/classes" "$here/StatementSet.java"
     jar --create --file "$work/statement-set.jar" --main-class StatementSet -C "$work/classes" .
+}
+
+setup_kafka() {
+    install_flink
+    mkdir -p "$work/extra" "$work/classes" "$work/conf1"
+    if [ ! -e "$work/extra/flink-sql-connector-kafka-$connector.jar" ]; then
+        mvn -q dependency:copy "-Dartifact=org.apache.flink:flink-sql-connector-kafka:$connector" "-DoutputDirectory=$work/extra"
+    fi
+    if [ "$here/Submitter.java" -nt "$work/extra/submitter.jar" ]; then
+        javac -proc:none -cp "$jars/*" -d "$work/classes" "$here/Submitter.java"
+        jar --create --file "$work/extra/submitter.jar" -C "$work/classes" .
+    fi
+    # At INFO, Kafka's client prints its whole configuration for new producers, which would count as Flink's work.
+    sed -i 's/= INFO$/= WARN/' "$work/log4j.properties"
+    rm -rf "$work/storage"
+    mkdir -p "$work/storage/tmp"
+    {
+        grep -v '^#\|^high-availability\|^restart-strategy' "$here/flink.yaml"
+        cat <<-END
+	restart-strategy.type: none
+	execution.target: remote
+	pipeline.object-reuse: true
+	rest.port: $PORT
+	jobmanager.rpc.port: $((PORT + 1))
+	io.tmp.dirs: $work/storage/tmp
+	execution.checkpointing.interval: ${CHECKPOINT:-1s}
+	execution.checkpointing.dir: file://$work/storage/checkpoints
+	END
+    } >"$work/conf1/config.yaml"
 }
 
 # The configuration of JobManager N; the TaskManagers share the first one's.
@@ -127,6 +167,16 @@ revive() {
     esac
 }
 
+run() {
+    case $1 in
+    jobmanager) jobmanager 1 >&2 ;;
+    # The collector for throughput, with all of its heap from the start.
+    taskmanager) JDK_JAVA_OPTIONS="-Xms2g -XX:+UseParallelGC" taskmanager >&2 ;;
+    submitter) flink_java 512m -XX:TieredStopAtLevel=1 -XX:+UseSerialGC Submitter "$work/conf1" ;;
+    *) echo "there is no '$1'" >&2 && return 2 ;;
+    esac
+}
+
 start() {
     local name tries
     mkdir -p "$work/log" "$work/storage"
@@ -165,7 +215,8 @@ submit() {
 
 case ${1:-} in
 setup | start | stop) "$1" ;;
-submit | revive) "$1" "$2" ;;
+setup-kafka) setup_kafka ;;
+submit | revive | run) "$1" "$2" ;;
 pid) cat "$work/log/$2.pid" ;;
 *)
     sed -n '2,/^set /{/^#/s/^# \{0,1\}//p}' "$0" >&2

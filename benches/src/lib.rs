@@ -5,6 +5,7 @@ pub mod duckdb;
 pub mod etcd;
 pub mod failover;
 pub mod holdfast;
+pub mod kafka;
 pub mod load;
 pub mod output;
 pub mod queries;

@@ -135,19 +135,27 @@ impl Process {
     /// # Errors
     /// If it is gone.
     pub fn cpu_time(&self) -> Result<Duration> {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid))
-            .with_context(|| format!("{} is gone", self.name()))?;
-        let fields: Vec<&str> = after_command(&stat).split_whitespace().collect();
-        // Fields 14 and 15 of proc(5), counted from the state, which is field 3.
-        let ticks: u64 = fields
-            .get(11..13)
-            .unwrap_or_default()
-            .iter()
-            .filter_map(|f| f.parse::<u64>().ok())
-            .sum();
-        // USER_HZ is 100 on every Linux that this runs on.
-        Ok(Duration::from_millis(ticks * 10))
+        cpu_time(self.pid).with_context(|| self.name())
     }
+}
+
+/// CPU time that any process has used so far, user and system.
+///
+/// # Errors
+/// If it is gone.
+pub fn cpu_time(pid: i32) -> Result<Duration> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))
+        .with_context(|| format!("process {pid} is gone"))?;
+    let fields: Vec<&str> = after_command(&stat).split_whitespace().collect();
+    // Fields 14 and 15 of proc(5), counted from the state, which is field 3.
+    let ticks: u64 = fields
+        .get(11..13)
+        .unwrap_or_default()
+        .iter()
+        .filter_map(|f| f.parse::<u64>().ok())
+        .sum();
+    // USER_HZ is 100 on every Linux that this runs on.
+    Ok(Duration::from_millis(ticks * 10))
 }
 
 fn after_command(stat: &str) -> &str {

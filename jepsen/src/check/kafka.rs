@@ -28,9 +28,9 @@ pub(crate) const ENDED: &str = "job-ended";
 pub(crate) const TRANSACTIONS: &str = "transactions";
 
 /// Numbers in a window.
-pub(crate) const WINDOW: u64 = 50;
+pub(crate) const WINDOW: u64 = 10;
 /// A number's key is its remainder by this.
-pub(crate) const KEYS: u64 = 10;
+pub(crate) const KEYS: u64 = 5;
 /// A run with a longer round has no verdict: the job or Kafka stood still, and the history does not tell which.
 const ROUND_MAX: Nanos = 60_000_000_000;
 
@@ -211,17 +211,17 @@ mod tests {
     fn row(offset: u64, f: u64, c: u64) -> String {
         format!(
             "Partition:0\tOffset:{offset}\t{{\"f\":{f},\"c\":{c},\"s\":{}}}",
-            5 * f + 100
+            2 * f + 5
         )
     }
 
     fn good() -> Vec<Event> {
         let input = (0..160).map(|n| format!("Partition:0\tOffset:{n}\t{{\"n\":{n}}}"));
-        let output = (0..10).chain(50..60).map(|f| row(f, f, 5));
+        let output = (0..5).chain(10..15).map(|f| row(f, f, 2));
         let at = |t, f| note(t, "harness", WORKLOAD, f);
         vec![
             at(1, ROUND),
-            at(2, SEEN).with("lines", vec![row(3, 3, 5)]),
+            at(2, SEEN).with("lines", vec![row(3, 3, 2)]),
             at(3, RECOVERED),
             at(4, ROUND),
             at(5, RECOVERED),
@@ -229,7 +229,7 @@ mod tests {
             event(7, "observer", Kind::Ok, "catalogue", "job", 1).with("attempt", 3),
             at(8, ENDED).with("state", "CANCELED"),
             at(9, READ)
-                .with("due", 100)
+                .with("due", 20)
                 .with("lines", input.chain(output).collect::<Vec<_>>()),
             at(10, TRANSACTIONS)
                 .with("list", vec!["a 1 7 CompleteCommit", "b 2 8 Empty"])
@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn a_good_history_is_valid_also_with_a_record_read_again_or_not_yet_due() {
-        for line in [row(3, 3, 5), row(100, 100, 5)] {
+        for line in [row(3, 3, 2), row(100, 100, 2)] {
             let finding = changed(READ, "lines", |lines| lines.push(line.into()));
             assert_eq!(finding.verdict, Verdict::Valid, "{finding:?}");
             assert_eq!(finding.counts["restarts"], 2);
@@ -267,11 +267,11 @@ mod tests {
     #[test]
     fn doubled_and_wrong_rows_and_open_and_hanging_transactions_are_noticed() {
         for (f, list, line, count) in [
-            (READ, "lines", row(77, 3, 5), "rows doubled"),
+            (READ, "lines", row(77, 3, 2), "rows doubled"),
             (READ, "lines", row(77, 100, 6), "rows wrong"),
-            (READ, "lines", row(77, 13, 5), "rows wrong"),
+            (READ, "lines", row(77, 7, 2), "rows wrong"),
             (READ, "lines", "Partition:0\tOffset:77\tnull".into(), "rows wrong"),
-            (SEEN, "lines", row(77, 4, 5), "rows taken back"),
+            (SEEN, "lines", row(77, 4, 2), "rows taken back"),
             (TRANSACTIONS, "list", "c 1 9 Ongoing".into(), "transactions open"),
             (
                 TRANSACTIONS,

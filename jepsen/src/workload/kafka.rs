@@ -26,8 +26,8 @@ const PERIOD: Duration = Duration::from_millis(100);
 const LOOK: Duration = Duration::from_millis(20);
 /// For the job to be accepted, to end, and for its transactions to end after it.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// For all due rows to be read after healing. Far below the transactions' timeout: Kafka must not clean up for the job.
-const DRAINED: Duration = Duration::from_secs(45);
+/// For the next due row after healing. Far below the transactions' timeout: Kafka must not clean up for the job.
+const DRAINED: Duration = Duration::from_secs(40);
 /// A consumer that has printed nothing for so long after the job's end has read everything.
 const SILENCE: Duration = Duration::from_secs(2);
 
@@ -47,8 +47,10 @@ struct Running {
 }
 
 fn script(world: &World, name: &str, bootstrap: &str) -> String {
-    let kafka =
-        format!("'connector' = 'kafka', 'properties.bootstrap.servers' = '{bootstrap}', 'format' = 'json'");
+    let kafka = format!(
+        "'connector' = 'kafka', 'properties.bootstrap.servers' = '{bootstrap}', 'format' = 'json',
+  'properties.request.timeout.ms' = '2000'"
+    );
     let (parallelism, checkpoint_ms, step_ms) = (2 + world.seed() % 2, world.checkpoint_ms(), 1000 / WINDOW);
     format!(
         "SET 'pipeline.name' = '{name}';
@@ -106,13 +108,15 @@ impl Running {
             .consumer(&["--include", &topics, "--from-beginning"], &log(world))?;
         let mut missing: BTreeSet<u64> = kafka::due_results(due).collect();
         let mut lines = Vec::new();
-        let deadline = Instant::now() + DRAINED;
+        let mut deadline = Instant::now() + DRAINED;
         while !missing.is_empty()
             && let Ok(line) = timeout_at(deadline, consumer.next()).await
         {
             let line = line?;
-            if let Some(Record::Output { f, .. }) = Record::read(&line) {
-                missing.remove(&f);
+            if let Some(Record::Output { f, .. }) = Record::read(&line)
+                && missing.remove(&f)
+            {
+                deadline = Instant::now() + DRAINED;
             }
             lines.push(line);
         }

@@ -1,0 +1,68 @@
+//! A program beside the benchmark. Some answer each line of their input with a line of JSON.
+
+use anyhow::{Context, Result};
+use serde::de::DeserializeOwned;
+use std::fs::File;
+use std::io::{BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, Receiver};
+use std::time::Duration;
+
+/// Longest wait for an answer; above the patience of `KafkaLoad.java`, which says what is missing.
+const ANSWER: Duration = Duration::from_secs(180);
+
+/// A running program. Dropping it kills it.
+pub struct Program {
+    child: Child,
+    answers: Receiver<String>,
+    log: PathBuf,
+}
+
+/// A file of `benches/peers`.
+#[must_use]
+pub fn peer(file: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("peers").join(file)
+}
+
+impl Program {
+    /// Starts it with its standard error in `log`.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub fn start(command: &mut Command, log: PathBuf) -> Result<Self> {
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(File::create(&log)?);
+        let mut child = command
+            .spawn()
+            .with_context(|| format!("cannot start {command:?}"))?;
+        let lines = BufReader::new(child.stdout.take().context("no output")?).lines();
+        let (sender, answers) = mpsc::channel();
+        std::thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| sender.send(line)));
+        Ok(Self { child, answers, log })
+    }
+
+    /// Sends a line and waits for the answer.
+    ///
+    /// # Errors
+    /// If the program ends or stays silent.
+    pub fn ask<T: DeserializeOwned>(&mut self, line: &str) -> Result<T> {
+        let unanswered = || format!("no answer to `{line}`; see {}", self.log.display());
+        writeln!(self.child.stdin.as_mut().context("no input")?, "{line}").with_context(unanswered)?;
+        let answer = self.answers.recv_timeout(ANSWER).with_context(unanswered)?;
+        serde_json::from_str(&answer).context(answer)
+    }
+
+    pub(super) fn pid(&self) -> i32 {
+        self.child.id().cast_signed()
+    }
+}
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        self.child.kill().ok();
+        self.child.wait().ok();
+    }
+}
