@@ -1,24 +1,26 @@
-//! The brokers of a cluster: who they are, who leads which partition, and a connection to each. Owned by one task; nothing
-//! is shared and nothing runs by itself.
+//! The brokers of a cluster: who they are, who leads which partition, and connections to them. Each call has a connection to
+//! itself, so that a silent broker holds up no other call. Nothing runs by itself.
 
-use crate::connection::{Connection, Settings};
+use crate::connection::{Access, Connection, Settings};
 use crate::error::Error;
+use futures::stream::{FuturesUnordered, StreamExt};
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{
-    BrokerId, FindCoordinatorRequest, MetadataRequest, MetadataResponse, TopicName,
-};
-use kafka_protocol::protocol::StrBytes;
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest, TopicName};
+use kafka_protocol::protocol::{Request, StrBytes};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
-/// For a request that a broker answers from memory.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(15);
-/// Before a request is repeated that met a passing trouble.
-pub(crate) const PAUSE: Duration = Duration::from_millis(100);
-/// How long troubles are taken for passing: an election of a partition's or a coordinator's leader takes seconds.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+/// The first and the longest pause before a request is repeated. A transaction's markers take milliseconds, an election seconds.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(500));
+/// After this silence a question that any broker can answer goes to the next one as well.
+const SECOND_OPINION: Duration = Duration::from_secs(1);
+/// Connections to one broker that are kept for later calls.
+const IDLE_CONNECTIONS_MAX: usize = 16;
+/// Coordinators that are remembered. Every attempt of a job brings new names.
+const COORDINATORS_MAX: usize = 10_000;
 
 /// A topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,19 +40,32 @@ pub struct Partition {
     pub leader: i32,
 }
 
-/// What a coordinator coordinates.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Coordinates {
-    Group = 0,
-    Transactions = 1,
+/// Whose coordinator is asked.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Coordinated {
+    Group(String),
+    Transaction(String),
 }
 
-/// See the module.
+/// See the module. Clones share what is known, and the connections.
+#[derive(Clone)]
 pub struct Cluster {
-    settings: Arc<Settings>,
+    access: Arc<Access>,
+    known: Arc<Mutex<Known>>,
+    patience: Duration,
+}
+
+#[derive(Default)]
+struct Known {
     brokers: BTreeMap<i32, String>,
-    connections: BTreeMap<i32, Connection>,
-    coordinators: BTreeMap<(i8, String), i32>,
+    idle: BTreeMap<String, Vec<Connection>>,
+    /// Addresses that did not answer the last time. They are asked last.
+    silent: BTreeSet<String>,
+    coordinators: BTreeMap<Coordinated, String>,
+    /// By topic id and partition the newest epoch and its leader: a broker that is cut off from the others names former ones.
+    leaders: BTreeMap<(u128, i32), (i32, i32)>,
+    /// Brokers take turns, for the same reason.
+    turn: usize,
 }
 
 pub(crate) fn text(text: &str) -> StrBytes {
@@ -61,237 +76,293 @@ pub(crate) fn topic_name(name: &str) -> TopicName {
     TopicName(text(name))
 }
 
+fn address(host: &str, port: i32) -> String {
+    match host.contains(':') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    }
+}
+
+/// How long to wait after so many failures in a row.
+#[must_use]
+pub fn pause(failures: u32) -> Duration {
+    (PAUSES.0 * (1 << failures.min(10))).min(PAUSES.1)
+}
+
 impl Cluster {
-    /// Connects to nobody yet.
+    /// Connects to nobody yet. Calls to coordinators are repeated for `patience` while their trouble may pass.
     #[must_use]
-    pub fn new(settings: Arc<Settings>) -> Self {
+    pub fn new(settings: Arc<Settings>, patience: Duration) -> Self {
         Self {
-            settings,
-            brokers: BTreeMap::new(),
-            connections: BTreeMap::new(),
-            coordinators: BTreeMap::new(),
+            access: Arc::new(Access::new(settings)),
+            known: Arc::default(),
+            patience,
+        }
+    }
+
+    /// The same cluster with another patience.
+    #[must_use]
+    pub fn with_patience(&self, patience: Duration) -> Self {
+        Self {
+            patience,
+            ..self.clone()
+        }
+    }
+
+    /// How its brokers are reached.
+    #[must_use]
+    pub fn settings(&self) -> &Settings {
+        &self.access.settings
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Repeats a call while its trouble may pass and the patience lasts.
+    ///
+    /// # Errors
+    /// That of the last try.
+    pub async fn patiently<T>(&self, call: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+        let began = Instant::now();
+        let mut failures = 0;
+        loop {
+            match call().await {
+                Err(error) if error.is_passing() && began.elapsed() < self.patience => {}
+                result => return result,
+            }
+            sleep(pause(failures)).await;
+            failures += 1;
         }
     }
 
     /// Topics with their partitions: those that are named, or all but the internal ones. `create` lets the broker make
-    /// what is missing, if it is set up to. A topic that is not there is left out.
+    /// what is missing, if it is set up to. A topic that is not there, or is just being made, is left out.
     ///
     /// # Errors
     /// If no broker answers, or one refuses.
-    pub async fn topics(&mut self, names: Option<&[String]>, create: bool) -> Result<Vec<Topic>, Error> {
-        let wanted = names.map(|names| {
-            let topic = |name: &String| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
-            names.iter().map(topic).collect()
-        });
+    pub async fn topics(&self, names: Option<&[String]>, create: bool) -> Result<Vec<Topic>, Error> {
+        let topic = |name: &String| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
         let request = MetadataRequest::default()
-            .with_topics(wanted)
+            .with_topics(names.map(|names| names.iter().map(topic).collect()))
             .with_allow_auto_topic_creation(create);
-        let mut waited = Duration::ZERO;
-        loop {
-            let answer = self.ask_any(&request).await?;
-            // A topic has no leaders in the moment after it was made, and brokers may not know it yet.
-            let is_young = |code| {
-                matches!(
-                    ResponseError::try_from_code(code),
-                    Some(ResponseError::LeaderNotAvailable)
-                ) || (create && code == ResponseError::UnknownTopicOrPartition.code())
-            };
-            if answer.topics.iter().any(|t| is_young(t.error_code)) && waited < PATIENCE {
-                tokio::time::sleep(PAUSE).await;
-                waited += PAUSE;
-                continue;
-            }
-            return self.topics_of(answer, names.is_none());
+        let answer = self.ask_any(&request, 12).await?;
+        if answer.brokers.is_empty() {
+            return Err(Error::Unreachable(
+                "Kafka is starting and has no brokers yet".to_owned(),
+            ));
         }
-    }
-
-    fn topics_of(&self, answer: MetadataResponse, all: bool) -> Result<Vec<Topic>, Error> {
+        let mut known = self.known();
+        known.brokers = answer
+            .brokers
+            .iter()
+            .map(|b| (b.node_id.0, address(&b.host, b.port)))
+            .collect();
+        let absent = [
+            ResponseError::UnknownTopicOrPartition,
+            ResponseError::LeaderNotAvailable,
+        ];
         let mut topics = Vec::new();
         for topic in answer.topics {
             let name = topic.name.map(|n| n.0.to_string()).unwrap_or_default();
-            if topic.error_code == ResponseError::UnknownTopicOrPartition.code() || (all && topic.is_internal)
+            if absent.iter().any(|code| code.code() == topic.error_code)
+                || (names.is_none() && topic.is_internal)
             {
                 continue;
             }
             Error::check(topic.error_code, || format!("Kafka does not show topic '{name}'"))?;
-            let mut partitions: Vec<Partition> = topic
-                .partitions
-                .iter()
-                .map(|p| Partition {
-                    index: p.partition_index,
-                    leader: if self.brokers.contains_key(&p.leader_id.0) {
-                        p.leader_id.0
-                    } else {
-                        -1
-                    },
-                })
-                .collect();
+            let mut partitions = Vec::new();
+            for partition in &topic.partitions {
+                let index = partition.partition_index;
+                let mut told = (partition.leader_epoch, partition.leader_id.0);
+                if names.is_some() && !topic.topic_id.is_nil() {
+                    let newest = known
+                        .leaders
+                        .entry((topic.topic_id.as_u128(), index))
+                        .or_insert(told);
+                    if told.0 >= newest.0 {
+                        *newest = told;
+                    }
+                    told = *newest;
+                }
+                partitions.push(Partition {
+                    index,
+                    leader: told.1,
+                });
+            }
             partitions.sort_unstable_by_key(|p| p.index);
             topics.push(Topic { name, partitions });
         }
         Ok(topics)
     }
 
-    async fn ask_any(&mut self, request: &MetadataRequest) -> Result<MetadataResponse, Error> {
-        let mut last = Error::Settings("there are no addresses of Kafka brokers".to_owned());
-        let known: Vec<i32> = self.connections.keys().copied().collect();
-        for id in known {
-            if let Ok(connection) = self.broker(id).await
-                && let Ok(answer) = connection.call(request, 12, DEADLINE).await
-            {
-                self.learn(&answer);
-                return Ok(answer);
+    pub(crate) fn brokers(&self) -> Vec<i32> {
+        self.known().brokers.keys().copied().collect()
+    }
+
+    /// Every address that is known, in the order in which they are asked.
+    fn candidates(&self) -> Vec<String> {
+        let mut known = self.known();
+        known.turn = known.turn.wrapping_add(1);
+        let mut all: Vec<String> = known.brokers.values().cloned().collect();
+        all.rotate_left(known.turn % known.brokers.len().max(1));
+        for address in &self.settings().bootstrap {
+            if !all.contains(address) {
+                all.push(address.clone());
             }
         }
-        let settings = self.settings.clone();
-        let known: Vec<String> = self.brokers.values().cloned().collect();
-        for address in settings.bootstrap.iter().chain(&known) {
-            let opened = Connection::open(address, &settings).await;
-            match opened {
-                Ok(mut connection) => match connection.call(request, 12, DEADLINE).await {
-                    Ok(answer) => {
-                        self.learn(&answer);
-                        return Ok(answer);
-                    }
-                    Err(error) => last = error,
-                },
-                Err(error) => last = error,
-            }
-        }
-        Err(last)
+        all.sort_by_key(|address| known.silent.contains(address));
+        all
     }
 
-    fn learn(&mut self, answer: &MetadataResponse) {
-        let brokers: BTreeMap<i32, String> = answer
-            .brokers
-            .iter()
-            .map(|b| {
-                let host = b.host.as_str();
-                let address = match host.contains(':') {
-                    true => format!("[{host}]:{}", b.port),
-                    false => format!("{host}:{}", b.port),
-                };
-                (b.node_id.0, address)
-            })
-            .collect();
-        // One that has moved is another connection.
-        self.connections
-            .retain(|id, c| brokers.get(id).is_some_and(|address| address == c.address()));
-        self.brokers = brokers;
-    }
-
-    /// The numbers of all brokers that are known.
-    #[must_use]
-    pub fn brokers(&self) -> Vec<i32> {
-        self.brokers.keys().copied().collect()
-    }
-
-    /// A connection to a broker.
-    ///
-    /// # Errors
-    /// If it is not known or cannot be reached.
-    pub async fn broker(&mut self, id: i32) -> Result<&mut Connection, Error> {
-        if self.connections.get(&id).is_none_or(Connection::is_broken) {
-            self.connections.remove(&id);
-            let address = self.address(id)?;
-            let connection = Connection::open(&address, &self.settings.clone()).await?;
-            self.connections.insert(id, connection);
-        }
-        self.connections.get_mut(&id).ok_or_else(|| unknown(id))
-    }
-
-    /// A connection to a broker that belongs to the caller, for a call that others need not wait for.
-    ///
-    /// # Errors
-    /// As [`Self::broker`].
-    pub async fn take(&mut self, id: i32) -> Result<Connection, Error> {
-        match self.connections.remove(&id).filter(|c| !c.is_broken()) {
-            Some(connection) => Ok(connection),
-            None => {
-                let address = self.address(id)?;
-                Connection::open(&address, &self.settings.clone()).await
-            }
-        }
-    }
-
-    /// Takes back what [`Self::take`] gave.
-    pub fn give_back(&mut self, id: i32, connection: Connection) {
-        if !connection.is_broken() && self.brokers.get(&id).is_some_and(|a| a == connection.address()) {
-            self.connections.insert(id, connection);
-        }
-    }
-
-    fn address(&self, id: i32) -> Result<String, Error> {
-        self.brokers.get(&id).cloned().ok_or_else(|| unknown(id))
-    }
-
-    /// Asks a coordinator, and looks for it again for as long as it moves. `ask` sends the request once and says what the
-    /// answer's code was.
-    pub(crate) async fn coordinated<T>(
-        &mut self,
-        kind: Coordinates,
-        key: &str,
-        ask: impl AsyncFn(&mut Connection) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        let mut waited = Duration::ZERO;
+    /// The first answer of any broker.
+    pub(crate) async fn ask_any<R: Request>(&self, request: &R, newest: i16) -> Result<R::Response, Error> {
+        let candidates = self.candidates();
+        let mut untried = candidates.iter();
+        let mut asking = FuturesUnordered::new();
+        let mut failure = Error::Unreachable("there are no addresses of Kafka brokers".to_owned());
         loop {
-            let result = match self.coordinator(kind, key).await {
-                Ok(id) => match self.broker(id).await {
-                    Ok(connection) => ask(connection).await,
-                    Err(error) => Err(error),
+            let next = untried.next();
+            asking.extend(next.map(|address| self.ask(address, request, newest, Duration::ZERO)));
+            tokio::select! {
+                answer = asking.next() => match answer {
+                    Some(Ok(answer)) => return Ok(answer),
+                    // A refused login says more than a broker that is down.
+                    Some(Err(error)) if failure.is_passing() => failure = error,
+                    Some(Err(_)) => {}
+                    None => return Err(failure),
                 },
-                Err(error) => Err(error),
-            };
-            match result {
-                Err(error) if error.is_passing() && waited < PATIENCE => {
-                    // Kept if only a transaction's markers are still being written.
-                    if error.code() != Some(ResponseError::ConcurrentTransactions) {
-                        self.coordinators.remove(&(kind as i8, key.to_owned()));
-                    }
-                    tokio::time::sleep(PAUSE).await;
-                    waited += PAUSE;
-                }
-                result => return result,
+                () = sleep(SECOND_OPINION), if next.is_some() => self.known().silent.extend(next.cloned()),
             }
         }
     }
 
-    async fn coordinator(&mut self, kind: Coordinates, key: &str) -> Result<i32, Error> {
-        let wanted = (kind as i8, key.to_owned());
-        if let Some(id) = self.coordinators.get(&wanted) {
-            return Ok(*id);
+    /// Asks a broker once. `wait` is how long the request lets it hold its answer back.
+    pub(crate) async fn ask_broker<R: Request>(
+        &self,
+        id: i32,
+        request: &R,
+        newest: i16,
+        wait: Duration,
+    ) -> Result<R::Response, Error> {
+        let address = self.known().brokers.get(&id).cloned();
+        let gone = || Error::Unreachable("a partition has no leader among Kafka's brokers now".to_owned());
+        self.ask(&address.ok_or_else(gone)?, request, newest, wait).await
+    }
+
+    async fn ask<R: Request>(
+        &self,
+        address: &str,
+        request: &R,
+        newest: i16,
+        wait: Duration,
+    ) -> Result<R::Response, Error> {
+        self.ask_on(self.connection(address).await?, request, newest, wait)
+            .await
+    }
+
+    async fn connection(&self, address: &str) -> Result<Connection, Error> {
+        let kept = self.known().idle.get_mut(address).and_then(|idle| {
+            idle.retain(Connection::is_fresh);
+            idle.pop()
+        });
+        if let Some(connection) = kept {
+            return Ok(connection);
         }
-        if self.brokers.is_empty() {
+        let opened = Box::pin(Connection::open(address, &self.access)).await;
+        opened.inspect_err(|_| self.distrust(address))
+    }
+
+    /// A call that is dropped half-way takes its connection along, whose next answer would be that of another request.
+    pub(crate) async fn ask_on<R: Request>(
+        &self,
+        mut connection: Connection,
+        request: &R,
+        newest: i16,
+        wait: Duration,
+    ) -> Result<R::Response, Error> {
+        let deadline = self.settings().request_timeout.saturating_add(wait);
+        let answer = connection.call(request, newest, deadline).await;
+        let answer = answer.inspect_err(|_| self.distrust(connection.address()))?;
+        let mut known = self.known();
+        known.silent.remove(connection.address());
+        let idle = known.idle.entry(connection.address().to_owned()).or_default();
+        if idle.len() < IDLE_CONNECTIONS_MAX {
+            idle.push(connection);
+        }
+        Ok(answer)
+    }
+
+    fn distrust(&self, address: &str) {
+        let mut known = self.known();
+        known.idle.remove(address);
+        known.coordinators.retain(|_, at| at != address);
+        known.silent.insert(address.to_owned());
+    }
+
+    /// Asks a coordinator, and looks for it again for as long as it moves. `read` finds the refusal in an answer.
+    pub(crate) async fn coordinated<R: Request, T>(
+        &self,
+        of: Coordinated,
+        request: &R,
+        newest: i16,
+        read: impl Fn(R::Response) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.patiently(async || {
+            let answer = self
+                .ask_on(self.coordinator(&of).await?, request, newest, Duration::ZERO)
+                .await?;
+            read(answer).inspect_err(|error| self.refused_by(&of, error))
+        })
+        .await
+    }
+
+    /// Forgets a coordinator, unless it has only asked for time to write a transaction's markers.
+    pub(crate) fn refused_by(&self, of: &Coordinated, error: &Error) {
+        if error.code() != Some(ResponseError::ConcurrentTransactions) {
+            self.forget(of);
+        }
+    }
+
+    pub(crate) fn forget(&self, of: &Coordinated) {
+        self.known().coordinators.remove(of);
+    }
+
+    pub(crate) async fn coordinator(&self, of: &Coordinated) -> Result<Connection, Error> {
+        let known = self.known().coordinators.get(of).cloned();
+        let address = match known {
+            Some(address) => address,
+            None => Box::pin(self.find_coordinator(of)).await?,
+        };
+        self.connection(&address).await
+    }
+
+    async fn find_coordinator(&self, of: &Coordinated) -> Result<String, Error> {
+        if self.brokers().is_empty() {
             self.topics(Some(&[]), false).await?;
         }
+        let (kind, key, setting) = match of {
+            Coordinated::Group(key) => (0, key, "offsets.topic"),
+            Coordinated::Transaction(key) => (1, key, "transaction.state.log"),
+        };
         let request = FindCoordinatorRequest::default()
             .with_key(text(key))
-            .with_key_type(kind as i8);
-        let mut last = Error::Unreachable("no Kafka broker is known".to_owned());
-        for id in self.brokers() {
-            let answer = match self.broker(id).await {
-                Ok(connection) => connection.call(&request, 3, DEADLINE).await,
-                Err(error) => Err(error),
-            };
-            match answer {
-                Ok(answer) => {
-                    Error::check(answer.error_code, || {
-                        format!("Kafka has no coordinator for '{key}'")
-                    })?;
-                    let BrokerId(id) = answer.node_id;
-                    if !self.brokers.contains_key(&id) {
-                        self.topics(Some(&[]), false).await?;
-                    }
-                    self.coordinators.insert(wanted, id);
-                    return Ok(id);
-                }
-                Err(error) => last = error,
+            .with_key_type(kind);
+        let answer = self.ask_any(&request, 3).await?;
+        Error::check(answer.error_code, || {
+            match answer.error_code == ResponseError::CoordinatorNotAvailable.code() {
+                true => format!(
+                    "Kafka has no coordinator for '{key}' (do fewer brokers run than its {setting}.replication.factor?)"
+                ),
+                false => format!("Kafka names no coordinator for '{key}'"),
             }
+        })?;
+        let address = address(&answer.host, answer.port);
+        let mut known = self.known();
+        if known.coordinators.len() >= COORDINATORS_MAX {
+            known.coordinators.clear();
         }
-        Err(last)
+        known.coordinators.insert(of.clone(), address.clone());
+        Ok(address)
     }
-}
-
-fn unknown(id: i32) -> Error {
-    Error::Unreachable(format!("Kafka's broker {id} is not there now"))
 }

@@ -1,7 +1,9 @@
 //! The codecs of record batches.
 
 use crate::error::Error;
+use std::cell::RefCell;
 use std::io::{Cursor, Read, Write};
+use zstd::zstd_safe::{DCtx, ResetDirective};
 
 /// Largest content of one compressed batch. Brokers take batches of a megabyte by default (`max.message.bytes`); this is
 /// what one of text can become.
@@ -11,6 +13,11 @@ const XERIAL: &[u8] = b"\x82SNAPPY\0";
 const XERIAL_HEADER_BYTES: usize = 16;
 /// Bytes that one of a snappy block can become: three of them say at most "the same 64 bytes again".
 const SNAPPY_GROWTH_MAX: usize = 22;
+
+thread_local! {
+    /// Setting one up costs more than unpacking a small batch.
+    static ZSTD: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
+}
 
 /// How the records of a batch are compressed (`compression.type`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -50,9 +57,13 @@ impl Compression {
     pub(crate) fn decompress(self, bytes: &[u8]) -> Result<Vec<u8>, Error> {
         let content = match self {
             Self::None => Ok(bytes.to_vec()),
-            Self::Gzip => read(flate2::read::MultiGzDecoder::new(bytes)),
+            Self::Gzip => read(flate2::bufread::MultiGzDecoder::new(bytes)),
             Self::Lz4 => read(lz4_flex::frame::FrameDecoder::new(bytes)),
-            Self::Zstd => zstd::Decoder::new(bytes).and_then(read),
+            Self::Zstd => ZSTD.with_borrow_mut(|context| {
+                // A damaged batch leaves it in the middle of a frame.
+                let _ = context.reset(ResetDirective::SessionOnly);
+                read(zstd::Decoder::with_context(bytes, context))
+            }),
             Self::Snappy => snappy(bytes),
         };
         content.map_err(|e| Error::Damaged(format!("a record batch ({self:?}) cannot be unpacked: {e}")))

@@ -1,129 +1,186 @@
 //! One connection to one broker: a request, then its answer. What is sent and when is decided by callers.
 
 use crate::error::Error;
+use crate::oauth::TokenSource;
 use crate::sasl::{self, Sasl};
-use crate::security::Security;
+use crate::security::{self, Tls};
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_runtime::Io;
 use kafka_protocol::messages::{ApiVersionsRequest, RequestHeader, ResponseHeader};
 use kafka_protocol::protocol::{
     Decodable, HeaderVersion, Request, StrBytes, VersionRange, encode_request_header_into_buffer,
 };
+use rustls::ClientConfig;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::timeout;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
 
 /// Largest answer that is read: a fetch with `fetch.max.bytes` and one record above it, with room.
 const ANSWER_BYTES_MAX: usize = 1 << 30;
-/// Time to open a connection, log in and agree on versions.
-const OPEN_DEADLINE: Duration = Duration::from_secs(10);
+/// Largest first answer. A TLS alert or a line of HTTP reads as a length of hundreds of megabytes.
+const GREETING_BYTES_MAX: usize = 1 << 20;
+/// Brokers close a connection after ten idle minutes, load balancers after four.
+const IDLE_MAX: Duration = Duration::from_secs(180);
 
 /// How brokers are reached.
-#[derive(Debug, Clone, Default)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Settings {
     /// `host:port` of some brokers.
     pub bootstrap: Vec<String>,
     /// What brokers log.
     pub client_id: String,
-    /// Plain or TLS.
-    pub security: Security,
+    /// Time for an answer, and for opening a connection.
+    pub request_timeout: Duration,
+    /// TLS, if it is spoken.
+    pub tls: Option<Tls>,
     /// The login, if there is one.
     pub sasl: Option<Sasl>,
 }
 
-/// See the module.
-pub struct Connection {
+impl Settings {
+    /// As `security.protocol` names it.
+    fn protocol(&self) -> &'static str {
+        match (&self.tls, &self.sasl) {
+            (None, None) => "PLAINTEXT",
+            (None, Some(_)) => "SASL_PLAINTEXT",
+            (Some(_), None) => "SSL",
+            (Some(_), Some(_)) => "SASL_SSL",
+        }
+    }
+}
+
+/// Settings, with what the first connection has read or fetched for them.
+pub(crate) struct Access {
+    pub(crate) settings: Arc<Settings>,
+    tls: Mutex<Option<Arc<ClientConfig>>>,
+    /// A token, and when the next one is due.
+    token: Mutex<Option<(String, Instant)>>,
+}
+
+impl Access {
+    pub(crate) fn new(settings: Arc<Settings>) -> Self {
+        Self {
+            settings,
+            tls: Mutex::default(),
+            token: Mutex::default(),
+        }
+    }
+
+    async fn tls(&self) -> Result<Option<Arc<ClientConfig>>, Error> {
+        let mut config = self.tls.lock().await;
+        if let (None, Some(tls)) = (&*config, &self.settings.tls) {
+            *config = Some(Arc::new(tls.load()?));
+        }
+        Ok(config.clone())
+    }
+
+    pub(crate) async fn token(&self, source: &TokenSource) -> Result<String, Error> {
+        let mut kept = self.token.lock().await;
+        if let Some((token, _)) = kept.as_ref().filter(|(_, due)| Instant::now() < *due) {
+            return Ok(token.clone());
+        }
+        let asked = Instant::now();
+        let (token, lifetime) = source.issue(self.settings.tls.as_ref()).await?;
+        *kept = Some((token.clone(), asked + lifetime / 2));
+        Ok(token)
+    }
+}
+
+/// See the module. After an error it is of no further use.
+pub(crate) struct Connection {
     io: Box<dyn Io>,
     address: String,
     client_id: StrBytes,
+    protocol: &'static str,
     versions: BTreeMap<i16, VersionRange>,
     correlation: i32,
-    /// A call was given up half-way: the next answer would be that of another request.
-    broken: bool,
+    used: Instant,
+    /// From when on a new connection, with a new login, takes its place.
+    retires: Option<Instant>,
 }
 
 impl Connection {
-    /// Connects, logs in and asks which versions the broker speaks.
-    ///
-    /// # Errors
-    /// If it cannot be reached, or refuses.
-    pub async fn open(address: &str, settings: &Settings) -> Result<Self, Error> {
+    /// Connects, asks which versions the broker speaks, and logs in.
+    pub(crate) async fn open(address: &str, access: &Access) -> Result<Self, Error> {
+        let settings = &access.settings;
+        let tls = access.tls().await?;
+        let origin = match settings.bootstrap.iter().any(|given| given == address) {
+            true => "'properties.bootstrap.servers'",
+            false => "the broker's advertised.listeners",
+        };
         let opening = async {
-            let stream = holdfast_runtime::connect(address)
-                .await
-                .map_err(|e| Error::Unreachable(format!("cannot connect to Kafka at {address}: {e}")))?;
+            let stream = holdfast_runtime::connect(address).await.map_err(|e| {
+                Error::Unreachable(format!(
+                    "cannot connect to Kafka at {address} (from {origin}): {e}"
+                ))
+            })?;
             // Requests are written whole; waiting for more would only delay them.
             let _ = stream.set_nodelay();
             let mut connection = Self {
-                io: settings.security.wrap(stream, address).await?,
+                io: security::wrap(tls, stream, address).await?,
                 address: address.to_owned(),
                 client_id: StrBytes::from_string(settings.client_id.clone()),
+                protocol: settings.protocol(),
                 versions: BTreeMap::new(),
                 correlation: 0,
-                broken: false,
+                used: Instant::now(),
+                retires: None,
             };
             // Version 0 is understood by every broker, and has all that is asked for.
-            let answer = connection.exchange(&ApiVersionsRequest::default(), 0).await?;
-            connection.versions = answer
+            for api in connection
+                .exchange(&ApiVersionsRequest::default(), 0)
+                .await?
                 .api_keys
-                .iter()
-                .map(|api| {
-                    let range = VersionRange {
-                        min: api.min_version,
-                        max: api.max_version,
-                    };
-                    (api.api_key, range)
-                })
-                .collect();
+            {
+                let (min, max) = (api.min_version, api.max_version);
+                connection.versions.insert(api.api_key, VersionRange { min, max });
+            }
             if let Some(sasl) = &settings.sasl {
-                sasl::log_in(&mut connection, sasl).await?;
+                sasl::log_in(&mut connection, sasl, access).await?;
             }
             Ok(connection)
         };
-        timeout(OPEN_DEADLINE, opening).await.unwrap_or_else(|_| {
+        timeout(settings.request_timeout, opening).await.unwrap_or_else(|_| {
             Err(Error::Unreachable(format!(
-                "Kafka at {address} did not answer within {} s; does the listener speak {}?",
-                OPEN_DEADLINE.as_secs(),
-                settings.security.name(settings.sasl.is_some()),
+                "Kafka at {address} (from {origin}) did not answer within {} s; does a listener there speak {}?",
+                settings.request_timeout.as_secs_f64(),
+                settings.protocol(),
             )))
         })
     }
 
     /// Sends a request and waits for its answer. `newest` is the newest version whose fields the caller fills in.
-    ///
-    /// # Errors
-    /// If the broker does not speak such a version, is gone, or does not answer in time.
-    pub async fn call<R: Request>(
+    pub(crate) async fn call<R: Request>(
         &mut self,
         request: &R,
         newest: i16,
         deadline: Duration,
     ) -> Result<R::Response, Error> {
         let version = self.version::<R>(newest)?;
-        // Until the whole answer is here; a caller that drops this future leaves it so.
-        self.broken = true;
+        self.used = Instant::now();
         let answer = timeout(deadline, self.exchange(request, version)).await;
-        let answer = answer.unwrap_or_else(|_| {
-            let seconds = deadline.as_secs_f64();
-            let address = &self.address;
+        answer.unwrap_or_else(|_| {
+            let (address, seconds) = (&self.address, deadline.as_secs_f64());
             Err(Error::Unreachable(format!(
                 "Kafka at {address} did not answer within {seconds} s"
             )))
-        });
-        self.broken = answer.is_err();
-        answer
+        })
     }
 
-    /// Whether it can be used no more.
-    #[must_use]
-    pub fn is_broken(&self) -> bool {
-        self.broken
+    /// The broker closes the connection at the first request after this time (`connections.max.reauth.ms`).
+    pub(crate) fn login_lasts(&mut self, lifetime: Duration) {
+        self.retires = self.used.checked_add(lifetime / 4 * 3);
     }
 
-    /// Whose it is.
-    #[must_use]
-    pub fn address(&self) -> &str {
+    /// Whether the broker will take another request on it.
+    pub(crate) fn is_fresh(&self) -> bool {
+        self.used.elapsed() < IDLE_MAX && self.retires.is_none_or(|at| Instant::now() < at)
+    }
+
+    pub(crate) fn address(&self) -> &str {
         &self.address
     }
 
@@ -136,7 +193,7 @@ impl Connection {
         match theirs.map(|theirs| ours.intersect(theirs)) {
             Some(both) if !both.is_empty() => Ok(both.max),
             _ => Err(Error::Settings(format!(
-                "Kafka at {} does not speak request {} in versions {} to {}; brokers from 2.4 on do",
+                "Kafka at {} does not speak request {} in versions {} to {}; Holdfast needs Kafka 2.4, and 3.0 for exactly-once",
                 self.address,
                 R::KEY,
                 ours.min,
@@ -182,9 +239,14 @@ impl Connection {
 
     async fn receive(&mut self) -> Result<Bytes, Error> {
         let length = self.io.read_i32().await.map_err(|e| self.gone(&e))?;
+        let limit = if self.versions.is_empty() {
+            GREETING_BYTES_MAX
+        } else {
+            ANSWER_BYTES_MAX
+        };
         let length = usize::try_from(length)
             .ok()
-            .filter(|length| *length <= ANSWER_BYTES_MAX)
+            .filter(|length| *length <= limit)
             .ok_or_else(|| {
                 Error::Damaged(format!(
                     "what answers at {} is no Kafka, or wants TLS ('properties.security.protocol')",
@@ -207,9 +269,20 @@ impl Connection {
     }
 
     fn gone(&self, error: &std::io::Error) -> Error {
-        Error::Unreachable(format!(
-            "the connection to Kafka at {} is gone: {error}",
-            self.address
-        ))
+        let Self {
+            address, protocol, ..
+        } = self;
+        if security::is_refusal(error) {
+            return Error::Settings(format!(
+                "no TLS with Kafka at {address}: {error}; if it wants a client's certificate, see 'properties.ssl.keystore.location'"
+            ));
+        }
+        Error::Unreachable(match self.correlation {
+            // A listener that wants a login tells its versions and then hangs up.
+            1 | 2 => format!(
+                "Kafka at {address} closes a new connection ({error}); does it speak {protocol} ('properties.security.protocol')?"
+            ),
+            _ => format!("the connection to Kafka at {address} is gone: {error}"),
+        })
     }
 }

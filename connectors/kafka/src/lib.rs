@@ -1,5 +1,5 @@
 //! A narrow Kafka client: what a stream processor needs that keeps positions and partitions itself. No consumer groups, no
-//! threads, no state that a caller cannot see; a transaction can be ended by any process that knows its identity.
+//! threads; a transaction can be ended by any process that knows its identity.
 //!
 //! The messages' code comes from the crate `kafka-protocol`. What is read and written for each row, the record batches, is
 //! done here, without a copy of a record.
@@ -7,7 +7,10 @@
 mod cluster;
 mod compression;
 mod connection;
+mod cursor;
 mod error;
+mod keystore;
+mod oauth;
 mod produce;
 mod read;
 mod records;
@@ -15,14 +18,16 @@ mod sasl;
 mod security;
 mod transaction;
 
-pub use cluster::{Cluster, Partition, Topic};
+pub use cluster::{Cluster, Partition, Topic, pause};
 pub use compression::Compression;
-pub use connection::{Connection, Settings};
+pub use connection::Settings;
+pub use cursor::Cursor;
 pub use error::Error;
 pub use kafka_protocol::ResponseError;
-pub use produce::{Produced, produce};
-pub use read::{At, Fetched, Start, fetch};
-pub use records::{Batch, BatchBuilder, Producer, Record, batches};
+pub use oauth::TokenSource;
+pub use produce::{Outbound, partition_of};
+pub use read::{At, FetchLimits, Fetched, Start};
+pub use records::{Batch, BatchBuilder, Producer, Record, batches, put_headers};
 pub use sasl::Sasl;
-pub use security::{Security, Tls};
+pub use security::{Store, Tls};
 pub use transaction::Identity;

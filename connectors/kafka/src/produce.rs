@@ -1,7 +1,6 @@
 //! Writing record batches.
 
-use crate::cluster::{text, topic_name};
-use crate::connection::Connection;
+use crate::cluster::{Cluster, text, topic_name};
 use crate::error::Error;
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
@@ -10,63 +9,91 @@ use kafka_protocol::messages::{ProduceRequest, TransactionalId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What became of one partition's batch.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Produced {
+/// A batch for a partition.
+#[derive(Debug, Clone)]
+pub struct Outbound {
     /// The topic.
     pub topic: String,
     /// The partition.
     pub partition: i32,
-    /// Why it was not taken, in the broker's words.
-    pub error: Option<(ResponseError, String)>,
+    /// From [`crate::BatchBuilder::finish`].
+    pub batch: Bytes,
 }
 
-/// Writes a batch to each of some partitions that one broker leads. `acks` is -1 for all replicas in step, 1 for the leader,
-/// 0 for none: then there is no answer, and this returns at once.
-///
-/// # Errors
-/// If the broker cannot be asked: whether it took the batches is not known.
-pub async fn produce(
-    connection: &mut Connection,
-    transaction: Option<&str>,
-    acks: i16,
-    batches: &[(String, i32, Bytes)],
-    deadline: Duration,
-) -> Result<Vec<Produced>, Error> {
-    let mut topics: BTreeMap<&str, Vec<PartitionProduceData>> = BTreeMap::new();
-    for (topic, partition, records) in batches {
-        let data = PartitionProduceData::default()
-            .with_index(*partition)
-            .with_records(Some(records.clone()));
-        topics.entry(topic).or_default().push(data);
-    }
-    let topic = |(name, data)| {
-        TopicProduceData::default()
-            .with_name(topic_name(name))
-            .with_partition_data(data)
-    };
-    let request = ProduceRequest::default()
-        .with_transactional_id(transaction.map(|id| TransactionalId(text(id))))
-        .with_acks(acks)
-        .with_timeout_ms(i32::try_from(deadline.as_millis()).unwrap_or(i32::MAX))
-        .with_topic_data(topics.into_iter().map(topic).collect());
-    // From version 12 on a transaction's partitions are announced by this request alone.
-    let answer = connection
-        .call(&request, 11, deadline + Duration::from_secs(5))
-        .await?;
-    let mut all = Vec::new();
-    for topic in answer.responses {
-        for partition in topic.partition_responses {
-            let error = ResponseError::try_from_code(partition.error_code).map(|code| {
-                let said = partition.error_message.map(|m| m.to_string()).unwrap_or_default();
-                (code, said)
-            });
-            all.push(Produced {
-                topic: topic.name.0.to_string(),
-                partition: partition.index,
-                error,
-            });
+impl Cluster {
+    /// Writes a batch to each of some partitions that one broker leads, and says what became of each. `acks` is -1 for all
+    /// replicas in step, 1 for the leader. After a passing error it is not known whether the batch was taken.
+    pub async fn produce(
+        &self,
+        leader: i32,
+        transaction: Option<&str>,
+        acks: i16,
+        batches: &[Outbound],
+    ) -> Vec<Result<(), Error>> {
+        let mut topics: BTreeMap<&str, Vec<PartitionProduceData>> = BTreeMap::new();
+        for outbound in batches {
+            let data = PartitionProduceData::default()
+                .with_index(outbound.partition)
+                .with_records(Some(outbound.batch.clone()));
+            topics.entry(&outbound.topic).or_default().push(data);
         }
+        let topic = |(name, data)| {
+            TopicProduceData::default()
+                .with_name(topic_name(name))
+                .with_partition_data(data)
+        };
+        let request = ProduceRequest::default()
+            .with_transactional_id(transaction.map(|id| TransactionalId(text(id))))
+            .with_acks(acks)
+            .with_timeout_ms(i32::try_from(self.settings().request_timeout.as_millis()).unwrap_or(i32::MAX))
+            .with_topic_data(topics.into_iter().map(topic).collect());
+        // From version 12 on a transaction's partitions are announced by this request alone. The extra second lets the
+        // broker say that its replicas were too slow.
+        let answer = self
+            .ask_broker(leader, &request, 11, Duration::from_secs(1))
+            .await;
+        let outcome = |Outbound { topic, partition, .. }: &Outbound| {
+            let topics = answer.as_ref().map_err(Error::clone)?.responses.iter();
+            let mut partitions = topics
+                .filter(|t| t.name.as_str() == topic)
+                .flat_map(|t| &t.partition_responses);
+            let Some(found) = partitions.find(|p| p.index == *partition) else {
+                return Err(Error::Unreachable(format!(
+                    "Kafka's answer lacks topic '{topic}', partition {partition}"
+                )));
+            };
+            if found.error_code == ResponseError::DuplicateSequenceNumber.code() {
+                return Ok(());
+            }
+            Error::check(found.error_code, || {
+                let said = found
+                    .error_message
+                    .as_deref()
+                    .map(|said| format!(" ({said:.300})"));
+                format!(
+                    "topic '{topic}', partition {partition} does not take rows{}",
+                    said.unwrap_or_default()
+                )
+            })
+        };
+        batches.iter().map(outcome).collect()
     }
-    Ok(all)
+}
+
+/// The partition that Kafka's Java client gives a key: MurmurHash2 with Kafka's seed.
+#[must_use]
+pub fn partition_of(key: &[u8], partitions: usize) -> usize {
+    const FACTOR: u32 = 0x5bd1_e995;
+    let (words, tail) = key.as_chunks::<4>();
+    let mut hash = 0x9747_b28c ^ key.len() as u32;
+    for word in words {
+        let mixed = u32::from_le_bytes(*word).wrapping_mul(FACTOR);
+        hash = hash.wrapping_mul(FACTOR) ^ (mixed ^ (mixed >> 24)).wrapping_mul(FACTOR);
+    }
+    if !tail.is_empty() {
+        let word = tail.iter().rfold(0, |word, byte| (word << 8) | u32::from(*byte));
+        hash = (hash ^ word).wrapping_mul(FACTOR);
+    }
+    hash = (hash ^ (hash >> 13)).wrapping_mul(FACTOR);
+    ((hash ^ (hash >> 15)) & 0x7fff_ffff) as usize % partitions.max(1)
 }

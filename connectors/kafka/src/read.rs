@@ -1,9 +1,8 @@
 //! Reading: where partitions begin and end, what groups have committed, and fetches.
 
-use crate::cluster::{Cluster, Coordinates, DEADLINE, text, topic_name};
-use crate::connection::Connection;
+use crate::cluster::{Cluster, Coordinated, text, topic_name};
+use crate::cursor::Cursor;
 use crate::error::Error;
-use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -12,7 +11,8 @@ use kafka_protocol::messages::offset_commit_request::{
 };
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka_protocol::messages::{
-    BrokerId, FetchRequest, GroupId, ListOffsetsRequest, OffsetCommitRequest, OffsetFetchRequest,
+    BrokerId, DeleteGroupsRequest, FetchRequest, GroupId, ListOffsetsRequest, OffsetCommitRequest,
+    OffsetFetchRequest,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,18 +40,31 @@ pub struct Start {
 }
 
 /// What a fetch brought of one partition.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct Fetched {
     /// The topic.
     pub topic: String,
     /// The partition.
     pub partition: i32,
-    /// Record batches; the first may begin before the offset that was asked for, the last may be cut off.
-    pub records: Bytes,
-    /// Transactions that were aborted, by producer and the first of their offsets: their records do not count.
-    pub aborted: Vec<(i64, i64)>,
+    /// Its records.
+    pub records: Cursor,
+    /// The offset behind its newest record, those of open transactions included.
+    pub high_watermark: i64,
     /// What the broker had to say instead.
     pub error: Option<ResponseError>,
+}
+
+/// How much a fetch may bring; a single batch may be larger.
+#[derive(Debug, Clone, Copy)]
+pub struct FetchLimits {
+    /// How long the broker waits for `bytes_min`.
+    pub wait: Duration,
+    /// `fetch.min.bytes`
+    pub bytes_min: i32,
+    /// `fetch.max.bytes`
+    pub bytes_max: i32,
+    /// `max.partition.fetch.bytes`
+    pub partition_bytes_max: i32,
 }
 
 impl Cluster {
@@ -60,51 +73,53 @@ impl Cluster {
     /// # Errors
     /// If a partition's leader does not answer for longer than an election takes.
     pub async fn offsets(
-        &mut self,
+        &self,
         topic: &str,
         partitions: &[i32],
         at: At,
         committed_only: bool,
     ) -> Result<BTreeMap<i32, i64>, Error> {
-        let mut found = BTreeMap::new();
-        let mut last = None;
-        // Leaders may move between two questions.
-        for attempt in 0..30 {
-            if attempt > 0 {
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
+        self.patiently(async || {
             let known = self.topics(Some(&[topic.to_owned()]), false).await?;
             let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
             for partition in known.iter().flat_map(|t| &t.partitions) {
-                if partitions.contains(&partition.index) && !found.contains_key(&partition.index) {
+                if partitions.contains(&partition.index) {
                     by_leader
                         .entry(partition.leader)
                         .or_default()
                         .push(partition.index);
                 }
             }
+            let mut found = BTreeMap::new();
             for (leader, partitions) in by_leader {
-                match self
-                    .offsets_of(leader, topic, &partitions, at, committed_only)
-                    .await
-                {
-                    Ok(offsets) => found.extend(offsets),
-                    Err(error) if error.is_passing() => last = Some(error),
-                    Err(error) => return Err(error),
+                // The end is asked for first, so that a record that comes between the two questions lies behind it.
+                if matches!(at, At::Time(_)) {
+                    found.extend(
+                        self.offsets_of(leader, topic, &partitions, At::Latest, committed_only)
+                            .await?,
+                    );
                 }
+                found.extend(
+                    self.offsets_of(leader, topic, &partitions, at, committed_only)
+                        .await?,
+                );
             }
-            if found.len() == partitions.len() {
-                return Ok(found);
+            match partitions
+                .iter()
+                .find(|partition| !found.contains_key(*partition))
+            {
+                None => Ok(found),
+                Some(partition) => Err(Error::Refused {
+                    what: format!("topic '{topic}' has no partition {partition}"),
+                    code: ResponseError::UnknownTopicOrPartition,
+                }),
             }
-        }
-        Err(last.unwrap_or_else(|| Error::Refused {
-            what: format!("topic '{topic}' does not have all of its partitions"),
-            code: ResponseError::UnknownTopicOrPartition,
-        }))
+        })
+        .await
     }
 
     async fn offsets_of(
-        &mut self,
+        &self,
         leader: i32,
         topic: &str,
         partitions: &[i32],
@@ -129,32 +144,26 @@ impl Cluster {
             .with_replica_id(BrokerId(-1))
             .with_isolation_level(i8::from(committed_only))
             .with_topics(vec![wanted]);
-        let answer = self.broker(leader).await?.call(&request, 7, DEADLINE).await?;
+        let answer = self.ask_broker(leader, &request, 7, Duration::ZERO).await?;
         let mut offsets = Vec::new();
-        let mut behind_all = Vec::new();
         for partition in answer.topics.iter().flat_map(|t| &t.partitions) {
             let index = partition.partition_index;
             Error::check(partition.error_code, || {
                 format!("the offsets of '{topic}', partition {index}")
             })?;
-            match partition.offset {
-                -1 => behind_all.push(index),
-                offset => offsets.push((index, offset)),
+            if partition.offset >= 0 {
+                offsets.push((index, partition.offset));
             }
-        }
-        if !behind_all.is_empty() && at != At::Latest {
-            let ends = Box::pin(self.offsets_of(leader, topic, &behind_all, At::Latest, committed_only));
-            offsets.extend(ends.await?);
         }
         Ok(offsets)
     }
 
-    /// What a group has committed of a topic; partitions without a commit are left out.
+    /// What a group has committed of a topic; partitions without a commit are left out. Open transactions do not count.
     ///
     /// # Errors
     /// If the group's coordinator refuses.
     pub async fn committed(
-        &mut self,
+        &self,
         group: &str,
         topic: &str,
         partitions: &[i32],
@@ -164,11 +173,10 @@ impl Cluster {
             .with_partition_indexes(partitions.to_vec());
         let request = OffsetFetchRequest::default()
             .with_group_id(GroupId(text(group)))
-            .with_topics(Some(vec![wanted]))
-            .with_require_stable(true);
+            .with_topics(Some(vec![wanted]));
         let what = || format!("the offsets of group '{group}'");
-        let ask = async |connection: &mut Connection| {
-            let answer = connection.call(&request, 7, DEADLINE).await?;
+        let of = Coordinated::Group(group.to_owned());
+        self.coordinated(of, &request, 7, |answer| {
             Error::check(answer.error_code, what)?;
             let mut offsets = BTreeMap::new();
             for partition in answer.topics.iter().flat_map(|t| &t.partitions) {
@@ -178,20 +186,15 @@ impl Cluster {
                 }
             }
             Ok(offsets)
-        };
-        self.coordinated(Coordinates::Group, group, ask).await
+        })
+        .await
     }
 
     /// Tells a group's coordinator how far a topic was read, for people and tools to see.
     ///
     /// # Errors
     /// If it refuses.
-    pub async fn commit(
-        &mut self,
-        group: &str,
-        topic: &str,
-        offsets: &BTreeMap<i32, i64>,
-    ) -> Result<(), Error> {
+    pub async fn commit(&self, group: &str, topic: &str, offsets: &BTreeMap<i32, i64>) -> Result<(), Error> {
         let partition = |(index, offset): (&i32, &i64)| {
             OffsetCommitRequestPartition::default()
                 .with_partition_index(*index)
@@ -206,76 +209,83 @@ impl Cluster {
             .with_generation_id_or_member_epoch(-1)
             .with_retention_time_ms(-1)
             .with_topics(vec![topics]);
-        let ask = async |connection: &mut Connection| {
-            let answer = connection.call(&request, 8, DEADLINE).await?;
+        let of = Coordinated::Group(group.to_owned());
+        self.coordinated(of, &request, 8, |answer| {
             for partition in answer.topics.iter().flat_map(|t| &t.partitions) {
                 Error::check(partition.error_code, || {
                     format!("group '{group}' takes no offsets")
                 })?;
             }
             Ok(())
-        };
-        self.coordinated(Coordinates::Group, group, ask).await
+        })
+        .await
     }
-}
 
-/// Fetches from one broker what it has of some partitions; waits up to `wait` if it has nothing. The two
-/// sizes are those of the answer and of one partition in it; a single batch may be larger.
-///
-/// # Errors
-/// If the broker cannot be asked. What it says of single partitions stands in the answer.
-pub async fn fetch(
-    connection: &mut Connection,
-    starts: &[Start],
-    committed_only: bool,
-    wait: Duration,
-    (bytes_max, partition_bytes_max): (i32, i32),
-) -> Result<Vec<Fetched>, Error> {
-    let mut topics: BTreeMap<&str, Vec<FetchPartition>> = BTreeMap::new();
-    for start in starts {
-        let partition = FetchPartition::default()
-            .with_partition(start.partition)
-            .with_current_leader_epoch(-1)
-            .with_fetch_offset(start.offset)
-            .with_last_fetched_epoch(-1)
-            .with_log_start_offset(-1)
-            .with_partition_max_bytes(partition_bytes_max);
-        topics.entry(&start.topic).or_default().push(partition);
+    /// Deletes a group with its offsets.
+    ///
+    /// # Errors
+    /// If its coordinator refuses, or has no such group.
+    pub async fn delete_group(&self, group: &str) -> Result<(), Error> {
+        let request = DeleteGroupsRequest::default().with_groups_names(vec![GroupId(text(group))]);
+        let what = || format!("Kafka does not delete group '{group}'");
+        self.coordinated(Coordinated::Group(group.to_owned()), &request, 2, |answer| {
+            answer
+                .results
+                .iter()
+                .try_for_each(|result| Error::check(result.error_code, what))
+        })
+        .await
     }
-    let topic = |(name, partitions)| {
-        FetchTopic::default()
-            .with_topic(topic_name(name))
-            .with_partitions(partitions)
-    };
-    let request = FetchRequest::default()
-        .with_replica_id(BrokerId(-1))
-        .with_max_wait_ms(i32::try_from(wait.as_millis()).unwrap_or(i32::MAX))
-        .with_min_bytes(1)
-        .with_max_bytes(bytes_max)
-        .with_isolation_level(i8::from(committed_only))
-        // No fetch session: the whole question each time.
-        .with_session_epoch(-1)
-        .with_topics(topics.into_iter().map(topic).collect());
-    let answer = connection.call(&request, 12, wait + DEADLINE).await?;
-    Error::check(answer.error_code, || {
-        format!("Kafka at {} gives no records", connection.address())
-    })?;
-    let mut all = Vec::new();
-    for topic in answer.responses {
-        let name = topic.topic.0.to_string();
-        for partition in topic.partitions {
-            let aborted = partition.aborted_transactions.unwrap_or_default();
-            all.push(Fetched {
-                topic: name.clone(),
-                partition: partition.partition_index,
-                records: partition.records.unwrap_or_default(),
-                aborted: aborted
-                    .iter()
-                    .map(|a| (a.producer_id.0, a.first_offset))
-                    .collect(),
-                error: ResponseError::try_from_code(partition.error_code),
-            });
+
+    /// Fetches what one broker has of some partitions. The first ones are served first.
+    ///
+    /// # Errors
+    /// If the broker cannot be asked. What it says of single partitions stands in the answer.
+    pub async fn fetch(
+        &self,
+        leader: i32,
+        starts: &[Start],
+        committed_only: bool,
+        limits: FetchLimits,
+    ) -> Result<Vec<Fetched>, Error> {
+        let partition = |start: &Start| {
+            FetchPartition::default()
+                .with_partition(start.partition)
+                .with_fetch_offset(start.offset)
+                .with_partition_max_bytes(limits.partition_bytes_max)
+        };
+        let topic = |starts: &[Start]| {
+            FetchTopic::default()
+                .with_topic(topic_name(&starts[0].topic))
+                .with_partitions(starts.iter().map(partition).collect())
+        };
+        let request = FetchRequest::default()
+            .with_replica_id(BrokerId(-1))
+            .with_max_wait_ms(i32::try_from(limits.wait.as_millis()).unwrap_or(i32::MAX))
+            .with_min_bytes(limits.bytes_min)
+            .with_max_bytes(limits.bytes_max)
+            .with_isolation_level(i8::from(committed_only))
+            // No fetch session: the whole question each time.
+            .with_session_epoch(-1)
+            .with_topics(starts.chunk_by(|a, b| a.topic == b.topic).map(topic).collect());
+        let answer = self.ask_broker(leader, &request, 12, limits.wait).await?;
+        Error::check(answer.error_code, || {
+            format!("Kafka's broker {leader} gives no records")
+        })?;
+        let mut all = Vec::new();
+        for topic in answer.responses {
+            for partition in topic.partitions {
+                let aborted = partition.aborted_transactions.iter().flatten();
+                let aborted = aborted.map(|a| (a.producer_id.0, a.first_offset)).collect();
+                all.push(Fetched {
+                    topic: topic.topic.0.to_string(),
+                    partition: partition.partition_index,
+                    records: Cursor::new(partition.records.unwrap_or_default(), aborted),
+                    high_watermark: partition.high_watermark,
+                    error: ResponseError::try_from_code(partition.error_code),
+                });
+            }
         }
+        Ok(all)
     }
-    Ok(all)
 }

@@ -2,7 +2,7 @@
 
 use crate::compression::Compression;
 use crate::error::Error;
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 /// Bytes of a batch before its records.
 const HEADER_BYTES: usize = 61;
@@ -21,6 +21,8 @@ pub struct Batch {
     pub base_offset: i64,
     /// Offset behind its last record, compacted ones included: where reading goes on.
     pub next_offset: i64,
+    /// Epoch of the leader that took it; negative if it is not known.
+    pub leader_epoch: i32,
     /// Who wrote it; -1 for producers without an identity.
     pub producer_id: i64,
     /// Whether it belongs to a transaction.
@@ -57,20 +59,31 @@ struct Headers<'a>(&'a [u8]);
 /// The whole batches in what a fetch brought. The last one may be cut off and comes again with the next fetch.
 pub fn batches(fetched: &Bytes) -> impl Iterator<Item = Result<Batch, Error>> {
     let mut rest = fetched.clone();
-    std::iter::from_fn(move || {
-        let length = i32::from_be_bytes(*rest.get(8..PREFIX_BYTES)?.first_chunk()?);
-        let Ok(length) = usize::try_from(length) else {
-            rest.clear();
-            return Some(Err(Error::Damaged(
-                "a record batch has a negative length".to_owned(),
-            )));
-        };
-        if rest.len() < PREFIX_BYTES + length {
-            return None;
-        }
-        let bytes = rest.split_to(PREFIX_BYTES + length);
-        Some(Batch::read(&bytes))
-    })
+    std::iter::from_fn(move || next_batch(&mut rest))
+}
+
+/// The size of the first batch, if all of it is there. A negative length gives one that is too short.
+fn first_bytes(batches: &[u8]) -> Option<usize> {
+    let length = i32::from_be_bytes(*batches.get(8..)?.first_chunk()?);
+    Some(PREFIX_BYTES + usize::try_from(length).unwrap_or(0)).filter(|bytes| *bytes <= batches.len())
+}
+
+pub(crate) fn next_batch(rest: &mut Bytes) -> Option<Result<Batch, Error>> {
+    let bytes = first_bytes(rest)?;
+    Some(Batch::read(rest.split_to(bytes)).inspect_err(|_| rest.clear()))
+}
+
+/// The offset behind the last whole batch, from headers alone. Damage shows when the batch is read.
+pub(crate) fn whole_batches(mut rest: &[u8]) -> Option<i64> {
+    let mut last = None;
+    while let Some(bytes) = first_bytes(rest) {
+        last = rest.split_off(..bytes);
+    }
+    let last = last?;
+    let delta = last
+        .get(23..)
+        .map_or(0, |rest| i32::from_be_bytes(fixed(rest, 0)));
+    Some(i64::from_be_bytes(fixed(last, 0)).saturating_add(i64::from(delta) + 1))
 }
 
 fn fixed<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
@@ -79,7 +92,8 @@ fn fixed<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 }
 
 impl Batch {
-    fn read(bytes: &Bytes) -> Result<Self, Error> {
+    fn read(mut whole: Bytes) -> Result<Self, Error> {
+        let bytes = &whole[..];
         let base_offset = i64::from_be_bytes(fixed(bytes, 0));
         let damaged = |why: &str| Error::Damaged(format!("the record batch at offset {base_offset} {why}"));
         if bytes.len() < HEADER_BYTES {
@@ -101,6 +115,7 @@ impl Batch {
         Ok(Self {
             base_offset,
             next_offset,
+            leader_epoch: i32::from_be_bytes(fixed(bytes, 12)),
             producer_id: i64::from_be_bytes(fixed(bytes, 43)),
             transactional: attributes & TRANSACTIONAL != 0,
             control: attributes & CONTROL != 0,
@@ -109,7 +124,10 @@ impl Batch {
             max_timestamp: i64::from_be_bytes(fixed(bytes, 35)),
             count: usize::try_from(count).map_err(|_| damaged("has a negative number of records"))?,
             compression: Compression::from_attributes(attributes)?,
-            records: bytes.slice(HEADER_BYTES..),
+            records: {
+                whole.advance(HEADER_BYTES);
+                whole
+            },
         })
     }
 
@@ -130,6 +148,7 @@ impl Batch {
     ///
     /// # Errors
     /// If the record is damaged.
+    #[inline]
     pub fn record(&self, at: usize) -> Result<Option<(Record<'_>, usize)>, Error> {
         debug_assert!(self.compression == Compression::None, "unpack comes first");
         if at >= self.records.len() {
@@ -144,6 +163,7 @@ impl Batch {
         })
     }
 
+    #[inline]
     fn read_record(&self, at: usize) -> Option<(Record<'_>, usize)> {
         let mut rest = &self.records[at..];
         let length = usize::try_from(varint(&mut rest)?).ok()?;
@@ -166,13 +186,6 @@ impl Batch {
             headers: Headers(body),
         };
         Some((record, next))
-    }
-
-    /// Forgets the records, not the place.
-    pub fn clear(&mut self) {
-        self.records = Bytes::new();
-        self.compression = Compression::None;
-        self.count = 0;
     }
 
     /// How many records there are.
@@ -198,7 +211,7 @@ impl Batch {
 
 impl<'a> Record<'a> {
     /// Names and values of its headers, in their order; what is damaged ends the list.
-    pub fn headers(&self) -> impl Iterator<Item = (&'a str, Option<&'a [u8]>)> {
+    pub fn headers(&self) -> impl Iterator<Item = (&'a str, Option<&'a [u8]>)> + Clone {
         let mut rest = self.headers.0;
         let count = varint(&mut rest)
             .and_then(|n| usize::try_from(n).ok())
@@ -211,6 +224,7 @@ impl<'a> Record<'a> {
 }
 
 /// A number in seven bits a byte, the sign in the lowest.
+#[inline]
 fn varint(bytes: &mut &[u8]) -> Option<i64> {
     let mut value = 0u64;
     for shift in (0..64).step_by(7) {
@@ -226,6 +240,7 @@ fn varint(bytes: &mut &[u8]) -> Option<i64> {
 
 /// Bytes with their length before them; a length below zero stands for none. `None` if they are damaged.
 #[allow(clippy::option_option)]
+#[inline]
 fn field<'a>(bytes: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     let length = varint(bytes)?;
     let Ok(length) = usize::try_from(length) else {
@@ -263,6 +278,18 @@ fn field_bytes(value: Option<&[u8]>) -> usize {
     varint_bytes(length_of(value)) + value.map_or(0, <[u8]>::len)
 }
 
+/// Appends headers as they stand in a record.
+pub fn put_headers<'a>(
+    out: &mut Vec<u8>,
+    headers: impl Iterator<Item = (&'a str, Option<&'a [u8]>)> + Clone,
+) {
+    put_varint(out, i64::try_from(headers.clone().count()).unwrap_or(i64::MAX));
+    for (name, value) in headers {
+        put_field(out, Some(name.as_bytes()));
+        put_field(out, value);
+    }
+}
+
 /// Who writes, so that a repeated batch is known, and which of its batches this is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Producer {
@@ -294,6 +321,19 @@ impl BatchBuilder {
         value: Option<&[u8]>,
         headers: &[(&str, Option<&[u8]>)],
     ) {
+        let mut encoded = Vec::new();
+        put_headers(&mut encoded, headers.iter().copied());
+        self.push_encoded(timestamp_ms, key, value, &encoded);
+    }
+
+    /// Appends a record whose headers [`put_headers`] has written.
+    pub fn push_encoded(
+        &mut self,
+        timestamp_ms: i64,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: &[u8],
+    ) {
         if self.count == 0 {
             (self.first_ms, self.last_ms) = (timestamp_ms, timestamp_ms);
         }
@@ -301,18 +341,12 @@ impl BatchBuilder {
         // Around the end of all numbers, as in Java: the reader comes back to the same time.
         let time = timestamp_ms.wrapping_sub(self.first_ms);
         let offset = i64::from(self.count);
-        let headers_count = i64::try_from(headers.len()).unwrap_or(i64::MAX);
-        let headers_bytes: usize = headers
-            .iter()
-            .map(|(name, value)| field_bytes(Some(name.as_bytes())) + field_bytes(*value))
-            .sum();
         let length = 1
             + varint_bytes(time)
             + varint_bytes(offset)
             + field_bytes(key)
             + field_bytes(value)
-            + varint_bytes(headers_count)
-            + headers_bytes;
+            + headers.len();
         let out = &mut self.records;
         put_varint(out, i64::try_from(length).unwrap_or(i64::MAX));
         out.push(0);
@@ -320,11 +354,7 @@ impl BatchBuilder {
         put_varint(out, offset);
         put_field(out, key);
         put_field(out, value);
-        put_varint(out, headers_count);
-        for (name, value) in headers {
-            put_field(out, Some(name.as_bytes()));
-            put_field(out, *value);
-        }
+        out.extend_from_slice(headers);
         self.count += 1;
     }
 

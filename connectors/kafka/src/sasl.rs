@@ -1,7 +1,8 @@
 //! Logging in: PLAIN, SCRAM (RFC 5802) and OAUTHBEARER (RFC 7628).
 
-use crate::connection::Connection;
+use crate::connection::{Access, Connection};
 use crate::error::Error;
+use crate::oauth::TokenSource;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -38,8 +39,10 @@ pub enum Sasl {
     },
     /// A token that something else has issued.
     OAuthBearer {
-        /// The token.
-        token: String,
+        /// Where it comes from.
+        source: TokenSource,
+        /// Names and values that go with it, like Confluent Cloud's `logicalCluster`.
+        extensions: Vec<(String, String)>,
     },
 }
 
@@ -61,7 +64,7 @@ impl Sasl {
     }
 }
 
-pub(crate) async fn log_in(connection: &mut Connection, sasl: &Sasl) -> Result<(), Error> {
+pub(crate) async fn log_in(connection: &mut Connection, sasl: &Sasl, access: &Access) -> Result<(), Error> {
     let handshake =
         SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str(sasl.mechanism()));
     let answer = connection.call(&handshake, 1, DEADLINE).await?;
@@ -79,8 +82,13 @@ pub(crate) async fn log_in(connection: &mut Connection, sasl: &Sasl) -> Result<(
             let message = format!("\0{user}\0{password}");
             say(connection, message.into_bytes()).await.map(|_| ())
         }
-        Sasl::OAuthBearer { token } => {
-            let message = format!("n,,\x01auth=Bearer {token}\x01\x01");
+        Sasl::OAuthBearer { source, extensions } => {
+            let token = access.token(source).await?;
+            let pairs: Vec<String> = extensions
+                .iter()
+                .map(|(name, value)| format!("{name}={value}\x01"))
+                .collect();
+            let message = format!("n,,\x01auth=Bearer {token}\x01{}\x01", pairs.concat());
             let answer = say(connection, message.into_bytes()).await?;
             // A refusal comes as JSON in an answer without an error.
             match answer.is_empty() {
@@ -109,6 +117,9 @@ async fn say(connection: &mut Connection, message: Vec<u8>) -> Result<Bytes, Err
     if answer.error_code != 0 {
         let reason = answer.error_message.map(|m| m.to_string()).unwrap_or_default();
         return Err(refused(connection, &reason));
+    }
+    if answer.session_lifetime_ms > 0 {
+        connection.login_lasts(Duration::from_millis(answer.session_lifetime_ms.cast_unsigned()));
     }
     Ok(answer.auth_bytes)
 }

@@ -1,132 +1,164 @@
-//! What lies between the socket and the protocol: nothing, or TLS. Certificates are PEM.
+//! What lies between the socket and the protocol: nothing, or TLS.
 
 use crate::error::Error;
+use crate::keystore::{self, Contents};
 use holdfast_runtime::{Io, Stream};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use std::io::Read;
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
 
-/// How a connection is protected.
-#[derive(Debug, Clone, Default)]
-pub enum Security {
-    /// Not at all.
-    #[default]
-    Plain,
-    /// By TLS.
-    Tls(Arc<ClientConfig>),
+/// A store with all public authorities has some 200 KiB.
+const STORE_BYTES_MAX: u64 = 16 << 20;
+
+/// Certificates, perhaps with a key.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Store {
+    /// PEM itself.
+    Text(String),
+    /// A file of PEM, JKS or PKCS#12, which is read before the first connection.
+    File {
+        /// Where it lies.
+        path: String,
+        /// Empty if it has none.
+        password: String,
+    },
 }
 
 /// What TLS is made of.
-#[derive(Debug, Clone, Default)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// Certificates of authorities that are trusted, as PEM; without them those of the machine.
-    pub authorities: Option<Vec<u8>>,
-    /// Our certificate chain and key, as PEM, where brokers want one.
-    pub identity: Option<(Vec<u8>, Vec<u8>)>,
+    /// The authorities that are trusted; without it those of the machine.
+    pub truststore: Option<Store>,
+    /// Our certificate chain and key, where brokers want one.
+    pub keystore: Option<Store>,
+    /// The password of that key; empty if it has none.
+    pub key_password: String,
     /// Whether the certificate may be of another host.
     pub any_host: bool,
 }
 
-impl Security {
-    /// TLS.
-    ///
-    /// # Errors
-    /// If a certificate or a key cannot be read.
-    pub fn tls(tls: &Tls) -> Result<Self, Error> {
-        let wrong = |what: &str, why: &dyn std::fmt::Display| Error::Settings(format!("{what}: {why}"));
-        let provider = Arc::new(ring::default_provider());
-        let roots = Arc::new(roots(tls.authorities.as_deref())?);
-        let builder = ClientConfig::builder_with_provider(provider.clone())
-            .with_safe_default_protocol_versions()
-            .map_err(|e| wrong("TLS", &e))?;
-        let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone())
-            .build()
-            .map_err(|e| wrong("the trusted certificates", &e))?;
-        let builder = match tls.any_host {
-            false => builder.with_webpki_verifier(verifier),
-            true => builder
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::new(AnyHost { verifier, provider })),
-        };
-        let config = match &tls.identity {
-            None => builder.with_no_client_auth(),
-            Some((chain, key)) => {
-                let chain: Vec<_> = CertificateDer::pem_slice_iter(chain)
-                    .collect::<Result<_, _>>()
-                    .map_err(|e| wrong("the client's certificates are no PEM", &e))?;
-                let key = PrivateKeyDer::from_pem_slice(key)
-                    .map_err(|e| wrong("the client's key is no PEM without a password", &e))?;
-                builder
-                    .with_client_auth_cert(chain, key)
-                    .map_err(|e| wrong("the client's certificate and key", &e))?
+fn wrong(what: &str, why: impl std::fmt::Display) -> Error {
+    Error::Settings(format!("{what} cannot be used: {why}"))
+}
+
+impl Store {
+    fn open(&self, role: &str, key_password: Option<&str>) -> Result<Contents, Error> {
+        match self {
+            Self::Text(pem) => keystore::open(pem.as_bytes(), "", key_password)
+                .map_err(|e| wrong(&format!("the PEM in 'properties.ssl.{role}.*'"), e)),
+            Self::File { path, password } => {
+                let what = format!("the {role} {path}");
+                // Opening a pipe would hold up every Kafka table of the process.
+                if !std::fs::metadata(path).map_err(|e| wrong(&what, e))?.is_file() {
+                    return Err(wrong(&what, "it is no file"));
+                }
+                let mut bytes = Vec::new();
+                std::fs::File::open(path)
+                    .and_then(|file| file.take(STORE_BYTES_MAX).read_to_end(&mut bytes))
+                    .map_err(|e| wrong(&what, e))?;
+                keystore::open(&bytes, password, key_password).map_err(|e| wrong(&what, e))
             }
-        };
-        Ok(Self::Tls(Arc::new(config)))
-    }
-
-    /// As `security.protocol` names it.
-    pub(crate) fn name(&self, sasl: bool) -> &'static str {
-        match (self, sasl) {
-            (Self::Plain, false) => "PLAINTEXT",
-            (Self::Plain, true) => "SASL_PLAINTEXT",
-            (Self::Tls(_), false) => "SSL",
-            (Self::Tls(_), true) => "SASL_SSL",
-        }
-    }
-
-    pub(crate) async fn wrap(&self, stream: Stream, address: &str) -> Result<Box<dyn Io>, Error> {
-        let Self::Tls(config) = self else {
-            return Ok(Box::new(stream));
-        };
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        let name = ServerName::try_from(host.to_owned())
-            .map_err(|e| Error::Settings(format!("'{host}' cannot have a certificate: {e}")))?;
-        let tls = TlsConnector::from(config.clone()).connect(name, stream).await;
-        match tls {
-            Ok(tls) => Ok(Box::new(tls)),
-            // What a certificate lacks is no passing trouble.
-            Err(error) if error.get_ref().is_some_and(|e| e.is::<rustls::Error>()) => Err(Error::Settings(
-                format!("no TLS with Kafka at {address}: {error}"),
-            )),
-            Err(error) => Err(Error::Unreachable(format!(
-                "no TLS with Kafka at {address}: {error}"
-            ))),
         }
     }
 }
 
-fn roots(authorities: Option<&[u8]>) -> Result<RootCertStore, Error> {
-    let mut roots = RootCertStore::empty();
-    match authorities {
-        Some(pem) => {
-            for certificate in CertificateDer::pem_slice_iter(pem) {
-                let added = certificate.map_err(|e| e.to_string());
-                added
-                    .and_then(|c| roots.add(c).map_err(|e| e.to_string()))
-                    .map_err(|e| {
-                        Error::Settings(format!("the trusted certificates cannot be read as PEM: {e}"))
-                    })?;
-            }
+impl Tls {
+    pub(crate) fn load(&self) -> Result<ClientConfig, Error> {
+        let provider = Arc::new(ring::default_provider());
+        let roots = roots(self.truststore.as_ref(), self.truststore.is_none())?;
+        if roots.is_empty() {
+            return Err(Error::Settings(
+                "there are no trusted certificates: install the system's ca-certificates, or name a file with some in \
+                 'properties.ssl.truststore.location'"
+                    .to_owned(),
+            ));
         }
-        None => {
-            let native = rustls_native_certs::load_native_certs();
-            roots.add_parsable_certificates(native.certs);
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
+            .build()
+            .map_err(|e| wrong("the trusted certificates", e))?;
+        let builder = match self.any_host {
+            false => builder()?.with_webpki_verifier(verifier),
+            true => builder()?
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(AnyHost { verifier, provider })),
+        };
+        let Some(store) = &self.keystore else {
+            return Ok(builder.with_no_client_auth());
+        };
+        let mut contents = store.open("keystore", Some(&self.key_password))?;
+        let key = contents
+            .key
+            .take()
+            .ok_or_else(|| wrong("the keystore", "it has no private key"))?;
+        let key = ring::sign::any_supported_type(&key).map_err(|e| wrong("the keystore's key", e))?;
+        let chain = key
+            .public_key()
+            .map(|public| contents.chain(&public))
+            .unwrap_or_default();
+        if chain.is_empty() {
+            return Err(wrong("the keystore", "it has no certificate for its key"));
         }
+        let identity = SingleCertAndKey::from(CertifiedKey::new(chain, key));
+        Ok(builder.with_client_cert_resolver(Arc::new(identity)))
     }
-    if roots.is_empty() {
-        return Err(Error::Settings(
-            "there are no trusted certificates: install the system's ca-certificates, or name a PEM file in \
-             'properties.ssl.truststore.location'"
-                .to_owned(),
-        ));
+}
+
+fn builder() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, Error> {
+    ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(|e| wrong("TLS", e))
+}
+
+/// An authorisation server has a public certificate, or one of the brokers' authority.
+pub(crate) fn for_token_endpoint(tls: Option<&Tls>) -> Result<ClientConfig, Error> {
+    let roots = roots(tls.and_then(|tls| tls.truststore.as_ref()), true)?;
+    Ok(builder()?.with_root_certificates(roots).with_no_client_auth())
+}
+
+fn roots(truststore: Option<&Store>, of_machine: bool) -> Result<RootCertStore, Error> {
+    let mut roots = RootCertStore::empty();
+    if let Some(store) = truststore {
+        roots.add_parsable_certificates(store.open("truststore", None)?.certificates);
+    }
+    if of_machine {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     }
     Ok(roots)
+}
+
+/// Whether one side does not accept the other's certificate or ciphers, which is no passing trouble.
+pub(crate) fn is_refusal(error: &std::io::Error) -> bool {
+    error.get_ref().is_some_and(|e| e.is::<rustls::Error>())
+}
+
+pub(crate) async fn wrap(
+    tls: Option<Arc<ClientConfig>>,
+    stream: Stream,
+    address: &str,
+) -> Result<Box<dyn Io>, Error> {
+    let Some(config) = tls else {
+        return Ok(Box::new(stream));
+    };
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let name = ServerName::try_from(host.to_owned())
+        .map_err(|e| Error::Settings(format!("'{host}' cannot have a certificate: {e}")))?;
+    match TlsConnector::from(config).connect(name, stream).await {
+        Ok(tls) => Ok(Box::new(tls)),
+        Err(error) if is_refusal(&error) => Err(Error::Settings(format!(
+            "no TLS with Kafka at {address}: {error}; its certificate must name '{host}' and come from an authority in \
+             'properties.ssl.truststore.location'"
+        ))),
+        Err(error) => Err(Error::Unreachable(format!(
+            "no TLS with Kafka at {address}: {error}; does it speak TLS ('properties.security.protocol')?"
+        ))),
+    }
 }
 
 /// For an empty `ssl.endpoint.identification.algorithm`: the certificate must be good, whatever host it names.

@@ -1,17 +1,19 @@
 //! Transactions of the first generation, which every broker from 0.11 to 4 speaks: partitions are announced, and the epoch
 //! stays when a transaction ends. Any process that knows a transaction's identity can end it.
 
-use crate::cluster::{Cluster, Coordinates, DEADLINE, PATIENCE, PAUSE, text, topic_name};
-use crate::connection::Connection;
+use crate::cluster::{Cluster, Coordinated, text, topic_name};
 use crate::error::Error;
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, GroupId, InitProducerIdRequest,
-    ListTransactionsRequest, ProducerId, TransactionalId, TxnOffsetCommitRequest,
+    InitProducerIdResponse, ListTransactionsRequest, OffsetFetchRequest, ProducerId, TransactionalId,
+    TxnOffsetCommitRequest,
 };
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Who writes: what a transaction is ended with.
@@ -32,67 +34,44 @@ impl Cluster {
     ///
     /// # Errors
     /// If no broker gives one.
-    pub async fn idempotent(&mut self) -> Result<Identity, Error> {
-        let mut waited = Duration::ZERO;
-        loop {
-            match self.ask_for_identity().await {
-                // A broker that has just started is still reading what it knows of producers.
-                Err(error) if error.is_passing() && waited < PATIENCE => {
-                    tokio::time::sleep(PAUSE).await;
-                    waited += PAUSE;
-                }
-                result => return result,
-            }
-        }
+    pub async fn idempotent(&self) -> Result<Identity, Error> {
+        let request = initialisation(None, Duration::MAX);
+        self.patiently(async || identity(&self.ask_any(&request, 4).await?, "writing"))
+            .await
     }
 
-    async fn ask_for_identity(&mut self) -> Result<Identity, Error> {
-        if self.brokers().is_empty() {
-            self.topics(Some(&[]), false).await?;
-        }
-        let request = InitProducerIdRequest::default()
-            .with_transactional_id(None)
-            .with_transaction_timeout_ms(i32::MAX)
-            .with_producer_id(ProducerId(-1))
-            .with_producer_epoch(-1);
-        let mut last = Error::Unreachable("no Kafka broker is known".to_owned());
-        for broker in self.brokers() {
-            let answer = match self.broker(broker).await {
-                Ok(connection) => connection.call(&request, 4, DEADLINE).await,
-                Err(error) => Err(error),
-            };
-            match answer {
-                Ok(answer) if answer.error_code == 0 => {
-                    return Ok(identity(answer.producer_id, answer.producer_epoch));
-                }
-                Ok(answer) => {
-                    let refused = Error::check(answer.error_code, || "Kafka gives no producer id".to_owned());
-                    last = refused.err().unwrap_or(last);
-                }
-                Err(error) => last = error,
-            }
-        }
-        Err(last)
-    }
-
-    /// Makes a transactional id this caller's: whatever it has open is aborted, and who used it before can write no more.
+    /// Makes a transactional id this caller's, with a new epoch. `None` if a request got no answer: it may still arrive, and
+    /// abort whatever the id has open by then, so that the id must not be used any more.
     ///
     /// # Errors
     /// If the coordinator refuses.
-    pub async fn initialise(&mut self, transaction: &str, timeout: Duration) -> Result<Identity, Error> {
-        let request = InitProducerIdRequest::default()
-            .with_transactional_id(Some(transactional(transaction)))
-            .with_transaction_timeout_ms(i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX))
-            .with_producer_id(ProducerId(-1))
-            .with_producer_epoch(-1);
-        let ask = async |connection: &mut Connection| {
-            let answer = connection.call(&request, 4, DEADLINE).await?;
-            Error::check(answer.error_code, || {
-                format!("Kafka does not initialise transaction '{transaction}'")
-            })?;
-            Ok(identity(answer.producer_id, answer.producer_epoch))
-        };
-        self.coordinated(Coordinates::Transactions, transaction, ask)
+    pub async fn initialise(&self, transaction: &str, timeout: Duration) -> Result<Option<Identity>, Error> {
+        let request = initialisation(Some(transaction), timeout);
+        let of = Coordinated::Transaction(transaction.to_owned());
+        self.patiently(async || {
+            match self
+                .ask_on(self.coordinator(&of).await?, &request, 4, Duration::ZERO)
+                .await
+            {
+                Ok(answer) => identity(&answer, transaction)
+                    .map(Some)
+                    .inspect_err(|error| self.refused_by(&of, error)),
+                Err(Error::Unreachable(_)) => Ok(None),
+                Err(error) => Err(error),
+            }
+        })
+        .await
+    }
+
+    /// Aborts whatever a transactional id has open. Who has used it can write no more.
+    ///
+    /// # Errors
+    /// If the coordinator refuses.
+    pub async fn fence(&self, transaction: &str) -> Result<(), Error> {
+        // Nothing is written with the new epoch; the timeout only has to be one that every broker allows.
+        let request = initialisation(Some(transaction), Duration::from_secs(1));
+        let of = Coordinated::Transaction(transaction.to_owned());
+        self.coordinated(of, &request, 4, |answer| identity(&answer, transaction).map(drop))
             .await
     }
 
@@ -101,35 +80,38 @@ impl Cluster {
     /// # Errors
     /// If the coordinator refuses: the transaction may be another's by now.
     pub async fn add_partitions(
-        &mut self,
+        &self,
         transaction: &str,
         who: Identity,
-        topic: &str,
-        partitions: &[i32],
+        partitions: &BTreeMap<String, Vec<i32>>,
     ) -> Result<(), Error> {
-        let added = AddPartitionsToTxnTopic::default()
-            .with_name(topic_name(topic))
-            .with_partitions(partitions.to_vec());
+        let added = partitions.iter().map(|(topic, partitions)| {
+            AddPartitionsToTxnTopic::default()
+                .with_name(topic_name(topic))
+                .with_partitions(partitions.clone())
+        });
         let request = AddPartitionsToTxnRequest::default()
             .with_v3_and_below_transactional_id(transactional(transaction))
             .with_v3_and_below_producer_id(ProducerId(who.id))
             .with_v3_and_below_producer_epoch(who.epoch)
-            .with_v3_and_below_topics(vec![added]);
-        let ask = async |connection: &mut Connection| {
-            let answer = connection.call(&request, 3, DEADLINE).await?;
-            let results = answer
-                .results_by_topic_v3_and_below
-                .iter()
-                .flat_map(|t| &t.results_by_partition);
-            for partition in results {
-                Error::check(partition.partition_error_code, || {
-                    format!("transaction '{transaction}' does not take topic '{topic}'")
-                })?;
+            .with_v3_and_below_topics(added.collect());
+        let of = Coordinated::Transaction(transaction.to_owned());
+        self.coordinated(of, &request, 3, |answer| {
+            for topic in &answer.results_by_topic_v3_and_below {
+                let codes = topic.results_by_partition.iter().map(|p| p.partition_error_code);
+                // When one partition is refused, the others only say that they were not tried.
+                for code in codes.filter(|code| *code != ResponseError::OperationNotAttempted.code()) {
+                    Error::check(code, || {
+                        format!(
+                            "transaction '{transaction}' does not take topic '{}'",
+                            topic.name.as_str()
+                        )
+                    })?;
+                }
             }
             Ok(())
-        };
-        self.coordinated(Coordinates::Transactions, transaction, ask)
-            .await
+        })
+        .await
     }
 
     /// Commits or aborts a transaction, from whichever process. Repeating a commit that was done is harmless for as long
@@ -137,46 +119,51 @@ impl Cluster {
     ///
     /// # Errors
     /// If the coordinator knows of no such transaction: it was aborted, or belongs to another epoch.
-    pub async fn end(&mut self, transaction: &str, who: Identity, commit: bool) -> Result<(), Error> {
+    pub async fn end(&self, transaction: &str, who: Identity, commit: bool) -> Result<(), Error> {
         let request = EndTxnRequest::default()
             .with_transactional_id(transactional(transaction))
             .with_producer_id(ProducerId(who.id))
             .with_producer_epoch(who.epoch)
             .with_committed(commit);
-        let ask = async |connection: &mut Connection| {
-            let answer = connection.call(&request, 3, DEADLINE).await?;
+        let of = Coordinated::Transaction(transaction.to_owned());
+        self.coordinated(of, &request, 3, |answer| {
             Error::check(answer.error_code, || {
                 format!("Kafka does not end transaction '{transaction}'")
             })
-        };
-        self.coordinated(Coordinates::Transactions, transaction, ask)
-            .await
+        })
+        .await
     }
 
-    /// Puts an offset of a group into a transaction: it becomes visible with the transaction's records.
+    /// Announces a group that [`Self::mark`] is about to write to.
     ///
     /// # Errors
-    /// If a coordinator refuses.
-    pub async fn mark(
-        &mut self,
-        transaction: &str,
-        who: Identity,
-        group: &str,
-        (topic, partition, offset): (&str, i32, i64),
-    ) -> Result<(), Error> {
+    /// If the coordinator refuses.
+    pub async fn add_group(&self, transaction: &str, who: Identity, group: &str) -> Result<(), Error> {
         let announce = AddOffsetsToTxnRequest::default()
             .with_transactional_id(transactional(transaction))
             .with_producer_id(ProducerId(who.id))
             .with_producer_epoch(who.epoch)
             .with_group_id(GroupId(text(group)));
-        let ask = async |connection: &mut Connection| {
-            let answer = connection.call(&announce, 3, DEADLINE).await?;
+        let of = Coordinated::Transaction(transaction.to_owned());
+        self.coordinated(of, &announce, 3, |answer| {
             Error::check(answer.error_code, || {
                 format!("transaction '{transaction}' does not take group '{group}'")
             })
-        };
-        self.coordinated(Coordinates::Transactions, transaction, ask)
-            .await?;
+        })
+        .await
+    }
+
+    /// Puts an offset of a group into a transaction: it becomes visible with the transaction's records.
+    ///
+    /// # Errors
+    /// If the group's coordinator refuses.
+    pub async fn mark(
+        &self,
+        transaction: &str,
+        who: Identity,
+        group: &str,
+        (topic, partition, offset): (&str, i32, i64),
+    ) -> Result<(), Error> {
         let mark = TxnOffsetCommitRequestPartition::default()
             .with_partition_index(partition)
             .with_committed_offset(offset)
@@ -191,45 +178,79 @@ impl Cluster {
             .with_producer_epoch(who.epoch)
             .with_generation_id(-1)
             .with_topics(vec![topics]);
-        let ask = async |connection: &mut Connection| {
-            let answer = connection.call(&request, 3, DEADLINE).await?;
+        let of = Coordinated::Group(group.to_owned());
+        self.coordinated(of, &request, 3, |answer| {
             for partition in answer.topics.iter().flat_map(|t| &t.partitions) {
                 Error::check(partition.error_code, || {
                     format!("group '{group}' takes no offset of transaction '{transaction}'")
                 })?;
             }
             Ok(())
-        };
-        self.coordinated(Coordinates::Group, group, ask).await
+        })
+        .await
     }
 
-    /// The transactional ids that have something open or prepared, on all brokers. Brokers from 3.0 on tell.
-    ///
-    /// # Errors
-    /// If a broker does not answer: its transactions would be missed.
-    pub async fn open_transactions(&mut self) -> Result<Vec<String>, Error> {
-        self.topics(Some(&[]), false).await?;
-        let filters = ["Ongoing", "PrepareAbort", "PrepareCommit"].map(text).to_vec();
+    /// Transactional ids on all brokers that answer, and the error of one that does not. Brokers from 3.0 on tell.
+    pub async fn transactions(&self, open_only: bool) -> (Vec<String>, Result<(), Error>) {
+        let mut complete = self.topics(Some(&[]), false).await.map(drop);
         let request = ListTransactionsRequest::default()
-            .with_state_filters(filters)
-            .with_duration_filter(-1);
-        let mut all = Vec::new();
-        for broker in self.brokers() {
-            let answer = self.broker(broker).await?.call(&request, 1, DEADLINE).await?;
+            .with_state_filters(Vec::from_iter(open_only.then(|| text("Ongoing"))));
+        let list = async |broker| {
+            let answer = self.ask_broker(broker, &request, 1, Duration::ZERO).await?;
             Error::check(answer.error_code, || {
                 "Kafka does not list its transactions".to_owned()
             })?;
-            all.extend(
-                answer
-                    .transaction_states
-                    .iter()
-                    .map(|t| t.transactional_id.0.to_string()),
-            );
+            Ok(answer.transaction_states)
+        };
+        let mut all = Vec::new();
+        for listed in futures::future::join_all(self.brokers().into_iter().map(&list)).await {
+            match listed {
+                Ok(listed) => all.extend(listed.iter().map(|t| t.transactional_id.0.to_string())),
+                Err(error) => complete = Err(error),
+            }
         }
-        Ok(all)
+        (all, complete)
+    }
+
+    /// The greatest offset that a group has committed, of whichever topic.
+    ///
+    /// # Errors
+    /// If the group's coordinator refuses.
+    pub async fn greatest_mark(&self, group: &str) -> Result<Option<i64>, Error> {
+        let request = OffsetFetchRequest::default()
+            .with_group_id(GroupId(text(group)))
+            .with_topics(None);
+        let of = Coordinated::Group(group.to_owned());
+        // A former coordinator that is cut off from the other brokers would answer with an old mark.
+        self.forget(&of);
+        self.coordinated(of, &request, 7, |answer| {
+            Error::check(answer.error_code, || {
+                format!("Kafka does not show the offsets of group '{group}'")
+            })?;
+            let partitions = answer.topics.iter().flat_map(|t| &t.partitions);
+            Ok(partitions
+                .map(|p| p.committed_offset)
+                .filter(|offset| *offset >= 0)
+                .max())
+        })
+        .await
     }
 }
 
-fn identity(ProducerId(id): ProducerId, epoch: i16) -> Identity {
-    Identity { id, epoch }
+fn initialisation(transaction: Option<&str>, timeout: Duration) -> InitProducerIdRequest {
+    InitProducerIdRequest::default()
+        .with_transactional_id(transaction.map(transactional))
+        .with_transaction_timeout_ms(i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX))
+        .with_producer_id(ProducerId(-1))
+        .with_producer_epoch(-1)
+}
+
+fn identity(answer: &InitProducerIdResponse, purpose: &str) -> Result<Identity, Error> {
+    Error::check(answer.error_code, || {
+        format!("Kafka gives no producer id for {purpose}")
+    })?;
+    Ok(Identity {
+        id: answer.producer_id.0,
+        epoch: answer.producer_epoch,
+    })
 }

@@ -1,99 +1,72 @@
 //! `properties.*`: the settings of Kafka's own client, as people have them in their scripts.
 
-use crate::options::{Options, nearest};
+use crate::options::Options;
 use holdfast_dataflow::connector::ConnectorError;
-use holdfast_kafka::{Compression, Error, Sasl, Security, Settings, Tls};
-use std::future::Future;
-use std::sync::{Arc, LazyLock};
+use holdfast_kafka::{Compression, Sasl, Settings, Store, Tls, TokenSource};
+use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio_util::task::LocalPoolHandle;
 
 const PREFIX: &str = "properties.";
+/// Kafka's client has 30 s. Brokers elect another leader after nine silent seconds.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Settings of Kafka's client that mean something here.
-const KNOWN: &[&str] = &[
+pub(super) const KNOWN: &[&str] = &[
     "acks",
     "auto.offset.reset",
     "batch.size",
     "bootstrap.servers",
     "buffer.memory",
     "client.id",
+    "commit.offsets.on.checkpoint",
     "compression.type",
     "delivery.timeout.ms",
+    "enable.idempotence",
     "fetch.max.bytes",
     "fetch.max.wait.ms",
+    "fetch.min.bytes",
     "group.id",
     "isolation.level",
     "linger.ms",
     "max.partition.fetch.bytes",
+    "max.request.size",
+    "partition.discovery.interval.ms",
+    "partitioner.class",
+    "partitioner.ignore.keys",
+    "request.timeout.ms",
     "sasl.jaas.config",
     "sasl.mechanism",
+    "sasl.oauthbearer.client.credentials.client.id",
+    "sasl.oauthbearer.client.credentials.client.secret",
+    "sasl.oauthbearer.scope",
+    "sasl.oauthbearer.token.endpoint.url",
     "security.protocol",
     "ssl.endpoint.identification.algorithm",
+    "ssl.key.password",
     "ssl.keystore.certificate.chain",
     "ssl.keystore.key",
     "ssl.keystore.location",
-    "ssl.keystore.type",
+    "ssl.keystore.password",
     "ssl.truststore.certificates",
     "ssl.truststore.location",
-    "ssl.truststore.type",
+    "ssl.truststore.password",
     "transaction.timeout.ms",
 ];
 
-/// Settings that scripts carry along and that change nothing that a user can see here: polling and group membership do not
-/// exist, records are always known when they are repeated, serialisers are the table's format.
-const WITHOUT_EFFECT: &[&str] = &[
-    "allow.auto.create.topics",
-    "auto.commit.interval.ms",
-    "check.crcs",
-    "client.dns.lookup",
-    "connections.max.idle.ms",
-    "default.api.timeout.ms",
-    "enable.auto.commit",
-    "enable.idempotence",
-    "fetch.min.bytes",
-    "heartbeat.interval.ms",
-    "key.deserializer",
-    "key.serializer",
-    "max.block.ms",
-    "max.in.flight.requests.per.connection",
-    "max.poll.interval.ms",
-    "max.poll.records",
-    "max.request.size",
-    "metadata.max.age.ms",
-    "partition.assignment.strategy",
-    "partition.discovery.interval.ms",
-    "receive.buffer.bytes",
-    "reconnect.backoff.max.ms",
-    "reconnect.backoff.ms",
-    "request.timeout.ms",
-    "retries",
-    "retry.backoff.ms",
-    "send.buffer.bytes",
-    "session.timeout.ms",
-    "value.deserializer",
-    "value.serializer",
-    "zookeeper.connect",
-];
-
-/// The options of a table that set Kafka's client.
+/// The options of a table that set Kafka's client. As in Flink any name is taken: scripts carry settings of consumer groups,
+/// of brokers and of other clients. Only a near miss of one that would have an effect is refused.
 pub(super) fn properties(keys: impl Iterator<Item = String>) -> Result<Vec<String>, ConnectorError> {
-    let all = || KNOWN.iter().chain(WITHOUT_EFFECT).copied();
-    let mut found = Vec::new();
-    for key in keys {
-        let Some(property) = key.strip_prefix(PREFIX) else {
-            continue;
+    let found: Vec<String> = keys.filter(|key| key.starts_with(PREFIX)).collect();
+    let names = || found.iter().map(|key| &key[PREFIX.len()..]);
+    for name in names().filter(|name| !KNOWN.contains(name)) {
+        let is_meant = |known: &str| {
+            strsim::damerau_levenshtein(name, known) <= 2 && names().all(|other| other != known)
         };
-        if !all().any(|known| known == property) {
-            let hint = nearest(property, all()).map_or_else(
-                || format!("those that are known are {}", KNOWN.join(", ")),
-                |near| format!("did you mean '{PREFIX}{near}'?"),
-            );
+        if let Some(meant) = KNOWN.iter().find(|known| is_meant(known)) {
             return Err(ConnectorError::Definition(format!(
-                "option '{key}': this setting of Kafka's client is not known here; {hint}"
+                "Kafka's client has no setting '{PREFIX}{name}'; did you mean '{PREFIX}{meant}'?"
             )));
         }
-        found.push(key);
     }
     Ok(found)
 }
@@ -126,159 +99,145 @@ pub(super) fn settings(options: &Options<'_>, default_id: &str) -> Result<Settin
     }
     let protocols = ["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"];
     let protocol = options.choice("properties.security.protocol", &protocols)?;
-    let security = match protocol {
-        "SSL" | "SASL_SSL" => Security::tls(&tls(options)?).map_err(|e| definition(options, &e))?,
-        _ => Security::Plain,
-    };
-    let sasl = match protocol {
-        "SASL_PLAINTEXT" | "SASL_SSL" => Some(sasl(options)?),
-        _ if options.text("properties.sasl.jaas.config").is_some() => {
-            return Err(options.wrong(
-                "properties.security.protocol",
-                "is not SASL_PLAINTEXT or SASL_SSL, though 'properties.sasl.jaas.config' names a login",
-            ));
-        }
-        _ => None,
-    };
     Ok(Settings {
         bootstrap,
         client_id: options
             .text("properties.client.id")
             .unwrap_or(default_id)
             .to_owned(),
-        security,
-        sasl,
+        request_timeout: millis(options, "properties.request.timeout.ms")?.unwrap_or(REQUEST_TIMEOUT),
+        tls: protocol.ends_with("SSL").then(|| tls(options)),
+        sasl: protocol.starts_with("SASL").then(|| sasl(options)).transpose()?,
     })
 }
 
-fn definition(options: &Options<'_>, error: &Error) -> ConnectorError {
-    options.wrong(
-        "properties.security.protocol",
-        &format!("cannot be set up: {error}"),
-    )
+fn property(options: &Options<'_>, name: &str) -> Option<String> {
+    options
+        .text(&format!("{PREFIX}{name}"))
+        .filter(|text| !text.is_empty())
+        .map(str::to_owned)
 }
 
-/// PEM in the option itself, or in a file that another one names.
-fn pem(
-    options: &Options<'_>,
-    inline: &str,
-    location: &str,
-    kind: &str,
-) -> Result<Option<Vec<u8>>, ConnectorError> {
-    if let Some(text) = options.text(inline) {
-        // Where a script holds it on one line, its line ends are spelled out.
-        return Ok(Some(text.replace("\\n", "\n").into_bytes()));
-    }
-    let Some(path) = options.text(location) else {
-        return Ok(None);
+/// Files are read by the workers that connect, not where the script is planned.
+fn tls(options: &Options<'_>) -> Tls {
+    let get = |name: &str| property(options, &format!("ssl.{name}"));
+    let file = |store: &str| {
+        Some(Store::File {
+            path: get(&format!("{store}.location"))?,
+            password: get(&format!("{store}.password")).unwrap_or_default(),
+        })
     };
-    if !options.text(kind).unwrap_or("JKS").eq_ignore_ascii_case("PEM") {
-        return Err(options.wrong(
-            location,
-            &format!(
-                "is a Java keystore, unless '{kind}' is PEM; write it as PEM: \
-                 keytool -importkeystore -srckeystore FILE -destkeystore all.p12 -deststoretype PKCS12, then \
-                 openssl pkcs12 -in all.p12 -nodes -out all.pem"
-            ),
-        ));
+    let identity = [get("keystore.certificate.chain"), get("keystore.key")]
+        .into_iter()
+        .flatten()
+        .reduce(|chain, key| chain + &key);
+    Tls {
+        truststore: get("truststore.certificates")
+            .map(Store::Text)
+            .or_else(|| file("truststore")),
+        keystore: identity.map(Store::Text).or_else(|| file("keystore")),
+        key_password: get("key.password")
+            .or_else(|| get("keystore.password"))
+            .unwrap_or_default(),
+        any_host: options
+            .text("properties.ssl.endpoint.identification.algorithm")
+            .is_some_and(|text| text.trim().is_empty()),
     }
-    let read = std::fs::read(path).map(Some);
-    read.map_err(|e| options.wrong(location, &format!("cannot be read: {e}")))
 }
 
-fn tls(options: &Options<'_>) -> Result<Tls, ConnectorError> {
-    let authorities = pem(
-        options,
-        "properties.ssl.truststore.certificates",
-        "properties.ssl.truststore.location",
-        "properties.ssl.truststore.type",
-    )?;
-    let chain = pem(
-        options,
-        "properties.ssl.keystore.certificate.chain",
-        "properties.ssl.keystore.location",
-        "properties.ssl.keystore.type",
-    )?;
-    // A PEM keystore holds both in one file.
-    let key = options
-        .text("properties.ssl.keystore.key")
-        .map(|text| text.replace("\\n", "\n").into_bytes())
-        .or_else(|| chain.clone());
-    let algorithm = options.text("properties.ssl.endpoint.identification.algorithm");
-    Ok(Tls {
-        authorities,
-        identity: chain.zip(key),
-        any_host: algorithm.is_some_and(|text| text.trim().is_empty()),
-    })
-}
-
-/// `org…PlainLoginModule required username="u" password="p";`, as people paste it.
-fn jaas(config: &str, name: &str) -> Option<String> {
-    let mut rest = config;
-    loop {
-        let at = rest.find(name)?;
-        let before = rest[..at].chars().last();
-        let behind = rest[at + name.len()..].trim_start();
-        rest = &rest[at + name.len()..];
-        let Some(value) = behind
-            .strip_prefix('=')
-            .filter(|_| before.is_none_or(|c| !c.is_alphanumeric()))
-        else {
-            continue;
-        };
-        let value = value.trim_start();
-        let quote = value.chars().next().filter(|c| matches!(c, '"' | '\''));
-        let Some(quote) = quote else {
-            let end = value.find([' ', ';']).unwrap_or(value.len());
-            return Some(value[..end].to_owned());
-        };
-        let mut text = String::new();
-        let mut escaped = false;
-        for c in value.chars().skip(1) {
-            match c {
-                '\\' if !escaped => escaped = true,
-                c if c == quote && !escaped => return Some(text),
-                c => {
-                    text.push(c);
-                    escaped = false;
-                }
-            }
+/// The pairs of `org…PlainLoginModule required username="u" password="p";`, as people paste it.
+fn jaas(config: &str) -> BTreeMap<String, String> {
+    let mut pairs = BTreeMap::new();
+    // Scripts that were cut out of Java keep the backslashes before their quotes.
+    let is_escaped = config
+        .split_once('=')
+        .is_some_and(|(_, first)| first.starts_with("\\\""));
+    let config = if is_escaped {
+        config.replace("\\\"", "\"")
+    } else {
+        config.to_owned()
+    };
+    let mut rest = config.as_str();
+    while let Some((before, behind)) = rest.split_once('=') {
+        let behind = behind.trim_start();
+        let quote = behind.chars().next().filter(|c| matches!(c, '"' | '\''));
+        let mut chars = behind[usize::from(quote.is_some())..].chars();
+        let ends = |c: &char| quote.map_or(c.is_whitespace() || *c == ';', |quote| *c == quote);
+        let mut value = String::new();
+        while let Some(c) = chars.next().filter(|c| !ends(c)) {
+            value.extend(if c == '\\' { chars.next() } else { Some(c) });
         }
-        return None;
+        pairs.insert(
+            before.split_whitespace().last().unwrap_or_default().to_owned(),
+            value,
+        );
+        rest = chars.as_str();
     }
+    pairs
 }
 
 fn sasl(options: &Options<'_>) -> Result<Sasl, ConnectorError> {
-    let config = options.required(
-        "properties.sasl.jaas.config",
-        "the login, like org.apache.kafka.common.security.plain.PlainLoginModule required username=\"…\" password=\"…\";",
+    let key = "properties.sasl.mechanism";
+    let mechanisms = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"];
+    options.required(
+        key,
+        &format!(
+            "one of {}; Kafka's default, Kerberos, is not supported",
+            mechanisms.join(", ")
+        ),
     )?;
-    let part = |name: &str| {
-        jaas(config, name).ok_or_else(|| {
-            // The value holds secrets, so it is not shown.
-            ConnectorError::Definition(format!(
-                "option 'properties.sasl.jaas.config' has no {name}=\"…\"; the whole value must end with a semicolon"
-            ))
-        })
+    let mechanism = options.choice(key, &mechanisms)?;
+    let pairs = jaas(options.text("properties.sasl.jaas.config").unwrap_or_default());
+    let pair = |name: &str| pairs.get(name).cloned();
+    let lacks = |name: &str| {
+        options.wrong(
+            key,
+            &format!("needs {name}=\"…\" in 'properties.sasl.jaas.config'"),
+        )
     };
-    let mechanisms = ["GSSAPI", "PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"];
-    match options.choice("properties.sasl.mechanism", &mechanisms)? {
-        "PLAIN" => Ok(Sasl::Plain {
-            user: part("username")?,
-            password: part("password")?,
-        }),
-        "OAUTHBEARER" => Ok(Sasl::OAuthBearer { token: part("token")? }),
-        "GSSAPI" => Err(options.wrong(
-            "properties.sasl.mechanism",
-            "means GSSAPI (Kerberos), Kafka's default, which is not supported; there are PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 and \
-             OAUTHBEARER",
-        )),
-        scram => Ok(Sasl::Scram {
-            sha512: scram.ends_with("512"),
-            user: part("username")?,
-            password: part("password")?,
-        }),
+    if mechanism != "OAUTHBEARER" {
+        let user = pair("username").ok_or_else(|| lacks("username"))?;
+        let password = pair("password").ok_or_else(|| lacks("password"))?;
+        return Ok(match mechanism {
+            "PLAIN" => Sasl::Plain { user, password },
+            scram => Sasl::Scram {
+                sha512: scram.ends_with("512"),
+                user,
+                password,
+            },
+        });
     }
+    // A property, or in the login as Kafka's or Strimzi's handler names it.
+    let oauth = |name: &str, in_login: &[&str]| {
+        property(options, &format!("sasl.oauthbearer.{name}"))
+            .or_else(|| in_login.iter().find_map(|name| pair(name)))
+    };
+    let source = match oauth("token.endpoint.url", &["oauth.token.endpoint.uri"]) {
+        Some(url) => TokenSource::Endpoint {
+            url,
+            client_id: oauth("client.credentials.client.id", &["clientId", "oauth.client.id"])
+                .ok_or_else(|| lacks("clientId"))?,
+            client_secret: oauth(
+                "client.credentials.client.secret",
+                &["clientSecret", "oauth.client.secret"],
+            )
+            .ok_or_else(|| lacks("clientSecret"))?,
+            scope: oauth("scope", &["scope", "oauth.scope"]),
+        },
+        None => {
+            let token = pair("token").or_else(|| pair("oauth.access.token"));
+            TokenSource::Given(
+                token.ok_or_else(|| lacks("'properties.sasl.oauthbearer.token.endpoint.url', or token"))?,
+            )
+        }
+    };
+    let extensions = pairs
+        .iter()
+        .filter_map(|(name, value)| Some((name.strip_prefix("extension_")?.to_owned(), value.clone())));
+    Ok(Sasl::OAuthBearer {
+        source,
+        extensions: extensions.collect(),
+    })
 }
 
 pub(super) fn compression(options: &Options<'_>) -> Result<Compression, ConnectorError> {
@@ -294,118 +253,8 @@ pub(super) fn compression(options: &Options<'_>) -> Result<Compression, Connecto
 
 /// A number of milliseconds, as Kafka's client has it.
 pub(super) fn millis(options: &Options<'_>, key: &str) -> Result<Option<Duration>, ConnectorError> {
-    Ok(options.value::<u64>(key)?.map(Duration::from_millis))
-}
-
-/// What a failure of the client means for a job.
-pub(super) fn failed(error: &Error) -> ConnectorError {
-    match error {
-        Error::Settings(_) | Error::Unreachable(_) | Error::Refused { .. } => {
-            ConnectorError::Io(error.to_string())
-        }
-        Error::Damaged(_) => ConnectorError::Data(error.to_string()),
-    }
-}
-
-/// Runs a task on the threads on which all Kafka tables of this process wait for brokers.
-pub(super) fn spawn<F: Future<Output = ()> + 'static>(task: impl FnOnce() -> F + Send + 'static) -> Running {
-    // Two: one that unpacks or seals batches does not hold up the others' answers.
-    static POOL: LazyLock<LocalPoolHandle> = LazyLock::new(|| LocalPoolHandle::new(2));
-    Running(POOL.spawn_pinned(task))
-}
-
-/// Runs calls to brokers and waits for them. For threads that may block, never a slot's.
-pub(super) fn wait<T: Send + 'static, F: Future<Output = Result<T, Error>> + 'static>(
-    deadline: Duration,
-    work: impl FnOnce() -> F + Send + 'static,
-) -> Result<T, ConnectorError> {
-    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-    // Ends with this call, if there is no answer.
-    let _running = spawn(move || async move {
-        let _ = sender.send(work().await);
-    });
-    match receiver.recv_timeout(deadline) {
-        Ok(result) => result.map_err(|e| failed(&e)),
-        Err(_) => Err(ConnectorError::Io(format!(
-            "Kafka did not answer within {} s",
-            deadline.as_secs()
-        ))),
-    }
-}
-
-/// Ends a task when its owner is gone.
-pub(super) struct Running(tokio::task::JoinHandle<()>);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-/// Shared settings.
-pub(super) type SharedSettings = Arc<Settings>;
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-    use crate::options::test_table;
-
-    fn set_up(options: &[(&str, &str)]) -> Result<Settings, String> {
-        let table = test_table("kafka", options, &[]);
-        let keys = properties(table.options.keys().cloned()).map_err(|e| e.to_string())?;
-        let options = Options::new(&table, &keys).map_err(|e| e.to_string())?;
-        settings(&options, "me").map_err(|e| e.to_string())
-    }
-
-    #[test]
-    fn logins_are_read_as_people_paste_them() {
-        let login = "org.apache.kafka.common.security.plain.PlainLoginModule required\n  username=\"u\"  password='a \\'b';";
-        let base = [
-            ("properties.bootstrap.servers", "SASL_SSL://a:9092, [::1]:9093"),
-            ("properties.security.protocol", "SASL_PLAINTEXT"),
-            ("properties.sasl.jaas.config", login),
-        ];
-        let with = |mechanism| set_up(&[&base[..], &[("properties.sasl.mechanism", mechanism)]].concat());
-        let settings = with("PLAIN").unwrap();
-        assert_eq!(settings.bootstrap, ["a:9092", "[::1]:9093"]);
-        let (user, password) = ("u".to_owned(), "a 'b".to_owned());
-        assert!(settings.sasl == Some(Sasl::Plain { user, password }));
-        assert!(matches!(
-            with("SCRAM-SHA-512").unwrap().sasl,
-            Some(Sasl::Scram { sha512: true, .. })
-        ));
-        assert!(set_up(&base).unwrap_err().contains("Kerberos"));
-        assert!(with("OAUTHBEARER").unwrap_err().contains("has no token="));
-    }
-
-    #[test]
-    fn wrong_settings_are_named() {
-        for (options, reason) in [
-            (vec![], "needs the option 'properties.bootstrap.servers'"),
-            (vec![("properties.bootstrap.servers", "kafka")], "9092"),
-            (
-                vec![("properties.bootstrap.server", "a:1")],
-                "did you mean 'properties.bootstrap.servers'?",
-            ),
-            (
-                vec![
-                    ("properties.bootstrap.servers", "a:1"),
-                    ("properties.sasl.jaas.config", "x"),
-                ],
-                "names a login",
-            ),
-            (
-                vec![
-                    ("properties.bootstrap.servers", "a:1"),
-                    ("properties.security.protocol", "SSL"),
-                    ("properties.ssl.truststore.location", "/x.jks"),
-                ],
-                "openssl",
-            ),
-        ] {
-            let error = set_up(&options).unwrap_err();
-            assert!(error.contains(reason), "{options:?}: {error}");
-        }
-    }
+    // The protocol has 31 bits for times, and scripts say "for ever" with Java's greatest long.
+    Ok(options
+        .value::<u64>(key)?
+        .map(|ms| Duration::from_millis(ms.min(i32::MAX as u64))))
 }

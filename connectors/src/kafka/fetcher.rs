@@ -1,459 +1,447 @@
-//! Fetches a subtask's partitions, on the threads for Kafka, and hands their batches to its reader through a queue with an
-//! end. Finds new partitions, and follows leaders when they move.
+//! Fetches a subtask's partitions, on the threads for Kafka, and hands whole answers to its reader through a short queue. Finds
+//! new partitions, and follows leaders when they move. Brokers may be away for as long as they like.
 
-use super::client::SharedSettings;
 use super::position::{Place, Position};
+use super::source::{Edge, Reading};
+use super::start;
 use futures::stream::{FuturesUnordered, StreamExt};
-use holdfast_dataflow::connector::Wake;
-use holdfast_kafka::{At, Batch, Cluster, Connection, Error, Fetched, ResponseError, Start, batches, fetch};
-use regex::Regex;
+use holdfast_dataflow::connector::SourceContext;
+use holdfast_kafka::{At, Cluster, Cursor, Error, Fetched, ResponseError, Start, Topic};
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc::{Receiver, Sender};
-use tokio::time::Instant;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// Between two tries to reach brokers that do not answer.
-const PAUSE: Duration = Duration::from_millis(500);
-/// Between two looks at who leads, after a broker said that it does not.
-const MOVED_PAUSE: Duration = Duration::from_millis(100);
+/// Between two looks at who leads, while something is amiss.
+const PAUSE: Duration = Duration::from_millis(200);
+/// Between two looks for a topic that does not exist yet.
+const ABSENT_PAUSE: Duration = Duration::from_secs(1);
+/// Between two looks otherwise. A former leader that is cut off from the other brokers goes on answering "nothing new".
+const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+/// After a fetch with fewer bytes the next one begins this much later at the earliest: a request costs as much as hundreds of rows.
+const SMALL_FETCH: (usize, Duration) = (64 << 10, Duration::from_millis(4));
+/// Trouble that lasts so long is told, and again after the same time.
+const TELL_AFTER: Duration = Duration::from_secs(10);
+/// A position must lie behind a partition's end for so long before that is believed: a former leader has a shorter log.
+const BEHIND_END_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Which topics are read.
-#[derive(Debug, Clone)]
-pub(super) enum Topics {
-    Named(Vec<String>),
-    Pattern(Regex),
-}
-
-/// Where reading begins or ends.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Edge {
-    Earliest,
-    Latest,
-    Time(i64),
-    /// What the group has committed.
-    Group,
-    /// The same, or something else where it has not.
-    GroupOr(Box<Edge>),
-    /// By partition.
-    Offsets(BTreeMap<i32, i64>),
-}
-
-/// How much a fetch may bring.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Limits {
-    pub(super) wait: Duration,
-    pub(super) fetch_bytes: i32,
-    pub(super) partition_bytes: i32,
-}
-
-/// What is read, of all subtasks alike.
-#[derive(Debug, Clone)]
-pub(super) struct Plan {
-    pub(super) topics: Topics,
-    pub(super) begin: Edge,
-    pub(super) end: Option<Edge>,
-    pub(super) discovery: Duration,
-    pub(super) committed_only: bool,
-    pub(super) group: Option<String>,
-    pub(super) limits: Limits,
+/// What a fetch brought of one partition.
+pub(super) struct Portion {
+    pub(super) split: usize,
+    pub(super) records: Cursor,
+    /// The offset that was asked for, and the one that is asked for next.
+    pub(super) from: i64,
+    pub(super) to: i64,
+    /// Whether the partition had nothing to read, and no open transaction either.
+    pub(super) is_silent: bool,
+    pub(super) at: Instant,
 }
 
 /// What the reader gets.
-#[derive(Debug)]
 pub(super) enum Arrival {
-    /// Partitions that are this subtask's, with where they begin. The first of these may be empty.
+    /// The table has partitions. These are the subtask's next splits.
     Partitions(Vec<(Place, Position)>),
-    /// A partition's next batch; its records have been checked, not unpacked.
-    Batch(Place, Batch),
+    Portions(Vec<Portion>),
     /// Nothing more can be had.
     Failed(Error),
 }
 
-/// What a reader asks of its fetcher.
-pub(super) type Commit = BTreeMap<Place, i64>;
+/// Positions of a complete checkpoint, by topic and partition.
+pub(super) type Progress = BTreeMap<String, BTreeMap<i32, i64>>;
 
-pub(super) struct Fetcher {
-    pub(super) plan: Arc<Plan>,
-    pub(super) subtask: u32,
-    pub(super) parallelism: u32,
-    /// Where partitions go on that were read before a restart.
-    pub(super) restored: BTreeMap<Place, Position>,
-    /// Whether this is a job's first start: partitions that appear later are read from their beginning.
-    pub(super) first_start: bool,
-    pub(super) arrivals: Sender<Arrival>,
-    pub(super) commits: Receiver<Commit>,
-    pub(super) wake: Wake,
+struct Followed {
+    split: usize,
+    position: Position,
+    leader: Option<i32>,
+    /// A fetch has it: another leader is not asked before the reader has that one's records.
+    busy: bool,
+    /// Nothing was read yet, and whatever is oldest is where reading begins.
+    wants_oldest: bool,
+    behind_end_since: Option<Instant>,
+    /// Since when no leader has answered for it, or since that was last told.
+    unheard_since: Instant,
 }
 
-type Fetch = Pin<Box<dyn Future<Output = (i32, Option<Connection>, Result<Vec<Fetched>, Error>)> + Send>>;
+/// The parts of [`Self::run`] share it on one thread; none holds a borrow while it waits.
+pub(super) struct Fetcher {
+    cluster: Cluster,
+    reading: Arc<Reading>,
+    context: SourceContext,
+    arrivals: mpsc::Sender<Arrival>,
+    partitions: RefCell<BTreeMap<Place, Followed>>,
+    trouble: RefCell<Option<Error>>,
+    turn: Cell<usize>,
+    leader_lost: Notify,
+    leaders_found: Notify,
+}
 
 impl Fetcher {
-    pub(super) async fn run(mut self, settings: SharedSettings) {
-        let mut cluster = Cluster::new(settings);
-        if let Err(error) = self.read(&mut cluster).await {
-            let _ = self.arrivals.send(Arrival::Failed(error)).await;
-            self.wake.wake();
+    pub(super) fn new(
+        cluster: Cluster,
+        reading: Arc<Reading>,
+        context: SourceContext,
+        arrivals: mpsc::Sender<Arrival>,
+    ) -> Self {
+        Self {
+            cluster,
+            reading,
+            context,
+            arrivals,
+            partitions: RefCell::default(),
+            trouble: RefCell::default(),
+            turn: Cell::default(),
+            leader_lost: Notify::new(),
+            leaders_found: Notify::new(),
         }
     }
 
-    /// Hands something to the reader; `false` if it is gone.
-    async fn send(&self, arrival: Arrival) -> bool {
-        let taken = self.arrivals.send(arrival).await.is_ok();
-        self.wake.wake();
-        taken
+    /// Runs until the reader is gone. `splits` are those that the reader begins with.
+    pub(super) async fn run(
+        self,
+        splits: Vec<(Place, Position)>,
+        is_restored: bool,
+        progress: watch::Receiver<Progress>,
+    ) {
+        self.follow(
+            splits,
+            !is_restored && self.reading.begin == Edge::At(At::Earliest),
+        );
+        let read = async {
+            let error = tokio::select! {
+                error = Box::pin(self.watch_cluster()) => error,
+                error = self.fetch_all() => error,
+                () = self.arrivals.closed() => return,
+            };
+            self.send(Arrival::Failed(error)).await;
+        };
+        // The positions of a job's last checkpoint are committed after its reader has gone.
+        tokio::join!(read, Box::pin(self.show_progress(progress)));
     }
 
-    async fn read(&mut self, cluster: &mut Cluster) -> Result<(), Error> {
-        let mut positions: BTreeMap<Place, Position> = BTreeMap::new();
-        let mut leaders: BTreeMap<Place, i32> = BTreeMap::new();
-        let mut running: FuturesUnordered<Fetch> = FuturesUnordered::new();
-        let mut busy: BTreeSet<i32> = BTreeSet::new();
-        let mut look_at = Instant::now();
-        // A subtask may have no partitions until some are added.
-        let mut is_first = true;
+    async fn send(&self, arrival: Arrival) {
+        // A reader that is gone ends this task.
+        let _ = self.arrivals.send(arrival).await;
+        self.context.wake.wake();
+    }
+
+    fn follow(&self, splits: Vec<(Place, Position)>, wants_oldest: bool) {
+        let mut partitions = self.partitions.borrow_mut();
+        for (place, position) in splits {
+            let followed = Followed {
+                split: partitions.len(),
+                position,
+                leader: None,
+                busy: false,
+                wants_oldest,
+                behind_end_since: None,
+                unheard_since: Instant::now(),
+            };
+            partitions.insert(place, followed);
+        }
+    }
+
+    /// Keeps the leaders up to date, and looks for new partitions.
+    async fn watch_cluster(&self) -> Error {
+        let mut discovered: Option<Instant> = None;
+        let mut was_absent = false;
         loop {
-            if Instant::now() >= look_at {
-                leaders = self.look(cluster, &mut positions, is_first).await?;
-                is_first = false;
-                let interval = match self.plan.discovery {
-                    Duration::ZERO => Duration::from_secs(3600),
-                    interval => interval,
-                };
-                look_at = Instant::now() + interval;
+            let interval = self.reading.discovery;
+            let is_due =
+                discovered.is_none_or(|at| interval.is_some_and(|interval| at.elapsed() >= interval));
+            let mut rest = interval.map_or(LOOK_INTERVAL, |interval| interval.min(LOOK_INTERVAL));
+            if is_due && self.reading.end.is_none() {
+                match self.discover().await {
+                    Ok(None) => discovered = Some(Instant::now()),
+                    Ok(Some(absent)) => {
+                        if !std::mem::replace(&mut was_absent, true) && self.context.subtask == 0 {
+                            tracing::warn!("{absent}; the job waits for it");
+                            self.context
+                                .notes
+                                .tell("topics that the job had to wait for", 1, || absent);
+                        }
+                        rest = ABSENT_PAUSE;
+                    }
+                    Err(error) if error.is_passing() => rest = ABSENT_PAUSE,
+                    Err(error) => return error,
+                }
             }
-            for (leader, starts) in self.due(&positions, &leaders, &busy) {
-                busy.insert(leader);
-                let connection = cluster.take(leader).await;
-                running.push(self.fetching(leader, connection, starts));
+            let names: BTreeSet<String> = self
+                .partitions
+                .borrow()
+                .keys()
+                .map(|place| place.topic.clone())
+                .collect();
+            match self.cluster.topics(Some(&Vec::from_iter(names)), false).await {
+                Ok(topics) => self.learn(&topics),
+                Err(error) if error.is_passing() => *self.trouble.borrow_mut() = Some(error),
+                Err(error) => return error,
+            }
+            let all_led = self.check_leaders();
+            sleep(PAUSE).await;
+            if all_led {
+                let _ = timeout(rest.saturating_sub(PAUSE), self.leader_lost.notified()).await;
+            }
+        }
+    }
+
+    /// Takes up partitions that have appeared; all of their records are new. Says which topic is still missing.
+    async fn discover(&self) -> Result<Option<String>, Error> {
+        let topics = start::discover(&self.cluster, &self.reading.topics).await?;
+        let mut fresh = Vec::new();
+        for topic in &topics {
+            let mut places = start::own_places(topic, &self.context);
+            places.retain(|place| !self.partitions.borrow().contains_key(place));
+            if places.is_empty() {
+                continue;
+            }
+            let numbers: Vec<i32> = places.iter().map(|place| place.partition).collect();
+            let oldest = self
+                .cluster
+                .offsets(&topic.name, &numbers, At::Earliest, false)
+                .await?;
+            for place in places {
+                let next = oldest.get(&place.partition).copied().unwrap_or(0);
+                fresh.push((place, Position { next, stop: i64::MAX }));
+            }
+        }
+        if !topics.is_empty() {
+            self.send(Arrival::Partitions(fresh.clone())).await;
+            self.follow(fresh, true);
+        }
+        Ok(start::missing(&self.reading.topics, &topics))
+    }
+
+    fn learn(&self, topics: &[Topic]) {
+        for (place, followed) in self.partitions.borrow_mut().iter_mut() {
+            let topic = topics.iter().find(|topic| topic.name == place.topic);
+            let partition =
+                topic.and_then(|topic| topic.partitions.iter().find(|p| p.index == place.partition));
+            followed.leader = partition.map(|p| p.leader).filter(|leader| *leader >= 0);
+        }
+        self.leaders_found.notify_one();
+    }
+
+    /// Whether all partitions have a leader. Tells of those that have been out of reach for long.
+    fn check_leaders(&self) -> bool {
+        let mut partitions = self.partitions.borrow_mut();
+        let (mut all_led, mut unheard) = (true, None);
+        for (place, followed) in partitions.iter_mut().filter(|(_, f)| !f.position.is_at_end()) {
+            all_led &= followed.leader.is_some();
+            if !followed.busy && followed.unheard_since.elapsed() >= TELL_AFTER {
+                followed.unheard_since = Instant::now();
+                unheard = Some(place);
+            }
+        }
+        if let Some(place) = unheard {
+            let why = self.trouble.take().map_or_else(
+                || "it has no leader, or was deleted".to_owned(),
+                |e| e.to_string(),
+            );
+            tracing::warn!("{place} cannot be read, the job waits: {why}");
+            self.context
+                .notes
+                .tell("times that Kafka could not be read for 10 s", 1, || {
+                    format!("{place}: {why}")
+                });
+        }
+        all_led
+    }
+
+    /// Keeps one fetch under way at each leader.
+    async fn fetch_all(&self) -> Error {
+        let mut running = FuturesUnordered::new();
+        let mut asked = BTreeSet::new();
+        loop {
+            for (leader, starts) in self.due(&asked) {
+                asked.insert(leader);
+                running.push(async move { self.fetch(leader, starts).await.map(|()| leader) });
             }
             tokio::select! {
-                Some((leader, connection, result)) = running.next(), if !running.is_empty() => {
-                    busy.remove(&leader);
-                    if let Some(connection) = connection {
-                        cluster.give_back(leader, connection);
-                    }
-                    match result {
-                        Ok(fetched) => {
-                            if !self.hand_over(fetched, &mut positions).await? {
-                                look_at = look_at.min(Instant::now() + MOVED_PAUSE);
-                            }
-                        }
-                        Err(error) if error.is_passing() => {
-                            tracing::debug!(%error, "a Kafka broker does not answer");
-                            leaders.retain(|_, l| *l != leader);
-                            look_at = look_at.min(Instant::now() + PAUSE);
-                        }
-                        Err(error) => return Err(error),
-                    }
-                }
-                Some(commit) = self.commits.recv() => self.commit(cluster, commit).await,
-                () = tokio::time::sleep_until(look_at) => {}
-                () = self.arrivals.closed() => return Ok(()),
+                Some(done) = running.next() => match done {
+                    Ok(leader) => _ = asked.remove(&leader),
+                    Err(error) => return error,
+                },
+                () = self.leaders_found.notified() => {}
             }
         }
     }
 
-    /// The next question for each broker that has none.
-    fn due(
-        &self,
-        positions: &BTreeMap<Place, Position>,
-        leaders: &BTreeMap<Place, i32>,
-        busy: &BTreeSet<i32>,
-    ) -> BTreeMap<i32, Vec<Start>> {
+    /// The next question for each leader that has none.
+    fn due(&self, asked: &BTreeSet<i32>) -> BTreeMap<i32, Vec<Start>> {
         let mut due: BTreeMap<i32, Vec<Start>> = BTreeMap::new();
-        for (place, position) in positions.iter().filter(|(_, position)| !position.is_at_end()) {
-            if let Some(leader) = leaders.get(place).filter(|leader| !busy.contains(leader)) {
-                due.entry(*leader).or_default().push(Start {
+        for (place, followed) in self.partitions.borrow_mut().iter_mut() {
+            let is_free = !followed.busy && !followed.position.is_at_end();
+            if let Some(leader) = followed
+                .leader
+                .filter(|leader| is_free && !asked.contains(leader))
+            {
+                followed.busy = true;
+                let start = Start {
                     topic: place.topic.clone(),
                     partition: place.partition,
-                    offset: position.next,
-                });
+                    offset: followed.position.next,
+                };
+                due.entry(leader).or_default().push(start);
             }
+        }
+        for starts in due.values_mut() {
+            // Only the first partition with records is sure to get any. A hash keeps brokers that take turns out of step.
+            let turn = self.turn.replace(self.turn.get().wrapping_add(1));
+            let first = xxhash_rust::xxh3::xxh3_64(&turn.to_le_bytes()) as usize % starts.len();
+            starts.rotate_left(first);
         }
         due
     }
 
-    fn fetching(&self, leader: i32, connection: Result<Connection, Error>, starts: Vec<Start>) -> Fetch {
-        let plan = self.plan.clone();
-        Box::pin(async move {
-            let mut connection = match connection {
-                Ok(connection) => connection,
-                Err(error) => return (leader, None, Err(error)),
-            };
-            let limits = &plan.limits;
-            let bytes = (limits.fetch_bytes, limits.partition_bytes);
-            let fetched = fetch(&mut connection, &starts, plan.committed_only, limits.wait, bytes).await;
-            (leader, Some(connection), fetched)
+    async fn fetch(&self, leader: i32, starts: Vec<Start>) -> Result<(), Error> {
+        let began = Instant::now();
+        let answer = self
+            .cluster
+            .fetch(leader, &starts, self.reading.committed_only, self.reading.limits)
+            .await;
+        let mut portions = Vec::new();
+        for fetched in self.bear(answer)?.into_iter().flatten() {
+            portions.extend(self.bear(self.portion(fetched).await)?);
+        }
+        let heard: BTreeSet<usize> = portions.iter().map(|portion| portion.split).collect();
+        let bytes: usize = portions.iter().map(|portion| portion.records.bytes()).sum();
+        self.send(Arrival::Portions(portions)).await;
+        if bytes < SMALL_FETCH.0 {
+            sleep_until(began + SMALL_FETCH.1).await;
+        }
+        for Start { topic, partition, .. } in starts {
+            self.change(&Place { topic, partition }, |followed| {
+                followed.busy = false;
+                if heard.contains(&followed.split) {
+                    followed.unheard_since = Instant::now();
+                } else {
+                    followed.leader = None;
+                    self.leader_lost.notify_one();
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Remembers trouble that may pass, and fails with any other.
+    fn bear<T>(&self, result: Result<T, Error>) -> Result<Option<T>, Error> {
+        match result {
+            Err(error) if error.is_passing() => {
+                *self.trouble.borrow_mut() = Some(error);
+                Ok(None)
+            }
+            other => other.map(Some),
+        }
+    }
+
+    fn change<T>(&self, place: &Place, change: impl FnOnce(&mut Followed) -> T) -> Result<T, Error> {
+        let changed = self.partitions.borrow_mut().get_mut(place).map(change);
+        changed.ok_or_else(|| Error::Damaged(format!("Kafka sends {place}, which was not asked for")))
+    }
+
+    async fn portion(&self, fetched: Fetched) -> Result<Portion, Error> {
+        let place = Place {
+            topic: fetched.topic,
+            partition: fetched.partition,
+        };
+        let moved = match fetched.error {
+            None => None,
+            Some(ResponseError::OffsetOutOfRange) => Some(Box::pin(self.back_in_range(&place)).await?),
+            Some(code) => {
+                return Err(Error::Refused {
+                    what: format!("{place} cannot be read"),
+                    code,
+                });
+            }
+        };
+        self.change(&place, |followed| {
+            let from = moved.unwrap_or(followed.position.next);
+            let to = fetched.records.end_offset().map_or(from, |end| end.max(from));
+            followed.position.next = to;
+            followed.wants_oldest &= moved.is_some();
+            followed.behind_end_since = None;
+            Portion {
+                split: followed.split,
+                records: fetched.records,
+                from,
+                to,
+                is_silent: moved.is_none() && from >= fetched.high_watermark,
+                at: Instant::now(),
+            }
         })
     }
 
-    /// Passes on what was fetched. `false` if a partition has moved.
-    async fn hand_over(
-        &self,
-        fetched: Vec<Fetched>,
-        positions: &mut BTreeMap<Place, Position>,
-    ) -> Result<bool, Error> {
-        let mut all_here = true;
-        for part in fetched {
-            let place = Place {
-                topic: part.topic,
-                partition: part.partition,
-            };
-            match part.error {
-                None => {}
-                Some(ResponseError::OffsetOutOfRange) => {
-                    let next = positions.get(&place).map_or(0, |p| p.next);
-                    return Err(Error::Refused {
-                        what: format!(
-                            "offset {next} of '{}', partition {}, is not there any more: the topic's retention has deleted it, or \
-                             the topic was made anew. Start the job again without its state, with 'scan.startup.mode'",
-                            place.topic, place.partition
-                        ),
-                        code: ResponseError::OffsetOutOfRange,
-                    });
-                }
-                Some(code) if code.is_retriable() => {
-                    all_here = false;
-                    continue;
-                }
-                Some(code) => {
-                    return Err(Error::Refused {
-                        what: format!("reading '{}', partition {}", place.topic, place.partition),
-                        code,
-                    });
-                }
-            }
-            let Some(position) = positions.get_mut(&place) else {
-                continue;
-            };
-            let mut aborted = Aborted::new(part.aborted);
-            for batch in batches(&part.records) {
-                let batch = batch?;
-                if batch.next_offset <= position.next {
-                    continue;
-                }
-                position.next = batch.next_offset;
-                // A batch without records still moves the reader on, to the end of a bounded partition above all.
-                if !self
-                    .send(Arrival::Batch(place.clone(), aborted.strip(batch)))
-                    .await
-                {
-                    return Ok(true);
-                }
-            }
-        }
-        Ok(all_here)
-    }
-
-    async fn commit(&self, cluster: &mut Cluster, commit: Commit) {
-        let Some(group) = &self.plan.group else { return };
-        let mut by_topic: BTreeMap<String, BTreeMap<i32, i64>> = BTreeMap::new();
-        for (place, offset) in commit {
-            by_topic
-                .entry(place.topic)
-                .or_default()
-                .insert(place.partition, offset);
-        }
-        for (topic, offsets) in by_topic {
-            // For people to see: a restart uses the checkpoint.
-            if let Err(error) = cluster.commit(group, &topic, &offsets).await {
-                tracing::warn!(%error, group, "offsets were not committed to Kafka");
-            }
-        }
-    }
-
-    /// Asks which partitions there are and who leads them, and finds out where new ones begin.
-    async fn look(
-        &self,
-        cluster: &mut Cluster,
-        positions: &mut BTreeMap<Place, Position>,
-        is_first: bool,
-    ) -> Result<BTreeMap<Place, i32>, Error> {
-        let topics = loop {
-            let named = match &self.plan.topics {
-                Topics::Named(names) => cluster.topics(Some(names), false).await,
-                Topics::Pattern(_) => cluster.topics(None, false).await,
-            };
-            match named {
-                Ok(topics) => break topics,
-                // While a job runs brokers may be away for as long as they like; at its start somebody waits for an answer.
-                Err(error) if error.is_passing() && !is_first => tokio::time::sleep(PAUSE).await,
-                Err(error) => return Err(error),
-            }
+    /// Where a partition goes on whose position is not in its log. Records are passed over only if the table says so.
+    async fn back_in_range(&self, place: &Place) -> Result<i64, Error> {
+        let offset = async |at| -> Result<i64, Error> {
+            let offsets = self
+                .cluster
+                .offsets(&place.topic, &[place.partition], at, false)
+                .await?;
+            Ok(offsets.into_values().next().unwrap_or(0))
         };
-        if let Topics::Named(names) = &self.plan.topics
-            && let Some(missing) = names.iter().find(|name| topics.iter().all(|t| t.name != **name))
-            && is_first
-        {
-            return Err(Error::Refused {
-                what: format!("topic '{missing}' is not there"),
-                code: ResponseError::UnknownTopicOrPartition,
+        let (oldest, end) = (offset(At::Earliest).await?, offset(At::Latest).await?);
+        let (next, wants_oldest, since) = self.change(place, |followed| {
+            (
+                followed.position.next,
+                followed.wants_oldest,
+                *followed.behind_end_since.get_or_insert_with(Instant::now),
+            )
+        })?;
+        let found = format!("{place} has the offsets {oldest} to {end}, but the job needs {next}");
+        if wants_oldest {
+            return Ok(oldest);
+        }
+        if next >= oldest && (next <= end || since.elapsed() < BEHIND_END_PATIENCE) {
+            return Err(Error::Unreachable(found));
+        }
+        let Some(reset) = self.reading.reset else {
+            let cause = if next < oldest {
+                "retention has deleted records that were not read"
+            } else {
+                "was the topic made anew?"
+            };
+            return Err(Error::Settings(format!(
+                "{found} ({cause}); submit the job again, with 'properties.auto.offset.reset' = 'earliest' to go on in such a case"
+            )));
+        };
+        let to = if reset == At::Latest { end } else { oldest };
+        tracing::warn!("{found}; it goes on at {to}");
+        self.context
+            .notes
+            .tell("jumps by 'properties.auto.offset.reset'", 1, || {
+                format!("{found}; it went on at {to}")
             });
-        }
-        let mut leaders = BTreeMap::new();
-        for topic in topics {
-            if matches!(&self.plan.topics, Topics::Pattern(pattern) if !pattern.is_match(&topic.name)) {
-                continue;
-            }
-            for partition in topic.partitions {
-                let place = Place {
-                    topic: topic.name.clone(),
-                    partition: partition.index,
-                };
-                if place.owner(self.parallelism) == self.subtask {
-                    leaders.insert(place, partition.leader);
+        Ok(to)
+    }
+
+    /// Commits checkpoints' positions to the table's group, for people to see. A restart uses the checkpoint.
+    async fn show_progress(&self, mut progress: watch::Receiver<Progress>) {
+        let mut keeper = start::keeper(&self.reading, &self.context).filter(|_| self.context.subtask == 0);
+        while progress.changed().await.is_ok() {
+            let topics = progress.borrow_and_update().clone();
+            if let Some(group) = self
+                .reading
+                .group
+                .as_ref()
+                .filter(|_| self.reading.commits_offsets)
+            {
+                for (topic, offsets) in topics {
+                    if let Err(error) = self.cluster.commit(group, &topic, &offsets).await {
+                        self.context
+                            .notes
+                            .tell("offsets that Kafka did not take for the group", 1, || {
+                                error.to_string()
+                            });
+                    }
                 }
             }
-        }
-        let fresh: Vec<Place> = leaders
-            .keys()
-            .filter(|p| !positions.contains_key(p))
-            .cloned()
-            .collect();
-        let begun = self.begin(cluster, fresh, is_first).await?;
-        if is_first || !begun.is_empty() {
-            positions.extend(begun.iter().cloned());
-            self.send(Arrival::Partitions(begun)).await;
-        }
-        Ok(leaders)
-    }
-
-    async fn begin(
-        &self,
-        cluster: &mut Cluster,
-        fresh: Vec<Place>,
-        is_first: bool,
-    ) -> Result<Vec<(Place, Position)>, Error> {
-        let mut begun = Vec::new();
-        let mut by_topic: BTreeMap<String, Vec<i32>> = BTreeMap::new();
-        for place in fresh {
-            match self.restored.get(&place) {
-                Some(position) => begun.push((place, *position)),
-                None => by_topic.entry(place.topic).or_default().push(place.partition),
+            if let Some(group) = keeper.take() {
+                // If it stays, the broker forgets it after a week.
+                let _ = self.cluster.delete_group(&group).await;
             }
         }
-        let begin = match self.first_start && is_first {
-            true => &self.plan.begin,
-            // It appeared later: all of it is new.
-            false => &Edge::Earliest,
-        };
-        for (topic, partitions) in by_topic {
-            let starts = self.edge(cluster, begin, &topic, &partitions).await?;
-            let stops = match &self.plan.end {
-                Some(end) => self.edge(cluster, end, &topic, &partitions).await?,
-                None => BTreeMap::new(),
-            };
-            for partition in partitions {
-                let next = starts.get(&partition).copied();
-                let stop = match (&self.plan.end, stops.get(&partition)) {
-                    (None, _) => i64::MAX,
-                    (Some(_), Some(stop)) => *stop,
-                    // As in Flink a partition that is not listed is not read.
-                    (Some(_), None) => 0,
-                };
-                let next = next.unwrap_or(0);
-                let topic = topic.clone();
-                begun.push((Place { topic, partition }, Position { next, stop }));
-            }
-        }
-        Ok(begun)
-    }
-
-    async fn edge(
-        &self,
-        cluster: &mut Cluster,
-        edge: &Edge,
-        topic: &str,
-        partitions: &[i32],
-    ) -> Result<BTreeMap<i32, i64>, Error> {
-        let committed_only = self.plan.committed_only;
-        let at = match edge {
-            Edge::Earliest => At::Earliest,
-            Edge::Latest => At::Latest,
-            Edge::Time(ms) => At::Time(*ms),
-            Edge::Offsets(offsets) => return self.offsets(cluster, offsets, topic, partitions).await,
-            Edge::Group | Edge::GroupOr(_) => {
-                let group = self.plan.group.as_deref().unwrap_or_default();
-                let mut found = cluster.committed(group, topic, partitions).await?;
-                let missing: Vec<i32> = partitions
-                    .iter()
-                    .filter(|p| !found.contains_key(p))
-                    .copied()
-                    .collect();
-                if missing.is_empty() {
-                    return Ok(found);
-                }
-                let Edge::GroupOr(other) = edge else {
-                    return Err(Error::Settings(format!(
-                        "group '{group}' has committed no offset of '{topic}', partition {}; say where to begin with \
-                         'scan.startup.mode' = 'earliest-offset' or 'latest-offset', or set 'properties.auto.offset.reset'",
-                        missing[0]
-                    )));
-                };
-                found.extend(Box::pin(self.edge(cluster, other, topic, &missing)).await?);
-                return Ok(found);
-            }
-        };
-        cluster.offsets(topic, partitions, at, committed_only).await
-    }
-
-    /// Offsets by partition. Reading begins at what the group has, or at the oldest record, where none is given.
-    async fn offsets(
-        &self,
-        cluster: &mut Cluster,
-        offsets: &BTreeMap<i32, i64>,
-        topic: &str,
-        partitions: &[i32],
-    ) -> Result<BTreeMap<i32, i64>, Error> {
-        let mut found: BTreeMap<i32, i64> = offsets
-            .iter()
-            .filter(|(partition, _)| partitions.contains(partition))
-            .map(|(partition, offset)| (*partition, *offset))
-            .collect();
-        let missing: Vec<i32> = partitions
-            .iter()
-            .filter(|p| !found.contains_key(p))
-            .copied()
-            .collect();
-        if !missing.is_empty() && self.plan.end.as_ref() != Some(&Edge::Offsets(offsets.clone())) {
-            found.extend(cluster.offsets(topic, &missing, At::Earliest, false).await?);
-        }
-        Ok(found)
-    }
-}
-
-/// Which records of a fetch belong to aborted transactions.
-struct Aborted {
-    /// Producers and first offsets that are still to come, the nearest last.
-    coming: Vec<(i64, i64)>,
-    open: BTreeSet<i64>,
-}
-
-impl Aborted {
-    fn new(mut listed: Vec<(i64, i64)>) -> Self {
-        listed.sort_unstable_by_key(|(_, first)| std::cmp::Reverse(*first));
-        Self {
-            coming: listed,
-            open: BTreeSet::new(),
-        }
-    }
-
-    /// The batch, without its records if they do not count.
-    fn strip(&mut self, mut batch: Batch) -> Batch {
-        while let Some((producer, _)) = self.coming.pop_if(|(_, first)| *first < batch.next_offset) {
-            self.open.insert(producer);
-        }
-        if batch.control {
-            if batch.is_abort() {
-                self.open.remove(&batch.producer_id);
-            }
-            batch.clear();
-        } else if batch.transactional && self.open.contains(&batch.producer_id) {
-            batch.clear();
-        }
-        batch
     }
 }

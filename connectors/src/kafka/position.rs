@@ -11,6 +11,12 @@ pub(super) struct Place {
     pub(super) partition: i32,
 }
 
+impl std::fmt::Display for Place {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "topic '{}', partition {}", self.topic, self.partition)
+    }
+}
+
 impl Place {
     /// The split's name: Kafka's own way to write a partition.
     pub(super) fn id(&self) -> String {

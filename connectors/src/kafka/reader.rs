@@ -1,206 +1,205 @@
-//! Turns fetched batches into rows, on the slot's thread.
+//! Turns what was fetched into rows, on the slot's thread, and keeps the positions of what it has emitted.
 
-use super::client::{self, Running, SharedSettings};
-use super::fetcher::{Arrival, Commit, Fetcher, Plan};
+use super::fetcher::{Arrival, Fetcher, Portion, Progress};
 use super::position::{Place, Position};
-use crate::format::Decoder;
+use super::rows::Rows;
+use super::source::Reading;
+use super::{start, threads};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
     ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitState,
 };
-use holdfast_kafka::Batch;
-use std::collections::BTreeMap;
+use holdfast_kafka::Cluster;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
-/// Batches that wait for the reader. A batch has up to a megabyte, usually some tens of kilobytes.
-const ARRIVALS_MAX: usize = 64;
+/// Answers that wait for the reader, each of at most `fetch.max.bytes`.
+const ARRIVALS_MAX: usize = 1;
+/// Keys and values in one batch of rows, so that large records make short batches.
+const BATCH_BYTES_MAX: usize = 4 << 20;
 /// The reader is woken when something arrives; this is for a ring that was missed.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// For each question at a job's first start, when somebody waits to hear of a wrong address, and for all of them.
+const START_PATIENCE: Duration = Duration::from_secs(5);
+const START_DEADLINE: Duration = Duration::from_secs(120);
 
 struct Split {
     place: Place,
     position: Position,
-    finished: bool,
+    /// The last answer that was not silent, or the first of all, and the last answer.
+    silent: Option<(Instant, Instant)>,
 }
 
 pub(super) struct KafkaReader {
     context: SourceContext,
-    decoder: Decoder,
+    rows: Rows,
     arrivals: mpsc::Receiver<Arrival>,
-    commits: mpsc::Sender<Commit>,
+    progress: watch::Sender<Progress>,
     splits: Vec<Split>,
-    numbers: BTreeMap<Place, usize>,
-    /// The batch that is being read, with its split and the place of its next record.
-    current: Option<(usize, Batch, usize)>,
+    /// What is left of the last answer.
+    portions: Vec<Portion>,
     /// Splits at their end that were not reported yet.
     finished: Vec<usize>,
-    /// Whether the partitions are known.
+    /// Whether the table is known to have partitions.
     listed: bool,
     bounded: bool,
-    /// What the last snapshot had, to be committed to the group once its checkpoint is complete.
-    saved: Commit,
-    _fetcher: Running,
+    /// What the last snapshot had, for when its checkpoint is complete.
+    saved: Progress,
 }
 
 impl KafkaReader {
+    /// Without a checkpoint this waits for the first offsets, so that a job that shows as running misses no later record.
     pub(super) fn new(
-        settings: &SharedSettings,
-        plan: &Arc<Plan>,
-        decoder: Decoder,
+        reading: &Arc<Reading>,
+        rows: Rows,
         context: SourceContext,
-        restored: Vec<SplitState>,
+        restored: &[SplitState],
     ) -> Result<Self, ConnectorError> {
-        let mut positions = BTreeMap::new();
-        let first_start = restored.is_empty();
+        let cluster = Cluster::new(reading.settings.clone(), START_PATIENCE);
+        let is_restored = !restored.is_empty();
+        let mut splits = Vec::new();
         for state in restored {
-            let Some(place) = Place::parse(&state.split_id) else {
-                // What a subtask without partitions leaves.
-                continue;
-            };
-            positions.insert(place, Position::decode(&state.split_id, &state.position)?);
+            let is_own = |place: &Place| place.owner(context.parallelism) == context.subtask;
+            if let Some(place) = Place::parse(&state.split_id).filter(is_own) {
+                splits.push((place, Position::decode(&state.split_id, &state.position)?));
+            }
+        }
+        if !is_restored {
+            // Connections belong to the thread that opened them, so the fetcher gets its own.
+            let cluster = Cluster::new(reading.settings.clone(), START_PATIENCE);
+            let (reading, context) = (reading.clone(), context.clone());
+            splits = threads::wait(START_DEADLINE, move || async move {
+                start::positions(&cluster, &reading, &context).await
+            })?;
         }
         let (arrivals_in, arrivals) = mpsc::channel(ARRIVALS_MAX);
-        let (commits, commits_out) = mpsc::channel(4);
-        let fetcher = Fetcher {
-            plan: plan.clone(),
-            subtask: context.subtask,
-            parallelism: context.parallelism,
-            restored: positions,
-            first_start,
-            arrivals: arrivals_in,
-            commits: commits_out,
-            wake: context.wake.clone(),
-        };
-        let settings = settings.clone();
-        let running = client::spawn(move || fetcher.run(settings));
-        Ok(Self {
+        let (progress, progress_out) = watch::channel(Progress::new());
+        let fetcher = Fetcher::new(cluster, reading.clone(), context.clone(), arrivals_in);
+        let followed = splits.clone();
+        threads::spawn(move || fetcher.run(followed, is_restored, progress_out));
+        let mut reader = Self {
             context,
-            decoder,
+            rows,
             arrivals,
-            commits,
+            progress,
             splits: Vec::new(),
-            numbers: BTreeMap::new(),
-            current: None,
+            portions: Vec::new(),
             finished: Vec::new(),
             listed: false,
-            bounded: plan.end.is_some(),
-            saved: Commit::new(),
-            _fetcher: running,
-        })
+            bounded: reading.end.is_some(),
+            saved: Progress::new(),
+        };
+        reader.add(splits);
+        Ok(reader)
     }
 
-    fn add(&mut self, partitions: Vec<(Place, Position)>) {
-        self.listed = true;
-        for (place, position) in partitions {
-            let number = self.splits.len();
-            self.numbers.insert(place.clone(), number);
-            let finished = position.is_at_end();
-            if finished {
-                self.finished.push(number);
+    fn add(&mut self, splits: Vec<(Place, Position)>) {
+        for (place, position) in splits {
+            if position.is_at_end() {
+                self.finished.push(self.splits.len());
             }
             self.splits.push(Split {
                 place,
                 position,
-                finished,
+                silent: None,
             });
         }
-    }
-
-    /// Reads on in the current batch until there are enough rows.
-    fn read(&mut self, max_rows: usize) -> Result<Option<SourceBatch>, ConnectorError> {
-        let Some((number, batch, mut at)) = self.current.take() else {
-            return Ok(None);
-        };
-        let split = &mut self.splits[number];
-        let mut over = true;
-        while let Some((record, next)) = batch.record(at).map_err(|e| client::failed(&e))? {
-            at = next;
-            if record.offset >= split.position.stop {
-                break;
-            }
-            // A batch may begin before the offset that was asked for.
-            if record.offset < split.position.next {
-                continue;
-            }
-            split.position.next = record.offset + 1;
-            // A record without a value deletes its key, which a table of insertions does not have.
-            if let Some(value) = record.value {
-                let decoded = self.decoder.decode(value, true, 1, usize::MAX);
-                decoded.map_err(|e| {
-                    let Place { topic, partition } = &split.place;
-                    let offset = record.offset;
-                    let reason = e.reason;
-                    ConnectorError::Data(format!(
-                        "topic '{topic}', partition {partition}, offset {offset}: {reason}"
-                    ))
-                })?;
-            }
-            if self.decoder.rows() >= max_rows {
-                over = false;
-                break;
-            }
-        }
-        if over {
-            split.position.next = split
-                .position
-                .next
-                .max(batch.next_offset.min(split.position.stop));
-            if split.position.is_at_end() && !split.finished {
-                split.finished = true;
-                self.finished.push(number);
-            }
-        } else {
-            self.current = Some((number, batch, at));
-        }
-        let (rows, skipped) = self.decoder.flush()?;
-        self.context.bad_records.fetch_add(skipped, Ordering::Relaxed);
-        for remark in self.decoder.remarks() {
-            let Place { topic, partition } = &self.splits[number].place;
-            let before = self.splits[number].position.next;
-            self.context.notes.tell(remark.what, remark.count, || {
-                format!(
-                    "topic '{topic}', partition {partition}, before offset {before}: {}",
-                    remark.example
-                )
-            });
-        }
-        Ok((rows.num_rows() > 0).then_some(SourceBatch { split: number, rows }))
     }
 
     fn take(&mut self, arrival: Arrival) -> Result<(), ConnectorError> {
         match arrival {
-            Arrival::Partitions(partitions) => self.add(partitions),
-            Arrival::Failed(error) => return Err(client::failed(&error)),
-            Arrival::Batch(place, mut batch) => {
-                if let Some(number) = self.numbers.get(&place).copied()
-                    && !self.splits[number].finished
-                {
-                    batch.unpack().map_err(|e| client::failed(&e))?;
-                    self.current = Some((number, batch, 0));
+            Arrival::Failed(error) => return Err(threads::failed(&error)),
+            Arrival::Partitions(splits) => {
+                self.listed = true;
+                self.add(splits);
+            }
+            Arrival::Portions(portions) => {
+                for portion in portions {
+                    let split = &mut self.splits[portion.split];
+                    let since = split
+                        .silent
+                        .filter(|_| portion.is_silent)
+                        .map_or(portion.at, |(since, _)| since);
+                    split.silent = Some((since, portion.at));
+                    if portion.to != split.position.next || portion.records.bytes() > 0 {
+                        split.position.next = portion.from;
+                        self.portions.push(portion);
+                    }
                 }
             }
         }
         Ok(())
     }
+
+    /// Reads on in a portion, across its record batches, until there are enough rows.
+    fn read(&mut self, index: usize, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
+        let portion = &mut self.portions[index];
+        let split = portion.split;
+        let Split { place, position, .. } = &mut self.splits[split];
+        let (mut work, mut bytes, mut waits, mut failure) = (0, 0, false, None);
+        let walked = portion.records.walk(|batch, record| {
+            if !(position.next..position.stop).contains(&record.offset) {
+                return true;
+            }
+            if work >= max_rows || bytes >= BATCH_BYTES_MAX {
+                return false;
+            }
+            match self.rows.push(batch, record) {
+                Ok(Some(rows)) => {
+                    work += rows.max(1);
+                    bytes += record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
+                    position.next = record.offset + 1;
+                    return true;
+                }
+                Ok(None) => waits = true,
+                Err(error) => {
+                    failure = Some(ConnectorError::Data(format!(
+                        "{place}, offset {}: {error}",
+                        record.offset
+                    )))
+                }
+            }
+            false
+        });
+        failure.map_or(Ok(()), Err)?;
+        if walked.map_err(|e| ConnectorError::Data(format!("{place}: {e}")))? {
+            // The last offsets may be markers, or records that were aborted or compacted away.
+            position.next = position.next.max(portion.to.min(position.stop));
+            self.portions.swap_remove(index);
+            if position.is_at_end() {
+                self.finished.push(split);
+            }
+        }
+        let rows = self.rows.flush(place, position.next, &self.context)?;
+        Ok(match waits && rows.num_rows() == 0 {
+            true => SourcePoll::Pending(LOOK_AGAIN),
+            false => SourcePoll::Batch(SourceBatch { split, rows }),
+        })
+    }
 }
 
 impl SourceReader for KafkaReader {
     fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
+        self.poll_least(max_rows, &|_| 0)
+    }
+
+    fn poll_least(
+        &mut self,
+        max_rows: usize,
+        event_time_ms: &dyn Fn(usize) -> i64,
+    ) -> Result<SourcePoll, ConnectorError> {
         loop {
-            if let Some(rows) = self.read(max_rows.max(1))? {
-                return Ok(SourcePoll::Batch(rows));
+            if let Some(split) = self.finished.pop() {
+                return Ok(SourcePoll::SplitFinished(split));
             }
-            if self.current.is_some() {
-                // Records without rows.
-                return Ok(SourcePoll::Pending(Duration::ZERO));
+            if let Some(index) =
+                (0..self.portions.len()).min_by_key(|index| event_time_ms(self.portions[*index].split))
+            {
+                return self.read(index, max_rows.max(1));
             }
-            if let Some(number) = self.finished.pop() {
-                return Ok(SourcePoll::SplitFinished(number));
-            }
-            if self.bounded && self.listed && self.splits.iter().all(|s| s.finished) {
+            if self.bounded && self.splits.iter().all(|split| split.position.is_at_end()) {
                 return Ok(SourcePoll::End);
             }
             match self.arrivals.try_recv() {
@@ -216,26 +215,43 @@ impl SourceReader for KafkaReader {
     }
 
     fn splits(&self) -> Vec<String> {
-        self.splits.iter().map(|split| split.place.id()).collect()
+        self.splits_from(0)
+    }
+
+    fn splits_from(&self, first: usize) -> Vec<String> {
+        self.splits
+            .iter()
+            .skip(first)
+            .map(|split| split.place.id())
+            .collect()
+    }
+
+    fn is_spare(&self) -> bool {
+        self.listed && self.splits.is_empty()
+    }
+
+    fn silence(&self, split: usize) -> Option<Duration> {
+        Some(
+            self.splits
+                .get(split)?
+                .silent
+                .map_or(Duration::ZERO, |(since, until)| until - since),
+        )
     }
 
     fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
-        if !self.listed {
-            return Err(ConnectorError::Io(
-                "Kafka has not said yet where its partitions begin".to_owned(),
-            ));
+        let mut states = Vec::new();
+        for Split { place, position, .. } in &self.splits {
+            self.saved
+                .entry(place.topic.clone())
+                .or_default()
+                .insert(place.partition, position.next);
+            states.push(SplitState {
+                split_id: place.id(),
+                position: position.encode(),
+                finished: position.is_at_end(),
+            });
         }
-        self.saved = self
-            .splits
-            .iter()
-            .map(|split| (split.place.clone(), split.position.next))
-            .collect();
-        let states = self.splits.iter().map(|split| SplitState {
-            split_id: split.place.id(),
-            position: split.position.encode(),
-            finished: split.finished,
-        });
-        let mut states: Vec<SplitState> = states.collect();
         if states.is_empty() {
             // So that a restart is none without state: partitions that come later are read from their beginning.
             states.push(SplitState {
@@ -248,9 +264,7 @@ impl SourceReader for KafkaReader {
     }
 
     fn settled(&mut self, _: CheckpointId) {
-        // Only one checkpoint is under way at a time. If the fetcher is behind, the next one tells it more.
-        if !self.saved.is_empty() {
-            let _ = self.commits.try_send(std::mem::take(&mut self.saved));
-        }
+        // Only one checkpoint is under way at a time.
+        self.progress.send_replace(std::mem::take(&mut self.saved));
     }
 }

@@ -1,304 +1,247 @@
-//! A `kafka` table that is written: its options, checked, and the commit of its transactions.
+//! A `kafka` or `upsert-kafka` table that is written: its options, checked.
 
-use super::client::{self, SharedSettings, failed, wait};
-use super::sender::Sender;
-use super::table;
-use super::writer::{KafkaWriter, Partitioner};
-use crate::format::Format;
+use super::metadata::Metadata;
+use super::names::JobPrefix;
+use super::table::{self, RecordLayout, Topics};
+use super::writer::KafkaWriter;
+use super::{client, commit};
 use crate::options::Options;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
-use holdfast_dataflow::connector::{Committable, ConnectorError, Sink, SinkContext, SinkWriter};
+use holdfast_dataflow::connector::{Changelog, Committable, ConnectorError, Sink, SinkContext, SinkWriter};
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_kafka::{Cluster, Compression, Error, Identity, ResponseError};
-use serde::{Deserialize, Serialize};
+use holdfast_kafka::{Compression, Settings};
 use std::sync::Arc;
 use std::time::Duration;
 
-const VERSION: u32 = 1;
 /// Rows that wait for one partition before they are sent together. Kafka's client has 16 KiB, which costs a request and a
 /// checksum every few rows; brokers take a megabyte.
-const BATCH_BYTES: u64 = 512 << 10;
-/// Kafka's default for what waits in all.
-const BUFFER_BYTES: u64 = 32 << 20;
+const BATCH_BYTES: usize = 512 << 10;
+/// Kafka's client has 32 MiB. A checkpoint waits for all of it.
+const BUFFER_BYTES: usize = 16 << 20;
 /// As in Kafka's client since 4.0.
 const LINGER: Duration = Duration::from_millis(5);
+/// Rows of a transaction show at its commit, and a barrier ends their wait.
+const TRANSACTION_LINGER: Duration = Duration::from_millis(25);
 /// As in Kafka's client.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// What a broker allows at most unless it is set up otherwise. Flink asks for an hour and is refused there.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// All commits of a checkpoint: the leader asks again after that.
-const COMMIT_DEADLINE: Duration = Duration::from_secs(60);
 
-/// When rows count as written.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Guarantee {
-    /// When they were sent.
-    None,
-    /// Once brokers have them. After a restart some come again.
-    AtLeastOnce,
-    /// With the checkpoint. The prefix of the transactions' names.
-    ExactlyOnce(String),
+/// Which partition a record goes to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Partitioner {
+    /// By the hash of its key; sticky without one.
+    ByKey,
+    /// All to one until its batch is sent or full, then to the next.
+    Sticky,
+    /// All of a subtask to one.
+    Fixed,
+    /// Each to the next.
+    RoundRobin,
 }
 
 /// What writers and their senders need to know.
-#[derive(Debug)]
 pub(super) struct Target {
-    pub(super) settings: SharedSettings,
-    pub(super) topic: String,
-    pub(super) guarantee: Guarantee,
+    pub(super) settings: Arc<Settings>,
+    pub(super) topics: Topics,
+    pub(super) partitioner: Partitioner,
+    /// With exactly-once.
+    pub(super) transaction_prefix: Option<String>,
     pub(super) compression: Compression,
     pub(super) acks: i16,
+    pub(super) idempotent: bool,
     pub(super) batch_bytes: usize,
     pub(super) buffer_bytes: usize,
     pub(super) linger: Duration,
     pub(super) delivery_timeout: Duration,
     pub(super) transaction_timeout: Duration,
+    /// `sink.buffer-flush.*`: keys and time.
+    pub(super) buffer_flush: Option<(usize, Duration)>,
 }
 
 /// A checked table.
 pub(crate) struct KafkaSink {
     target: Arc<Target>,
-    format: Format,
-    partitioner: Partitioner,
-}
-
-/// A transaction that waits for its checkpoint. Whoever has this can end it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Prepared {
-    pub(super) v: u32,
-    pub(super) transaction: String,
-    pub(super) producer: i64,
-    pub(super) epoch: i16,
-    /// The group whose offset for partition 0 becomes the checkpoint's number when the transaction is committed.
-    pub(super) group: String,
-    pub(super) topic: String,
-    pub(super) checkpoint: u64,
-}
-
-impl Prepared {
-    pub(super) fn new(
-        transaction: &str,
-        who: Identity,
-        group: &str,
-        topic: &str,
-        checkpoint: CheckpointId,
-    ) -> Self {
-        Self {
-            v: VERSION,
-            transaction: transaction.to_owned(),
-            producer: who.id,
-            epoch: who.epoch,
-            group: group.to_owned(),
-            topic: topic.to_owned(),
-            checkpoint: checkpoint.0,
-        }
-    }
-
-    fn read(data: &[u8]) -> Result<Self, ConnectorError> {
-        let read: Result<Self, _> = serde_json::from_slice(data);
-        match read {
-            Ok(prepared) if prepared.v == VERSION => Ok(prepared),
-            Ok(other) => Err(ConnectorError::Conflict(format!(
-                "a prepared Kafka transaction has version {}, this build knows {VERSION}",
-                other.v
-            ))),
-            Err(e) => Err(ConnectorError::Conflict(format!(
-                "a prepared Kafka transaction cannot be read: {e}"
-            ))),
-        }
-    }
+    layout: RecordLayout,
+    is_upsert: bool,
 }
 
 impl KafkaSink {
     pub(crate) fn new(table: &TableSpec) -> Result<Self, ConnectorError> {
         let options = table::options(table)?;
-        let settings = client::settings(&options, &format!("holdfast-{}", table.name))?;
-        let topics = table::list(options.required("topic", "the topic to write to")?);
-        let [topic] = topics.as_slice() else {
-            return Err(options.wrong("topic", "names several topics; a sink writes to one"));
+        let topics = Topics::new(&options)?;
+        let layout = RecordLayout::new(table, &options, &topics, true)?;
+        let has = |metadata| layout.column_of(metadata).is_some();
+        if topics.single().is_none() && !has(Metadata::Topic) {
+            return Err(table::refuse(
+                table,
+                "a sink with several topics needs a column `topic` STRING METADATA that chooses one",
+            ));
+        }
+        if has(Metadata::Headers) && has(Metadata::HeaderList) {
+            return Err(table::refuse(
+                table,
+                "only one of 'headers' and 'header-list' can be written; declare the other VIRTUAL",
+            ));
+        }
+        let millis =
+            |key, default| Ok::<_, ConnectorError>(client::millis(&options, key)?.unwrap_or(default));
+        let bytes = |key, default| -> Result<usize, ConnectorError> {
+            Ok(options
+                .value::<u64>(key)?
+                .map_or(default, |set| usize::try_from(set).unwrap_or(usize::MAX).max(1)))
         };
-        let millis = |key| client::millis(&options, key);
-        let bytes = |key, default: u64| -> Result<usize, ConnectorError> {
-            let set: Option<u64> = options.value(key)?;
-            Ok(usize::try_from(set.unwrap_or(default))
-                .unwrap_or(usize::MAX)
-                .max(1))
-        };
-        let guarantee = guarantee(&options)?;
+        let transaction_prefix = transaction_prefix(&options)?;
         let acks = match options.choice("properties.acks", &["all", "-1", "1", "0"])? {
-            _ if matches!(guarantee, Guarantee::ExactlyOnce(_)) => -1,
-            "1" => 1,
             // Without any answer losses would go unnoticed, and a leader's costs nothing here.
-            "0" => 1,
+            "1" | "0" if transaction_prefix.is_none() => 1,
             _ => -1,
         };
+        let target = Target {
+            settings: Arc::new(client::settings(&options, &format!("holdfast-{}", table.name))?),
+            topics,
+            partitioner: partitioner(&options, layout.key.is_some())?,
+            compression: client::compression(&options)?,
+            acks,
+            // A new leader may lack what only the old one had, and would refuse the next sequence number.
+            idempotent: options.value("properties.enable.idempotence")?.unwrap_or(true) && acks == -1,
+            batch_bytes: bytes("properties.batch.size", BATCH_BYTES)?
+                .min(bytes("properties.max.request.size", 1 << 20)?),
+            buffer_bytes: bytes("properties.buffer.memory", BUFFER_BYTES)?,
+            linger: millis(
+                "properties.linger.ms",
+                if transaction_prefix.is_some() {
+                    TRANSACTION_LINGER
+                } else {
+                    LINGER
+                },
+            )?,
+            delivery_timeout: millis("properties.delivery.timeout.ms", DELIVERY_TIMEOUT)?,
+            transaction_timeout: millis("properties.transaction.timeout.ms", TRANSACTION_TIMEOUT)?,
+            transaction_prefix,
+            buffer_flush: buffer_flush(table, &options)?,
+        };
         Ok(Self {
-            target: Arc::new(Target {
-                settings: Arc::new(settings),
-                topic: topic.clone(),
-                guarantee,
-                compression: client::compression(&options)?,
-                acks,
-                batch_bytes: bytes("properties.batch.size", BATCH_BYTES)?,
-                buffer_bytes: bytes("properties.buffer.memory", BUFFER_BYTES)?,
-                linger: millis("properties.linger.ms")?.unwrap_or(LINGER),
-                delivery_timeout: millis("properties.delivery.timeout.ms")?.unwrap_or(DELIVERY_TIMEOUT),
-                transaction_timeout: millis("properties.transaction.timeout.ms")?
-                    .unwrap_or(TRANSACTION_TIMEOUT),
-            }),
-            format: table::value_format(table)?,
-            partitioner: partitioner(&options)?,
+            target: Arc::new(target),
+            layout,
+            is_upsert: table::is_upsert(table),
         })
     }
 }
 
-fn guarantee(options: &Options<'_>) -> Result<Guarantee, ConnectorError> {
-    // The second one is its name up to Flink 1.14.
-    let key = match options.text("sink.semantic") {
-        Some(_) => "sink.semantic",
-        None => "sink.delivery-guarantee",
+fn transaction_prefix(options: &Options<'_>) -> Result<Option<String>, ConnectorError> {
+    options.choice("sink.transaction-naming-strategy", &["INCREMENTING", "POOLING"])?;
+    // `sink.semantic` is from before Flink 1.14, which had no prefix yet.
+    let is_old = options.text("sink.semantic").is_some();
+    let key = if is_old {
+        "sink.semantic"
+    } else {
+        "sink.delivery-guarantee"
     };
-    match options.choice(key, &["at-least-once", "exactly-once", "none"])? {
-        "none" => Ok(Guarantee::None),
-        "exactly-once" => {
-            let what = "a name that no other job uses in this Kafka cluster, for its transactions";
-            let prefix = options.required("sink.transactional-id-prefix", what)?;
-            Ok(Guarantee::ExactlyOnce(prefix.to_owned()))
-        }
-        _ => Ok(Guarantee::AtLeastOnce),
+    // `none` is at-least-once: a job's last checkpoint is what waits for its last rows.
+    let modes = [
+        "at-least-once",
+        "exactly-once",
+        "none",
+        "AT_LEAST_ONCE",
+        "EXACTLY_ONCE",
+    ];
+    if !matches!(options.choice(key, &modes)?, "exactly-once" | "EXACTLY_ONCE") {
+        return Ok(None);
+    }
+    match options.required(
+        "sink.transactional-id-prefix",
+        "how the names of its transactions begin",
+    ) {
+        Err(_) if is_old => Ok(Some("holdfast".to_owned())),
+        prefix => Ok(Some(prefix?.to_owned())),
     }
 }
 
-fn partitioner(options: &Options<'_>) -> Result<Partitioner, ConnectorError> {
-    match options.text("sink.partitioner").map(str::trim) {
-        None | Some("default" | "") => Ok(Partitioner::Sticky),
-        Some("fixed") => Ok(Partitioner::Fixed),
-        Some("round-robin") => Ok(Partitioner::RoundRobin),
-        Some(_) => Err(options.wrong(
-            "sink.partitioner",
+fn partitioner(options: &Options<'_>, has_key: bool) -> Result<Partitioner, ConnectorError> {
+    let key = "sink.partitioner";
+    let class = options
+        .text("properties.partitioner.class")
+        .and_then(|class| class.trim().rsplit('.').next());
+    match (options.choice(key, &["default", "fixed", "round-robin"]), class) {
+        (Ok("fixed"), _) => Ok(Partitioner::Fixed),
+        (Ok("round-robin"), _) if has_key => Err(options.wrong(key, "works only without 'key.fields'")),
+        (Ok("round-robin"), _) | (Ok(_), Some("RoundRobinPartitioner")) => Ok(Partitioner::RoundRobin),
+        (Ok(_), Some("UniformStickyPartitioner")) => Ok(Partitioner::Sticky),
+        (Ok(_), None) if options.flag("properties.partitioner.ignore.keys")? => Ok(Partitioner::Sticky),
+        (Ok(_), None | Some("DefaultPartitioner")) => Ok(Partitioner::ByKey),
+        (Ok(_), Some(_)) => Err(options.wrong(
+            "properties.partitioner.class",
+            "is a class in Java, which cannot be loaded; see 'sink.partitioner'",
+        )),
+        (Err(_), _) => Err(options.wrong(
+            key,
             "is not one of default, fixed, round-robin; classes in Java cannot be loaded",
         )),
     }
 }
 
+fn buffer_flush(
+    table: &TableSpec,
+    options: &Options<'_>,
+) -> Result<Option<(usize, Duration)>, ConnectorError> {
+    let keys: u32 = options.value("sink.buffer-flush.max-rows")?.unwrap_or(0);
+    let interval: Duration = options.value("sink.buffer-flush.interval")?.unwrap_or_default();
+    if (keys == 0) != interval.is_zero() {
+        return Err(table::refuse(
+            table,
+            "set both of 'sink.buffer-flush.max-rows' and 'sink.buffer-flush.interval' above 0, or neither",
+        ));
+    }
+    Ok((keys > 0).then_some((keys as usize, interval)))
+}
+
 impl Sink for KafkaSink {
+    fn changelog(&self) -> Changelog {
+        if self.is_upsert {
+            Changelog::Upsert
+        } else {
+            Changelog::Append
+        }
+    }
+
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
-        let sender = Sender::start(&self.target, &context);
-        let encoder = self.format.encoder();
-        Ok(Box::new(KafkaWriter::new(
-            self.target.clone(),
-            sender,
-            encoder,
-            self.partitioner,
-            &context,
-        )))
+        Ok(Box::new(KafkaWriter::new(&self.target, &self.layout, context)?))
     }
 
     fn commits(&self) -> bool {
-        matches!(self.target.guarantee, Guarantee::ExactlyOnce(_))
+        self.target.transaction_prefix.is_some()
     }
 
     fn commit(&self, _: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
-        let prepared: Vec<Prepared> = committables
-            .iter()
-            .map(|c| Prepared::read(&c.data))
-            .collect::<Result<_, _>>()?;
-        if prepared.is_empty() {
-            return Ok(());
-        }
-        let settings = self.target.settings.clone();
-        let lost = wait(COMMIT_DEADLINE, move || async move {
-            let mut cluster = Cluster::new(settings);
-            let mut lost = Vec::new();
-            for transaction in prepared {
-                if !commit(&mut cluster, &transaction).await? {
-                    lost.push(transaction);
-                }
-            }
-            Ok(lost)
-        })?;
-        match lost.first() {
-            None => Ok(()),
-            Some(first) => Err(ConnectorError::Conflict(format!(
-                "the rows of {} transactions are lost, the first is '{}' of checkpoint {}: Kafka aborted it before it could be \
-                 committed, since it was open for longer than 'properties.transaction.timeout.ms' ({} s)",
-                lost.len(),
-                first.transaction,
-                first.checkpoint,
-                self.target.transaction_timeout.as_secs()
-            ))),
-        }
+        commit::commit(
+            &self.target.settings,
+            committables,
+            self.target.transaction_timeout,
+        )
     }
 
-    fn recover(&self, job: JobId, _: AttemptId, _: Option<CheckpointId>) -> Result<(), ConnectorError> {
-        let Guarantee::ExactlyOnce(prefix) = &self.target.guarantee else {
-            return Ok(());
-        };
-        let begin = job_prefix(prefix, job);
-        let (settings, timeout) = (self.target.settings.clone(), self.target.transaction_timeout);
-        wait(COMMIT_DEADLINE, move || async move {
-            let mut cluster = Cluster::new(settings);
-            // What was prepared for the restored checkpoint is committed by now: everything that is open belongs to attempts
-            // that are over, and would hold back readers until it times out.
-            for transaction in cluster.open_transactions().await? {
-                if transaction.starts_with(&begin) {
-                    cluster.initialise(&transaction, timeout).await?;
-                }
-            }
-            Ok(())
-        })
+    fn recover(
+        &self,
+        job: JobId,
+        attempt: AttemptId,
+        restored: Option<CheckpointId>,
+    ) -> Result<(), ConnectorError> {
+        match &self.target.transaction_prefix {
+            Some(prefix) => commit::recover(
+                &self.target.settings,
+                JobPrefix::new(prefix, job),
+                attempt,
+                restored,
+            ),
+            None => Ok(()),
+        }
     }
 
     fn location(&self) -> Option<String> {
-        Some(format!("topic '{}'", self.target.topic))
-    }
-}
-
-/// How the names of a job's transactions begin.
-pub(super) fn job_prefix(prefix: &str, job: JobId) -> String {
-    format!("{prefix}-{job}-")
-}
-
-/// Commits a transaction; `false` if it is not there any more and was never committed.
-async fn commit(cluster: &mut Cluster, prepared: &Prepared) -> Result<bool, Error> {
-    let who = Identity {
-        id: prepared.producer,
-        epoch: prepared.epoch,
-    };
-    let error = match cluster.end(&prepared.transaction, who, true).await {
-        Ok(()) => return Ok(true),
-        Err(error) => error,
-    };
-    let is_over = matches!(
-        error.code(),
-        Some(
-            ResponseError::ProducerFenced
-                | ResponseError::InvalidProducerEpoch
-                | ResponseError::InvalidTxnState
-                | ResponseError::InvalidProducerIdMapping
-                | ResponseError::UnknownProducerId
-        )
-    );
-    if !is_over {
-        return Err(error);
-    }
-    // Aborted, or committed by an earlier try and its name used again since: the mark inside tells.
-    let marks = cluster.committed(&prepared.group, &prepared.topic, &[0]).await?;
-    let reached = marks
-        .get(&0)
-        .is_some_and(|mark| *mark >= prepared.checkpoint.cast_signed());
-    Ok(reached)
-}
-
-/// Whether a failure of writing may pass, as an error of the connector.
-pub(super) fn write_failed(topic: &str, error: &Error) -> ConnectorError {
-    match error.code() {
-        Some(ResponseError::MessageTooLarge | ResponseError::RecordListTooLarge) => {
-            ConnectorError::Data(format!(
-                "topic '{topic}' does not take a row of this size: raise its max.message.bytes, or lower \
-             'properties.batch.size'"
-            ))
-        }
-        _ => failed(error),
+        self.target
+            .topics
+            .single()
+            .map(|topic| format!("topic '{topic}'"))
     }
 }

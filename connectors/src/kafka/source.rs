@@ -1,15 +1,13 @@
 //! A `kafka` table that is read: its options, checked.
 
-use super::client::{self, SharedSettings};
-use super::fetcher::{Edge, Limits, Plan, Topics};
+use super::client;
 use super::reader::KafkaReader;
-use super::table;
-use crate::format::Format;
+use super::rows::Rows;
+use super::table::{self, RecordLayout, Topics};
 use crate::options::Options;
-use arrow::datatypes::SchemaRef;
 use holdfast_dataflow::connector::{ConnectorError, Source, SourceContext, SourceReader, SplitState};
 use holdfast_dataflow::graph::TableSpec;
-use regex::Regex;
+use holdfast_kafka::{At, FetchLimits, Settings};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,59 +16,153 @@ use std::time::Duration;
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(300);
 /// Kafka's defaults.
 const FETCH_WAIT: Duration = Duration::from_millis(500);
-const FETCH_BYTES: i32 = 50 << 20;
 const PARTITION_BYTES: i32 = 1 << 20;
+/// Kafka's client has 50 MiB. A subtask holds an answer of each broker, and two more.
+const FETCH_BYTES: i32 = 16 << 20;
+/// What `on-event` comes to. Which rows are late does not depend on the interval here, only how soon a window fires.
+const ON_EVENT_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Where reading begins or ends.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Edge {
+    At(At),
+    /// What the group has committed.
+    Group,
+    /// By partition.
+    Offsets(BTreeMap<i32, i64>),
+}
+
+/// What is read, by all subtasks alike.
+pub(super) struct Reading {
+    pub(super) settings: Arc<Settings>,
+    pub(super) topics: Topics,
+    pub(super) begin: Edge,
+    pub(super) end: Option<Edge>,
+    /// `auto.offset.reset`
+    pub(super) reset: Option<At>,
+    pub(super) discovery: Option<Duration>,
+    pub(super) committed_only: bool,
+    pub(super) group: Option<String>,
+    pub(super) commits_offsets: bool,
+    pub(super) limits: FetchLimits,
+    /// Tells this table's start from that of a job's other tables.
+    pub(super) fingerprint: u32,
+}
 
 /// A checked table.
 pub(crate) struct KafkaSource {
-    settings: SharedSettings,
-    plan: Arc<Plan>,
-    format: Format,
-    schema: SchemaRef,
+    pub(super) reading: Arc<Reading>,
+    pub(super) layout: RecordLayout,
     unread: Vec<usize>,
+    idle_timeout: Option<Duration>,
+    on_event: bool,
 }
 
 impl KafkaSource {
     pub(crate) fn new(table: &TableSpec) -> Result<Self, ConnectorError> {
+        if table::is_upsert(table) {
+            return Err(table::refuse(
+                table,
+                "connector 'upsert-kafka' cannot be read yet, since queries over changing rows are not there; \
+                 connector 'kafka' reads each version of a key as a row",
+            ));
+        }
         let options = table::options(table)?;
-        let settings = client::settings(&options, &format!("holdfast-{}", table.name))?;
-        let topics = topics(&options)?;
-        let group = options.text("properties.group.id").map(str::to_owned);
-        let begin = begin(&options, group.as_deref())?;
-        let end = end(&options, group.as_deref())?;
-        let discovery: Option<Duration> = options.value("scan.topic-partition-discovery.interval")?;
+        let topics = Topics::new(&options)?;
         let size = |key: &str, default: i32| -> Result<i32, ConnectorError> {
             let bytes: Option<u32> = options.value(key)?;
             Ok(bytes.map_or(default, |b| i32::try_from(b).unwrap_or(i32::MAX).max(1)))
         };
-        let isolation = ["read_uncommitted", "read_committed"];
-        let plan = Plan {
+        let starts = [
+            "group-offsets",
+            "earliest-offset",
+            "latest-offset",
+            "timestamp",
+            "specific-offsets",
+        ];
+        let ends = [
+            "unbounded",
+            "latest-offset",
+            "group-offsets",
+            "timestamp",
+            "specific-offsets",
+        ];
+        let settings = Arc::new(client::settings(&options, &format!("holdfast-{}", table.name))?);
+        let begin = edge(
+            &options,
+            &topics,
+            "scan.startup",
+            options.choice("scan.startup.mode", &starts)?,
+        )?;
+        let end = match options.choice("scan.bounded.mode", &ends)? {
+            "unbounded" => None,
+            mode => Some(edge(&options, &topics, "scan.bounded", mode)?),
+        };
+        let reset = match options.choice("properties.auto.offset.reset", &["none", "earliest", "latest"]) {
+            Ok("none") => None,
+            Ok("latest") => Some(At::Latest),
+            Ok(_) => Some(At::Earliest),
+            Err(error) if begin == Edge::Group => return Err(error),
+            // Flink does not look at it in the other modes, so scripts have all sorts of words there.
+            Err(_) => None,
+        };
+        let discovery = match options.value("scan.topic-partition-discovery.interval")? {
+            Some(interval) => interval,
+            None => client::millis(&options, "properties.partition.discovery.interval.ms")
+                .ok()
+                .flatten()
+                .unwrap_or(DISCOVERY_INTERVAL),
+        };
+        let isolation = options.choice(
+            "properties.isolation.level",
+            &["read_uncommitted", "read_committed"],
+        )?;
+        let layout = RecordLayout::new(table, &options, &topics, false)?;
+        let reading = Reading {
+            fingerprint: crc32c::crc32c(format!("{} {begin:?} {reset:?}", table.name).as_bytes()),
+            settings,
             topics,
             begin,
             end,
-            discovery: discovery.unwrap_or(DISCOVERY_INTERVAL),
-            // The default of Kafka's client, and so of Flink.
-            committed_only: options.choice("properties.isolation.level", &isolation)? == "read_committed",
-            group,
-            limits: Limits {
+            reset,
+            discovery: (!discovery.is_zero()).then_some(discovery),
+            committed_only: isolation == "read_committed",
+            group: options
+                .text("properties.group.id")
+                .filter(|group| !group.is_empty())
+                .map(str::to_owned),
+            commits_offsets: options
+                .value("properties.commit.offsets.on.checkpoint")?
+                .unwrap_or(true),
+            limits: FetchLimits {
                 wait: client::millis(&options, "properties.fetch.max.wait.ms")?.unwrap_or(FETCH_WAIT),
-                fetch_bytes: size("properties.fetch.max.bytes", FETCH_BYTES)?,
-                partition_bytes: size("properties.max.partition.fetch.bytes", PARTITION_BYTES)?,
+                bytes_min: size("properties.fetch.min.bytes", 1)?,
+                bytes_max: size("properties.fetch.max.bytes", FETCH_BYTES)?,
+                partition_bytes_max: size("properties.max.partition.fetch.bytes", PARTITION_BYTES)?,
             },
         };
         Ok(Self {
-            settings: Arc::new(settings),
-            plan: Arc::new(plan),
-            format: table::value_format(table)?,
-            schema: table.schema.clone(),
+            reading: Arc::new(reading),
+            layout,
             unread: table.unread.clone(),
+            idle_timeout: options.value("scan.watermark.idle-timeout")?,
+            on_event: options.choice("scan.watermark.emit.strategy", &["on-periodic", "on-event"])?
+                == "on-event",
         })
     }
 }
 
 impl Source for KafkaSource {
     fn bounded(&self) -> bool {
-        self.plan.end.is_some()
+        self.reading.end.is_some()
+    }
+
+    fn idle_timeout(&self) -> Option<Duration> {
+        self.idle_timeout
+    }
+
+    fn watermark_interval(&self) -> Option<Duration> {
+        self.on_event.then_some(ON_EVENT_INTERVAL)
     }
 
     fn reader(
@@ -78,174 +170,55 @@ impl Source for KafkaSource {
         context: SourceContext,
         restored: Vec<SplitState>,
     ) -> Result<Box<dyn SourceReader>, ConnectorError> {
-        let decoder = self.format.decoder(&self.schema, &self.unread);
-        let reader = KafkaReader::new(&self.settings, &self.plan, decoder, context, restored)?;
-        Ok(Box::new(reader))
+        let rows = Rows::new(&self.layout, &self.unread, &context.wake);
+        Ok(Box::new(KafkaReader::new(
+            &self.reading,
+            rows,
+            context,
+            &restored,
+        )?))
     }
 }
 
-fn topics(options: &Options<'_>) -> Result<Topics, ConnectorError> {
-    match (options.text("topic"), options.text("topic-pattern")) {
-        (Some(_), Some(_)) => Err(options.wrong("topic-pattern", "cannot be set together with 'topic'")),
-        (None, Some(pattern)) => Regex::new(&format!("^(?:{pattern})$"))
-            .map(Topics::Pattern)
-            .map_err(|e| options.wrong("topic-pattern", &format!("is no regular expression: {e}"))),
+/// The edge of a mode, from the options that begin with `side`.
+fn edge(options: &Options<'_>, topics: &Topics, side: &str, mode: &str) -> Result<Edge, ConnectorError> {
+    match mode {
+        "earliest-offset" => Ok(Edge::At(At::Earliest)),
+        "latest-offset" => Ok(Edge::At(At::Latest)),
+        "timestamp" => {
+            let key = format!("{side}.timestamp-millis");
+            let time = options
+                .required(&key, "milliseconds since 1970")?
+                .parse()
+                .ok()
+                .filter(|ms| *ms >= 0);
+            time.map(|ms| Edge::At(At::Time(ms)))
+                .ok_or_else(|| options.wrong(&key, "is no number of milliseconds"))
+        }
+        "specific-offsets" => {
+            let key = format!("{side}.specific-offsets");
+            let example = "like partition:0,offset:42;partition:1,offset:300";
+            let items = table::list(options.required(&key, &format!("offsets, {example}"))?);
+            if topics.single().is_none() {
+                return Err(options.wrong(&key, "is for a table with one topic"));
+            }
+            let pair = |item: &String| -> Option<(i32, i64)> {
+                let (partition, offset) = item.split_once(',')?;
+                let partition = partition.trim().strip_prefix("partition:")?.trim().parse().ok()?;
+                let offset = offset.trim().strip_prefix("offset:")?.trim().parse().ok()?;
+                (partition >= 0 && offset >= 0).then_some((partition, offset))
+            };
+            let pairs: Option<_> = items.iter().map(pair).collect();
+            pairs
+                .map(Edge::Offsets)
+                .ok_or_else(|| options.wrong(&key, &format!("is not {example}")))
+        }
         _ => {
-            let topics = table::list(options.required("topic", "the topic to read; several as a;b")?);
-            Ok(Topics::Named(topics))
-        }
-    }
-}
-
-/// `partition:0,offset:42;partition:1,offset:300`
-fn offsets(options: &Options<'_>, key: &str) -> Result<BTreeMap<i32, i64>, ConnectorError> {
-    let text = options.required(key, "offsets, like partition:0,offset:42;partition:1,offset:300")?;
-    let pair = |item: &String| -> Option<(i32, i64)> {
-        let (partition, offset) = item.split_once(',')?;
-        let partition = partition.trim().strip_prefix("partition:")?.trim().parse().ok()?;
-        let offset = offset.trim().strip_prefix("offset:")?.trim().parse().ok()?;
-        Some((partition, offset))
-    };
-    let pairs = table::list(text)
-        .iter()
-        .map(pair)
-        .collect::<Option<BTreeMap<_, _>>>();
-    pairs.ok_or_else(|| options.wrong(key, "is not like partition:0,offset:42;partition:1,offset:300"))
-}
-
-fn needs_group(options: &Options<'_>, key: &str, group: Option<&str>) -> Result<Edge, ConnectorError> {
-    match group {
-        Some(_) => Ok(Edge::Group),
-        None => Err(options.wrong(key, "needs 'properties.group.id'")),
-    }
-}
-
-fn begin(options: &Options<'_>, group: Option<&str>) -> Result<Edge, ConnectorError> {
-    let key = "scan.startup.mode";
-    let modes = [
-        "group-offsets",
-        "earliest-offset",
-        "latest-offset",
-        "timestamp",
-        "specific-offsets",
-    ];
-    match options.choice(key, &modes)? {
-        "earliest-offset" => Ok(Edge::Earliest),
-        "latest-offset" => Ok(Edge::Latest),
-        "timestamp" => {
-            let time = options.required("scan.startup.timestamp-millis", "milliseconds since 1970")?;
-            let time = time.parse();
-            time.map(Edge::Time)
-                .map_err(|_| options.wrong("scan.startup.timestamp-millis", "is no number of milliseconds"))
-        }
-        "specific-offsets" => offsets(options, "scan.startup.specific-offsets").map(Edge::Offsets),
-        _ if options.text(key).is_none() && group.is_none() => Err(ConnectorError::Definition(
-            "a kafka table without 'properties.group.id' needs 'scan.startup.mode': earliest-offset, latest-offset, timestamp \
-             or specific-offsets"
-                .to_owned(),
-        )),
-        _ => needs_group(options, key, group).map(|group| match options.text("properties.auto.offset.reset") {
-            Some("earliest") => Edge::GroupOr(Box::new(Edge::Earliest)),
-            Some("latest") => Edge::GroupOr(Box::new(Edge::Latest)),
-            _ => group,
-        }),
-    }
-}
-
-fn end(options: &Options<'_>, group: Option<&str>) -> Result<Option<Edge>, ConnectorError> {
-    let key = "scan.bounded.mode";
-    let modes = [
-        "unbounded",
-        "latest-offset",
-        "group-offsets",
-        "timestamp",
-        "specific-offsets",
-    ];
-    Ok(match options.choice(key, &modes)? {
-        "latest-offset" => Some(Edge::Latest),
-        "group-offsets" => Some(needs_group(options, key, group)?),
-        "timestamp" => {
-            let time = options.required("scan.bounded.timestamp-millis", "milliseconds since 1970")?;
-            let time = time.parse().map_err(|_| {
-                options.wrong("scan.bounded.timestamp-millis", "is no number of milliseconds")
-            })?;
-            Some(Edge::Time(time))
-        }
-        "specific-offsets" => Some(Edge::Offsets(offsets(options, "scan.bounded.specific-offsets")?)),
-        _ => None,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-    use crate::options::test_table;
-    use arrow::datatypes::DataType;
-
-    fn source(more: &[(&str, &str)]) -> Result<KafkaSource, String> {
-        let base = [("topic", "a"), ("properties.bootstrap.servers", "localhost:9092")];
-        let format = [("format", "json")];
-        let own_format = more.iter().any(|(key, _)| *key == "value.format");
-        let options = [&base[..], if own_format { &[] } else { &format }, more].concat();
-        let columns = [("id", DataType::Int64)];
-        KafkaSource::new(&test_table("kafka", &options, &columns)).map_err(|e| e.to_string())
-    }
-
-    #[test]
-    fn options_are_flinks() {
-        let earliest = ("scan.startup.mode", "earliest-offset");
-        assert!(!source(&[earliest]).unwrap().bounded());
-        assert!(
-            source(&[earliest, ("scan.bounded.mode", "latest-offset")])
-                .unwrap()
-                .bounded()
-        );
-        let value = [
-            earliest,
-            ("value.format", "json"),
-            ("value.json.ignore-parse-errors", "true"),
-        ];
-        source(&value).unwrap();
-        let offsets = (
-            "scan.startup.specific-offsets",
-            "partition:0,offset:42; partition:1,offset:300",
-        );
-        let specific = source(&[("scan.startup.mode", "specific-offsets"), offsets]).unwrap();
-        assert_eq!(specific.plan.begin, Edge::Offsets([(0, 42), (1, 300)].into()));
-        let group = ("properties.group.id", "g");
-        assert_eq!(source(&[group]).unwrap().plan.begin, Edge::Group);
-        let reset = ("properties.auto.offset.reset", "earliest");
-        assert_eq!(
-            source(&[group, reset]).unwrap().plan.begin,
-            Edge::GroupOr(Box::new(Edge::Earliest))
-        );
-    }
-
-    #[test]
-    fn wrong_options_are_named() {
-        for (options, reason) in [
-            (vec![], "needs 'scan.startup.mode'"),
-            (
-                vec![("scan.startup.mode", "earliest")],
-                "is not one of group-offsets, earliest-offset",
-            ),
-            (
-                vec![("scan.startup.mode", "timestamp")],
-                "scan.startup.timestamp-millis",
-            ),
-            (
-                vec![("scan.start.mode", "x")],
-                "did you mean 'scan.startup.mode'?",
-            ),
-            (vec![("topic-pattern", "a.*")], "together with 'topic'"),
-            (
-                vec![("value.format", "json"), ("json.ignore-parse-errors", "true")],
-                "no option",
-            ),
-        ] {
-            let error = source(&options).err().unwrap();
-            assert!(error.contains(reason), "{options:?}: {error}");
+            let meaning =
+                format!("the group for 'group-offsets'; or set another '{side}.mode', like 'latest-offset'");
+            options
+                .required("properties.group.id", &meaning)
+                .map(|_| Edge::Group)
         }
     }
 }

@@ -1,46 +1,60 @@
-//! What both sides of a `kafka` table have in common: its options' names, and the format of keys and values. Pure.
+//! What both sides of a table have in common: its options' names, its topics, and which columns stand in the key, in the value
+//! and beside them. Pure.
 
 use super::client;
-use crate::format::{self, Format};
+use super::metadata::Metadata;
+use crate::format::message::{self, MessageFormat};
 use crate::options::Options;
+use arrow::datatypes::{Field, Schema, SchemaRef};
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::graph::TableSpec;
+use regex::Regex;
+use std::sync::Arc;
 
-/// Options of both sides. One job may write a table and another read it.
-const KEYS: &[&str] = &[
+/// Options of both connectors and both sides. One job may write a table and another read it.
+pub(super) const KEYS: &[&str] = &[
     "topic",
     "topic-pattern",
-    "format",
+    "properties.bootstrap.servers",
+    "key.format",
+    "key.fields-prefix",
     "value.format",
-    "scan.startup.mode",
-    "scan.startup.specific-offsets",
-    "scan.startup.timestamp-millis",
+    "value.fields-include",
     "scan.bounded.mode",
     "scan.bounded.specific-offsets",
     "scan.bounded.timestamp-millis",
     "scan.topic-partition-discovery.interval",
-    "sink.partitioner",
+    "scan.watermark.idle-timeout",
+    "scan.watermark.emit.strategy",
+    "scan.watermark.alignment.group",
+    "scan.watermark.alignment.max-drift",
+    "scan.watermark.alignment.update-interval",
     "sink.delivery-guarantee",
     "sink.semantic",
     "sink.transactional-id-prefix",
     "sink.transaction-naming-strategy",
 ];
+pub(super) const APPEND_KEYS: &[&str] = &[
+    "format",
+    "key.fields",
+    "scan.startup.mode",
+    "scan.startup.specific-offsets",
+    "scan.startup.timestamp-millis",
+    "sink.partitioner",
+];
+pub(super) const UPSERT_KEYS: &[&str] = &["sink.buffer-flush.max-rows", "sink.buffer-flush.interval"];
 
-/// The table as a format sees it: with the options that stand behind `prefix`, which is `value.` or nothing.
-fn behind(table: &TableSpec, prefix: &str) -> TableSpec {
-    let options = table.options.iter().filter_map(|(key, value)| {
-        let key = key.strip_prefix(prefix)?;
-        Some((key.to_owned(), value.clone()))
-    });
-    TableSpec {
-        options: options.collect(),
-        ..table.clone()
-    }
+pub(super) fn is_upsert(table: &TableSpec) -> bool {
+    table.connector == "upsert-kafka"
+}
+
+pub(super) fn refuse(table: &TableSpec, reason: &str) -> ConnectorError {
+    ConnectorError::Definition(format!("table '{}': {reason}", table.name))
 }
 
 /// How the values' options begin: `value.format` has `value.json.…` beside it.
 fn value_prefix(table: &TableSpec) -> &'static str {
-    match table.options.contains_key("value.format") {
+    match is_upsert(table) || table.options.contains_key("value.format") {
         true => "value.",
         false => "",
     }
@@ -48,23 +62,27 @@ fn value_prefix(table: &TableSpec) -> &'static str {
 
 /// Checks the names of all options, and hands them out.
 pub(super) fn options(table: &TableSpec) -> Result<Options<'_>, ConnectorError> {
-    let named = |e: ConnectorError| ConnectorError::Definition(format!("table '{}': {e}", table.name));
-    let mut known: Vec<String> = KEYS.iter().map(|key| (*key).to_owned()).collect();
-    known.extend(client::properties(table.options.keys().cloned()).map_err(named)?);
-    let prefix = value_prefix(table);
-    let of_format = format::keys_of(&behind(table, prefix));
-    known.extend(of_format.iter().map(|key| format!("{prefix}{key}")));
-    known.push("properties.bootstrap.servers".to_owned());
+    let has = |key: &str| table.options.contains_key(key);
+    if has("format") && has("value.format") {
+        return Err(refuse(
+            table,
+            "'format' and 'value.format' mean the same; set only the second",
+        ));
+    }
+    let own = if is_upsert(table) {
+        UPSERT_KEYS
+    } else {
+        APPEND_KEYS
+    };
+    let mut known: Vec<String> = KEYS.iter().chain(own).map(|key| (*key).to_owned()).collect();
+    known.extend(
+        client::properties(table.options.keys().cloned()).map_err(|e| refuse(table, &e.to_string()))?,
+    );
+    known.extend(message::keys(table, value_prefix(table))?);
+    if has("key.format") {
+        known.extend(message::keys(table, "key.")?);
+    }
     Options::new(table, &known)
-}
-
-/// The values' format.
-pub(super) fn value_format(table: &TableSpec) -> Result<Format, ConnectorError> {
-    format::check_schema(&table.name, &table.schema)?;
-    let prefix = value_prefix(table);
-    let inner = behind(table, prefix);
-    let known: Vec<&String> = inner.options.keys().collect();
-    Format::new(&Options::new(&inner, &known)?)
 }
 
 /// `a;b`, as options spell lists.
@@ -74,4 +92,178 @@ pub(super) fn list(text: &str) -> Vec<String> {
         .filter(|item| !item.is_empty())
         .map(str::to_owned)
         .collect()
+}
+
+/// Which topics are read, or may be written.
+#[derive(Debug, Clone)]
+pub(super) enum Topics {
+    Named(Vec<String>),
+    Pattern(Regex),
+}
+
+impl Topics {
+    pub(super) fn new(options: &Options<'_>) -> Result<Self, ConnectorError> {
+        if let Some(pattern) = options.text("topic-pattern") {
+            if options.text("topic").is_some() {
+                return Err(options.wrong("topic-pattern", "cannot be set together with 'topic'"));
+            }
+            return Regex::new(&format!("^(?:{pattern})$"))
+                .map(Self::Pattern)
+                .map_err(|e| options.wrong("topic-pattern", &format!("is no regular expression: {e}")));
+        }
+        let mut names = list(options.required("topic", "the topic; several as a;b")?);
+        names.sort();
+        names.dedup();
+        if names.is_empty() || !names.iter().all(|name| is_topic_name(name)) {
+            return Err(options.wrong(
+                "topic",
+                "is no topic: names have letters, digits, '.', '_' and '-'; several stand as a;b",
+            ));
+        }
+        Ok(Self::Named(names))
+    }
+
+    pub(super) fn single(&self) -> Option<&str> {
+        match self {
+            Self::Named(names) if names.len() == 1 => Some(&names[0]),
+            _ => None,
+        }
+    }
+
+    pub(super) fn contains(&self, topic: &str) -> bool {
+        match self {
+            Self::Named(names) => names.iter().any(|name| name == topic),
+            Self::Pattern(pattern) => is_topic_name(topic) && pattern.is_match(topic),
+        }
+    }
+}
+
+fn is_topic_name(name: &str) -> bool {
+    (1..250).contains(&name.len())
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+}
+
+/// A record's key or value.
+#[derive(Clone)]
+pub(super) struct Part {
+    /// Its columns, by their places in the table.
+    pub(super) columns: Vec<usize>,
+    pub(super) format: MessageFormat,
+}
+
+/// Where a table's columns stand in a record.
+#[derive(Clone)]
+pub(super) struct RecordLayout {
+    pub(super) schema: SchemaRef,
+    pub(super) key: Option<Part>,
+    pub(super) value: Part,
+    pub(super) metadata: Vec<(usize, Metadata)>,
+}
+
+impl RecordLayout {
+    pub(super) fn new(
+        table: &TableSpec,
+        options: &Options<'_>,
+        topics: &Topics,
+        is_sink: bool,
+    ) -> Result<Self, ConnectorError> {
+        let key = key_columns(table, options)?;
+        let prefix = options.text("key.fields-prefix").unwrap_or_default();
+        let all = options.choice("value.fields-include", &["ALL", "EXCEPT_KEY"])? == "ALL";
+        if all && !prefix.is_empty() {
+            return Err(options.wrong("key.fields-prefix", "needs 'value.fields-include' = 'EXCEPT_KEY'"));
+        }
+        let in_value =
+            |column: &usize| !table.metadata.contains_key(column) && (all || !key.contains(column));
+        let value = (0..table.schema.fields().len()).filter(in_value).collect();
+        let part = |columns: Vec<usize>,
+                    options_prefix: &str,
+                    name_prefix: &str,
+                    role: &str|
+         -> Result<Part, ConnectorError> {
+            let field = |column: &usize| {
+                let field = table.schema.field(*column);
+                match field.name().strip_prefix(name_prefix) {
+                    Some(name) => Ok(field.clone().with_name(name)),
+                    None => Err(options.wrong_column(
+                        field.name(),
+                        "is in the key, but does not begin with 'key.fields-prefix'",
+                    )),
+                }
+            };
+            let fields = columns.iter().map(field).collect::<Result<Vec<Field>, _>>()?;
+            let subject = topics.single().map(|topic| format!("{topic}-{role}"));
+            let format = MessageFormat::new(table, options_prefix, Arc::new(Schema::new(fields)), subject)?;
+            if is_sink {
+                format.check_sink()?;
+            }
+            Ok(Part { columns, format })
+        };
+        let mut metadata = Vec::new();
+        for (column, name) in &table.metadata {
+            let field = table.schema.field(*column);
+            let found = Metadata::find(name, field.data_type(), is_sink);
+            metadata.push((
+                *column,
+                found.map_err(|reason| options.wrong_column(field.name(), &reason))?,
+            ));
+        }
+        Ok(Self {
+            schema: table.schema.clone(),
+            key: (!key.is_empty())
+                .then(|| part(key, "key.", prefix, "key"))
+                .transpose()?,
+            value: part(value, value_prefix(table), "", "value")?,
+            metadata,
+        })
+    }
+
+    /// The place of the column that has some metadata.
+    pub(super) fn column_of(&self, wanted: Metadata) -> Option<usize> {
+        self.metadata
+            .iter()
+            .find(|(_, metadata)| *metadata == wanted)
+            .map(|(column, _)| *column)
+    }
+}
+
+fn key_columns(table: &TableSpec, options: &Options<'_>) -> Result<Vec<usize>, ConnectorError> {
+    if is_upsert(table) {
+        options.required("key.format", "the format of the PRIMARY KEY")?;
+        if table.primary_key.is_empty() {
+            return Err(refuse(
+                table,
+                "connector 'upsert-kafka' needs a PRIMARY KEY, which becomes the records' key",
+            ));
+        }
+        return Ok(table.primary_key.clone());
+    }
+    if !table.primary_key.is_empty() {
+        return Err(refuse(
+            table,
+            "connector 'kafka' only appends and cannot keep a PRIMARY KEY; use 'upsert-kafka', or name the records' key in 'key.fields'",
+        ));
+    }
+    let names = list(options.text("key.fields").unwrap_or_default());
+    if names.is_empty() && options.text("key.format").is_none() {
+        return Ok(Vec::new());
+    }
+    options.required("key.format", "the format of 'key.fields'")?;
+    options.required("key.fields", "the columns of the key, as a;b")?;
+    let column = |name: &String| {
+        let found = table
+            .schema
+            .index_of(name)
+            .ok()
+            .filter(|column| !table.metadata.contains_key(column));
+        found.ok_or_else(|| {
+            options.wrong(
+                "key.fields",
+                &format!("names '{name}', which is no physical column; several stand as a;b"),
+            )
+        })
+    };
+    names.iter().map(column).collect()
 }

@@ -1,221 +1,307 @@
-//! Encodes rows and gathers them into batches, on the slot's thread.
+//! Encodes rows as records, on the slot's thread, and hands them to its sender.
 
-use super::sender::Sender;
-use super::sink::{Guarantee, Target, job_prefix};
-use crate::format::Encoder;
+use super::metadata::{Metadata, cast};
+use super::names::{JobPrefix, Names};
+use super::outbox::Outbox;
+use super::outgoing::{Entry, LastByKey, Outgoing};
+use super::sender::{Order, Sender};
+use super::sink::Target;
+use super::table::{Part, RecordLayout};
+use super::{commit, threads};
+use crate::format::message::{MessageEncoder, Messages};
+use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::datatypes::TimestampMillisecondType;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
-use holdfast_common::clock::SharedClock;
-use holdfast_dataflow::connector::{ConnectorError, PrepareJob, SinkContext, SinkTurn, SinkWriter};
-use holdfast_kafka::BatchBuilder;
-use std::collections::BTreeMap;
+use holdfast_dataflow::connector::{ConnectorError, PrepareJob, RowKind, SinkContext, SinkTurn, SinkWriter};
+use holdfast_kafka::put_headers;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio_util::task::AbortOnDropHandle;
 
-/// Which partition a row goes to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Partitioner {
-    /// All to one until its batch is full, then to the next: Kafka's own way for rows without a key.
-    Sticky,
-    /// All of a subtask to one.
-    Fixed,
-    /// Each to the next.
-    RoundRobin,
-}
+/// Topics that rows may name. A broker makes each on demand, so that a wrong column would flood it.
+const TOPICS_MAX: usize = 10_000;
 
 pub(super) struct KafkaWriter {
     target: Arc<Target>,
-    sender: Sender,
-    encoder: Encoder,
-    partitioner: Partitioner,
-    clock: SharedClock,
-    subtask: i32,
-    partitions: i32,
-    /// The partition that the last row went to.
-    at: i32,
-    open: BTreeMap<i32, BatchBuilder>,
-    /// Since when a row waits in an open batch.
-    waiting_since_ms: Option<u64>,
-    names: Names,
-    scratch: Vec<u8>,
-}
-
-/// The names of a subtask's transactions: as few as possible, since brokers remember each for a week.
-struct Names {
-    begin: Option<String>,
-    /// Names in use by number, with the checkpoint that each was prepared for.
-    used: BTreeMap<u32, Option<CheckpointId>>,
+    layout: RecordLayout,
+    context: SinkContext,
+    key: Option<MessageEncoder>,
+    value: MessageEncoder,
+    topics: HashMap<String, usize>,
+    /// The size of a record in the last batch of rows.
+    record_bytes: usize,
+    buffer: LastByKey,
+    buffered_since_ms: Option<u64>,
+    orders: UnboundedSender<Order>,
+    outbox: Arc<Outbox>,
     settled: CheckpointId,
-}
-
-impl Names {
-    /// The first name that is free.
-    fn next(&mut self) -> Option<String> {
-        let begin = self.begin.as_ref()?;
-        let free = (0..).find(|number| !self.used.contains_key(number)).unwrap_or(0);
-        self.used.insert(free, None);
-        Some(format!("{begin}-{free}"))
-    }
-
-    /// A barrier passes. No checkpoint is taken before the one before it is committed, so that names of those that are
-    /// settled are free again now, and not earlier.
-    fn close(&mut self, checkpoint: CheckpointId) {
-        let settled = self.settled;
-        self.used
-            .retain(|_, prepared| prepared.is_none_or(|p| p > settled));
-        for open in self.used.values_mut().filter(|prepared| prepared.is_none()) {
-            *open = Some(checkpoint);
-        }
-    }
+    _sweep: Option<AbortOnDropHandle<()>>,
 }
 
 impl KafkaWriter {
     pub(super) fn new(
-        target: Arc<Target>,
-        sender: Sender,
-        encoder: Encoder,
-        partitioner: Partitioner,
-        context: &SinkContext,
-    ) -> Self {
-        let begin = match &target.guarantee {
-            Guarantee::ExactlyOnce(prefix) => Some(format!(
-                "{}{}-{}",
-                job_prefix(prefix, context.job),
-                context.uid,
-                context.subtask
-            )),
-            _ => None,
-        };
-        let mut names = Names {
-            begin,
-            used: BTreeMap::new(),
-            settled: CheckpointId::default(),
-        };
-        sender.begin(names.next());
-        let subtask = i32::try_from(context.subtask).unwrap_or(0);
-        Self {
-            target,
-            sender,
-            encoder,
-            partitioner,
-            clock: context.clock.clone(),
+        target: &Arc<Target>,
+        layout: &RecordLayout,
+        context: SinkContext,
+    ) -> Result<Self, ConnectorError> {
+        let encoder = |part: &Part| part.format.encoder(context.wake.clone());
+        let (key, value) = (
+            layout.key.as_ref().map(encoder).transpose()?,
+            encoder(&layout.value)?,
+        );
+        let SinkContext {
+            job,
+            attempt,
             subtask,
-            partitions: 0,
-            // Subtasks begin at different partitions.
-            at: subtask,
-            open: BTreeMap::new(),
-            waiting_since_ms: None,
-            names,
-            scratch: Vec::new(),
+            ..
+        } = context;
+        let job = target
+            .transaction_prefix
+            .as_ref()
+            .map(|prefix| JobPrefix::new(prefix, job));
+        let names = job
+            .as_ref()
+            .map(|job| Names::new(job, attempt, &context.uid, subtask));
+        let sweep = job.filter(|_| subtask == 0).map(|job| {
+            let settings = target.settings.clone();
+            AbortOnDropHandle::new(threads::spawn(move || commit::sweep(settings, job, attempt)))
+        });
+        let outbox = Arc::new(Outbox::new(target.buffer_bytes, context.wake.clone()));
+        let (orders, orders_out) = unbounded_channel();
+        if let Some(topic) = target.topics.single() {
+            let _ = orders.send(Order::Topic(topic.to_owned()));
+        }
+        let shared = (target.clone(), outbox.clone());
+        // The sender outlives this writer by the time that it takes to abort.
+        threads::spawn(move || Sender::new(shared.0, shared.1, subtask, names).run(orders_out));
+        Ok(Self {
+            target: target.clone(),
+            layout: layout.clone(),
+            context,
+            key,
+            value,
+            topics: HashMap::new(),
+            record_bytes: 0,
+            buffer: LastByKey::default(),
+            buffered_since_ms: None,
+            orders,
+            outbox,
+            settled: CheckpointId::default(),
+            _sweep: sweep,
+        })
+    }
+
+    fn order(&self, order: Order) {
+        // A sender that has ended has left its reason in the outbox, for the next turn and the next checkpoint.
+        let _ = self.orders.send(order);
+    }
+
+    fn send(&self, records: Outgoing) {
+        self.outbox
+            .charge(records.entries.iter().map(Entry::charge).sum());
+        self.order(Order::Records(records));
+    }
+
+    fn flush_buffer(&mut self) {
+        if self.buffered_since_ms.take().is_some() {
+            let records = self.buffer.take();
+            self.send(records);
         }
     }
 
-    fn partition(&mut self) -> i32 {
-        self.at = match self.partitioner {
-            Partitioner::Fixed => self.subtask,
-            Partitioner::RoundRobin => self.at.wrapping_add(1) & i32::MAX,
-            Partitioner::Sticky => self.at,
+    fn metadata(&self, rows: &RecordBatch, metadata: Metadata) -> Result<Option<ArrayRef>, ConnectorError> {
+        let own = |column| {
+            cast(rows.column(column), &metadata.data_type()).map_err(|e| {
+                ConnectorError::Data(format!(
+                    "column '{}': {e}",
+                    self.layout.schema.field(column).name()
+                ))
+            })
         };
-        self.at % self.partitions.max(1)
+        self.layout.column_of(metadata).map(own).transpose()
     }
 
-    fn send_all(&mut self) {
-        for (partition, batch) in std::mem::take(&mut self.open) {
-            self.sender.send(partition, batch);
-        }
-        self.waiting_since_ms = None;
-        if self.partitioner == Partitioner::Sticky {
-            self.at = self.at.wrapping_add(1) & i32::MAX;
-        }
+    /// The number of each row's topic. Empty for a table with one topic, whose column `topic` does not count, as in Flink.
+    fn topics_of(&mut self, rows: &RecordBatch) -> Result<Vec<usize>, ConnectorError> {
+        let Some(names) = self
+            .metadata(rows, Metadata::Topic)?
+            .filter(|_| self.target.topics.single().is_none())
+        else {
+            return Ok(Vec::new());
+        };
+        let number = |name: Option<&str>| {
+            let name = name.ok_or_else(|| ConnectorError::Data("a row's topic is NULL".to_owned()))?;
+            if let Some(number) = self.topics.get(name) {
+                return Ok(*number);
+            }
+            if !self.target.topics.contains(name) {
+                return Err(ConnectorError::Data(format!(
+                    "a row's topic '{name:.250}' is not among the table's 'topic' or 'topic-pattern'"
+                )));
+            }
+            if self.topics.len() >= TOPICS_MAX {
+                return Err(ConnectorError::Data(format!(
+                    "rows name more than {TOPICS_MAX} topics, the last is '{name}'"
+                )));
+            }
+            self.order(Order::Topic(name.to_owned()));
+            self.topics.insert(name.to_owned(), self.topics.len());
+            Ok(self.topics.len() - 1)
+        };
+        names.as_string::<i32>().iter().map(number).collect()
     }
+
+    fn encode(
+        &mut self,
+        rows: &RecordBatch,
+        kinds: &[RowKind],
+        now_ms: u64,
+    ) -> Result<Outgoing, ConnectorError> {
+        let topics = self.topics_of(rows)?;
+        let times = self.metadata(rows, Metadata::Timestamp)?;
+        let times = times
+            .as_ref()
+            .map(|times| times.as_primitive::<TimestampMillisecondType>());
+        let headers = self
+            .metadata(rows, Metadata::Headers)?
+            .or(self.metadata(rows, Metadata::HeaderList)?);
+        let project = |part: &Part| {
+            rows.project(&part.columns)
+                .map_err(|e| ConnectorError::Data(e.to_string()))
+        };
+        let (key_rows, value_rows) = (
+            self.layout.key.as_ref().map(project).transpose()?,
+            project(&self.layout.value)?,
+        );
+        let keys = self
+            .key
+            .as_ref()
+            .zip(key_rows.as_ref())
+            .map(|(encoder, rows)| encoder.batch(rows))
+            .transpose()?;
+        let values = self.value.batch(&value_rows)?;
+        let count = rows.num_rows();
+        let mut bytes = Vec::with_capacity((self.record_bytes * count / 8 * 9).min(self.target.buffer_bytes));
+        let mut entries = Vec::with_capacity(count);
+        put_headers(&mut bytes, std::iter::empty());
+        let no_headers = 0..bytes.len();
+        for row in 0..count {
+            let mut write = |messages: Option<&Messages<'_>>| -> Result<_, ConnectorError> {
+                let begin = bytes.len();
+                let is_there = messages.map_or(Ok(false), |messages| messages.write(&mut bytes, row))?;
+                Ok(is_there.then_some(begin..bytes.len()))
+            };
+            let is_tombstone = matches!(kinds.get(row), Some(RowKind::Delete | RowKind::UpdateBefore));
+            let (key, value) = (write(keys.as_ref())?, write((!is_tombstone).then_some(&values))?);
+            let timestamp_ms = times
+                .filter(|times| times.is_valid(row))
+                .map_or(now_ms.cast_signed(), |times| times.value(row));
+            if timestamp_ms < 0 {
+                return Err(ConnectorError::Data(format!(
+                    "a row's timestamp lies before 1970 ({timestamp_ms} ms), which Kafka does not take"
+                )));
+            }
+            let headers = match headers.as_ref().filter(|headers| headers.is_valid(row)) {
+                Some(headers) => write_headers(&mut bytes, headers, row),
+                None => no_headers.clone(),
+            };
+            entries.push(Entry {
+                topic: topics.get(row).copied().unwrap_or(0),
+                timestamp_ms,
+                key,
+                value,
+                headers,
+            });
+        }
+        self.record_bytes = bytes.len() / count.max(1);
+        // The outbox counts lengths.
+        bytes.shrink_to(bytes.len() * 2);
+        Ok(Outgoing { bytes, entries })
+    }
+}
+
+/// Appends a row's headers. As in Flink a map's entries without a value are left out.
+fn write_headers(out: &mut Vec<u8>, column: &ArrayRef, row: usize) -> std::ops::Range<usize> {
+    let (offsets, entries, is_list) = match column.as_map_opt() {
+        Some(map) => (map.value_offsets(), map.entries(), false),
+        None => (
+            column.as_list::<i32>().value_offsets(),
+            column.as_list::<i32>().values().as_struct(),
+            true,
+        ),
+    };
+    let (names, values) = (
+        entries.column(0).as_string::<i32>(),
+        entries.column(1).as_binary::<i32>(),
+    );
+    let headers = (offsets[row] as usize..offsets[row + 1] as usize)
+        .filter(|at| entries.is_valid(*at) && names.is_valid(*at) && (is_list || values.is_valid(*at)))
+        .map(|at| (names.value(at), values.is_valid(at).then(|| values.value(at))));
+    let begin = out.len();
+    put_headers(out, headers);
+    begin..out.len()
 }
 
 impl SinkWriter for KafkaWriter {
     fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, ConnectorError> {
-        let Some(partitions) = self.sender.room(self.target.buffer_bytes)? else {
+        if !(self.outbox.has_room()?
+            && self.value.ready()?
+            && self.key.as_mut().map_or(Ok(true), MessageEncoder::ready)?)
+        {
             return Ok(SinkTurn::Full);
-        };
-        self.partitions = partitions;
-        let Some(since_ms) = self.waiting_since_ms else {
-            return Ok(SinkTurn::Ready(None));
-        };
-        let waited = Duration::from_millis(now_ms.saturating_sub(since_ms));
-        let left = self.target.linger.saturating_sub(waited);
-        if left.is_zero() {
-            self.send_all();
-            return Ok(SinkTurn::Ready(None));
         }
-        Ok(SinkTurn::Ready(Some(left)))
+        let Some(((_, interval), since_ms)) = self.target.buffer_flush.zip(self.buffered_since_ms) else {
+            return Ok(SinkTurn::Ready(None));
+        };
+        // A clock that was set back must not hold rows up.
+        let left = interval.saturating_sub(Duration::from_millis(now_ms.abs_diff(since_ms)));
+        if left.is_zero() {
+            self.flush_buffer();
+        }
+        Ok(SinkTurn::Ready((!left.is_zero()).then_some(left)))
     }
 
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
-        let now_ms = self.clock.now_ms();
-        let columns = self.encoder.columns(rows)?;
-        let names = self.encoder.names(rows);
-        let mut scratch = std::mem::take(&mut self.scratch);
-        for row in 0..rows.num_rows() {
-            scratch.clear();
-            self.encoder.row(&mut scratch, &columns, &names, row)?;
-            let value = scratch.strip_suffix(b"\n").unwrap_or(&scratch);
-            let mut partition = self.partition();
-            let bytes_max = self.target.batch_bytes;
-            let is_full = |batch: &BatchBuilder| batch.count() > 0 && batch.bytes() + value.len() > bytes_max;
-            if self.open.get(&partition).is_some_and(is_full)
-                && let Some(full) = self.open.remove(&partition)
-            {
-                self.sender.send(partition, full);
-                if self.partitioner == Partitioner::Sticky {
-                    self.at = self.at.wrapping_add(1) & i32::MAX;
-                    partition = self.partition();
-                }
+        self.change(rows, &[])
+    }
+
+    fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+        let now_ms = self.context.clock.now_ms();
+        let records = self.encode(rows, kinds, now_ms)?;
+        let Some((keys_max, _)) = self.target.buffer_flush else {
+            self.send(records);
+            return Ok(());
+        };
+        for entry in &records.entries {
+            self.buffer.put(&records, entry);
+            self.buffered_since_ms.get_or_insert(now_ms);
+            if self.buffer.keys() >= keys_max || self.buffer.bytes() >= self.target.buffer_bytes {
+                self.flush_buffer();
             }
-            let batch = self.open.entry(partition).or_default();
-            batch.push(now_ms.cast_signed(), None, Some(value), &[]);
         }
-        self.scratch = scratch;
-        self.waiting_since_ms.get_or_insert(now_ms);
         Ok(())
     }
 
     fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {
-        self.send_all();
-        if self.target.guarantee == Guarantee::None {
-            return Ok(Box::new(|| Ok(Vec::new())));
-        }
-        let flushed = self.sender.close(checkpoint);
-        self.names.close(checkpoint);
-        self.sender.begin(self.names.next());
-        Ok(Box::new(flushed))
+        self.flush_buffer();
+        self.order(Order::Barrier {
+            checkpoint,
+            settled: self.settled,
+        });
+        let (outbox, subtask) = (self.outbox.clone(), self.context.subtask);
+        Ok(Box::new(move || {
+            outbox
+                .wait(checkpoint)?
+                .iter()
+                .map(|prepared| prepared.committable(subtask))
+                .collect()
+        }))
     }
 
     fn settled(&mut self, checkpoint: CheckpointId) {
-        self.names.settled = self.names.settled.max(checkpoint);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn names_are_used_again_once_their_checkpoint_is_committed() {
-        let mut names = Names {
-            begin: Some("p-1-sink-0".to_owned()),
-            used: BTreeMap::new(),
-            settled: CheckpointId(0),
-        };
-        let mut steps = vec![names.next().unwrap()];
-        // Checkpoints 1, 2 and 4 complete, 3 is aborted and its transaction rides on into 4.
-        for (checkpoint, settled) in [(1, 0), (2, 1), (3, 2), (4, 2), (5, 4), (6, 5)] {
-            names.settled = CheckpointId(settled);
-            names.close(CheckpointId(checkpoint));
-            steps.push(names.next().unwrap());
-        }
-        let numbers: Vec<&str> = steps
-            .iter()
-            .map(|name| name.rsplit('-').next().unwrap())
-            .collect();
-        assert_eq!(numbers, ["0", "1", "0", "1", "2", "0", "1"]);
+        self.settled = self.settled.max(checkpoint);
     }
 }

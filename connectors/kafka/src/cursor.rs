@@ -1,0 +1,77 @@
+//! Walks over the records that a fetch brought of one partition, without those of aborted transactions. Pure.
+
+use crate::error::Error;
+use crate::records::{Batch, Record, next_batch, whole_batches};
+use bytes::Bytes;
+use std::collections::BTreeSet;
+
+/// See the module. A batch is checked and unpacked when its turn comes.
+#[derive(Debug)]
+pub struct Cursor {
+    rest: Bytes,
+    end_offset: Option<i64>,
+    /// The batch that is being read, and the place of its next record.
+    current: Option<(Batch, usize)>,
+    /// Aborted transactions that are still to come, as producer and first offset, the nearest last.
+    coming: Vec<(i64, i64)>,
+    /// Producers between the first record of an aborted transaction and its marker.
+    aborting: BTreeSet<i64>,
+}
+
+impl Cursor {
+    pub(crate) fn new(records: Bytes, mut aborted: Vec<(i64, i64)>) -> Self {
+        aborted.sort_unstable_by_key(|(_, first)| std::cmp::Reverse(*first));
+        Self {
+            end_offset: whole_batches(&records),
+            rest: records,
+            current: None,
+            coming: aborted,
+            aborting: BTreeSet::new(),
+        }
+    }
+
+    /// Where the next fetch begins; `None` if this one brought no batch.
+    #[must_use]
+    pub fn end_offset(&self) -> Option<i64> {
+        self.end_offset
+    }
+
+    /// Bytes of the batches that have not had their turn.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.rest.len()
+    }
+
+    /// Shows `take` one record after another until it answers `false`; that record comes again with the next call. The first
+    /// ones may lie before the offset that was asked for. Returns whether all were taken.
+    ///
+    /// # Errors
+    /// If a batch is damaged.
+    pub fn walk(&mut self, mut take: impl FnMut(&Batch, &Record<'_>) -> bool) -> Result<bool, Error> {
+        loop {
+            if let Some((batch, at)) = &mut self.current {
+                while let Some((record, next)) = batch.record(*at)? {
+                    if !take(batch, &record) {
+                        return Ok(false);
+                    }
+                    *at = next;
+                }
+            }
+            let Some(mut batch) = next_batch(&mut self.rest).transpose()? else {
+                return Ok(true);
+            };
+            while let Some((producer, _)) = self.coming.pop_if(|(_, first)| *first < batch.next_offset) {
+                self.aborting.insert(producer);
+            }
+            if batch.control {
+                batch.unpack()?;
+                if batch.is_abort() {
+                    self.aborting.remove(&batch.producer_id);
+                }
+            } else if !(batch.transactional && self.aborting.contains(&batch.producer_id)) {
+                batch.unpack()?;
+                self.current = Some((batch, 0));
+            }
+        }
+    }
+}

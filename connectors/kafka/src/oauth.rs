@@ -1,0 +1,105 @@
+//! Tokens for OAUTHBEARER, by OAuth's client credentials grant (RFC 6749, section 4.4).
+
+use crate::error::Error;
+use crate::security::{Tls, for_token_endpoint};
+use reqwest::header::{ACCEPT, CONTENT_TYPE};
+use reqwest::{StatusCode, Url};
+use serde_json::Value;
+use std::time::Duration;
+
+const DEADLINE: Duration = Duration::from_secs(10);
+/// Tokens have a few kilobytes.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// How long a token counts as good if the endpoint does not say, and at most.
+const LIFETIME_SECONDS: (u64, u64) = (60, 86_400);
+
+/// Where a token comes from.
+#[derive(Clone, PartialEq, Eq)]
+pub enum TokenSource {
+    /// Something else has issued it.
+    Given(String),
+    /// An authorisation server issues one after another.
+    Endpoint {
+        /// Its token endpoint.
+        url: String,
+        /// Who asks.
+        client_id: String,
+        /// Its password.
+        client_secret: String,
+        /// What the token is to allow.
+        scope: Option<String>,
+    },
+}
+
+impl TokenSource {
+    /// A token, and how long it is good for.
+    pub(crate) async fn issue(&self, tls: Option<&Tls>) -> Result<(String, Duration), Error> {
+        let (url, client_id, client_secret, scope) = match self {
+            Self::Given(token) => return Ok((token.clone(), Duration::ZERO)),
+            Self::Endpoint {
+                url,
+                client_id,
+                client_secret,
+                scope,
+            } => (url, client_id, client_secret, scope),
+        };
+        let url = Url::parse(url)
+            .ok()
+            .filter(|url| matches!(url.scheme(), "http" | "https"));
+        let url = url.ok_or_else(|| {
+            Error::Settings(
+                "'properties.sasl.oauthbearer.token.endpoint.url' is no http or https URL".to_owned(),
+            )
+        })?;
+        let endpoint = format!("the token endpoint at {}", url.origin().ascii_serialization());
+        let failed = |error: reqwest::Error| {
+            let error = error.without_url();
+            let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |&e| e.source());
+            let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+            Error::Unreachable(format!("{endpoint} does not answer: {cause}"))
+        };
+        // A form is spelled like a query.
+        let mut form = url.clone();
+        form.query_pairs_mut()
+            .clear()
+            .append_pair("grant_type", "client_credentials")
+            .extend_pairs(scope.iter().map(|scope| ("scope", scope)));
+        let client = reqwest::Client::builder()
+            .tls_backend_preconfigured(for_token_endpoint(tls)?)
+            .redirect(reqwest::redirect::Policy::none())
+            .no_proxy()
+            .timeout(DEADLINE);
+        let request = client
+            .build()
+            .map_err(failed)?
+            .post(url)
+            .basic_auth(client_id, Some(client_secret))
+            .header(ACCEPT, "application/json")
+            .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
+            .body(form.query().unwrap_or_default().to_owned());
+        let mut response = request.send().await.map_err(failed)?;
+        let mut body = Vec::new();
+        while body.len() < ANSWER_BYTES_MAX
+            && let Some(chunk) = response.chunk().await.map_err(failed)?
+        {
+            body.extend_from_slice(&chunk);
+        }
+        let (status, answer) = (
+            response.status(),
+            serde_json::from_slice::<Value>(&body).unwrap_or_default(),
+        );
+        if let Some(token) = answer["access_token"].as_str().filter(|_| status.is_success()) {
+            let seconds = answer["expires_in"].as_u64().unwrap_or(LIFETIME_SECONDS.0);
+            return Ok((
+                token.to_owned(),
+                Duration::from_secs(seconds.min(LIFETIME_SECONDS.1)),
+            ));
+        }
+        let reason = answer["error"].as_str().unwrap_or("no access_token");
+        let text = format!("{endpoint} gives client '{client_id}' no token: {status}, {reason:.100}");
+        match status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
+            true => Err(Error::Unreachable(text)),
+            false => Err(Error::Settings(text)),
+        }
+    }
+}

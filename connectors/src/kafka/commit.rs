@@ -1,0 +1,249 @@
+//! Ends transactions from any process: commits those of a complete checkpoint, and aborts those of attempts that are over.
+//!
+//! Each transaction carries a *mark*: its checkpoint's number, as an offset of a group that has the transaction's id for a
+//! name. The mark becomes visible with the rows, so it tells a committed transaction from a lost one when the coordinator
+//! answers "fenced" for both.
+
+use super::names::JobPrefix;
+use super::threads::wait;
+use futures::stream::{self, StreamExt};
+use holdfast_common::{AttemptId, CheckpointId};
+use holdfast_dataflow::connector::{Committable, ConnectorError};
+use holdfast_kafka::{Cluster, Error, Identity, ResponseError, Settings};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const VERSION: u32 = 1;
+/// For one transaction, and for all. The leader waits 30 s and then asks another worker, which may reach the brokers.
+const PATIENCE: Duration = Duration::from_secs(5);
+const DEADLINE: Duration = Duration::from_secs(25);
+/// Transactions that are ended at the same time, each on a connection.
+const AT_ONCE: usize = 16;
+/// How often, and how far apart, Kafka must call a transaction lost: a broker that has not heard yet that another one
+/// coordinates now answers from what it knew before.
+const VERDICTS: (u32, Duration) = (8, Duration::from_millis(400));
+/// Connections for commits are kept for so long. Then stores are read anew, and those of ended jobs go.
+const KEPT_FOR: Duration = Duration::from_secs(600);
+/// The first and the longest pause between two searches for zombies' transactions.
+const SWEEP_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+
+/// A transaction that waits for its checkpoint. Whoever has this can end it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Prepared {
+    v: u32,
+    transaction: String,
+    producer: i64,
+    epoch: i16,
+    /// The group of its mark, unless Kafka allows none.
+    group: Option<String>,
+    checkpoint: u64,
+}
+
+impl Prepared {
+    pub(super) fn new(transaction: &str, who: Identity, is_marked: bool, checkpoint: CheckpointId) -> Self {
+        Self {
+            v: VERSION,
+            transaction: transaction.to_owned(),
+            producer: who.id,
+            epoch: who.epoch,
+            group: is_marked.then(|| transaction.to_owned()),
+            checkpoint: checkpoint.0,
+        }
+    }
+
+    pub(super) fn checkpoint(&self) -> CheckpointId {
+        CheckpointId(self.checkpoint)
+    }
+
+    pub(super) fn committable(&self, subtask: u32) -> Result<Committable, ConnectorError> {
+        let data = serde_json::to_vec(self)
+            .map_err(|e| ConnectorError::Conflict(format!("cannot record a transaction: {e}")))?;
+        Ok(Committable {
+            checkpoint: self.checkpoint(),
+            subtask,
+            data,
+        })
+    }
+
+    fn read(committable: &Committable) -> Result<Self, ConnectorError> {
+        let reason = match serde_json::from_slice::<Self>(&committable.data) {
+            Ok(prepared) if prepared.v == VERSION => return Ok(prepared),
+            Ok(other) => format!("it has version {}, this build knows {VERSION}", other.v),
+            Err(error) => error.to_string(),
+        };
+        Err(ConnectorError::Conflict(format!(
+            "a prepared Kafka transaction cannot be read: {reason}"
+        )))
+    }
+
+    /// `false` if Kafka has aborted it.
+    async fn commit(&self, cluster: &Cluster) -> Result<bool, Error> {
+        use ResponseError as Code;
+        let over = [
+            Code::ProducerFenced,
+            Code::InvalidProducerEpoch,
+            Code::InvalidTxnState,
+            Code::InvalidProducerIdMapping,
+            Code::UnknownProducerId,
+        ];
+        let who = Identity {
+            id: self.producer,
+            epoch: self.epoch,
+        };
+        for _ in 0..VERDICTS.0 {
+            match cluster.end(&self.transaction, who, true).await {
+                Err(error) if error.code().is_some_and(|code| over.contains(&code)) => {}
+                other => return other.map(|()| true),
+            }
+            // An id is used again only after its commit, so a later mark proves this one as well.
+            if let Some(group) = &self.group
+                && mark(cluster, group).await? >= Some(self.checkpoint())
+            {
+                return Ok(true);
+            }
+            sleep(VERDICTS.1).await;
+        }
+        Ok(false)
+    }
+}
+
+async fn mark(cluster: &Cluster, group: &str) -> Result<Option<CheckpointId>, Error> {
+    Ok(cluster
+        .greatest_mark(group)
+        .await?
+        .map(|offset| CheckpointId(offset.cast_unsigned())))
+}
+
+/// The process's connections for commits: a sink is built anew for each, and a login takes longer than the commit.
+fn kept(settings: &Arc<Settings>) -> Cluster {
+    static KEPT: Mutex<Vec<(Instant, Cluster)>> = Mutex::new(Vec::new());
+    let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
+    kept.retain(|(since, _)| since.elapsed() < KEPT_FOR);
+    if let Some((_, cluster)) = kept.iter().find(|(_, cluster)| *cluster.settings() == **settings) {
+        return cluster.clone();
+    }
+    let cluster = Cluster::new(settings.clone(), PATIENCE);
+    kept.push((Instant::now(), cluster.clone()));
+    cluster
+}
+
+/// Runs all calls to their end, also if one fails.
+async fn all<T>(
+    calls: impl Iterator<Item = impl Future<Output = Result<T, Error>>>,
+) -> Result<Vec<T>, Error> {
+    let results: Vec<_> = stream::iter(calls).buffered(AT_ONCE).collect().await;
+    results.into_iter().collect()
+}
+
+/// Commits all that can be committed; a lost transaction is a conflict.
+pub(super) fn commit(
+    settings: &Arc<Settings>,
+    committables: &[Committable],
+    timeout: Duration,
+) -> Result<(), ConnectorError> {
+    let prepared = committables
+        .iter()
+        .map(Prepared::read)
+        .collect::<Result<Vec<_>, _>>()?;
+    let cluster = kept(settings);
+    let lost: Vec<Prepared> = wait(DEADLINE, move || async move {
+        let committed = all(prepared.iter().map(|one| one.commit(&cluster))).await?;
+        Ok(prepared
+            .into_iter()
+            .zip(committed)
+            .filter_map(|(one, committed)| (!committed).then_some(one))
+            .collect())
+    })?;
+    let Some(Prepared {
+        transaction,
+        checkpoint,
+        ..
+    }) = lost.first()
+    else {
+        return Ok(());
+    };
+    Err(ConnectorError::Conflict(format!(
+        "rows are lost: Kafka has aborted transaction '{transaction}' of checkpoint {checkpoint} ({} of {} in all) before its commit, \
+         as it does after 'properties.transaction.timeout.ms' ({} s). Raise that above the longest outage, and submit the job again \
+         from offsets before this checkpoint",
+        lost.len(),
+        committables.len(),
+        timeout.as_secs()
+    )))
+}
+
+/// Aborts what attempts before `attempt` have open. What their checkpoints list is committed by then.
+async fn abort_older(cluster: &Cluster, job: &JobPrefix, attempt: AttemptId) -> Result<(), Error> {
+    let (open, complete) = cluster.transactions(true).await;
+    let older = open
+        .iter()
+        .filter(|name| job.attempt_of(name).is_some_and(|of| of < attempt));
+    all(older.map(|name| cluster.fence(name))).await?;
+    complete
+}
+
+/// The newest checkpoint that attempts before `attempt` have committed. Fences the ids that it has looked at, so that a zombie
+/// between two transactions opens no other.
+async fn newest_commit(
+    cluster: &Cluster,
+    job: &JobPrefix,
+    attempt: AttemptId,
+) -> Result<Option<CheckpointId>, Error> {
+    let (names, complete) = cluster.transactions(false).await;
+    complete?;
+    let mut by_attempt: BTreeMap<AttemptId, Vec<&str>> = BTreeMap::new();
+    for name in &names {
+        if let Some(of) = job.attempt_of(name).filter(|of| *of < attempt) {
+            by_attempt.entry(of).or_default().push(name);
+        }
+    }
+    for names in by_attempt.values().rev() {
+        let newest = match all(names.iter().map(|name| mark(cluster, name))).await {
+            Err(error) if error.code() == Some(ResponseError::GroupAuthorizationFailed) => break,
+            marks => marks?.into_iter().flatten().max(),
+        };
+        // Without marks a committed id must keep its epoch: the commit may be repeated.
+        if newest.is_some() {
+            all(names.iter().map(|name| cluster.fence(name))).await?;
+            return Ok(newest);
+        }
+    }
+    Ok(None)
+}
+
+/// See [`holdfast_dataflow::connector::Sink::recover`].
+pub(super) fn recover(
+    settings: &Arc<Settings>,
+    job: JobPrefix,
+    attempt: AttemptId,
+    restored: Option<CheckpointId>,
+) -> Result<(), ConnectorError> {
+    let cluster = kept(settings);
+    let newest = wait(DEADLINE, move || async move {
+        abort_older(&cluster, &job, attempt).await?;
+        newest_commit(&cluster, &job, attempt).await
+    })?;
+    match newest.filter(|_| newest > restored) {
+        None => Ok(()),
+        Some(newest) => Err(ConnectorError::Conflict(format!(
+            "Kafka has the rows of checkpoint {newest}, which cannot be restored, and cannot take them back: going on from an \
+             earlier one would write them twice. Submit the job again with 'scan.startup.mode' = 'group-offsets'"
+        ))),
+    }
+}
+
+/// Runs beside an attempt. A zombie may open a transaction after the recovery and die, and readers of committed rows would wait
+/// for that one until it times out.
+pub(super) async fn sweep(settings: Arc<Settings>, job: JobPrefix, attempt: AttemptId) {
+    let mut pause = SWEEP_PAUSES.0;
+    loop {
+        sleep(pause).await;
+        pause = (pause * 2).min(SWEEP_PAUSES.1);
+        if let Err(error) = abort_older(&kept(&settings), &job, attempt).await {
+            tracing::debug!(%error, "transactions of earlier attempts were not searched for");
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! Records of one partition become columns: keys and values by their formats, and metadata beside them.
+
+use super::metadata::{Metadata, cast};
+use super::position::Place;
+use super::table::{Part, RecordLayout};
+use crate::format::message::MessageDecoder;
+use arrow::array::{
+    ArrayBuilder, ArrayRef, BinaryBuilder, Int32Array, Int64Array, ListArray, MapArray, StringArray,
+    StringBuilder, StructArray, TimestampMillisecondArray, UInt64Array,
+};
+use arrow::buffer::OffsetBuffer;
+use arrow::compute::take_arrays;
+use arrow::datatypes::{DataType, Field};
+use arrow::error::ArrowError;
+use arrow::record_batch::RecordBatch;
+use holdfast_dataflow::connector::{ConnectorError, SourceContext, Wake};
+use holdfast_dataflow::nested;
+use holdfast_kafka::{Batch, Record};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Rows of a record whose key and value are both arrays: each key goes with each value.
+const PAIRS_MAX: usize = 1 << 20;
+/// Headers in one batch of rows; a record with many rows repeats its own for each.
+const HEADER_BYTES_MAX: usize = 256 << 20;
+
+/// The record that a row comes from.
+struct Origin {
+    key_row: usize,
+    value_row: usize,
+    offset: i64,
+    timestamp_ms: i64,
+    leader_epoch: i32,
+    log_append_time: bool,
+}
+
+/// See the module.
+pub(super) struct Rows {
+    layout: RecordLayout,
+    key: Option<MessageDecoder>,
+    value: MessageDecoder,
+    /// Of each row; empty if values are all that the table has.
+    origins: Vec<Origin>,
+    /// By column.
+    headers: BTreeMap<usize, Headers>,
+    /// Records that gave no row since their key gave none, as in Flink.
+    keyless: u64,
+}
+
+impl Rows {
+    pub(super) fn new(layout: &RecordLayout, unread: &[usize], wake: &Wake) -> Self {
+        let decoder = |part: &Part| {
+            let places = (0..part.columns.len()).filter(|place| unread.contains(&part.columns[*place]));
+            part.format.decoder(&places.collect::<Vec<_>>(), wake.clone())
+        };
+        let headers = layout
+            .metadata
+            .iter()
+            .filter(|(_, m)| matches!(m, Metadata::Headers | Metadata::HeaderList));
+        let headers =
+            headers.map(|(column, _)| (*column, Headers::new(layout.schema.field(*column).data_type())));
+        Self {
+            layout: layout.clone(),
+            key: layout.key.as_ref().map(decoder),
+            value: decoder(&layout.value),
+            origins: Vec::new(),
+            headers: headers.collect(),
+            keyless: 0,
+        }
+    }
+
+    fn has_values_only(&self) -> bool {
+        self.key.is_none() && self.layout.metadata.is_empty()
+    }
+
+    /// Takes a record and says how many rows it has. `None` if a format has to fetch its schema first and will wake the slot.
+    pub(super) fn push(
+        &mut self,
+        batch: &Batch,
+        record: &Record<'_>,
+    ) -> Result<Option<usize>, ConnectorError> {
+        let key_is_ready = self.key.as_mut().map_or(Ok(true), |key| key.ready(record.key))?;
+        if !(self.value.ready(record.value)? && key_is_ready) {
+            return Ok(None);
+        }
+        let values = self.value.decode(record.value).map_err(ConnectorError::Data)?;
+        if self.has_values_only() || values == 0 {
+            return Ok(Some(values));
+        }
+        let key_rows = match &mut self.key {
+            Some(key) => {
+                let keys = key
+                    .decode(record.key)
+                    .map_err(|reason| ConnectorError::Data(format!("its key: {reason}")))?;
+                key.rows() - keys..key.rows()
+            }
+            None => 0..1,
+        };
+        self.keyless += u64::from(key_rows.is_empty());
+        let rows = values.saturating_mul(key_rows.len());
+        if key_rows.len() > 1 && rows > PAIRS_MAX {
+            return Err(ConnectorError::Data(format!(
+                "its keys and values make {rows} rows, more than {PAIRS_MAX}"
+            )));
+        }
+        for value_row in self.value.rows() - values..self.value.rows() {
+            for key_row in key_rows.clone() {
+                self.origins.push(Origin {
+                    key_row,
+                    value_row,
+                    offset: record.offset,
+                    timestamp_ms: record.timestamp_ms,
+                    leader_epoch: batch.leader_epoch,
+                    log_append_time: batch.log_append_time,
+                });
+                for headers in self.headers.values_mut() {
+                    headers.push(record)?;
+                }
+            }
+        }
+        Ok(Some(rows))
+    }
+
+    /// The rows since the last call. They come from before the offset `next`.
+    pub(super) fn flush(
+        &mut self,
+        place: &Place,
+        next: i64,
+        context: &SourceContext,
+    ) -> Result<RecordBatch, ConnectorError> {
+        let here = |what: &str| format!("{place}, before offset {next}: {what}");
+        let flush = |decoder: &mut MessageDecoder| -> Result<RecordBatch, ConnectorError> {
+            let (rows, skipped) = decoder.flush()?;
+            context.bad_records.fetch_add(skipped, Ordering::Relaxed);
+            for remark in decoder.remarks() {
+                context
+                    .notes
+                    .tell(remark.what, remark.count, || here(&remark.example));
+            }
+            Ok(rows)
+        };
+        let values = flush(&mut self.value)?;
+        if self.has_values_only() {
+            return Ok(values);
+        }
+        let keys = self.key.as_mut().map(flush).transpose()?;
+        context.notes.tell(
+            "records left out since they have no key",
+            std::mem::take(&mut self.keyless),
+            || here("a table without 'key.format' reads them"),
+        );
+        let rows = self.assemble(keys.as_ref(), &values, place);
+        self.origins.clear();
+        rows.map_err(|e| ConnectorError::Data(here(&format!("metadata do not fit their column: {e}"))))
+    }
+
+    fn assemble(
+        &mut self,
+        keys: Option<&RecordBatch>,
+        values: &RecordBatch,
+        place: &Place,
+    ) -> Result<RecordBatch, ArrowError> {
+        let origins = || self.origins.iter();
+        let lined_up =
+            |rows: &RecordBatch, row: fn(&Origin) -> usize| match origins().map(row).eq(0..rows.num_rows()) {
+                true => Ok(rows.columns().to_vec()),
+                false => take_arrays(
+                    rows.columns(),
+                    &UInt64Array::from_iter_values(origins().map(|o| row(o) as u64)),
+                    None,
+                ),
+            };
+        let mut columns: BTreeMap<usize, ArrayRef> = BTreeMap::new();
+        if let Some((part, keys)) = self.layout.key.as_ref().zip(keys) {
+            columns.extend(part.columns.iter().copied().zip(lined_up(keys, |o| o.key_row)?));
+        }
+        // A column that stands in both is the value's, as in Flink.
+        columns.extend(
+            self.layout
+                .value
+                .columns
+                .iter()
+                .copied()
+                .zip(lined_up(values, |o| o.value_row)?),
+        );
+        for (column, metadata) in &self.layout.metadata {
+            let own: ArrayRef = match metadata {
+                Metadata::Topic => Arc::new(StringArray::from_iter_values(origins().map(|_| &place.topic))),
+                Metadata::Partition => Arc::new(Int32Array::from_value(place.partition, self.origins.len())),
+                Metadata::Offset => Arc::new(Int64Array::from_iter_values(origins().map(|o| o.offset))),
+                Metadata::LeaderEpoch => Arc::new(Int32Array::from_iter(
+                    origins().map(|o| (o.leader_epoch >= 0).then_some(o.leader_epoch)),
+                )),
+                Metadata::Timestamp => Arc::new(TimestampMillisecondArray::from_iter_values(
+                    origins().map(|o| o.timestamp_ms),
+                )),
+                Metadata::TimestampType => {
+                    let name = |o: &Origin| {
+                        if o.log_append_time {
+                            "LogAppendTime"
+                        } else {
+                            "CreateTime"
+                        }
+                    };
+                    Arc::new(StringArray::from_iter_values(origins().map(name)))
+                }
+                Metadata::Headers | Metadata::HeaderList => {
+                    self.headers.entry(*column).or_default().finish()?
+                }
+            };
+            columns.insert(
+                *column,
+                cast(&own, self.layout.schema.field(*column).data_type())?,
+            );
+        }
+        RecordBatch::try_new(self.layout.schema.clone(), columns.into_values().collect())
+    }
+}
+
+/// A column of headers.
+#[derive(Default)]
+struct Headers {
+    is_map: bool,
+    /// Values are declared as STRING: bytes that are no UTF-8 become U+FFFD, as in Flink's cast.
+    as_text: bool,
+    names: StringBuilder,
+    values: BinaryBuilder,
+    counts: Vec<usize>,
+}
+
+impl Headers {
+    fn new(declared: &DataType) -> Self {
+        let map = nested::map_types(declared);
+        Self {
+            is_map: map.is_some(),
+            as_text: map.is_some_and(|(_, value)| *value == DataType::Utf8),
+            ..Self::default()
+        }
+    }
+
+    fn push(&mut self, record: &Record<'_>) -> Result<(), ConnectorError> {
+        let before = self.names.len();
+        let mut rest = record.headers();
+        while let Some((name, value)) = rest.next() {
+            // In a map the last of equal names counts.
+            if self.is_map && rest.clone().any(|(later, _)| later == name) {
+                continue;
+            }
+            self.names.append_value(name);
+            match value {
+                Some(value) if self.as_text => self
+                    .values
+                    .append_value(String::from_utf8_lossy(value).as_bytes()),
+                value => self.values.append_option(value),
+            }
+        }
+        self.counts.push(self.names.len() - before);
+        if self.names.values_slice().len() + self.values.values_slice().len() > HEADER_BYTES_MAX {
+            return Err(ConnectorError::Data(format!(
+                "the headers of its rows have more than {HEADER_BYTES_MAX} bytes"
+            )));
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self) -> Result<ArrayRef, ArrowError> {
+        let fields = vec![
+            Field::new("key", DataType::Utf8, !self.is_map),
+            Field::new("value", DataType::Binary, true),
+        ];
+        let columns: Vec<ArrayRef> = vec![Arc::new(self.names.finish()), Arc::new(self.values.finish())];
+        let entries = StructArray::try_new(fields.clone().into(), columns, None)?;
+        let offsets = OffsetBuffer::from_lengths(self.counts.drain(..));
+        Ok(match self.is_map {
+            true => Arc::new(MapArray::try_new(
+                Field::new_struct("entries", fields, false).into(),
+                offsets,
+                entries,
+                None,
+                false,
+            )?),
+            false => Arc::new(ListArray::try_new(
+                Field::new_struct("item", fields, true).into(),
+                offsets,
+                Arc::new(entries),
+                None,
+            )?),
+        })
+    }
+}
