@@ -258,7 +258,10 @@ impl Supervisor {
             }
             Phase::Running => uncommitted,
             // The checkpoint is in the log, so its output belongs to the result whatever became of the job.
-            Phase::Ended { .. } if job.status == JobStatus::Failed => uncommitted,
+            Phase::Ended { .. } if job.status == JobStatus::Failed => {
+                let tidies = self.tidy_until_ms.is_some() && self.stopping.is_empty();
+                uncommitted.or_else(|| tidies.then(|| cancelled_want(job, attempt)))
+            }
             Phase::Ended { .. } => None,
             _ if final_checkpoint(job).is_some() => uncommitted,
             _ => None,

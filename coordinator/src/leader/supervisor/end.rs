@@ -15,8 +15,8 @@ use holdfast_machine::state::{Attempt, Job, JobStatus};
 use holdfast_proto::control::Cancel;
 use holdfast_proto::control::coordinator_message::Body;
 
-/// What the sinks of a cancelled job still have to do. On behalf of an attempt that will never be, so that they remove what
-/// the last one left unfinished.
+/// What the sinks of a cancelled or failed job still have to do. On behalf of an attempt that will never be, so that they
+/// remove what the last one left unfinished.
 pub(super) fn cancelled_want(job: &Job, attempt: &Attempt) -> Want {
     Want {
         checkpoint: job.latest_restorable().map(|c| c.id),
@@ -127,7 +127,13 @@ impl Supervisor {
                 self.cancel_attempt(ctx, attempt, millis(END_WAIT));
             }
             self.phase = Phase::Ended { swept: false };
+            // A dead worker's open transaction would hold up a topic's readers. Behind a damaged checkpoint sinks would
+            // also take back output that nobody replays.
+            let tidies = job.status == JobStatus::Failed && job.checkpoints.values().all(|c| !c.damaged);
+            self.tidy_until_ms = tidies.then(|| ctx.now.mono_ms.saturating_add(millis(CANCEL_COMMIT_WAIT)));
         }
+        self.tidy_until_ms
+            .take_if(|until_ms| ctx.now.mono_ms >= *until_ms);
         self.is_stopped(ctx);
         if self.damage.take().is_some() {
             self.commit_given_up = true;

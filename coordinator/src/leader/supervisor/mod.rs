@@ -221,6 +221,8 @@ pub struct Supervisor {
     commit_recording: Option<CheckpointId>,
     /// An ended job's last commit cannot be done.
     commit_given_up: bool,
+    /// Until when the sinks of a job that has failed under this leader are asked to remove what it left unfinished.
+    tidy_until_ms: Option<u64>,
     committables: Option<(CheckpointId, Vec<SinkCommittables>)>,
     pending: bool,
     backoff_until_ms: u64,
@@ -261,6 +263,7 @@ impl Supervisor {
             committed: None,
             commit_recording: None,
             commit_given_up: false,
+            tidy_until_ms: None,
             committables: None,
             pending: false,
             backoff_until_ms: 0,
@@ -359,6 +362,7 @@ impl Supervisor {
         let commit = self.commit.as_ref().and_then(CommitTask::next_deadline);
         deadlines.extend(commit.map(|at| at.max(self.commit_deaths.wait_until_ms)));
         deadlines.extend(self.cleanup.next_deadline());
+        deadlines.extend(self.tidy_until_ms);
         deadlines.extend(
             self.failed_task_since_ms
                 .map(|at| at + adopt::FAILED_TASK_GRACE_MS),
