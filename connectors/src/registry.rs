@@ -8,7 +8,14 @@ use holdfast_storage::S3Settings;
 use std::sync::Arc;
 
 const SOURCES: [&str; 5] = ["datagen", "filesystem", "jdbc", "kafka", "nexmark"];
-const SINKS: [&str; 5] = ["blackhole", "filesystem", "jdbc", "kafka", "print"];
+const SINKS: [&str; 6] = [
+    "blackhole",
+    "filesystem",
+    "jdbc",
+    "kafka",
+    "print",
+    "upsert-kafka",
+];
 
 /// All connectors, with S3 credentials from the environment.
 #[must_use]
@@ -32,7 +39,7 @@ impl ConnectorRegistry for Registry {
     fn source(&self, table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
         match table.connector.as_str() {
             "filesystem" => Ok(Arc::new(file::FileSource::new(table)?)),
-            "kafka" => Ok(Arc::new(kafka::KafkaSource::new(table)?)),
+            "kafka" | "upsert-kafka" => Ok(Arc::new(kafka::KafkaSource::new(table)?)),
             "datagen" => Ok(Arc::new(generate::datagen(table)?)),
             "nexmark" => Ok(Arc::new(generate::nexmark(table)?)),
             #[cfg(feature = "jdbc")]
@@ -51,7 +58,7 @@ impl ConnectorRegistry for Registry {
     fn sink(&self, table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError> {
         match table.connector.as_str() {
             "filesystem" => file::sink(table, &self.s3),
-            "kafka" => Ok(Arc::new(kafka::KafkaSink::new(table)?)),
+            "kafka" | "upsert-kafka" => Ok(Arc::new(kafka::KafkaSink::new(table)?)),
             "print" => Ok(Arc::new(plain::PrintSink::new(table)?)),
             "blackhole" => Ok(Arc::new(plain::BlackholeSink::new(table)?)),
             COLLECT => Ok(Arc::new(crate::collect::CollectSink::new(table)?)),

@@ -3,8 +3,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use pkcs5::der::asn1::AnyRef;
-use pkcs5::der::{Decode, Encode, Reader, SliceReader};
+use der::asn1::AnyRef;
+use der::{Decode, Encode, Reader, SliceReader};
 use pkcs5::{EncryptionScheme, ObjectIdentifier};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -29,8 +29,8 @@ pub(crate) enum Unreadable {
     Cipher,
 }
 
-impl From<pkcs5::der::Error> for Unreadable {
-    fn from(_: pkcs5::der::Error) -> Self {
+impl From<der::Error> for Unreadable {
+    fn from(_: der::Error) -> Self {
         Self::Damaged
     }
 }
