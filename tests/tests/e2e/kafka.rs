@@ -1,111 +1,233 @@
-//! Rows go through a real Kafka with transactions while workers die; Kafka's own consumer finds each of them once.
-//!
-//! Runs where HOLDFAST_KAFKA names a broker as `host:port` and HOLDFAST_KAFKA_LIBS the folder with Kafka's jars;
-//! `.ci/kafka` starts one.
+//! Topics as tables, on a real broker; Confluent's client fills and reads them. See `tests::kafka` for what they need.
 
-use anyhow::{Context, Result, anyhow, ensure};
-use std::collections::BTreeMap;
-use std::process::Command;
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use tests::cluster::{Cluster, Options};
-use tests::wait::{self, LATER, SOON};
+use tests::job::JobId;
+use tests::kafka::Kafka;
+use tests::wait::{self, LATER};
 
-const ROWS: usize = 150_000;
+pub const OFTEN: &str = "SET 'execution.checkpointing.interval' = '300 ms'; SET 'parallelism.default' = '1';";
+pub const ONCE: &str = "SET 'restart-strategy.type' = 'none';";
+pub const EXACT: &str = "'sink.delivery-guarantee' = 'exactly-once', 'sink.transactional-id-prefix' = 'e2e'";
+pub const EARLIEST: &str = "'scan.startup.mode' = 'earliest-offset'";
+pub const BOUNDED: &str = "'scan.startup.mode' = 'earliest-offset', 'scan.bounded.mode' = 'latest-offset'";
 
-/// The values of a topic as readers of committed transactions see them.
-fn committed(libs: &str, broker: &str, topic: &str) -> Result<Vec<String>> {
-    let said = Command::new("java")
-        .args(["-Xmx512m", "-cp", &format!("{libs}/*")])
-        .arg("org.apache.kafka.tools.consumer.ConsoleConsumer")
-        .args(["--bootstrap-server", broker, "--topic", topic])
-        .args(["--isolation-level", "read_committed", "--from-beginning"])
-        .args(["--timeout-ms", "10000"])
-        .output()
-        .context("cannot start java")?;
-    let text = String::from_utf8(said.stdout)?;
-    Ok(text
-        .lines()
-        .filter(|line| line.starts_with('{'))
-        .map(str::to_owned)
-        .collect())
+/// Runs a story with one coordinator and one worker, if there is a broker.
+pub fn story(name: &str, test: impl FnOnce(&Kafka, &Cluster) -> Result<()>) {
+    let Some(kafka) = Kafka::from_env() else { return };
+    let options = Options {
+        coordinators: 1,
+        workers: 1,
+        slots: 16,
+        ..Options::default()
+    };
+    let options = options
+        .set("high-availability.raft.profile", "relaxed")
+        .set("heartbeat.timeout", "30 s");
+    tests::cluster::with_cluster(name, options, |cluster| test(&kafka, cluster));
+}
+
+pub fn table(broker: &str, head: &str, topic: &str, more: &str) -> String {
+    format!(
+        "CREATE TABLE {head} WITH ('connector' = 'kafka', 'topic' = '{topic}', 'value.format' = 'json',
+         'properties.bootstrap.servers' = '{broker}', {more});"
+    )
+}
+
+pub fn fails_with(cluster: &Cluster, job: &JobId, reason: &str) -> Result<()> {
+    cluster.wait_state(job, "FAILED", LATER)?;
+    let told = cluster.exceptions(job)?.to_string();
+    ensure!(told.contains(reason), "'{reason}' is not in {told}");
+    Ok(())
+}
+
+fn kill_worker(cluster: &Cluster) -> Result<()> {
+    let worker = cluster.workers()?.pop().context("no worker")?;
+    cluster.kill_9(&worker)?;
+    cluster.wait_restarted(&worker).map(drop)
 }
 
 #[test]
-fn kafka_has_every_row_once_through_workers_deaths() -> Result<()> {
-    let variable = |name| std::env::var(name).ok();
-    let (Some(broker), Some(libs)) = (variable("HOLDFAST_KAFKA"), variable("HOLDFAST_KAFKA_LIBS")) else {
-        println!("    skipped: HOLDFAST_KAFKA and HOLDFAST_KAFKA_LIBS name no broker");
-        return Ok(());
-    };
-    let mut cluster = Cluster::start("kafka", Options::default())?;
-    let run = std::process::id();
-    let [first, second] = ["first", "second"].map(|name| format!("{name}-{run}"));
-    let table = |name: &str, topic: &str, more: &str| {
-        format!(
-            "CREATE TABLE {name} (id BIGINT) WITH ('connector' = 'kafka', 'topic' = '{topic}', 'format' = 'json',
-             'properties.bootstrap.servers' = '{broker}', {more});"
-        )
-    };
-    let exact =
-        format!("'sink.delivery-guarantee' = 'exactly-once', 'sink.transactional-id-prefix' = 'e2e-{run}'");
-    let settings = "SET 'execution.checkpointing.interval' = '500 ms';";
-    let last = ROWS - 1;
-    let fill = format!(
-        "{settings} CREATE TABLE n (id BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '10000',
-         'fields.id.kind' = 'sequence', 'fields.id.start' = '0', 'fields.id.end' = '{last}');
-         {} INSERT INTO o SELECT id FROM n;",
-        table("o", &first, &exact)
-    );
-    let copy = format!(
-        "{settings} {} {} INSERT INTO o SELECT id FROM i;",
-        table(
-            "i",
-            &first,
-            "'scan.startup.mode' = 'earliest-offset', 'properties.isolation.level' = 'read_committed'"
-        ),
-        table("o", &second, &exact)
-    );
-    let filling = cluster.submit_running(&fill)?;
-    cluster.wait_checkpoints(&filling, 1)?;
-    let copying = cluster.submit_running(&copy)?;
-    for _ in 0..3 {
-        let before = cluster.job(&copying)?.restarts;
-        let busy = cluster.job(&copying)?.by_worker();
-        let name = busy
-            .keys()
-            .next()
-            .cloned()
-            .ok_or_else(|| anyhow!("no worker runs the job"))?;
-        let workers = cluster.workers()?;
-        let worker = workers
-            .into_iter()
-            .find(|w| name.ends_with(&format!("-{}", w.id())));
-        let worker = worker.ok_or_else(|| anyhow!("{name} is not in cluster.json"))?;
-        cluster.kill_9(&worker)?;
-        cluster.wait_restarted(&worker)?;
-        wait::until_true("the job to run again", SOON, || {
-            Ok(cluster.job(&copying)?.restarts > before)
-        })?;
-        cluster.wait_running(&copying)?;
-        cluster.wait_checkpoints(&copying, 2)?;
-    }
-    cluster.wait_state(&filling, "FINISHED", LATER)?;
-    // What the first job has written is read once the second one's next checkpoints are complete.
-    cluster.wait_checkpoints(&copying, 4)?;
-    for topic in [&first, &second] {
-        let mut seen: BTreeMap<String, usize> = BTreeMap::new();
-        for row in committed(&libs, &broker, topic)? {
-            *seen.entry(row).or_default() += 1;
-        }
-        let lost = (0..ROWS)
-            .filter(|id| !seen.contains_key(&format!("{{\"id\":{id}}}")))
-            .count();
-        let doubled: usize = seen.values().map(|count| count - 1).sum();
-        ensure!(
-            lost == 0 && doubled == 0,
-            "{topic}: {lost} rows lost, {doubled} doubled"
+fn kafka_has_every_row_once_through_workers_deaths() {
+    const ROWS: usize = 20_000;
+    story("kafka-exact", |kafka, cluster| {
+        let [first, second] = ["first", "second"].map(|name| kafka.unique(name));
+        let read = format!("{EXACT}, {EARLIEST}, 'properties.isolation.level' = 'read_committed'");
+        let tables = format!(
+            "{OFTEN} SET 'parallelism.default' = '2'; {} {}
+             CREATE TABLE n (id BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '4000',
+               'fields.id.kind' = 'sequence', 'fields.id.start' = '1', 'fields.id.end' = '{ROWS}');",
+            table(&kafka.broker, "a (id BIGINT)", &first, &read),
+            table(&kafka.broker, "b (id BIGINT)", &second, EXACT)
         );
-    }
-    println!("    exact: {ROWS} rows in each of two topics, three workers killed");
-    cluster.cancel(&copying)?;
-    cluster.down()
+        let copying = cluster.submit_running(&format!("{tables} INSERT INTO b SELECT id FROM a;"))?;
+        let filling = cluster.submit(&format!("{tables} INSERT INTO a SELECT id FROM n;"))?;
+        for _ in 0..3 {
+            cluster.wait_checkpoints(&copying, 3)?;
+            kill_worker(cluster)?;
+        }
+        cluster.wait_state(&filling, "FINISHED", LATER)?;
+        let expected: BTreeSet<String> = (1..=ROWS).map(|id| json!({ "id": id }).to_string()).collect();
+        for topic in [&first, &second] {
+            let values = kafka.wait_values(topic, ROWS)?;
+            ensure!(
+                values.iter().eq(&expected),
+                "{topic} has other rows: {}",
+                values.len()
+            );
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn kafka_readers_are_not_held_up_by_a_cancelled_or_failed_job() {
+    story("kafka-ends", |kafka, cluster| {
+        for fails in [false, true] {
+            let topic = kafka.unique("ends");
+            kafka.create(&topic, 1)?;
+            let job = cluster.submit_running(&format!(
+                "{ONCE} SET 'execution.checkpointing.interval' = '10 min'; {}
+                 CREATE TABLE n (id INT) WITH ('connector' = 'datagen', 'rows-per-second' = '20'); INSERT INTO o SELECT id FROM n;",
+                table(&kafka.broker, "o (id INT)", &topic, EXACT)
+            ))?;
+            wait::until_true("an open transaction", LATER, || {
+                Ok(!kafka.records(&topic, "read_uncommitted")?.is_empty())
+            })?;
+            kafka.produce(&topic, ["behind it"])?;
+            if fails {
+                kill_worker(cluster)?
+            } else {
+                cluster.cancel(&job)?
+            }
+            assert_eq!(kafka.wait_values(&topic, 1)?, ["behind it"]);
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn kafka_keys_and_metadata_go_in_and_out() {
+    story("kafka-keys", |kafka, cluster| {
+        let [input, even, odd, last] = ["in", "even", "odd", "last"].map(|name| kafka.unique(name));
+        [&input, &even, &odd]
+            .iter()
+            .try_for_each(|topic| kafka.create(topic, 3))?;
+        // Retention goes by the records' times.
+        let now_ms = u64::try_from(std::time::UNIX_EPOCH.elapsed()?.as_millis())?;
+        let record = |n: usize| {
+            let (key, value) = (
+                json!({ "id": "é".repeat(n / 2) + &"k".repeat(n % 2) }),
+                json!({ "n": n }),
+            );
+            json!({"key": key.to_string(), "value": value.to_string(), "timestamp": now_ms - n as u64, "headers": {"h": n.to_string()}})
+        };
+        kafka.produce_records(&input, (0..20).map(record))?;
+        let key = "'key.format' = 'json', 'key.fields' = 'k_id', 'key.fields-prefix' = 'k_', 'value.fields-include' = 'EXCEPT_KEY'";
+        let both = "k_id STRING, ts TIMESTAMP_LTZ(3) METADATA FROM 'timestamp', n INT, headers MAP<STRING, STRING> METADATA, topic STRING METADATA";
+        let read = "p BIGINT METADATA FROM 'partition', `offset` INT METADATA, e INT METADATA FROM 'leader-epoch',
+            kind STRING METADATA FROM 'timestamp-type', l ARRAY<ROW<`key` STRING, `value` BYTES>> METADATA FROM 'header-list'";
+        let upsert = table(
+            &kafka.broker,
+            "u (p BIGINT, o INT, about STRING, PRIMARY KEY (p) NOT ENFORCED)",
+            &last,
+            "'key.format' = 'csv', 'sink.buffer-flush.max-rows' = '100', 'sink.buffer-flush.interval' = '1 h'",
+        );
+        let job = cluster.submit(&format!(
+            "{ONCE} SET 'execution.checkpointing.interval' = '10 min'; SET 'parallelism.default' = '2'; {} {} {}
+             EXECUTE STATEMENT SET BEGIN
+             INSERT INTO o SELECT k_id, ts, n, headers, CASE WHEN MOD(n, 2) = 0 THEN '{even}' ELSE '{odd}' END FROM i;
+             INSERT INTO u SELECT p, `offset`, CONCAT_WS(' ', topic, kind, CAST(e AS STRING), l[1].`key`) FROM i; END;",
+            table(&kafka.broker, &format!("i ({both}, {read})"), &input, &format!("{BOUNDED}, {key}")),
+            table(&kafka.broker, &format!("o ({both})"), &format!("{even};{odd}"), &format!("{EXACT}, {key}")),
+            upsert.replace("'kafka'", "'upsert-kafka'")
+        ))?;
+        cluster.wait_state(&job, "FINISHED", LATER)?;
+        let given = kafka.records(&input, "read_committed")?;
+        let mut written = Vec::new();
+        for topic in [&even, &odd] {
+            assert_eq!(kafka.wait_values(topic, 10)?.len(), 10);
+            written.extend(kafka.records(topic, "read_committed")?);
+        }
+        // Partitions too: the other client has placed the same keys as Java does.
+        let texts = |records: &[Value]| BTreeSet::from_iter(records.iter().map(Value::to_string));
+        assert_eq!(texts(&written), texts(&given));
+        let last_of = |p: i32| {
+            let offset = given.iter().filter(|record| record["partition"] == p).count() - 1;
+            format!(r#"{{"p":{p},"o":{offset},"about":"{input} CreateTime 0 h"}}"#)
+        };
+        assert_eq!(kafka.consume(&last)?, [0, 1, 2].map(last_of));
+        Ok(())
+    });
+}
+
+#[test]
+fn kafka_event_time_follows_the_slowest_partition_that_is_not_idle() {
+    story("kafka-time", |kafka, cluster| {
+        let input = kafka.unique("late-topic");
+        let count = |parallelism: u32, more: &str| -> Result<(JobId, String)> {
+            let output = kafka.unique("counts");
+            let head = "i (s BIGINT, ts AS TO_TIMESTAMP_LTZ(s, 0), WATERMARK FOR ts AS ts)";
+            let job = cluster.submit_running(&format!(
+                "{OFTEN} {ONCE} SET 'parallelism.default' = '{parallelism}'; {} {}
+                 INSERT INTO o SELECT MIN(s), COUNT(*) FROM TABLE(TUMBLE(TABLE i, DESCRIPTOR(ts), INTERVAL '10' SECOND))
+                 GROUP BY window_start, window_end;",
+                table(&kafka.broker, head, &input, more),
+                table(&kafka.broker, "o (s BIGINT, n BIGINT)", &output, EARLIEST)
+            ))?;
+            Ok((job, output))
+        };
+        let send = |partition: u32, seconds: &[u32]| {
+            let record = |s| json!({"partition": partition, "value": json!({ "s": s }).to_string()});
+            kafka.produce_records(&input, seconds.iter().map(record))
+        };
+        // Two of four subtasks get no partition, of a topic that is not there yet.
+        let (job, strict) = count(4, "'scan.startup.mode' = 'latest-offset'")?;
+        kafka.create(&input, 2)?;
+        send(0, &[1, 2, 15])?;
+        let (_, idle) = count(
+            1,
+            &format!(
+                "{EARLIEST}, 'scan.watermark.idle-timeout' = '500 ms', 'scan.topic-partition-discovery.interval' = '1 s'"
+            ),
+        )?;
+        assert_eq!(kafka.wait_values(&idle, 1)?, [r#"{"s":1,"n":2}"#]);
+        cluster.wait_checkpoints(&job, 2)?;
+        send(1, &[3, 16])?;
+        assert_eq!(kafka.wait_values(&strict, 1)?, [r#"{"s":1,"n":3}"#]);
+        kafka.grow(&input, 3)?;
+        send(2, &[17, 25])?;
+        assert_eq!(kafka.wait_values(&idle, 2)?[1], r#"{"s":15,"n":3}"#);
+        Ok(())
+    });
+}
+
+#[test]
+fn kafka_tells_of_deleted_records_and_bad_ones() {
+    story("kafka-told", |kafka, cluster| {
+        let [input, output] = ["trimmed", "rest"].map(|name| kafka.unique(name));
+        kafka.create(&input, 1)?;
+        let copy = |more: &str| {
+            let options =
+                format!("'properties.group.id' = '{input}', 'scan.bounded.mode' = 'latest-offset' {more}");
+            let from = table(&kafka.broker, "i (id INT)", &input, &options);
+            let to = table(&kafka.broker, "o (id INT)", &output, EARLIEST);
+            cluster.submit(&format!(
+                "{OFTEN} {ONCE} {from} {to} INSERT INTO o SELECT id FROM i;"
+            ))
+        };
+        let reset = ", 'properties.auto.offset.reset' = 'earliest'";
+        kafka.produce(&input, [json!({"id": 0})])?;
+        fails_with(cluster, &copy("")?, "has committed no offset")?;
+        cluster.wait_state(&copy(reset)?, "FINISHED", LATER)?;
+        kafka.produce(&input, (1..4).map(|id| json!({ "id": id })))?;
+        kafka.trim(&input, 3)?;
+        fails_with(cluster, &copy("")?, "has the offsets 3 to 4, but the job needs 1")?;
+        cluster.wait_state(&copy(reset)?, "FINISHED", LATER)?;
+        assert_eq!(kafka.consume(&output)?, [r#"{"id":0}"#, r#"{"id":3}"#]);
+        kafka.produce(&input, ["no JSON"])?;
+        fails_with(cluster, &copy(reset)?, "partition 0, offset 4")
+    });
 }

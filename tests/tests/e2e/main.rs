@@ -19,6 +19,7 @@ mod idempotent_submit;
 mod jdbc;
 mod jdbc_steps;
 mod kafka;
+mod kafka_security;
 mod kill_everything;
 mod leader_kill;
 mod leader_sigterm;

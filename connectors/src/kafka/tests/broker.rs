@@ -1,0 +1,305 @@
+//! Orders of events that a cluster rarely shows, played by hand against the broker that `HOLDFAST_KAFKA` names.
+
+use super::{KafkaSink, KafkaSource, spec, upsert};
+use crate::kafka::threads;
+use arrow::array::{ArrayRef, AsArray, Int64Array};
+use arrow::datatypes::{DataType, Field, Int64Type, Schema};
+use arrow::record_batch::RecordBatch;
+use holdfast_common::clock::{Clock, SystemClock};
+use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_dataflow::connector::{
+    Committable, ConnectorError, RowKind, Sink, SinkContext, SinkWriter, Source, SourceContext, SourcePoll,
+    SourceReader, Wake,
+};
+use holdfast_dataflow::graph::TableSpec;
+use holdfast_kafka::{Cluster, Error};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const EXACT: &str = "sink.delivery-guarantee=exactly-once|sink.transactional-id-prefix=test";
+const ALL: &str = "scan.startup.mode=earliest-offset|scan.bounded.mode=latest-offset";
+const DEADLINE: Duration = Duration::from_secs(60);
+
+/// A job with a topic of its own.
+struct World {
+    job: JobId,
+    broker: String,
+}
+
+fn world(test: u128) -> Option<World> {
+    let broker =
+        std::env::var("HOLDFAST_KAFKA").inspect_err(|_| eprintln!("skipped: HOLDFAST_KAFKA names no broker"));
+    Some(World {
+        job: JobId((u128::from(SystemClock.now_ms()) << 8) | test),
+        broker: broker.ok()?,
+    })
+}
+
+fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        assert!(began.elapsed() < DEADLINE, "never: {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+fn rows(ids: &[i64]) -> RecordBatch {
+    let numbers = Int64Array::from_iter_values((0..).take(ids.len()));
+    let columns: Vec<ArrayRef> = vec![Arc::new(Int64Array::from(ids.to_vec())), Arc::new(numbers)];
+    RecordBatch::try_new(spec("").schema, columns).unwrap()
+}
+
+fn prepare(writer: &mut Box<dyn SinkWriter>, checkpoint: u64, ids: &[i64]) -> Vec<Committable> {
+    writer.write(&rows(ids)).unwrap();
+    writer.prepare(CheckpointId(checkpoint)).unwrap()().unwrap()
+}
+
+impl World {
+    fn table(&self, more: &str) -> TableSpec {
+        spec(&format!(
+            "topic=t{}|properties.bootstrap.servers={}|{more}",
+            self.job, self.broker
+        ))
+    }
+
+    fn sink(&self, more: &str) -> KafkaSink {
+        KafkaSink::new(&self.table(more)).unwrap()
+    }
+
+    fn writer(&self, sink: &KafkaSink, attempt: u64) -> Box<dyn SinkWriter> {
+        let context = SinkContext {
+            job: self.job,
+            attempt: AttemptId(attempt),
+            uid: "sink".into(),
+            subtask: 0,
+            parallelism: 1,
+            clock: Arc::new(SystemClock),
+            tmp_dir: std::env::temp_dir(),
+            wake: Wake::default(),
+        };
+        sink.writer(context).unwrap()
+    }
+
+    fn reader(&self, table: &TableSpec) -> Box<dyn SourceReader> {
+        let context = SourceContext {
+            job: self.job,
+            subtask: 0,
+            parallelism: 1,
+            clock: Arc::new(SystemClock),
+            bad_records: Arc::default(),
+            notes: Arc::default(),
+            wake: Wake::default(),
+        };
+        KafkaSource::new(table)
+            .unwrap()
+            .reader(context, Vec::new())
+            .unwrap()
+    }
+
+    fn batches(&self, table: &TableSpec) -> Vec<RecordBatch> {
+        let (mut reader, mut batches) = (self.reader(table), Vec::new());
+        until("the end of the topic", || match reader.poll(100).unwrap() {
+            SourcePoll::Batch(batch) => {
+                batches.push(batch.rows);
+                false
+            }
+            other => matches!(other, SourcePoll::End),
+        });
+        batches
+    }
+
+    fn ids(&self, more: &str) -> Vec<i64> {
+        let batches = self.batches(&self.table(&format!("{ALL}|{more}")));
+        let mut ids: Vec<i64> = batches
+            .iter()
+            .flat_map(|b| b.column(0).as_primitive::<Int64Type>().values().to_vec())
+            .collect();
+        ids.sort_unstable();
+        ids
+    }
+
+    fn expect_committed(&self, ids: &[i64]) {
+        until("the committed rows", || {
+            self.ids("properties.isolation.level=read_committed") == ids
+        });
+    }
+
+    fn ask<T: Send + 'static>(
+        &self,
+        ask: impl AsyncFnOnce(Cluster) -> Result<T, Error> + Send + 'static,
+    ) -> T {
+        let settings = KafkaSource::new(&self.table(""))
+            .unwrap()
+            .reading
+            .settings
+            .clone();
+        threads::wait(DEADLINE, move || async move {
+            ask(Cluster::new(settings, DEADLINE)).await
+        })
+        .unwrap()
+    }
+
+    fn open_transactions(&self) -> Vec<String> {
+        let (mut names, complete) = self.ask(async |cluster| Ok(cluster.transactions(true).await));
+        complete.unwrap();
+        names.retain(|name| name.contains(&self.job.to_string()));
+        names
+    }
+}
+
+#[test]
+fn a_zombie_neither_hurts_its_successor_nor_holds_readers_up() {
+    let Some(world) = world(1) else { return };
+    let sink = world.sink(EXACT);
+    let mut successor = world.writer(&sink, 10);
+    let prepared = prepare(&mut successor, 5, &[1]);
+    sink.recover(world.job, AttemptId(9), None).unwrap();
+    let mut zombie = world.writer(&sink, 9);
+    zombie.write(&rows(&[99])).unwrap();
+    // The successor's sweep may be quicker than this.
+    let _ = zombie.prepare(CheckpointId(4)).unwrap()();
+    sink.commit(CheckpointId(5), &prepared).unwrap();
+    until("no open transaction", || world.open_transactions().is_empty());
+    world.expect_committed(&[1]);
+}
+
+#[test]
+fn a_late_commit_is_no_loss_and_ends_no_later_transaction() {
+    let Some(world) = world(2) else { return };
+    let sink = world.sink(EXACT);
+    let mut writer = world.writer(&sink, 1);
+    let mut all = Vec::new();
+    for checkpoint in 1..=6 {
+        let prepared = prepare(&mut writer, checkpoint, &[checkpoint.cast_signed()]);
+        sink.commit(CheckpointId(checkpoint), &prepared).unwrap();
+        writer.settled(CheckpointId(checkpoint));
+        all.extend(prepared);
+    }
+    prepare(&mut writer, 7, &[7]);
+    sink.commit(CheckpointId(6), &all).unwrap();
+    sink.recover(world.job, AttemptId(2), Some(CheckpointId(6)))
+        .unwrap();
+    assert!(world.open_transactions().is_empty());
+    sink.commit(CheckpointId(6), &all).unwrap();
+    world.expect_committed(&[1, 2, 3, 4, 5, 6]);
+    let doubling = sink.recover(world.job, AttemptId(3), Some(CheckpointId(5)));
+    assert!(
+        matches!(doubling, Err(ConnectorError::Conflict(_))),
+        "{doubling:?}"
+    );
+}
+
+#[test]
+fn a_lost_transaction_is_told_although_a_later_one_is_committed() {
+    let Some(world) = world(3) else { return };
+    let sink = world.sink(EXACT);
+    let mut writer = world.writer(&sink, 1);
+    let mut prepared = prepare(&mut writer, 1, &[1]);
+    let name = world.open_transactions().remove(0);
+    world.ask(async move |cluster| cluster.fence(&name).await);
+    prepared.extend(prepare(&mut writer, 2, &[2]));
+    let error = sink.commit(CheckpointId(2), &prepared).unwrap_err();
+    assert!(
+        matches!(&error, ConnectorError::Conflict(text) if text.contains("checkpoint 1 (1 of 2")),
+        "{error}"
+    );
+    world.expect_committed(&[2]);
+}
+
+#[test]
+fn no_checkpoint_completes_on_a_transaction_that_has_timed_out() {
+    let Some(world) = world(4) else { return };
+    let mut writer = world.writer(
+        &world.sink(&format!("{EXACT}|properties.transaction.timeout.ms=3000")),
+        1,
+    );
+    writer.write(&rows(&[1])).unwrap();
+    let _aborted_checkpoint = writer.prepare(CheckpointId(1)).unwrap()();
+    until("the broker's abort", || world.open_transactions().is_empty());
+    assert!(writer.prepare(CheckpointId(2)).unwrap()().is_err());
+}
+
+#[test]
+fn a_writer_that_goes_aborts_only_what_no_checkpoint_has() {
+    let Some(world) = world(5) else { return };
+    let sink = world.sink(EXACT);
+    let mut writer = world.writer(&sink, 1);
+    let prepared = prepare(&mut writer, 1, &[1]);
+    writer.write(&rows(&[2])).unwrap();
+    until("both rows", || world.ids("") == [1, 2]);
+    drop(writer);
+    until("one open transaction", || world.open_transactions().len() == 1);
+    sink.commit(CheckpointId(1), &prepared).unwrap();
+    world.expect_committed(&[1]);
+}
+
+#[test]
+fn latest_offset_stays_where_the_first_attempt_found_it() {
+    let Some(world) = world(6) else { return };
+    let mut writer = world.writer(&world.sink(""), 1);
+    let latest = "scan.startup.mode=latest-offset";
+    prepare(&mut writer, 1, &[1]);
+    drop(world.reader(&world.table(latest)));
+    prepare(&mut writer, 2, &[2]);
+    assert_eq!(world.ids(latest), [2]);
+}
+
+#[test]
+fn tiny_batches_of_every_codec_become_one_batch_of_rows() {
+    let Some(world) = world(7) else { return };
+    for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
+        let sink = world.sink(&format!(
+            "properties.compression.type={codec}|properties.batch.size=1|sink.partitioner=fixed"
+        ));
+        prepare(&mut world.writer(&sink, 1), 1, &[1, 2, 3]);
+    }
+    let batches = world.batches(&world.table(ALL));
+    assert_eq!(Vec::from_iter(batches.iter().map(RecordBatch::num_rows)), [15]);
+    let part = "scan.startup.mode=specific-offsets|scan.startup.specific-offsets=partition:0,offset:4|\
+                scan.bounded.mode=specific-offsets|scan.bounded.specific-offsets=partition:0,offset:6";
+    assert_eq!(world.ids(part), [2, 3]);
+    assert_eq!(
+        world
+            .ids("scan.startup.mode=timestamp|scan.startup.timestamp-millis=1")
+            .len(),
+        15
+    );
+    assert!(
+        world
+            .ids("scan.startup.mode=timestamp|scan.startup.timestamp-millis=9000000000000")
+            .is_empty()
+    );
+}
+
+#[test]
+fn upserts_keep_the_last_row_of_a_key_and_deletions_have_no_value() {
+    use RowKind::{Delete, Insert, UpdateAfter};
+    let Some(world) = world(8) else { return };
+    let table =
+        upsert(world.table("key.format=csv|sink.buffer-flush.max-rows=9|sink.buffer-flush.interval=1 h"));
+    let mut writer = world.writer(&KafkaSink::new(&table).unwrap(), 1);
+    writer
+        .change(&rows(&[1, 2, 1, 2]), &[Insert, Insert, UpdateAfter, Delete])
+        .unwrap();
+    prepare(&mut writer, 1, &[]);
+    let mut raw = world.table(&format!(
+        "{ALL}|key.format=raw|key.fields=k|value.format=raw|value.fields-include=EXCEPT_KEY"
+    ));
+    raw.schema = Arc::new(Schema::new(
+        ["k", "v"]
+            .map(|name| Field::new(name, DataType::Utf8, true))
+            .to_vec(),
+    ));
+    let batches = world.batches(&raw);
+    let texts = |column| {
+        batches
+            .iter()
+            .flat_map(move |b| b.column(column).as_string::<i32>())
+    };
+    let mut records: Vec<_> = texts(0).zip(texts(1)).collect();
+    records.sort();
+    assert_eq!(
+        records,
+        [(Some("1"), Some(r#"{"id":1,"n":2}"#)), (Some("2"), None)]
+    );
+}
