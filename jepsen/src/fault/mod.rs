@@ -177,6 +177,7 @@ impl Nemesis {
             world.record(note(world.now(), "nemesis", "nemesis", "control"));
         }
         if plan.swarm.brokers > 0 {
+            rounds::wait_started(&self.tools);
             let (tools, steps, failures) =
                 (self.tools.clone(), plan.steps.clone(), Arc::clone(&self.failures));
             let name = std::thread::Builder::new().name("rounds".into());

@@ -4,14 +4,24 @@
 use super::{Tools, carry_out};
 use crate::check::kafka::{RECOVERED, ROUND, SEEN, WORKLOAD};
 use crate::check::words::note;
-use crate::plan::Step;
-use crate::plan::rounds::ROUND_MS;
+use crate::plan::rounds::{ROUND_MS, Request};
+use crate::plan::{Fault, Step};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 const LOOK: Duration = Duration::from_millis(25);
 const ANSWER: Duration = Duration::from_millis(300);
+/// For the first rows to pass through tools that have only just started.
+const FIRST_ROWS: Duration = Duration::from_secs(60);
+
+/// Waits for the job's first output, so that starting takes nothing from the fault phase.
+pub(super) fn wait_started(tools: &Tools) {
+    let began = Instant::now();
+    while began.elapsed() < FIRST_ROWS && !tools.cluster.world().noted_since(0, WORKLOAD, SEEN) {
+        std::thread::sleep(LOOK);
+    }
+}
 
 /// Plays rounds until the phase ends. Answers what could not be installed or healed.
 pub(super) fn play(tools: &Tools, steps: &[Step]) -> Vec<String> {
@@ -34,8 +44,27 @@ pub(super) fn play(tools: &Tools, steps: &[Step]) -> Vec<String> {
     failures
 }
 
+/// Whether a step waits for a request that only a running job sends. The round's other faults must not stop the job before.
+fn needs_running_job(step: &Step) -> bool {
+    match step.fault {
+        Fault::Late { request } => request != Request::ListTransactions,
+        Fault::KillCommitter => true,
+        _ => false,
+    }
+}
+
 fn play_round(tools: &Tools, round: &[Step]) -> Vec<String> {
+    let world = tools.cluster.world();
+    let began = world.now();
     let play_step = |step: &Step| {
+        if let Some(first) = round
+            .first()
+            .filter(|first| first.id != step.id && needs_running_job(first))
+        {
+            while !tools.stopping() && !world.noted_since(began, "nemesis", &first.name) {
+                std::thread::sleep(LOOK);
+            }
+        }
         tools.sleep(Duration::from_millis(step.at_ms % ROUND_MS));
         if tools.stopping() {
             None
