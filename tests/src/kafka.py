@@ -21,6 +21,8 @@ if command == "produce":
         if len(producer) > 50_000:
             producer.flush()
     assert producer.flush(60) == 0 and not failures, failures[:1]
+elif command == "committed":
+    print(Consumer({**client, "group.id": argument}).committed([TopicPartition(topic, 0)], 60)[0].offset)
 elif command == "consume":
     settings = {"group.id": "judge", "enable.auto.commit": False, "enable.partition.eof": True, "fetch.wait.max.ms": 10}
     consumer = Consumer({**client, **settings, "isolation.level": argument})

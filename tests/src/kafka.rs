@@ -64,6 +64,11 @@ impl Kafka {
         self.run("trim", topic, &offset.to_string()).map(drop)
     }
 
+    /// The offset of partition 0 that a group has committed; negative if there is none.
+    pub fn committed(&self, topic: &str, group: &str) -> Result<i64> {
+        Ok(self.run("committed", topic, group)?.trim().parse()?)
+    }
+
     /// Writes values without keys.
     pub fn produce(&self, topic: &str, values: impl IntoIterator<Item = impl ToString>) -> Result<()> {
         let record = |value: String| json!({ "value": value });

@@ -222,6 +222,9 @@ fn kafka_tells_of_deleted_records_and_bad_ones() {
         kafka.produce(&input, [json!({"id": 0})])?;
         fails_with(cluster, &copy("")?, "has committed no offset")?;
         cluster.wait_state(&copy(reset)?, "FINISHED", LATER)?;
+        wait::until_true("the group's offset", LATER, || {
+            Ok(kafka.committed(&input, &input)? == 1)
+        })?;
         kafka.produce(&input, (1..4).map(|id| json!({ "id": id })))?;
         kafka.trim(&input, 3)?;
         fails_with(cluster, &copy("")?, "has the offsets 3 to 4, but the job needs 1")?;

@@ -129,7 +129,7 @@ impl Shared {
             let task = tasks.swap_remove(i).task;
             let cell = task.cell().clone();
             // A connector's destructor is foreign code too.
-            if catch_unwind(AssertUnwindSafe(move || drop(task))).is_err() {
+            if catch_unwind(AssertUnwindSafe(move || task.close())).is_err() {
                 tracing::error!(task = %cell.id, "panic while a task was dropped");
             }
             cell.set_status(TaskStatus::Canceled);

@@ -141,6 +141,15 @@ impl Task {
         }
     }
 
+    /// Drops the task. The end of a job follows its last checkpoint at once, and connectors still hear of that one.
+    pub fn close(mut self) {
+        for mail in self.cell.receive() {
+            if let Mail::Settled(checkpoint) = mail {
+                self.settle(checkpoint);
+            }
+        }
+    }
+
     fn try_step(&mut self, turns: usize) -> Result<Progress, OperatorError> {
         let now_ms = self.clock.now_ms();
         self.read_mail()?;
