@@ -167,7 +167,8 @@ pub(super) fn commit(
     };
     Err(ConnectorError::Conflict(format!(
         "rows are lost: Kafka has aborted transaction '{transaction}' of checkpoint {checkpoint} ({} of {} in all) before its commit, \
-         as it does after 'properties.transaction.timeout.ms' ({} s). Raise that above the longest outage, and submit the job again \
+         as it does after 'properties.transaction.timeout.ms' ({} s). \
+         Raise that above the longest outage, and submit the job again \
          from offsets before this checkpoint",
         lost.len(),
         committables.len(),

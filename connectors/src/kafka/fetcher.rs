@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 const ABSENT_PAUSE: Duration = Duration::from_secs(1);
 /// Between two looks otherwise. A former leader that is cut off from the other brokers goes on answering "nothing new".
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
-/// After a fetch with fewer bytes the next one begins this much later at the earliest: a request costs as much as hundreds of rows.
+/// A fetch with fewer bytes takes at least this long: a request costs as much as hundreds of rows.
 const SMALL_FETCH: (usize, Duration) = (64 << 10, Duration::from_millis(4));
 /// Trouble that lasts so long is told, and again after the same time.
 const TELL_AFTER: Duration = Duration::from_secs(10);
