@@ -50,6 +50,7 @@ pub(crate) struct Catalog {
     relations: BTreeMap<Key, Relation>,
     /// Columns and options that LIKE has copied: few words can make many.
     copied: usize,
+    dropped: BTreeSet<FullName>,
     /// Tables to which a hint or LIKE has added options, by [`Table::declared`].
     completed: RefCell<BTreeSet<Pos>>,
 }
@@ -197,6 +198,7 @@ impl Catalog {
     /// Forgets a table or view. What has been planned over it stays.
     pub(crate) fn drop(&mut self, name: &Name, temporary: bool, if_exists: bool) -> Result<()> {
         let key = self.find(name, temporary)?.map(|(key, _)| key.clone());
+        self.dropped.extend(key.iter().map(|key| key.name.clone()));
         if key.and_then(|key| self.relations.remove(&key)).is_some() || if_exists {
             return Ok(());
         }
@@ -206,6 +208,28 @@ impl Catalog {
                 "there is no table or view '{name}' to drop: a script begins with none; write IF EXISTS before the name"
             ),
         ))
+    }
+
+    /// The views that still read a dropped table of this name. Flink's would read a new one; stored scripts count on ours.
+    pub(crate) fn views_of_dropped(&mut self, name: &Name) -> Result<Vec<String>> {
+        let Some(name) = self
+            .dropped
+            .take(&self.databases.full_name(name)?)
+            .map(|name| name.short())
+        else {
+            return Ok(Vec::new());
+        };
+        let reads = |node: &LogicalPlan| match node {
+            LogicalPlan::TableScan(scan) => {
+                Ok(nodes::scanned(&scan.source).is_some_and(|table| table.name == name))
+            }
+            _ => Ok(false),
+        };
+        let views = self.relations.iter().filter(|(_, relation)| match relation {
+            Relation::View { plan, .. } => plan.exists(reads).unwrap_or_default(),
+            Relation::Table { .. } => false,
+        });
+        Ok(views.map(|(key, _)| key.name.short()).collect())
     }
 
     pub(crate) fn alter(&mut self, name: &Name, if_exists: bool, change: &Alteration) -> Result<()> {

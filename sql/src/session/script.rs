@@ -87,16 +87,25 @@ impl Script {
         error: PlanError,
     ) -> PlanError {
         let place = |error: &PlanError| (error.line == 0, error.line, error.column);
-        let is_used = |name: &str| {
-            let words = sql.split(|c: char| !(c.is_alphanumeric() || c == '_' || c == '$'));
-            words.filter(|word| *word == name).nth(1).is_some()
+        let words = sql.split(|c: char| !(c.is_alphanumeric() || c == '_' || c == '$'));
+        let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+        let is_used = |name: &str| words.iter().filter(|word| **word == name).nth(1).is_some();
+        let is_written = |name: &str| {
+            words
+                .windows(2)
+                .any(|two| two[1] == name && two[0].eq_ignore_ascii_case("INTO"))
         };
         let refused = self.catalog.tables().filter_map(|(name, table)| {
             if table.declared.line < self.first_line || self.catalog.may_be_incomplete(table) {
                 return None;
             }
-            let reason = registry.source(&table.spec).err()?.to_string();
-            registry.sink(&table.written().spec).err()?;
+            let as_source = registry.source(&table.spec).err()?.to_string();
+            let as_sink = registry.sink(&table.written().spec).err()?.to_string();
+            let reason = if as_sink == error.message || is_written(name) {
+                as_sink
+            } else {
+                as_source
+            };
             Some(PlanError::new(table.error_pos(&reason), reason)).filter(|_| is_used(name))
         });
         let first = refused.min_by_key(place);
@@ -168,6 +177,12 @@ impl Script {
                 {
                     self.no_effect(
                         format!("the first of two options '{}' of {}", option.key, table.name),
+                        pos,
+                    );
+                }
+                for view in self.catalog.views_of_dropped(&table.name)? {
+                    self.no_effect(
+                        format!("the new table {} on the older view {view}", table.name),
                         pos,
                     );
                 }

@@ -150,7 +150,11 @@ fn definitions_need_no_cluster() -> Result<()> {
     binary::run(home.path(), &["sql", "-f", "init.sql"], SOON)?.expect_code(0)?;
     let said = binary::run(home.path(), &["sql", "-i", "init.sql", "-f", "ask.sql"], SOON)?.expect_code(0)?;
     said.expect_text("3 rows in set")?;
-    said.expect_text("Source: three")
+    said.expect_text("Source: three")?;
+    let wrong = "ALTER TABLE nowhere SET ('depth' = '1'); EXPLAIN INSERT INTO nowhere TABLE three;";
+    std::fs::write(home.path().join("ask.sql"), wrong)?;
+    let said = binary::run(home.path(), &["sql", "-i", "init.sql", "-f", "ask.sql"], SOON)?.expect_code(2)?;
+    said.expect_text("ask.sql: line 1, column 26")
 }
 
 /// `holdfast sql` on the terminal that util-linux's `script` gives it.
