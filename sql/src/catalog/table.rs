@@ -1,19 +1,23 @@
 //! One table: binds its definition, and says what its connector gets.
 
 use crate::bind::expr::{Place, Scope};
-use crate::bind::operator;
+use crate::bind::{Typed, operator};
 use crate::error::{self, PlanError, Pos, Result, did_you_mean};
 use crate::lookup::{self, Columns};
 use crate::parse::ddl::{ColumnKind, CreateTable, TableOption, WatermarkDef};
 use crate::types;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
-use datafusion_common::{DFSchema, TableReference};
+use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::{Column, DFSchema, TableReference};
 use datafusion_expr::Expr;
 use holdfast_dataflow::connector::COLLECT;
 use holdfast_dataflow::graph::TableSpec;
 use sqlparser::ast::Ident;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
+
+/// Metadata of Flink's connectors whose own type is TIMESTAMP_LTZ.
+const INSTANTS: [&str; 2] = ["timestamp", "file.modification-time"];
 
 /// A table with everything bound.
 #[derive(Debug, Clone)]
@@ -178,7 +182,42 @@ pub(super) fn bind(def: &CreateTable, name: String, pos: Pos) -> Result<Table> {
         ..Table::plain(spec, pos)
     };
     table.set_options(&def.options);
+    cast_instants(&mut table, pos)?;
     Ok(table)
+}
+
+/// Metadata that is an instant and is declared as TIMESTAMP shows the job's local time. A connector knows no time zone, so
+/// it gets a TIMESTAMP_LTZ, and the table casts.
+fn cast_instants(table: &mut Table, pos: Pos) -> Result<()> {
+    let column = |field: &Field| Expr::Column(Column::new_unqualified(field.name()));
+    let (mut fields, mut casts) = (table.physical.fields().to_vec(), BTreeMap::new());
+    for (place, key) in &table.spec.metadata {
+        let declared = table.physical.field(*place);
+        if let DataType::Timestamp(unit, None) = declared.data_type()
+            && INSTANTS.contains(&key.as_str())
+        {
+            let instant = DataType::Timestamp(*unit, Some(types::UTC.into()));
+            fields[*place] = Arc::new(declared.clone().with_data_type(instant.clone()));
+            let cast = operator::coerce(Typed::new(column(declared), instant, pos), declared.data_type())?;
+            casts.insert(declared.name().clone(), cast.expr);
+        }
+    }
+    if casts.is_empty() {
+        return Ok(());
+    }
+    let all = || table.schema.fields().iter().map(|field| column(field)).collect();
+    for expr in table.computed.get_or_insert_with(all) {
+        let cast = expr.clone().transform_up(|e| {
+            Ok(match e.try_as_col().and_then(|column| casts.get(&column.name)) {
+                Some(cast) => Transformed::yes(cast.clone()),
+                None => Transformed::no(e),
+            })
+        });
+        *expr = cast.map_err(error::at(pos))?.data;
+    }
+    table.physical = Arc::new(Schema::new(fields));
+    table.spec.schema = Arc::clone(&table.physical);
+    Ok(())
 }
 
 /// Where columns stand in a schema.
@@ -264,9 +303,7 @@ fn columns(
                 let index = places.get(column.name.value.as_str());
                 let index = index.ok_or_else(|| PlanError::new(pos, "a physical column is missing"))?;
                 fields.push(physical.field(*index).clone());
-                exprs.push(Expr::Column(datafusion_common::Column::new_unqualified(
-                    &column.name.value,
-                )));
+                exprs.push(Expr::Column(Column::new_unqualified(&column.name.value)));
             }
             ColumnKind::Computed { expression, .. } => {
                 let scope = Scope {
@@ -294,12 +331,9 @@ fn columns(
 
 /// Column references without their table, as the operators use them.
 fn unqualified(expr: Expr) -> Result<Expr> {
-    use datafusion_common::tree_node::{Transformed, TreeNode};
     expr.transform(|e| {
         Ok(match e {
-            Expr::Column(column) => Transformed::yes(Expr::Column(
-                datafusion_common::Column::new_unqualified(column.name),
-            )),
+            Expr::Column(column) => Transformed::yes(Expr::Column(Column::new_unqualified(column.name))),
             other => Transformed::no(other),
         })
     })
