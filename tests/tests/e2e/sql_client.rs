@@ -143,6 +143,24 @@ fn no_row_is_late_in_a_batch_job() {
 }
 
 #[test]
+fn metadata_that_is_an_instant_shows_the_jobs_local_time() {
+    with_cluster("sql-zone", small(), |cluster| {
+        let file = cluster.home().join("old.csv");
+        std::fs::write(&file, "1\n")?;
+        File::open(&file)?.set_modified(std::time::UNIX_EPOCH)?;
+        let script = format!(
+            "CREATE TABLE t (n INT, ts TIMESTAMP(3) METADATA FROM 'file.modification-time', h AS HOUR(ts))
+             WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv');
+             SET 'table.local-time-zone' = 'Asia/Tokyo'; SELECT ts FROM t; SELECT h FROM t;",
+            file.display()
+        );
+        let said = piped(cluster, &["sql"], &script)?.expect_code(0)?;
+        ensure!(rows(&said) == ["1970-01-01 09:00:00.000", "9"], "{said}");
+        Ok(())
+    });
+}
+
+#[test]
 fn definitions_need_no_cluster() -> Result<()> {
     let home = tempfile::tempdir()?;
     std::fs::write(home.path().join("init.sql"), TABLES)?;
@@ -229,7 +247,10 @@ fn ctrl_c_ends_a_query_and_neither_the_prompt_nor_an_insert() {
         std::fs::write(cluster.home().join("init.sql"), TABLES)?;
         let mut prompt = Terminal::open(cluster, "-i init.sql")?;
         prompt.press("", &[PROMPT])?;
-        prompt.press("SELECT m FROM endless;\r", &["unknown column 'm'", PROMPT])?;
+        prompt.press(
+            "SHOW TABLES;\rSELECT m FROM endless;\r",
+            &["unknown column 'm'", PROMPT],
+        )?;
         prompt.press("SELECT n\rFROM endl\t;\r", &["| +I |"])?;
         prompt.press("\x03", &["Received a total of", PROMPT])?;
         prompt.press("quit\r", &[])?;
