@@ -10,6 +10,7 @@ use crate::options::Options;
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::nested::{array, map, row};
 use std::sync::Arc;
 
 const CSV: [&[(&str, &str)]; 6] = [
@@ -26,8 +27,8 @@ const JSON: [&[(&str, &str)]; 3] = [
     &[("json.encode.ignore-null-fields", "true")],
 ];
 
-/// Columns by the second character.
-fn columns(choice: u8) -> Vec<(&'static str, DataType)> {
+/// Columns by the second character. Its high bit nests the first one, as deeply as the format can.
+fn columns(format: &str, choice: u8) -> Vec<(&'static str, DataType)> {
     use DataType as D;
     let all = [
         ("a", D::Int32),
@@ -46,11 +47,20 @@ fn columns(choice: u8) -> Vec<(&'static str, DataType)> {
         ("n", D::Decimal128(38, 0)),
     ];
     let (first, count) = (usize::from(choice) % all.len(), 1 + usize::from(choice >> 4) % 4);
-    all.into_iter().cycle().skip(first).take(count).collect()
+    let mut columns: Vec<_> = all.into_iter().cycle().skip(first).take(count).collect();
+    let simple = columns[0].1.clone();
+    columns[0].1 = match (choice >> 6, format) {
+        (2, "csv") => array(simple),
+        (3, "csv") => row([("a", simple), ("b", D::Utf8)]),
+        (2, _) => array(row([("a", simple), ("b", array(D::Utf8))])),
+        (3, _) => map(D::Utf8, array(simple)),
+        _ => simple,
+    };
+    columns
 }
 
 fn table(format: &str, options: &[&[(&str, &str)]], flags: u8, choice: u8) -> TableSpec {
-    let fields = columns(choice)
+    let fields = columns(format, choice)
         .into_iter()
         .map(|(name, kind)| Field::new(name, kind, true));
     let chosen = options
@@ -197,6 +207,10 @@ fn check(table: &TableSpec, text: &[u8], step: usize) {
     }
     let again = read(table, &out, out.len().max(1), false);
     let again = again.unwrap_or_else(|e| panic!("{e:?}: {}", String::from_utf8_lossy(&out)));
+    // CSV cannot tell an empty array from one whose only element is empty.
+    if matches!(decoder, Decoder::Csv(_)) && table.schema.field(0).data_type().is_nested() {
+        return;
+    }
     // Without an option that tells them apart, CSV's NULL is an empty text. An empty field is NULL where no text is asked for.
     let is_told = table.options.contains_key("csv.null-literal") || matches!(decoder, Decoder::Json(_));
     let is_plain = |index| !is_told || table.schema.field(index).data_type() == &DataType::Binary;

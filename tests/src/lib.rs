@@ -14,6 +14,7 @@ pub mod oracle;
 pub mod output;
 pub mod probe;
 pub mod process;
+pub mod registry;
 pub mod rest;
 pub mod scenario;
 pub mod script;

@@ -141,7 +141,10 @@ pub(super) fn put_nested(
     for member in split(text, &options.element_delimiter).filter(|_| !text.is_empty()) {
         if let Some(inner) = nested.columns.get_mut(if is_row { count } else { 0 }) {
             let member = if options.trim { member.trim_ascii() } else { member };
-            let result = put(inner, options, member, false);
+            let result = match options.empty_is_null && member.is_empty() {
+                true => inner.null(),
+                false => put(inner, options, member, false),
+            };
             damage.settle(inner, result)?;
         }
         count += 1;

@@ -311,13 +311,13 @@ impl CsvDecoder {
         };
         match self.layout.fields.get(index) {
             Some(Some(column)) if self.columns.columns[*column].unread => Ok(()),
-            Some(Some(column)) if self.options.empty_is_null && text.is_empty() => {
-                self.columns.columns[*column].null()
-            }
             Some(Some(column)) if self.columns.columns[*column].data_type().is_nested() => {
                 self.columns.fill_nested(*column, |column, damage| {
                     put_nested(column, &self.options, text, quoted, damage)
                 })
+            }
+            Some(Some(column)) if self.options.empty_is_null && text.is_empty() => {
+                self.columns.columns[*column].null()
             }
             Some(Some(column)) => {
                 let filled = &mut self.columns.columns[*column];

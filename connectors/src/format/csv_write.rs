@@ -35,14 +35,31 @@ impl CsvEncoder {
         Ok(())
     }
 
-    /// Appends a row without a line end.
-    pub(super) fn row(
+    /// Appends a file's line without its end.
+    pub(super) fn line(
         &self,
         out: &mut Vec<u8>,
         columns: &[TextColumn<'_>],
         row: usize,
     ) -> Result<(), ConnectorError> {
         let begin = out.len();
+        self.row(out, columns, row)?;
+        // Readers leave out lines without any value.
+        if out.len() - begin < columns.len()
+            && self.options.null_literal.as_deref() != Some(b"")
+            && let Some(quote) = self.options.quote
+        {
+            out.splice(begin..begin, [quote, quote]);
+        }
+        Ok(())
+    }
+
+    pub(super) fn row(
+        &self,
+        out: &mut Vec<u8>,
+        columns: &[TextColumn<'_>],
+        row: usize,
+    ) -> Result<(), ConnectorError> {
         let null = self.options.null_literal.as_deref().unwrap_or_default();
         for (index, column) in columns.iter().enumerate() {
             if index > 0 {
@@ -60,13 +77,6 @@ impl CsvEncoder {
             if self.must_quote(&out[start..], index == 0) {
                 self.quote(out, start)?;
             }
-        }
-        // Readers leave out lines without any value.
-        if out.len() - begin < columns.len()
-            && self.options.null_literal.as_deref() != Some(b"")
-            && let Some(quote) = self.options.quote
-        {
-            out.splice(begin..begin, [quote, quote]);
         }
         Ok(())
     }

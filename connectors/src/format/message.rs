@@ -191,6 +191,8 @@ impl Messages<'_> {
         match &self.0 {
             Family::Text((text, columns)) => match &text.encoder {
                 Encoder::Json(json) => json.row(out, columns, &text.names, row),
+                // An empty message would be no row, so a single empty field needs its quotes.
+                Encoder::Csv(csv) if columns.len() == 1 => csv.line(out, columns, row)?,
                 Encoder::Csv(csv) => csv.row(out, columns, row)?,
                 Encoder::Raw(raw) => return raw.message(out, &columns[0], row),
             },

@@ -291,7 +291,7 @@ impl Encoder {
         row: usize,
     ) -> Result<(), ConnectorError> {
         match self {
-            Self::Csv(csv) => csv.row(out, columns, row)?,
+            Self::Csv(csv) => csv.line(out, columns, row)?,
             Self::Json(json) => json.row(out, columns, names, row),
             Self::Raw(raw) => raw.line(out, &columns[0], row)?,
         }

@@ -8,7 +8,9 @@ use arrow::datatypes::{DataType, Int32Type, Int64Type, TimeUnit, TimestampMillis
 use holdfast_dataflow::graph::TableSpec;
 use proptest::prelude::*;
 
+mod foreign;
 mod json;
+pub(super) mod messages;
 
 fn table(options: &[(&str, &str)], columns: &[(&str, DataType)]) -> TableSpec {
     test_table("filesystem", options, columns)
@@ -385,7 +387,7 @@ fn options_that_do_not_do_are_refused() {
     }
     let list = DataType::List(std::sync::Arc::new(arrow::datatypes::Field::new(
         "x",
-        DataType::Int32,
+        DataType::UInt32,
         true,
     )));
     let error = check_schema("t", &table(&[], &[("l", list)]).schema).unwrap_err();

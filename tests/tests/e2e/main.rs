@@ -20,6 +20,7 @@ mod jdbc;
 mod jdbc_steps;
 mod kafka;
 mod kafka_security;
+mod kafka_avro;
 mod kill_everything;
 mod leader_kill;
 mod leader_sigterm;

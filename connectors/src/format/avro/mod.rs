@@ -337,3 +337,6 @@ impl AvroMessages<'_> {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;
