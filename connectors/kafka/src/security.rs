@@ -69,7 +69,11 @@ impl Store {
 }
 
 impl Tls {
-    pub(crate) fn load(&self) -> Result<ClientConfig, Error> {
+    /// Reads the stores.
+    ///
+    /// # Errors
+    /// If one cannot be opened, or lacks what it is there for.
+    pub fn load(&self) -> Result<ClientConfig, Error> {
         let provider = Arc::new(ring::default_provider());
         let roots = roots(self.truststore.as_ref(), self.truststore.is_none())?;
         if roots.is_empty() {

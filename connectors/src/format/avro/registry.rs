@@ -3,7 +3,8 @@
 
 use crate::options::Options;
 use holdfast_dataflow::connector::{ConnectorError, Wake};
-use reqwest::{Certificate, Client, Identity, StatusCode, Url};
+use holdfast_kafka::{Store, Tls};
+use reqwest::{Client, StatusCode, Url};
 use serde_json::{Value, json};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -69,14 +70,30 @@ fn setting<'t>(options: &Options<'t>, name: &str) -> Option<&'t str> {
         .or_else(|| property(&format!("schema.registry.{dotted}")))
 }
 
+fn tls(options: &Options<'_>) -> Tls {
+    let text = |name: &str| setting(options, &format!("ssl.{name}")).map(str::to_owned);
+    let store = |role: &str| {
+        Some(Store::File {
+            path: text(&format!("{role}.location"))?,
+            password: text(&format!("{role}.password")).unwrap_or_default(),
+        })
+    };
+    Tls {
+        truststore: store("truststore"),
+        keystore: store("keystore"),
+        key_password: text("key.password")
+            .or_else(|| text("keystore.password"))
+            .unwrap_or_default(),
+        any_host: false,
+    }
+}
+
 /// Where a registry is, and who asks it.
 pub(super) struct Registry {
     /// They are tried in turn.
     urls: Vec<Url>,
     credentials: Credentials,
-    /// Paths on the workers.
-    truststore: Option<String>,
-    keystore: Option<String>,
+    tls: Tls,
     pub deadline: Duration,
 }
 
@@ -102,8 +119,7 @@ impl Registry {
         Ok(Self {
             urls: urls.ok_or_else(|| ConnectorError::Definition(wrong()))?,
             credentials: Credentials::new(options)?,
-            truststore: setting(options, "ssl.truststore.location").map(str::to_owned),
-            keystore: setting(options, "ssl.keystore.location").map(str::to_owned),
+            tls: tls(options),
             deadline: DEADLINE,
         })
     }
@@ -174,27 +190,16 @@ impl Registry {
     fn client(&self) -> Result<Client, String> {
         // An error says that it is installed already.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let read = |path: &String| std::fs::read(path).map_err(|e| format!("cannot read {path}: {e}"));
         // Credentials go to the named hosts alone.
-        let mut builder = Client::builder()
+        let builder = Client::builder()
             .timeout(REQUEST_TIMEOUT)
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none());
-        if let Some(path) = &self.truststore {
-            let trusted = Certificate::from_pem_bundle(&read(path)?)
-                .ok()
-                .filter(|all| !all.is_empty());
-            builder = builder.tls_certs_only(trusted.ok_or_else(|| {
-                format!("{path} holds no certificates in PEM; keytool -list -rfc writes them so")
-            })?);
-        } else if self.urls.iter().all(|url| url.scheme() == "http") {
+        let builder = match self.urls.iter().any(|url| url.scheme() == "https") {
+            true => builder.tls_backend_preconfigured(self.tls.load().map_err(|e| e.to_string())?),
             // The machine need not have any certificates then.
-            builder = builder.tls_certs_only([]);
-        }
-        if let Some(path) = &self.keystore {
-            let identity = Identity::from_pem(&read(path)?);
-            builder = builder.identity(identity.map_err(|_| format!("{path} holds no certificate with a plain key in PEM; openssl pkcs12 -nodes writes them so"))?);
-        }
+            false => builder.tls_certs_only([]),
+        };
         builder.build().map_err(cause)
     }
 }
