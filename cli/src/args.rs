@@ -22,6 +22,12 @@ pub enum Command {
     Up(UpArgs),
     /// Stop the cluster of a directory: workers, then followers, then the leader
     Down(DirArgs),
+    /// Write example scripts and their data, a year of flights, into DIR/examples
+    Example {
+        /// Where to write; it is made if it is missing
+        #[arg(default_value = ".")]
+        dir: PathBuf,
+    },
     /// Run one coordinator
     Coordinator(ProcessArgs),
     /// Run one worker

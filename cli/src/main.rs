@@ -13,6 +13,7 @@ mod client;
 mod commands;
 mod config_file;
 mod drill;
+mod example;
 mod exit;
 mod files;
 mod follow;
@@ -45,6 +46,7 @@ fn main() -> ExitCode {
         Command::Config(ConfigCommand::Check(args)) => {
             config_file::check(args.config.as_deref(), &args.define)
         }
+        Command::Example { dir } => example::example(dir),
         Command::Drill(args) => drill::drill(args),
         Command::Version => {
             commands::print(concat!("holdfast ", env!("CARGO_PKG_VERSION"), "\n"));
@@ -97,6 +99,7 @@ async fn run(command: &Command) -> Result<Exit, Failure> {
         | Command::Worker(_)
         | Command::Config(_)
         | Command::Drill(_)
+        | Command::Example { .. }
         | Command::Version => Err(Failure::error(
             "this command needs no runtime; it was handled before",
         )),

@@ -6,11 +6,13 @@ use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::random::SystemRandom;
 use holdfast_common::clock::SystemClock;
+use holdfast_common::config::kubernetes::{self, Pod};
 use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_coordinator::RunError as CoordinatorError;
 use holdfast_raft::StartError;
 use holdfast_worker::RunError as WorkerError;
 use std::io::IsTerminal;
+use std::net::ToSocketAddrs;
 use std::sync::Arc;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
@@ -30,7 +32,7 @@ pub enum Role {
 /// See [`crate::exit`].
 pub fn run(role: Role, args: &ProcessArgs) -> Result<Exit, Failure> {
     let loaded = config_file::load(args.config.as_deref(), &args.define)?;
-    let config = &loaded.config;
+    let config = &with_pod(role, &loaded.config)?;
     init_log(config)?;
     if let Some(news) = loaded.news() {
         tracing::warn!("{news}");
@@ -58,6 +60,34 @@ pub fn run(role: Role, args: &ProcessArgs) -> Result<Exit, Failure> {
             failure.exit
         }
     })
+}
+
+/// The settings with what follows from the pod, if they say that there is one.
+fn with_pod(role: Role, config: &Configuration) -> Result<Configuration, Failure> {
+    if !kubernetes::applies(config) {
+        return Ok(config.clone());
+    }
+    let pod = own_pod().map_err(|e| {
+        Failure::error(format!(
+            "cannot find this pod's address by its host name: {e}. Outside of Kubernetes set '{}'",
+            options::RAFT_PEERS.info.key
+        ))
+    })?;
+    let completed = match role {
+        Role::Coordinator => kubernetes::for_coordinator(config, &pod),
+        Role::Worker => kubernetes::for_worker(config, &pod),
+    };
+    completed.map_err(|e| Failure::usage(e.to_string()))
+}
+
+/// Kubernetes names the host after the pod and writes its addresses into `/etc/hosts`.
+fn own_pod() -> std::io::Result<Pod> {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname")?
+        .trim()
+        .to_owned();
+    let first = (name.as_str(), 0).to_socket_addrs()?.next();
+    let address = first.ok_or(std::io::ErrorKind::NotFound)?.ip();
+    Ok(Pod { name, address })
 }
 
 /// As many open files as the system lets this process have: the usual soft limit of 1,024 is for programs that call `select`,

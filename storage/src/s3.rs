@@ -119,7 +119,19 @@ pub(crate) fn open(bucket: &str, s3: &S3Settings) -> Result<AmazonS3, String> {
     install_tls();
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    builder(bucket, s3, variables)?.build().map_err(|e| e.to_string())
+    let builder = builder(bucket, s3, variables)?;
+    if let Ok(store) = builder.clone().build() {
+        return Ok(store);
+    }
+    // The client wants the system's authorities even for plain HTTP. They are tried first all the same: credentials may
+    // come over TLS.
+    let endpoint = builder.get_config_value(&Key::Endpoint);
+    let without_authorities = builder.with_config(Key::Client(Client::NoSystemCertificates), "true");
+    let store = without_authorities.build().map_err(|e| e.to_string())?;
+    match endpoint.is_some_and(|endpoint| endpoint.starts_with("http://")) {
+        true => Ok(store),
+        false => Err("this system has no CA certificates to check the store's against: install ca-certificates, or name a PEM file in SSL_CERT_FILE".to_owned()),
+    }
 }
 
 fn builder(

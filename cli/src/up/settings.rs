@@ -130,6 +130,7 @@ pub fn for_all(base: &Configuration) -> Result<Configuration, Failure> {
         options::REST_BIND_PORT.info.key,
         options::TM_DATA_PORT.info.key,
         options::TM_DATA_BIND_PORT.info.key,
+        options::TM_HEALTH_PORT.info.key,
     ];
     let hosts = [
         options::JOBMANAGER_BIND_HOST.info.key,
@@ -144,7 +145,7 @@ pub fn for_all(base: &Configuration) -> Result<Configuration, Failure> {
 
 /// Keys whose values `up` decides for each process, and whose they are.
 #[must_use]
-pub fn decided() -> [(&'static str, &'static str); 17] {
+pub fn decided() -> [(&'static str, &'static str); 18] {
     [
         (options::RAFT_ID.info.key, "coordinator"),
         (options::RAFT_PEERS.info.key, "coordinator"),
@@ -163,6 +164,7 @@ pub fn decided() -> [(&'static str, &'static str); 17] {
         (options::TM_BIND_HOST.info.key, "worker"),
         (options::TM_DATA_PORT.info.key, "worker"),
         (options::TM_DATA_BIND_PORT.info.key, "worker"),
+        (options::TM_HEALTH_PORT.info.key, "worker"),
     ]
 }
 

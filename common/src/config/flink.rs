@@ -167,10 +167,7 @@ pub(super) fn check_promises(key: &str, value: &str) -> Result<(), ConfigError> 
 /// Values of Flink's for keys that both have, where Holdfast has one way only and results are the same: how checkpoints are
 /// made, who elects the leader. They change nothing.
 const WITHOUT_EFFECT: &[(&str, &[&str])] = &[
-    (
-        "high-availability.type",
-        &["none", "standalone", "zookeeper", "kubernetes", "filesystem"],
-    ),
+    ("high-availability.type", &["none", "zookeeper", "filesystem"]),
     ("execution.checkpointing.incremental", &["true"]),
     ("execution.checkpointing.mode", &["at_least_once"]),
     ("execution.checkpointing.storage", &["jobmanager"]),

@@ -302,6 +302,10 @@ pub fn assemble<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> (Loaded, Ve
 /// A setting without effect as it is shown: with its value where the key has one that would count.
 fn unused(entry: &Entry) -> String {
     match options::lookup(flink::present_name(&entry.key)) {
+        Some(info) if info.key == options::HA_TYPE.info.key => format!(
+            "{}: {} (the built-in log elects the leader and keeps the jobs)",
+            entry.key, entry.value
+        ),
         Some(_) => format!("{}: {}", entry.key, entry.value),
         None => entry.key.clone(),
     }
@@ -492,7 +496,10 @@ mod tests {
         let loaded = assemble(&entries).0;
         assert_eq!(
             loaded.unused,
-            ["blob.server.port", "high-availability: zookeeper"]
+            [
+                "blob.server.port",
+                "high-availability: zookeeper (the built-in log elects the leader and keeps the jobs)"
+            ]
         );
         assert_eq!(loaded.config, Configuration::new());
     }

@@ -10,6 +10,7 @@ mod value;
 
 pub mod address;
 pub mod docs;
+pub mod kubernetes;
 pub mod load;
 pub mod options;
 pub mod peers;

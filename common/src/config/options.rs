@@ -45,7 +45,9 @@ macro_rules! options {
 
 options! {
     // Cluster and coordinators
-    HA_TYPE: String = "high-availability.type", Some("raft"), Process, "How coordinators agree. `raft` is the only type: the log is embedded. Flink's types have no effect.", Words(&["raft"], "coordinators agree among themselves, nothing else has to run");
+    HA_TYPE: String = "high-availability.type", Some("standalone"), Process, "Where the cluster runs. `standalone` (also `raft`): numbers and addresses are configured. `kubernetes`: they follow from the pod and `high-availability.kubernetes.*`, unless `high-availability.raft.peers` is set. Flink's `NONE` and `zookeeper` have no effect: the built-in log does their work.", Words(&["standalone", "kubernetes", "raft"], "coordinators agree through their built-in log, and YARN is not supported yet");
+    KUBERNETES_SERVICE: String = "high-availability.kubernetes.service", Some("holdfast-coordinator"), Process, "DNS name of the coordinators' headless Service, with or without its namespace. Their StatefulSet has the same name as the Service.";
+    KUBERNETES_IDS: String = "high-availability.kubernetes.ids", Some("1,2,3"), Process, "The numbers of the coordinators in pods 0, 1, 2 and so on. A pod that lost its volume needs a number that was never used: `1,4,3`.";
     CLUSTER_NAME: String = "high-availability.cluster-id", Some("holdfast"), Process, "Name of the cluster. Coordinators and workers of different names refuse each other.";
     RAFT_ID: u64 = "high-availability.raft.id", None, Process, "Required for a coordinator: its number. Never reuse the number of a coordinator that lost its disk.", Numbers(1, u64::MAX);
     RAFT_PEERS: String = "high-availability.raft.peers", None, Process, "Required. The first members, the same list on every coordinator: `1@host:port,2@host:port,3@host:port` (RPC addresses). Workers use it to find the coordinators.";
@@ -68,6 +70,7 @@ options! {
     // Workers
     TM_RESOURCE_ID: String = "taskmanager.resource-id", None, Process, "The worker's name. Unless it is set, each start draws a new one.";
     TM_HOST: String = "taskmanager.host", Some("127.0.0.1"), Process, "Address at which other workers reach a worker for data. It is bound, too, unless `taskmanager.bind-host` names another.";
+    TM_HEALTH_PORT: u16 = "taskmanager.health.port", None, Process, "Port at which a worker answers `GET /health` in plain HTTP, on the address that it binds for data: 200 while it is attached to a leader, otherwise 503. Off unless it is set.", Numbers(1, 65_535);
     TM_DATA_PORT: u16 = "taskmanager.data.port", Some("0"), Process, "Port for data between workers; 0 picks a free one.";
     TM_BIND_HOST: String = "taskmanager.bind-host", None, Process, "Address that a worker binds for data if it is not `taskmanager.host`: `0.0.0.0` for all of the machine's. Flink: all of them by default.";
     TM_DATA_BIND_PORT: u16 = "taskmanager.data.bind-port", None, Process, "Port that a worker binds for data if it is not `taskmanager.data.port`.";

@@ -3,7 +3,7 @@
 
 use super::address::check_advertised;
 use super::peers::{host_of, parse_peers};
-use super::{ConfigError, ConfigOption, Configuration, format_duration, options};
+use super::{ConfigError, ConfigOption, Configuration, format_duration, kubernetes, options};
 use crate::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +16,7 @@ pub fn faults(config: &Configuration) -> Vec<ConfigError> {
         heartbeats(config).err(),
         peers(config).err(),
         own_entry(config).err(),
+        kubernetes::members(config).err(),
         rest_peers(config).err(),
         advertised(config, &options::REST_ADDRESS, &options::REST_BIND_ADDRESS).err(),
         advertised(config, &options::TM_HOST, &options::TM_BIND_HOST).err(),
@@ -31,11 +32,11 @@ pub fn faults(config: &Configuration) -> Vec<ConfigError> {
 /// Keys without which no coordinator starts; a worker needs all but the first.
 #[must_use]
 pub fn missing(config: &Configuration) -> Vec<&'static str> {
-    let required = [
-        options::RAFT_ID.info.key,
-        options::RAFT_PEERS.info.key,
-        options::CHECKPOINT_DIR.info.key,
-    ];
+    let mut required = Vec::new();
+    if !kubernetes::applies(config) {
+        required.extend([options::RAFT_ID.info.key, options::RAFT_PEERS.info.key]);
+    }
+    required.push(options::CHECKPOINT_DIR.info.key);
     required.into_iter().filter(|key| !config.is_set(key)).collect()
 }
 
@@ -155,7 +156,7 @@ pub fn cluster_name(config: &Configuration) -> Result<String, ConfigError> {
     }
 }
 
-fn unsound<T>(option: &ConfigOption<T>, value: &str, reason: String) -> ConfigError {
+pub(super) fn unsound<T>(option: &ConfigOption<T>, value: &str, reason: String) -> ConfigError {
     ConfigError::Unsound {
         key: option.info.key,
         value: value.to_owned(),

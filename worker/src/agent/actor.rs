@@ -87,7 +87,7 @@ pub struct AgentConfig {
     pub slots: u32,
     /// The worker's own settings; a job's lie on top.
     pub settings: holdfast_common::config::Configuration,
-    /// Is told the RPC address of each leader that the agent attaches to.
+    /// Is told the RPC address of each leader that the agent attaches to, and `None` while it has none.
     pub leader: tokio::sync::watch::Sender<Option<String>>,
 }
 
@@ -200,6 +200,7 @@ impl Agent {
 
     fn seek(&mut self) {
         self.alone.begin();
+        self.config.leader.send_replace(None);
         let register = self.make_register();
         let seen = self.ledger.epoch();
         let known = [self.config.coordinators.clone(), self.ledger.members()];

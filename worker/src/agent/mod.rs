@@ -9,6 +9,7 @@ mod alone;
 mod commands;
 pub mod commits;
 pub mod deploy;
+mod health;
 pub mod ledger;
 pub mod link;
 mod machine;

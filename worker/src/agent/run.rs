@@ -1,6 +1,7 @@
 //! The worker process: reads its settings, starts the engine, follows the leader, and stops in order.
 
 use super::actor::{Agent, AgentConfig};
+use super::health;
 use super::plans::{Plans, SqlPlanner};
 use super::results::Collecting;
 use crate::engine::{Engine, EngineConfig, EngineError};
@@ -12,7 +13,7 @@ use holdfast_common::config::peers::host_of;
 use holdfast_common::config::{ConfigError, Configuration, options, sound};
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_storage::{SnapshotStore, StorageError};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -49,6 +50,9 @@ pub enum RunError {
         /// The system's answer.
         reason: String,
     },
+    /// The port for probes cannot be bound.
+    #[error("cannot listen at {0} (taskmanager.health.port): {1}")]
+    Health(SocketAddr, std::io::Error),
     /// The engine does not start.
     #[error(transparent)]
     Start(#[from] EngineError),
@@ -69,7 +73,7 @@ impl RunError {
             Self::Refused(_) => 3,
             Self::Config(_) | Self::Storage(StorageError::Invalid(_)) => 2,
             Self::Unresolved { .. } | Self::Storage(_) | Self::TmpDir { .. } => 1,
-            Self::Start(_) | Self::Engine(_) | Self::Sync(_) => 1,
+            Self::Health(..) | Self::Start(_) | Self::Engine(_) | Self::Sync(_) => 1,
         }
     }
 }
@@ -135,6 +139,15 @@ async fn run_until(
     };
     let runtime = tokio::runtime::Handle::current();
     let leader = tokio::sync::watch::Sender::new(None);
+    // The set ends its task when this function returns.
+    let mut probes = tokio::task::JoinSet::new();
+    if let Some(port) = config.get_optional(&options::TM_HEALTH_PORT)? {
+        let address = SocketAddr::new(places.bind, port);
+        let listener = tokio::net::TcpListener::bind(address)
+            .await
+            .map_err(|error| RunError::Health(address, error))?;
+        probes.spawn(health::serve(listener.into(), leader.subscribe()));
+    }
     let registry: Arc<dyn ConnectorRegistry> = Arc::new(Collecting {
         connectors: registry,
         leader: leader.subscribe(),
