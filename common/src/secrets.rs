@@ -83,10 +83,16 @@ pub fn hide_in_error(script: &str, message: &str) -> String {
     let public = hide_script(script);
     let mut message = message.to_owned();
     // A parser names the token at which it stops. After a stray quote that token is a piece of the secret.
-    if let Some((before, token)) = message.split_once("found: ") {
+    if let Some((_, rest)) = message.split_once("found: ").or(message.split_once("found ")) {
+        let before = &message[..message.len() - rest.len()];
+        let (token, advice) = rest.split_at(
+            rest.find("; ")
+                .filter(|_| !rest.starts_with(QUOTES))
+                .unwrap_or(rest.len()),
+        );
         let token = token.trim_matches(QUOTES).replace("''", "'");
         if !public.contains(&token) && secrets.iter().any(|secret| secret.contains(&token)) {
-            message = format!("{before}found: {HIDDEN}");
+            message = format!("{before}{HIDDEN}{advice}");
         }
     }
     for secret in secrets {
@@ -333,6 +339,11 @@ mod tests {
             ("'password' 'hunter2'", "found: 'hunter2'", "found: ******"),
             ("'password' = 'hun'ter2')", "found: ter2", "found: ******"),
             ("'password = 'hunter2')", "found: hunter2", "found: ******"),
+            (
+                "'password' = hunter2);",
+                "found hunter2; quote it",
+                "found ******; quote it",
+            ),
             ("SET 'token' = 'ab'", "'ab' is no table", "'******' is no table"),
             ("shop WITH ('password' = 'shop')", "table 'shop'", "table 'shop'"),
         ] {

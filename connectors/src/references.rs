@@ -176,13 +176,10 @@ fn stand_in(table: &TableSpec, key: &str) -> Option<String> {
     let text = match key {
         "url" => {
             let scheme = option("url").split_once("://").map(|(scheme, _)| scheme);
-            let is_mysql = ["mysql", "mariadb"]
-                .iter()
-                .any(|name| option("driver").contains(name));
-            let guessed = if is_mysql { "jdbc:mysql" } else { "jdbc:postgresql" };
+            // PostgreSQL takes every column that MySQL takes.
             return Some(format!(
                 "{}://host.invalid/db",
-                scheme.filter(|s| !s.contains('$')).unwrap_or(guessed)
+                scheme.filter(|s| !s.contains('$')).unwrap_or("jdbc:postgresql")
             ));
         }
         "properties.bootstrap.servers" => "host.invalid:9092",
@@ -296,6 +293,10 @@ impl Sink for Deferred<Arc<dyn Sink>> {
     }
 
     fn recover(&self, job: JobId, attempt: AttemptId, restored: Option<CheckpointId>) -> Outcome<()> {
+        // A recovery is tried for ever. Where there is nothing to undo, a missing value fails the deployment instead.
+        if !self.commits() {
+            return Ok(());
+        }
         self.run(|table| self.connectors.sink(table)?.recover(job, attempt, restored))
             .map(drop)
     }

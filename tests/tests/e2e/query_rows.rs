@@ -61,10 +61,20 @@ impl<'a> Client<'a> {
 }
 
 fn values_are_text(cluster: &Cluster) -> Result<()> {
-    let query = "SELECT n, n > 0, CAST(NULL AS STRING), 'null', CAST('2024-01-02 03:04:00' AS TIMESTAMP(3)) FROM t WHERE n = 7";
+    let query = "SET 'table.local-time-zone' = 'GMT+08:00';
+        SELECT n, n > 0, CAST(NULL AS STRING), 'null', CAST('2024-01-02 03:04:00' AS TIMESTAMP(3)),
+          TO_TIMESTAMP_LTZ(n, 3), ARRAY[n, 1] FROM t WHERE n = 7";
     let mut client = Client::of(cluster, query)?;
     client.read(1)?;
-    let fields = json!(["7", "TRUE", null, "null", "2024-01-02 03:04:00.000"]);
+    let fields = json!([
+        "7",
+        "TRUE",
+        null,
+        "null",
+        "2024-01-02 03:04:00.000",
+        "1970-01-01 08:00:00.007",
+        "[7, 1]"
+    ]);
     assert_eq!(client.last["rows"], json!([{ "kind": "+I", "fields": fields }]));
     assert_eq!(client.last["columns"][0]["type"], "BIGINT");
     client.finish()

@@ -13,12 +13,11 @@ use tests::wait::{self, LATER};
 const WRITTEN: &str = "wr1tten0ut";
 const REFERRED: &str = "kept1nAfile";
 
-/// A job that writes to Kafka. It makes no row, so it takes checkpoints without a broker's answer.
 fn script(servers: &str, password: &str) -> String {
     format!(
         "SET 'restart-strategy.type' = 'none';
          SET 'security.ssl.key-password' = '{WRITTEN}';
-         CREATE TABLE a (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '1', 'fields.n.min' = '1');
+         CREATE TABLE a (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '1');
          CREATE TABLE unused (n INT) WITH ('connector' = 'jdbc', 'table-name' = 't',
            -- 'password' = '{WRITTEN}',
            'url' = 'jdbc:postgresql://db.invalid/shop?user=me&password={WRITTEN}');
@@ -27,7 +26,7 @@ fn script(servers: &str, password: &str) -> String {
            'properties.security.protocol' = 'SASL_PLAINTEXT', 'properties.sasl.mechanism' = 'PLAIN');
          INSERT INTO b /*+ OPTIONS('properties.sasl.jaas.config' =
            'org.apache.kafka.common.security.plain.PlainLoginModule required username=\"me\" password=\"{password}\";') */
-         SELECT n FROM a WHERE n < 0;"
+         SELECT n FROM a;"
     )
 }
 
@@ -122,17 +121,18 @@ fn secrets_are_shown_nowhere() {
         .set("s3.secret-key", WRITTEN)
         .set("heartbeat.timeout", "20 s");
     with_cluster("secrets", options, |cluster| {
-        let silent_broker = TcpListener::bind("127.0.0.1:0")?;
-        let servers = silent_broker.local_addr()?.to_string();
         let file = cluster.home().join("kept");
         std::fs::write(&file, REFERRED)?;
         let reference = format!("${{file:{}}}", file.display());
         for password in [WRITTEN, &reference] {
-            let sql = script(&servers, password);
+            let broker = TcpListener::bind("127.0.0.1:0")?;
+            broker.set_nonblocking(true)?;
+            let sql = script(&broker.local_addr()?.to_string(), password);
             check_script(cluster, &sql, &["explain"], 0)?;
-            let job = cluster.submit_running(&sql)?;
-            cluster.wait_checkpoints(&job, 1)?;
+            let job = cluster.submit(&sql)?;
+            wait::until("the sink to call its broker", LATER, || Ok(broker.accept().ok()))?;
             check_job(cluster, &job)?;
+            cluster.cancel(&job).ok();
         }
         // The connector refuses the file's text as an address, and would quote it.
         for (servers, cause) in [
