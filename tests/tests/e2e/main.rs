@@ -21,6 +21,7 @@ mod jdbc_steps;
 mod kafka;
 mod kafka_avro;
 mod kafka_security;
+mod kafka_examples;
 mod kill_everything;
 mod leader_kill;
 mod leader_sigterm;
