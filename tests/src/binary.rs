@@ -191,8 +191,6 @@ pub fn run(cwd: &Path, args: &[&str], deadline: Duration) -> Result<Said> {
         .args(args)
         .current_dir(cwd)
         .env_remove("HOLDFAST_REST")
-        .env_remove("HOLDFAST_PYTHON")
-        .env_remove("HOLDFAST_DATABASES")
         .stdin(Stdio::null());
     run_command(command, call, deadline)
 }

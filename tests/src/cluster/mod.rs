@@ -167,8 +167,6 @@ impl Cluster {
             .arg(self.dir())
             .current_dir(self.home())
             .env_remove("HOLDFAST_REST")
-            .env_remove("HOLDFAST_PYTHON")
-            .env_remove("HOLDFAST_DATABASES")
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);

@@ -22,6 +22,7 @@ mod kafka;
 mod kafka_avro;
 mod kafka_security;
 mod kafka_examples;
+mod kafka_security;
 mod kill_everything;
 mod leader_kill;
 mod leader_sigterm;
