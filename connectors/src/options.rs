@@ -50,6 +50,11 @@ impl<'a> Options<'a> {
         format!("{}{key}", self.prefix)
     }
 
+    /// The `n` of a `CHAR(n)` or `VARCHAR(n)` column.
+    pub(crate) fn declared_length(&self, column: &str) -> Option<u64> {
+        self.table.lengths.get(column).copied()
+    }
+
     /// An option's text.
     pub(crate) fn text(&self, key: &str) -> Option<&'a str> {
         self.table.options.get(&self.key(key)).map(String::as_str)

@@ -91,6 +91,8 @@ pub struct TableSpec {
     /// METADATA columns: by their places in the schema what Flink calls the metadata, like `timestamp` or `value.source.table`.
     /// The connector has them from beside the record. A sink's schema has none that are VIRTUAL.
     pub metadata: BTreeMap<usize, String>,
+    /// The `n` of `CHAR(n)` and `VARCHAR(n)` columns, by their names: Arrow's types have none.
+    pub lengths: BTreeMap<String, u64>,
 }
 
 /// The option of any table that sets how many subtasks read it. The planner reads it, and connectors pass over it.
@@ -110,6 +112,7 @@ impl Default for TableSpec {
             primary_key: Vec::new(),
             partitioned_by: Vec::new(),
             metadata: BTreeMap::new(),
+            lengths: BTreeMap::new(),
         }
     }
 }

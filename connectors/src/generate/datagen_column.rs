@@ -526,7 +526,11 @@ fn random(keys: &Keys<'_, '_>, data_type: &DataType, rate: u64) -> Result<Kind, 
 }
 
 fn random_length(keys: &Keys<'_, '_>, is_text: bool) -> Result<Kind, ConnectorError> {
-    let length = keys.number("length")?.unwrap_or(100);
+    let fitting = keys
+        .options
+        .declared_length(keys.column)
+        .map_or(100, |n| n.min(100) as u8);
+    let length = keys.number("length")?.unwrap_or(fitting.into());
     if length > LENGTH_MAX {
         return Err(keys.wrong("length", &format!("is more than {LENGTH_MAX}")));
     }

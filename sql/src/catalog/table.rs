@@ -165,8 +165,18 @@ pub(super) fn bind(def: &CreateTable, name: String, pos: Pos) -> Result<Table> {
         Some(watermark) => Some(bind_watermark(watermark, &def.name.last.value, &schema)?),
         None => None,
     };
+    let lengths = def
+        .columns
+        .iter()
+        .filter_map(|column| match column.kind.declared()?.length? {
+            types::Length::Fixed(length) | types::Length::Max(length) => {
+                Some((column.name.value.clone(), length))
+            }
+            types::Length::Digits(_) => None,
+        });
     let spec = TableSpec {
         name,
+        lengths: lengths.collect(),
         primary_key: places(&physical, &key),
         partitioned_by: places(&physical, &partitions),
         metadata,
