@@ -25,8 +25,8 @@ static FILES: &[(&str, &[u8])] = &[
 pub fn example(dir: &Path) -> Result<Exit, Failure> {
     write(dir)?;
     print(&format!(
-        "wrote the examples and their data. In {}, run:\n\n    holdfast up --job examples/flights.sql\n",
-        dir.display()
+        "wrote the examples and their data. Run the first in {} with:\n\n    holdfast up --job examples/flights.sql\n",
+        std::path::absolute(dir).as_deref().unwrap_or(dir).display()
     ));
     Ok(Exit::Ok)
 }

@@ -9,6 +9,7 @@ mod bind_address;
 mod cancel;
 mod commands;
 mod connectors;
+mod container;
 mod corrupt_snapshot;
 mod drawn;
 mod first_run;

@@ -1,0 +1,93 @@
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: holdfast-coordinator
+spec:
+  serviceName: holdfast-coordinator
+  # No coordinator is ready without the others.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: coordinator}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: coordinator}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 9999
+        runAsGroup: 9999
+        fsGroup: 9999
+        seccompProfile: {type: RuntimeDefault}
+      # With three nodes or more, no node holds a majority. The coordinator of a drained node waits for a free one.
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: coordinator}
+      containers:
+        - name: coordinator
+          image: holdfast
+          args: [coordinator, --config, /etc/holdfast/holdfast.yaml]
+          envFrom:
+            - secretRef: {name: holdfast-environment, optional: true}
+          # For commands that `kubectl exec` runs.
+          env:
+            - {name: HOLDFAST_REST, value: "http://localhost:8081"}
+          ports:
+            - {name: rpc, containerPort: 6123}
+            - {name: rest, containerPort: 8081}
+          readinessProbe:
+            httpGet: {path: /health, port: rest}
+            periodSeconds: 2
+          # Not /health: a coordinator without a majority must run on.
+          livenessProbe:
+            tcpSocket: {port: rest}
+            failureThreshold: 6
+          volumeMounts:
+            - {name: config, mountPath: /etc/holdfast}
+            - {name: data, mountPath: /var/lib/holdfast}
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+      volumes:
+        - {name: config, configMap: {name: holdfast}}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+---
+# Gives each coordinator its DNS name, also before it is ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: holdfast-coordinator
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: coordinator}
+  ports:
+    - {name: rpc, port: 6123}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: holdfast-rest
+spec:
+  selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: coordinator}
+  ports:
+    - {name: rest, port: 8081}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: holdfast-coordinator
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: coordinator}

@@ -1,0 +1,46 @@
+# Holdfast on Kubernetes; see docs/kubernetes.md. Everything that you set stands in this file.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+namespace: holdfast
+resources: [namespace.yaml, network.yaml, coordinators.yaml, workers.yaml]
+
+images:
+  - {name: holdfast, newName: holdfast, newTag: 0.1.0}
+
+replicas:
+  - {name: holdfast-worker, count: 3}
+  # As many as high-availability.kubernetes.ids has numbers.
+  - {name: holdfast-coordinator, count: 3}
+
+configMapGenerator:
+  - name: holdfast
+    # A change restarts nothing by itself: a new number for one coordinator must not take the other two down.
+    options: {disableNameSuffixHash: true}
+    literals:
+      - |
+        holdfast.yaml=
+        # Fill in. Credentials come from the Secret holdfast-environment.
+        #execution.checkpointing.dir: s3://my-bucket/holdfast
+        taskmanager.numberOfTaskSlots: 2
+        high-availability.kubernetes.ids: 1,2,3
+
+        # The manifests rely on these.
+        high-availability.type: kubernetes
+        high-availability.storageDir: /var/lib/holdfast/coordinator
+        taskmanager.data.port: 6121
+        taskmanager.health.port: 8082
+
+patches:
+  - target: {kind: StatefulSet, name: holdfast-coordinator}
+    patch: |
+      - op: add
+        path: /spec/template/spec/containers/0/resources
+        value: {requests: {cpu: 250m, memory: 256Mi}, limits: {memory: 2Gi}}
+      - op: add
+        path: /spec/volumeClaimTemplates/0/spec/resources
+        value: {requests: {storage: 4Gi}}
+  - target: {kind: Deployment, name: holdfast-worker}
+    patch: |
+      - op: add
+        path: /spec/template/spec/containers/0/resources
+        value: {requests: {cpu: 500m, memory: 1Gi}, limits: {memory: 4Gi}}

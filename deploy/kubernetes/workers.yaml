@@ -1,0 +1,68 @@
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: holdfast-worker
+spec:
+  # New workers attach before old ones stop, so that tasks always find slots.
+  strategy:
+    rollingUpdate: {maxSurge: 100%, maxUnavailable: 0}
+  selector:
+    matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: worker}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: worker}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 9999
+        runAsGroup: 9999
+        fsGroup: 9999
+        seccompProfile: {type: RuntimeDefault}
+      # By default Kubernetes waits five minutes before it replaces the pods of a lost node.
+      tolerations:
+        - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
+        - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: worker}
+      containers:
+        - name: worker
+          image: holdfast
+          args: [worker, --config, /etc/holdfast/holdfast.yaml]
+          envFrom:
+            - secretRef: {name: holdfast-environment, optional: true}
+          ports:
+            - {name: data, containerPort: 6121}
+            - {name: health, containerPort: 8082}
+          readinessProbe:
+            httpGet: {path: /health, port: health}
+            periodSeconds: 2
+          # Not /health: tasks run on while there is no leader.
+          livenessProbe:
+            tcpSocket: {port: health}
+            failureThreshold: 6
+          volumeMounts:
+            - {name: config, mountPath: /etc/holdfast}
+            - {name: tmp, mountPath: /tmp}
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+      volumes:
+        - {name: config, configMap: {name: holdfast}}
+        - {name: tmp, emptyDir: {}}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: holdfast-worker
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: worker}
