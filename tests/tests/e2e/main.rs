@@ -23,7 +23,6 @@ mod kafka;
 mod kafka_avro;
 mod kafka_examples;
 mod kafka_security;
-mod kafka_security;
 mod kill_everything;
 mod leader_kill;
 mod leader_sigterm;
