@@ -3,12 +3,16 @@
 
 use super::time;
 
-/// Eight bytes of the text from `at` on, the first one lowest.
+/// Eight bytes of the text from `at` on, the first one lowest, and zeros behind its end. None in a shorter text.
 #[inline(always)]
-fn word(text: &[u8], at: usize) -> Option<u64> {
-    text.get(at..)?
-        .first_chunk::<8>()
-        .map(|bytes| u64::from_le_bytes(*bytes))
+pub(super) fn word(text: &[u8], at: usize) -> Option<u64> {
+    let rest = text.get(at..)?;
+    if let Some(bytes) = rest.first_chunk::<8>() {
+        return Some(u64::from_le_bytes(*bytes));
+    }
+    // The last eight bytes, moved down: a copy into a padded buffer would stall the load behind it.
+    let last = u64::from_le_bytes(*text.last_chunk::<8>()?);
+    Some(last.unbounded_shr(8 * (8 - rest.len()) as u32))
 }
 
 /// Whether all bytes are 0 to 9.
@@ -115,7 +119,7 @@ impl Days {
     }
 
     /// `yyyy-MM-dd HH:mm:ss[.f]` in units of the last of `digits` digits behind the point, if it has no more.
-    #[inline]
+    #[inline(always)]
     pub(super) fn timestamp(&mut self, text: &[u8], begin: usize, end: usize, digits: usize) -> Option<i64> {
         const UNITS: [i64; 10] = [
             1,

@@ -52,7 +52,7 @@ fn zeros(word: u64) -> u64 {
 }
 
 /// The text that begins at `at`, behind its opening quote.
-#[inline]
+#[inline(always)]
 pub(super) fn text(json: &[u8], begin: usize) -> Result<Text, Fault> {
     let (mut at, mut escaped, mut high) = (begin, false, 0);
     loop {
@@ -124,14 +124,18 @@ fn ended(json: &[u8]) -> Fault {
 }
 
 /// The number that begins at `at`.
-#[inline]
+#[inline(always)]
 pub(super) fn number(json: &[u8], at: usize) -> Result<Number, Fault> {
     let negative = json.get(at) == Some(&b'-');
     let begin = at + usize::from(negative);
-    let (count, value) = digits(json, begin);
+    let (mut count, mut value) = digits(json, begin);
+    if count == 8 {
+        let (more, rest) = digits(json, begin + 8);
+        (count, value) = (8 + more, value * TENS[more] + rest);
+    }
     let end = begin + count;
-    // Most are short, whole and followed by the next field.
-    if (1..8).contains(&count)
+    // Most are whole, have at most sixteen digits, and are followed by the next field.
+    if count > 0
         && matches!(json.get(end), Some(b',' | b'}'))
         && (json[begin] != b'0' || (count == 1 && !negative))
     {
@@ -184,17 +188,13 @@ const TENS: [i64; 9] = [
 
 /// How many digits stand at `at`, eight at most, and their value. Numbers of different lengths take the same way, which a
 /// processor can foresee.
-#[inline]
+#[inline(always)]
 fn digits(json: &[u8], at: usize) -> (usize, i64) {
-    let mut bytes = [0; 8];
-    match json.get(at..).and_then(|rest| rest.first_chunk::<8>()) {
-        Some(eight) => bytes = *eight,
-        None => {
-            let rest = json.get(at..).unwrap_or_default();
-            bytes[..rest.len()].copy_from_slice(rest);
-        }
-    }
-    let word = u64::from_le_bytes(bytes) ^ (ONES * u64::from(b'0'));
+    let word = super::digits::word(json, at).unwrap_or_else(|| {
+        let rest = json.iter().skip(at).rev();
+        rest.fold(0, |word, byte| word << 8 | u64::from(*byte))
+    });
+    let word = word ^ (ONES * u64::from(b'0'));
     // The high bit of each byte that is more than nine; those above the lowest one may be wrong.
     let others = (word.wrapping_add(ONES * (0x80 - 10)) | word) & HIGH;
     let count = (others.trailing_zeros() / 8) as usize;

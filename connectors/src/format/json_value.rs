@@ -9,9 +9,6 @@ use super::plain::{self, split_offset};
 use super::time::{self, Separator};
 use arrow::datatypes::TimeUnit;
 
-/// The longest usual time: `2024-05-01T10:00:00.123456789Z`.
-const TIME_BYTES_MAX: usize = 30;
-
 /// How values are converted, and room to do so.
 pub(super) struct Scratch {
     /// What stands between date and time.
@@ -56,12 +53,6 @@ impl Scratch {
                     b' '
                 };
                 let is_utc = *zone && text.last() == Some(&b'Z');
-                // Eight bytes are read at a time, also where the text ends.
-                let mut padded = [0; TIME_BYTES_MAX + 8];
-                if text.len() > TIME_BYTES_MAX {
-                    return false;
-                }
-                padded[..text.len()].copy_from_slice(text);
                 let end = text.len() - usize::from(is_utc);
                 let digits = match unit {
                     TimeUnit::Second => 0,
@@ -69,7 +60,7 @@ impl Scratch {
                     TimeUnit::Microsecond => 6,
                     TimeUnit::Nanosecond => 9,
                 };
-                let time = self.days[column].timestamp(&padded, 0, end, digits);
+                let time = self.days[column].timestamp(text, 0, end, digits);
                 match time.filter(|_| text.get(10) == Some(&mark)) {
                     Some(time) => values.push(time),
                     None => return false,

@@ -239,7 +239,9 @@ impl AvroDecoder {
                 let (id, record) = unframe(message)?;
                 read(id, record).map_err(|reason| format!("schema {id}: {reason}"))
             }
-            Framing::Plain { types, is_json: true } => read(0, &json::to_binary(types, types.root, message, json::Unions::Named)?),
+            Framing::Plain { types, is_json: true } => {
+                read(0, &json::to_binary(types, types.root, message, json::Unions::Named)?)
+            }
             Framing::Plain { .. } => read(0, message).map_err(|reason| {
                 format!("{reason}; the format avro needs the writer's columns with their order, types and NOT NULL, and avro-confluent reads what a registry's clients write")
             }),
