@@ -242,6 +242,6 @@ impl Sink for KafkaSink {
         self.target
             .topics
             .single()
-            .map(|topic| format!("topic '{topic}'"))
+            .map(|topic| format!("kafka://{topic}"))
     }
 }

@@ -11,11 +11,8 @@ fuzz_target!(|input: &[u8]| -> Corpus {
     let Some(bytes) = sound(input) else {
         return Corpus::Reject;
     };
-    let mut expected = None;
     for batch in batches(&bytes) {
         let Ok(mut batch) = batch else { return Corpus::Keep };
-        assert!(expected.is_none_or(|_| true));
-        expected = Some(batch.next_offset);
         if batch.unpack().is_ok() {
             read(&batch);
         }

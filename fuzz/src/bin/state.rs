@@ -23,6 +23,8 @@ mod operators {
     mod exact;
     #[path = "../../../worker/src/operators/group_times.rs"]
     pub mod group_times;
+    #[path = "../../../worker/src/operators/moments.rs"]
+    mod moments;
     #[path = "../../../worker/src/operators/window_state.rs"]
     pub mod window_state;
 
@@ -65,9 +67,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     data.extend_from_slice(&codes);
     data.extend_from_slice(rest);
     if let Some(written) = again(&data, &plans) {
-        // Each time the distinct values of a key stand in the opposite order.
-        let turned = again(&written, &plans).expect("what was written is read");
-        assert_eq!(again(&turned, &plans), Some(written));
+        assert_eq!(again(&written, &plans), Some(written));
     }
 });
 

@@ -21,7 +21,8 @@ fn partitions_hold_every_row_once_and_are_marked() {
         std::fs::create_dir(&input)?;
         let table = format!(
             "CREATE TABLE archive (id INT, dt STRING) PARTITIONED BY (dt) WITH (
-               'connector' = 'filesystem', 'path' = '{}', 'format' = 'parquet', 'sink.partition-commit.policy.kind' = 'success-file',
+               'connector' = 'filesystem', 'path' = '{}', 'format' = 'parquet',
+               'sink.partition-commit.policy.kind' = 'success-file',
                'sink.partition-commit.trigger' = 'partition-time', 'sink.partition-commit.delay' = '1 d');",
             archive.display()
         );

@@ -10,7 +10,7 @@ use tests::cluster::{Cluster, Options, with_cluster};
 use tests::wait::{self, SOON};
 
 const TABLES: &str = "\
-CREATE TABLE three (n INT) WITH ('connector' = 'datagen', 'fields.n.kind' = 'sequence', 'fields.n.start' = '1', 'fields.n.end' = '3');
+CREATE TABLE three (n INT) WITH ('connector'='datagen', 'fields.n.kind'='sequence', 'fields.n.start'='1', 'fields.n.end'='3');
 CREATE TABLE endless (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '20', 'fields.n.min' = '7', 'fields.n.max' = '7');
 CREATE TABLE nowhere (n INT) WITH ('connector' = 'blackhole');
 ";
@@ -95,7 +95,7 @@ fn a_script_reads_what_it_has_written() {
     with_cluster("sql-select", small(), |cluster| {
         let script = format!(
             "SET 'table.dml-sync' = 'true';
-             CREATE TABLE kept WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv') AS SELECT n * 10 AS n FROM three;
+             CREATE TABLE kept WITH ('connector'='filesystem', 'path'='{}', 'format'='csv') AS SELECT n * 10 AS n FROM three;
              SELECT n FROM endless LIMIT 2;
              SELECT n FROM kept;
              SELECT CAST(CONCAT('x', CAST(n AS STRING)) AS INT) FROM three;
