@@ -36,12 +36,12 @@ pub(crate) const NAMES: &[&str] = &[
     "LAST_VALUE",
     "LISTAGG",
     "ARRAY_AGG",
+    "APPROX_COUNT_DISTINCT",
 ];
 
 /// Aggregates and ranking functions of Flink that are not there yet.
 const MISSING: &[&str] = &[
     "COLLECT",
-    "APPROX_COUNT_DISTINCT",
     "ROW_NUMBER",
     "RANK",
     "DENSE_RANK",
@@ -156,7 +156,8 @@ pub(crate) fn call(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Resul
         .as_ref()
         .map(|filter| operator::boolean(inner.bind(filter)?, "FILTER"));
     let mut rows = Rows {
-        distinct: list.duplicate_treatment == Some(DuplicateTreatment::Distinct),
+        distinct: list.duplicate_treatment == Some(DuplicateTreatment::Distinct)
+            || name == "APPROX_COUNT_DISTINCT",
         filter: filter.transpose()?.map(|filter| filter.expr),
         pos,
     };
@@ -170,6 +171,20 @@ pub(crate) fn call(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Resul
             FunctionArg::Unnamed(FunctionArgExpr::Expr(separator)),
         ] if name == "LISTAGG" => {
             return composed::listagg(&rows, inner.bind(value)?, Some(&inner.bind(separator)?));
+        }
+        [_, _, ..] if name == "COUNT" => {
+            let values = list.args.iter().map(|arg| match arg {
+                FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => inner.bind(value),
+                other => Err(PlanError::new(
+                    pos,
+                    format!("COUNT does not take {other} beside other arguments"),
+                )),
+            });
+            let values = values.collect::<Result<Vec<_>>>()?;
+            if let Some(nested) = values.iter().find(|value| value.ty.is_nested()) {
+                return Err(nested_key("COUNT", nested));
+            }
+            composed::tuple(values, pos)
         }
         [_, _, ..] => {
             return Err(PlanError::unsupported(
@@ -185,7 +200,7 @@ pub(crate) fn call(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Resul
         rows.filter = Some(rows.filter.into_iter().fold(has_value, Expr::and));
     }
     let function = match name {
-        "COUNT" => AggregateFunction::Count,
+        "COUNT" | "APPROX_COUNT_DISTINCT" => AggregateFunction::Count,
         "SUM" => AggregateFunction::Sum,
         "AVG" => AggregateFunction::Avg,
         "MIN" => AggregateFunction::Min,
@@ -242,6 +257,15 @@ fn nested_key(clause: &str, key: &Typed) -> PlanError {
     PlanError::unsupported(key.pos, &feature, "name its fields, or CAST it to STRING")
 }
 
+/// `GROUP BY (a, b), c` is `GROUP BY a, b, c`.
+pub(super) fn unbracketed(exprs: &[ast::Expr]) -> impl Iterator<Item = &ast::Expr> {
+    exprs.iter().flat_map(|expr| match expr {
+        ast::Expr::Tuple(inner) => inner.as_slice(),
+        ast::Expr::Nested(inner) => std::slice::from_ref(&**inner),
+        _ => std::slice::from_ref(expr),
+    })
+}
+
 /// The expressions of GROUP BY.
 pub(crate) fn group_by(scope: &Scope<'_>, group_by: &GroupByExpr) -> Result<Vec<Typed>> {
     let exprs = match group_by {
@@ -255,16 +279,13 @@ pub(crate) fn group_by(scope: &Scope<'_>, group_by: &GroupByExpr) -> Result<Vec<
         }
     };
     let mut bound = Vec::with_capacity(exprs.len());
-    for expr in exprs {
+    for expr in unbracketed(exprs) {
         if let Some((name, call)) = group_window::window_call(expr) {
             bound.extend(group_window::keys(scope, &name, call)?);
             continue;
         }
         let key = scope.at(Place::GroupBy).bind(expr)?;
-        if key.ty.is_nested() {
-            return Err(nested_key("GROUP BY", &key));
-        }
-        if key.as_literal().is_some() {
+        if key.as_literal().is_some() && key.as_text().is_none() {
             return Err(PlanError::new(
                 key.pos,
                 "GROUP BY takes columns and expressions, not constants or positions",
@@ -291,6 +312,9 @@ pub(crate) fn aggregate(
     // Generated SQL may name a key twice. The aggregation has it once, and what follows goes by position.
     let mut keys: Vec<Typed> = Vec::with_capacity(named.len());
     for key in named {
+        if key.ty.is_nested() {
+            return Err(nested_key("GROUP BY or DISTINCT", &key));
+        }
         if !keys.iter().any(|known| known.expr == key.expr) {
             keys.push(key);
         }
@@ -366,7 +390,7 @@ fn column_pos(column: &Column, fallback: Pos) -> Pos {
 }
 
 /// Only aggregations over windows exist so far.
-fn check_window(input: &LogicalPlan, keys: &[Typed], outputs: &[Typed], pos: Pos) -> Result<()> {
+pub(super) fn check_window(input: &LogicalPlan, keys: &[Typed], outputs: &[Typed], pos: Pos) -> Result<()> {
     let props = nodes::props(input);
     let role = |key: &Typed| match &key.expr {
         Expr::Column(column) => input

@@ -2,10 +2,11 @@
 
 use super::aggregate::Rows;
 use super::{Typed, operator};
-use crate::error::{PlanError, Result};
+use crate::error::{PlanError, Pos, Result};
 use crate::functions::{Call, Evaluated, Native};
 use crate::types::{self, SqlType};
-use arrow::array::{AsArray, Float64Array, StringArray};
+use arrow::array::{Array, AsArray, BinaryArray, Float64Array, StringArray};
+use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type, Int64Type};
 use datafusion_expr::lit;
 use holdfast_dataflow::graph::AggregateFunction;
@@ -84,4 +85,37 @@ fn divide(call: &Call<'_>) -> Evaluated {
             Some(if is_cut { spread + 1e-9 } else { spread })
         });
     Ok(Arc::new(spreads.collect::<Float64Array>()))
+}
+
+/// The values of `COUNT(DISTINCT a, b)` as one, which is NULL if any of them is.
+pub(super) fn tuple(values: Vec<Typed>, pos: Pos) -> Typed {
+    let values = values.into_iter().map(|value| value.expr).collect();
+    Typed::new(
+        Native::new("TUPLE", DataType::Binary, pack).call(values),
+        DataType::Binary,
+        pos,
+    )
+}
+
+/// Each value's text behind its length. Checkpoints hold these bytes.
+fn pack(call: &Call<'_>) -> Evaluated {
+    let columns = call.args.iter().map(|column| match column.data_type() {
+        DataType::Binary => Ok(Arc::clone(column)),
+        _ => cast(&cast(column, &DataType::Utf8)?, &DataType::Binary),
+    });
+    let columns: Vec<_> = columns
+        .collect::<std::result::Result<_, _>>()
+        .map_err(|e| e.to_string())?;
+    let packed = (0..call.rows).map(|row| {
+        let mut bytes = Vec::new();
+        for column in &columns {
+            let value = column
+                .is_valid(row)
+                .then(|| column.as_binary::<i32>().value(row))?;
+            bytes.extend((value.len() as u32).to_le_bytes());
+            bytes.extend(value);
+        }
+        Some(bytes)
+    });
+    Ok(Arc::new(packed.collect::<BinaryArray>()))
 }

@@ -3,7 +3,7 @@
 //! exactly if its arguments are those of GROUP BY.
 
 use super::expr::{Place, Scope};
-use super::{Typed, window};
+use super::{Typed, aggregate, window};
 use crate::error::{self, PlanError, Result};
 use crate::functions::{Call, Evaluated, Native};
 use crate::nodes::{WindowTvf, Windows};
@@ -118,9 +118,8 @@ pub(crate) fn assign(scope: &Scope<'_>, input: LogicalPlan, group_by: &GroupByEx
     let GroupByExpr::Expressions(exprs, _) = group_by else {
         return Ok(input);
     };
-    let mut calls = exprs
-        .iter()
-        .filter_map(|expr| Some((scope.pos.at(expr), window_call(expr)?)));
+    let mut calls =
+        aggregate::unbracketed(exprs).filter_map(|expr| Some((scope.pos.at(expr), window_call(expr)?)));
     let Some((pos, (name, call))) = calls.next() else {
         return Ok(input);
     };

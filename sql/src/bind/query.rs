@@ -63,6 +63,12 @@ impl<'a> Binder<'a> {
         Ok(plan)
     }
 
+    /// Binds a query that stands for a table and has no name.
+    pub(super) fn subquery(&self, query: &Query, pos: Pos) -> Result<LogicalPlan> {
+        // Without a name the optimizer drops one of two equal projections, although each computes something.
+        alias(self.query(query, pos)?, TableReference::bare(UNNAMED), pos)
+    }
+
     fn set_expr(&self, body: &SetExpr, pos: Pos) -> Result<LogicalPlan> {
         match body {
             SetExpr::Select(select) => self.select(select, pos.at(select.as_ref())),
@@ -168,6 +174,17 @@ impl<'a> Binder<'a> {
                 plan = filter(plan, condition)?;
             }
         }
+        if select.distinct == Some(ast::Distinct::Distinct) {
+            if aggregate::check_window(&plan, &outputs, &[], pos).is_err() {
+                let advice = "select window_start and window_end of TABLE(TUMBLE(...)) too";
+                return Err(PlanError::unsupported(
+                    pos,
+                    "SELECT DISTINCT without a window",
+                    advice,
+                ));
+            }
+            plan = aggregate::aggregate(plan, outputs.clone(), &mut outputs, pos)?;
+        }
         project(plan, names, outputs, pos)
     }
 
@@ -229,14 +246,10 @@ impl<'a> Binder<'a> {
                 subquery,
                 alias,
                 sample: None,
-            } => {
-                let plan = self.query(subquery, pos)?;
-                match alias {
-                    Some(_) => aliased(plan, alias.as_ref(), pos),
-                    // The optimizer drops one of two equal projections, although each computes something.
-                    None => self::alias(plan, TableReference::bare(UNNAMED), pos),
-                }
-            }
+            } => match alias {
+                Some(_) => aliased(self.query(subquery, pos)?, alias.as_ref(), pos),
+                None => self.subquery(subquery, pos),
+            },
             TableFactor::TableFunction { expr, alias } => {
                 aliased(window::table_expression(self, expr, pos)?, alias.as_ref(), pos)
             }
@@ -294,16 +307,6 @@ fn refuse_query_clauses(query: &Query, pos: Pos) -> Result<()> {
 }
 
 fn refuse_select_clauses(select: &Select, pos: Pos) -> Result<()> {
-    if matches!(
-        select.distinct,
-        Some(ast::Distinct::Distinct | ast::Distinct::On(_))
-    ) {
-        return Err(PlanError::unsupported(
-            pos,
-            "SELECT DISTINCT",
-            "GROUP BY window_start, window_end and the columns, over a window",
-        ));
-    }
     if let Some(qualify) = &select.qualify {
         return Err(PlanError::unsupported(pos.at(qualify), "QUALIFY", ""));
     }
@@ -311,6 +314,7 @@ fn refuse_select_clauses(select: &Select, pos: Pos) -> Result<()> {
         return Err(PlanError::unsupported(pos.ident(&window.0), "WINDOW", ""));
     }
     let foreign = select.top.is_some()
+        || matches!(select.distinct, Some(ast::Distinct::On(_)))
         || select.into.is_some()
         || select.exclude.is_some()
         || !select.lateral_views.is_empty()

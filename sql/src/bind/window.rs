@@ -164,8 +164,10 @@ fn bind(
             .and_then(|i| values.get(i).copied().flatten())
     };
     let missing = || PlanError::new(pos, format!("{name}({})", usage(names)));
-    let table = data(argument("DATA").ok_or_else(missing)?, name, pos)?;
-    let input = binder.named(&table, pos)?;
+    let input = match argument("DATA").ok_or_else(missing)? {
+        ast::Expr::Subquery(query) => binder.subquery(query, pos)?,
+        table => binder.named(&data(table, name, pos)?, pos)?,
+    };
     let time = descriptor(argument("TIMECOL").ok_or_else(missing)?, name, pos)?;
     let windows = windows(name, &argument, pos)?;
     let column = time_column(&input, time, name, pos)?;
