@@ -80,6 +80,10 @@ impl Dialect for FlinkDialect {
     }
 
     // Parsed, so that they are refused by name.
+    fn supports_window_function_null_treatment_arg(&self) -> bool {
+        true
+    }
+
     fn supports_group_by_expr(&self) -> bool {
         true
     }
