@@ -28,6 +28,8 @@ pub enum Command {
         #[arg(default_value = ".")]
         dir: PathBuf,
     },
+    /// Make certificates and tokens for a cluster, or renew the certificates
+    Certificates(CertificatesArgs),
     /// Run one coordinator
     Coordinator(ProcessArgs),
     /// Run one worker
@@ -144,6 +146,9 @@ pub struct DrillArgs {
     /// Directory below which its own cluster lives, for as long as the drill does [default: the system's]
     #[arg(long, value_name = "DIR", conflicts_with = "against")]
     pub scratch: Option<PathBuf>,
+    /// Start its own cluster as `up --secure` does
+    #[arg(long, conflicts_with = "against")]
+    pub secure: bool,
     /// How to answer
     #[arg(long, short, value_enum, default_value = "table")]
     pub output: Output,
@@ -189,6 +194,22 @@ pub struct UpArgs {
     /// death of a process is then noticed later, since its relay still answers
     #[arg(long)]
     pub relays: bool,
+    /// Use TLS on every port and tokens for REST, from DIR/conf/certificates; later starts stay secure
+    #[arg(long)]
+    pub secure: bool,
+}
+
+/// Of `certificates`.
+#[derive(Debug, Args)]
+pub struct CertificatesArgs {
+    /// Where to write; authorities and tokens that are there are kept
+    pub dir: PathBuf,
+    /// A name or IP address by which clients reach REST, besides localhost; may be repeated [default: those of the last run]
+    #[arg(long = "host", value_name = "HOST", value_delimiter = ',')]
+    pub hosts: Vec<String>,
+    /// How long the certificates are valid
+    #[arg(long, value_name = "N", default_value_t = crate::certificates::DAYS, value_parser = clap::value_parser!(u32).range(1..=3650))]
+    pub days: u32,
 }
 
 /// Of the hidden `supervise`.

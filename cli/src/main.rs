@@ -9,6 +9,7 @@ macro_rules! say {
 }
 
 mod args;
+mod certificates;
 mod client;
 mod commands;
 mod config_file;
@@ -47,6 +48,7 @@ fn main() -> ExitCode {
             config_file::check(args.config.as_deref(), &args.define)
         }
         Command::Example { dir } => example::example(dir),
+        Command::Certificates(args) => certificates::certificates(args),
         Command::Drill(args) => drill::drill(args),
         Command::Version => {
             commands::print(concat!("holdfast ", env!("CARGO_PKG_VERSION"), "\n"));
@@ -98,6 +100,7 @@ async fn run(command: &Command) -> Result<Exit, Failure> {
         Command::Coordinator(_)
         | Command::Worker(_)
         | Command::Config(_)
+        | Command::Certificates(_)
         | Command::Drill(_)
         | Command::Example { .. }
         | Command::Version => Err(Failure::error(

@@ -10,6 +10,7 @@ use holdfast_common::config::kubernetes::{self, Pod};
 use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_coordinator::RunError as CoordinatorError;
 use holdfast_raft::StartError;
+use holdfast_runtime::security::Security;
 use holdfast_worker::RunError as WorkerError;
 use std::io::IsTerminal;
 use std::net::ToSocketAddrs;
@@ -38,6 +39,7 @@ pub fn run(role: Role, args: &ProcessArgs) -> Result<Exit, Failure> {
         tracing::warn!("{news}");
     }
     raise_open_files();
+    Security::install(config, role == Role::Coordinator, Arc::new(SystemClock))?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .thread_name(match role {

@@ -139,6 +139,12 @@ pub const REST_MEMBERS_DEADLINE: Duration = Duration::from_secs(60);
 pub const REST_HEADER_DEADLINE: Duration = Duration::from_secs(10);
 /// Open REST connections of one coordinator; further ones wait in the kernel's backlog.
 pub const REST_CONNECTIONS_MAX: usize = 1024;
+/// Unfinished TLS handshakes at one port; one more ends the oldest.
+pub const HANDSHAKES_MAX: usize = 512;
+/// Time from accepting a connection to the end of its TLS handshake.
+pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
+/// How long before a certificate expires people are warned.
+pub const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 /// Planned job graphs that a coordinator keeps for REST: a list of jobs wants all of them at once, every second, and each
 /// takes milliseconds to make and some tens of kilobytes to keep.
 pub const REST_PLANS_MAX: usize = 2 * ENDED_JOBS_MAX;

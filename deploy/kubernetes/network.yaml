@@ -1,4 +1,4 @@
-# Holdfast has no TLS and no tokens, so this policy is all that keeps other pods out.
+# These manifests set no TLS and no tokens, so this policy is all that keeps other pods out.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -1,7 +1,9 @@
 //! gRPC over the process's sockets.
 
 use crate::net::{self, BoxFuture, Listener, Pipe};
-use crate::simulated;
+use crate::security::{self, Door, Tls};
+use crate::{HttpDialer, simulated};
+use holdfast_common::limits::CONNECT_DEADLINE;
 use hyper_util::rt::TokioIo;
 use std::io;
 use std::pin::Pin;
@@ -16,8 +18,15 @@ use tonic::transport::{Channel, Endpoint};
 /// A channel that dials when it is first used.
 #[must_use]
 pub fn channel(endpoint: &Endpoint) -> Channel {
+    channel_with(endpoint, security::tls(Door::Internal))
+}
+
+/// As [`channel`], for a client that is no process of the cluster and brings its own TLS.
+#[must_use]
+pub fn channel_with(endpoint: &Endpoint, tls: Option<Arc<Tls>>) -> Channel {
     match simulated() {
         Some(_) => endpoint.connect_with_connector_lazy(Dial),
+        None if tls.is_some() => endpoint.connect_with_connector_lazy(HttpDialer::new(tls, CONNECT_DEADLINE)),
         None => endpoint.connect_lazy(),
     }
 }
@@ -58,7 +67,7 @@ pub fn incoming(
 ) -> impl Stream<Item = io::Result<net::Stream>> + Send {
     Incoming {
         accepting: None,
-        listener: Arc::new(listener),
+        listener: Arc::new(listener.guarded(Door::Internal)),
         refused: Arc::new(refused),
     }
 }

@@ -8,12 +8,16 @@
 
 mod blocking;
 mod grpc;
+mod http;
 mod net;
+pub mod security;
 
 pub use blocking::{Panicked, background, blocking, blocking_on};
-pub use grpc::{channel, incoming};
+pub use grpc::{channel, channel_with, incoming};
+pub use http::HttpDialer;
 pub use net::{
-    Accept, Bound, BoxFuture, Io, Listener, Pipe, Stream, address_to_bind, bind_simulated, connect, listen,
+    Accept, Bound, BoxFuture, Io, Listener, Pipe, Stream, address_to_bind, bind_simulated, connect,
+    connect_internal, listen,
 };
 
 use std::sync::{Arc, OnceLock};

@@ -1,6 +1,9 @@
 //! Listening, accepting, connecting.
 
+use crate::security::handshakes::Handshakes;
+use crate::security::{self, Door};
 use crate::simulated;
+use holdfast_common::config::peers::host_of;
 use std::future::Future;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -37,6 +40,8 @@ pub struct Pipe(pub(crate) Box<dyn Io>);
 pub enum Stream {
     /// Over TCP.
     Tcp(TcpStream),
+    /// Over TLS. What is written may wait until it is flushed.
+    Tls(Box<tokio_rustls::TlsStream<TcpStream>>),
     /// In a simulator.
     Simulated(Pipe),
 }
@@ -53,6 +58,8 @@ pub enum Bound {
 pub enum Listener {
     /// A socket of the current runtime.
     Tcp(TcpListener),
+    /// Such a socket behind TLS: see [`Self::guarded`].
+    Tls(Box<Handshakes>),
     /// In a simulator.
     Simulated(Box<dyn Accept>),
 }
@@ -100,6 +107,7 @@ impl Listener {
     async fn accept(&self) -> io::Result<Stream> {
         match self {
             Self::Tcp(listener) => listener.accept().await.map(|(stream, _)| Stream::Tcp(stream)),
+            Self::Tls(listener) => listener.accept().await,
             Self::Simulated(listener) => listener.accept().await.map(|io| Stream::Simulated(Pipe(io))),
         }
     }
@@ -111,6 +119,7 @@ impl Listener {
     pub fn port(&self) -> io::Result<u16> {
         match self {
             Self::Tcp(listener) => listener.local_addr().map(|addr| addr.port()),
+            Self::Tls(listener) => listener.socket.local_addr().map(|addr| addr.port()),
             Self::Simulated(listener) => Ok(listener.port()),
         }
     }
@@ -156,16 +165,37 @@ pub async fn connect(addr: &str) -> io::Result<Stream> {
     }
 }
 
+/// As [`connect`], to another process of the cluster: with TLS if this one has it.
+///
+/// # Errors
+/// As the system has it, or if the handshake fails.
+pub async fn connect_internal(addr: &str) -> io::Result<Stream> {
+    match security::tls(Door::Internal) {
+        Some(tls) => {
+            tls.connect(host_of(addr).unwrap_or(addr), TcpStream::connect(addr).await?)
+                .await
+        }
+        None => connect(addr).await,
+    }
+}
+
 impl Stream {
+    /// The socket below, for setting its options; `None` in a simulator.
+    #[must_use]
+    pub fn socket(&self) -> Option<&TcpStream> {
+        match self {
+            Self::Tcp(stream) => Some(stream),
+            Self::Tls(stream) => Some(stream.get_ref().0),
+            Self::Simulated(_) => None,
+        }
+    }
+
     /// Small writes go out at once.
     ///
     /// # Errors
     /// As the system has it.
     pub fn set_nodelay(&self) -> io::Result<()> {
-        match self {
-            Self::Tcp(stream) => stream.set_nodelay(true),
-            Self::Simulated(_) => Ok(()),
-        }
+        self.socket().map_or(Ok(()), |tcp| tcp.set_nodelay(true))
     }
 }
 
@@ -197,6 +227,11 @@ impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_read(cx, buf),
+            // A killed process does not close its TLS. Every protocol above has lengths, and notices a cut by itself.
+            Self::Tls(stream) => Pin::new(stream).poll_read(cx, buf).map(|read| match read {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+                read => read,
+            }),
             Self::Simulated(pipe) => Pin::new(pipe).poll_read(cx, buf),
         }
     }
@@ -206,6 +241,7 @@ impl AsyncWrite for Stream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_write(cx, buf),
+            Self::Tls(stream) => Pin::new(stream).poll_write(cx, buf),
             Self::Simulated(pipe) => Pin::new(pipe).poll_write(cx, buf),
         }
     }
@@ -213,6 +249,7 @@ impl AsyncWrite for Stream {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_flush(cx),
+            Self::Tls(stream) => Pin::new(stream).poll_flush(cx),
             Self::Simulated(pipe) => Pin::new(pipe).poll_flush(cx),
         }
     }
@@ -220,6 +257,7 @@ impl AsyncWrite for Stream {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_shutdown(cx),
+            Self::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
             Self::Simulated(pipe) => Pin::new(pipe).poll_shutdown(cx),
         }
     }

@@ -1,15 +1,18 @@
 //! A client of the coordinators' REST interface: any of them will do, a dead one is passed over, and nothing is sent
 //! twice that must not be.
 
+pub mod credentials;
 mod retry;
 pub mod target;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
+use credentials::Credentials;
+use holdfast_runtime::HttpDialer;
+use holdfast_runtime::security::is_refusal;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::client::legacy::Client as Http;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use retry::{Next, next};
 use serde::de::DeserializeOwned;
@@ -153,16 +156,15 @@ pub struct Client {
     tells: bool,
     told: AtomicBool,
     preferred: AtomicUsize,
-    http: Http<HttpConnector, Full<Bytes>>,
+    http: Http<HttpDialer, Full<Bytes>>,
+    token: Option<String>,
 }
 
 impl Client {
     /// A client for these `host:port`s.
     #[must_use]
-    pub fn new(endpoints: Vec<String>) -> Self {
-        let mut connector = HttpConnector::new();
-        connector.set_connect_timeout(Some(Duration::from_secs(1)));
-        connector.set_nodelay(true);
+    pub fn new(endpoints: Vec<String>, Credentials { tls, token }: Credentials) -> Self {
+        let connector = HttpDialer::new(tls, Duration::from_secs(1));
         // A connection per request: an idle one to a coordinator that dies would only blur what was sent.
         let http = Http::builder(TokioExecutor::new())
             .pool_max_idle_per_host(0)
@@ -173,6 +175,7 @@ impl Client {
             told: AtomicBool::new(false),
             preferred: AtomicUsize::new(0),
             http,
+            token,
         }
     }
 
@@ -317,13 +320,20 @@ impl Client {
 
     /// Asks one coordinator once.
     pub async fn ask(&self, endpoint: &str, call: &Call, patience: Duration) -> Outcome {
-        let request = match request(endpoint, call) {
+        let request = match request(endpoint, call, self.token.as_deref()) {
             Ok(request) => request,
             Err(error) => return Outcome::NotSent(format!("{error:#}")),
         };
         let exchange = async {
             let response = match self.http.request(request).await {
                 Ok(response) => response,
+                Err(error) if is_refusal(&error) => {
+                    return Outcome::NotSent(format!(
+                        "{}; check the truststore and keystore in the file that {} names",
+                        root(&error),
+                        credentials::CONFIG_VARIABLE
+                    ));
+                }
                 Err(error) if error.is_connect() => return Outcome::NotSent(root(&error)),
                 Err(error) => return Outcome::NoAnswer(chain(&error)),
             };
@@ -350,10 +360,13 @@ impl Client {
     }
 }
 
-fn request(endpoint: &str, call: &Call) -> Result<Request<Full<Bytes>>> {
+fn request(endpoint: &str, call: &Call, token: Option<&str>) -> Result<Request<Full<Bytes>>> {
     let mut request = Request::builder()
         .method(call.method.clone())
         .uri(format!("http://{endpoint}{}", call.path));
+    if let Some(token) = token {
+        request = request.header("authorization", format!("Bearer {token}"));
+    }
     for (name, value) in &call.headers {
         request = request.header(name, value);
     }
@@ -453,7 +466,7 @@ mod tests {
     #[tokio::test]
     async fn a_dead_coordinator_is_passed_over_and_the_living_one_remembered() {
         let (fine, count) = server(FINE).await;
-        let client = Client::new(vec![closed_port().await, fine]);
+        let client = Client::new(vec![closed_port().await, fine], Credentials::default());
         let call = Call::new(Method::POST, "/v1/x", Safety::Once);
         assert_eq!(client.call(&call).await.unwrap()["a"], 1);
         assert_eq!(client.call(&call).await.unwrap()["a"], 1);
@@ -465,7 +478,7 @@ mod tests {
     #[tokio::test]
     async fn a_refusal_is_final_and_carries_its_reason() {
         let (refusing, count) = server(REFUSED).await;
-        let client = Client::new(vec![refusing]);
+        let client = Client::new(vec![refusing], Credentials::default());
         let error = client.call(&Call::get("/v1/x")).await.unwrap_err();
         assert_eq!(error.to_string(), "wrong");
         assert_eq!(count.load(Ordering::SeqCst), 1);
@@ -474,7 +487,7 @@ mod tests {
     #[tokio::test]
     async fn without_a_leader_the_deadline_ends_it() {
         let (leaderless, count) = server(NO_LEADER).await;
-        let client = Client::new(vec![leaderless]);
+        let client = Client::new(vec![leaderless], Credentials::default());
         let call = Call::get("/v1/x").deadline(Duration::from_millis(350));
         let error = client.call(&call).await.unwrap_err();
         assert!(matches!(error, ClientError::Unreachable { .. }), "{error}");
@@ -487,7 +500,7 @@ mod tests {
         let short = Call::get("/v1/x").deadline(SILENCE + DIAL);
         let (leaderless, _) = server(NO_LEADER).await;
         for (endpoint, told) in [(closed_port().await, true), (leaderless, false)] {
-            let client = Client::new(vec![endpoint]).telling();
+            let client = Client::new(vec![endpoint], Credentials::default()).telling();
             client.call(&short).await.unwrap_err();
             assert_eq!(client.told.load(Ordering::Relaxed), told);
         }
@@ -496,7 +509,7 @@ mod tests {
     #[tokio::test]
     async fn a_refusal_that_may_pass_is_told_before_the_deadline() {
         let (leaderless, _) = server(NO_LEADER).await;
-        let client = Client::new(vec![leaderless]);
+        let client = Client::new(vec![leaderless], Credentials::default());
         let call = Call::new(Method::POST, "/v1/x", Safety::Once)
             .deadline(Duration::from_secs(90))
             .retry_for(Duration::from_millis(250));
@@ -509,7 +522,7 @@ mod tests {
     #[tokio::test]
     async fn a_dead_coordinator_does_not_hide_what_another_says() {
         let (leaderless, _) = server(NO_LEADER).await;
-        let client = Client::new(vec![leaderless, closed_port().await]);
+        let client = Client::new(vec![leaderless, closed_port().await], Credentials::default());
         let call = Call::get("/v1/x").deadline(Duration::from_millis(350));
         let error = client.call(&call).await.unwrap_err();
         assert!(error.to_string().contains("none"), "{error}");
@@ -528,7 +541,7 @@ mod tests {
         let read = Call::get("/v1/x").deadline(Duration::from_secs(3));
         let write = Call::new(Method::POST, "/v1/x", Safety::Once).deadline(Duration::from_secs(30));
         for call in [read, write] {
-            let client = Client::new(vec![hangs.clone(), fine.clone()]);
+            let client = Client::new(vec![hangs.clone(), fine.clone()], Credentials::default());
             assert_eq!(client.call(&call).await.unwrap()["a"], 1);
             assert_eq!(client.preferred.load(Ordering::Relaxed), 1);
         }

@@ -1,6 +1,6 @@
 //! Which coordinators a command talks to: flag, directory, environment, or the default directory.
 
-use super::Client;
+use super::{Client, Credentials};
 use crate::args::{DEFAULT_DIR, Target};
 use crate::exit::Failure;
 use crate::files::{ClusterFile, SupervisorFile, cluster_path, read_json, supervisor_path};
@@ -40,10 +40,24 @@ fn source(target: &Target, variable: Option<String>) -> Source {
 /// If no address is found.
 pub fn connect(target: &Target) -> Result<Client, Failure> {
     match source(target, std::env::var(REST_VARIABLE).ok()) {
-        Source::Addresses(text) => parse_addresses(&text).map_err(Failure::usage),
-        Source::Directory(dir) => of_directory(&dir),
+        Source::Addresses(text) => {
+            let addresses = parse_addresses(&text).map_err(Failure::usage)?;
+            Ok(Client::new(
+                addresses,
+                Credentials::of_environment(text.contains("https://"))?,
+            ))
+        }
+        Source::Directory(dir) => client_of(&dir),
     }
-    .map(|addresses| Client::new(addresses).telling())
+    .map(Client::telling)
+}
+
+/// A client for the cluster of a directory.
+///
+/// # Errors
+/// If none runs there, or its certificates or tokens cannot be read.
+pub fn client_of(dir: &Path) -> Result<Client, Failure> {
+    Ok(Client::new(of_directory(dir)?, Credentials::of_directory(dir)?))
 }
 
 /// REST addresses of the coordinators of a directory.
@@ -86,11 +100,15 @@ fn is_dead(dir: &Path) -> bool {
     !children.chain([file.supervisor]).any(pids::alive)
 }
 
-/// `http://host:port` or `host:port`, separated by commas.
+/// `http://host:port`, `https://host:port` or `host:port`, separated by commas.
 fn parse_addresses(text: &str) -> Result<Vec<String>, String> {
     let mut addresses = Vec::new();
     for part in text.split(',').map(str::trim).filter(|p| !p.is_empty()) {
-        let bare = part.strip_prefix("http://").unwrap_or(part).trim_end_matches('/');
+        let bare = part
+            .strip_prefix("http://")
+            .or(part.strip_prefix("https://"))
+            .unwrap_or(part)
+            .trim_end_matches('/');
         let port = bare
             .rsplit_once(':')
             .filter(|(host, _)| !host.is_empty())
@@ -145,7 +163,7 @@ mod tests {
     #[test]
     fn addresses_are_read_with_and_without_a_scheme() {
         assert_eq!(parse_addresses("http://a:1/, b:2 ,").unwrap(), ["a:1", "b:2"]);
-        for bad in ["", "a", ":1", "a:0", "a:x", "https://a:1", "http://a:1/v1"] {
+        for bad in ["", "a", ":1", "a:0", "a:x", "ftp://a:1", "http://a:1/v1"] {
             assert!(parse_addresses(bad).is_err(), "{bad}");
         }
     }

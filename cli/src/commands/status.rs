@@ -46,6 +46,18 @@ fn text(cluster: &ClusterInfo) -> String {
         ]);
     }
     text.push_str(&table.render(colours()));
+    for certificate in &cluster.certificates {
+        let end = chrono::DateTime::from_timestamp_millis(certificate.expires_ms.cast_signed());
+        let _ = match &certificate.warning {
+            Some(warning) => writeln!(text, "WARNING: {warning}"),
+            None => writeln!(
+                text,
+                "{} certificate valid until {}",
+                certificate.name,
+                or_dash(end)
+            ),
+        };
+    }
     let slots: u32 = cluster.workers.iter().map(|w| w.slots).sum();
     let free: u32 = cluster.workers.iter().map(|w| w.free_slots).sum();
     let _ = writeln!(
@@ -81,6 +93,7 @@ mod tests {
     #[test]
     fn the_status_shows_members_and_workers() {
         let cluster = ClusterInfo {
+            certificates: Vec::new(),
             leader: Some(1),
             term: 3,
             cluster_id: Some("ab".into()),

@@ -3,7 +3,7 @@
 mod parse;
 mod write;
 
-pub use write::to_yaml;
+pub use write::{to_yaml, yaml_lines};
 
 use crate::commands::print;
 use crate::exit::{Exit, Failure};

@@ -5,7 +5,13 @@ use holdfast_common::config::Configuration;
 /// A configuration as a YAML file that [`load`](super::load) reads back.
 #[must_use]
 pub fn to_yaml(config: &Configuration) -> String {
-    let mut text = String::from("# Written by `holdfast up`; overwritten when it starts again.\n");
+    String::from("# Written by `holdfast up`; overwritten when it starts again.\n") + &yaml_lines(config)
+}
+
+/// The same without a heading.
+#[must_use]
+pub fn yaml_lines(config: &Configuration) -> String {
+    let mut text = String::new();
     for (key, value) in config.iter() {
         text.push_str(&format!("{key}: {}\n", quoted(value)));
     }

@@ -2,6 +2,7 @@
 
 use super::storage;
 use crate::args::{DrillArgs, UpArgs};
+use crate::client::credentials::{self, Credentials};
 use crate::client::{Call, Client, Outcome, Safety, target};
 use crate::commands::{fresh_key, submit};
 use crate::config_file;
@@ -17,11 +18,13 @@ use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_coordinator::api::view::checkpoints::Checkpoints;
 use holdfast_coordinator::api::view::cluster::ClusterInfo;
 use holdfast_coordinator::api::view::jobs::JobDetails;
+use holdfast_runtime::security::{Door, Tls};
 use hyper::Method;
 use nix::sys::statfs::TMPFS_MAGIC;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -83,6 +86,7 @@ impl Cluster {
             config: None,
             no_restart: false,
             relays: false,
+            secure: args.secure,
         };
         let mut links = None;
         if relays {
@@ -104,12 +108,19 @@ impl Cluster {
         let Some(running) = prepared.start(stopping).await? else {
             return Ok(abandoned(&home));
         };
+        let credentials = match Credentials::of_directory(&dir) {
+            Ok(credentials) => credentials,
+            Err(failure) => {
+                running.stop().await;
+                return Err(failure);
+            }
+        };
         Ok(Some(Self {
             dir,
             settings,
             rpc,
             links,
-            client: Client::new(rest.clone()),
+            client: Client::new(rest.clone(), credentials),
             rest,
             own: Some((running, home)),
         }))
@@ -124,7 +135,7 @@ impl Cluster {
             .map_err(|e| Failure::usage(format!("cannot use {}: {e}", dir.display())))?;
         let rest = target::of_directory(&dir)?;
         let file: ClusterFile = read_json(&cluster_path(&dir))?.unwrap_or_default();
-        let client = Client::new(rest.clone());
+        let client = target::client_of(&dir)?;
         let settings = in_force(&client).await?;
         let links = Remote::of_directory(&dir)?.map(Links::There);
         Ok(Self {
@@ -136,6 +147,14 @@ impl Cluster {
             rest,
             own: None,
         })
+    }
+
+    /// The TLS that its RPC asks for.
+    ///
+    /// # Errors
+    /// If its certificates cannot be read.
+    pub fn tls(&self) -> Result<Option<Arc<Tls>>, Failure> {
+        Ok(Tls::if_enabled(Door::Internal, &credentials::kept(&self.dir)?)?)
     }
 
     /// Whether it is the drill's own.

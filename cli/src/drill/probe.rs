@@ -5,6 +5,7 @@
 use super::time::Timebase;
 use holdfast_proto::client as pb;
 use holdfast_proto::client::client_client::ClientClient;
+use holdfast_runtime::security::Tls;
 use serde::Serialize;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -85,9 +86,16 @@ impl Probe {
     ///
     /// # Errors
     /// If an address is none.
-    pub fn start(kind: Kind, addresses: &[String], time: Timebase) -> anyhow::Result<Self> {
-        let clients: Result<Vec<_>, tonic::transport::Error> =
-            addresses.iter().map(|address| client(address)).collect();
+    pub fn start(
+        kind: Kind,
+        addresses: &[String],
+        tls: Option<Arc<Tls>>,
+        time: Timebase,
+    ) -> anyhow::Result<Self> {
+        let clients: Result<Vec<_>, tonic::transport::Error> = addresses
+            .iter()
+            .map(|address| client(address, tls.clone()))
+            .collect();
         let shared = Arc::new(Shared {
             kind,
             addresses: addresses.to_vec(),
@@ -124,11 +132,11 @@ impl Probe {
     }
 }
 
-fn client(address: &str) -> Result<ClientClient<Channel>, tonic::transport::Error> {
+fn client(address: &str, tls: Option<Arc<Tls>>) -> Result<ClientClient<Channel>, tonic::transport::Error> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?
         .tcp_nodelay(true)
         .connect_timeout(DEADLINE);
-    Ok(ClientClient::new(endpoint.connect_lazy()))
+    Ok(ClientClient::new(holdfast_runtime::channel_with(&endpoint, tls)))
 }
 
 /// Sends on schedule: a late timer sends what is due at once, and latency counts from when it was due.

@@ -122,8 +122,8 @@ impl Lab {
         let watch = Watch::start(&logs, &out.join("committed"), SPLITS, time);
         let sql = job::script(load, parallelism, &out.join("committed"));
         let job = cluster.submit(&sql).await?;
-        let writes = Probe::start(Kind::Write, &cluster.rpc, time)?;
-        let reads = Probe::start(Kind::Read, &cluster.rpc, time)?;
+        let writes = Probe::start(Kind::Write, &cluster.rpc, cluster.tls()?, time)?;
+        let reads = Probe::start(Kind::Read, &cluster.rpc, cluster.tls()?, time)?;
         Ok((writes, reads, watch, job, parallelism))
     }
 

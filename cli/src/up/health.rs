@@ -3,6 +3,7 @@
 
 use super::logs;
 use super::policy::can_lose;
+use crate::client::credentials::Credentials;
 use crate::client::{Call, Client, Outcome};
 use crate::commands::print;
 use crate::exit::Failure;
@@ -57,6 +58,7 @@ impl fmt::Display for Unwell<'_> {
 /// # Errors
 /// If a process was given up, or the wait is too long: what is missing, and where the logs are.
 pub async fn wait(dir: &Path, given_up: &mut watch::Receiver<Vec<String>>) -> Result<Healthy, Failure> {
+    let client = Client::new(Vec::new(), Credentials::of_directory(dir)?);
     let started = Instant::now();
     let mut said = Instant::now();
     let mut works: Option<Instant> = None;
@@ -65,7 +67,7 @@ pub async fn wait(dir: &Path, given_up: &mut watch::Receiver<Vec<String>>) -> Re
             return Err(Failure::error(reason.clone()));
         }
         let file: ClusterFile = read_json(&cluster_path(dir))?.unwrap_or_default();
-        let missing = match look(&file.processes).await {
+        let missing = match look(&client, &file.processes).await {
             Ok((info, unwell)) => {
                 let patient = works.get_or_insert_with(Instant::now).elapsed() < SPARE_PATIENCE;
                 match unwell.iter().find(|one| one.is_member && patient) {
@@ -106,12 +108,14 @@ fn warn(unwell: &Unwell<'_>) {
 }
 
 /// One look: the cluster and the coordinators that it works without, or what is missing.
-async fn look(processes: &[ProcessEntry]) -> Result<(ClusterInfo, Vec<Unwell<'_>>), String> {
-    let client = Client::new(Vec::new());
+async fn look<'a>(
+    client: &Client,
+    processes: &'a [ProcessEntry],
+) -> Result<(ClusterInfo, Vec<Unwell<'a>>), String> {
     let mut answers = Vec::new();
     for process in processes {
         if let Some(rest) = &process.rest {
-            answers.push((process, ask(&client, rest).await));
+            answers.push((process, ask(client, rest).await));
         }
     }
     let (info, unwell) = judge(answers)?;
@@ -217,6 +221,7 @@ mod tests {
             applied: None,
         };
         ClusterInfo {
+            certificates: Vec::new(),
             leader,
             term,
             cluster_id: None,

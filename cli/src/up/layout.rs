@@ -3,6 +3,8 @@
 use super::ports::{self, PortLocks, REST_FIRST, RPC_FIRST};
 use super::settings::{explicit, for_all, make_folder};
 use crate::args::UpArgs;
+use crate::certificates;
+use crate::client::credentials;
 use crate::config_file::to_yaml;
 use crate::exit::Failure;
 use crate::files::{CoordinatorPlace, Layout, ProcessEntry, here, layout_path, read_json, write_json};
@@ -13,6 +15,9 @@ use holdfast_common::clock::Random;
 use holdfast_common::config::peers::format_peers;
 use holdfast_common::config::{ConfigOption, Configuration, options};
 use std::path::{Path, PathBuf};
+
+/// A cluster is secure for as long as its directory has this folder.
+const CERTIFICATES: &str = "conf/certificates";
 
 /// A process that `up` starts.
 #[derive(Debug, Clone)]
@@ -50,6 +55,9 @@ pub fn settle(
         return Err(Failure::usage(format!(
             "'{key}' is 0: a worker has at least one slot"
         )));
+    }
+    if args.secure {
+        certificates::write(&dir.join(CERTIFICATES), &[], certificates::DAYS)?;
     }
     write_json(&layout_path(dir), &layout)?;
     Ok(layout)
@@ -234,7 +242,11 @@ fn common_settings(dir: &Path, layout: &Layout, base: &Configuration) -> Result<
         let url = format!("file://{}", dir.join("checkpoints").display());
         settings.push((options::CHECKPOINT_DIR.info.key, url));
     }
-    with(&for_all(base)?, &settings)
+    let mut common = with(&for_all(base)?, &settings)?;
+    if dir.join(CERTIFICATES).exists() {
+        common.merge(&certificates::settings(&dir.join(CERTIFICATES))?);
+    }
+    Ok(common)
 }
 
 fn with(base: &Configuration, settings: &[(&str, String)]) -> Result<Configuration, Failure> {
@@ -253,6 +265,9 @@ fn with(base: &Configuration, settings: &[(&str, String)]) -> Result<Configurati
 /// If the disk refuses.
 pub fn write(dir: &Path, specs: &[ChildSpec]) -> Result<(), Failure> {
     make_folder(dir)?;
+    if let Some(spec) = specs.first() {
+        credentials::keep(dir, &spec.config, &spec.working_dir)?;
+    }
     for part in ["log", "checkpoints"] {
         let path = dir.join(part);
         std::fs::create_dir_all(&path).with_context(|| format!("cannot make {}", path.display()))?;
@@ -282,6 +297,7 @@ mod tests {
             config: None,
             no_restart: false,
             relays: false,
+            secure: false,
         }
     }
 

@@ -12,7 +12,7 @@ mod size;
 mod supervisor;
 
 use crate::args::{DirArgs, Output, SuperviseArgs, Target, UpArgs};
-use crate::client::{Call, Client, target};
+use crate::client::{Call, Client, credentials, target};
 use crate::commands::{planned_here, print};
 use crate::exit::{Exit, Failure};
 use crate::files::{Layout, PidStamp, SupervisorFile, here, layout_path, read_json, supervisor_path};
@@ -80,6 +80,8 @@ pub async fn up(args: &UpArgs) -> Result<Exit, Failure> {
         return Ok(Exit::Interrupted);
     }
     if args.detach {
+        // This command needs the credentials before the supervisor gets to writing them.
+        layout::write(&dir, &layout::children(&dir, &layout, &base)?)?;
         drop((claim, locks));
         return detached(&dir, args, &scripts, &replaced).await;
     }
@@ -93,9 +95,9 @@ pub async fn up(args: &UpArgs) -> Result<Exit, Failure> {
     };
     runner.cancel_queries().await;
     if outcome.as_ref().is_ok_and(|exit| *exit == Exit::Interrupted)
-        && let Ok(coordinators) = target::of_directory(&dir)
+        && let Ok(client) = target::client_of(&dir)
     {
-        follow::tell_unfinished(&Client::new(coordinators), None).await;
+        follow::tell_unfinished(&client, None).await;
     }
     print("stopping the cluster\n");
     if outcome.as_ref().is_ok_and(|exit| *exit == Exit::Interrupted) {
@@ -209,7 +211,7 @@ async fn use_cluster(
         print("Ctrl-C stops it\n");
         return stay(given_up, Some(running.news())).await;
     }
-    let client = Client::new(target::of_directory(dir)?);
+    let client = target::client_of(dir)?;
     tell_of_earlier_jobs(&client).await?;
     runner.news = Some(running.news());
     tokio::select! {
@@ -247,10 +249,12 @@ async fn broken(mut given_up: watch::Receiver<Vec<String>>) -> Failure {
 
 fn announce(dir: &Path, Healthy { info, unwell }: &Healthy) {
     let slots: u32 = info.workers.iter().map(|w| w.slots).sum();
+    let has_tls = credentials::kept(dir).is_ok_and(|kept| kept.get(&options::SSL_REST) == Ok(true));
+    let scheme = if has_tls { "https" } else { "http" };
     let rest: Vec<String> = info
         .coordinators
         .iter()
-        .map(|c| format!("http://{}", c.rest))
+        .map(|c| format!("{scheme}://{}", c.rest))
         .collect();
     print(&format!(
         "the cluster is up: leader {}, {}, {}, {}; logs in {}\nREST {}\n",
@@ -370,7 +374,7 @@ async fn leave_running(
     let healthy = health::wait(dir, trouble).await?;
     replaced.settle();
     announce(dir, &healthy);
-    let client = Client::new(target::of_directory(dir)?);
+    let client = target::client_of(dir)?;
     if !scripts.is_empty() {
         tell_of_earlier_jobs(&client).await?;
     }

@@ -5,6 +5,7 @@ use super::layout::{self, ChildSpec};
 use super::logs;
 use super::policy::{Death, Decision, History, can_lose, stop_order};
 use super::settings::decided;
+use crate::client::credentials::Credentials;
 use crate::client::{Call, Client};
 use crate::exit::Failure;
 use crate::files::{ClusterFile, PidStamp, SupervisorFile, cluster_path, supervisor_path, write_json};
@@ -351,7 +352,7 @@ impl Supervisor {
             .iter()
             .filter_map(|c| c.spec.entry.rest.clone())
             .collect();
-        let leader = leader(rest).await;
+        let leader = leader(&self.dir, rest).await;
         let processes: Vec<(&str, u64)> = self
             .children
             .iter()
@@ -388,7 +389,11 @@ fn news_of_death(role: &str, id: u64, pid: u32, death: Death, decision: Decision
 }
 
 /// The leader, if it says so quickly.
-async fn leader(rest: Vec<String>) -> Option<u64> {
+async fn leader(dir: &Path, rest: Vec<String>) -> Option<u64> {
     let call = Call::get("/v1/cluster?stale=true").deadline(Duration::from_millis(500));
-    Client::new(rest).read::<ClusterInfo>(&call).await.ok()?.leader
+    Client::new(rest, Credentials::of_directory(dir).ok()?)
+        .read::<ClusterInfo>(&call)
+        .await
+        .ok()?
+        .leader
 }

@@ -58,15 +58,9 @@ struct Promise {
 
 const PROMISES: &[Promise] = &[
     Promise {
-        keys: &[
-            "security.ssl.enabled",
-            "security.ssl.internal.enabled",
-            "security.ssl.rest.enabled",
-            "security.ssl.rest.authentication-enabled",
-        ],
+        keys: &["security.ssl.enabled"],
         harmless: &["false"],
-        reason: "connections are neither encrypted nor authenticated yet; let only trusted machines reach the ports, and \
-                 leave this key out",
+        reason: "set 'security.ssl.internal.enabled' and 'security.ssl.rest.enabled' instead, each with its own keystore and truststore",
     },
     Promise {
         keys: &[
@@ -80,8 +74,7 @@ const PROMISES: &[Promise] = &[
     Promise {
         keys: &["web.submit.enable", "web.cancel.enable"],
         harmless: &["true"],
-        reason: "whoever reaches the REST interface can submit and cancel jobs; bind it with 'rest.bind-address' where only \
-                 trusted people reach it, and leave this key out",
+        reason: "tokens decide who submits and cancels jobs; set 'security.rest.change-token-file', and leave this key out",
     },
     Promise {
         keys: &["execution.state-recovery.path"],

@@ -16,6 +16,7 @@ const OTHER_VARIABLES: &[&str] = &[
     "HOLDFAST_BUG",
     "HOLDFAST_CI_SUITES",
     "HOLDFAST_CI_TARGET",
+    "HOLDFAST_CLIENT_CONFIG",
     "HOLDFAST_DATABASES",
     "HOLDFAST_INJECT",
     "HOLDFAST_INJECT_LOG",
@@ -33,6 +34,8 @@ const OTHER_VARIABLES: &[&str] = &[
     "HOLDFAST_SIM_SEED",
     "HOLDFAST_TEST_LOG_STORE",
     "HOLDFAST_TEST_SEED",
+    "HOLDFAST_TOKEN",
+    "HOLDFAST_TOKEN_FILE",
     "HOLDFAST_UPDATE_GOLDEN",
 ];
 
@@ -472,7 +475,7 @@ mod tests {
             line(1, "rest.port", "many"),
             line(2, "taskmanager.memory.process.size", "1728m"),
             line(3, "my.key", "1"),
-            line(4, "security.ssl.rest.enabled", "true"),
+            line(4, "security.ssl.enabled", "true"),
         ];
         let text = in_order(assemble(&entries).1).to_string();
         let places: Vec<&str> = text.lines().filter_map(|line| line.split(' ').next()).collect();

@@ -62,7 +62,7 @@ options! {
     JOBMANAGER_BIND_PORT: u16 = "jobmanager.rpc.bind-port", None, Process, "Port that a coordinator's RPC binds if others connect to another.";
     REST_ADDRESS: String = "rest.address", Some("127.0.0.1"), Process, "Address at which others reach a coordinator's REST interface. It is bound, too, unless `rest.bind-address` names another.";
     REST_PORT: u16 = "rest.port", Some("8081"), Process, "Port of a coordinator's REST interface.";
-    REST_BIND_ADDRESS: String = "rest.bind-address", None, Process, "Address that a coordinator's REST interface binds if it is not `rest.address`: `0.0.0.0` for all of the machine's. Whoever reaches it can submit and cancel jobs.";
+    REST_BIND_ADDRESS: String = "rest.bind-address", None, Process, "Address that a coordinator's REST interface binds if it is not `rest.address`: `0.0.0.0` for all of the machine's. Without tokens or client certificates, whoever reaches it can submit and cancel jobs.";
     REST_BIND_PORT: u16 = "rest.bind-port", None, Process, "Port that a coordinator's REST interface binds if it is not `rest.port`.";
     HEARTBEAT_INTERVAL: Duration = "heartbeat.interval", Some("200 ms"), Process, "How often workers report to the leader. Flink: 10 s.";
     HEARTBEAT_TIMEOUT: Duration = "heartbeat.timeout", Some("2 s"), Process, "Silence after which the leader counts a worker as lost. Workers use it for their connections to each other, too: set the same value everywhere. A broken connection whose worker refuses a new one is noticed at once. Flink: 50 s.";
@@ -122,6 +122,28 @@ options! {
     S3_PATH_STYLE: bool = "s3.path.style.access", Some("true"), Process, "Bucket in the path (`true`) or in the host name. Flink: false.";
     S3_SSL: bool = "s3.connection.ssl.enabled", Some("true"), Process, "Whether an `s3.endpoint` without `http://` or `https://` is reached with TLS.";
     S3_REGION: String = "s3.endpoint.region", Some("us-east-1"), Process, "Region of the store. Unless this key is set, `AWS_REGION` comes before the default.";
+
+    // Security
+    SSL_INTERNAL: bool = "security.ssl.internal.enabled", Some("false"), Process, "Mutual TLS between all coordinators and workers.";
+    SSL_INTERNAL_KEYSTORE: String = "security.ssl.internal.keystore", None, Process, "The certificate and key that a process shows to the others: PEM, PKCS#12 or JKS.";
+    SSL_INTERNAL_KEYSTORE_PASSWORD: String = "security.ssl.internal.keystore-password", None, Process, "Password of the keystore.";
+    SSL_INTERNAL_KEY_FILE: String = "security.ssl.internal.key-file", None, Process, "A PEM file with the key, if the keystore has only certificates. Not in Flink.";
+    SSL_INTERNAL_KEY_PASSWORD: String = "security.ssl.internal.key-password", None, Process, "Password of the key; otherwise the keystore's.";
+    SSL_INTERNAL_TRUSTSTORE: String = "security.ssl.internal.truststore", None, Process, "The authorities or certificates that admit a process to the cluster. Host names are not checked.";
+    SSL_INTERNAL_TRUSTSTORE_PASSWORD: String = "security.ssl.internal.truststore-password", None, Process, "Password of the truststore.";
+    SSL_INTERNAL_FINGERPRINT: String = "security.ssl.internal.cert.fingerprint", None, Process, "SHA-1 or SHA-256 fingerprints, separated by commas: of the trusted certificates only these are accepted.";
+    SSL_REST: bool = "security.ssl.rest.enabled", Some("false"), Process, "TLS for REST.";
+    SSL_REST_KEYSTORE: String = "security.ssl.rest.keystore", None, Process, "The certificate and key of a coordinator's REST interface, or of a command: PEM, PKCS#12 or JKS.";
+    SSL_REST_KEYSTORE_PASSWORD: String = "security.ssl.rest.keystore-password", None, Process, "Password of the keystore.";
+    SSL_REST_KEY_FILE: String = "security.ssl.rest.key-file", None, Process, "A PEM file with the key, if the keystore has only certificates. Not in Flink.";
+    SSL_REST_KEY_PASSWORD: String = "security.ssl.rest.key-password", None, Process, "Password of the key; otherwise the keystore's.";
+    SSL_REST_TRUSTSTORE: String = "security.ssl.rest.truststore", None, Process, "The authorities or certificates of REST's servers and clients; otherwise, for servers only, the machine's.";
+    SSL_REST_TRUSTSTORE_PASSWORD: String = "security.ssl.rest.truststore-password", None, Process, "Password of the truststore.";
+    SSL_REST_FINGERPRINT: String = "security.ssl.rest.cert.fingerprint", None, Process, "SHA-1 or SHA-256 fingerprints, separated by commas: of the trusted certificates only these are accepted.";
+    SSL_REST_MUTUAL: bool = "security.ssl.rest.authentication-enabled", Some("false"), Process, "Clients of REST must show a certificate that the truststore admits.";
+    SSL_REST_VERIFY_HOST: bool = "security.ssl.rest.verify-hostname", Some("true"), Process, "Whether commands and coordinators check that a REST certificate names the host that they dial. Without a truststore they always do.";
+    REST_LOOK_TOKENS: String = "security.rest.look-token-file", None, Process, "A file of tokens, one a line, that may read REST except for the rows of queries.";
+    REST_CHANGE_TOKENS: String = "security.rest.change-token-file", None, Process, "A file of tokens, one a line, that may do everything over REST. With either file set, only `/health` answers without a token.";
 
     // Observability
     LOG_LEVEL: String = "env.log.level", Some("info"), Process, "Level of the log: error, warn, info, debug, trace, or a tracing filter.";

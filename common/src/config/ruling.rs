@@ -56,9 +56,12 @@ pub fn rule_for_job(key: &str, value: &str) -> Result<Ruling, ConfigError> {
         options::CHECKPOINT_DIR.info.key,
         options::CHECKPOINT_STORAGE.info.key,
     ];
+    let switches_on = key.ends_with("enabled") && !value.trim().eq_ignore_ascii_case("false");
     match options::lookup(flink::present_name(key)) {
         Some(info) if info.scope == Scope::Job => rule(key, value),
         Some(info) if of_storage.contains(&info.key) => Ok(Ruling::NoEffect),
+        // Scripts from Flink carry such keys along. Only one that promises protection is refused.
+        Some(_) if key.starts_with("security.ssl.") && !switches_on => Ok(Ruling::NoEffect),
         Some(_) => Err(ConfigError::OfProcess { key: key.to_owned() }),
         None => rule(key, value),
     }
@@ -151,7 +154,7 @@ mod tests {
             "metrics.reporter.prom.port",
             "state.backend.rocksdb.block.cache-size",
             "s3.entropy.key",
-            "security.ssl.rest.keystore",
+            "security.ssl.provider",
             "sql-client.execution.result-mode",
         ] {
             assert_eq!(rule(key, "1"), Ok(Ruling::NoEffect), "{key}");
@@ -161,7 +164,7 @@ mod tests {
     #[test]
     fn what_would_seem_to_protect_is_refused_and_its_default_is_not() {
         for (key, value, harmless) in [
-            ("security.ssl.internal.enabled", "true", "false"),
+            ("security.ssl.enabled", "true", "false"),
             ("security.keytab", "/k", ""),
             ("web.submit.enable", "false", "true"),
             ("fs.s3a.server-side-encryption-algorithm", "AES256", ""),

@@ -21,12 +21,31 @@ pub fn faults(config: &Configuration) -> Vec<ConfigError> {
         advertised(config, &options::REST_ADDRESS, &options::REST_BIND_ADDRESS).err(),
         advertised(config, &options::TM_HOST, &options::TM_BIND_HOST).err(),
         cluster_name(config).err(),
+        tls(config).err(),
     ];
     let mut faults: Vec<ConfigError> = checks.into_iter().flatten().collect();
     faults.retain(|error| !is_missing(error));
     // A wrong list is met twice.
     faults.dedup();
     faults
+}
+
+/// Refuses a switch of TLS without what it needs.
+fn tls(config: &Configuration) -> Result<(), ConfigError> {
+    for (switch, store) in [
+        (&options::SSL_INTERNAL, &options::SSL_INTERNAL_KEYSTORE),
+        (&options::SSL_INTERNAL, &options::SSL_INTERNAL_TRUSTSTORE),
+        (&options::SSL_REST, &options::SSL_REST_KEYSTORE),
+    ] {
+        if config.get(switch)? && !config.is_set(store.info.key) {
+            return Err(unsound(
+                switch,
+                "true",
+                format!("it needs '{}', too", store.info.key),
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Keys without which no coordinator starts; a worker needs all but the first.

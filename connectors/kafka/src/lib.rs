@@ -9,7 +9,6 @@ mod compression;
 mod connection;
 mod cursor;
 mod error;
-mod keystore;
 mod oauth;
 mod produce;
 mod read;

@@ -1,20 +1,16 @@
 //! What lies between the socket and the protocol: nothing, or TLS.
 
 use crate::error::Error;
-use crate::keystore::{self, Contents};
+use holdfast_runtime::security::keystore::{self, Contents};
 use holdfast_runtime::{Io, Stream};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::SingleCertAndKey;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use std::io::Read;
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
-
-/// A store with all public authorities has some 200 KiB.
-const STORE_BYTES_MAX: u64 = 16 << 20;
 
 /// Certificates, perhaps with a key.
 #[derive(Clone, PartialEq, Eq)]
@@ -54,14 +50,7 @@ impl Store {
                 .map_err(|e| wrong(&format!("the PEM in 'properties.ssl.{role}.*'"), e)),
             Self::File { path, password } => {
                 let what = format!("the {role} {path}");
-                // Opening a pipe would hold up every Kafka table of the process.
-                if !std::fs::metadata(path).map_err(|e| wrong(&what, e))?.is_file() {
-                    return Err(wrong(&what, "it is no file"));
-                }
-                let mut bytes = Vec::new();
-                std::fs::File::open(path)
-                    .and_then(|file| file.take(STORE_BYTES_MAX).read_to_end(&mut bytes))
-                    .map_err(|e| wrong(&what, e))?;
+                let bytes = keystore::read(path).map_err(|e| wrong(&what, e))?;
                 keystore::open(&bytes, password, key_password).map_err(|e| wrong(&what, e))
             }
         }
@@ -95,20 +84,8 @@ impl Tls {
         let Some(store) = &self.keystore else {
             return Ok(builder.with_no_client_auth());
         };
-        let mut contents = store.open("keystore", Some(&self.key_password))?;
-        let key = contents
-            .key
-            .take()
-            .ok_or_else(|| wrong("the keystore", "it has no private key"))?;
-        let key = ring::sign::any_supported_type(&key).map_err(|e| wrong("the keystore's key", e))?;
-        let chain = key
-            .public_key()
-            .map(|public| contents.chain(&public))
-            .unwrap_or_default();
-        if chain.is_empty() {
-            return Err(wrong("the keystore", "it has no certificate for its key"));
-        }
-        let identity = SingleCertAndKey::from(CertifiedKey::new(chain, key));
+        let contents = store.open("keystore", Some(&self.key_password))?;
+        let identity = SingleCertAndKey::from(contents.identity().map_err(|e| wrong("the keystore", e))?);
         Ok(builder.with_client_cert_resolver(Arc::new(identity)))
     }
 }

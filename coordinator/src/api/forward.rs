@@ -5,9 +5,10 @@
 use axum::body::Body;
 use axum::http::{Extensions, HeaderMap, HeaderValue, Method, Request, Response, header};
 use bytes::Bytes;
+use holdfast_runtime::HttpDialer;
+use holdfast_runtime::security::{self, Door};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use std::time::Duration;
 
@@ -39,14 +40,15 @@ pub(crate) enum ForwardError {
 
 /// A client for the other coordinators' REST interfaces.
 pub(crate) struct Forwarder {
-    client: Client<HttpConnector, Full<Bytes>>,
+    client: Client<HttpDialer, Full<Bytes>>,
 }
 
 impl Forwarder {
     pub(crate) fn new() -> Self {
-        let mut connector = HttpConnector::new();
-        connector.set_connect_timeout(Some(holdfast_common::limits::CONNECT_DEADLINE));
-        connector.set_nodelay(true);
+        let connector = HttpDialer::new(
+            security::tls(Door::Rest),
+            holdfast_common::limits::CONNECT_DEADLINE,
+        );
         let client = Client::builder(TokioExecutor::new())
             .pool_max_idle_per_host(8)
             .pool_idle_timeout(Duration::from_secs(5))
@@ -70,7 +72,7 @@ impl Forwarder {
         let exchange = async {
             let answer = self.client.request(outgoing).await.map_err(|error| {
                 let text = format!("coordinator at {rest}: {error}");
-                if error.is_connect() {
+                if error.is_connect() || security::is_refusal(&error) {
                     ForwardError::NotSent(text)
                 } else {
                     ForwardError::Unanswered(text)

@@ -15,6 +15,7 @@ use holdfast_common::JobId;
 use holdfast_common::limits::EXCEPTIONS_PER_JOB;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::state::Job;
+use holdfast_runtime::security::{self, Door};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -48,7 +49,15 @@ pub(crate) async fn cluster(
 ) -> Json<cluster_views::ClusterInfo> {
     let own = {
         let moment = api.moment();
-        cluster_views::cluster(moment.scene(), api.raft_view(), api.deps.version)
+        let certificate = |(door, expires_ms): (Door, u64)| cluster_views::CertificateInfo {
+            name: door.name().to_owned(),
+            expires_ms,
+            warning: security::expiry_warning(door, expires_ms, moment.now_ms),
+        };
+        cluster_views::ClusterInfo {
+            certificates: security::expiries().map(certificate).collect(),
+            ..cluster_views::cluster(moment.scene(), api.raft_view(), api.deps.version)
+        }
     };
     let only_own = headers.contains_key(FORWARDED) || asks_for_stale(query.as_deref());
     let leaders = match only_own {

@@ -3,7 +3,7 @@
 use super::Api;
 use super::forward::Buffered;
 use super::view::cluster::ClusterInfo;
-use axum::http::{Extensions, HeaderMap, Method};
+use axum::http::{Extensions, Method};
 use bytes::Bytes;
 use holdfast_common::NodeId;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub(super) async fn ask(api: &Api, own: &ClusterInfo) -> Option<ClusterInfo> {
     let request = Buffered {
         method: Method::GET,
         path_and_query: "/v1/cluster".to_owned(),
-        headers: HeaderMap::new(),
+        headers: super::access::own_headers(),
         extensions: Extensions::new(),
         body: Bytes::new(),
     };

@@ -5,7 +5,7 @@ use super::forward::{Buffered, Forwarder};
 use super::view::cluster::ClusterInfo;
 use crate::features::{FEATURE_LEVEL, Survey};
 use async_trait::async_trait;
-use axum::http::{Extensions, HeaderMap, Method};
+use axum::http::{Extensions, Method};
 use bytes::Bytes;
 use holdfast_common::config::Configuration;
 use holdfast_common::limits::CONNECT_DEADLINE;
@@ -36,7 +36,7 @@ impl Members {
         let request = Buffered {
             method: Method::GET,
             path_and_query: "/v1/cluster".to_owned(),
-            headers: HeaderMap::new(),
+            headers: super::access::own_headers(),
             body: Bytes::new(),
             extensions: Extensions::new(),
         };

@@ -50,6 +50,7 @@ metrics! {
     RaftMembers = "gauge" "holdfast_raft_members" "Members of the Raft group, by role.";
     RaftFatal = "gauge" "holdfast_raft_fatal" "1 if consensus has stopped on this coordinator: the process must be replaced.";
     DigestMismatch = "gauge" "holdfast_state_digest_mismatch" "1 if coordinators computed different states from the same log: stop and report.";
+    CertificateExpiry = "gauge" "holdfast_certificate_expiry_timestamp_seconds" "When a certificate of this coordinator expires, seconds since the epoch.";
     FeatureLevel = "gauge" "holdfast_feature_level" "Features that every member supports.";
     TaskManagers = "gauge" "holdfast_numRegisteredTaskManagers" "Registered workers.";
     SlotsTotal = "gauge" "holdfast_taskSlotsTotal" "Slots of all registered workers.";
@@ -254,6 +255,13 @@ fn vertex(page: &mut Page, job: &Job, vertex: &VertexInfo) {
 pub(crate) async fn metrics(State(api): State<Arc<Api>>) -> impl IntoResponse {
     let mut page = Page::default();
     raft(&mut page, &api.deps.handle.metrics());
+    for (door, expires_ms) in holdfast_runtime::security::expiries() {
+        page.add(
+            Metric::CertificateExpiry,
+            &[("certificate", door.name())],
+            expires_ms / 1000,
+        );
+    }
     let moment = api.moment();
     if moment.live.epoch.is_some() {
         cluster(&mut page, moment.scene());

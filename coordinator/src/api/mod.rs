@@ -3,6 +3,7 @@
 //! Reads are linearizable (ReadIndex on the leader) unless `?stale=true`; what needs the leader is passed on to it once
 //! by the others. Handlers do no work of their own: they propose to the log, or show what [`view`] computes.
 
+mod access;
 mod config;
 mod error;
 mod forward;

@@ -1,6 +1,6 @@
 //! The listening side: routes, connections and their limits.
 
-use super::{Api, ApiDeps, ApiError, gate, handlers, metrics, results, submit};
+use super::{Api, ApiDeps, ApiError, access, gate, handlers, metrics, results, submit};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Request};
@@ -9,6 +9,7 @@ use axum::middleware::from_fn_with_state;
 use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use holdfast_common::limits;
+use holdfast_runtime::security::Door;
 use holdfast_runtime::{Listener, Stream};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -24,7 +25,7 @@ use tower::Service;
 /// # Errors
 /// If the listener is closed under it.
 pub async fn serve(listener: TcpListener, deps: ApiDeps) -> std::io::Result<()> {
-    let listener = Listener::from(listener);
+    let listener = Listener::from(listener).guarded(Door::Rest);
     let api = Arc::new(Api::new(deps));
     let router = router(api.clone());
     let room = Arc::new(Semaphore::new(limits::REST_CONNECTIONS_MAX));
@@ -53,6 +54,9 @@ async fn connection(stream: Stream, router: Router) {
     let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
         let mut router = router.clone();
         async move {
+            if let Some(refusal) = access::refusal(&request) {
+                return Ok(refusal);
+            }
             let answer = router.call(request.map(Body::new));
             let deadline = limits::REST_MEMBERS_DEADLINE + limits::REST_LEADER_WAIT;
             Ok::<_, Infallible>(match tokio::time::timeout(deadline, answer).await {

@@ -44,6 +44,14 @@ fn processes_bind_all_addresses_and_advertise_one() {
             TcpStream::connect(("127.0.0.2", port.parse()?))
                 .with_context(|| format!("{address} is bound at that address only"))?;
         }
+        for process in cluster.file()?.processes {
+            let log = std::fs::read_to_string(process.log.context("no log")?)?;
+            let ports = 1 + usize::from(process.rest.is_some());
+            ensure!(
+                log.matches("open to the network").count() == ports,
+                "one warning a port: {log}"
+            );
+        }
         running.finish(cluster)?;
         Ok(())
     });

@@ -34,6 +34,7 @@ mod quorum_lost;
 mod random_faults;
 mod s3;
 mod secrets;
+mod security;
 mod sql_client;
 mod storage_outage;
 mod up_interrupted;

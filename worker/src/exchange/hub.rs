@@ -8,6 +8,7 @@ use holdfast_common::limits::{
     CONNECT_DEADLINE, DEPLOY_DEADLINE, EXCHANGE_CONNECT_DEADLINE, EXCHANGE_CONNECT_RETRY, RPC_DEADLINE,
 };
 use holdfast_common::{AttemptId, Incarnation, JobId};
+use holdfast_runtime::security::Door;
 use holdfast_runtime::{Listener, Stream};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -45,7 +46,7 @@ impl Hub {
     /// Accepts connections on `listener` as long as the runtime lives.
     #[must_use]
     pub fn start(listener: impl Into<Listener>, me: Peer, runtime: Handle) -> Arc<Self> {
-        let listener = listener.into();
+        let listener = listener.into().guarded(Door::Internal);
         let hub = Arc::new(Self {
             me,
             runtime: runtime.clone(),
@@ -191,7 +192,7 @@ async fn run(link: Arc<Link>, stream: Stream) {
             let (reader, writer) = stream.into_split();
             link.run(reader, writer).await;
         }
-        Stream::Simulated(stream) => {
+        Stream::Tls(_) | Stream::Simulated(_) => {
             let (reader, writer) = tokio::io::split(stream);
             link.run(reader, writer).await;
         }
@@ -218,12 +219,13 @@ enum Trouble {
 async fn shake_hands(addr: &str, hello: &[u8]) -> Result<Stream, Trouble> {
     let late = |what: &str| Trouble::Unreachable(format!("{what} took too long"));
     let broken = |error: std::io::Error| Trouble::Unreachable(error.to_string());
-    let mut stream = timeout(CONNECT_DEADLINE, holdfast_runtime::connect(addr))
+    let mut stream = timeout(CONNECT_DEADLINE, holdfast_runtime::connect_internal(addr))
         .await
         .map_err(|_| late("connecting"))?
         .map_err(|e| Trouble::Unreachable(format!("cannot connect: {e}")))?;
     stream.set_nodelay().map_err(broken)?;
     stream.write_all(hello).await.map_err(broken)?;
+    stream.flush().await.map_err(broken)?;
     match timeout(RPC_DEADLINE, Frame::read(&mut stream)).await {
         Ok(Ok(Frame::Welcome)) => Ok(stream),
         Ok(Ok(Frame::Refused { later: true, reason })) => Err(Trouble::NotYet(reason)),

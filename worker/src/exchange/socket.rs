@@ -12,7 +12,7 @@ use std::time::Duration;
 /// As the system has it.
 pub fn prepare(stream: &Stream, silence: Duration) -> io::Result<()> {
     stream.set_nodelay()?;
-    let Stream::Tcp(tcp) = stream else {
+    let Some(tcp) = stream.socket() else {
         return Ok(());
     };
     let millis = u32::try_from(silence.as_millis()).unwrap_or(u32::MAX);

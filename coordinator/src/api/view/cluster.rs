@@ -37,6 +37,20 @@ pub struct ClusterInfo {
     pub coordinators: Vec<CoordinatorInfo>,
     /// Registered workers.
     pub workers: Vec<WorkerInfo>,
+    /// The answering coordinator's certificates; left out without TLS.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub certificates: Vec<CertificateInfo>,
+}
+
+/// A certificate in force.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CertificateInfo {
+    /// `internal` or `rest`.
+    pub name: String,
+    /// Its last moment, in milliseconds since the epoch.
+    pub expires_ms: u64,
+    /// What to do, once that is near.
+    pub warning: Option<String>,
 }
 
 /// A member of the Raft group.
@@ -108,6 +122,7 @@ pub fn cluster(scene: Scene<'_>, raft: RaftView, version: &str) -> ClusterInfo {
         answered_by: raft.own_id,
         version: version.to_owned(),
         coordinators: raft.coordinators,
+        certificates: Vec::new(),
         workers: state
             .workers
             .values()

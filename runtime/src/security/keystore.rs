@@ -1,14 +1,19 @@
 //! Certificates and keys from PEM, JKS and PKCS#12. The content tells the kind, as in Java, where a file called `.jks` is
-//! usually PKCS#12. The crate `pkcs5` decrypts; libraries for whole stores would add fifty crates to the build. Pure.
+//! usually PKCS#12. The crate `pkcs5` decrypts; libraries for whole stores would add fifty crates to the build.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use der::asn1::AnyRef;
+use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
 use der::{Decode, Encode, Reader, SliceReader};
 use pkcs5::{EncryptionScheme, ObjectIdentifier};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+use std::io::{self, Read};
+use std::time::Duration;
 
+/// A store with all public authorities has some 200 KiB.
+const STORE_BYTES_MAX: u64 = 16 << 20;
 const JKS_MAGIC: &[u8] = b"\xfe\xed\xfe\xed";
 const SHA1_BYTES: usize = 20;
 const ENCRYPTED_DATA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.7.6");
@@ -18,11 +23,14 @@ const CERTIFICATE_BAG: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.
 
 /// Why a store does not open.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unreadable {
+pub enum Unreadable {
+    /// Its bytes make no sense.
     #[error("it is damaged, or none of PEM, JKS and PKCS#12")]
     Damaged,
+    /// It does not decrypt.
     #[error("its password is wrong or missing")]
     Password,
+    /// It uses DES or RC2.
     #[error(
         "it is encrypted with an old cipher instead of AES; write it anew with a current `keytool -importkeystore` or `openssl pkcs8 -topk8`"
     )]
@@ -37,13 +45,33 @@ impl From<der::Error> for Unreadable {
 
 /// What a store holds: all certificates, and its first key.
 #[derive(Default)]
-pub(crate) struct Contents {
-    pub(crate) certificates: Vec<CertificateDer<'static>>,
-    pub(crate) key: Option<PrivateKeyDer<'static>>,
+pub struct Contents {
+    /// In the store's order.
+    pub certificates: Vec<CertificateDer<'static>>,
+    /// Decrypted.
+    pub key: Option<PrivateKeyDer<'static>>,
+}
+
+/// The bytes of a store's file.
+///
+/// # Errors
+/// As the system has it, and for what is no regular file: opening a pipe could wait for ever.
+pub fn read(path: &str) -> io::Result<Vec<u8>> {
+    if !std::fs::metadata(path)?.is_file() {
+        return Err(io::Error::other("it is no file"));
+    }
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?
+        .take(STORE_BYTES_MAX)
+        .read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// Opens a store. Without a `key_password` keys are passed over.
-pub(crate) fn open(bytes: &[u8], password: &str, key_password: Option<&str>) -> Result<Contents, Unreadable> {
+///
+/// # Errors
+/// See [`Unreadable`].
+pub fn open(bytes: &[u8], password: &str, key_password: Option<&str>) -> Result<Contents, Unreadable> {
     let mut contents = Contents::default();
     let text = String::from_utf8_lossy(bytes);
     if bytes.starts_with(JKS_MAGIC) {
@@ -57,6 +85,23 @@ pub(crate) fn open(bytes: &[u8], password: &str, key_password: Option<&str>) -> 
 }
 
 impl Contents {
+    /// The key with its certificate and that one's issuers.
+    ///
+    /// # Errors
+    /// What the store lacks.
+    pub fn identity(&self) -> Result<CertifiedKey, String> {
+        let key = self.key.as_ref().ok_or("it has no private key")?;
+        let key = rustls::crypto::ring::sign::any_supported_type(key).map_err(|e| e.to_string())?;
+        let chain = key
+            .public_key()
+            .map(|public| self.chain(&public))
+            .unwrap_or_default();
+        if chain.is_empty() {
+            return Err("it has no certificate for its key".to_owned());
+        }
+        Ok(CertifiedKey::new(chain, key))
+    }
+
     fn set_key(&mut self, der: Vec<u8>) -> Result<(), Unreadable> {
         self.key = Some(PrivateKeyDer::try_from(der).map_err(|_| Unreadable::Damaged)?);
         Ok(())
@@ -149,7 +194,7 @@ impl Contents {
     }
 
     /// The certificate of a public key, followed by its issuers. Stores hold them in any order, among others.
-    pub(crate) fn chain(&self, public_key: &[u8]) -> Vec<CertificateDer<'static>> {
+    fn chain(&self, public_key: &[u8]) -> Vec<CertificateDer<'static>> {
         let find = |field, wanted: &[u8]| {
             self.certificates
                 .iter()
@@ -164,6 +209,26 @@ impl Contents {
         }
         chain
     }
+}
+
+/// The first and the last moment of a certificate, since the epoch.
+pub(super) fn validity(certificate: &[u8]) -> Option<(Duration, Duration)> {
+    let field = certificate_field(certificate, 3)?;
+    let moment = |place| {
+        let time = descend(AnyRef::from_der(&field).ok()?, &[place]).ok()?;
+        let short = time.decode_as::<UtcTime>().map(|at| at.to_unix_duration());
+        short
+            .or_else(|_| {
+                time.decode_as::<GeneralizedTime>()
+                    .map(|at| at.to_unix_duration())
+            })
+            .ok()
+    };
+    moment(0).zip(moment(1))
+}
+
+pub(super) fn date(since_epoch: Duration) -> der::DateTime {
+    der::DateTime::from_unix_duration(since_epoch).unwrap_or(der::DateTime::INFINITY)
 }
 
 /// A field of an X.509 certificate, counted from its serial number; a version may stand before that.

@@ -1,0 +1,79 @@
+//! Which request needs which token. A request is checked before it is routed, and again by the leader that it is passed on to.
+
+use super::ApiError;
+use axum::http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
+use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
+use axum::response::{IntoResponse, Response};
+use holdfast_runtime::security::{Right, tokens};
+
+fn needed(method: &Method, path: &str) -> Option<Right> {
+    let path = path.strip_prefix("/v1").unwrap_or(path);
+    let reads = method == Method::GET || method == Method::HEAD;
+    // A query's rows are the tables' data, and fetching them takes them away from the query's own client.
+    let takes_rows = path.starts_with("/jobs/") && path.ends_with("/result");
+    match path {
+        _ if !reads || takes_rows => Some(Right::Change),
+        "/health" => None,
+        _ => Some(Right::Look),
+    }
+}
+
+fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}
+
+/// The answer to a request that lacks the right.
+pub(super) fn refusal<B>(request: &Request<B>) -> Option<Response> {
+    let tokens = tokens()?;
+    let needed = needed(request.method(), request.uri().path())?;
+    let (status, reason) = match bearer(request.headers()).map(|token| tokens.right_of(token)) {
+        Some(Some(right)) if right >= needed => return None,
+        Some(Some(_)) => (
+            StatusCode::FORBIDDEN,
+            "this token may only look; the request needs one of 'security.rest.change-token-file'",
+        ),
+        Some(None) => (
+            StatusCode::UNAUTHORIZED,
+            "this cluster does not know the token; ask its operator for one",
+        ),
+        None => (
+            StatusCode::UNAUTHORIZED,
+            "this cluster needs a token: send 'Authorization: Bearer TOKEN', or set HOLDFAST_TOKEN or HOLDFAST_TOKEN_FILE for commands",
+        ),
+    };
+    Some(
+        (
+            [(WWW_AUTHENTICATE, "Bearer")],
+            ApiError::new(status, reason.to_owned()),
+        )
+            .into_response(),
+    )
+}
+
+/// The headers of what this coordinator asks another one on its own behalf.
+pub(super) fn own_headers() -> HeaderMap {
+    let token = tokens().and_then(|tokens| tokens.own());
+    let value = token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok());
+    value.into_iter().map(|value| (AUTHORIZATION, value)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_health_is_free_and_rows_need_the_right_to_change() {
+        for (method, path, right) in [
+            (Method::GET, "/health", None),
+            (Method::GET, "/kv/health", Some(Right::Look)),
+            (Method::GET, "/metrics", Some(Right::Look)),
+            (Method::GET, "/jobs/1/result", Some(Right::Change)),
+            (Method::HEAD, "/jobs/1/result", Some(Right::Change)),
+            (Method::PATCH, "/jobs/1", Some(Right::Change)),
+        ] {
+            assert_eq!(needed(&method, path), right, "{path}");
+            assert_eq!(needed(&method, &format!("/v1{path}")), right, "{path}");
+        }
+    }
+}

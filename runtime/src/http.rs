@@ -1,0 +1,56 @@
+//! Connections for clients of HTTP and gRPC, with TLS or without.
+
+use crate::security::Tls;
+use crate::{BoxFuture, Stream};
+use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
+use hyper_util::rt::TokioIo;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tonic::codegen::http::Uri;
+use tonic::codegen::{Service, StdError};
+
+/// Dials `http://` addresses. Whether it speaks TLS depends on how it was made, never on the address.
+#[derive(Clone)]
+pub struct HttpDialer {
+    tcp: HttpConnector,
+    tls: Option<Arc<Tls>>,
+}
+
+impl HttpDialer {
+    /// `deadline` is for the TCP connection; the handshake has its own.
+    #[must_use]
+    pub fn new(tls: Option<Arc<Tls>>, deadline: Duration) -> Self {
+        let mut tcp = HttpConnector::new();
+        tcp.set_connect_timeout(Some(deadline));
+        tcp.set_nodelay(true);
+        Self { tcp, tls }
+    }
+}
+
+impl Connection for Stream {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
+
+impl Service<Uri> for HttpDialer {
+    type Response = TokioIo<Stream>;
+    type Error = StdError;
+    type Future = BoxFuture<'static, Result<TokioIo<Stream>, StdError>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), StdError>> {
+        self.tcp.poll_ready(cx).map_err(Into::into)
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let (connecting, tls) = (self.tcp.call(uri.clone()), self.tls.clone());
+        Box::pin(async move {
+            let tcp = connecting.await?.into_inner();
+            Ok(TokioIo::new(match tls {
+                Some(tls) => tls.connect(uri.host().unwrap_or_default(), tcp).await?,
+                None => Stream::Tcp(tcp),
+            }))
+        })
+    }
+}

@@ -1,0 +1,113 @@
+//! A listener that hands a connection on only after its TLS handshake.
+//!
+//! Handshakes run side by side on a thread of their own, each with a deadline. When there are too many the oldest gives way,
+//! so that silent connections keep nobody out. The port accepts and holds plain connections as it does without TLS: followers
+//! watch the leader's process by one.
+
+use super::{Door, INSTALLED, Tls};
+use crate::{Listener, Stream};
+use holdfast_common::limits::{HANDSHAKE_DEADLINE, HANDSHAKES_MAX};
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+use tokio::task::{AbortHandle, JoinSet};
+
+/// The first byte of a TLS connection.
+const HANDSHAKE_RECORD: u8 = 22;
+/// What is read of a refused peer: closing with unread bytes resets the connection, and the peer would not learn the reason.
+const DRAINED_BYTES_MAX: u64 = 64 << 10;
+const USE_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n{\"errors\":[\"this port speaks TLS: use https://\"]}";
+
+/// A socket with its handshakes.
+pub struct Handshakes {
+    pub(crate) socket: TcpListener,
+    tls: Arc<Tls>,
+    runtime: Handle,
+    pending: Mutex<Pending>,
+}
+
+#[derive(Default)]
+struct Pending {
+    tasks: JoinSet<Option<Stream>>,
+    oldest_first: VecDeque<AbortHandle>,
+}
+
+impl Listener {
+    /// This listener behind the process's TLS for `door`, if it has any. Warns if it stays open to other machines.
+    #[must_use]
+    pub fn guarded(self, door: Door) -> Self {
+        let Self::Tcp(socket) = self else { return self };
+        if let Ok(address) = socket.local_addr() {
+            super::warn_if_open(door, address);
+        }
+        match INSTALLED.get().zip(super::tls(door)) {
+            Some((security, tls)) => Self::Tls(Box::new(Handshakes {
+                socket,
+                tls,
+                runtime: security.runtime.handle().clone(),
+                pending: Mutex::default(),
+            })),
+            None => Self::Tcp(socket),
+        }
+    }
+}
+
+impl Handshakes {
+    pub(crate) async fn accept(&self) -> io::Result<Stream> {
+        let mut pending = self.pending.lock().await;
+        loop {
+            let (tcp, peer) = tokio::select! {
+                biased;
+                Some(ended) = pending.tasks.join_next() => match ended {
+                    Ok(Some(stream)) => return Ok(stream),
+                    Ok(None) | Err(_) => continue,
+                },
+                // An aborted handshake holds its socket until its thread gets to it.
+                accepted = self.socket.accept(), if pending.tasks.len() < 2 * HANDSHAKES_MAX => accepted?,
+            };
+            pending.oldest_first.retain(|task| !task.is_finished());
+            if pending.oldest_first.len() >= HANDSHAKES_MAX
+                && let Some(oldest) = pending.oldest_first.pop_front()
+            {
+                oldest.abort();
+            }
+            let tls = self.tls.clone();
+            let in_time = async move {
+                tokio::time::timeout(HANDSHAKE_DEADLINE, shake_hands(&tls, tcp, peer))
+                    .await
+                    .ok()?
+            };
+            let task = pending.tasks.spawn_on(in_time, &self.runtime);
+            pending.oldest_first.push_back(task);
+        }
+    }
+}
+
+async fn shake_hands(tls: &Tls, mut tcp: TcpStream, peer: SocketAddr) -> Option<Stream> {
+    tcp.set_nodelay(true).ok()?;
+    let mut first = [0];
+    // A peer that leaves without a word has only looked whether this process lives.
+    tcp.peek(&mut first).await.ok().filter(|bytes| *bytes > 0)?;
+    if first == [HANDSHAKE_RECORD] {
+        match tls.acceptor()?.accept(tcp).into_fallible().await {
+            Ok(stream) => return Some(Stream::Tls(Box::new(stream.into()))),
+            Err((error, refused)) => {
+                tls.complain(&peer.to_string(), &error);
+                tcp = refused;
+            }
+        }
+    } else {
+        tls.complain(&peer.to_string(), &"the peer speaks without TLS");
+        if tls.door == Door::Rest {
+            tcp.write_all(USE_HTTPS).await.ok()?;
+        }
+    }
+    tcp.shutdown().await.ok()?;
+    let _ = tokio::io::copy(&mut tcp.take(DRAINED_BYTES_MAX), &mut tokio::io::sink()).await;
+    None
+}
