@@ -1,21 +1,19 @@
-//! Checkpoints of a job: carries out the tracker's steps, keeps it in step with the log, and has sinks commit.
+//! Checkpoints of a job: carries out the tracker's steps, and keeps it and the workers in step with the log.
 
-use super::adopt::broadcast;
-use super::end::cancelled_want;
-use super::{Ctx, FailureNote, Phase, Plan, Purpose, Supervisor, final_checkpoint, millis};
-use crate::leader::commit::{CommitStep, CommitTask, Want};
+use super::trouble::FailureNote;
+use super::{Ctx, Purpose, Supervisor};
 use crate::leader::input::{Effect, Level};
-use crate::leader::tracker::{InFlight, Phase as CheckpointPhase, Step};
+use crate::leader::tracker::{Decided, InFlight, Phase as CheckpointPhase, Step};
 use holdfast_common::inject::{self, bugs};
-use holdfast_common::limits::{CANCEL_COMMIT_WAIT, CHECKPOINT_ID_BLOCK, COMMITTABLES_JOB_BYTES_MAX};
+use holdfast_common::limits::{CHECKPOINT_ID_BLOCK, COMMITTABLES_JOB_BYTES_MAX};
 use holdfast_common::{CheckpointId, Incarnation, VertexId, keygroup, keys, layout};
-use holdfast_machine::command::Command;
-use holdfast_machine::state::{Attempt, Checkpoint, Job, JobStatus};
+use holdfast_machine::command::{Command, Rejection};
+use holdfast_machine::state::{Attempt, Checkpoint, Job};
 use holdfast_proto::control::coordinator_message::Body;
-use holdfast_proto::control::{Commit, Trigger};
+use holdfast_proto::control::{AbortCheckpoint, Settled, Trigger};
 use holdfast_proto::snapshot::{Committable, Manifest, SinkCommittables, SubtaskPart, VertexState};
 use prost::Message;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 impl Supervisor {
     /// What the log says of the checkpoint in flight, if it waits for its commit.
@@ -33,7 +31,13 @@ impl Supervisor {
         }
     }
 
-    pub(super) fn drive_tracker(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt) {
+    pub(super) fn drive_tracker(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        job: &Job,
+        attempt: &Attempt,
+        all_finished: bool,
+    ) {
         if self.tracker.failures_in_a_row() > self.settings.tolerable {
             self.fail(FailureNote {
                 task: String::new(),
@@ -48,17 +52,13 @@ impl Supervisor {
             self.record_trouble(ctx, job);
             return;
         }
-        let tasks = match self.shape() {
+        let tasks = match self.plans.shape() {
             Some(shape) => shape.tasks(),
             None => return,
         };
-        let steps = self.tracker.tick(
-            ctx.now.mono_ms,
-            ctx.now.wall_ms,
-            attempt.id,
-            &tasks,
-            self.all_finished,
-        );
+        let steps = self
+            .tracker
+            .tick(ctx.now.mono_ms, ctx.now.wall_ms, attempt.id, &tasks, all_finished);
         self.apply_steps(ctx, job, steps);
     }
 
@@ -86,7 +86,7 @@ impl Supervisor {
                     checkpoint: checkpoint.0,
                     r#final: is_final,
                 });
-                broadcast(ctx, job, &body);
+                ctx.broadcast(job, &body);
             }
             Step::Write => self.write_manifest(ctx, job),
             Step::Propose(sha256) => self.propose_complete(ctx, job, sha256),
@@ -123,7 +123,7 @@ impl Supervisor {
     }
 
     fn write_manifest(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
-        let Some((c, shape)) = self.tracker.in_flight().zip(self.shape()) else {
+        let Some((c, shape)) = self.tracker.in_flight().zip(self.plans.shape()) else {
             return;
         };
         let sinks = merge_sinks(c);
@@ -165,7 +165,7 @@ impl Supervisor {
             path: layout::manifest(ctx.cluster, job.id, c.id, c.attempt),
             manifest: Box::new(manifest),
         });
-        self.committables = Some((c.id, sinks));
+        self.commits.committables = Some((c.id, sinks));
     }
 
     /// Sinks have prepared more for checkpoints that never completed than a manifest may hold. The attempt fails rather
@@ -186,11 +186,27 @@ impl Supervisor {
         });
     }
 
+    /// A manifest was written, or not.
+    pub fn manifest_written(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        checkpoint: CheckpointId,
+        result: Result<[u8; 32], String>,
+    ) {
+        self.cleanup.manifest_ended();
+        let Some(job) = ctx.state.jobs.get(&self.job) else {
+            return;
+        };
+        let steps = self.tracker.written(ctx.now.mono_ms, checkpoint, result);
+        self.apply_steps(ctx, job, steps);
+    }
+
     fn propose_complete(&mut self, ctx: &mut Ctx<'_>, job: &Job, sha256: [u8; 32]) {
         let Some(c) = self.tracker.in_flight() else {
             return;
         };
         let needs_commit = self
+            .commits
             .committables
             .as_ref()
             .is_some_and(|(id, sinks)| *id == c.id && !sinks.is_empty());
@@ -221,177 +237,97 @@ impl Supervisor {
         self.propose(ctx, Purpose::Complete(id), command);
     }
 
-    /// What the seeded bug `commit-before-entry` does.
-    fn commit_early(&self, ctx: &mut Ctx<'_>, job: &Job, id: CheckpointId) {
-        let sinks = self.committables.as_ref().map(|(_, sinks)| sinks.clone());
-        let attempt = job.attempt.as_ref().map(|a| a.id).unwrap_or_default();
-        let want = Want {
-            checkpoint: Some(id),
-            attempt,
-            recover: false,
+    /// The state, not the answer, tells whether a checkpoint is in the log: a retried proposal may be refused although
+    /// its first copy was applied.
+    pub(super) fn completion_decided(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        job: &Job,
+        id: CheckpointId,
+        refused: Option<&Rejection>,
+    ) {
+        let decided = match job.checkpoints.get(&id) {
+            Some(c) => Decided::Complete {
+                committed: c.committed,
+            },
+            None => Decided::Refused(
+                refused.map_or_else(|| "the log does not have it".to_owned(), ToString::to_string),
+            ),
         };
-        let task = CommitTask::new(want, sinks);
-        if let Some(worker) = commit_workers(ctx, job).first() {
-            let body = self.commit_body(ctx, job, &task, *worker);
-            ctx.send(*worker, body);
+        if matches!(decided, Decided::Complete { .. }) {
+            ctx.note(Level::Debug, job.id, format!("checkpoint {id} is complete"));
         }
+        let steps = self.tracker.decided(ctx.now.mono_ms, id, decided);
+        self.apply_steps(ctx, job, steps);
     }
 
-    /// What has to be committed now, if anything.
-    fn commit_wanted(&self, job: &Job) -> Option<Want> {
-        let attempt = job.attempt.as_ref().filter(|_| !self.commit_given_up)?;
-        let newest = job.latest_restorable();
-        let uncommitted = newest.filter(|c| !c.committed).map(|c| Want {
-            checkpoint: Some(c.id),
-            attempt: attempt.id,
-            recover: false,
-        });
-        match &self.phase {
-            Phase::Recovering => Some(Want {
-                checkpoint: attempt.restored,
-                attempt: attempt.id,
-                recover: true,
-            }),
-            Phase::Cancelling { .. } if self.stopping.is_empty() => Some(cancelled_want(job, attempt)),
-            Phase::Running if inject::bug(bugs::COMMIT_AFTER_START) => {
-                uncommitted.filter(|_| newest.is_some_and(|c| c.attempt == attempt.id))
-            }
-            Phase::Running => uncommitted,
-            // The checkpoint is in the log, so its output belongs to the result whatever became of the job.
-            Phase::Ended { .. } if job.status == JobStatus::Failed => {
-                let tidies = self.tidy_until_ms.is_some() && self.stopping.is_empty();
-                uncommitted.or_else(|| tidies.then(|| cancelled_want(job, attempt)))
-            }
-            Phase::Ended { .. } => None,
-            _ if final_checkpoint(job).is_some() => uncommitted,
-            _ => None,
-        }
-    }
-
-    pub(super) fn drive_commit(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
-        let wanted = self.commit_wanted(job).filter(|_| self.damage.is_none());
-        let Some(want) = wanted else {
-            self.commit = None;
+    /// Says again what a worker may have missed of checkpoints, of which it has `seen` this one.
+    pub(super) fn repeat_checkpoint(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        job: &Job,
+        worker: Incarnation,
+        seen: CheckpointId,
+    ) {
+        let Some(attempt) = job.attempt.as_ref() else {
             return;
         };
-        if self.committed == Some(want) {
-            return self.record_commit(ctx, job, want);
+        let newest = job.checkpoints.values().rev().find(|c| c.attempt == attempt.id);
+        if let Some(c) = newest.filter(|c| c.committed) {
+            let body = settled_body(ctx, job, c.id);
+            ctx.send(worker, body);
         }
-        // Only the plan tells whose output it is; of a job that is over nobody has asked for it yet.
-        self.ensure_plan(ctx, job);
-        if matches!(self.plan, Plan::Asked) && self.running.is_none() {
+        let in_flight = self.tracker.in_flight();
+        let Some(c) = in_flight.filter(|c| c.phase != CheckpointPhase::Committing) else {
+            let known = newest.map(|c| c.id).max(attempt.restored).unwrap_or_default();
+            // It may not have heard of it at all, and wait for its barriers all the same: its peers have sent theirs.
+            let undecided = Some(seen).max(self.tracker.last_failed()).unwrap_or_default();
+            if undecided > known {
+                let body = abort_body(ctx, job, undecided, "it was aborted while the worker was away");
+                ctx.send(worker, body);
+            }
             return;
-        }
-        if self.commit.as_ref().is_none_or(|task| task.want != want) {
-            let checkpoint = want.checkpoint.and_then(|id| job.checkpoints.get(&id));
-            let sinks = match checkpoint {
-                Some(c) if !c.committed => self
-                    .committables
-                    .as_ref()
-                    .filter(|(id, _)| *id == c.id)
-                    .map(|(_, sinks)| sinks.clone()),
-                _ => Some(Vec::new()),
-            };
-            let task = CommitTask::new(want, sinks);
-            self.commit = Some(match self.phase {
-                // Several have to have their turn.
-                Phase::Cancelling { .. } => task.with_deadline(millis(CANCEL_COMMIT_WAIT) / 3),
-                _ => task,
+        };
+        if c.phase == CheckpointPhase::Triggered && seen < c.id {
+            let body = Body::Trigger(Trigger {
+                leader_epoch: ctx.epoch.0,
+                job_id: job.id.to_bytes().to_vec().into(),
+                attempt: c.attempt.0,
+                checkpoint: c.id.0,
+                r#final: c.is_final,
             });
-        }
-        if ctx.now.mono_ms < self.commit_deaths.wait_until_ms {
-            return;
-        }
-        let workers = commit_workers(ctx, job);
-        let step = self
-            .commit
-            .as_mut()
-            .and_then(|task| task.poll(ctx.now.mono_ms, &workers));
-        match step {
-            Some(CommitStep::Ask(worker)) => self.send_commit(ctx, job, worker),
-            Some(CommitStep::Read) => {
-                if let Some(c) = want.checkpoint.and_then(|id| job.checkpoints.get(&id)) {
-                    ctx.out.push(Effect::ReadManifest {
-                        job: job.id,
-                        checkpoint: c.id,
-                        path: c.manifest_path.clone(),
-                        sha256: c.manifest_sha256,
-                    });
-                }
-            }
-            None => {}
+            ctx.send(worker, body);
         }
     }
 
-    fn send_commit(&self, ctx: &mut Ctx<'_>, job: &Job, worker: Incarnation) {
-        let Some(task) = &self.commit else {
-            return;
-        };
-        let body = self.commit_body(ctx, job, task, worker);
-        ctx.send(worker, body);
+    pub(super) fn abort(&self, ctx: &mut Ctx<'_>, job: &Job, checkpoint: CheckpointId, reason: &str) {
+        let body = abort_body(ctx, job, checkpoint, reason);
+        ctx.broadcast(job, &body);
     }
 
-    fn commit_body(&self, ctx: &Ctx<'_>, job: &Job, task: &CommitTask, worker: Incarnation) -> Body {
-        let former = self.former.as_ref();
-        let shape = former.filter(|_| self.of_former.contains(&worker));
-        let shape = shape.or_else(|| self.shape()).or(former);
-        let (part, mut sinks) = task.slice();
-        if self.phase == Phase::Recovering && inject::bug(bugs::NO_COMMIT_REPLAY) {
-            sinks = &[];
-        }
-        Body::Commit(Commit {
-            leader_epoch: ctx.epoch.0,
-            job_id: job.id.to_bytes().to_vec().into(),
-            attempt: task.want.attempt.0,
-            checkpoint: task.want.checkpoint.unwrap_or_default().0,
-            sql: job.sql.clone(),
-            config: job.settings.clone(),
-            plan_fingerprint: shape.map_or_else(|| job.fingerprint.clone(), |s| s.fingerprint.clone()),
-            operator_uids: shape.map(super::Shape::uids).unwrap_or_default(),
-            sinks: sinks.to_vec(),
-            recover: part.recover,
-            slice: part.slice,
-            slices: part.slices,
-        })
-    }
-
-    /// A commit is done; if its checkpoint's record does not say so yet, it is proposed.
-    pub(super) fn record_commit(&mut self, ctx: &mut Ctx<'_>, job: &Job, want: Want) {
-        self.commit = None;
-        let open = want
-            .checkpoint
-            .filter(|id| job.checkpoints.get(id).is_some_and(|c| !c.committed));
-        let Some(checkpoint) = open else {
-            return;
-        };
-        if self.commit_recording == Some(checkpoint) {
-            return;
-        }
-        self.commit_recording = Some(checkpoint);
-        let command = Command::CommitDone {
-            epoch: ctx.epoch,
-            job: job.id,
-            checkpoint,
-        };
-        self.propose(ctx, Purpose::CommitDone(checkpoint), command);
+    pub(super) fn settle(&self, ctx: &mut Ctx<'_>, job: &Job, checkpoint: CheckpointId) {
+        let body = settled_body(ctx, job, checkpoint);
+        ctx.broadcast(job, &body);
     }
 }
 
-/// Workers that can be asked to commit: those of the attempt first.
-pub(super) fn commit_workers(ctx: &Ctx<'_>, job: &Job) -> Vec<Incarnation> {
-    let assigned: BTreeSet<Incarnation> = job
-        .attempt
-        .iter()
-        .flat_map(|a| a.assignment.iter().map(|slot| slot.incarnation))
-        .collect();
-    let (mut first, rest): (Vec<Incarnation>, Vec<Incarnation>) = ctx
-        .registry
-        .iter()
-        .filter(|entry| ctx.registry.is_fit(entry, ctx.now.mono_ms))
-        .map(|entry| entry.incarnation)
-        .partition(|worker| assigned.contains(worker));
-    first.extend(rest);
-    first
+fn abort_body(ctx: &Ctx<'_>, job: &Job, checkpoint: CheckpointId, reason: &str) -> Body {
+    Body::AbortCheckpoint(AbortCheckpoint {
+        leader_epoch: ctx.epoch.0,
+        job_id: job.id.to_bytes().to_vec().into(),
+        attempt: job.attempt.as_ref().map_or(0, |a| a.id.0),
+        checkpoint: checkpoint.0,
+        reason: reason.to_owned(),
+    })
+}
+
+fn settled_body(ctx: &Ctx<'_>, job: &Job, checkpoint: CheckpointId) -> Body {
+    Body::Settled(Settled {
+        leader_epoch: ctx.epoch.0,
+        job_id: job.id.to_bytes().to_vec().into(),
+        attempt: job.attempt.as_ref().map_or(0, |a| a.id.0),
+        checkpoint: checkpoint.0,
+    })
 }
 
 fn parts_of(c: &InFlight, vertex: VertexId) -> Vec<SubtaskPart> {

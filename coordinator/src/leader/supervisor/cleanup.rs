@@ -1,7 +1,8 @@
 //! Retention and collection of one job's checkpoints: retires what nobody needs any more, has its objects deleted, and
 //! sweeps up what never became a checkpoint.
 
-use super::{Ctx, Phase, Purpose, Supervisor, millis};
+use super::phase::{Ended, Phase};
+use super::{Ctx, Purpose, Supervisor, millis};
 use crate::leader::cleaner::{to_collect, to_retire};
 use crate::leader::input::{EVERYTHING, Effect, Level};
 use holdfast_common::CheckpointId;
@@ -109,8 +110,8 @@ impl Supervisor {
 
     /// Below which number orphans may be collected, if it is time.
     fn sweep_floor(&self, ctx: &Ctx<'_>, job: &Job) -> Option<CheckpointId> {
-        if let Phase::Ended { swept } = self.phase {
-            let quiet = self.stopping.is_empty() && self.cleanup.writing == 0;
+        if let Phase::Ended(Ended { swept, .. }) = self.phase {
+            let quiet = self.leftovers.is_empty() && self.cleanup.writing == 0;
             let due = self
                 .cleanup
                 .late_sweep_at_ms()
@@ -168,7 +169,7 @@ impl Supervisor {
             return;
         };
         self.cleanup.swept_at_ms = Some(ctx.now.mono_ms);
-        let Phase::Ended { swept } = &mut self.phase else {
+        let Phase::Ended(Ended { swept, .. }) = &mut self.phase else {
             return;
         };
         if floor != EVERYTHING {
@@ -182,7 +183,7 @@ impl Supervisor {
     /// after the last search for orphans, and ends within the storage's deadline.
     pub(super) fn writer_stopped(&mut self) {
         self.cleanup.request_sweep();
-        if let Phase::Ended { swept } = &mut self.phase {
+        if let Phase::Ended(Ended { swept, .. }) = &mut self.phase {
             *swept = false;
             self.cleanup.sweep_anew();
         }

@@ -1,0 +1,377 @@
+//! What a job's sinks have to commit or undo in each phase, and the workers' answers.
+
+use super::phase::Phase;
+use super::plans::Plan;
+use super::trouble::FailureNote;
+use super::{Ctx, Purpose, Supervisor, final_checkpoint, millis};
+use crate::leader::commit::{CommitStep, CommitTask, Deaths, Want};
+use crate::leader::input::{CommitPart, Effect, Level, ReadFailure};
+use crate::leader::shape::Shape;
+use holdfast_common::inject::{self, bugs};
+use holdfast_common::limits::CANCEL_COMMIT_WAIT;
+use holdfast_common::{AttemptId, CheckpointId, Incarnation};
+use holdfast_machine::command::Command;
+use holdfast_machine::state::{Attempt, Job, JobStatus};
+use holdfast_proto::control::Commit;
+use holdfast_proto::control::coordinator_message::Body;
+use holdfast_proto::snapshot::SinkCommittables;
+use std::collections::BTreeSet;
+
+/// So many workers may die of the commit of a job that is over: nobody could stop it, and they run other jobs.
+const DEATHS_AFTER_END: u32 = 3;
+
+/// Which commit a worker speaks of.
+type CommitKey = (AttemptId, CheckpointId, CommitPart);
+
+/// The commits of one job.
+#[derive(Debug, Default)]
+pub(super) struct Commits {
+    /// The one under way.
+    pub(super) task: Option<CommitTask>,
+    deaths: Deaths,
+    /// Workers that have refused to commit by this version's plan: they are asked by the former one.
+    of_former: BTreeSet<Incarnation>,
+    /// The newest commit that is done, and whose entry may still be on its way.
+    pub(super) done: Option<Want>,
+    /// Whose `CommitDone` is proposed.
+    recording: Option<CheckpointId>,
+    /// An ended job's last commit cannot be done.
+    pub(super) given_up: bool,
+    /// Those of the newest manifest that this leader has written.
+    pub(super) committables: Option<(CheckpointId, Vec<SinkCommittables>)>,
+}
+
+impl Commits {
+    /// The attempt on whose behalf sinks were asked is over.
+    pub(super) fn forget(&mut self) {
+        self.task = None;
+        self.done = None;
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.task.is_none() && self.recording.is_none()
+    }
+
+    /// The log has answered `CommitDone`.
+    pub(super) fn recorded(&mut self, checkpoint: CheckpointId) {
+        self.recording.take_if(|id| *id == checkpoint);
+    }
+
+    /// A worker plans the script differently than it was asked to: it is asked by the other plan next.
+    pub(super) fn other_plan(&mut self, worker: Incarnation) {
+        if !self.of_former.remove(&worker) {
+            self.of_former.insert(worker);
+        }
+    }
+
+    /// A worker is lost, perhaps of being asked. `is_over`: the job has ended.
+    pub(super) fn lost(&mut self, now_ms: u64, worker: Incarnation, is_over: bool) {
+        if self.task.as_mut().is_some_and(|task| task.lost(now_ms, worker)) {
+            self.deaths.note(now_ms);
+            self.given_up |= is_over && self.deaths.count() >= DEATHS_AFTER_END;
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<u64> {
+        let at_ms = self.task.as_ref()?.next_deadline()?;
+        Some(at_ms.max(self.deaths.wait_until_ms))
+    }
+}
+
+impl Supervisor {
+    /// What has to be committed now, if anything.
+    fn commit_wanted(&self, job: &Job) -> Option<Want> {
+        let attempt = job.attempt.as_ref().filter(|_| !self.commits.given_up)?;
+        let newest = job.latest_restorable();
+        let uncommitted = newest.filter(|c| !c.committed).map(|c| Want {
+            checkpoint: Some(c.id),
+            attempt: attempt.id,
+            recover: false,
+        });
+        match &self.phase {
+            Phase::Recovering => Some(Want {
+                checkpoint: attempt.restored,
+                attempt: attempt.id,
+                recover: true,
+            }),
+            Phase::Cancelling(_) if self.leftovers.is_empty() => Some(cancelled_want(job, attempt)),
+            Phase::Running(_) if inject::bug(bugs::COMMIT_AFTER_START) => {
+                uncommitted.filter(|_| newest.is_some_and(|c| c.attempt == attempt.id))
+            }
+            Phase::Running(_) => uncommitted,
+            // The checkpoint is in the log, so its output belongs to the result whatever became of the job.
+            Phase::Ended(ended) if job.status == JobStatus::Failed => {
+                let tidies = ended.tidies() && self.leftovers.is_empty();
+                uncommitted.or_else(|| tidies.then(|| cancelled_want(job, attempt)))
+            }
+            Phase::Ended(_) => None,
+            _ if final_checkpoint(job).is_some() => uncommitted,
+            _ => None,
+        }
+    }
+
+    pub(super) fn drive_commit(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
+        let wanted = self.commit_wanted(job).filter(|_| self.trouble.damage.is_none());
+        let Some(want) = wanted else {
+            self.commits.task = None;
+            return;
+        };
+        if self.commits.done == Some(want) {
+            return self.record_commit(ctx, job, want);
+        }
+        // Only the plan tells whose output it is; of a job that is over nobody has asked for it yet.
+        self.ensure_plan(ctx, job);
+        if matches!(self.plans.own, Plan::Asked) && self.plans.running.is_none() {
+            return;
+        }
+        if self.commits.task.as_ref().is_none_or(|task| task.want != want) {
+            let checkpoint = want.checkpoint.and_then(|id| job.checkpoints.get(&id));
+            let sinks = match checkpoint {
+                Some(c) if !c.committed => self
+                    .commits
+                    .committables
+                    .as_ref()
+                    .filter(|(id, _)| *id == c.id)
+                    .map(|(_, sinks)| sinks.clone()),
+                _ => Some(Vec::new()),
+            };
+            let task = CommitTask::new(want, sinks);
+            self.commits.task = Some(match self.phase {
+                // Several have to have their turn.
+                Phase::Cancelling(_) => task.with_deadline(millis(CANCEL_COMMIT_WAIT) / 3),
+                _ => task,
+            });
+        }
+        if ctx.now.mono_ms < self.commits.deaths.wait_until_ms {
+            return;
+        }
+        let workers = commit_workers(ctx, job);
+        let step = self
+            .commits
+            .task
+            .as_mut()
+            .and_then(|task| task.poll(ctx.now.mono_ms, &workers));
+        match step {
+            Some(CommitStep::Ask(worker)) => self.send_commit(ctx, job, worker),
+            Some(CommitStep::Read) => {
+                if let Some(c) = want.checkpoint.and_then(|id| job.checkpoints.get(&id)) {
+                    ctx.out.push(Effect::ReadManifest {
+                        job: job.id,
+                        checkpoint: c.id,
+                        path: c.manifest_path.clone(),
+                        sha256: c.manifest_sha256,
+                    });
+                }
+            }
+            None => {}
+        }
+    }
+
+    fn send_commit(&self, ctx: &mut Ctx<'_>, job: &Job, worker: Incarnation) {
+        let Some(task) = &self.commits.task else {
+            return;
+        };
+        let body = self.commit_body(ctx, job, task, worker);
+        ctx.send(worker, body);
+    }
+
+    fn commit_body(&self, ctx: &Ctx<'_>, job: &Job, task: &CommitTask, worker: Incarnation) -> Body {
+        let former = self.plans.former.as_ref();
+        let shape = former.filter(|_| self.commits.of_former.contains(&worker));
+        let shape = shape.or_else(|| self.plans.shape()).or(former);
+        let (part, mut sinks) = task.slice();
+        if matches!(self.phase, Phase::Recovering) && inject::bug(bugs::NO_COMMIT_REPLAY) {
+            sinks = &[];
+        }
+        Body::Commit(Commit {
+            leader_epoch: ctx.epoch.0,
+            job_id: job.id.to_bytes().to_vec().into(),
+            attempt: task.want.attempt.0,
+            checkpoint: task.want.checkpoint.unwrap_or_default().0,
+            sql: job.sql.clone(),
+            config: job.settings.clone(),
+            plan_fingerprint: shape.map_or_else(|| job.fingerprint.clone(), |s| s.fingerprint.clone()),
+            operator_uids: shape.map(Shape::uids).unwrap_or_default(),
+            sinks: sinks.to_vec(),
+            recover: part.recover,
+            slice: part.slice,
+            slices: part.slices,
+        })
+    }
+
+    /// A commit is done; if its checkpoint's record does not say so yet, it is proposed.
+    fn record_commit(&mut self, ctx: &mut Ctx<'_>, job: &Job, want: Want) {
+        self.commits.task = None;
+        let open = want
+            .checkpoint
+            .filter(|id| job.checkpoints.get(id).is_some_and(|c| !c.committed));
+        let Some(checkpoint) = open else {
+            return;
+        };
+        if self.commits.recording == Some(checkpoint) {
+            return;
+        }
+        self.commits.recording = Some(checkpoint);
+        let command = Command::CommitDone {
+            epoch: ctx.epoch,
+            job: job.id,
+            checkpoint,
+        };
+        self.propose(ctx, Purpose::CommitDone(checkpoint), command);
+    }
+
+    pub(super) fn commit_done(&mut self, ctx: &mut Ctx<'_>, job: &Job, of: CommitKey) {
+        let task = self.commits.task.as_mut().filter(|task| is_about(task, of));
+        if let Phase::Cancelling(cancelling) = &mut self.phase
+            && task.as_ref().is_some_and(|task| task.slice().0 == of.2)
+        {
+            // It gets on: nobody gives up on the rest.
+            cancelling.since_ms = ctx.now.mono_ms;
+        }
+        if let Some(task) = task
+            && task.committed(of.2)
+        {
+            let (want, is_partial) = (task.want, task.is_partial());
+            self.commits.deaths = Deaths::default();
+            if is_partial {
+                self.commits.given_up = true;
+                return;
+            }
+            self.commits.done = Some(want);
+            self.record_commit(ctx, job, want);
+        }
+    }
+
+    /// `refused_by`: the worker, if it says that trying again cannot help.
+    pub(super) fn commit_failed(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        job: &Job,
+        of: CommitKey,
+        reason: String,
+        refused_by: Option<Incarnation>,
+    ) {
+        let Some(task) = self
+            .commits
+            .task
+            .as_mut()
+            .filter(|task| is_about(task, of) && task.slice().0 == of.2)
+        else {
+            return;
+        };
+        task.failed(ctx.now.mono_ms, reason.clone());
+        let tries = task.trouble().map_or(0, |(tries, _)| tries);
+        let again = match refused_by {
+            None => "tried again",
+            Some(_) => "trying again cannot help",
+        };
+        ctx.note(
+            Level::Error,
+            job.id,
+            format!(
+                "commit of checkpoint {} failed {tries} times, {again}: {reason}",
+                of.1
+            ),
+        );
+        let Some(worker) = refused_by else {
+            return;
+        };
+        if job.status.is_terminal() || matches!(self.phase, Phase::Cancelling(_)) {
+            // Nobody will come after this: what can be committed is.
+            let workers = commit_workers(ctx, job);
+            let task = self.commits.task.as_mut();
+            self.commits.given_up = task.is_some_and(|task| task.refused(worker, &workers));
+        }
+        if self.active_attempt(job).is_some() || final_checkpoint(job).is_some() {
+            self.fail(FailureNote {
+                task: String::new(),
+                worker: String::new(),
+                message: format!("a sink cannot commit checkpoint {}: {reason}", of.1),
+                terminal: true,
+                ..FailureNote::default()
+            });
+        }
+    }
+
+    /// A manifest was read for its committables.
+    pub fn manifest_read(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        checkpoint: CheckpointId,
+        result: Result<Vec<SinkCommittables>, ReadFailure>,
+    ) {
+        let Some(task) = self
+            .commits
+            .task
+            .as_mut()
+            .filter(|task| task.want.checkpoint == Some(checkpoint))
+        else {
+            return;
+        };
+        if let Err(ReadFailure::Unavailable(reason)) = &result {
+            let message =
+                format!("manifest of checkpoint {checkpoint} cannot be read now, tried again: {reason}");
+            ctx.note(Level::Warn, self.job, message);
+        }
+        if let Err(reason) = task.read(ctx.now.mono_ms, result) {
+            self.commits.task = None;
+            self.trouble.damage.get_or_insert((checkpoint, reason.clone()));
+            self.fail(FailureNote {
+                task: String::new(),
+                worker: String::new(),
+                message: format!(
+                    "checkpoint {checkpoint} is damaged, the one before it is restored: {reason}"
+                ),
+                immediate: true,
+                ..FailureNote::default()
+            });
+        }
+    }
+
+    /// What the seeded bug `commit-before-entry` does.
+    pub(super) fn commit_early(&self, ctx: &mut Ctx<'_>, job: &Job, id: CheckpointId) {
+        let sinks = self.commits.committables.as_ref().map(|(_, sinks)| sinks.clone());
+        let attempt = job.attempt.as_ref().map(|a| a.id).unwrap_or_default();
+        let want = Want {
+            checkpoint: Some(id),
+            attempt,
+            recover: false,
+        };
+        let task = CommitTask::new(want, sinks);
+        if let Some(worker) = commit_workers(ctx, job).first() {
+            let body = self.commit_body(ctx, job, &task, *worker);
+            ctx.send(*worker, body);
+        }
+    }
+}
+
+/// What the sinks of a cancelled or failed job still have to do. On behalf of an attempt that will never be, so that they
+/// remove what the last one left unfinished.
+pub(super) fn cancelled_want(job: &Job, attempt: &Attempt) -> Want {
+    Want {
+        checkpoint: job.latest_restorable().map(|c| c.id),
+        attempt: AttemptId(attempt.id.0 + 1),
+        recover: true,
+    }
+}
+
+/// Workers that can be asked to commit: those of the attempt first.
+fn commit_workers(ctx: &Ctx<'_>, job: &Job) -> Vec<Incarnation> {
+    let assigned: BTreeSet<Incarnation> = job
+        .attempt
+        .iter()
+        .flat_map(|a| a.assignment.iter().map(|slot| slot.incarnation))
+        .collect();
+    let (mut first, rest): (Vec<Incarnation>, Vec<Incarnation>) = ctx
+        .registry
+        .iter()
+        .filter(|entry| ctx.registry.is_fit(entry, ctx.now.mono_ms))
+        .map(|entry| entry.incarnation)
+        .partition(|worker| assigned.contains(worker));
+    first.extend(rest);
+    first
+}
+
+fn is_about(task: &CommitTask, of: CommitKey) -> bool {
+    task.want.attempt == of.0 && task.want.checkpoint.unwrap_or_default() == of.1
+}

@@ -1,0 +1,120 @@
+//! What a supervisor is handed in one step, and how its proposals find their way back to it.
+
+use super::Slots;
+use crate::leader::input::{Effect, Level, Now};
+use crate::leader::registry::Registry;
+use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch};
+use holdfast_machine::state::{Job, State};
+use holdfast_proto::control::coordinator_message::Body;
+use std::collections::BTreeMap;
+
+/// What a proposal was made for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Purpose {
+    /// A worker's registration or removal.
+    Worker,
+    /// A new attempt in place of this one.
+    StartAttempt(Option<AttemptId>),
+    /// All tasks run.
+    AttemptRunning,
+    /// The attempt failed.
+    AttemptFailed,
+    /// A checkpoint cannot be restored.
+    Damaged,
+    /// The job is over.
+    EndJob,
+    /// Checkpoint numbers.
+    Reserve,
+    /// A checkpoint is complete.
+    Complete(CheckpointId),
+    /// A checkpoint's sinks have committed.
+    CommitDone(CheckpointId),
+    /// A checkpoint failed.
+    CheckpointFailed,
+    /// Checkpoints are retired or forgotten.
+    Cleanup,
+}
+
+impl Purpose {
+    /// Moves the job from one phase to another: only one such proposal is under way per job.
+    pub(super) fn is_lifecycle(&self) -> bool {
+        matches!(
+            self,
+            Self::StartAttempt(_) | Self::AttemptRunning | Self::AttemptFailed | Self::Damaged | Self::EndJob
+        )
+    }
+}
+
+/// Proposals without an answer.
+#[derive(Debug, Default)]
+pub struct Tickets {
+    next: u64,
+    open: BTreeMap<u64, (Option<JobId>, Purpose)>,
+}
+
+impl Tickets {
+    /// A new ticket.
+    pub fn issue(&mut self, job: Option<JobId>, purpose: Purpose) -> u64 {
+        self.next += 1;
+        self.open.insert(self.next, (job, purpose));
+        self.next
+    }
+
+    /// Whether something proposed for this purpose was not answered yet.
+    #[must_use]
+    pub fn any_open(&self, purpose: &Purpose) -> bool {
+        self.open.values().any(|(_, open)| open == purpose)
+    }
+
+    /// What an answered ticket was for.
+    pub fn take(&mut self, ticket: u64) -> Option<(Option<JobId>, Purpose)> {
+        self.open.remove(&ticket)
+    }
+}
+
+/// What a supervisor sees and says in one step.
+pub struct Ctx<'a> {
+    /// Time.
+    pub now: Now,
+    /// The log's state.
+    pub state: &'a State,
+    /// The workers.
+    pub registry: &'a mut Registry,
+    /// Slots of every job.
+    pub slots: &'a Slots,
+    /// What is to be done.
+    pub out: &'a mut Vec<Effect>,
+    /// Proposals.
+    pub tickets: &'a mut Tickets,
+    /// This leader's fencing number.
+    pub epoch: LeaderEpoch,
+    /// The cluster.
+    pub cluster: ClusterId,
+}
+
+impl Ctx<'_> {
+    /// Sends to a worker if it is attached.
+    pub fn send(&mut self, worker: Incarnation, body: Body) {
+        if let Some(session) = self.registry.session(worker) {
+            self.out.push(Effect::Send {
+                session,
+                body: Box::new(body),
+            });
+        }
+    }
+
+    /// Sends to every attached worker of the job's current attempt.
+    pub(super) fn broadcast(&mut self, job: &Job, body: &Body) {
+        for worker in job.attempt.iter().flat_map(|a| super::workers_of(&a.assignment)) {
+            self.send(worker, body.clone());
+        }
+    }
+
+    pub(super) fn note(&mut self, level: Level, job: JobId, message: String) {
+        self.out.push(Effect::Note {
+            level,
+            job: Some(job),
+            message,
+        });
+    }
+}

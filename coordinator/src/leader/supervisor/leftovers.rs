@@ -1,0 +1,101 @@
+//! Tasks of an attempt that is over: their workers are told to stop them, and are waited for a while.
+
+use super::phase::Phase;
+use super::{Ctx, Supervisor, workers_of};
+use crate::leader::registry::Registry;
+use holdfast_common::inject::{self, bugs};
+use holdfast_common::{AttemptId, Incarnation};
+use holdfast_machine::state::Attempt;
+use holdfast_proto::control::Cancel;
+use holdfast_proto::control::coordinator_message::Body;
+use std::collections::BTreeMap;
+
+/// Workers that have yet to stop an attempt.
+#[derive(Debug, Default)]
+pub(super) struct Leftovers {
+    workers: BTreeMap<Incarnation, AttemptId>,
+    until_ms: u64,
+}
+
+impl Leftovers {
+    pub(super) fn is_empty(&self) -> bool {
+        self.workers.is_empty()
+    }
+
+    pub(super) fn are_on(&self, worker: Incarnation) -> bool {
+        self.workers.contains_key(&worker)
+    }
+
+    pub(super) fn stopped(&mut self, worker: Incarnation, attempt: AttemptId) {
+        if self.workers.get(&worker) == Some(&attempt) {
+            self.workers.remove(&worker);
+        }
+    }
+
+    pub(super) fn lost(&mut self, worker: Incarnation) {
+        self.workers.remove(&worker);
+    }
+
+    /// Nobody answers for the old tasks that are left: their worker's silence is what ended the attempt.
+    pub(super) fn are_silent(&self, ctx: &Ctx<'_>) -> bool {
+        self.workers
+            .keys()
+            .all(|worker| ctx.registry.is_silent(*worker, ctx.now.mono_ms))
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<u64> {
+        (!self.is_empty()).then_some(self.until_ms)
+    }
+}
+
+impl Supervisor {
+    /// Tells every worker of an attempt to stop its tasks, and remembers whom to wait for.
+    pub(super) fn cancel_attempt(&mut self, ctx: &mut Ctx<'_>, attempt: &Attempt, wait_ms: u64) {
+        for worker in workers_of(&attempt.assignment) {
+            if !self.is_awaited(ctx.registry, worker) || inject::bug(bugs::TWO_ATTEMPTS) {
+                continue;
+            }
+            self.leftovers.workers.insert(worker, attempt.id);
+            self.send_cancel(ctx, attempt.id, worker);
+        }
+        self.leftovers.until_ms = ctx.now.mono_ms.saturating_add(wait_ms);
+    }
+
+    /// Whether the old tasks are gone, as far as anybody waits for them.
+    pub(super) fn is_stopped(&mut self, ctx: &Ctx<'_>) -> bool {
+        let mut stopping = std::mem::take(&mut self.leftovers.workers);
+        stopping.retain(|worker, _| self.is_awaited(ctx.registry, *worker));
+        self.leftovers.workers = stopping;
+        if ctx.now.mono_ms >= self.leftovers.until_ms {
+            self.leftovers.workers.clear();
+        }
+        self.leftovers.is_empty()
+    }
+
+    /// Whether anybody waits for a worker to stop an attempt that is over. One whose stream broke comes back within
+    /// moments. The next attempt does not wait for it, and removes what it wrote meanwhile; after a cancelled job nobody
+    /// does, so that there its tasks have to end first.
+    fn is_awaited(&self, registry: &Registry, worker: Incarnation) -> bool {
+        match self.phase {
+            Phase::Cancelling(_) => registry.get(worker).is_some(),
+            _ => registry.session(worker).is_some(),
+        }
+    }
+
+    fn send_cancel(&self, ctx: &mut Ctx<'_>, attempt: AttemptId, worker: Incarnation) {
+        let body = Body::Cancel(Cancel {
+            leader_epoch: ctx.epoch.0,
+            job_id: self.job.to_bytes().to_vec().into(),
+            attempt: attempt.0,
+        });
+        ctx.send(worker, body);
+    }
+
+    /// A worker is back that has yet to stop a cancelled job's tasks: the command, or the answer, may have been lost with
+    /// its stream.
+    pub(super) fn cancel_again(&self, ctx: &mut Ctx<'_>, worker: Incarnation) {
+        if let (Phase::Cancelling(_), Some(attempt)) = (&self.phase, self.leftovers.workers.get(&worker)) {
+            self.send_cancel(ctx, *attempt, worker);
+        }
+    }
+}

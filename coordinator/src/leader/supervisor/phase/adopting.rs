@@ -1,0 +1,186 @@
+//! Adopting: the log has an attempt that an earlier leader started. If its tasks are healthy they run on.
+
+use super::{Phase, Running, Waiting};
+use crate::leader::input::{Level, Report, TaskKey};
+use crate::leader::supervisor::plans::{Plan, UNKNOWN_PLAN};
+use crate::leader::supervisor::trouble::FailureNote;
+use crate::leader::supervisor::{Ctx, Purpose, Supervisor, worker_name, workers_of};
+use crate::leader::wire::is_live;
+use holdfast_common::inject::{self, bugs};
+use holdfast_machine::command::Command;
+use holdfast_machine::state::{Attempt, Job, JobStatus};
+use holdfast_proto::control::TaskStatus;
+use std::collections::BTreeSet;
+
+/// Whether an attempt can be adopted.
+enum Verdict {
+    Healthy,
+    NotYet,
+    Broken { worker: String, message: String },
+}
+
+impl Supervisor {
+    pub(super) fn drive_adoption(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
+        let Some(attempt) = job.attempt.as_ref() else {
+            self.phase = Phase::Waiting(Waiting::since(ctx.now.mono_ms));
+            return;
+        };
+        match self.verdict(ctx, job, attempt) {
+            Verdict::NotYet => {}
+            Verdict::Healthy if inject::bug(bugs::RESTART_ON_LEADER_CHANGE) => {
+                self.fail(FailureNote {
+                    message: "the leader changed".to_owned(),
+                    immediate: true,
+                    ..FailureNote::default()
+                });
+                self.record_trouble(ctx, job);
+            }
+            Verdict::Healthy => self.adopt(ctx, job, attempt),
+            Verdict::Broken { worker, message } if job.status == JobStatus::Running => {
+                self.fail(FailureNote {
+                    task: String::new(),
+                    worker,
+                    message,
+                    // What happened while nobody led is not held against the job.
+                    immediate: true,
+                    ..FailureNote::default()
+                });
+                self.record_trouble(ctx, job);
+            }
+            Verdict::Broken { worker, message } => {
+                ctx.note(
+                    Level::Info,
+                    job.id,
+                    format!(
+                        "attempt {} was being deployed and is replaced: worker '{worker}': {message}",
+                        attempt.id
+                    ),
+                );
+                self.attempt_failed(ctx, job);
+                self.drive_waiting(ctx, job);
+            }
+        }
+    }
+
+    fn verdict(&self, ctx: &Ctx<'_>, job: &Job, attempt: &Attempt) -> Verdict {
+        if matches!(self.plans.own, Plan::Unknown { trouble: None, .. } | Plan::Asked) {
+            return Verdict::NotYet;
+        }
+        // The log says that the attempt was started.
+        let runs = job.status == JobStatus::Running;
+        let mut waits = false;
+        for worker in workers_of(&attempt.assignment) {
+            let name = || worker_name(&attempt.assignment, worker);
+            if ctx.registry.get(worker).is_none() {
+                return Verdict::Broken {
+                    worker: name(),
+                    message: format!("worker '{}' is lost", name()),
+                };
+            }
+            if ctx.registry.session(worker).is_none() {
+                waits = true;
+                continue;
+            }
+            let report = ctx.registry.report(worker, self.job, attempt.id);
+            let shape = self.plans.reported(report.map_or("", |r| &r.plan), job);
+            if shape.is_none() && matches!(self.plans.own, Plan::Known(_)) {
+                return Verdict::Broken {
+                    worker: name(),
+                    message: UNKNOWN_PLAN.to_owned(),
+                };
+            }
+            let expected = shape.map(|s| s.tasks_on(&attempt.assignment, worker));
+            if let Err(message) = is_healthy(report, expected.as_ref(), runs) {
+                return Verdict::Broken {
+                    worker: name(),
+                    message,
+                };
+            }
+        }
+        if waits { Verdict::NotYet } else { Verdict::Healthy }
+    }
+
+    /// The tasks run on as if nothing had happened.
+    fn adopt(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt) {
+        ctx.note(
+            Level::Info,
+            job.id,
+            format!("attempt {} is adopted: all its tasks run", attempt.id),
+        );
+        self.phase = Phase::Running(Running::default());
+        self.compare_running(ctx);
+        self.tracker.restart(ctx.now.mono_ms);
+        self.cleanup.request_sweep();
+        let workers = workers_of(&attempt.assignment);
+        for worker in &workers {
+            // The earlier leader had started all of them, and this one has not heard it.
+            let report = ctx.registry.report(*worker, job.id, attempt.id);
+            if report.is_some_and(|r| !r.started) {
+                self.send_start(ctx, attempt.id, *worker);
+            }
+        }
+        let newest = job.checkpoints.values().rev().find(|c| c.attempt == attempt.id);
+        let seen = workers
+            .into_iter()
+            .filter_map(|w| ctx.registry.report(w, job.id, attempt.id))
+            .map(|r| r.checkpoint_seen)
+            .max()
+            .unwrap_or_default();
+        // Right after a restore workers have seen the restored checkpoint and none of this attempt.
+        let known = newest.map(|c| c.id).max(attempt.restored).unwrap_or_default();
+        if seen > known {
+            // Of an earlier leader, and not in the log: with this leader's claim in the log it can never come.
+            self.abort(ctx, job, seen, "the leader changed");
+            self.tracker.note_failed(seen);
+        }
+        if let Some(c) = newest {
+            if inject::bug(bugs::STALE_ABORT) {
+                let command = Command::CheckpointFailed {
+                    epoch: ctx.epoch,
+                    job: job.id,
+                    checkpoint: c.id,
+                    triggered_ms: c.triggered_ms,
+                    reason: "the leader changed".to_owned(),
+                };
+                self.propose(ctx, Purpose::CheckpointFailed, command);
+            }
+            if c.committed {
+                self.settle(ctx, job, c.id);
+            } else if !c.damaged && !c.retired {
+                self.tracker.resume_committing(c.id, c.attempt, c.triggered_ms);
+            }
+        }
+        if job.status != JobStatus::Running {
+            self.record_running(ctx, job, attempt.id);
+        }
+    }
+}
+
+/// A worker's share of an attempt runs, or, if the attempt `runs`, will as soon as it is told so: the earlier leader may
+/// have died between its word to the workers and their tasks' first step.
+fn is_healthy(
+    report: Option<&Report>,
+    expected: Option<&BTreeSet<TaskKey>>,
+    runs: bool,
+) -> Result<(), String> {
+    let Some(report) = report else {
+        return Err("it does not run the attempt".to_owned());
+    };
+    if !report.started && !runs {
+        return Err("its tasks were not started yet".to_owned());
+    }
+    let will_run = |status| is_live(status) || status == TaskStatus::Initializing;
+    if let Some((task, found)) = report.tasks.iter().find(|(_, t)| !will_run(t.status())) {
+        return Err(format!(
+            "vertex {} subtask {} is {}",
+            task.0,
+            task.1,
+            found.status().as_str_name()
+        ));
+    }
+    let missing = expected.and_then(|tasks| tasks.iter().find(|t| !report.tasks.contains_key(t)));
+    match missing {
+        Some(task) => Err(format!("vertex {} subtask {} is missing", task.0, task.1)),
+        None => Ok(()),
+    }
+}

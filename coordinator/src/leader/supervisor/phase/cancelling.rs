@@ -1,0 +1,77 @@
+//! Cancelling: tasks are stopped, what the log calls complete is committed, and what is unfinished goes.
+//!
+//! A cancel just after the newest checkpoint was found damaged removes that checkpoint's output, although nobody replays its
+//! rows.
+
+use super::Phase;
+use crate::leader::input::Level;
+use crate::leader::supervisor::commits::cancelled_want;
+use crate::leader::supervisor::trouble::Trouble;
+use crate::leader::supervisor::{Ctx, Supervisor, millis};
+use holdfast_common::limits::{CANCEL_COMMIT_WAIT, END_WAIT};
+use holdfast_machine::state::{Job, JobStatus};
+
+/// How often the sinks' patience is looked at.
+const LOOK_MS: u64 = 500;
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Cancelling {
+    /// When it began, or last got on.
+    pub(crate) since_ms: u64,
+}
+
+impl Cancelling {
+    pub(super) fn next_deadline(&self) -> u64 {
+        self.since_ms.saturating_add(LOOK_MS)
+    }
+}
+
+impl Supervisor {
+    /// A user has cancelled the job: its tasks stop, its newest checkpoint is committed, what it left unfinished goes.
+    pub(crate) fn drive_cancel(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
+        if self.tracker.is_undecided() {
+            return;
+        }
+        let Phase::Cancelling(Cancelling { since_ms }) = self.phase else {
+            // Workers that have yet to come to this leader must hear of it too.
+            if ctx.registry.awaits_any() {
+                return;
+            }
+            if let Some(step) = self.tracker.attempt_over() {
+                self.apply_steps(ctx, job, vec![step]);
+            }
+            self.trouble = Trouble::default();
+            self.phase = Phase::Cancelling(Cancelling {
+                since_ms: ctx.now.mono_ms,
+            });
+            if let Some(attempt) = &job.attempt {
+                self.cancel_attempt(ctx, attempt, millis(END_WAIT));
+            }
+            return self.drive_cancel(ctx, job);
+        };
+        let Some(attempt) = &job.attempt else {
+            return self.propose_end(ctx, JobStatus::Canceled);
+        };
+        if !self.is_stopped(ctx) {
+            return;
+        }
+        self.drive_commit(ctx, job);
+        let newest = job.latest_restorable();
+        let want = cancelled_want(job, attempt);
+        let owed = newest.is_some_and(|c| !c.committed);
+        // As long for the sinks as the tasks may have taken.
+        let patience_ms = millis(if owed { CANCEL_COMMIT_WAIT } else { 2 * END_WAIT });
+        let waited_ms = ctx.now.mono_ms.saturating_sub(since_ms);
+        if self.commits.done == Some(want) && !owed {
+            return self.propose_end(ctx, JobStatus::Canceled);
+        }
+        if waited_ms >= patience_ms || self.commits.given_up {
+            let text = format!(
+                "the cancelled job's sinks did not settle within {waited_ms} ms; unfinished output may remain"
+            );
+            ctx.note(Level::Error, job.id, text);
+            self.propose_end(ctx, JobStatus::Canceled);
+        }
+    }
+}

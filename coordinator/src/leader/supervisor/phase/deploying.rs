@@ -1,0 +1,194 @@
+//! Deploying: workers build their tasks. When all have, they are told to start.
+
+use super::{Phase, Running};
+use crate::leader::supervisor::trouble::FailureNote;
+use crate::leader::supervisor::{Ctx, Purpose, Supervisor, millis, name_in, worker_name, workers_of};
+use holdfast_common::inject::{self, bugs};
+use holdfast_common::limits::DEPLOY_DEADLINE;
+use holdfast_common::{AttemptId, CheckpointId, Incarnation};
+use holdfast_machine::command::Command;
+use holdfast_machine::state::{Attempt, Job};
+use holdfast_proto::control::coordinator_message::Body;
+use holdfast_proto::control::{Deploy, Restore, SlotPlace, Start};
+use std::collections::BTreeSet;
+
+/// Wait after a worker's version has planned the script differently, doubling from the first to the second.
+const OTHER_PLAN_MS: (u64, u64) = (100, 5_000);
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Deploying {
+    /// Workers that have not answered.
+    waiting: BTreeSet<Incarnation>,
+    pub(super) until_ms: u64,
+}
+
+impl Deploying {
+    pub(crate) fn awaits(&self, worker: Incarnation) -> bool {
+        self.waiting.contains(&worker)
+    }
+}
+
+impl Supervisor {
+    pub(super) fn begin_deploy(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt) {
+        let waiting = workers_of(&attempt.assignment);
+        for worker in &waiting {
+            self.send_deploy(ctx, job, attempt, *worker);
+        }
+        self.phase = Phase::Deploying(Deploying {
+            waiting,
+            until_ms: ctx.now.mono_ms.saturating_add(millis(DEPLOY_DEADLINE)),
+        });
+    }
+
+    pub(crate) fn send_deploy(&self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt, worker: Incarnation) {
+        // An attempt is only started once there is a plan.
+        let Some(shape) = self.plans.shape() else {
+            return;
+        };
+        let mut restored = attempt.restored;
+        if inject::bug(bugs::WRONG_CHECKPOINT) {
+            restored = restored.map(|id| before(job, id));
+        }
+        let restore = restored.and_then(|id| job.checkpoints.get(&id)).map(|c| Restore {
+            checkpoint: c.id.0,
+            attempt: c.attempt.0,
+            manifest_path: c.manifest_path.clone(),
+            manifest_sha256: c.manifest_sha256.to_vec().into(),
+        });
+        let slots = attempt
+            .assignment
+            .iter()
+            .map(|slot| SlotPlace {
+                resource_id: slot.resource_id.clone(),
+                incarnation: slot.incarnation.to_bytes().to_vec().into(),
+                data_addr: slot.data_addr.clone(),
+            })
+            .collect();
+        let body = Body::Deploy(Deploy {
+            leader_epoch: ctx.epoch.0,
+            job_id: job.id.to_bytes().to_vec().into(),
+            attempt: attempt.id.0,
+            sql: job.sql.clone(),
+            config: job.settings.clone(),
+            plan_fingerprint: shape.fingerprint.clone(),
+            slots,
+            restore,
+            operator_uids: shape.uids(),
+        });
+        ctx.send(worker, body);
+    }
+
+    /// A worker's share could run.
+    pub(crate) fn deployed(&mut self, worker: Incarnation) {
+        if let Phase::Deploying(deploying) = &mut self.phase {
+            deploying.waiting.remove(&worker);
+        }
+    }
+
+    pub(crate) fn deploy_failed(
+        &mut self,
+        job: &Job,
+        worker: Incarnation,
+        reason: &str,
+        (damaged, other_plan): (bool, bool),
+    ) {
+        let restored = job.attempt.as_ref().and_then(|a| a.restored);
+        if damaged && let Some(checkpoint) = restored {
+            self.trouble.damage.get_or_insert((checkpoint, reason.to_owned()));
+        }
+        let mut refusals = 0;
+        if !damaged {
+            let unfit = self.unfit.entry(worker).or_default();
+            *unfit += 1;
+            refusals = *unfit;
+        }
+        self.fail(FailureNote {
+            task: String::new(),
+            worker: name_in(job, worker),
+            message: match restored.filter(|_| damaged) {
+                Some(checkpoint) => {
+                    format!("checkpoint {checkpoint} is damaged, the one before it is restored: {reason}")
+                }
+                None => format!("deployment failed: {reason}"),
+            },
+            // While a cluster is being upgraded, a worker of the other version has nothing to do with the job.
+            immediate: damaged || other_plan,
+            restart_after_ms: match other_plan {
+                true => OTHER_PLAN_MS
+                    .0
+                    .saturating_mul(1 << refusals.min(16))
+                    .min(OTHER_PLAN_MS.1),
+                false => 0,
+            },
+            ..FailureNote::default()
+        });
+    }
+
+    pub(super) fn drive_deploying(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
+        let Some(attempt) = job.attempt.as_ref() else {
+            return;
+        };
+        let Phase::Deploying(Deploying { waiting, until_ms }) = &self.phase else {
+            return;
+        };
+        let name = |worker: &Incarnation| worker_name(&attempt.assignment, *worker);
+        let (missing, until_ms): (Vec<String>, u64) = (waiting.iter().map(name).collect(), *until_ms);
+        if !self.check_workers(ctx, attempt) {
+            self.record_trouble(ctx, job);
+            return;
+        }
+        if !missing.is_empty() {
+            if ctx.now.mono_ms >= until_ms {
+                self.fail(FailureNote {
+                    task: String::new(),
+                    message: format!(
+                        "tasks were not deployed within {} s on: {}",
+                        DEPLOY_DEADLINE.as_secs(),
+                        missing.join(", ")
+                    ),
+                    // Those that send to one that hangs wait for it, and hang as well.
+                    worker: match &missing[..] {
+                        [only] => only.clone(),
+                        _ => String::new(),
+                    },
+                    ..FailureNote::default()
+                });
+                self.record_trouble(ctx, job);
+            }
+            return;
+        }
+        for worker in workers_of(&attempt.assignment) {
+            self.send_start(ctx, attempt.id, worker);
+        }
+        self.phase = Phase::Running(Running::default());
+        self.record_running(ctx, job, attempt.id);
+    }
+
+    pub(crate) fn send_start(&self, ctx: &mut Ctx<'_>, attempt: AttemptId, worker: Incarnation) {
+        let body = Body::Start(Start {
+            leader_epoch: ctx.epoch.0,
+            job_id: self.job.to_bytes().to_vec().into(),
+            attempt: attempt.0,
+        });
+        ctx.send(worker, body);
+    }
+
+    pub(super) fn record_running(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: AttemptId) {
+        let command = Command::AttemptRunning {
+            epoch: ctx.epoch,
+            job: job.id,
+            attempt,
+        };
+        self.propose(ctx, Purpose::AttemptRunning, command);
+    }
+}
+
+/// The restorable checkpoint before another, or that one; for the seeded bug `wrong-checkpoint`.
+fn before(job: &Job, id: CheckpointId) -> CheckpointId {
+    let older = job.checkpoints.range(..id).rev();
+    older
+        .map(|(_, c)| c)
+        .find(|c| !c.damaged && !c.retired)
+        .map_or(id, |c| c.id)
+}

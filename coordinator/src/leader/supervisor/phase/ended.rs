@@ -1,0 +1,72 @@
+//! Ended: the job is finished, cancelled or failed. Tasks are stopped, what the log calls complete is committed, and objects
+//! that nobody will read are collected.
+
+use super::Phase;
+use crate::leader::input::Level;
+use crate::leader::supervisor::trouble::Trouble;
+use crate::leader::supervisor::{Ctx, Purpose, Supervisor, millis};
+use holdfast_common::limits::{CANCEL_COMMIT_WAIT, END_WAIT};
+use holdfast_machine::command::Command;
+use holdfast_machine::state::{Job, JobStatus};
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Ended {
+    /// What nobody refers to is gone, and nobody writes any more.
+    pub(crate) swept: bool,
+    /// Until when the sinks of a job that has failed under this leader are asked to remove what it left unfinished.
+    pub(super) tidy_until_ms: Option<u64>,
+}
+
+impl Ended {
+    pub(crate) fn tidies(&self) -> bool {
+        self.tidy_until_ms.is_some()
+    }
+}
+
+impl Supervisor {
+    pub(crate) fn propose_end(&mut self, ctx: &mut Ctx<'_>, status: JobStatus) {
+        ctx.note(
+            Level::Info,
+            self.job,
+            format!("the job ends: {}", status.as_str()),
+        );
+        let command = Command::EndJob {
+            epoch: ctx.epoch,
+            job: self.job,
+            status,
+            reason: String::new(),
+            last_reports: self.last_reports(ctx),
+        };
+        self.propose(ctx, Purpose::EndJob, command);
+    }
+
+    /// The log says that the job is over.
+    pub(crate) fn wind_up(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
+        if !matches!(self.phase, Phase::Ended(_)) {
+            self.trouble = Trouble::default();
+            let _ = self.tracker.attempt_over();
+            if let Some(attempt) = &job.attempt {
+                self.cancel_attempt(ctx, attempt, millis(END_WAIT));
+            }
+            // A dead worker's open transaction would hold up a topic's readers. Behind a damaged checkpoint sinks would
+            // also take back output that nobody replays.
+            let tidies = job.status == JobStatus::Failed && job.checkpoints.values().all(|c| !c.damaged);
+            self.phase = Phase::Ended(Ended {
+                swept: false,
+                tidy_until_ms: tidies.then(|| ctx.now.mono_ms.saturating_add(millis(CANCEL_COMMIT_WAIT))),
+            });
+        }
+        if let Phase::Ended(ended) = &mut self.phase {
+            ended
+                .tidy_until_ms
+                .take_if(|until_ms| ctx.now.mono_ms >= *until_ms);
+        }
+        self.is_stopped(ctx);
+        if self.trouble.damage.take().is_some() {
+            self.commits.given_up = true;
+        }
+        self.drive_commit(ctx, job);
+        self.drive_cleanup(ctx, job);
+    }
+}

@@ -1,0 +1,52 @@
+//! Stopping and Recovering: before a new attempt is deployed the old one's tasks end, and sinks commit the restored
+//! checkpoint and undo what came after it.
+
+use super::Phase;
+use crate::leader::commit::Want;
+use crate::leader::supervisor::{Ctx, Supervisor};
+use holdfast_common::inject::{self, bugs};
+use holdfast_machine::state::Job;
+
+impl Supervisor {
+    pub(super) fn drive_stopping(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
+        let Some(attempt) = job.attempt.as_ref() else {
+            return;
+        };
+        if !self.check_workers(ctx, attempt) {
+            self.record_trouble(ctx, job);
+            return;
+        }
+        if !self.is_stopped(ctx) && !self.leftovers.are_silent(ctx) {
+            return;
+        }
+        // The very first attempt has nothing to commit and nobody's remains to remove.
+        let nothing = attempt.number <= 1 && attempt.restored.is_none();
+        if nothing || inject::bug(bugs::COMMIT_AFTER_START) {
+            return self.begin_deploy(ctx, job, attempt);
+        }
+        self.phase = Phase::Recovering;
+        self.drive_commit(ctx, job);
+    }
+
+    pub(super) fn drive_recovering(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
+        let Some(attempt) = job.attempt.as_ref() else {
+            return;
+        };
+        if !self.check_workers(ctx, attempt) {
+            self.record_trouble(ctx, job);
+            return;
+        }
+        let want = Want {
+            checkpoint: attempt.restored,
+            attempt: attempt.id,
+            recover: true,
+        };
+        let recorded = attempt
+            .restored
+            .and_then(|id| job.checkpoints.get(&id))
+            .is_none_or(|c| c.committed);
+        if self.commits.done == Some(want) && recorded {
+            self.begin_deploy(ctx, job, attempt);
+        }
+    }
+}

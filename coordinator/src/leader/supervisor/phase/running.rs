@@ -1,0 +1,107 @@
+//! Running: the attempt's tasks are watched, and checkpoints are taken.
+
+use super::Phase;
+use crate::leader::input::TaskKey;
+use crate::leader::shape::Shape;
+use crate::leader::supervisor::trouble::FailureNote;
+use crate::leader::supervisor::{Ctx, Supervisor, worker_name, workers_of};
+use crate::leader::tracker::Tracker;
+use holdfast_common::Incarnation;
+use holdfast_machine::state::{Attempt, Job, JobStatus};
+use holdfast_proto::control::TaskStatus;
+
+/// A task that a heartbeat calls failed is given this long to say why.
+const FAILED_TASK_GRACE_MS: u64 = 300;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Running {
+    /// Since when a heartbeat calls a task failed that has not said why.
+    failed_task_since_ms: Option<u64>,
+    /// Every task has ended: the next checkpoint is the final one.
+    all_finished: bool,
+}
+
+impl Running {
+    pub(super) fn next_deadline(&self, tracker: &Tracker) -> Option<u64> {
+        let grace = self.failed_task_since_ms.map(|at| at + FAILED_TASK_GRACE_MS);
+        grace
+            .into_iter()
+            .chain(tracker.next_deadline(self.all_finished))
+            .min()
+    }
+}
+
+impl Supervisor {
+    /// Looks after a running attempt.
+    pub(super) fn drive_running(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
+        let Some(attempt) = job.attempt.as_ref() else {
+            return;
+        };
+        let healthy = self.check_workers(ctx, attempt) && self.check_tasks(ctx, attempt);
+        if !healthy || self.trouble.failure.is_some() {
+            self.record_trouble(ctx, job);
+            return;
+        }
+        if job.status != JobStatus::Running {
+            // Refused or not recorded for another reason; the log decides, so say it again.
+            self.record_running(ctx, job, attempt.id);
+            return;
+        }
+        let all_finished = matches!(&self.phase, Phase::Running(running) if running.all_finished);
+        self.drive_tracker(ctx, job, attempt, all_finished);
+    }
+
+    /// Every attached worker of the attempt reports its tasks, and none has failed.
+    fn check_tasks(&mut self, ctx: &Ctx<'_>, attempt: &Attempt) -> bool {
+        let expected_tasks = self.plans.shape().map(Shape::tasks).unwrap_or_default();
+        let mut finished = 0;
+        let mut failed: Option<(Incarnation, TaskKey)> = None;
+        for worker in workers_of(&attempt.assignment) {
+            if ctx.registry.session(worker).is_none() {
+                continue;
+            }
+            let Some(report) = ctx.registry.report(worker, self.job, attempt.id) else {
+                let name = worker_name(&attempt.assignment, worker);
+                self.fail(FailureNote {
+                    task: String::new(),
+                    message: format!("worker '{name}' no longer runs the attempt's tasks"),
+                    worker: name,
+                    ..FailureNote::default()
+                });
+                return false;
+            };
+            finished += report
+                .tasks
+                .values()
+                .filter(|t| t.status() == TaskStatus::Finished)
+                .count();
+            failed = failed.or_else(|| {
+                let task = report.tasks.iter().find(|(_, t)| has_failed(t.status()))?;
+                Some((worker, *task.0))
+            });
+        }
+        let Phase::Running(running) = &mut self.phase else {
+            return false;
+        };
+        running.all_finished = !expected_tasks.is_empty() && finished >= expected_tasks.len();
+        let Some((worker, task)) = failed else {
+            running.failed_task_since_ms = None;
+            return true;
+        };
+        let since_ms = *running.failed_task_since_ms.get_or_insert(ctx.now.mono_ms);
+        if ctx.now.mono_ms >= since_ms + FAILED_TASK_GRACE_MS {
+            self.fail(FailureNote {
+                task: self.plans.task_name(task),
+                worker: worker_name(&attempt.assignment, worker),
+                message: "the task has failed; its worker's log says why".to_owned(),
+                ..FailureNote::default()
+            });
+        }
+        self.trouble.failure.is_none()
+    }
+}
+
+fn has_failed(status: TaskStatus) -> bool {
+    matches!(status, TaskStatus::Failed | TaskStatus::Canceled)
+}

@@ -1,0 +1,254 @@
+//! Waiting and Starting: a job without an attempt waits for its restart delay, its plan and its slots, and then for the log.
+
+use super::Phase;
+use crate::leader::input::{Level, Now};
+use crate::leader::placement::{Candidate, place};
+use crate::leader::registry::Entry;
+use crate::leader::supervisor::plans::Plan;
+use crate::leader::supervisor::{Ctx, Purpose, RETRY_MS, Supervisor};
+use holdfast_common::AttemptId;
+use holdfast_machine::command::{Command, Response};
+use holdfast_machine::state::{Job, SlotAssignment};
+
+/// How long a job that has run may lack a worker before jobs that never ran get what is left. Workers come back.
+const SLOTS_OWED_MS: u64 = 60_000;
+
+/// A job whose restart strategy makes it wait for so long fails again and again. It would keep the others out for ever.
+const LONG_DELAY_MS: u64 = 10_000;
+
+/// So does one that has failed so often since its last checkpoint, whatever its delays are.
+const FAILURES_WITHOUT_PROGRESS: usize = 10;
+
+/// Failures longer ago than this before the last one say nothing.
+const RECENT_MS: u64 = 3_600_000;
+
+/// A worker that could not build its share twice, as where a disk is not mounted, gets a job only if no other one has room.
+const UNFIT_AFTER: u32 = 2;
+
+/// No attempt runs.
+#[derive(Debug)]
+pub(crate) struct Waiting {
+    pub(crate) since_ms: u64,
+    shortage: Option<Shortfall>,
+}
+
+/// There were too few slots.
+#[derive(Debug)]
+struct Shortfall {
+    since_ms: u64,
+    is_long: bool,
+}
+
+/// StartAttempt is proposed.
+#[derive(Debug)]
+pub(crate) struct Starting {
+    pub(crate) assignment: Vec<SlotAssignment>,
+    /// If the log refuses, the restart delay does not begin anew.
+    waiting_since_ms: u64,
+}
+
+impl Waiting {
+    pub(crate) fn since(since_ms: u64) -> Self {
+        Self {
+            since_ms,
+            shortage: None,
+        }
+    }
+
+    /// What is left of the restart strategy's delay. Measured on both clocks, so that a leader whose wall clock is
+    /// behind its predecessor's does not wait longer than was decided.
+    fn restart_delay_ms(&self, job: &Job, now: Now) -> u64 {
+        if job.attempt.is_none() && job.restart_at_ms == 0 {
+            return 0;
+        }
+        let decided_ms = job.restart_at_ms.saturating_sub(job.status_ms);
+        let waited_ms = now.mono_ms.saturating_sub(self.since_ms);
+        let by_wall_ms = job.restart_at_ms.saturating_sub(now.wall_ms);
+        by_wall_ms.min(decided_ms.saturating_sub(waited_ms))
+    }
+
+    pub(super) fn next_deadline(&self, job: &Job, now: Now) -> Option<u64> {
+        let wait_ms = self.restart_delay_ms(job, now);
+        (wait_ms > 0).then(|| now.mono_ms.saturating_add(wait_ms))
+    }
+}
+
+impl Supervisor {
+    /// How many slots are kept for a job that waits.
+    pub(crate) fn slots_owed(&self, waiting: &Waiting, job: &Job) -> u32 {
+        let cannot_run = matches!(self.plans.own, Plan::Unknown { trouble: Some(_), .. })
+            || self.always_fails(job)
+            || waiting.shortage.as_ref().is_some_and(|short| short.is_long);
+        if job.attempt.is_none() || cannot_run {
+            0
+        } else {
+            job.parallelism
+        }
+    }
+
+    /// Its delays have grown, or it gets nowhere: it fails again and again.
+    fn always_fails(&self, job: &Job) -> bool {
+        let progress_ms = job.latest_restorable().map_or(0, |c| c.completed_ms);
+        let last_ms = job.failure_times_ms.back().copied().unwrap_or(0);
+        let since_ms = progress_ms.max(last_ms.saturating_sub(RECENT_MS));
+        let failures = job.failure_times_ms.iter().filter(|at_ms| **at_ms > since_ms);
+        if failures.count() >= FAILURES_WITHOUT_PROGRESS {
+            return true;
+        }
+        let failed_ms = job
+            .exceptions
+            .back()
+            .map_or(job.status_ms, |failure| failure.at_ms);
+        let delay_ms = job.restart_at_ms.saturating_sub(failed_ms);
+        delay_ms >= LONG_DELAY_MS && delay_ms > 2 * self.settings.restart.first_delay_ms()
+    }
+
+    /// It would start an attempt if there were slots.
+    #[must_use]
+    pub fn waits_for_slots(&self) -> bool {
+        matches!(&self.phase, Phase::Waiting(waiting) if waiting.shortage.is_some())
+    }
+
+    pub(super) fn drive_waiting(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
+        let Phase::Waiting(waiting) = &mut self.phase else {
+            return;
+        };
+        let delayed = waiting.restart_delay_ms(job, ctx.now) > 0;
+        if delayed || self.plans.shape().is_none() || self.tracker.is_undecided() || ctx.registry.awaits_any()
+        {
+            return;
+        }
+        let kept = if job.attempt.is_none() {
+            ctx.slots.owed(|worker| ctx.registry.get(worker).is_none())
+        } else {
+            0
+        };
+        let is_short = free(ctx, job) < u64::from(job.parallelism) + u64::from(kept);
+        if let Some(short) = waiting.shortage.as_mut().filter(|_| is_short) {
+            // It is said once more when it has lasted for long: thousands may wait.
+            let was_long = short.is_long;
+            short.is_long = ctx.now.mono_ms.saturating_sub(short.since_ms) >= SLOTS_OWED_MS;
+            if short.is_long == was_long {
+                return;
+            }
+        }
+        let mut candidates = candidates(ctx, job);
+        keep_free(&mut candidates, kept);
+        let previous = job.attempt.as_ref().map_or(&[][..], |a| &a.assignment);
+        let is_fit = |c: &&Candidate| {
+            let failed = self.unfit.get(&c.incarnation);
+            failed.is_none_or(|failed| *failed < UNFIT_AFTER)
+        };
+        let others: Vec<Candidate> = candidates.iter().filter(is_fit).cloned().collect();
+        let placed = place(job.parallelism, &others, previous);
+        match placed.or_else(|_| place(job.parallelism, &candidates, previous)) {
+            Err(shortage) => {
+                let text = match kept {
+                    0 => shortage.to_string(),
+                    _ => format!("{shortage}; {kept} are kept for jobs that start again"),
+                };
+                ctx.note(Level::Warn, job.id, format!("the job waits for slots: {text}"));
+                waiting.shortage.get_or_insert(Shortfall {
+                    since_ms: ctx.now.mono_ms,
+                    is_long: false,
+                });
+            }
+            Ok(assignment) => {
+                let replaces = job.attempt.as_ref().map(|a| a.id);
+                let command = Command::StartAttempt {
+                    epoch: ctx.epoch,
+                    job: job.id,
+                    replaces,
+                    assignment: assignment.clone(),
+                    restore: job.latest_restorable().map(|c| c.id),
+                };
+                self.phase = Phase::Starting(Starting {
+                    assignment,
+                    waiting_since_ms: waiting.since_ms,
+                });
+                self.propose(ctx, Purpose::StartAttempt(replaces), command);
+            }
+        }
+    }
+
+    /// The log has answered StartAttempt. A retried proposal may be refused because its first copy was applied: the
+    /// state tells.
+    pub(crate) fn attempt_started(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        job: &Job,
+        replaced: Option<AttemptId>,
+        response: &Response,
+    ) {
+        let current = job.attempt.as_ref().filter(|a| Some(a.id) != replaced);
+        let Some(attempt) = current else {
+            ctx.note(Level::Warn, job.id, format!("no new attempt: {response:?}"));
+            if let Phase::Starting(starting) = &self.phase {
+                self.phase = Phase::Waiting(Waiting::since(starting.waiting_since_ms));
+            }
+            self.backoff_until_ms = ctx.now.mono_ms + RETRY_MS;
+            return;
+        };
+        let workers: Vec<&str> = attempt
+            .assignment
+            .iter()
+            .map(|s| s.resource_id.as_str())
+            .collect();
+        let from = attempt
+            .restored
+            .map_or_else(|| "nothing".to_owned(), |c| format!("checkpoint {c}"));
+        ctx.note(
+            Level::Info,
+            job.id,
+            format!(
+                "attempt {} (number {}) starts from {from} on {}",
+                attempt.id,
+                attempt.number,
+                workers.join(", ")
+            ),
+        );
+        self.commits.forget();
+        self.plans.running = None;
+        self.trouble.failure = None;
+        self.tracker.restart(ctx.now.mono_ms);
+        self.phase = Phase::Stopping;
+    }
+}
+
+/// Workers that may take slots of a job, each with those that no other job holds.
+fn fit<'c>(ctx: &'c Ctx<'_>, job: &'c Job) -> impl Iterator<Item = (&'c Entry, u32)> {
+    let entries = ctx.registry.iter().filter(|entry| {
+        let logged = ctx.state.workers.get(&entry.resource_id);
+        ctx.registry.is_fit(entry, ctx.now.mono_ms)
+            && logged.is_some_and(|w| w.incarnation == entry.incarnation)
+    });
+    entries.map(|entry| {
+        let used = ctx.slots.used_beside(job.id, entry.incarnation);
+        (entry, entry.slots.saturating_sub(used))
+    })
+}
+
+fn free(ctx: &Ctx<'_>, job: &Job) -> u64 {
+    fit(ctx, job).map(|(_, free)| u64::from(free)).sum()
+}
+
+fn candidates(ctx: &Ctx<'_>, job: &Job) -> Vec<Candidate> {
+    let candidate = |(entry, free_slots): (&Entry, u32)| Candidate {
+        resource_id: entry.resource_id.clone(),
+        incarnation: entry.incarnation,
+        data_addr: entry.data_addr.clone(),
+        free_slots,
+    };
+    fit(ctx, job).map(candidate).collect()
+}
+
+/// Takes so many slots out, where there are most.
+fn keep_free(candidates: &mut [Candidate], slots: u32) {
+    for _ in 0..slots {
+        let fullest = candidates.iter_mut().max_by_key(|c| c.free_slots);
+        let Some(candidate) = fullest.filter(|c| c.free_slots > 0) else {
+            return;
+        };
+        candidate.free_slots -= 1;
+    }
+}

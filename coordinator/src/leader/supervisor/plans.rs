@@ -1,0 +1,156 @@
+//! The plans of a job: this version's, and that of another version whose tasks or checkpoints the job still has.
+
+use super::phase::Phase;
+use super::trouble::FailureNote;
+use super::{Ctx, Supervisor, workers_of};
+use crate::leader::input::{Effect, Level, TaskKey};
+use crate::leader::shape::{Planned, Shape};
+use holdfast_machine::state::Job;
+
+/// Wait before a script that could not be planned is planned again.
+const PLAN_RETRY_MS: u64 = 2_000;
+
+/// Nobody could say whose state its checkpoints hold.
+pub(super) const UNKNOWN_PLAN: &str =
+    "the attempt runs another version's plan of the script, which has no checkpoint yet";
+
+/// What is known of the job's plan.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Plan {
+    Unknown {
+        retry_at_ms: u64,
+        trouble: Option<String>,
+    },
+    Asked,
+    Known(Shape),
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Plans {
+    /// This version's.
+    pub(super) own: Plan,
+    /// Why there was none the last time, and whether the job waited for it.
+    told: Option<(bool, String)>,
+    /// The plan of the newest checkpoint, if another version made it.
+    pub(super) former: Option<Shape>,
+    /// The same, while the attempt of that version runs.
+    pub(super) running: Option<Shape>,
+}
+
+impl Plans {
+    pub(super) fn new() -> Self {
+        Self {
+            own: Plan::Unknown {
+                retry_at_ms: 0,
+                trouble: None,
+            },
+            told: None,
+            former: None,
+            running: None,
+        }
+    }
+
+    /// The plan that runs, or the one that will.
+    pub(super) fn shape(&self) -> Option<&Shape> {
+        match &self.own {
+            _ if self.running.is_some() => self.running.as_ref(),
+            Plan::Known(shape) => Some(shape),
+            Plan::Unknown { .. } | Plan::Asked => None,
+        }
+    }
+
+    pub(super) fn task_name(&self, task: TaskKey) -> String {
+        self.shape().map_or_else(
+            || format!("vertex {} subtask {}", task.0, task.1),
+            |s| s.task_name(task),
+        )
+    }
+
+    /// The plan that a worker reports to run.
+    pub(super) fn reported(&self, plan: &str, job: &Job) -> Option<&Shape> {
+        let fingerprint = if plan.is_empty() { &job.fingerprint } else { plan };
+        let known = match &self.own {
+            Plan::Known(shape) => Some(shape),
+            Plan::Unknown { .. } | Plan::Asked => None,
+        };
+        let mut shapes = known.into_iter().chain(&self.former);
+        shapes.find(|shape| shape.fingerprint == fingerprint)
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<u64> {
+        match self.own {
+            Plan::Unknown { retry_at_ms, .. } => Some(retry_at_ms),
+            Plan::Asked | Plan::Known(_) => None,
+        }
+    }
+}
+
+impl Supervisor {
+    pub(super) fn ensure_plan(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
+        if matches!(self.plans.own, Plan::Unknown { retry_at_ms, .. } if ctx.now.mono_ms >= retry_at_ms) {
+            self.plans.own = Plan::Asked;
+            ctx.out.push(Effect::Plan { job: job.id });
+        }
+    }
+
+    /// The plan has come. Without one a job runs on if it runs, and waits if it does not: a version that took it could plan it,
+    /// so its restart strategy has no say.
+    pub fn planned(&mut self, ctx: &mut Ctx<'_>, planned: Planned) {
+        self.plans.former = planned.former;
+        let trouble = match planned.shape {
+            Ok(shape) => {
+                self.plans.own = Plan::Known(shape);
+                return self.compare_running(ctx);
+            }
+            Err(reason) => reason,
+        };
+        // It is told once, and once more when the job has come to wait for it.
+        let told = (matches!(self.phase, Phase::Waiting(_)), trouble.clone());
+        if self.plans.told.as_ref() != Some(&told) {
+            ctx.note(Level::Error, self.job, trouble.clone());
+            if told.0 {
+                self.fail(FailureNote {
+                    message: trouble.clone(),
+                    immediate: true,
+                    ..FailureNote::default()
+                });
+            }
+            self.plans.told = Some(told);
+        }
+        self.plans.own = Plan::Unknown {
+            retry_at_ms: ctx.now.mono_ms.saturating_add(PLAN_RETRY_MS),
+            trouble: Some(trouble),
+        };
+    }
+
+    /// Finds out which plan the tasks run that an earlier leader has started: it may have been of another version, as its
+    /// workers still are.
+    pub(super) fn compare_running(&mut self, ctx: &Ctx<'_>) {
+        let job = ctx
+            .state
+            .jobs
+            .get(&self.job)
+            .filter(|_| matches!(self.phase, Phase::Running(_)));
+        let Some((job, attempt)) = job.and_then(|job| Some((job, job.attempt.as_ref()?))) else {
+            return;
+        };
+        let mut workers = workers_of(&attempt.assignment).into_iter();
+        let report = workers.find_map(|worker| ctx.registry.report(worker, job.id, attempt.id));
+        let Some(report) = report else {
+            return;
+        };
+        let shape = self.plans.reported(&report.plan, job);
+        if shape.is_none() && matches!(self.plans.own, Plan::Known(_)) {
+            self.fail(FailureNote {
+                message: UNKNOWN_PLAN.to_owned(),
+                immediate: true,
+                ..FailureNote::default()
+            });
+            return;
+        }
+        self.plans.running = shape
+            .filter(|shape| self.plans.former.as_ref() == Some(*shape))
+            .cloned();
+    }
+}

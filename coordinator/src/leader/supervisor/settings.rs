@@ -1,0 +1,58 @@
+//! The settings of a job that its supervisor goes by.
+
+use super::millis;
+use crate::leader::cleaner::Retention;
+use crate::leader::restart::RestartStrategy;
+use crate::leader::tracker::TrackerSettings;
+use holdfast_common::config::{ConfigError, Configuration, options};
+use holdfast_machine::state::Job;
+
+/// Settings of one job.
+#[derive(Debug, Clone)]
+pub(super) struct JobSettings {
+    pub(super) tracker: TrackerSettings,
+    pub(super) tolerable: u32,
+    pub(super) retention: Retention,
+    pub(super) restart: RestartStrategy,
+}
+
+/// Settings were checked when the job was submitted. Should a later build refuse one, its default holds: a running job
+/// is not failed for that.
+pub(super) fn job_settings(job: &Job) -> JobSettings {
+    let mut config = Configuration::new();
+    for (key, value) in &job.settings {
+        let _ = config.set(key, value);
+    }
+    read_settings(&config)
+        .or_else(|_| read_settings(&Configuration::new()))
+        .unwrap_or(JobSettings {
+            tracker: TrackerSettings {
+                interval_ms: 1000,
+                timeout_ms: 600_000,
+                min_pause_ms: 0,
+            },
+            tolerable: u32::MAX,
+            retention: Retention {
+                retained: 3,
+                keep_on_cancel: false,
+            },
+            restart: RestartStrategy::None,
+        })
+}
+
+fn read_settings(config: &Configuration) -> Result<JobSettings, ConfigError> {
+    let keep = config.get(&options::CHECKPOINT_RETENTION)?;
+    Ok(JobSettings {
+        tracker: TrackerSettings {
+            interval_ms: millis(config.get(&options::CHECKPOINT_INTERVAL)?),
+            timeout_ms: millis(config.get(&options::CHECKPOINT_TIMEOUT)?),
+            min_pause_ms: millis(config.get(&options::CHECKPOINT_MIN_PAUSE)?),
+        },
+        tolerable: config.get(&options::CHECKPOINT_TOLERABLE)?,
+        retention: Retention {
+            retained: config.get(&options::CHECKPOINT_RETAINED)?,
+            keep_on_cancel: keep.eq_ignore_ascii_case("RETAIN_ON_CANCELLATION"),
+        },
+        restart: RestartStrategy::from_config(config)?,
+    })
+}

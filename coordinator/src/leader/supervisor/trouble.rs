@@ -1,0 +1,205 @@
+//! Failures and damaged checkpoints: noted when they are seen, and put into the log once nothing is undecided.
+
+use super::phase::{Phase, Waiting};
+use super::{Ctx, Purpose, Supervisor, millis};
+use crate::leader::commit::CommitTask;
+use crate::leader::input::Level;
+use crate::leader::restart::Decision;
+use holdfast_common::CheckpointId;
+use holdfast_common::limits::CANCEL_WAIT;
+use holdfast_machine::command::Command;
+use holdfast_machine::state::{Attempt, Failure, Job, SlotAssignment};
+use prost::bytes::Bytes;
+
+/// A failure that is to be recorded.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct FailureNote {
+    pub(super) task: String,
+    pub(super) worker: String,
+    pub(super) message: String,
+    /// Not the restart strategy's business: restart at once, or after this.
+    pub(super) immediate: bool,
+    pub(super) restart_after_ms: u64,
+    /// No restart can help.
+    pub(super) terminal: bool,
+    /// A worker went, which is not the job's doing.
+    pub(super) worker_lost: bool,
+    /// When it may be recorded: a task's failure is often the first sign of a lost worker, which is the better reason.
+    pub(super) not_before_ms: u64,
+}
+
+/// What has gone wrong and is not in the log yet.
+#[derive(Debug, Default)]
+pub(super) struct Trouble {
+    pub(super) failure: Option<FailureNote>,
+    /// A checkpoint that cannot be restored, and why.
+    pub(super) damage: Option<(CheckpointId, String)>,
+}
+
+impl Supervisor {
+    /// The first reason counts, but a lost worker explains the failure of tasks that talked to it.
+    pub(super) fn fail(&mut self, note: FailureNote) {
+        let explains = |known: &FailureNote| note.worker_lost && !known.worker_lost && !known.terminal;
+        if self.trouble.failure.as_ref().is_none_or(explains) {
+            self.trouble.failure = Some(note);
+        }
+    }
+
+    /// Every worker of the attempt is still there; otherwise the attempt has failed.
+    pub(super) fn check_workers(&mut self, ctx: &Ctx<'_>, attempt: &Attempt) -> bool {
+        let lost = attempt
+            .assignment
+            .iter()
+            .find(|slot| ctx.registry.get(slot.incarnation).is_none());
+        if let Some(slot) = lost {
+            self.fail(FailureNote {
+                task: String::new(),
+                worker: slot.resource_id.clone(),
+                message: format!("worker '{}' is lost", slot.resource_id),
+                immediate: self.has_not_run(),
+                worker_lost: true,
+                ..FailureNote::default()
+            });
+        }
+        lost.is_none()
+    }
+
+    /// Nothing of the attempt has run yet: its end cannot be the job's doing. What runs first are its sinks, which make the
+    /// restored checkpoint visible; one whose disk fails ends the worker, and would end them all without a delay.
+    pub(super) fn has_not_run(&self) -> bool {
+        match self.phase {
+            Phase::Stopping => true,
+            Phase::Recovering => !self.commits.task.as_ref().is_some_and(CommitTask::was_fatal),
+            _ => false,
+        }
+    }
+
+    /// Records a damaged checkpoint, if there is one. True if something was proposed, or has to wait.
+    pub(super) fn record_damage(&mut self, ctx: &mut Ctx<'_>, job: &Job) -> bool {
+        // A proposed checkpoint is decided first: the attempt that replaces this one must know whether to restore it.
+        if self.trouble.damage.is_none() || self.tracker.is_undecided() {
+            return self.trouble.damage.is_some();
+        }
+        let Some((checkpoint, reason)) = self.trouble.damage.take() else {
+            return false;
+        };
+        ctx.note(
+            Level::Error,
+            job.id,
+            format!("checkpoint {checkpoint} cannot be restored and is passed over: {reason}"),
+        );
+        let command = Command::CheckpointDamaged {
+            epoch: ctx.epoch,
+            job: job.id,
+            checkpoint,
+            reason,
+        };
+        self.propose(ctx, Purpose::Damaged, command);
+        true
+    }
+
+    /// Records a failure, if there is one. True if something was proposed, or has to wait.
+    pub(super) fn record_trouble(&mut self, ctx: &mut Ctx<'_>, job: &Job) -> bool {
+        let early = |note: &FailureNote| ctx.now.mono_ms < note.not_before_ms;
+        if self.trouble.failure.as_ref().is_none_or(early) || self.tracker.is_undecided() {
+            return self.trouble.failure.is_some();
+        }
+        let Some(note) = self.trouble.failure.take() else {
+            return false;
+        };
+        self.propose_failed(ctx, job, note);
+        true
+    }
+
+    fn propose_failed(&mut self, ctx: &mut Ctx<'_>, job: &Job, note: FailureNote) {
+        let now_ms = ctx.now.wall_ms;
+        let earlier: Vec<u64> = job.failure_times_ms.iter().copied().collect();
+        let failures = job.failures_forgotten + earlier.len() as u64 + 1;
+        let decision = if note.immediate {
+            Decision::RestartAt(now_ms.saturating_add(note.restart_after_ms))
+        } else {
+            self.settings
+                .restart
+                .decide(&earlier, failures, now_ms, ctx.now.bits)
+        };
+        let decision = match decision {
+            Decision::RestartAt(at) if is_blameless(ctx, job, &note) => {
+                Decision::RestartAt(at.min(now_ms.saturating_add(self.settings.restart.first_delay_ms())))
+            }
+            other => other,
+        };
+        let (terminal, restart_at_ms, mut message) = match decision {
+            _ if note.terminal => (true, 0, note.message),
+            Decision::RestartAt(at) => (false, at, note.message),
+            Decision::GiveUp(why) => (true, 0, format!("{} (no restart: {why})", note.message)),
+        };
+        message.truncate(floor_char_boundary(&message, 8 << 10));
+        ctx.note(
+            if terminal { Level::Error } else { Level::Warn },
+            job.id,
+            format!(
+                "attempt failed: {message}; task '{}', worker '{}'",
+                note.task, note.worker
+            ),
+        );
+        let command = Command::AttemptFailed {
+            epoch: ctx.epoch,
+            job: job.id,
+            attempt: job.attempt.as_ref().map(|a| a.id),
+            failure: Failure {
+                at_ms: now_ms,
+                attempt_number: job.attempt.as_ref().map_or(0, |a| a.number),
+                task: note.task,
+                worker: note.worker,
+                message,
+            },
+            terminal,
+            excused: note.immediate,
+            counts_anew: self.settings.restart.counts_anew(&earlier, now_ms),
+            restart_at_ms,
+            last_reports: match terminal {
+                true => self.last_reports(ctx),
+                false => Bytes::new(),
+            },
+        };
+        self.propose(ctx, Purpose::AttemptFailed, command);
+    }
+
+    /// The log has recorded the failure: what is left of the attempt is stopped, and the job waits for the next one.
+    pub(super) fn attempt_failed(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
+        if let Some(step) = self.tracker.attempt_over() {
+            self.apply_steps(ctx, job, vec![step]);
+        }
+        self.commits.forget();
+        self.plans.running = None;
+        // What was heard while the log answered is the same failure, seen by others.
+        self.trouble.failure = None;
+        if let Some(attempt) = &job.attempt {
+            self.cancel_attempt(ctx, attempt, millis(CANCEL_WAIT));
+        }
+        match &mut self.phase {
+            // A shortage of slots goes on.
+            Phase::Waiting(waiting) => waiting.since_ms = ctx.now.mono_ms,
+            phase => *phase = Phase::Waiting(Waiting::since(ctx.now.mono_ms)),
+        }
+    }
+}
+
+/// A worker went although the attempt had completed a checkpoint: the job makes progress, so the delay need not grow as
+/// if it ran in circles. An attempt that dies with its worker before its first checkpoint may be what kills workers.
+fn is_blameless(ctx: &Ctx<'_>, job: &Job, note: &FailureNote) -> bool {
+    let Some(attempt) = &job.attempt else {
+        return false;
+    };
+    let is_silent = |slot: &SlotAssignment| ctx.registry.is_silent(slot.incarnation, ctx.now.mono_ms);
+    let progressed = job.checkpoints.values().any(|c| c.attempt == attempt.id);
+    progressed && (note.worker_lost || attempt.assignment.iter().any(is_silent))
+}
+
+fn floor_char_boundary(text: &str, at: usize) -> usize {
+    let mut at = at.min(text.len());
+    while !text.is_char_boundary(at) {
+        at -= 1;
+    }
+    at
+}

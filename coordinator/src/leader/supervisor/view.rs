@@ -1,0 +1,52 @@
+//! A job as its workers report it: for people while it runs, and for the log when it ends.
+
+use super::{Ctx, Supervisor, worker_name, workers_of};
+use crate::leader::registry::Registry;
+use crate::live::{LiveJob, LiveTask, PendingCheckpoint, tasks_to_log};
+use holdfast_machine::state::Job;
+use prost::bytes::Bytes;
+use std::collections::BTreeMap;
+
+impl Supervisor {
+    /// What the job's tasks have counted so far, for the log to keep.
+    pub(super) fn last_reports(&self, ctx: &Ctx<'_>) -> Bytes {
+        let job = ctx.state.jobs.get(&self.job);
+        let view = job.and_then(|job| self.live(ctx.registry, job));
+        view.map(|view| tasks_to_log(&view.tasks)).unwrap_or_default()
+    }
+
+    /// The job as its workers report it. Of one that has ended the log says what they last reported.
+    #[must_use]
+    pub fn live(&self, registry: &Registry, job: &Job) -> Option<LiveJob> {
+        if job.status.is_terminal() {
+            return None;
+        }
+        let attempt = job.attempt.as_ref()?;
+        let mut tasks = BTreeMap::new();
+        for worker in workers_of(&attempt.assignment) {
+            let Some(report) = registry.report(worker, job.id, attempt.id) else {
+                continue;
+            };
+            let name = worker_name(&attempt.assignment, worker);
+            for (task, report) in &report.tasks {
+                let live = LiveTask {
+                    worker: name.clone(),
+                    report: report.clone(),
+                };
+                tasks.insert(*task, live);
+            }
+        }
+        let pending = self.tracker.in_flight().map(|c| PendingCheckpoint {
+            id: c.id,
+            triggered_ms: c.triggered_ms,
+            acked: u32::try_from(c.acks.len()).unwrap_or(u32::MAX),
+            expected: u32::try_from(c.expected.len()).unwrap_or(u32::MAX),
+            phase: c.phase.as_str(),
+        });
+        Some(LiveJob {
+            attempt: attempt.id,
+            tasks,
+            pending,
+        })
+    }
+}
