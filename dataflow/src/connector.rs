@@ -6,6 +6,7 @@
 
 use crate::graph::TableSpec;
 use crate::notes::Notes;
+pub use crate::rows::{Changelog, RowKind};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::clock::SharedClock;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
@@ -74,6 +75,12 @@ pub trait ConnectorRegistry: Send + Sync {
 pub trait Source: Send + Sync {
     /// Whether its input ends.
     fn bounded(&self) -> bool;
+
+    /// Which rows it gives. Readers of more than [`Changelog::Append`] answer [`SourcePoll::Changes`]. The deletion of an
+    /// upsert has the primary key, and may have NULL in all other columns.
+    fn changelog(&self) -> Changelog {
+        Changelog::Append
+    }
 
     /// The table's own `table.exec.source.idle-timeout`, if its options set one.
     fn idle_timeout(&self) -> Option<Duration> {
@@ -165,6 +172,8 @@ pub struct SourceBatch {
 pub enum SourcePoll {
     /// Rows.
     Batch(SourceBatch),
+    /// Rows with a kind for each.
+    Changes(SourceBatch, Vec<RowKind>),
     /// Nothing now; ask again after this long at the latest.
     Pending(Duration),
     /// A split has come to its end (others may go on). It no longer holds the watermark back.
@@ -223,30 +232,6 @@ pub trait SourceReader: Send {
 
     /// A checkpoint is complete in the log.
     fn settled(&mut self, _checkpoint: CheckpointId) {}
-}
-
-/// What a row does to the table that it goes to, as Flink's `RowKind`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RowKind {
-    /// `+I`: it is new.
-    Insert,
-    /// `-U`: it was there, and what comes next takes its place.
-    UpdateBefore,
-    /// `+U`: it takes the place of another one.
-    UpdateAfter,
-    /// `-D`: it is gone.
-    Delete,
-}
-
-/// Which rows a sink takes, as Flink's `ChangelogMode`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Changelog {
-    /// New ones alone.
-    Append,
-    /// The last one of each primary key, and deletions.
-    Upsert,
-    /// Each change with what was there before.
-    Retract,
 }
 
 /// A checked sink table.
@@ -359,7 +344,8 @@ pub trait SinkWriter: Send {
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError>;
 
     /// Takes rows of several kinds, one for each row. Only sinks whose [`Sink::changelog`] is more than
-    /// [`Changelog::Append`] are given any.
+    /// [`Changelog::Append`] are given any, and only those of [`Changelog::Retract`] get
+    /// [`RowKind::UpdateBefore`].
     ///
     /// # Errors
     /// As [`Self::write`].

@@ -4,9 +4,7 @@
 //! attempt must have the same. Over versions they may differ; then the graph takes over its operators' uids
 //! ([`crate::adopt`]).
 
-use crate::expr::ExprRef;
-use crate::identity;
-use crate::zone::Zone;
+use crate::operator::OperatorSpec;
 use arrow::datatypes::{Schema, SchemaRef};
 use holdfast_common::VertexId;
 use sha2::{Digest, Sha256};
@@ -54,21 +52,8 @@ pub struct OperatorNode {
     pub spec: OperatorSpec,
     /// Schema of what it emits; for a sink, of what it takes.
     pub schema: SchemaRef,
-}
-
-/// What an operator does.
-#[derive(Debug, Clone)]
-pub enum OperatorSpec {
-    /// Reads a table.
-    Source(SourceSpec),
-    /// Filters, then projects.
-    Calc(CalcSpec),
-    /// Appends `window_start`, `window_end` and `window_time` to every row, once per window that holds it.
-    WindowAssign(WindowAssignSpec),
-    /// Aggregates per key and window, emits when the watermark passes the window's end.
-    WindowAggregate(WindowAggregateSpec),
-    /// Writes a table.
-    Sink(TableSpec),
+    /// The lines of the script that it comes from, counted from 1, in their order. No part of the fingerprint.
+    pub lines: Vec<u32>,
 }
 
 /// A table of the script with its connector.
@@ -117,163 +102,6 @@ impl Default for TableSpec {
     }
 }
 
-/// A source table: physical columns, then computed ones, then the watermark, generated per split.
-#[derive(Debug, Clone)]
-pub struct SourceSpec {
-    /// What the connector reads.
-    pub table: TableSpec,
-    /// Projections over the physical columns that make the table's columns (all of them, in order); `None` if the
-    /// table has no computed columns.
-    pub computed: Option<CalcSpec>,
-    /// `WATERMARK FOR column AS expression`.
-    pub watermark: Option<WatermarkSpec>,
-    /// Whether the input ends.
-    pub bounded: bool,
-}
-
-/// How a source's watermark comes about.
-#[derive(Debug, Clone)]
-pub struct WatermarkSpec {
-    /// The event-time column, an index into the table's columns; a timestamp of any unit.
-    pub column: usize,
-    /// Value of the watermark if the row were the last: a timestamp, over the table's columns. A split's watermark is
-    /// the maximum over its rows, minus one millisecond as in Flink's bounded-out-of-orderness strategy is NOT
-    /// subtracted: SQL's expression already says what has passed.
-    pub expression: ExprRef,
-}
-
-/// Filter and projection.
-#[derive(Debug, Clone)]
-pub struct CalcSpec {
-    /// A boolean expression; rows for which it is not true are dropped.
-    pub filter: Option<ExprRef>,
-    /// One expression per output column; `None` keeps the input's columns.
-    pub projection: Option<Vec<ExprRef>>,
-    /// Schema of the output.
-    pub schema: SchemaRef,
-}
-
-/// Window kinds, all in milliseconds of event time since the epoch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WindowKind {
-    /// `TUMBLE(size, offset)`.
-    Tumble {
-        /// Length.
-        size_ms: i64,
-        /// Shift of the boundaries.
-        offset_ms: i64,
-    },
-    /// `HOP(slide, size, offset)`; size is a multiple of slide.
-    Hop {
-        /// Distance of two windows' starts.
-        slide_ms: i64,
-        /// Length.
-        size_ms: i64,
-        /// Shift of the boundaries.
-        offset_ms: i64,
-    },
-}
-
-/// Window table function without aggregation.
-#[derive(Debug, Clone)]
-pub struct WindowAssignSpec {
-    /// The windows.
-    pub kind: WindowKind,
-    /// The clocks that the windows go by: UTC unless event time is a `TIMESTAMP_LTZ`.
-    pub zone: Zone,
-    /// The event-time column of the input.
-    pub time_column: usize,
-}
-
-/// Aggregation per key and window.
-#[derive(Debug, Clone)]
-pub struct WindowAggregateSpec {
-    /// The windows.
-    pub kind: WindowKind,
-    /// The clocks that the windows go by: UTC unless event time is a `TIMESTAMP_LTZ`.
-    pub zone: Zone,
-    /// The event-time column of the input.
-    pub time_column: usize,
-    /// Grouping columns of the input, without the window's own columns. The in-edge is hashed by the same columns; with
-    /// none, the vertex has parallelism 1.
-    pub keys: Vec<usize>,
-    /// The aggregates.
-    pub aggregates: Vec<AggregateSpec>,
-    /// Output columns, in order: the operator's schema has the same length.
-    pub output: Vec<WindowOutput>,
-}
-
-/// One output column of a window aggregation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WindowOutput {
-    /// The i-th grouping column.
-    Key(usize),
-    /// The window's first instant.
-    Start,
-    /// The window's first instant after its end.
-    End,
-    /// The end minus one millisecond: the rowtime of the result.
-    Time,
-    /// The i-th aggregate.
-    Aggregate(usize),
-}
-
-/// One aggregate over one input column.
-#[derive(Debug, Clone)]
-pub struct AggregateSpec {
-    /// The function.
-    pub function: AggregateFunction,
-    /// Input column; `None` for COUNT(*).
-    pub argument: Option<usize>,
-    /// A boolean input column; only rows where it is true count (`FILTER (WHERE ...)`).
-    pub filter: Option<usize>,
-    /// `DISTINCT`.
-    pub distinct: bool,
-    /// Type of the result.
-    pub result: arrow::datatypes::DataType,
-}
-
-/// Aggregate functions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum AggregateFunction {
-    /// Rows, or rows whose argument is not null.
-    Count,
-    /// Sum; NULL if there is no value.
-    Sum,
-    /// Mean; NULL if there is no value. Of integers, an integer rounded towards zero, as in Flink.
-    Avg,
-    /// Least value.
-    Min,
-    /// Greatest value.
-    Max,
-    /// The first value to arrive that is not null.
-    First,
-    /// The last value to arrive that is not null.
-    Last,
-    /// All values as an array, NULLs too, in the order of their arrival.
-    List,
-    /// The sum of the squared distances of DOUBLEs from their mean, of which variances are made.
-    SquaredDeviations,
-}
-
-impl AggregateFunction {
-    /// Its name in plans and errors.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Count => "COUNT",
-            Self::Sum => "SUM",
-            Self::Avg => "AVG",
-            Self::Min => "MIN",
-            Self::Max => "MAX",
-            Self::First => "FIRST_VALUE",
-            Self::Last => "LAST_VALUE",
-            Self::List => "ARRAY_AGG",
-            Self::SquaredDeviations => "SQUARED_DEVIATIONS",
-        }
-    }
-}
-
 /// Rows go from every subtask of one vertex to subtasks of another.
 #[derive(Debug, Clone)]
 pub struct Edge {
@@ -283,12 +111,14 @@ pub struct Edge {
     pub from: VertexId,
     /// Consumer.
     pub to: VertexId,
-    /// Which input of the consumer: always 0 until there are joins. UNION ALL is several edges into one input.
+    /// Which input of the consumer: 1 is the right side of a join. UNION ALL is several edges into one input.
     pub input: u32,
     /// Who gets which row.
     pub partitioning: Partitioning,
     /// Schema of the rows.
     pub schema: SchemaRef,
+    /// Whether rows are also taken back; else all are inserts.
+    pub changes: bool,
 }
 
 /// Who gets which row.
@@ -325,6 +155,26 @@ impl JobGraph {
         self.edges.iter().filter(move |edge| edge.to == id)
     }
 
+    /// The schemas of a vertex's inputs, by their numbers.
+    #[must_use]
+    pub fn input_schemas(&self, id: VertexId) -> Vec<SchemaRef> {
+        let numbered = |input| self.inputs(id).find(|edge| edge.input == input);
+        (0..)
+            .map_while(numbered)
+            .map(|edge| edge.schema.clone())
+            .collect()
+    }
+
+    /// The operators of a vertex, each with the schemas of its inputs.
+    pub fn operators<'a>(
+        &self,
+        vertex: &'a Vertex,
+    ) -> impl Iterator<Item = (&'a OperatorNode, Vec<SchemaRef>)> + use<'a> {
+        let mut inputs = self.input_schemas(vertex.id);
+        let chain = vertex.chain.iter();
+        chain.map(move |node| (node, std::mem::replace(&mut inputs, vec![node.schema.clone()])))
+    }
+
     /// Edges out of a vertex.
     pub fn outputs(&self, id: VertexId) -> impl Iterator<Item = &Edge> {
         self.edges.iter().filter(move |edge| edge.from == id)
@@ -352,7 +202,7 @@ impl JobGraph {
                 vertex.id, vertex.parallelism, vertex.name
             );
             for node in &vertex.chain {
-                let _ = writeln!(text, "  {} {}", node.uid, node.spec.describe());
+                let _ = writeln!(text, "  {} {}", node.uid, node.spec.facts().text());
                 for field in node.schema.fields() {
                     let _ = writeln!(text, "    {}: {}", field.name(), field.data_type());
                 }
@@ -361,24 +211,15 @@ impl JobGraph {
         for edge in &self.edges {
             let _ = writeln!(
                 text,
-                "edge {} {}->{}.{} {:?}",
-                edge.id, edge.from, edge.to, edge.input, edge.partitioning
+                "edge {} {}->{}.{} {:?}{}",
+                edge.id,
+                edge.from,
+                edge.to,
+                edge.input,
+                edge.partitioning,
+                if edge.changes { " changes" } else { "" }
             );
         }
         text
-    }
-}
-
-impl OperatorSpec {
-    /// What it does, as its identity has it.
-    #[must_use]
-    pub fn describe(&self) -> String {
-        identity::text(self)
-    }
-
-    /// Whether a restored job cannot go on without what the operator kept. A sink's output is committed before.
-    #[must_use]
-    pub fn is_stateful(&self) -> bool {
-        matches!(self, Self::Source(_) | Self::WindowAggregate(_))
     }
 }

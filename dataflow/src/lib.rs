@@ -8,6 +8,8 @@ pub mod graph;
 pub mod identity;
 pub mod nested;
 pub mod notes;
+pub mod operator;
+pub mod rows;
 pub mod zone;
 
 pub use arrow;

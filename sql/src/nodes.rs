@@ -8,7 +8,7 @@ use arrow::datatypes::{DataType, Field, SchemaRef, TimeUnit};
 use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError, ExprSchema};
 use datafusion_expr::logical_plan::{Extension, Projection, UserDefinedLogicalNodeCore};
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, TableSource};
-use holdfast_dataflow::graph::WindowKind;
+use holdfast_dataflow::operator::WindowKind;
 use holdfast_dataflow::zone::Zone;
 use std::cmp::Ordering;
 use std::collections::HashSet;

@@ -6,9 +6,10 @@ use arrow::array::{Int64Array, TimestampMillisecondArray};
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::graph::{
+use holdfast_dataflow::operator::{
     AggregateFunction, AggregateSpec, WindowAggregateSpec, WindowKind, WindowOutput,
 };
+use holdfast_dataflow::rows::Rows;
 use holdfast_worker::operators::{Collector, Operator, OperatorError, WindowAggregate};
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,7 +19,7 @@ const BATCH: i64 = 4096;
 struct Nothing;
 
 impl Collector for Nothing {
-    fn emit(&mut self, _: RecordBatch) -> Result<(), OperatorError> {
+    fn emit(&mut self, _: Rows) -> Result<(), OperatorError> {
         Ok(())
     }
 
@@ -72,13 +73,13 @@ fn run(keys: i64) -> Result<(), OperatorError> {
     let mut at = 0;
     while at < keys {
         let until = (at + BATCH).min(keys);
-        operator.on_batch(batch(&input, at..until)?, &mut Nothing)?;
+        operator.on_rows(0, batch(&input, at..until)?.into(), &mut Nothing)?;
         at = until;
     }
     let spread = |step: i64| (0..BATCH).map(move |n| (n * 7_919 + step) % keys);
     let ordinary = batch(&input, spread(1))?;
     let began = Instant::now();
-    operator.on_batch(ordinary, &mut Nothing)?;
+    operator.on_rows(0, ordinary.into(), &mut Nothing)?;
     let rows_us = began.elapsed().as_micros();
     let began = Instant::now();
     let snapshot = operator
@@ -87,13 +88,13 @@ fn run(keys: i64) -> Result<(), OperatorError> {
     let capture_us = began.elapsed().as_micros();
     let (known, fresh) = (batch(&input, spread(2))?, batch(&input, keys..keys + BATCH)?);
     let began = Instant::now();
-    operator.on_batch(known, &mut Nothing)?;
+    operator.on_rows(0, known.into(), &mut Nothing)?;
     let known_us = began.elapsed().as_micros();
     let began = Instant::now();
-    operator.on_batch(fresh, &mut Nothing)?;
+    operator.on_rows(0, fresh.into(), &mut Nothing)?;
     let fresh_us = began.elapsed().as_micros();
     let began = Instant::now();
-    let bytes: usize = snapshot.write_keyed().iter().map(|s| s.data.len()).sum();
+    let bytes: usize = snapshot.write_keyed()?.iter().map(|s| s.data.len()).sum();
     println!(
         "{keys:>8} keys, {:>6.1} MB: capture {capture_us:>5} us; written elsewhere in {:>7} us; a batch takes {rows_us:>5} us, \
          the first after the capture {known_us:>6} us, the first with new keys {fresh_us:>6} us",

@@ -4,9 +4,10 @@
 use arrow::array::{ArrayRef, Int64Array, StringArray, TimestampMillisecondArray};
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use arrow::record_batch::RecordBatch;
-use holdfast_dataflow::graph::{
+use holdfast_dataflow::operator::{
     AggregateFunction, AggregateSpec, WindowAggregateSpec, WindowKind, WindowOutput,
 };
+use holdfast_dataflow::rows::Rows;
 use holdfast_worker::operators::{Collector, Operator, OperatorError, WindowAggregate};
 use std::sync::Arc;
 use std::time::Instant;
@@ -17,7 +18,7 @@ const BATCHES: i64 = 1000;
 struct Count(usize);
 
 impl Collector for Count {
-    fn emit(&mut self, batch: RecordBatch) -> Result<(), OperatorError> {
+    fn emit(&mut self, Rows { batch, .. }: Rows) -> Result<(), OperatorError> {
         self.0 += batch.num_rows();
         Ok(())
     }
@@ -84,7 +85,7 @@ fn run(name: &str, kind: WindowKind, keys: i64, text: bool) -> Result<(), Operat
     let mut out = Count(0);
     let began = Instant::now();
     for (number, batch) in (0..).zip(batches) {
-        operator.on_batch(batch, &mut out)?;
+        operator.on_rows(0, batch.into(), &mut out)?;
         if number % 16 == 0 {
             operator.on_watermark(number * BATCH / 100 - 1000)?;
         }

@@ -3,8 +3,11 @@
 //! Must not know the replicated log or the coordinators' code; the two sides meet in `proto` and `common`.
 
 pub mod agent;
+pub mod aggregates;
 pub mod engine;
 pub mod exchange;
+mod flow;
+pub mod keys;
 pub mod operators;
 pub mod state;
 

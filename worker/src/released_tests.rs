@@ -10,8 +10,9 @@ use arrow::compute::concat_batches;
 use arrow::datatypes::{Decimal128Type, Float64Type, Int64Type};
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::adopt::adopted;
-use holdfast_dataflow::graph::{JobGraph, OperatorSpec};
+use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::identity::{Identity, STATELESS};
+use holdfast_dataflow::operator::OperatorSpec;
 use holdfast_proto::snapshot::SubtaskState;
 use holdfast_storage::manifest_decode;
 use prost::Message;
@@ -105,7 +106,7 @@ fn its_windows_are_gone_on_with() {
     assert_eq!(watermark_ms, 1_700_003_998_990);
     let keyed = state.operators[0].keyed.iter();
     operator
-        .restore(keyed, &(0..128), watermark_ms, &BTreeMap::new())
+        .restore_panes(keyed, &(0..128), watermark_ms, &BTreeMap::new())
         .unwrap();
     let mut out: Vec<RecordBatch> = Vec::new();
     operator.on_watermark(END_WATERMARK).unwrap();

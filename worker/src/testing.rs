@@ -9,6 +9,7 @@ use holdfast_common::{AttemptId, CheckpointId, JobId, VertexId};
 use holdfast_dataflow::connector::*;
 use holdfast_dataflow::expr::{ExprError, RowExpr};
 use holdfast_dataflow::graph::*;
+use holdfast_dataflow::operator::*;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -413,12 +414,14 @@ pub fn graph(parallelism: u32, slide_ms: i64, size_ms: i64, delay_ms: i64) -> Jo
         ..TableSpec::default()
     };
     let node = |uid: &str, spec, schema| OperatorNode {
+        lines: Vec::new(),
         uid: uid.to_owned(),
         name: uid.to_owned(),
         spec,
         schema,
     };
     let source = SourceSpec {
+        changes: false,
         table: table("input", Input::schema()),
         computed: None,
         watermark: Some(WatermarkSpec {
@@ -459,6 +462,7 @@ pub fn graph(parallelism: u32, slide_ms: i64, size_ms: i64, delay_ms: i64) -> Jo
             ),
         ],
         edges: vec![Edge {
+            changes: false,
             id: 0,
             from: VertexId(0),
             to: VertexId(1),

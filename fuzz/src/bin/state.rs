@@ -3,7 +3,7 @@
 #![allow(dead_code)]
 
 use arrow::datatypes::{DataType, Field, Schema};
-use holdfast_dataflow::graph::{AggregateFunction, AggregateSpec};
+use holdfast_dataflow::operator::{AggregateFunction, AggregateSpec};
 use holdfast_proto::snapshot::KeyGroupState;
 use operators::accumulator::Plan;
 use operators::{group_times::GroupTimes, window_state};

@@ -13,7 +13,7 @@ use datafusion_expr::expr::AggregateFunction as AggregateExpr;
 use datafusion_expr::function::AccumulatorArgs;
 use datafusion_expr::logical_plan::{Aggregate, Projection};
 use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Expr, LogicalPlan, Signature};
-use holdfast_dataflow::graph::AggregateFunction;
+use holdfast_dataflow::operator::AggregateFunction;
 use sqlparser::ast::{
     self, DuplicateTreatment, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr,
 };

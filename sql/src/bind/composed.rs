@@ -9,7 +9,7 @@ use arrow::array::{Array, AsArray, BinaryArray, Float64Array, StringArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type, Int64Type};
 use datafusion_expr::lit;
-use holdfast_dataflow::graph::AggregateFunction;
+use holdfast_dataflow::operator::AggregateFunction;
 use std::sync::Arc;
 
 /// `LISTAGG(text [, separator])`: the list of values, joined.

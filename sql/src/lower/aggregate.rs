@@ -12,7 +12,7 @@ use datafusion_common::DFSchema;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::Aggregate;
-use holdfast_dataflow::graph::{AggregateSpec, OperatorSpec, WindowAggregateSpec, WindowOutput};
+use holdfast_dataflow::operator::{AggregateSpec, OperatorSpec, WindowAggregateSpec, WindowOutput};
 use std::collections::HashMap;
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
 //! Operators before they are chained: a graph in which equal operators over equal inputs are one.
 
 use arrow::datatypes::SchemaRef;
-use holdfast_dataflow::graph::{OperatorSpec, Partitioning};
+use holdfast_dataflow::graph::Partitioning;
 use holdfast_dataflow::identity::schema_text;
+use holdfast_dataflow::operator::OperatorSpec;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -54,7 +55,7 @@ impl Dag {
     pub(super) fn add(&mut self, node: Node) -> usize {
         let key = format!(
             "{}|{}|{:?}|{:?}",
-            node.spec.describe(),
+            node.spec.facts().text(),
             schema_text(&node.schema),
             node.inputs,
             node.exchange

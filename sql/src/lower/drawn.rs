@@ -13,7 +13,7 @@ use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError};
 use datafusion_expr::logical_plan::{Extension, Filter, Projection, UserDefinedLogicalNodeCore};
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan};
-use holdfast_dataflow::graph::{CalcSpec, OperatorSpec};
+use holdfast_dataflow::operator::{CalcSpec, OperatorSpec};
 use std::cmp::Ordering;
 use std::collections::HashSet;
 use std::fmt;

@@ -15,7 +15,7 @@ use datafusion_common::{Column, DFSchema};
 use datafusion_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, TableScan};
 use holdfast_dataflow::connector::{Changelog, ConnectorRegistry};
-use holdfast_dataflow::graph::{CalcSpec, OperatorSpec, SourceSpec, WatermarkSpec, WindowAssignSpec};
+use holdfast_dataflow::operator::{CalcSpec, OperatorSpec, SourceSpec, WatermarkSpec, WindowAssignSpec};
 use holdfast_dataflow::zone::Zone;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -251,6 +251,7 @@ impl<'a> Lowering<'a> {
                 computed,
                 watermark,
                 bounded: source.bounded(),
+                changes: false,
             }),
             schema: Arc::clone(&table.schema),
             inputs: Vec::new(),

@@ -3,10 +3,9 @@
 use super::dag::{Dag, Exchange};
 use crate::error::{PlanError, Pos, Result};
 use holdfast_common::VertexId;
-use holdfast_dataflow::graph::{
-    Edge, JobGraph, OperatorNode, OperatorSpec, SCAN_PARALLELISM, SINK_PARALLELISM, Vertex,
-};
+use holdfast_dataflow::graph::{Edge, JobGraph, OperatorNode, SCAN_PARALLELISM, SINK_PARALLELISM, Vertex};
 use holdfast_dataflow::identity::Uids;
+use holdfast_dataflow::operator::OperatorSpec;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -25,7 +24,8 @@ pub(super) fn build(
     for (id, node) in dag.nodes.iter().enumerate() {
         let operator = OperatorNode {
             uid: uids[id].clone(),
-            name: operator_name(&node.spec),
+            name: node.spec.facts().name(),
+            lines: Vec::new(),
             spec: node.spec.clone(),
             schema: Arc::clone(&node.schema),
         };
@@ -112,16 +112,6 @@ fn chained_to(dag: &Dag, id: usize, parallelisms: &[u32]) -> Option<usize> {
     chained.then_some(*input)
 }
 
-fn operator_name(spec: &OperatorSpec) -> String {
-    match spec {
-        OperatorSpec::Source(source) => format!("Source: {}", source.table.name),
-        OperatorSpec::Calc(_) => "Calc".into(),
-        OperatorSpec::WindowAssign(_) => "WindowAssign".into(),
-        OperatorSpec::WindowAggregate(_) => "WindowAggregate".into(),
-        OperatorSpec::Sink(table) => format!("Sink: {}", table.name),
-    }
-}
-
 fn edges(dag: &Dag, parallelisms: &[u32], vertex_of: &[usize]) -> Vec<Edge> {
     let vertex = |id: usize| VertexId(u32::try_from(vertex_of[id]).unwrap_or(u32::MAX));
     let mut edges = Vec::new();
@@ -137,6 +127,7 @@ fn edges(dag: &Dag, parallelisms: &[u32], vertex_of: &[usize]) -> Vec<Edge> {
                 input: 0,
                 partitioning: node.exchange.partitioning(parallelisms[*input], parallelisms[id]),
                 schema: Arc::clone(&dag.nodes[*input].schema),
+                changes: false,
             });
         }
     }

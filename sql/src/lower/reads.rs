@@ -53,7 +53,7 @@ pub(super) fn unread(table: &Table, read: &BTreeSet<usize>) -> Vec<usize> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use crate::tests::plan_after;
-    use holdfast_dataflow::graph::OperatorSpec;
+    use holdfast_dataflow::operator::OperatorSpec;
 
     const TABLES: &str = "CREATE TABLE t (
   a BIGINT, b STRING, c INT NOT NULL, ts TIMESTAMP(3), late TIMESTAMP(3), e INT, twice AS e * 2, f AS b,

@@ -15,7 +15,8 @@ use arrow::datatypes::{DataType, Field, Fields, Schema};
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_common::config::{Configuration, options};
 use holdfast_dataflow::connector::{COLLECT, ConnectorRegistry};
-use holdfast_dataflow::graph::{JobGraph, OperatorSpec, TableSpec};
+use holdfast_dataflow::graph::{JobGraph, TableSpec};
+use holdfast_dataflow::operator::OperatorSpec;
 use sqlparser::ast::{Ident, LimitClause, Query};
 use std::sync::Arc;
 

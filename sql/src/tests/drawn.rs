@@ -5,7 +5,7 @@ use arrow::array::{AsArray, Int32Array, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use holdfast_common::clock::{Clock, Random};
 use holdfast_dataflow::expr::World;
-use holdfast_dataflow::graph::OperatorSpec;
+use holdfast_dataflow::operator::OperatorSpec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -73,7 +73,7 @@ fn written(sql: &str) -> BTreeMap<String, Vec<String>> {
                         texts.map(|text| text.unwrap_or("NULL").to_owned()).collect(),
                     );
                 }
-                other => panic!("unexpected {}", other.describe()),
+                other => panic!("unexpected {}", other.facts().text()),
             }
         }
         emitted.insert(vertex.id, batches);

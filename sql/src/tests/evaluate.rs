@@ -14,7 +14,8 @@ use arrow::compute::filter_record_batch;
 use arrow::datatypes::{DataType, Schema};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use holdfast_dataflow::expr::{ExprError, ExprRef, World};
-use holdfast_dataflow::graph::{CalcSpec, JobGraph, OperatorSpec};
+use holdfast_dataflow::graph::JobGraph;
+use holdfast_dataflow::operator::{CalcSpec, OperatorSpec};
 use std::sync::Arc;
 
 /// The rows of the table `t`: usual values, edge values, NULLs.
@@ -92,7 +93,7 @@ pub(super) fn run(graph: &JobGraph) -> Result<RecordBatch, ExprError> {
                 rows = Some(calc(spec, rows.take().unwrap(), &super::drawn::world())?)
             }
             OperatorSpec::Sink(_) => {}
-            other => panic!("unexpected {}", other.describe()),
+            other => panic!("unexpected {}", other.facts().text()),
         }
     }
     Ok(rows.unwrap())

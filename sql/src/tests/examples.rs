@@ -3,7 +3,8 @@
 use super::FakeRegistry;
 use crate::{explain, plan};
 use holdfast_common::config::Configuration;
-use holdfast_dataflow::graph::{JobGraph, OperatorSpec, Partitioning, WindowKind};
+use holdfast_dataflow::graph::{JobGraph, Partitioning};
+use holdfast_dataflow::operator::{OperatorSpec, WindowKind};
 use std::path::Path;
 
 fn example(name: &str) -> JobGraph {

@@ -1,9 +1,8 @@
 //! What every job graph keeps, whatever the script.
 
 use arrow::datatypes::{DataType, Schema};
-use holdfast_dataflow::graph::{
-    CalcSpec, Edge, JobGraph, OperatorNode, OperatorSpec, Partitioning, WindowAggregateSpec, WindowOutput,
-};
+use holdfast_dataflow::graph::{Edge, JobGraph, OperatorNode, Partitioning};
+use holdfast_dataflow::operator::{CalcSpec, OperatorSpec, WindowAggregateSpec, WindowOutput};
 use std::collections::BTreeSet;
 
 /// Panics if the graph breaks a rule that workers rely on.
@@ -94,6 +93,13 @@ fn check_node(node: &OperatorNode, input: Option<&Schema>, place: usize) {
             ));
         }
         OperatorSpec::WindowAggregate(spec) => check_aggregate(spec, node, input.unwrap()),
+        OperatorSpec::GroupAggregate(_)
+        | OperatorSpec::Join(_)
+        | OperatorSpec::LookupJoin(_)
+        | OperatorSpec::Rank(_)
+        | OperatorSpec::Unnest(_)
+        | OperatorSpec::Normalize(_)
+        | OperatorSpec::Materialize(_) => assert!(input.is_some()),
         OperatorSpec::Sink(table) => {
             assert_eq!(node.schema, table.schema);
             assert_eq!(types(input.unwrap()), types(&table.schema));

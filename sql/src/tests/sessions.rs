@@ -4,7 +4,8 @@ use super::{FakeRegistry, golden};
 use crate::{PlanError, Session, Step, plan};
 use holdfast_common::config::Configuration;
 use holdfast_common::limits::SCRIPT_JOBS_MAX;
-use holdfast_dataflow::graph::{JobGraph, OperatorSpec, TableSpec};
+use holdfast_dataflow::graph::{JobGraph, TableSpec};
+use holdfast_dataflow::operator::OperatorSpec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -66,7 +67,7 @@ fn steps(prelude: &str, sql: &str) -> Result<String, PlanError> {
                         OperatorSpec::Sink(table) => columns(table),
                         _ => String::new(),
                     };
-                    lines.push(format!("  {}{columns}", operator.spec.describe()));
+                    lines.push(format!("  {}{columns}", operator.spec.facts().text()));
                 }
             }
             Step::Explain(sql) => lines.push(format!("Explain {}", planned(&sql)?.name)),

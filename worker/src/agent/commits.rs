@@ -125,7 +125,8 @@ mod tests {
     use holdfast_common::VertexId;
     use holdfast_dataflow::arrow::datatypes::Schema;
     use holdfast_dataflow::connector::{SinkContext, SinkWriter, Source};
-    use holdfast_dataflow::graph::{OperatorNode, OperatorSpec, TableSpec, Vertex};
+    use holdfast_dataflow::graph::{OperatorNode, TableSpec, Vertex};
+    use holdfast_dataflow::operator::OperatorSpec;
     use std::sync::Mutex;
 
     #[derive(Default)]
@@ -177,6 +178,7 @@ mod tests {
     fn graph() -> Arc<JobGraph> {
         let schema = Arc::new(Schema::empty());
         let node = |uid: &str| OperatorNode {
+            lines: Vec::new(),
             uid: uid.into(),
             name: uid.into(),
             spec: OperatorSpec::Sink(TableSpec {

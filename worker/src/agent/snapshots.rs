@@ -204,7 +204,9 @@ async fn upload(
     // Writing takes time in proportion to the state: not on a thread that serves sockets, and not on a slot's.
     let written = holdfast_runtime::blocking(move || {
         inject::point(points::WORKER_UPLOAD_BEFORE)?;
-        Ok::<_, std::io::Error>(Bytes::from(state.write().encode_to_vec()))
+        Ok::<_, std::io::Error>(Bytes::from(
+            state.write().map_err(std::io::Error::other)?.encode_to_vec(),
+        ))
     });
     let body = match written.await {
         Ok(Ok(body)) => body,

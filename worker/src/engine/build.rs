@@ -2,20 +2,20 @@
 //! makes no connections; the links that must be dialled and those that will be are handed back. Must not know threads.
 
 use super::api::{Deployment, EngineError};
-use super::cell::{TaskCell, TaskId};
-use super::channel::{Credit, Inbox};
 use super::events::EventQueue;
 use super::input::{InputChannel, InputGate};
 use super::output::{OutEdge, Outlet, Output, Target};
 use super::partition::Partitioner;
 use super::restore::VertexState;
 use super::task::{Head, Task, TaskParts};
-use super::waker::Waker;
 use crate::exchange::{InboundChannels, Link, LinkChannel, Peer, RemoteOutlet};
+use crate::flow::cell::{TaskCell, TaskId};
+use crate::flow::channel::{Credit, Inbox};
+use crate::flow::waker::Waker;
 use crate::operators::{
-    Calc, Chain, ChainNode, NO_WATERMARK, Operator, SinkOperator, SourceHead, SourceTiming, WindowAggregate,
-    WindowAssign, WindowEnds,
+    self, BuildError, Chain, ChainNode, NO_WATERMARK, Operator, Setting, SourceHead, SourceTiming, WindowEnds,
 };
+use crate::state::{Home, Restored};
 use arrow::datatypes::SchemaRef;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::config::options::{BUFFER_TIMEOUT, HEARTBEAT_TIMEOUT, IDLE_TIMEOUT, WATERMARK_INTERVAL};
@@ -23,9 +23,9 @@ use holdfast_common::keygroup::range_of;
 use holdfast_common::{CheckpointId, Incarnation, VertexId};
 use holdfast_dataflow::connector::{ConnectorRegistry, SinkContext, SourceContext, SplitState};
 use holdfast_dataflow::expr::World;
-use holdfast_dataflow::graph::{
-    Edge, OperatorNode, OperatorSpec, Partitioning, SourceSpec, TableSpec, Vertex,
-};
+use holdfast_dataflow::graph::{Edge, OperatorNode, Partitioning, Vertex};
+use holdfast_dataflow::operator::{OperatorSpec, SourceSpec};
+use holdfast_dataflow::rows::Rows;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -74,6 +74,7 @@ pub struct Built {
 struct Builder<'a> {
     d: &'a Deployment,
     site: &'a Site,
+    home: Home,
     cells: BTreeMap<(VertexId, u32), Arc<TaskCell>>,
     inbound: InboundChannels,
     outbound: BTreeMap<Incarnation, (Peer, Arc<Link>)>,
@@ -94,6 +95,8 @@ pub fn build(d: &Deployment, site: &Site) -> Result<Built, EngineError> {
     let mut builder = Builder {
         d,
         site,
+        home: Home::of(&d.settings, d.graph.max_parallelism, &site.tmp_dir)
+            .map_err(|e| EngineError::Invalid(e.0))?,
         cells: BTreeMap::new(),
         inbound: BTreeMap::new(),
         outbound: BTreeMap::new(),
@@ -233,18 +236,10 @@ impl Builder<'_> {
         let counted = state.iter().flat_map(|s| s.counted(subtask, vertex.parallelism));
         counted.for_each(|part| cell.counters.go_on(part));
         let output = self.output(vertex, subtask, &cell)?;
-        let (source, rest) = match vertex.chain.split_first() {
-            Some((
-                OperatorNode {
-                    spec: OperatorSpec::Source(spec),
-                    uid,
-                    name,
-                    ..
-                },
-                rest,
-            )) => (Some((spec, uid, name)), rest),
-            _ => (None, &vertex.chain[..]),
-        };
+        let source = vertex.chain.first().and_then(|node| match &node.spec {
+            OperatorSpec::Source(spec) => Some((spec, &node.uid, &node.name)),
+            _ => None,
+        });
         let head = match source {
             Some((spec, uid, name)) => {
                 let head = self
@@ -254,21 +249,16 @@ impl Builder<'_> {
             }
             None => Head::Inputs(InputGate::new(self.inputs(vertex, subtask)?, last, watermark_ms)),
         };
-        let mut schema = match source {
-            Some(_) => vertex.chain[0].schema.clone(),
-            None => self.input_schema(vertex)?,
-        };
         let mut nodes = Vec::new();
-        for node in rest {
+        for (node, inputs) in d.graph.operators(vertex).skip(usize::from(source.is_some())) {
             let operator = self
-                .operator(vertex, node, &schema, subtask, state)
+                .operator(vertex, node, &inputs, &cell, state)
                 .map_err(|e| e.at_operator(&node.name))?;
             nodes.push(ChainNode {
                 uid: node.uid.clone(),
                 name: node.name.clone(),
                 operator,
             });
-            schema = node.schema.clone();
         }
         Ok(Task::new(TaskParts {
             cell,
@@ -280,16 +270,6 @@ impl Builder<'_> {
             last,
             watermark_ms,
         }))
-    }
-
-    fn input_schema(&self, vertex: &Vertex) -> Result<SchemaRef, EngineError> {
-        let edge = self.d.graph.inputs(vertex.id).next();
-        edge.map(|e| e.schema.clone()).ok_or_else(|| {
-            EngineError::Invalid(format!(
-                "vertex '{}' has neither a source nor an input",
-                vertex.name
-            ))
-        })
     }
 
     fn source(
@@ -345,57 +325,50 @@ impl Builder<'_> {
         &self,
         vertex: &Vertex,
         node: &OperatorNode,
-        input: &SchemaRef,
-        subtask: u32,
+        inputs: &[SchemaRef],
+        cell: &TaskCell,
         state: Option<VertexState<'_>>,
     ) -> Result<Box<dyn Operator>, EngineError> {
-        let invalid = |e: crate::operators::OperatorError| EngineError::Invalid(e.0);
-        Ok(match &node.spec {
-            OperatorSpec::Source(_) => {
-                return Err(EngineError::Invalid("a source stands inside a chain".to_owned()));
-            }
-            OperatorSpec::Calc(spec) => Box::new(Calc::new(spec.clone()).in_world(&self.site.world())),
-            OperatorSpec::WindowAssign(spec) => {
-                Box::new(WindowAssign::new(spec, node.schema.clone()).map_err(invalid)?)
-            }
-            OperatorSpec::WindowAggregate(spec) => {
-                let groups = self.d.graph.max_parallelism;
-                let mut operator =
-                    WindowAggregate::new(spec, input, node.schema.clone(), groups).map_err(invalid)?;
-                if let Some(state) = state {
-                    let range = range_of(subtask, groups, vertex.parallelism);
-                    let watermark_ms = state.watermark_ms(subtask, vertex.parallelism);
-                    let reached = state.reached(&node.uid, &range, groups)?;
-                    operator
-                        .restore(state.keyed(&node.uid), &range, watermark_ms, &reached)
-                        .map_err(|e| EngineError::Restore(e.0))?;
-                }
-                Box::new(operator)
-            }
-            OperatorSpec::Sink(table) => {
-                Box::new(self.sink(table, &node.uid, &*self.cell(vertex.id, subtask)?)?)
-            }
-        })
-    }
-
-    fn sink(&self, table: &TableSpec, uid: &str, cell: &TaskCell) -> Result<SinkOperator, EngineError> {
-        let failed = |e: holdfast_dataflow::connector::ConnectorError| EngineError::Connector(e.to_string());
-        let sink = self.site.registry.sink(table).map_err(failed)?;
-        let context = SinkContext {
-            job: self.d.job,
-            attempt: self.d.attempt,
-            uid: uid.to_owned(),
-            subtask: cell.id.subtask,
-            parallelism: self.d.graph.vertex(cell.id.vertex).map_or(1, |v| v.parallelism),
-            clock: self.site.clock.clone(),
-            tmp_dir: self.site.tmp_dir.clone(),
-            wake: cell.wake(),
+        let (subtask, groups) = (cell.id.subtask, self.d.graph.max_parallelism);
+        let setting = Setting {
+            inputs,
+            output: &node.schema,
+            home: &self.home,
+            world: self.site.world(),
+            registry: &*self.site.registry,
+            subtask: SinkContext {
+                job: self.d.job,
+                attempt: self.d.attempt,
+                uid: node.uid.clone(),
+                subtask,
+                parallelism: vertex.parallelism,
+                clock: self.site.clock.clone(),
+                tmp_dir: self.site.tmp_dir.clone(),
+                wake: cell.wake(),
+            },
+            written: cell.counters.records_out.clone(),
+            notes: cell.counters.notes.clone(),
         };
-        Ok(SinkOperator::new(
-            sink.writer(context).map_err(failed)?,
-            sink.commits(),
-            cell.counters.records_out.clone(),
-        ))
+        let mut operator = operators::build(&node.spec, setting).map_err(|e| match e {
+            BuildError::Connector(e) => EngineError::Connector(e.to_string()),
+            BuildError::Operator(e) => EngineError::Invalid(e.0),
+        })?;
+        if let Some(state) = state.filter(|_| node.spec.is_stateful()) {
+            let range = range_of(subtask, groups, vertex.parallelism);
+            let mine = state
+                .keyed(&node.uid)
+                .filter(|piece| range.contains(&piece.key_group));
+            let restored = Restored {
+                keyed: &mut mine.cloned().map(Ok),
+                groups: range.clone(),
+                watermark_ms: state.watermark_ms(subtask, vertex.parallelism),
+                reached: state.reached(&node.uid, &range, groups)?,
+            };
+            operator
+                .restore(restored)
+                .map_err(|e| EngineError::Restore(e.0))?;
+        }
+        Ok(operator)
     }
 
     /// Senders of a subtask over an edge.
@@ -418,7 +391,7 @@ impl Builder<'_> {
                 } else {
                     self.remote_inbox(id, from, &cell)
                 };
-                channels.push(InputChannel::new(inbox, edge.schema.clone()));
+                channels.push(InputChannel::of(inbox, edge));
             }
         }
         Ok(channels)
@@ -477,7 +450,8 @@ impl Builder<'_> {
                 .into_iter()
                 .map(|to| self.outlet(edge, subtask, to, cell).map(Outlet::new))
                 .collect::<Result<Vec<_>, _>>()?;
-            out.push(OutEdge::new(partitioner, outlets));
+            let packed = edge.changes.then(|| Rows::packed_schema(&edge.schema));
+            out.push(OutEdge::new(partitioner, outlets, packed));
         }
         let linger = self
             .d

@@ -3,8 +3,8 @@
 //! Capturing shares columns, so the first batch after a checkpoint copies those that it changes: a part of the pause lies
 //! there. The benchmark of standstills does not measure it.
 
-use super::cell::Tally;
-use crate::operators::KeyedCapture;
+use crate::flow::cell::Tally;
+use crate::state::{KeyedCapture, StateError, collect};
 use holdfast_proto::snapshot::{OperatorState, SplitState, SubtaskState};
 
 /// Version of a subtask's state as a whole. Its operators have versions of their own for what they write.
@@ -36,22 +36,26 @@ pub struct CapturedState {
 
 impl CapturedState {
     /// Writes it. Takes time in proportion to the state: not for a slot thread.
-    #[must_use]
-    pub fn write(self) -> SubtaskState {
-        let operators = self.operators.into_iter().map(|o| OperatorState {
-            uid: o.uid,
-            keyed: o.keyed.map(|write| write()).unwrap_or_default(),
-            operator: o.operator.into(),
-            splits: o.splits,
+    ///
+    /// # Errors
+    /// If a backend cannot be read.
+    pub fn write(self) -> Result<SubtaskState, StateError> {
+        let operators = self.operators.into_iter().map(|o| {
+            Ok(OperatorState {
+                uid: o.uid,
+                keyed: collect(o.keyed)?,
+                operator: o.operator.into(),
+                splits: o.splits,
+            })
         });
-        SubtaskState {
-            operators: operators.collect(),
+        Ok(SubtaskState {
+            operators: operators.collect::<Result<_, StateError>>()?,
             input_watermarks_ms: self.watermark_ms.into_iter().collect(),
             ended: self.ended,
             notes: self.tally.notes,
             late_records_dropped: self.tally.late,
             bad_records_skipped: self.tally.bad,
             version: STATE_VERSION,
-        }
+        })
     }
 }

@@ -3,7 +3,7 @@
 //! queue is bounded by the tasks. Must not know what the events mean.
 
 use super::api::{EngineEvent, EngineEvents};
-use super::cell::TaskId;
+use crate::flow::cell::TaskId;
 use holdfast_common::CheckpointId;
 use holdfast_common::limits::ENGINE_EVENTS_MAX;
 use holdfast_proto::control::TaskStatus;

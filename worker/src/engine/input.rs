@@ -1,19 +1,24 @@
 //! The way into a task: its channels, their watermarks, and the alignment of barriers. Must not know operators.
 
 use super::aligner::{Aligner, Verdict};
-use super::channel::{Inbox, Payload};
-use super::event::{Barrier, Event, batch_bytes};
 use crate::exchange::decode_rows;
+use crate::flow::channel::{Inbox, Payload};
+use crate::flow::event::{Barrier, Event, batch_bytes};
 use crate::operators::{END_WATERMARK, NO_WATERMARK, OperatorError};
 use arrow::datatypes::SchemaRef;
-use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
+use holdfast_dataflow::graph::Edge;
+use holdfast_dataflow::rows::Rows;
 use std::sync::Arc;
 
 /// One channel into a task.
 pub struct InputChannel {
     inbox: Arc<Inbox>,
+    /// The number of the input that it belongs to.
+    input: usize,
     schema: SchemaRef,
+    /// The schema in which changes travel, if it carries any.
+    packed: Option<SchemaRef>,
     watermark_ms: i64,
     idle: bool,
     /// Event time when it fell silent, or when all had.
@@ -28,11 +33,23 @@ impl InputChannel {
     pub fn new(inbox: Arc<Inbox>, schema: SchemaRef) -> Self {
         Self {
             inbox,
+            input: 0,
             schema,
+            packed: None,
             watermark_ms: NO_WATERMARK,
             idle: false,
             silent_ms: NO_WATERMARK,
             resume_ms: NO_WATERMARK,
+        }
+    }
+
+    /// A channel of an edge.
+    #[must_use]
+    pub fn of(inbox: Arc<Inbox>, edge: &Edge) -> Self {
+        Self {
+            input: edge.input as usize,
+            packed: edge.changes.then(|| Rows::packed_schema(&edge.schema)),
+            ..Self::new(inbox, edge.schema.clone())
         }
     }
 }
@@ -43,7 +60,9 @@ pub enum InputTurn {
     /// Rows, with what they took in the channel: to be given back by [`InputGate::release`].
     Rows {
         /// The rows.
-        batch: RecordBatch,
+        rows: Rows,
+        /// The number of their input.
+        input: usize,
         /// Bytes of the rows.
         bytes: usize,
         /// Which channel.
@@ -141,20 +160,34 @@ impl InputGate {
             let event = match payload {
                 Payload::Event(event) => event,
                 Payload::Encoded(body) => {
-                    Event::Data(decode_rows(&body, &self.channels[at].schema).map_err(OperatorError)?)
+                    let channel = &self.channels[at];
+                    let schema = channel.packed.as_ref().unwrap_or(&channel.schema);
+                    Event::Data(decode_rows(&body, schema).map_err(OperatorError)?)
                 }
             };
-            return Ok(self.take(at, event, charge, now_ms));
+            return self.take(at, event, charge, now_ms);
         }
         Ok(InputTurn::Empty)
     }
 
-    fn take(&mut self, at: usize, event: Event, charge: u32, now_ms: u64) -> InputTurn {
-        match event {
+    fn take(
+        &mut self,
+        at: usize,
+        event: Event,
+        charge: u32,
+        now_ms: u64,
+    ) -> Result<InputTurn, OperatorError> {
+        Ok(match event {
             Event::Data(batch) => {
                 let bytes = batch_bytes(&batch);
+                let channel = &self.channels[at];
+                let rows = match channel.packed {
+                    Some(_) => Rows::unpack(&batch, &channel.schema)?,
+                    None => batch.into(),
+                };
                 InputTurn::Rows {
-                    batch,
+                    rows,
+                    input: channel.input,
                     bytes,
                     channel: at,
                     charge,
@@ -203,7 +236,7 @@ impl InputGate {
                 let verdict = self.aligner.on_end(at);
                 self.judged(verdict, now_ms)
             }
-        }
+        })
     }
 
     fn judged(&mut self, verdict: Verdict, now_ms: u64) -> InputTurn {
@@ -262,7 +295,7 @@ impl InputGate {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::engine::channel::Credit;
+    use crate::flow::channel::Credit;
 
     /// A gate over `count` channels, and the channels' sending ends.
     fn gate(count: usize, watermark_ms: i64) -> (InputGate, Vec<Arc<Inbox>>) {

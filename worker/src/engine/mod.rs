@@ -31,9 +31,6 @@ mod aligner;
 mod api;
 mod build;
 mod capture;
-pub(crate) mod cell;
-pub(crate) mod channel;
-pub(crate) mod event;
 mod events;
 mod input;
 mod output;
@@ -42,23 +39,22 @@ mod placing;
 mod restore;
 mod slot;
 mod task;
-pub(crate) mod waker;
 
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod threads_tests;
 
+pub use crate::flow::cell::Tally;
 pub use aligner::{Aligner, Verdict};
 pub use api::{
     Deployment, EngineConfig, EngineError, EngineEvent, EngineEvents, RestoreState, SlotPlace, VertexRestore,
 };
 pub use capture::{CapturedOperator, CapturedState, STATE_VERSION};
-pub use cell::Tally;
 
 use crate::exchange::{Hub, Peer};
+use crate::flow::cell::{Mail, TaskCell};
 use build::{Built, Site, build};
-use cell::{Mail, TaskCell};
 use events::EventQueue;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::config::address::join;

@@ -1,14 +1,16 @@
 //! The way out of a task: partitions rows, collects full batches per destination, and keeps the order of rows,
 //! watermarks and barriers per channel. Must not know operators or sockets.
 
-use super::cell::TaskCell;
-use super::channel::{Credit, Inbox, Payload, charge_of};
-use super::event::{Barrier, Event, batch_bytes};
 use super::partition::Partitioner;
 use crate::exchange::RemoteOutlet;
+use crate::flow::cell::TaskCell;
+use crate::flow::channel::{Credit, Inbox, Payload, charge_of};
+use crate::flow::event::{Barrier, Event, batch_bytes};
 use crate::operators::{Collector, OperatorError};
+use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::inject::{self, bugs};
+use holdfast_dataflow::rows::Rows;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -84,13 +86,33 @@ const COLUMN_BYTES: usize = 256;
 pub struct OutEdge {
     partitioner: Partitioner,
     outlets: Vec<Outlet>,
+    /// The schema in which changes travel, if it carries any.
+    packed: Option<SchemaRef>,
 }
 
 impl OutEdge {
     /// `outlets` in the order of the destinations that the partitioner names.
     #[must_use]
-    pub fn new(partitioner: Partitioner, outlets: Vec<Outlet>) -> Self {
-        Self { partitioner, outlets }
+    pub fn new(partitioner: Partitioner, outlets: Vec<Outlet>, packed: Option<SchemaRef>) -> Self {
+        Self {
+            partitioner,
+            outlets,
+            packed,
+        }
+    }
+
+    fn push(&mut self, rows: &Rows) -> Result<(), OperatorError> {
+        let batch = match (&self.packed, &rows.kinds) {
+            (Some(packed), _) => rows.pack(packed)?,
+            (None, None) => rows.batch.clone(),
+            (None, Some(_)) => {
+                return Err(OperatorError(
+                    "a row is taken back where the plan has only inserts".to_owned(),
+                ));
+            }
+        };
+        self.partitioner.push(batch)?;
+        self.send_full()
     }
 
     fn send_full(&mut self) -> Result<(), OperatorError> {
@@ -210,18 +232,17 @@ impl Output {
 }
 
 impl Collector for Output {
-    fn emit(&mut self, batch: RecordBatch) -> Result<(), OperatorError> {
+    fn emit(&mut self, rows: Rows) -> Result<(), OperatorError> {
         let counters = &self.cell.counters;
         counters
             .records_out
-            .fetch_add(batch.num_rows() as u64, Ordering::Relaxed);
+            .fetch_add(rows.len() as u64, Ordering::Relaxed);
         counters
             .bytes_out
-            .fetch_add(batch_bytes(&batch) as u64, Ordering::Relaxed);
+            .fetch_add(batch_bytes(&rows.batch) as u64, Ordering::Relaxed);
         let mut collecting = false;
         for edge in &mut self.edges {
-            edge.partitioner.push(batch.clone())?;
-            edge.send_full()?;
+            edge.push(&rows)?;
             collecting |= edge.partitioner.is_collecting();
         }
         self.since_ms = match (collecting, self.since_ms) {

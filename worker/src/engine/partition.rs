@@ -1,9 +1,9 @@
 //! Who gets which row: hashing by key group, taking turns, or passing straight on; and the collecting of rows into
 //! full batches per destination. Must not know channels.
 
-use super::event::batch_bytes;
+use crate::flow::event::batch_bytes;
+use crate::keys::canonical::KeyBatch;
 use crate::operators::OperatorError;
-use crate::state::keys::KeyBatch;
 use arrow::compute::{concat_batches, interleave_record_batch};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::keygroup::{key_group, subtask_of};

@@ -2,7 +2,7 @@
 //! has anything to do. A panic in a task fails the task, never the process. Must not know what tasks do.
 
 use super::task::{Progress, Task};
-use super::waker::Waker;
+use crate::flow::waker::Waker;
 use holdfast_common::limits::{SLOT_PARK_MAX, SLOT_STACK_BYTES, TASK_TURNS_PER_STEP};
 use holdfast_proto::control::TaskStatus;
 use parking_lot::Mutex;

@@ -3,11 +3,11 @@
 
 use super::api::EngineEvent;
 use super::capture::{CapturedOperator, CapturedState};
-use super::cell::{Mail, TaskCell};
-use super::event::Barrier;
 use super::events::EventQueue;
 use super::input::{InputGate, InputTurn};
 use super::output::Output;
+use crate::flow::cell::{Mail, TaskCell};
+use crate::flow::event::Barrier;
 use crate::operators::{
     Chain, END_WATERMARK, NO_WATERMARK, OperatorError, SnapshotError, SourceHead, SourceTurn,
 };
@@ -70,6 +70,8 @@ pub struct Task {
     watermark_ms: i64,
     /// Silence to pass on, once what is due is emitted.
     fall_idle: bool,
+    /// A barrier, with the time of its alignment, that waits for rows which operators had collected.
+    flushing: Option<(Barrier, u32)>,
 }
 
 /// What a task is made of.
@@ -109,6 +111,7 @@ impl Task {
             settled: parts.last,
             watermark_ms: parts.watermark_ms,
             fall_idle: false,
+            flushing: None,
         }
     }
 
@@ -257,6 +260,11 @@ impl Task {
             self.chain.resume(&mut self.output)?;
             return Ok(None);
         }
+        if let Some((barrier, alignment_ms)) = self.flushing.take() {
+            self.capture(barrier, alignment_ms)?;
+            self.after_verdict();
+            return Ok(None);
+        }
         if std::mem::take(&mut self.fall_idle) {
             self.output.idle()?;
             return Ok(None);
@@ -324,11 +332,11 @@ impl Task {
             return Ok(Some(None));
         };
         match head.turn(now_ms)? {
-            SourceTurn::Rows(batch) => {
-                if batch.num_rows() > 0 {
-                    let bytes = super::event::batch_bytes(&batch);
-                    self.count_in(batch.num_rows(), bytes);
-                    self.chain.process(batch, &mut self.output)?;
+            SourceTurn::Rows(rows) => {
+                if !rows.is_empty() {
+                    let bytes = crate::flow::event::batch_bytes(&rows.batch);
+                    self.count_in(rows.len(), bytes);
+                    self.chain.process(0, rows, &mut self.output)?;
                 }
             }
             SourceTurn::Watermark(watermark_ms) => self.advance(watermark_ms),
@@ -368,13 +376,14 @@ impl Task {
         };
         match gate.turn(now_ms)? {
             InputTurn::Rows {
-                batch,
+                rows,
+                input,
                 bytes,
                 channel,
                 charge,
             } => {
-                self.count_in(batch.num_rows(), bytes);
-                let done = self.chain.process(batch, &mut self.output);
+                self.count_in(rows.len(), bytes);
+                let done = self.chain.process(input, rows, &mut self.output);
                 if let Head::Inputs(gate) = &self.head {
                     gate.release(channel, charge);
                 }
@@ -407,7 +416,7 @@ impl Task {
     }
 
     fn after_verdict(&mut self) {
-        let Head::Inputs(gate) = &mut self.head else {
+        let (Head::Inputs(gate), None) = (&mut self.head, self.flushing) else {
             return;
         };
         match gate.after_end() {
@@ -424,6 +433,11 @@ impl Task {
 
     /// Captures the state, reports it, and passes the barrier on.
     fn capture(&mut self, barrier: Barrier, alignment_ms: u32) -> Result<(), OperatorError> {
+        self.chain.flush();
+        if self.chain.is_busy() {
+            self.flushing = Some((barrier, alignment_ms));
+            return Ok(());
+        }
         fail_at(points::WORKER_BARRIER)?;
         let began = Instant::now();
         let checkpoint = barrier.checkpoint;

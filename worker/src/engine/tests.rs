@@ -6,9 +6,9 @@
 use super::api::{Deployment, EngineEvent, RestoreState, SlotPlace, VertexRestore};
 use super::build::{Site, build};
 use super::capture::CapturedState;
-use super::cell::Mail;
 use super::events::EventQueue;
 use super::task::{Progress, Task};
+use crate::flow::cell::Mail;
 use crate::testing::{Dice, Input, ManualClock, World, graph};
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
@@ -280,7 +280,7 @@ impl Sim {
         for ((vertex, subtask), state) in flight.states {
             let entry = vertices.entry(vertex).or_default();
             entry.old_parallelism = self.parallelism;
-            entry.parts.push((subtask, state.write()));
+            entry.parts.push((subtask, state.write().unwrap()));
         }
         self.completed = Some(RestoreState { checkpoint, vertices });
         self.send_all(|| Mail::Settled(checkpoint));

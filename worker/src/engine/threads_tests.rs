@@ -131,7 +131,7 @@ impl Cluster {
                         engine.prepared(JOB, attempt, checkpoint, vertex, subtask, &uid, prepared.clone());
                         committables.extend(prepared);
                     }
-                    states.push((vertex, subtask, state.write()));
+                    states.push((vertex, subtask, state.write().unwrap()));
                 }
                 // What the attempt before it still had to say.
                 (_, EngineEvent::TaskStatus { attempt: of, .. }) if of != attempt => {}

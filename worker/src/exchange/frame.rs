@@ -1,7 +1,7 @@
 //! Frames on the wire. Little endian: u32 length of what follows the header, u8 type, u32 channel, u64 sequence,
 //! u32 CRC-32C over type, channel, sequence and payload; then the payload. Must not know sockets' owners.
 
-use crate::engine::event::{Barrier, Event};
+use crate::flow::event::{Barrier, Event};
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_common::limits::{EXCHANGE_FRAME_BYTES_MAX, EXCHANGE_HELLO_BYTES_MAX};
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId};

@@ -4,9 +4,9 @@
 use super::codec::encode_rows;
 use super::frame::{Frame, FrameError, Signal};
 use super::life::Heard;
-use crate::engine::cell::{Mail, TaskCell};
-use crate::engine::channel::{Credit, CreditReturn, Inbox, Payload};
-use crate::engine::event::{Event, batch_bytes};
+use crate::flow::cell::{Mail, TaskCell};
+use crate::flow::channel::{Credit, CreditReturn, Inbox, Payload};
+use crate::flow::event::{Event, batch_bytes};
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use holdfast_common::limits::EXCHANGE_FRAME_BYTES_MAX;

@@ -1,12 +1,11 @@
 //! Filter, then projection. Must not know who planned the expressions.
 
-use super::{Collector, Operator, OperatorError};
-use arrow::array::{Array, AsArray};
-use arrow::compute::filter_record_batch;
-use arrow::datatypes::DataType;
-use arrow::record_batch::{RecordBatch, RecordBatchOptions};
-use holdfast_dataflow::expr::{ExprError, World};
-use holdfast_dataflow::graph::CalcSpec;
+use super::{Collector, Operator, OperatorError, batch_of};
+use arrow::array::{Array, AsArray, BooleanArray};
+use arrow::record_batch::RecordBatch;
+use holdfast_dataflow::expr::{ExprError, ExprRef, World};
+use holdfast_dataflow::operator::CalcSpec;
+use holdfast_dataflow::rows::Rows;
 
 impl From<ExprError> for OperatorError {
     fn from(error: ExprError) -> Self {
@@ -47,48 +46,39 @@ impl Calc {
     ///
     /// # Errors
     /// If an expression has no value for some row.
-    pub fn apply(&self, batch: RecordBatch) -> Result<RecordBatch, OperatorError> {
-        let batch = match &self.spec.filter {
-            None => batch,
+    pub fn apply(&self, rows: Rows) -> Result<Rows, OperatorError> {
+        let rows = match &self.spec.filter {
+            None => rows,
             Some(filter) => {
-                let keep = filter.evaluate(&batch)?;
-                if keep.data_type() != &DataType::Boolean {
-                    return Err(OperatorError(format!(
-                        "filter {} is of type {}, not boolean",
-                        filter.describe(),
-                        keep.data_type()
-                    )));
-                }
-                let keep = keep.as_boolean();
-                if keep.null_count() == 0 && keep.true_count() == keep.len() {
-                    batch
-                } else {
-                    filter_record_batch(&batch, keep)?
-                }
+                let keep = condition(filter, &rows.batch)?;
+                rows.filter(&keep)?
             }
         };
         let Some(projection) = &self.spec.projection else {
-            return Ok(batch);
+            return Ok(rows);
         };
         let columns = projection
             .iter()
-            .map(|e| e.evaluate(&batch))
+            .map(|e| e.evaluate(&rows.batch))
             .collect::<Result<Vec<_>, _>>()?;
-        let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-        Ok(RecordBatch::try_new_with_options(
-            self.spec.schema.clone(),
-            columns,
-            &options,
-        )?)
+        Ok(Rows {
+            batch: batch_of(&self.spec.schema, columns, rows.len())?,
+            kinds: rows.kinds,
+        })
     }
 }
 
+/// The values of a boolean expression.
+pub(super) fn condition(expr: &ExprRef, batch: &RecordBatch) -> Result<BooleanArray, OperatorError> {
+    let values = expr.evaluate(batch)?;
+    values.as_boolean_opt().cloned().ok_or_else(|| {
+        let (text, ty) = (expr.describe(), values.data_type());
+        OperatorError(format!("filter {text} is of type {ty}, not boolean"))
+    })
+}
+
 impl Operator for Calc {
-    fn on_batch(&mut self, batch: RecordBatch, out: &mut dyn Collector) -> Result<(), OperatorError> {
-        let batch = self.apply(batch)?;
-        if batch.num_rows() == 0 {
-            return Ok(());
-        }
-        out.emit(batch)
+    fn on_rows(&mut self, _input: usize, rows: Rows, out: &mut dyn Collector) -> Result<(), OperatorError> {
+        out.emit(self.apply(rows)?)
     }
 }

@@ -2,9 +2,9 @@
 //! due is emitted, so that a large window firing is spread over many steps. Must not know channels.
 
 use super::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError};
-use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{Committable, SinkTurn};
+use holdfast_dataflow::rows::Rows;
 
 /// An operator with the identity of its state.
 pub struct ChainNode {
@@ -30,26 +30,32 @@ struct Downstream<'a> {
 }
 
 impl Collector for Downstream<'_> {
-    fn emit(&mut self, batch: RecordBatch) -> Result<(), OperatorError> {
-        if batch.num_rows() == 0 {
+    fn emit(&mut self, rows: Rows) -> Result<(), OperatorError> {
+        self.give(0, rows)
+    }
+
+    fn watermark(&mut self, watermark_ms: i64) -> Result<(), OperatorError> {
+        self.last.watermark(watermark_ms)
+    }
+}
+
+impl Downstream<'_> {
+    fn give(&mut self, input: usize, rows: Rows) -> Result<(), OperatorError> {
+        if rows.is_empty() {
             return Ok(());
         }
         match self.rest.split_first_mut() {
-            None => self.last.emit(batch),
+            None => self.last.emit(rows),
             Some((node, rest)) => {
                 let mut out = Downstream {
                     rest,
                     last: &mut *self.last,
                 };
                 node.operator
-                    .on_batch(batch, &mut out)
+                    .on_rows(input, rows, &mut out)
                     .map_err(|e| named(&node.name, e))
             }
         }
-    }
-
-    fn watermark(&mut self, watermark_ms: i64) -> Result<(), OperatorError> {
-        self.last.watermark(watermark_ms)
     }
 }
 
@@ -77,16 +83,26 @@ impl Chain {
         self.advancing.is_some() || self.nodes.iter().any(|n| n.operator.has_more())
     }
 
-    /// Takes rows.
+    /// Takes rows of one of the first operator's inputs.
     ///
     /// # Errors
     /// The attempt fails.
-    pub fn process(&mut self, batch: RecordBatch, out: &mut dyn Collector) -> Result<(), OperatorError> {
+    pub fn process(
+        &mut self,
+        input: usize,
+        rows: Rows,
+        out: &mut dyn Collector,
+    ) -> Result<(), OperatorError> {
         Downstream {
             rest: &mut self.nodes,
             last: out,
         }
-        .emit(batch)
+        .give(input, rows)
+    }
+
+    /// A barrier comes: rows that wait in an operator become due.
+    pub fn flush(&mut self) {
+        self.nodes.iter_mut().for_each(|node| node.operator.flush());
     }
 
     /// Event time has advanced; [`Self::resume`] does the rest.
@@ -110,6 +126,8 @@ impl Chain {
                 .map_err(|e| named(&node.name, e));
         }
         if let Some((at, watermark_ms)) = self.advancing {
+            let before = at.checked_sub(1).map(|before| &self.nodes[before].operator);
+            let watermark_ms = before.map_or(watermark_ms, |before| before.output_watermark(watermark_ms));
             self.advancing = match self.nodes.get_mut(at) {
                 Some(node) => {
                     node.operator

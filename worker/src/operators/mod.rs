@@ -1,17 +1,19 @@
 //! Operators: synchronous, non-blocking transformations of batches, and the chain that runs several in one task. Must
 //! not know threads, channels or sockets.
 
-mod accumulator;
-mod accumulator_state;
+mod build;
 mod calc;
 mod chain;
-mod distinct;
-mod exact;
+mod group_aggregate;
 mod group_times;
-mod moments;
+mod join;
+mod join_rows;
+mod rank;
 mod sink;
 mod source;
 mod time;
+mod unnest;
+mod upsert;
 mod watermark;
 mod window;
 mod window_aggregate;
@@ -21,6 +23,7 @@ mod window_ends;
 mod window_firing;
 mod window_state;
 
+pub use build::{BuildError, Setting, build};
 pub use calc::Calc;
 pub use chain::{Chain, ChainNode};
 pub use group_times::GroupTimes;
@@ -30,10 +33,13 @@ pub use window_aggregate::WindowAggregate;
 pub use window_assign::WindowAssign;
 pub use window_ends::WindowEnds;
 
-use crate::state::StateError;
-use arrow::record_batch::RecordBatch;
+use crate::state::{KeyedCapture, Restored, StateError};
+use arrow::array::ArrayRef;
+use arrow::datatypes::SchemaRef;
+use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{Committable, PrepareJob, SinkTurn};
+use holdfast_dataflow::rows::Rows;
 use holdfast_proto::snapshot::KeyGroupState;
 
 /// No watermark yet.
@@ -64,7 +70,7 @@ pub trait Collector {
     ///
     /// # Errors
     /// If an operator downstream in the same task fails.
-    fn emit(&mut self, batch: RecordBatch) -> Result<(), OperatorError>;
+    fn emit(&mut self, rows: Rows) -> Result<(), OperatorError>;
 
     /// Passes the watermark on, after everything that was emitted before.
     ///
@@ -73,8 +79,15 @@ pub trait Collector {
     fn watermark(&mut self, watermark_ms: i64) -> Result<(), OperatorError>;
 }
 
-/// Keyed state that was captured, and is yet to be written: runs on a thread for blocking work.
-pub type KeyedCapture = Box<dyn FnOnce() -> Vec<KeyGroupState> + Send>;
+/// A batch of `rows` rows, which may have no columns.
+fn batch_of(schema: &SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch, OperatorError> {
+    let options = RecordBatchOptions::new().with_row_count(Some(rows));
+    Ok(RecordBatch::try_new_with_options(
+        schema.clone(),
+        columns,
+        &options,
+    )?)
+}
 
 /// What an operator contributes to a checkpoint.
 #[derive(Default)]
@@ -90,10 +103,20 @@ pub struct OperatorSnapshot {
 }
 
 impl OperatorSnapshot {
-    /// The keyed state, written.
-    #[must_use]
-    pub fn write_keyed(self) -> Vec<KeyGroupState> {
-        self.keyed.map(|write| write()).unwrap_or_default()
+    /// Of an operator that has nothing but keyed state.
+    fn of(keyed: Result<KeyedCapture, StateError>) -> Result<Self, SnapshotError> {
+        Ok(Self {
+            keyed: Some(keyed.map_err(|error| SnapshotError::Failed(error.into()))?),
+            ..Self::default()
+        })
+    }
+
+    /// The keyed state, written into memory.
+    ///
+    /// # Errors
+    /// If the backend cannot be read.
+    pub fn write_keyed(self) -> Result<Vec<KeyGroupState>, StateError> {
+        crate::state::collect(self.keyed)
     }
 }
 
@@ -108,49 +131,47 @@ pub enum SnapshotError {
     Failed(OperatorError),
 }
 
-/// One operator of a chain.
+/// One operator of a chain. An error fails the attempt. A call emits one batch at most; more waits for [`Self::drain`].
 pub trait Operator: Send {
-    /// Takes rows.
-    ///
-    /// # Errors
-    /// The attempt fails.
-    fn on_batch(&mut self, batch: RecordBatch, out: &mut dyn Collector) -> Result<(), OperatorError>;
+    /// Takes rows of the input with this number.
+    fn on_rows(&mut self, input: usize, rows: Rows, out: &mut dyn Collector) -> Result<(), OperatorError>;
 
-    /// Event time has advanced. What becomes due is emitted by [`Self::drain`] while [`Self::has_more`].
-    ///
-    /// # Errors
-    /// The attempt fails.
+    /// Event time has advanced on all inputs.
     fn on_watermark(&mut self, _watermark_ms: i64) -> Result<(), OperatorError> {
         Ok(())
     }
 
-    /// Whether output is due. Until it is drained the operator gets no further input.
+    /// The watermark that goes on, once all is emitted that the inputs' one has made due.
+    fn output_watermark(&self, input_ms: i64) -> i64 {
+        input_ms
+    }
+
+    /// Tells the time, before each piece of work of the task. The answer is whether the operator takes rows, and until when.
+    fn turn(&mut self, _now_ms: u64) -> Result<SinkTurn, OperatorError> {
+        Ok(SinkTurn::Ready(None))
+    }
+
+    /// Whether output is due. Until it is drained the operator gets no input, and no barrier passes.
     fn has_more(&self) -> bool {
         false
     }
 
     /// Emits one batch of what is due.
-    ///
-    /// # Errors
-    /// The attempt fails.
     fn drain(&mut self, _out: &mut dyn Collector) -> Result<(), OperatorError> {
         Ok(())
     }
 
-    /// Called before each piece of work of the task. Only sinks have anything to say.
-    ///
-    /// # Errors
-    /// The attempt fails.
-    fn turn(&mut self, _now_ms: u64) -> Result<SinkTurn, OperatorError> {
-        Ok(SinkTurn::Ready(None))
-    }
+    /// A barrier comes: rows that wait for company become due.
+    fn flush(&mut self) {}
 
     /// Captures the state between two inputs.
-    ///
-    /// # Errors
-    /// If the checkpoint must be declined, or the attempt fails.
     fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
         Ok(OperatorSnapshot::default())
+    }
+
+    /// Takes over captured state, before any input.
+    fn restore(&mut self, _state: Restored<'_>) -> Result<(), OperatorError> {
+        Ok(())
     }
 
     /// A checkpoint is complete in the log.

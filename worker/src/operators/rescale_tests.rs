@@ -59,7 +59,9 @@ impl World {
         let owner = subtask_of(group_of(key), GROUPS, self.parts.len() as u32) as usize;
         let row = (Some(key.to_owned()), Some(1), "x".to_owned(), ts);
         let (operator, _) = &mut self.parts[owner];
-        operator.on_batch(Input::batch(&[row]), &mut self.out).unwrap();
+        operator
+            .on_rows(0, Input::batch(&[row]).into(), &mut self.out)
+            .unwrap();
         self.late += operator.take_late_rows();
     }
 
@@ -86,7 +88,7 @@ impl World {
                 let snapshot = operator.snapshot(CheckpointId(1)).ok().unwrap();
                 Part {
                     ahead: snapshot.operator.clone(),
-                    keyed: snapshot.write_keyed(),
+                    keyed: snapshot.write_keyed().unwrap(),
                     watermark_ms: *watermark_ms,
                 }
             })
@@ -101,7 +103,9 @@ impl World {
             }
             let mut operator = operator(self.windows);
             let keyed = saved.iter().flat_map(|p| &p.keyed);
-            operator.restore(keyed, &range, watermark_ms, &reached).unwrap();
+            operator
+                .restore_panes(keyed, &range, watermark_ms, &reached)
+                .unwrap();
             (operator, watermark_ms)
         };
         self.parts = (0..parallelism).map(restore).collect();

@@ -2,11 +2,12 @@
 //! complete in the log. Must not commit anything: that is the leader's decision.
 
 use super::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError};
-use arrow::record_batch::RecordBatch;
+use arrow::array::BooleanArray;
 use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::COMMITTABLES_UNSETTLED_MAX;
 use holdfast_dataflow::connector::{Committable, SinkTurn, SinkWriter};
+use holdfast_dataflow::rows::{Changelog, RowKind, Rows};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +17,7 @@ pub struct SinkOperator {
     writer: Box<dyn SinkWriter>,
     /// Whether the writer's committables matter.
     commits: bool,
+    changelog: Changelog,
     /// Checkpoints that were prepared and are not settled; `None` until the prepare job's result is known.
     unsettled: BTreeMap<CheckpointId, Option<Vec<Committable>>>,
     /// Rows handed to the writer.
@@ -29,9 +31,16 @@ impl SinkOperator {
         Self {
             writer,
             commits,
+            changelog: Changelog::Append,
             unsettled: BTreeMap::new(),
             rows,
         }
+    }
+
+    /// For a writer that takes changes.
+    #[must_use]
+    pub fn taking(self, changelog: Changelog) -> Self {
+        Self { changelog, ..self }
     }
 
     fn pending(&self) -> Result<Vec<Committable>, SnapshotError> {
@@ -60,11 +69,24 @@ impl SinkOperator {
 }
 
 impl Operator for SinkOperator {
-    fn on_batch(&mut self, batch: RecordBatch, _out: &mut dyn Collector) -> Result<(), OperatorError> {
-        self.writer
-            .write(&batch)
-            .map_err(|e| OperatorError(format!("the sink refused rows: {e}")))?;
-        self.rows.fetch_add(batch.num_rows() as u64, Ordering::Relaxed);
+    fn on_rows(
+        &mut self,
+        _input: usize,
+        mut rows: Rows,
+        _out: &mut dyn Collector,
+    ) -> Result<(), OperatorError> {
+        // The planner has seen to it that the `+U` of the same key follows.
+        if let (Changelog::Upsert, Some(kinds)) = (self.changelog, &rows.kinds) {
+            let keep: Vec<bool> = kinds.iter().map(|kind| *kind != RowKind::UpdateBefore).collect();
+            rows = rows.filter(&BooleanArray::from(keep))?;
+        }
+        let written = match &rows.kinds {
+            _ if rows.is_empty() => Ok(()),
+            None => self.writer.write(&rows.batch),
+            Some(kinds) => self.writer.change(&rows.batch, kinds),
+        };
+        written.map_err(|e| OperatorError(format!("the sink refused rows: {e}")))?;
+        self.rows.fetch_add(rows.len() as u64, Ordering::Relaxed);
         Ok(())
     }
 
@@ -111,6 +133,7 @@ impl Operator for SinkOperator {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use arrow::record_batch::RecordBatch;
     use holdfast_dataflow::connector::{ConnectorError, PrepareJob};
 
     struct Nothing;

@@ -7,13 +7,13 @@ use super::window_ends::WindowEnds;
 use super::{Calc, NO_WATERMARK, OperatorError};
 use arrow::array::ArrayRef;
 use arrow::buffer::NullBuffer;
-use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::{ConnectorError, SourcePoll, SourceReader};
 use holdfast_dataflow::expr::World;
-use holdfast_dataflow::graph::{SourceSpec, WatermarkSpec};
+use holdfast_dataflow::operator::{SourceSpec, WatermarkSpec};
+use holdfast_dataflow::rows::Rows;
 use holdfast_proto::snapshot::SplitState;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use std::time::Duration;
 #[derive(Debug)]
 pub enum SourceTurn {
     /// Rows in the table's schema.
-    Rows(RecordBatch),
+    Rows(Rows),
     /// The subtask's watermark; after [`SourceTurn::Idle`] it also says that the subtask is back.
     Watermark(i64),
     /// Every split has fallen silent: the subtask holds nobody back.
@@ -152,13 +152,8 @@ impl SourceHead {
             return Ok(turn);
         }
         match self.poll().map_err(failed)? {
-            SourcePoll::Batch(batch) => {
-                if std::mem::take(&mut self.idle) {
-                    self.held.push_back(SourceTurn::Watermark(self.emitted_ms));
-                }
-                self.take(batch.split, batch.rows)?;
-                Ok(self.held.pop_front().unwrap_or(SourceTurn::Again))
-            }
+            SourcePoll::Batch(batch) => self.on_rows(batch.split, batch.rows.into()),
+            SourcePoll::Changes(batch, kinds) => self.on_rows(batch.split, Rows::new(batch.rows, kinds)),
             SourcePoll::Pending(wanted) => {
                 let wait = self.wait(wanted);
                 if !wanted.is_zero() {
@@ -173,6 +168,14 @@ impl SourceHead {
             }
             SourcePoll::End => Ok(SourceTurn::End),
         }
+    }
+
+    fn on_rows(&mut self, split: usize, rows: Rows) -> Result<SourceTurn, OperatorError> {
+        if std::mem::take(&mut self.idle) {
+            self.held.push_back(SourceTurn::Watermark(self.emitted_ms));
+        }
+        self.take(split, rows)?;
+        Ok(self.held.pop_front().unwrap_or(SourceTurn::Again))
     }
 
     fn poll(&mut self) -> Result<SourcePoll, ConnectorError> {
@@ -212,18 +215,18 @@ impl SourceHead {
     }
 
     /// Puts a batch's rows into `held`, and watermarks between them where a row would slip into a window that has ended.
-    fn take(&mut self, split: usize, rows: RecordBatch) -> Result<(), OperatorError> {
+    fn take(&mut self, split: usize, rows: Rows) -> Result<(), OperatorError> {
         let rows = match &self.computed {
             Some(calc) => calc.apply(rows)?,
             None => rows,
         };
         let mut next = 0;
         if let Some(spec) = &self.watermark {
-            let (column, marks) = (spec.column, spec.expression.evaluate(&rows)?);
+            let (column, marks) = (spec.column, spec.expression.evaluate(&rows.batch)?);
             if split >= self.marks.len() {
                 self.list_splits(&BTreeMap::new());
             }
-            for (row, watermark_ms) in self.observe(split, rows.column(column), &marks)? {
+            for (row, watermark_ms) in self.observe(split, rows.batch.column(column), &marks)? {
                 if row > next {
                     self.held
                         .push_back(SourceTurn::Rows(rows.slice(next, row - next)));
@@ -232,7 +235,7 @@ impl SourceHead {
                 next = row;
             }
         }
-        let rest = rows.slice(next, rows.num_rows() - next);
+        let rest = rows.slice(next, rows.len() - next);
         self.held.push_back(SourceTurn::Rows(rest));
         Ok(())
     }
@@ -305,7 +308,7 @@ impl SourceHead {
         if inject::bug(bugs::SOURCE_OFFSET_AHEAD)
             && let Ok(SourcePoll::Batch(batch)) = self.reader.poll(BATCH_ROWS)
         {
-            let _ = self.take(batch.split, batch.rows);
+            let _ = self.take(batch.split, batch.rows.into());
         }
         let states = self.positions()?;
         if inject::bug(bugs::SOURCE_OFFSET_BEHIND) {

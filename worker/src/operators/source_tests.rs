@@ -6,7 +6,8 @@ use crate::testing::{Input, Minus};
 use holdfast_dataflow::connector::{
     ConnectorError, SourceBatch, SourcePoll, SourceReader, SplitState as Split,
 };
-use holdfast_dataflow::graph::{SourceSpec, TableSpec, WatermarkSpec};
+use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::operator::{SourceSpec, WatermarkSpec};
 use holdfast_proto::snapshot::SplitState;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -57,6 +58,7 @@ fn head(script: Vec<SourcePoll>, splits: usize, restored: &[SplitState], idle_ms
         expression: Arc::new(Minus(3, 5)),
     });
     let spec = SourceSpec {
+        changes: false,
         table,
         computed: None,
         watermark,

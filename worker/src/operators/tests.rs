@@ -12,7 +12,7 @@ use arrow::datatypes::{
     DataType, Decimal128Type, Field, Float64Type, Int32Type, Int64Type, Schema, SchemaRef, TimeUnit,
 };
 use holdfast_common::keygroup::range_of;
-use holdfast_dataflow::graph::*;
+use holdfast_dataflow::operator::*;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 const GROUPS: u32 = 16;
 
 impl Collector for Vec<RecordBatch> {
-    fn emit(&mut self, batch: RecordBatch) -> Result<(), OperatorError> {
+    fn emit(&mut self, Rows { batch, .. }: Rows) -> Result<(), OperatorError> {
         self.push(batch);
         Ok(())
     }
@@ -94,7 +94,7 @@ proptest! {
             for (i, part) in parts.iter_mut().enumerate() {
                 let mine: Vec<_> = batch.iter().filter(|r| owner(r.0.as_deref(), width) == i as u32).cloned().collect();
                 if !mine.is_empty() {
-                    part.on_batch(Input::batch(&mine), &mut out).unwrap();
+                    part.on_rows(0, Input::batch(&mine).into(), &mut out).unwrap();
                 }
             }
             watermark = watermark.max(batch.iter().map(|r| r.3).max().unwrap() - 15);
@@ -103,12 +103,12 @@ proptest! {
             if at > rescale_at && !rescaled {
                 rescaled = true;
                 let states: Vec<KeyGroupState> =
-                    parts.iter_mut().flat_map(|part| part.snapshot(CheckpointId(1)).unwrap_or_default().write_keyed()).collect();
+                    parts.iter_mut().flat_map(|part| part.snapshot(CheckpointId(1)).unwrap_or_default().write_keyed().unwrap()).collect();
                 width = to;
                 parts = (0..to)
                     .map(|i| {
                         let mut part = aggregation(slide, slide * times);
-                        part.restore(states.iter(), &range_of(i, GROUPS, to), watermark, &BTreeMap::new()).unwrap();
+                        part.restore_panes(states.iter(), &range_of(i, GROUPS, to), watermark, &BTreeMap::new()).unwrap();
                         part
                     })
                     .collect();
@@ -145,7 +145,11 @@ fn late_rows_are_dropped_and_counted_and_order_is_fixed() {
     let mut operator = aggregation(10, 20);
     let mut out = Vec::new();
     operator
-        .on_batch(Input::batch(&[at("b", 5), at("a", 5), at("c", 12)]), &mut out)
+        .on_rows(
+            0,
+            Input::batch(&[at("b", 5), at("a", 5), at("c", 12)]).into(),
+            &mut out,
+        )
         .unwrap();
     advance(&mut operator, 8, &mut out);
     assert!(out.is_empty());
@@ -156,7 +160,7 @@ fn late_rows_are_dropped_and_counted_and_order_is_fixed() {
     // Pane [0, 10) still belongs to [0, 20): not late. Pane [-10, 0) belongs to nothing any more.
     out.clear();
     operator
-        .on_batch(Input::batch(&[at("a", 9), at("a", -1)]), &mut out)
+        .on_rows(0, Input::batch(&[at("a", 9), at("a", -1)]).into(), &mut out)
         .unwrap();
     assert_eq!(operator.take_late_rows(), 1);
     advance(&mut operator, END_WATERMARK, &mut out);
@@ -182,7 +186,10 @@ fn a_row_without_event_time_fails_with_the_columns_name() {
         ],
     )
     .unwrap();
-    let error = operator.on_batch(batch, &mut Vec::new()).unwrap_err().to_string();
+    let error = operator
+        .on_rows(0, batch.into(), &mut Vec::new())
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("'ts'") && error.contains("NULL"), "{error}");
 }
 
@@ -239,13 +246,14 @@ fn one_window(
     let mut operator = WindowAggregate::new(&spec, &schema, output.clone(), GROUPS)?;
     let mut out = Vec::new();
     // Through a snapshot, so that every accumulator's bytes are tried too.
-    operator.on_batch(batch, &mut out)?;
+    operator.on_rows(0, batch.into(), &mut out)?;
     let state = operator
         .snapshot(CheckpointId(1))
         .unwrap_or_default()
-        .write_keyed();
+        .write_keyed()
+        .unwrap();
     let mut operator = WindowAggregate::new(&spec, &schema, output, GROUPS)?;
-    operator.restore(state.iter(), &(0..GROUPS), NO_WATERMARK, &BTreeMap::new())?;
+    operator.restore_panes(state.iter(), &(0..GROUPS), NO_WATERMARK, &BTreeMap::new())?;
     operator.on_watermark(END_WATERMARK)?;
     while operator.has_more() {
         operator.drain(&mut out)?;
@@ -379,12 +387,13 @@ fn floats_decimals_strings_and_booleans() {
 fn state_of_other_aggregates_is_refused() {
     let mut operator = aggregation(10, 10);
     operator
-        .on_batch(Input::batch(&[at("a", 5)]), &mut Vec::new())
+        .on_rows(0, Input::batch(&[at("a", 5)]).into(), &mut Vec::new())
         .unwrap();
     let state = operator
         .snapshot(CheckpointId(1))
         .unwrap_or_default()
-        .write_keyed();
+        .write_keyed()
+        .unwrap();
     let mut spec = window_spec(10, 10);
     spec.aggregates = aggregates()[..3]
         .iter()
@@ -396,7 +405,7 @@ fn state_of_other_aggregates_is_refused() {
     spec.aggregates[0].distinct = false;
     let mut other = WindowAggregate::new(&spec, &Input::schema(), result_schema(), GROUPS).unwrap();
     let error = other
-        .restore(state.iter(), &(0..GROUPS), NO_WATERMARK, &BTreeMap::new())
+        .restore_panes(state.iter(), &(0..GROUPS), NO_WATERMARK, &BTreeMap::new())
         .unwrap_err()
         .to_string();
     assert!(error.contains("other aggregates"), "{error}");
@@ -404,7 +413,7 @@ fn state_of_other_aggregates_is_refused() {
     damaged[0].data = damaged[0].data.slice(..damaged[0].data.len() - 3);
     let mut same = aggregation(10, 10);
     let error = same
-        .restore(damaged.iter(), &(0..GROUPS), NO_WATERMARK, &BTreeMap::new())
+        .restore_panes(damaged.iter(), &(0..GROUPS), NO_WATERMARK, &BTreeMap::new())
         .unwrap_err()
         .to_string();
     assert!(error.contains("early"), "{error}");
@@ -431,7 +440,7 @@ fn window_assignment_copies_a_row_per_window() {
     let mut operator = WindowAssign::new(&spec, Arc::new(Schema::new(fields))).unwrap();
     let mut out = Vec::new();
     operator
-        .on_batch(Input::batch(&[at("a", 5), at("b", 25)]), &mut out)
+        .on_rows(0, Input::batch(&[at("a", 5), at("b", 25)]).into(), &mut out)
         .unwrap();
     while operator.has_more() {
         operator.drain(&mut out).unwrap();

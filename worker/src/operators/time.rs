@@ -1,4 +1,4 @@
-//! Timestamps of any unit as milliseconds, and back. Must not know windows or watermarks.
+//! Timestamps of any unit as milliseconds, and back.
 
 use super::OperatorError;
 use arrow::array::{Array, ArrayRef, AsArray, PrimitiveArray};
@@ -7,6 +7,8 @@ use arrow::datatypes::{
     ArrowTimestampType, DataType, TimeUnit, TimestampMicrosecondType, TimestampMillisecondType,
     TimestampNanosecondType, TimestampSecondType,
 };
+use arrow::record_batch::RecordBatch;
+use holdfast_dataflow::zone::Zone;
 use std::sync::Arc;
 
 /// A timestamp column in milliseconds, rounded down, with its nulls.
@@ -38,6 +40,32 @@ pub fn to_millis(array: &ArrayRef) -> Result<(ScalarBuffer<i64>, Option<NullBuff
         }
     };
     Ok((values, nulls))
+}
+
+/// A time attribute in milliseconds.
+///
+/// # Errors
+/// If a row has none.
+pub fn times_ms(batch: &RecordBatch, column: usize) -> Result<ScalarBuffer<i64>, OperatorError> {
+    match to_millis(batch.column(column))? {
+        (times_ms, None) => Ok(times_ms),
+        _ => Err(OperatorError(format!(
+            "the event time '{}' of a row is NULL; leave such rows out with WHERE, or give them a time with COALESCE",
+            batch.schema().field(column).name()
+        ))),
+    }
+}
+
+/// For each `window_end`, the watermark that closes its window.
+///
+/// # Errors
+/// If a row has none.
+pub fn window_closes_ms(batch: &RecordBatch, column: usize, zone: Zone) -> Result<Vec<i64>, OperatorError> {
+    let ends_ms = times_ms(batch, column)?;
+    Ok(ends_ms
+        .iter()
+        .map(|end_ms| super::window::last_instant_ms(zone, *end_ms))
+        .collect())
 }
 
 fn scaled<T: ArrowTimestampType>(

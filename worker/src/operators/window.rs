@@ -3,7 +3,7 @@
 //!
 //! Panes and windows lie on the clocks of a zone, so that a day begins at its midnight. Watermarks are instants.
 
-use holdfast_dataflow::graph::WindowKind;
+use holdfast_dataflow::operator::WindowKind;
 use holdfast_dataflow::zone::Zone;
 
 /// Clocks are not turned back by more than this.
@@ -82,15 +82,7 @@ impl Windows {
     /// The event time of a window's result: the instant of its last millisecond, the later one of two.
     #[must_use]
     pub fn rowtime(&self, end_ms: i64) -> i64 {
-        let last_ms = end_ms - 1;
-        let first_ms = self.zone.to_instant_ms(last_ms);
-        let later_s = first_ms.saturating_add(TURN_BACK_MS_MAX).div_euclid(1000);
-        let second_ms = last_ms.saturating_sub(1000 * self.zone.offset_at_instant_s(later_s));
-        if self.zone.to_local_ms(second_ms) == last_ms {
-            second_ms
-        } else {
-            first_ms
-        }
+        last_instant_ms(self.zone, end_ms)
     }
 
     /// Whether both have windows that end at the same moments, whatever their length.
@@ -134,6 +126,19 @@ impl Windows {
         let next = closed.map_or(first, |c| first.max(c.saturating_add(self.slide_ms)));
         // At the end of time the next one may be the same.
         (next <= last && closed.is_none_or(|c| next > c)).then_some(next)
+    }
+}
+
+/// The last instant before the clocks of a zone show `end_ms` for good.
+pub(super) fn last_instant_ms(zone: Zone, end_ms: i64) -> i64 {
+    let last_ms = end_ms.saturating_sub(1);
+    let first_ms = zone.to_instant_ms(last_ms);
+    let later_s = first_ms.saturating_add(TURN_BACK_MS_MAX).div_euclid(1000);
+    let second_ms = last_ms.saturating_sub(1000 * zone.offset_at_instant_s(later_s));
+    if zone.to_local_ms(second_ms) == last_ms {
+        second_ms
+    } else {
+        first_ms
     }
 }
 

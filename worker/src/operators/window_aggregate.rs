@@ -2,7 +2,6 @@
 //! panes are merged and the result is emitted in the order of window end and key, one bounded piece at a time. Must not
 //! know channels or checkpoints' course.
 
-use super::accumulator::Plan;
 use super::group_times::GroupTimes;
 use super::time::from_millis;
 use super::window::Windows;
@@ -11,14 +10,17 @@ use super::window_blocks::Blocks;
 use super::window_firing::{Firing, FiringStep};
 use super::window_state::{self, Pane};
 use super::{Collector, NO_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError};
-use crate::state::keys::{KeyBatch, KeyDecoder};
+use crate::aggregates::accumulator::Plan;
+use crate::keys::canonical::{KeyBatch, KeyDecoder};
+use crate::state::Restored;
 use arrow::array::ArrayRef;
 use arrow::datatypes::{Schema, SchemaRef};
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::keygroup::key_group;
-use holdfast_dataflow::graph::{WindowAggregateSpec, WindowOutput};
+use holdfast_dataflow::operator::{WindowAggregateSpec, WindowOutput};
+use holdfast_dataflow::rows::Rows;
 use holdfast_proto::snapshot::KeyGroupState;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -103,7 +105,7 @@ impl WindowAggregate {
     ///
     /// # Errors
     /// If the state is damaged or of another operator.
-    pub fn restore<'a>(
+    pub fn restore_panes<'a>(
         &mut self,
         keyed: impl Iterator<Item = &'a KeyGroupState>,
         range: &Range<u32>,
@@ -197,7 +199,7 @@ impl WindowAggregate {
                 WindowOutput::End => repeated(firing.end_ms, i),
                 WindowOutput::Time => repeated(self.windows.rowtime(firing.end_ms), i),
                 WindowOutput::Aggregate(a) => match (self.plans.get(a), firing.pane.accumulators().get(a)) {
-                    (Some(plan), Some(accumulator)) => plan.finish(accumulator, keys),
+                    (Some(plan), Some(accumulator)) => Ok(plan.finish(accumulator, keys)?),
                     _ => Err(OperatorError(format!("there is no aggregate {a}"))),
                 },
             })
@@ -253,7 +255,12 @@ impl WindowAggregate {
 }
 
 impl Operator for WindowAggregate {
-    fn on_batch(&mut self, batch: RecordBatch, _out: &mut dyn Collector) -> Result<(), OperatorError> {
+    fn on_rows(
+        &mut self,
+        _input: usize,
+        Rows { batch, .. }: Rows,
+        _out: &mut dyn Collector,
+    ) -> Result<(), OperatorError> {
         let times = clock_times(&batch, self.spec.time_column, self.spec.zone)?;
         self.scratch.keys.fill(&batch, &self.spec.keys)?;
         self.split(&times);
@@ -307,7 +314,7 @@ impl Operator for WindowAggregate {
             Some(rows) => {
                 self.firing = Some(firing);
                 if rows.num_rows() > 0 {
-                    out.emit(rows)?;
+                    out.emit(rows.into())?;
                 }
             }
             None => match self.due() {
@@ -323,10 +330,17 @@ impl Operator for WindowAggregate {
         debug_assert!(self.firing.is_none());
         let captured = window_state::capture(&self.panes, &self.plans, self.max_parallelism);
         Ok(OperatorSnapshot {
-            keyed: Some(Box::new(move || captured.serialize())),
+            keyed: Some(Box::new(move |write| {
+                captured.serialize().into_iter().try_for_each(write)
+            })),
             operator: self.ahead.encode(),
             ..OperatorSnapshot::default()
         })
+    }
+
+    fn restore(&mut self, state: Restored<'_>) -> Result<(), OperatorError> {
+        let keyed = state.keyed.collect::<Result<Vec<_>, _>>()?;
+        self.restore_panes(keyed.iter(), &state.groups, state.watermark_ms, &state.reached)
     }
 
     fn take_late_rows(&mut self) -> u64 {

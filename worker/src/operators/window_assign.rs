@@ -6,7 +6,8 @@ use super::{Collector, Operator, OperatorError};
 use arrow::buffer::ScalarBuffer;
 use arrow::datatypes::{DataType, SchemaRef};
 use arrow::record_batch::RecordBatch;
-use holdfast_dataflow::graph::WindowAssignSpec;
+use holdfast_dataflow::operator::WindowAssignSpec;
+use holdfast_dataflow::rows::Rows;
 use holdfast_dataflow::zone::Zone;
 
 /// The operator of a [`WindowAssignSpec`].
@@ -17,7 +18,7 @@ pub struct WindowAssign {
     schema: SchemaRef,
     /// A batch whose windows are still being emitted: rows, their panes, windows done. A hopping window may multiply
     /// rows a thousandfold, so one window's copy goes out at a time.
-    open: Option<(RecordBatch, Vec<i64>, i64)>,
+    open: Option<(Rows, Vec<i64>, i64)>,
 }
 
 impl WindowAssign {
@@ -41,10 +42,10 @@ impl WindowAssign {
 }
 
 impl Operator for WindowAssign {
-    fn on_batch(&mut self, batch: RecordBatch, out: &mut dyn Collector) -> Result<(), OperatorError> {
-        let times = clock_times(&batch, self.time_column, self.windows.zone)?;
+    fn on_rows(&mut self, _input: usize, rows: Rows, out: &mut dyn Collector) -> Result<(), OperatorError> {
+        let times = clock_times(&rows.batch, self.time_column, self.windows.zone)?;
         let panes = times.iter().map(|t| self.windows.pane_of(*t)).collect();
-        self.open = Some((batch, panes, 0));
+        self.open = Some((rows, panes, 0));
         self.drain(out)
     }
 
@@ -53,7 +54,7 @@ impl Operator for WindowAssign {
     }
 
     fn drain(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
-        let Some((batch, panes, done)) = self.open.take() else {
+        let Some((rows, panes, done)) = self.open.take() else {
             return Ok(());
         };
         let earlier_ms = (self.windows.per_row() - 1 - done) * self.windows.slide_ms;
@@ -64,14 +65,17 @@ impl Operator for WindowAssign {
             .collect();
         let times: Vec<i64> = ends.iter().map(|e| self.windows.rowtime(*e)).collect();
         let input_columns = self.schema.fields().len() - 3;
-        let mut columns = batch.columns().to_vec();
+        let mut columns = rows.batch.columns().to_vec();
         for (i, values) in [starts, ends, times].iter().enumerate() {
             let data_type = self.schema.field(input_columns + i).data_type();
             columns.push(from_millis(values, data_type)?);
         }
-        let assigned = RecordBatch::try_new(self.schema.clone(), columns)?;
+        let assigned = Rows {
+            batch: RecordBatch::try_new(self.schema.clone(), columns)?,
+            kinds: rows.kinds.clone(),
+        };
         if done + 1 < self.windows.per_row() {
-            self.open = Some((batch, panes, done + 1));
+            self.open = Some((rows, panes, done + 1));
         }
         out.emit(assigned)
     }

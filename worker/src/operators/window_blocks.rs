@@ -4,9 +4,9 @@
 //! A block is kept where its panes have keys in common: then all blocks together take less room than three times the panes.
 
 use super::OperatorError;
-use super::accumulator::Plan;
 use super::window::Windows;
 use super::window_state::Pane;
+use crate::aggregates::accumulator::Plan;
 use holdfast_common::limits::FIRING_KEYS_PER_STEP;
 use std::collections::{BTreeMap, HashMap};
 
@@ -123,9 +123,9 @@ fn merged(left: &Pane, right: &Pane, plans: &[Plan]) -> Result<Option<Pane>, Ope
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::state::keys::KeyBatch;
+    use crate::keys::canonical::KeyBatch;
     use crate::testing::Input;
-    use holdfast_dataflow::graph::WindowKind;
+    use holdfast_dataflow::operator::WindowKind;
     use proptest::prelude::*;
 
     fn add(panes: &mut BTreeMap<i64, Pane>, pane_ms: i64, key: u8) {

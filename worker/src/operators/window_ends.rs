@@ -6,7 +6,8 @@
 //! row the watermark is announced, which happens at most once for each end of a window.
 
 use super::window::Windows;
-use holdfast_dataflow::graph::{JobGraph, OperatorSpec};
+use holdfast_dataflow::graph::JobGraph;
+use holdfast_dataflow::operator::OperatorSpec;
 
 /// The moments at which windows of a job end.
 #[derive(Debug, Clone, Default)]
@@ -87,7 +88,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::super::NO_WATERMARK;
     use super::*;
-    use holdfast_dataflow::graph::WindowKind;
+    use holdfast_dataflow::operator::WindowKind;
     use proptest::prelude::*;
 
     fn ends(size_ms: i64) -> WindowEnds {

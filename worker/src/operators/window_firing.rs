@@ -2,9 +2,9 @@
 //! and the runs are merged while they are emitted. Must not know event time or columns.
 
 use super::OperatorError;
-use super::accumulator::Plan;
 use super::window_state::Pane;
-use crate::state::interner::prefix;
+use crate::aggregates::accumulator::Plan;
+use crate::keys::interner::prefix;
 use holdfast_common::limits::{BATCH_ROWS, FIRING_KEYS_PER_STEP};
 use std::collections::VecDeque;
 
@@ -185,7 +185,7 @@ impl Firing {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::state::keys::KeyBatch;
+    use crate::keys::canonical::KeyBatch;
     use arrow::array::{Int64Array, RecordBatch};
     use arrow::datatypes::{DataType, Field, Schema};
     use std::sync::Arc;

@@ -6,11 +6,11 @@
 //! none of the keys as long as no new one comes).
 
 use super::OperatorError;
-use super::accumulator::{Accumulator, Plan};
+use crate::aggregates::accumulator::{Accumulator, Plan};
+use crate::keys::canonical::KeyBatch;
+use crate::keys::interner::Interner;
 use crate::state::StateError;
 use crate::state::bytes::{Reader, Writer};
-use crate::state::interner::Interner;
-use crate::state::keys::KeyBatch;
 use holdfast_common::keygroup::{key_group, key_hash};
 use holdfast_proto::snapshot::KeyGroupState;
 use std::collections::BTreeMap;

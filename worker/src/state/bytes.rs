@@ -35,6 +35,14 @@ impl Writer {
         self.out.extend_from_slice(&value.to_le_bytes());
     }
 
+    /// A byte that says whether there is a time, then the time.
+    pub fn time(&mut self, value: Option<i64>) {
+        self.u8(u8::from(value.is_some()));
+        if let Some(value) = value {
+            self.i64(value);
+        }
+    }
+
     /// A length, then the bytes.
     pub fn bytes(&mut self, value: &[u8]) {
         self.u32(u32::try_from(value.len()).unwrap_or(u32::MAX));
@@ -111,6 +119,14 @@ impl<'a> Reader<'a> {
     /// If the bytes end early.
     pub fn i128(&mut self) -> Result<i128, StateError> {
         self.array().map(i128::from_le_bytes)
+    }
+
+    /// See [`Writer::time`].
+    ///
+    /// # Errors
+    /// If the bytes end early.
+    pub fn time(&mut self) -> Result<Option<i64>, StateError> {
+        (self.u8()? != 0).then(|| self.i64()).transpose()
     }
 
     /// See [`Writer::bytes`].

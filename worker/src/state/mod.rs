@@ -1,12 +1,87 @@
-//! Keyed state of operators: normalised columns, canonical keys, the table that interns them, and the bytes in which
-//! state is kept. Must not know tasks, channels or connectors.
+//! Where operators keep their state: tables by key group, in memory or over a disk, and the pieces in which state is captured
+//! and restored. Must not know tasks, channels or connectors.
 
 pub mod bytes;
-pub mod column;
-pub mod interner;
-pub mod keys;
+pub mod disk;
+mod pages;
+pub mod sorted;
+pub mod table;
+
+use disk::{Disk, Disks};
+use holdfast_common::config::Configuration;
+use holdfast_proto::snapshot::KeyGroupState;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
 
 /// Why state cannot be read, or a column cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct StateError(pub String);
+
+impl From<arrow::error::ArrowError> for StateError {
+    fn from(error: arrow::error::ArrowError) -> Self {
+        Self(error.to_string())
+    }
+}
+
+/// The state backend of one attempt on one worker.
+#[derive(Clone)]
+pub struct Home {
+    /// The job's number of key groups.
+    pub groups: u32,
+    /// Where state goes that memory does not hold; `None` for `hashmap`, where memory holds all.
+    pub disks: Option<Arc<dyn Disks>>,
+}
+
+impl Home {
+    /// The backend that `state.backend.type` names.
+    ///
+    /// # Errors
+    /// If this build does not have it.
+    pub fn of(_settings: &Configuration, groups: u32, _tmp_dir: &Path) -> Result<Self, StateError> {
+        Ok(Self { groups, disks: None })
+    }
+
+    /// An empty disk for one table, if the backend has any.
+    ///
+    /// # Errors
+    /// If it cannot be made.
+    pub fn disk(&self) -> Result<Option<Box<dyn Disk>>, StateError> {
+        self.disks.as_ref().map(|disks| disks.open()).transpose()
+    }
+}
+
+/// Takes the pieces of captured state. They come in the order of their key groups, and a key group may have several.
+pub type WritePiece<'a> = &'a mut dyn FnMut(KeyGroupState) -> Result<(), StateError>;
+
+/// Keyed state that was captured, and is yet to be written: runs on a thread for blocking work.
+pub type KeyedCapture = Box<dyn FnOnce(WritePiece<'_>) -> Result<(), StateError> + Send>;
+
+/// All pieces of a capture, in memory.
+///
+/// # Errors
+/// If the backend cannot be read.
+pub fn collect(capture: Option<KeyedCapture>) -> Result<Vec<KeyGroupState>, StateError> {
+    let mut pieces = Vec::new();
+    if let Some(capture) = capture {
+        capture(&mut |piece| {
+            pieces.push(piece);
+            Ok(())
+        })?;
+    }
+    Ok(pieces)
+}
+
+/// What one subtask of an operator goes on from.
+pub struct Restored<'a> {
+    /// The pieces of its key groups. All of them together may exceed memory.
+    pub keyed: &'a mut dyn Iterator<Item = Result<KeyGroupState, StateError>>,
+    /// Its key groups.
+    pub groups: Range<u32>,
+    /// Its event time.
+    pub watermark_ms: i64,
+    /// The event time that each of its key groups had reached, which may be further.
+    pub reached: BTreeMap<u32, i64>,
+}

@@ -5,9 +5,8 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use holdfast_common::{
     AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId, VertexId,
 };
-use holdfast_dataflow::graph::{
-    CalcSpec, Edge, JobGraph, OperatorNode, OperatorSpec, Partitioning, TableSpec, Vertex,
-};
+use holdfast_dataflow::graph::{Edge, JobGraph, OperatorNode, Partitioning, TableSpec, Vertex};
+use holdfast_dataflow::operator::{CalcSpec, OperatorSpec};
 use holdfast_machine::state::{
     Attempt, Checkpoint, CheckpointOutcome, CheckpointStats, Cluster, Failure, Job, JobStatus, LeaderClaim,
     SlotAssignment, State, Worker,
@@ -42,6 +41,7 @@ pub(crate) fn graph() -> JobGraph {
         name: name.into(),
         parallelism: 2,
         chain: vec![OperatorNode {
+            lines: Vec::new(),
             uid: format!("uid-{id}"),
             name: name.into(),
             spec,
@@ -55,6 +55,7 @@ pub(crate) fn graph() -> JobGraph {
             vertex(1, "Sink: result", sink),
         ],
         edges: vec![Edge {
+            changes: false,
             id: 0,
             from: VertexId(0),
             to: VertexId(1),

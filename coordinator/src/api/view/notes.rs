@@ -4,7 +4,8 @@ use super::Scene;
 use super::tasks::VertexInfo;
 use crate::live::{notes_from_log, notes_of};
 use holdfast_common::VertexId;
-use holdfast_dataflow::graph::{JobGraph, OperatorNode, OperatorSpec, SourceSpec};
+use holdfast_dataflow::graph::{JobGraph, OperatorNode};
+use holdfast_dataflow::operator::{OperatorSpec, SourceSpec};
 use holdfast_machine::state::Job;
 use holdfast_proto::snapshot::Note;
 use serde::{Deserialize, Serialize};
@@ -107,7 +108,7 @@ mod tests {
     use arrow::array::ArrayRef;
     use arrow::record_batch::RecordBatch;
     use holdfast_dataflow::expr::{ExprError, RowExpr};
-    use holdfast_dataflow::graph::WatermarkSpec;
+    use holdfast_dataflow::operator::WatermarkSpec;
     use std::sync::Arc;
 
     #[derive(Debug)]
@@ -130,6 +131,7 @@ mod tests {
             panic!("the fixture ends with a sink");
         };
         source.spec = OperatorSpec::Source(SourceSpec {
+            changes: false,
             table,
             computed: None,
             watermark: Some(WatermarkSpec {

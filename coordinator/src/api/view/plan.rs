@@ -2,7 +2,8 @@
 
 use holdfast_common::secrets;
 use holdfast_dataflow::connector::ConnectorRegistry;
-use holdfast_dataflow::graph::{Edge, JobGraph, OperatorSpec, Partitioning, Vertex};
+use holdfast_dataflow::graph::{Edge, JobGraph, Partitioning, Vertex};
+use holdfast_dataflow::operator::OperatorSpec;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

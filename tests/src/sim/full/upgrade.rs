@@ -2,7 +2,8 @@
 //! vertices have changed places. A job that was stored before must go on as if nothing had happened.
 
 use holdfast_common::VertexId;
-use holdfast_dataflow::graph::{CalcSpec, JobGraph, OperatorNode, OperatorSpec, Vertex};
+use holdfast_dataflow::graph::{JobGraph, OperatorNode, Vertex};
+use holdfast_dataflow::operator::{CalcSpec, OperatorSpec};
 
 /// The same job, planned by another version.
 #[must_use]
@@ -36,6 +37,7 @@ fn add_calc(vertex: &mut Vertex) {
     vertex.chain.insert(
         sink,
         OperatorNode {
+            lines: Vec::new(),
             uid,
             name: "Calc".to_owned(),
             spec: OperatorSpec::Calc(calc),

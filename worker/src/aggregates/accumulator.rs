@@ -1,16 +1,16 @@
 //! Aggregates in columns: one vector per aggregate, indexed by the dense number of a key. Must not know windows.
 
-use super::OperatorError;
 use super::distinct::DistinctValues;
 use super::exact::{add_exact, divide, fits, wrap};
 use super::moments::Moments;
-use crate::state::column::{Column, Kind, Lane, Values};
-use crate::state::keys::{KeyDecoder, Value, put_value, take_value};
+use crate::keys::canonical::{KeyDecoder, Value, put_value, take_value};
+use crate::keys::column::{Column, Kind, Lane, Values};
+use crate::state::StateError;
 use arrow::array::{Array, ArrayRef, AsArray, ListArray};
 use arrow::buffer::{BooleanBuffer, OffsetBuffer};
 use arrow::datatypes::{DataType, FieldRef, Schema};
 use arrow::record_batch::RecordBatch;
-use holdfast_dataflow::graph::{AggregateFunction, AggregateSpec};
+use holdfast_dataflow::operator::{AggregateFunction, AggregateSpec};
 use std::sync::Arc;
 
 /// What an aggregate is, checked once.
@@ -19,20 +19,20 @@ pub struct Plan {
     /// The plan's form.
     pub spec: AggregateSpec,
     /// Kind of the argument; COUNT(*) has none.
-    kind: Option<Kind>,
+    pub(super) kind: Option<Kind>,
     /// Digits after the point of a decimal argument.
     scale: i8,
     /// Distinct values matter.
-    distinct: bool,
+    pub(super) distinct: bool,
     /// For errors.
     text: String,
 }
 
 /// An aggregate's argument over one batch.
 pub struct Argument {
-    column: Option<Column>,
+    pub(super) column: Option<Column>,
     /// Rows that count; `None` is all.
-    counts: Option<BooleanBuffer>,
+    pub(super) counts: Option<BooleanBuffer>,
 }
 
 /// Values of one aggregate by key number.
@@ -67,7 +67,7 @@ impl Plan {
     ///
     /// # Errors
     /// If the argument's type cannot be aggregated so.
-    pub fn new(spec: &AggregateSpec, input: &Schema) -> Result<Self, OperatorError> {
+    pub fn new(spec: &AggregateSpec, input: &Schema) -> Result<Self, StateError> {
         let field = spec.argument.map(|a| input.field(a));
         let text = format!(
             "{}({}{})",
@@ -79,14 +79,14 @@ impl Plan {
         let needs_value = spec.function != AggregateFunction::Count || spec.distinct;
         let kind = match field {
             Some(f) if needs_value => {
-                Some(Kind::of(f.data_type()).map_err(|e| OperatorError(format!("{text}: {e}")))?)
+                Some(Kind::of(f.data_type()).map_err(|e| StateError(format!("{text}: {e}")))?)
             }
             _ => None,
         };
         let sums = matches!(spec.function, AggregateFunction::Sum | AggregateFunction::Avg);
         if sums && !matches!(kind, Some(Kind::I64 | Kind::F64 | Kind::I128)) || needs_value && kind.is_none()
         {
-            return Err(OperatorError(format!(
+            return Err(StateError(format!(
                 "{text}: the argument's type cannot be aggregated so"
             )));
         }
@@ -114,7 +114,7 @@ impl Plan {
         self.plain()
     }
 
-    fn plain(&self) -> Accumulator {
+    pub(super) fn plain(&self) -> Accumulator {
         match (self.spec.function, self.kind) {
             (AggregateFunction::Count, _) | (_, None) => Accumulator::Count(Vec::new()),
             (AggregateFunction::Sum | AggregateFunction::Avg, Some(Kind::F64)) => {
@@ -136,7 +136,7 @@ impl Plan {
     ///
     /// # Errors
     /// If the filter is not boolean.
-    pub fn argument(&self, batch: &RecordBatch) -> Result<Argument, OperatorError> {
+    pub fn argument(&self, batch: &RecordBatch) -> Result<Argument, StateError> {
         let mut counts: Option<BooleanBuffer> = None;
         let mut require = |buffer: &BooleanBuffer| {
             counts = Some(match counts.take() {
@@ -147,7 +147,7 @@ impl Plan {
         if let Some(filter) = self.spec.filter {
             let filter = batch.column(filter);
             if filter.data_type() != &DataType::Boolean {
-                return Err(OperatorError(format!(
+                return Err(StateError(format!(
                     "{}: the FILTER column is not boolean",
                     self.text
                 )));
@@ -182,7 +182,7 @@ impl Plan {
         argument: &Argument,
         rows: &[u32],
         keys: &[u32],
-    ) -> Result<(), OperatorError> {
+    ) -> Result<(), StateError> {
         let keep = Keep::of(self.spec.function);
         let counts = argument.counts.as_ref();
         let lane = argument.column.as_ref().map(|c| &c.lane);
@@ -250,7 +250,7 @@ impl Plan {
                 });
             }
             _ => {
-                return Err(OperatorError(format!(
+                return Err(StateError(format!(
                     "{}: the argument changed its type",
                     self.text
                 )));
@@ -259,8 +259,8 @@ impl Plan {
         Ok(())
     }
 
-    fn overflow(&self) -> OperatorError {
-        OperatorError(format!("{} overflows its type {}", self.text, self.spec.result))
+    fn overflow(&self) -> StateError {
+        StateError(format!("{} overflows its type {}", self.text, self.spec.result))
     }
 
     /// Adds a part of another accumulator: its key `first + i` to key `keys[i]`.
@@ -273,7 +273,7 @@ impl Plan {
         other: &Accumulator,
         first: usize,
         keys: &[u32],
-    ) -> Result<(), OperatorError> {
+    ) -> Result<(), StateError> {
         use Accumulator as A;
         let keep = Keep::of(self.spec.function);
         let pairs = || (first..).zip(keys.iter().map(|k| *k as usize));
@@ -319,7 +319,7 @@ impl Plan {
                 }
             }
             (A::Moments(all), A::Moments(others)) => pairs().for_each(|(i, k)| all[k].merge(others[i])),
-            _ => return Err(OperatorError(format!("{}: state of another kind", self.text))),
+            _ => return Err(StateError(format!("{}: state of another kind", self.text))),
         }
         Ok(())
     }
@@ -328,7 +328,7 @@ impl Plan {
     ///
     /// # Errors
     /// If a result does not fit its type.
-    pub fn finish(&self, acc: &Accumulator, keys: &[u32]) -> Result<ArrayRef, OperatorError> {
+    pub fn finish(&self, acc: &Accumulator, keys: &[u32]) -> Result<ArrayRef, StateError> {
         if let (Accumulator::Distinct(values) | Accumulator::List(values), DataType::List(element)) =
             (acc, &self.spec.result)
         {
@@ -339,13 +339,13 @@ impl Plan {
             .into_array(valid, &self.spec.result)
             .map_err(|e| match self.spec.function {
                 AggregateFunction::Sum | AggregateFunction::Avg => {
-                    OperatorError(format!("{}: {e}", self.overflow()))
+                    StateError(format!("{}: {e}", self.overflow()))
                 }
-                _ => OperatorError(format!("{}: {e}", self.text)),
+                _ => StateError(format!("{}: {e}", self.text)),
             })
     }
 
-    fn results(&self, acc: &Accumulator, keys: &[u32]) -> Result<(Values, Vec<bool>), OperatorError> {
+    fn results(&self, acc: &Accumulator, keys: &[u32]) -> Result<(Values, Vec<bool>), StateError> {
         let of = |seen: &[bool]| keys.iter().map(|k| seen[*k as usize]).collect::<Vec<_>>();
         let some = |n: &[i64]| keys.iter().map(|k| n[*k as usize] > 0).collect::<Vec<_>>();
         let index = || keys.iter().map(|k| *k as usize);
@@ -401,7 +401,7 @@ impl Plan {
                 index().map(|k| all[k].count > 0).collect(),
             ),
             Accumulator::List(_) => {
-                return Err(OperatorError(format!("{}: the result is no ARRAY", self.text)));
+                return Err(StateError(format!("{}: the result is no ARRAY", self.text)));
             }
             Accumulator::Distinct(values) => {
                 let mut plain = self.plain();
@@ -417,12 +417,7 @@ impl Plan {
         })
     }
 
-    fn add_distinct(
-        &self,
-        plain: &mut Accumulator,
-        key: usize,
-        mut value: &[u8],
-    ) -> Result<(), OperatorError> {
+    fn add_distinct(&self, plain: &mut Accumulator, key: usize, mut value: &[u8]) -> Result<(), StateError> {
         if let Accumulator::Count(n) = plain {
             n[key] += 1;
             return Ok(());
@@ -442,7 +437,7 @@ impl Plan {
                 n[key] += 1;
             }
             _ => {
-                return Err(OperatorError(format!(
+                return Err(StateError(format!(
                     "{}: a distinct value of another kind",
                     self.text
                 )));
@@ -501,7 +496,7 @@ impl Keep {
 }
 
 /// The values of some keys as arrays; NULL for a key without any.
-fn lists(values: &DistinctValues, keys: &[u32], element: &FieldRef) -> Result<ArrayRef, OperatorError> {
+fn lists(values: &DistinctValues, keys: &[u32], element: &FieldRef) -> Result<ArrayRef, StateError> {
     let all = keys.iter().flat_map(|key| values.in_order(*key as usize));
     let elements = KeyDecoder::new([element.data_type().clone()])?
         .decode(all)?

@@ -1,7 +1,7 @@
 //! Distinct values per key, in flat columns: copying them copies a few vectors, however many keys there are. Must not
 //! know what the values mean.
 
-use crate::state::interner::Interner;
+use crate::keys::interner::Interner;
 use holdfast_common::keygroup::key_hash;
 
 /// Sets of byte strings by dense key number.

@@ -1,8 +1,8 @@
 //! Keys of rows: a batch's grouping columns to canonical bytes and hashes, and bytes back to columns. The byte form
 //! itself is `holdfast_common::keys`. Must not know operators or channels.
 
-use super::StateError;
 use super::column::{Column, Kind, Lane, Values};
+use crate::state::StateError;
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use arrow::record_batch::RecordBatch;
@@ -19,6 +19,13 @@ pub struct KeyBatch {
 }
 
 impl KeyBatch {
+    /// Adds a key that is canonical already.
+    pub fn push(&mut self, key: &[u8]) {
+        self.bytes.extend_from_slice(key);
+        self.ends.push(self.bytes.len());
+        self.hashes.push(key_hash(key));
+    }
+
     /// The canonical key of a row.
     #[must_use]
     pub fn key(&self, row: usize) -> &[u8] {
@@ -74,7 +81,7 @@ impl KeyBatch {
 /// Appends the canonical form of one value.
 #[inline]
 pub fn put_value(out: &mut Vec<u8>, column: &Column, row: usize) {
-    if column.nulls.as_ref().is_some_and(|n| n.is_null(row)) {
+    if column.is_null(row) {
         put_null(out);
         return;
     }

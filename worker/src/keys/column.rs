@@ -1,7 +1,8 @@
 //! Columns reduced to five kinds of values, so that keys and aggregates need five loops instead of thirty. Must not
 //! know operators.
 
-use super::StateError;
+use super::row;
+use crate::state::StateError;
 use arrow::array::{
     Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Decimal32Array, Decimal64Array, Decimal128Array,
     Float32Array, Float64Array, PrimitiveArray, StringArray, UInt64Array,
@@ -20,7 +21,7 @@ pub enum Lane {
     I128(ScalarBuffer<i128>),
     /// Booleans.
     Bool(BooleanBuffer),
-    /// Strings and byte strings.
+    /// Strings and byte strings; arrays, maps and rows in the form of [`row`].
     Bytes(OffsetBuffer<i32>, Buffer),
 }
 
@@ -62,8 +63,8 @@ impl Kind {
             }
             T::Float32 | T::Float64 => Self::F64,
             T::UInt64 | T::Decimal32(..) | T::Decimal64(..) | T::Decimal128(..) => Self::I128,
-            T::Boolean => Self::Bool,
-            T::Utf8 | T::Binary => Self::Bytes,
+            T::Boolean | T::Null => Self::Bool,
+            T::Utf8 | T::Binary | T::List(_) | T::Map(..) | T::Struct(_) => Self::Bytes,
             other => {
                 return Err(StateError(format!(
                     "type {other} is not supported as a key or in an aggregate"
@@ -144,10 +145,35 @@ impl Column {
                 let strings = array.as_binary::<i32>();
                 Lane::Bytes(strings.offsets().clone(), strings.values().clone())
             }
+            T::Null => Lane::Bool(BooleanBuffer::new_unset(array.len())),
+            T::List(_) | T::Map(..) | T::Struct(_) => row::flatten(array)?,
             other => return Err(Kind::of(other).err().unwrap_or_else(|| unexpected(other))),
         };
-        let nulls = array.nulls().filter(|n| n.null_count() > 0).cloned();
+        let nulls = array.logical_nulls().filter(|n| n.null_count() > 0);
         Ok(Self { lane, nulls })
+    }
+
+    /// Whether a row has no value.
+    #[must_use]
+    #[inline]
+    pub fn is_null(&self, row: usize) -> bool {
+        self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row))
+    }
+
+    /// Whether two rows cannot be told apart.
+    #[must_use]
+    #[inline]
+    pub fn same(&self, a: usize, b: usize) -> bool {
+        if self.is_null(a) || self.is_null(b) {
+            return self.is_null(a) == self.is_null(b);
+        }
+        match &self.lane {
+            Lane::I64(values) => values[a] == values[b],
+            Lane::F64(values) => values[a].to_bits() == values[b].to_bits(),
+            Lane::I128(values) => values[a] == values[b],
+            Lane::Bool(values) => values.value(a) == values.value(b),
+            Lane::Bytes(offsets, data) => Lane::slice(offsets, data, a) == Lane::slice(offsets, data, b),
+        }
     }
 }
 
@@ -225,6 +251,7 @@ impl Values {
                     BooleanBuffer::from(values),
                     nulls,
                 ))),
+                DataType::Null => Ok(arrow::array::new_null_array(data_type, values.len())),
                 other => Err(unexpected(other)),
             },
             Self::Bytes(ends, data) => {
@@ -235,7 +262,7 @@ impl Values {
                         .map(|a| std::sync::Arc::new(a) as ArrayRef)
                         .map_err(|e| StateError(e.to_string())),
                     DataType::Binary => Ok(std::sync::Arc::new(BinaryArray::new(offsets, data, nulls))),
-                    other => Err(unexpected(other)),
+                    nested => row::unflatten(&offsets, &data, nulls, nested),
                 }
             }
         }

@@ -15,6 +15,9 @@ pub(super) fn wrap(sum: i128, result: &DataType) -> i128 {
 
 /// The quotient of `sum * 10^shift` and `divisor`: rounded half up for decimals, else towards zero.
 pub(super) fn divide(sum: i128, shift: i32, divisor: i64, round: bool) -> Option<i128> {
+    if shift == 0 && divisor == 1 {
+        return Some(sum);
+    }
     let power = 10i128.checked_pow(shift.unsigned_abs())?;
     let (numerator, denominator) = if shift >= 0 {
         let Some(numerator) = sum.checked_mul(power) else {

@@ -22,6 +22,23 @@ impl Moments {
         });
     }
 
+    /// Takes a number back.
+    pub fn remove(&mut self, value: f64) {
+        if self.count <= 1 {
+            *self = Self::default();
+            return;
+        }
+        self.merge(Self {
+            count: -1,
+            mean: value,
+            squares: 0.0,
+        });
+        // Rounding must not leave a spread where there is none, nor one below zero, which has no root.
+        if self.count == 1 || self.squares < 0.0 {
+            self.squares = 0.0;
+        }
+    }
+
     /// Adds other numbers.
     pub fn merge(&mut self, other: Self) {
         if other.count == 0 {

@@ -1,0 +1,68 @@
+//! Filter and projection. A row keeps its kind.
+
+use super::{Around, Facts};
+use crate::expr::ExprRef;
+use arrow::datatypes::SchemaRef;
+use std::fmt::Write;
+
+/// Filter and projection.
+#[derive(Debug, Clone)]
+pub struct CalcSpec {
+    /// A boolean expression; rows for which it is not true are dropped.
+    pub filter: Option<ExprRef>,
+    /// One expression per output column; `None` keeps the input's columns.
+    pub projection: Option<Vec<ExprRef>>,
+    /// Schema of the output.
+    pub schema: SchemaRef,
+}
+
+impl CalcSpec {
+    /// The projection, each expression with its column's name.
+    fn columns(&self, column: impl Fn(String, &str) -> String) -> Option<String> {
+        let pairs = self.projection.as_ref()?.iter().zip(self.schema.fields());
+        let columns: Vec<String> = pairs
+            .map(|(expr, field)| column(expr.describe(), field.name()))
+            .collect();
+        Some(columns.join(", "))
+    }
+
+    pub(super) fn identity(&self) -> String {
+        let columns = self.columns(|expr, name| format!("{expr} AS {name}"));
+        let mut text = columns.map_or_else(String::new, |columns| format!("select[{columns}]"));
+        if let Some(filter) = &self.filter {
+            let _ = write!(text, " where[{}]", filter.describe());
+        }
+        text
+    }
+
+    pub(super) fn clauses(&self, around: &Around<'_>) -> String {
+        let columns = self.columns(|expr, name| match (around.identifier)(name) {
+            name if name == expr => expr,
+            name => format!("{expr} AS {name}"),
+        });
+        let select = columns.map(|columns| format!("select({columns})"));
+        let filter = self
+            .filter
+            .as_ref()
+            .map(|filter| format!("where({})", filter.describe()));
+        select.into_iter().chain(filter).collect::<Vec<_>>().join(" ")
+    }
+}
+
+impl Facts for CalcSpec {
+    fn kind(&self) -> &'static str {
+        "calc"
+    }
+
+    fn name(&self) -> String {
+        "Calc".to_owned()
+    }
+
+    fn text(&self) -> String {
+        format!("Calc {}", self.identity())
+    }
+
+    fn explain(&self, around: &Around<'_>) -> String {
+        format!("Calc {}", self.clauses(around))
+    }
+}

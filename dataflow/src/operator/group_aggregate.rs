@@ -1,0 +1,84 @@
+//! `GROUP BY` without a window, and `DISTINCT`. A group is emitted with its first row, updated whenever a result changes, and
+//! deleted with its last row.
+
+use super::{AggregateSpec, Around, Facts, aggregate, length, list, name, names, numbers, ttl, when};
+use arrow::datatypes::SchemaRef;
+
+/// Aggregation per key. The output has the keys, then the aggregates.
+#[derive(Debug, Clone)]
+pub struct GroupAggregateSpec {
+    /// Grouping columns of the input. The in-edge is hashed by them; with none, the vertex has parallelism 1.
+    pub keys: Vec<usize>,
+    /// The aggregates; none for `DISTINCT`.
+    pub aggregates: Vec<AggregateSpec>,
+    /// Whether the input takes rows back: then MIN and its like keep all values.
+    pub retracts: bool,
+    /// Without it every row makes a change of its own.
+    pub mini_batch: Option<MiniBatch>,
+    /// `table.exec.state.ttl`: a group is forgotten this long after its last row.
+    pub ttl_ms: Option<i64>,
+}
+
+/// `table.exec.mini-batch.*`: rows are collected, and make one change for each of their groups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MiniBatch {
+    /// How long the first row waits at most.
+    pub latency_ms: u64,
+    /// How many rows a subtask collects at most.
+    pub rows: usize,
+}
+
+impl Facts for GroupAggregateSpec {
+    fn kind(&self) -> &'static str {
+        "group-aggregate"
+    }
+
+    fn name(&self) -> String {
+        "GroupAggregate".to_owned()
+    }
+
+    fn text(&self) -> String {
+        format!(
+            "GroupAggregate keys [{}] [{}]{}{}",
+            numbers(&self.keys),
+            list(&self.aggregates, AggregateSpec::text),
+            when(self.retracts, " retracts"),
+            ttl(self.ttl_ms)
+        )
+    }
+
+    fn explain(&self, around: &Around<'_>) -> String {
+        let keys = self.keys.iter().map(|key| name(around.inputs, *key));
+        let calls = self.aggregates.iter().map(|call| call.explain(around.inputs));
+        let outputs: Vec<String> = keys
+            .chain(calls)
+            .enumerate()
+            .map(|(at, text)| around.named(text, at))
+            .collect();
+        let mini_batch = self.mini_batch.map_or_else(String::new, |batch| {
+            format!(
+                " mini-batch({}, {} rows)",
+                length(batch.latency_ms as i64),
+                batch.rows
+            )
+        });
+        format!(
+            "GroupAggregate by({}) select({}){mini_batch}{}",
+            names(around.inputs, &self.keys),
+            outputs.join(", "),
+            ttl(self.ttl_ms)
+        )
+    }
+
+    fn meaning(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+        let (state, about) = aggregate::meaning(inputs, &self.keys, &self.aggregates);
+        Some((
+            format!("groups {state}{}", when(self.retracts, " retracts")),
+            about,
+        ))
+    }
+
+    fn changes(&self, input_changes: bool) -> bool {
+        input_changes || !self.aggregates.is_empty()
+    }
+}

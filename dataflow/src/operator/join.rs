@@ -1,0 +1,191 @@
+//! Joins of two inputs: regular ones, which keep their rows and correct their results, and those bounded in time, which forget
+//! their rows and emit each result once.
+
+use super::{Around, Facts, all, length, list, names, numbers, ttl, types};
+use crate::expr::ExprRef;
+use crate::zone::Zone;
+use arrow::datatypes::SchemaRef;
+
+/// A join. Both in-edges are hashed by their keys; with none, the vertex has parallelism 1.
+///
+/// A pair is the left columns, then the right ones. The output has the columns of a pair, that of a semi or anti join the left
+/// ones.
+#[derive(Debug, Clone)]
+pub struct JoinSpec {
+    /// Which rows come out.
+    pub kind: JoinKind,
+    /// Left and right.
+    pub sides: [JoinSide; 2],
+    /// For each key, whether NULL equals NULL (`IS NOT DISTINCT FROM`).
+    pub nulls_equal: Vec<bool>,
+    /// What a pair must meet beside equal keys; a boolean over its columns.
+    pub condition: Option<ExprRef>,
+    /// The bound in time. Both inputs of such a join only insert.
+    pub time: Option<JoinTime>,
+}
+
+/// One input of a join.
+#[derive(Debug, Clone, Default)]
+pub struct JoinSide {
+    /// Its keys; they have the same types as those of the other side.
+    pub keys: Vec<usize>,
+    /// `table.exec.state.ttl`: a regular join forgets a row this long after it came.
+    pub ttl_ms: Option<i64>,
+}
+
+/// Which rows a join emits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JoinKind {
+    /// Pairs.
+    Inner,
+    /// Pairs, and left rows that are in none.
+    Left,
+    /// Pairs, and right rows that are in none.
+    Right,
+    /// Pairs, and all rows that are in none.
+    Full,
+    /// Left rows that are in a pair.
+    Semi,
+    /// Left rows that are in no pair.
+    Anti,
+}
+
+impl JoinKind {
+    /// Its name in plans.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Inner => "inner",
+            Self::Left => "left",
+            Self::Right => "right",
+            Self::Full => "full",
+            Self::Semi => "semi",
+            Self::Anti => "anti",
+        }
+    }
+}
+
+/// What bounds a join in time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JoinTime {
+    /// Rows pair up if the left time minus the right time lies within bounds. The join holds the watermark back by as long as
+    /// it keeps a row, so both times remain time attributes.
+    Interval {
+        /// The event time of each side; `None` for processing time.
+        columns: Option<[usize; 2]>,
+        /// The least difference, in whole milliseconds.
+        lower_ms: i64,
+        /// The greatest difference, in whole milliseconds.
+        upper_ms: i64,
+    },
+    /// Rows pair up within their window, whose bounds are among the keys. Rows of a window that has ended are late.
+    Window {
+        /// The `window_end` of each side.
+        ends: [usize; 2],
+        /// The clocks that the windows go by.
+        zone: Zone,
+    },
+}
+
+impl JoinSpec {
+    fn bound(&self) -> String {
+        match self.time {
+            None => self.sides.iter().map(|side| ttl(side.ttl_ms)).collect(),
+            Some(JoinTime::Interval {
+                columns,
+                lower_ms,
+                upper_ms,
+            }) => {
+                let time = if columns.is_some() { "event" } else { "processing" };
+                format!(" {time} time({} to {})", length(lower_ms), length(upper_ms))
+            }
+            Some(JoinTime::Window { zone, .. }) if zone.is_utc() => String::new(),
+            Some(JoinTime::Window { zone, .. }) => format!(" in {zone}"),
+        }
+    }
+
+    fn condition_text(&self) -> String {
+        let condition = self.condition.as_ref();
+        condition.map_or_else(String::new, |c| format!(" where({})", c.describe()))
+    }
+}
+
+impl Facts for JoinSpec {
+    fn kind(&self) -> &'static str {
+        match self.time {
+            None => "join",
+            Some(JoinTime::Interval { .. }) => "interval-join",
+            Some(JoinTime::Window { .. }) => "window-join",
+        }
+    }
+
+    fn name(&self) -> String {
+        let name = match self.time {
+            None => "Join",
+            Some(JoinTime::Interval { .. }) => "IntervalJoin",
+            Some(JoinTime::Window { .. }) => "WindowJoin",
+        };
+        name.to_owned()
+    }
+
+    fn text(&self) -> String {
+        let times = match &self.time {
+            Some(
+                JoinTime::Interval {
+                    columns: Some(times), ..
+                }
+                | JoinTime::Window { ends: times, .. },
+            ) => numbers(times),
+            _ => String::new(),
+        };
+        format!(
+            "Join {} keys [{}] = [{}] nulls [{}] times [{times}]{}{}",
+            self.kind.name(),
+            numbers(&self.sides[0].keys),
+            numbers(&self.sides[1].keys),
+            list(&self.nulls_equal, bool::to_string),
+            self.condition_text(),
+            self.bound()
+        )
+    }
+
+    fn explain(&self, around: &Around<'_>) -> String {
+        let keys = |side: usize| {
+            names(
+                around.inputs.get(side..).unwrap_or_default(),
+                &self.sides[side].keys,
+            )
+        };
+        let on = if self.nulls_equal.is_empty() {
+            String::new()
+        } else {
+            format!(" on({} = {})", keys(0), keys(1))
+        };
+        format!(
+            "{} {}{on}{}{}",
+            self.name(),
+            self.kind.name(),
+            self.condition_text(),
+            self.bound()
+        )
+    }
+
+    fn meaning(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+        let sides = |columns: fn(&[SchemaRef], &[usize]) -> String| {
+            list(&[0, 1], |side| {
+                let input = inputs.get(*side..).unwrap_or_default();
+                format!(
+                    "[{}] by [{}]",
+                    columns(input, &all(input)),
+                    columns(input, &self.sides[*side].keys)
+                )
+            })
+        };
+        let state = format!("{} {} of {}", Facts::kind(self), self.kind.name(), sides(types));
+        Some((state, sides(names)))
+    }
+
+    fn changes(&self, input_changes: bool) -> bool {
+        self.time.is_none() && (input_changes || !matches!(self.kind, JoinKind::Inner | JoinKind::Semi))
+    }
+}

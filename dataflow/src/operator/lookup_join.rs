@@ -1,0 +1,56 @@
+//! `JOIN … FOR SYSTEM_TIME AS OF` processing time: each row asks a table as it is now. A row keeps its kind.
+
+use super::{Around, Facts, names, numbers};
+use crate::expr::ExprRef;
+use crate::graph::TableSpec;
+
+/// A lookup join. The output has the input's columns, then the table's physical ones.
+#[derive(Debug, Clone)]
+pub struct LookupJoinSpec {
+    /// The table that is asked.
+    pub table: TableSpec,
+    /// Columns of the input; a row with NULL in one finds nothing.
+    pub keys: Vec<usize>,
+    /// The table's columns that they equal, of the same types.
+    pub table_keys: Vec<usize>,
+    /// What a pair must meet beside equal keys; a boolean over the output's columns.
+    pub condition: Option<ExprRef>,
+    /// `LEFT JOIN`: a row without a pair stays.
+    pub outer: bool,
+}
+
+impl LookupJoinSpec {
+    fn line(&self, table: &str, keys: &str, table_keys: &str) -> String {
+        let kind = if self.outer { "left" } else { "inner" };
+        let condition = self.condition.as_ref();
+        let condition = condition.map_or_else(String::new, |c| format!(" where({})", c.describe()));
+        format!("LookupJoin {kind} {table} on({keys} = {table_keys}){condition}")
+    }
+}
+
+impl Facts for LookupJoinSpec {
+    fn kind(&self) -> &'static str {
+        "lookup-join"
+    }
+
+    fn name(&self) -> String {
+        format!("LookupJoin: {}", self.table.name)
+    }
+
+    fn text(&self) -> String {
+        self.line(
+            &self.table.identity(),
+            &numbers(&self.keys),
+            &numbers(&self.table_keys),
+        )
+    }
+
+    fn explain(&self, around: &Around<'_>) -> String {
+        let table_keys = names(std::slice::from_ref(&self.table.schema), &self.table_keys);
+        self.line(
+            &around.table(&self.table, ""),
+            &names(around.inputs, &self.keys),
+            &table_keys,
+        )
+    }
+}

@@ -1,0 +1,198 @@
+//! What a plan says of each operator, one file each: its specification, and the [`Facts`] that follow from it.
+
+mod aggregate;
+mod calc;
+mod group_aggregate;
+mod join;
+mod lookup_join;
+mod rank;
+mod sink;
+mod source;
+mod unnest;
+mod upsert;
+mod window;
+mod window_aggregate;
+mod window_assign;
+
+pub use aggregate::{AggregateFunction, AggregateSpec};
+pub use calc::CalcSpec;
+pub use group_aggregate::{GroupAggregateSpec, MiniBatch};
+pub use join::{JoinKind, JoinSide, JoinSpec, JoinTime};
+pub use lookup_join::LookupJoinSpec;
+pub use rank::{RankEmit, RankSpec, SortKey};
+pub use source::{SourceSpec, WatermarkSpec};
+pub use unnest::UnnestSpec;
+pub use upsert::{MaterializeSpec, NormalizeSpec};
+pub use window::WindowKind;
+pub use window_aggregate::{WindowAggregateSpec, WindowOutput};
+pub use window_assign::WindowAssignSpec;
+
+use crate::graph::TableSpec;
+use crate::identity::type_text;
+use arrow::datatypes::{DataType, Schema, SchemaRef};
+
+/// What an operator does.
+#[derive(Debug, Clone)]
+pub enum OperatorSpec {
+    /// Reads a table.
+    Source(SourceSpec),
+    /// Filters, then projects.
+    Calc(CalcSpec),
+    /// Appends `window_start`, `window_end` and `window_time` to every row, once per window that holds it.
+    WindowAssign(WindowAssignSpec),
+    /// Aggregates per key and window, emits when the watermark passes the window's end.
+    WindowAggregate(WindowAggregateSpec),
+    /// Aggregates per key without end, and emits how the results change.
+    GroupAggregate(GroupAggregateSpec),
+    /// Joins two inputs.
+    Join(JoinSpec),
+    /// Joins each row with what a table holds at that moment.
+    LookupJoin(LookupJoinSpec),
+    /// Keeps the first rows of each key in some order.
+    Rank(RankSpec),
+    /// Makes a row of each element of an array or map.
+    Unnest(UnnestSpec),
+    /// Turns a source's upserts into changes that name the row before.
+    Normalize(NormalizeSpec),
+    /// Turns changes into upserts by a sink's key.
+    Materialize(MaterializeSpec),
+    /// Writes a table.
+    Sink(TableSpec),
+}
+
+impl OperatorSpec {
+    /// What planner, checkpoints and people need to know of it.
+    #[must_use]
+    pub fn facts(&self) -> &dyn Facts {
+        match self {
+            Self::Source(spec) => spec,
+            Self::Calc(spec) => spec,
+            Self::WindowAssign(spec) => spec,
+            Self::WindowAggregate(spec) => spec,
+            Self::GroupAggregate(spec) => spec,
+            Self::Join(spec) => spec,
+            Self::LookupJoin(spec) => spec,
+            Self::Rank(spec) => spec,
+            Self::Unnest(spec) => spec,
+            Self::Normalize(spec) => spec,
+            Self::Materialize(spec) => spec,
+            Self::Sink(spec) => spec,
+        }
+    }
+
+    /// Whether a restored job cannot go on without what the operator kept. A sink's output is committed before.
+    #[must_use]
+    pub fn is_stateful(&self) -> bool {
+        !matches!(self, Self::Sink(_)) && self.facts().meaning(&[]).is_some()
+    }
+}
+
+/// What follows from an operator's specification.
+pub trait Facts {
+    /// The beginning of its uid, like `window-aggregate`. Never changes.
+    fn kind(&self) -> &'static str;
+
+    /// What people see, like `Source: flights`.
+    fn name(&self) -> String;
+
+    /// All that it does; its uid is a digest of this. The text never changes: a property that an operator gets later adds
+    /// nothing where it has the value that stands for how operators were before.
+    fn text(&self) -> String;
+
+    /// Its line in `EXPLAIN`.
+    fn explain(&self, around: &Around<'_>) -> String;
+
+    /// [`crate::identity::Identity::state`] and `about`, unless it keeps nothing. Stored with checkpoints: what changes here
+    /// is only found again by uid.
+    fn meaning(&self, _inputs: &[SchemaRef]) -> Option<(String, String)> {
+        None
+    }
+
+    /// Whether it takes rows back, given whether any of its inputs does.
+    fn changes(&self, input_changes: bool) -> bool {
+        input_changes
+    }
+}
+
+/// What [`Facts::explain`] needs beside the specification.
+pub struct Around<'a> {
+    /// The schemas of the operator's inputs.
+    pub inputs: &'a [SchemaRef],
+    /// The schema of what it emits.
+    pub output: &'a Schema,
+    /// A type as SQL spells it.
+    pub type_name: fn(&DataType) -> String,
+    /// A name as SQL spells it.
+    pub identifier: fn(&str) -> String,
+}
+
+impl Around<'_> {
+    /// `text`, with the name of the output's column if that is another.
+    fn named(&self, text: String, column: usize) -> String {
+        match self.output.fields().get(column) {
+            Some(field) if *field.name() != text => format!("{text} AS {}", (self.identifier)(field.name())),
+            _ => text,
+        }
+    }
+
+    /// A table with its connector, `middle`, and its columns.
+    fn table(&self, table: &TableSpec, middle: &str) -> String {
+        let column =
+            |f: &arrow::datatypes::FieldRef| format!("{} {}", f.name(), (self.type_name)(f.data_type()));
+        let columns = list(table.schema.fields(), column);
+        format!("{} [{}]{middle} ({columns})", table.name, table.connector)
+    }
+}
+
+/// The name of a column of the first of `inputs`.
+fn name(inputs: &[SchemaRef], column: usize) -> String {
+    let field = inputs.first().and_then(|schema| schema.fields().get(column));
+    field.map_or_else(String::new, |field| field.name().clone())
+}
+
+fn names(inputs: &[SchemaRef], columns: &[usize]) -> String {
+    list(columns, |column| name(inputs, *column))
+}
+
+/// The type of a column of the first of `inputs`, as identities spell it.
+fn type_of(inputs: &[SchemaRef], column: usize) -> String {
+    let field = inputs.first().and_then(|schema| schema.fields().get(column));
+    field.map_or_else(String::new, |field| type_text(field.data_type()))
+}
+
+fn types(inputs: &[SchemaRef], columns: &[usize]) -> String {
+    list(columns, |column| type_of(inputs, *column))
+}
+
+/// All columns of the first of `inputs`.
+fn all(inputs: &[SchemaRef]) -> Vec<usize> {
+    (0..inputs.first().map_or(0, |schema| schema.fields().len())).collect()
+}
+
+fn numbers(columns: &[usize]) -> String {
+    list(columns, usize::to_string)
+}
+
+pub(crate) fn list<T>(items: &[T], text: impl Fn(&T) -> String) -> String {
+    items.iter().map(text).collect::<Vec<_>>().join(", ")
+}
+
+/// `text` if `is_so`, else nothing.
+fn when(is_so: bool, text: &str) -> &str {
+    if is_so { text } else { "" }
+}
+
+/// ` ttl(1 h)`, or nothing.
+fn ttl(ttl_ms: Option<i64>) -> String {
+    ttl_ms.map_or_else(String::new, |ms| format!(" ttl({})", length(ms)))
+}
+
+/// Milliseconds as `1 h`, `5 min` or `90 s`.
+fn length(millis: i64) -> String {
+    for (size, unit) in [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s")] {
+        if millis != 0 && millis % size == 0 {
+            return format!("{} {unit}", millis / size);
+        }
+    }
+    format!("{millis} ms")
+}

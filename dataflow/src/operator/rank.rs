@@ -1,0 +1,141 @@
+//! `ROW_NUMBER()` with a bound: top-N, the first or last row of each key, the same per window, and `ORDER BY … LIMIT`.
+
+use super::{Around, Facts, all, list, name, names, numbers, ttl, type_of, types, when};
+use crate::zone::Zone;
+use arrow::datatypes::SchemaRef;
+
+/// The rows of each key whose places lie between two bounds. The output has the input's columns, then perhaps the place.
+#[derive(Debug, Clone)]
+pub struct RankSpec {
+    /// `PARTITION BY`. The in-edge is hashed by them; with none, the vertex has parallelism 1.
+    pub keys: Vec<usize>,
+    /// `ORDER BY`. Empty for the order of arrival, which is that of processing time.
+    pub order: Vec<SortKey>,
+    /// Of rows that are equal in the order, the later one comes first: for the last row by a time attribute.
+    pub newest_first: bool,
+    /// The first place that is emitted, counted from 1.
+    pub first: u64,
+    /// The last place that is emitted.
+    pub last: u64,
+    /// Whether the place is emitted too, as a BIGINT.
+    pub numbered: bool,
+    /// Whether the input takes rows back: then all rows are kept.
+    pub retracts: bool,
+    /// When rows come out.
+    pub emit: RankEmit,
+    /// `table.exec.state.ttl`: a key is forgotten this long after its rows last changed.
+    pub ttl_ms: Option<i64>,
+}
+
+/// One column of an order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SortKey {
+    /// The input's column.
+    pub column: usize,
+    /// `DESC`.
+    pub descending: bool,
+    /// `NULLS FIRST`.
+    pub nulls_first: bool,
+}
+
+/// When a rank emits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RankEmit {
+    /// At once, and corrects it later.
+    Changes,
+    /// Once, when the window ends. Its bounds are among the keys, and the input only inserts.
+    AtWindowEnd {
+        /// The input's `window_end`.
+        column: usize,
+        /// The clocks that the windows go by.
+        zone: Zone,
+    },
+    /// The first row by event time, once, when the watermark reaches it. The input only inserts.
+    FirstInTime {
+        /// The input's event time.
+        column: usize,
+    },
+}
+
+impl RankSpec {
+    fn sorted(&self, column: impl Fn(usize) -> String) -> String {
+        let order = list(&self.order, |key| {
+            let nulls = match (key.descending, key.nulls_first) {
+                (false, false) => " NULLS LAST",
+                (true, true) => " NULLS FIRST",
+                _ => "",
+            };
+            format!("{}{}{nulls}", column(key.column), when(key.descending, " DESC"))
+        });
+        let emit = match self.emit {
+            RankEmit::Changes => String::new(),
+            RankEmit::AtWindowEnd { column: end, zone } if zone.is_utc() => format!(" at({})", column(end)),
+            RankEmit::AtWindowEnd { column: end, zone } => format!(" at({} in {zone})", column(end)),
+            RankEmit::FirstInTime { .. } => " once".to_owned(),
+        };
+        let newest = when(self.newest_first, " newest first");
+        format!(
+            "order({order}){newest} places({} to {}){emit}",
+            self.first, self.last
+        )
+    }
+}
+
+impl Facts for RankSpec {
+    fn kind(&self) -> &'static str {
+        "rank"
+    }
+
+    fn name(&self) -> String {
+        let name = match self.emit {
+            RankEmit::AtWindowEnd { .. } => "WindowRank",
+            RankEmit::Changes if self.last > 1 => "Rank",
+            _ => "Deduplicate",
+        };
+        name.to_owned()
+    }
+
+    fn text(&self) -> String {
+        format!(
+            "Rank keys [{}] {}{}{}{}",
+            numbers(&self.keys),
+            self.sorted(|column| column.to_string()),
+            when(self.numbered, " numbered"),
+            when(self.retracts, " retracts"),
+            ttl(self.ttl_ms)
+        )
+    }
+
+    fn explain(&self, around: &Around<'_>) -> String {
+        let sorted = self.sorted(|column| name(around.inputs, column));
+        format!(
+            "{} by({}) {sorted}{}",
+            self.name(),
+            names(around.inputs, &self.keys),
+            ttl(self.ttl_ms)
+        )
+    }
+
+    fn meaning(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+        let state = format!(
+            "ranks of [{}] by [{}] {}{}",
+            types(inputs, &all(inputs)),
+            types(inputs, &self.keys),
+            self.sorted(|column| type_of(inputs, column)),
+            when(self.retracts, " retracts")
+        );
+        Some((
+            state,
+            format!(
+                "of [{}] by [{}]",
+                names(inputs, &all(inputs)),
+                names(inputs, &self.keys)
+            ),
+        ))
+    }
+
+    fn changes(&self, input_changes: bool) -> bool {
+        let only_appends = self.order.is_empty() && !self.newest_first;
+        self.emit == RankEmit::Changes && (input_changes || !only_appends)
+    }
+}

@@ -1,0 +1,35 @@
+//! Writing a table.
+
+use super::{Around, Facts};
+use crate::graph::TableSpec;
+use arrow::datatypes::SchemaRef;
+
+impl TableSpec {
+    /// The table in the text of an operator that reads or writes it.
+    pub(super) fn identity(&self) -> String {
+        let options: Vec<String> = self.options.iter().map(|(k, v)| format!("'{k}'='{v}'")).collect();
+        format!("{} '{}' ({})", self.name, self.connector, options.join(", "))
+    }
+}
+
+impl Facts for TableSpec {
+    fn kind(&self) -> &'static str {
+        "sink"
+    }
+
+    fn name(&self) -> String {
+        format!("Sink: {}", self.name)
+    }
+
+    fn text(&self) -> String {
+        format!("Sink {}", self.identity())
+    }
+
+    fn explain(&self, around: &Around<'_>) -> String {
+        format!("Sink {}", around.table(self, ""))
+    }
+
+    fn meaning(&self, _inputs: &[SchemaRef]) -> Option<(String, String)> {
+        Some((format!("sink {}", self.name), String::new()))
+    }
+}

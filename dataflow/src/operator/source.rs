@@ -1,0 +1,81 @@
+//! Reading a table: its physical columns, the computed ones, and the watermark.
+
+use super::{Around, CalcSpec, Facts, name};
+use crate::expr::ExprRef;
+use crate::graph::TableSpec;
+use arrow::datatypes::SchemaRef;
+use std::fmt::Write;
+
+/// A source table: physical columns, then computed ones, then the watermark, generated per split.
+#[derive(Debug, Clone)]
+pub struct SourceSpec {
+    /// What the connector reads.
+    pub table: TableSpec,
+    /// Projections over the physical columns that make the table's columns (all of them, in order); `None` if the
+    /// table has no computed columns.
+    pub computed: Option<CalcSpec>,
+    /// `WATERMARK FOR column AS expression`.
+    pub watermark: Option<WatermarkSpec>,
+    /// Whether the input ends.
+    pub bounded: bool,
+    /// Whether rows are also updated and deleted.
+    pub changes: bool,
+}
+
+/// How a source's watermark comes about.
+#[derive(Debug, Clone)]
+pub struct WatermarkSpec {
+    /// The event-time column, an index into the table's columns; a timestamp of any unit.
+    pub column: usize,
+    /// Value of the watermark if the row were the last: a timestamp, over the table's columns. A split's watermark is
+    /// the maximum over its rows, minus one millisecond as in Flink's bounded-out-of-orderness strategy is NOT
+    /// subtracted: SQL's expression already says what has passed.
+    pub expression: ExprRef,
+}
+
+impl Facts for SourceSpec {
+    fn kind(&self) -> &'static str {
+        "source"
+    }
+
+    fn name(&self) -> String {
+        format!("Source: {}", self.table.name)
+    }
+
+    fn text(&self) -> String {
+        let mut text = format!("Source {}", self.table.identity());
+        if let Some(computed) = &self.computed {
+            let _ = write!(text, " computed[{}]", computed.identity());
+        }
+        if let Some(w) = &self.watermark {
+            let _ = write!(text, " watermark[{} AS {}]", w.column, w.expression.describe());
+        }
+        text
+    }
+
+    fn explain(&self, around: &Around<'_>) -> String {
+        let bounded = if self.bounded { " bounded" } else { " unbounded" };
+        let mut text = format!("Source {}", around.table(&self.table, bounded));
+        if let Some(computed) = &self.computed {
+            let _ = write!(text, "; columns {}", computed.clauses(around));
+        }
+        if let Some(watermark) = &self.watermark {
+            let schema = self.computed.as_ref().map_or(&self.table.schema, |c| &c.schema);
+            let column = name(std::slice::from_ref(schema), watermark.column);
+            let _ = write!(
+                text,
+                "; watermark {column} AS {}",
+                watermark.expression.describe()
+            );
+        }
+        text
+    }
+
+    fn meaning(&self, _inputs: &[SchemaRef]) -> Option<(String, String)> {
+        Some((format!("source {}", self.table.name), String::new()))
+    }
+
+    fn changes(&self, _input_changes: bool) -> bool {
+        self.changes
+    }
+}

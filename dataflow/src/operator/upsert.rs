@@ -1,0 +1,98 @@
+//! The two ends of a changing stream: from a source's upserts to changes, and from changes to a sink's upserts. Both emit the
+//! columns that they take, and their in-edges are hashed by their keys.
+
+use super::{Around, Facts, all, names, numbers, ttl, types};
+use arrow::datatypes::SchemaRef;
+
+/// Keeps the last row of each key, so that an update or a deletion can name it.
+#[derive(Debug, Clone)]
+pub struct NormalizeSpec {
+    /// The source's primary key.
+    pub keys: Vec<usize>,
+    /// `table.exec.state.ttl`.
+    pub ttl_ms: Option<i64>,
+}
+
+/// Keeps all rows of each key that were not taken back, and emits the newest as `+I` or `+U`, or `-D` when none is left.
+///
+/// A sink of upserts passes over `-U`. It needs this operator unless each `-U` is followed by the `+U` of its key, and the
+/// changes of a key come in their order.
+#[derive(Debug, Clone)]
+pub struct MaterializeSpec {
+    /// The sink's primary key.
+    pub keys: Vec<usize>,
+    /// `table.exec.state.ttl`.
+    pub ttl_ms: Option<i64>,
+}
+
+impl Facts for NormalizeSpec {
+    fn kind(&self) -> &'static str {
+        "normalize"
+    }
+
+    fn name(&self) -> String {
+        "ChangelogNormalize".to_owned()
+    }
+
+    fn text(&self) -> String {
+        format!(
+            "ChangelogNormalize keys [{}]{}",
+            numbers(&self.keys),
+            ttl(self.ttl_ms)
+        )
+    }
+
+    fn explain(&self, around: &Around<'_>) -> String {
+        format!(
+            "ChangelogNormalize by({}){}",
+            names(around.inputs, &self.keys),
+            ttl(self.ttl_ms)
+        )
+    }
+
+    fn meaning(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+        Some(meaning("last rows", inputs, &self.keys))
+    }
+}
+
+impl Facts for MaterializeSpec {
+    fn kind(&self) -> &'static str {
+        "materialize"
+    }
+
+    fn name(&self) -> String {
+        "SinkMaterializer".to_owned()
+    }
+
+    fn text(&self) -> String {
+        format!(
+            "SinkMaterializer keys [{}]{}",
+            numbers(&self.keys),
+            ttl(self.ttl_ms)
+        )
+    }
+
+    fn explain(&self, around: &Around<'_>) -> String {
+        format!(
+            "SinkMaterializer by({}){}",
+            names(around.inputs, &self.keys),
+            ttl(self.ttl_ms)
+        )
+    }
+
+    fn meaning(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+        Some(meaning("all rows", inputs, &self.keys))
+    }
+}
+
+fn meaning(what: &str, inputs: &[SchemaRef], keys: &[usize]) -> (String, String) {
+    let columns = all(inputs);
+    (
+        format!(
+            "{what} of [{}] by [{}]",
+            types(inputs, &columns),
+            types(inputs, keys)
+        ),
+        format!("of [{}] by [{}]", names(inputs, &columns), names(inputs, keys)),
+    )
+}

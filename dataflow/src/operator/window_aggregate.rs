@@ -1,0 +1,102 @@
+//! Aggregation per key and window. Each result is emitted once.
+
+use super::{AggregateSpec, Around, Facts, WindowKind, aggregate, list, name, names, numbers, window};
+use crate::zone::Zone;
+use arrow::datatypes::SchemaRef;
+
+/// Aggregation per key and window.
+#[derive(Debug, Clone)]
+pub struct WindowAggregateSpec {
+    /// The windows.
+    pub kind: WindowKind,
+    /// The clocks that the windows go by: UTC unless event time is a `TIMESTAMP_LTZ`.
+    pub zone: Zone,
+    /// The event-time column of the input.
+    pub time_column: usize,
+    /// Grouping columns of the input, without the window's own columns. The in-edge is hashed by the same columns; with
+    /// none, the vertex has parallelism 1.
+    pub keys: Vec<usize>,
+    /// The aggregates.
+    pub aggregates: Vec<AggregateSpec>,
+    /// Output columns, in order: the operator's schema has the same length.
+    pub output: Vec<WindowOutput>,
+}
+
+/// One output column of a window aggregation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WindowOutput {
+    /// The i-th grouping column.
+    Key(usize),
+    /// The window's first instant.
+    Start,
+    /// The window's first instant after its end.
+    End,
+    /// The end minus one millisecond: the rowtime of the result.
+    Time,
+    /// The i-th aggregate.
+    Aggregate(usize),
+}
+
+fn output_text(output: WindowOutput) -> String {
+    match output {
+        WindowOutput::Key(i) => format!("Key({i})"),
+        WindowOutput::Start => "Start".to_owned(),
+        WindowOutput::End => "End".to_owned(),
+        WindowOutput::Time => "Time".to_owned(),
+        WindowOutput::Aggregate(i) => format!("Aggregate({i})"),
+    }
+}
+
+impl Facts for WindowAggregateSpec {
+    fn kind(&self) -> &'static str {
+        "window-aggregate"
+    }
+
+    fn name(&self) -> String {
+        "WindowAggregate".to_owned()
+    }
+
+    fn text(&self) -> String {
+        format!(
+            "WindowAggregate {} on {} keys [{}] [{}] output [{}]",
+            window::text(self.kind, self.zone),
+            self.time_column,
+            numbers(&self.keys),
+            list(&self.aggregates, AggregateSpec::text),
+            list(&self.output, |output| output_text(*output))
+        )
+    }
+
+    fn explain(&self, around: &Around<'_>) -> String {
+        let inputs = around.inputs;
+        let text = |output: &WindowOutput| match *output {
+            WindowOutput::Key(k) => self.keys.get(k).map(|column| name(inputs, *column)),
+            WindowOutput::Start => Some("window_start".to_owned()),
+            WindowOutput::End => Some("window_end".to_owned()),
+            WindowOutput::Time => Some("window_time".to_owned()),
+            WindowOutput::Aggregate(a) => self.aggregates.get(a).map(|call| call.explain(inputs)),
+        };
+        let outputs = self.output.iter().enumerate();
+        let outputs: Vec<String> = outputs
+            .map(|(at, output)| around.named(text(output).unwrap_or_default(), at))
+            .collect();
+        format!(
+            "WindowAggregate {} by({}) select({})",
+            window::explain(self.kind, self.zone, &name(inputs, self.time_column)),
+            names(inputs, &self.keys),
+            outputs.join(", ")
+        )
+    }
+
+    fn meaning(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+        let (state, about) = aggregate::meaning(inputs, &self.keys, &self.aggregates);
+        Some((
+            format!("windows {} {state}", window::text(self.kind, self.zone)),
+            about,
+        ))
+    }
+
+    fn changes(&self, _input_changes: bool) -> bool {
+        false
+    }
+}

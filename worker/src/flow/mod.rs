@@ -1,0 +1,7 @@
+//! What tasks and the exchange share: events, channels with their credit, a task's mailbox, and what wakes a slot. Must not
+//! know either of the two.
+
+pub mod cell;
+pub mod channel;
+pub mod event;
+pub mod waker;

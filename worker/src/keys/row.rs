@@ -1,0 +1,221 @@
+//! Whole rows as bytes, as operators keep them in state. Two rows have the same bytes if they have the same values.
+//!
+//! A value is 0 for NULL, or 1 and then: a number in little endian, a boolean's byte, or a length of four bytes and a string.
+//! An array is the string of its elements, a map that of its entries, a `ROW` that of its fields. Checkpoints hold this form.
+
+use super::column::{Column, Kind, Lane, Values};
+use crate::state::StateError;
+use crate::state::bytes::Reader;
+use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, StructArray};
+use arrow::buffer::{Buffer, NullBuffer, OffsetBuffer};
+use arrow::datatypes::{DataType, FieldRef};
+use std::sync::Arc;
+
+/// Writes the rows of some columns.
+pub struct RowEncoder(Vec<Column>);
+
+impl RowEncoder {
+    /// Over these columns.
+    ///
+    /// # Errors
+    /// If a type cannot be kept.
+    pub fn new(columns: &[ArrayRef]) -> Result<Self, StateError> {
+        columns
+            .iter()
+            .map(Column::new)
+            .collect::<Result<_, _>>()
+            .map(Self)
+    }
+
+    /// Appends one row.
+    #[inline]
+    pub fn put(&self, row: usize, out: &mut Vec<u8>) {
+        for column in &self.0 {
+            if column.is_null(row) {
+                out.push(0);
+                continue;
+            }
+            out.push(1);
+            match &column.lane {
+                Lane::I64(values) => out.extend_from_slice(&values[row].to_le_bytes()),
+                Lane::F64(values) => out.extend_from_slice(&values[row].to_le_bytes()),
+                Lane::I128(values) => out.extend_from_slice(&values[row].to_le_bytes()),
+                Lane::Bool(values) => out.push(u8::from(values.value(row))),
+                Lane::Bytes(offsets, data) => {
+                    let value = Lane::slice(offsets, data, row);
+                    out.extend_from_slice(&(value.len() as u32).to_le_bytes());
+                    out.extend_from_slice(value);
+                }
+            }
+        }
+    }
+}
+
+/// Collects written rows into columns.
+pub struct RowDecoder {
+    columns: Vec<(DataType, Kind, Values, Vec<bool>)>,
+    rows: usize,
+    bytes: usize,
+}
+
+impl RowDecoder {
+    /// For rows of these fields.
+    ///
+    /// # Errors
+    /// If a type cannot be kept.
+    pub fn new(fields: &[FieldRef]) -> Result<Self, StateError> {
+        let column = |field: &FieldRef| {
+            let kind = Kind::of(field.data_type())?;
+            Ok((field.data_type().clone(), kind, Values::empty(kind), Vec::new()))
+        };
+        Ok(Self {
+            columns: fields.iter().map(column).collect::<Result<_, StateError>>()?,
+            rows: 0,
+            bytes: 0,
+        })
+    }
+
+    /// How many rows are collected.
+    #[must_use]
+    pub fn rows(&self) -> usize {
+        self.rows
+    }
+
+    /// Whether the rows make a batch. One of texts must stay far below the 2 GiB that a column holds.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.rows >= holdfast_common::limits::BATCH_ROWS || self.bytes >= 32 << 20
+    }
+
+    /// Adds one row.
+    ///
+    /// # Errors
+    /// If the bytes are no row of these types.
+    pub fn push(&mut self, row: &[u8]) -> Result<(), StateError> {
+        self.bytes += row.len();
+        let mut from = Reader::new(row);
+        self.read(&mut from)?;
+        from.finish()
+    }
+
+    #[inline]
+    fn read(&mut self, from: &mut Reader<'_>) -> Result<(), StateError> {
+        self.rows += 1;
+        for (_, _, values, valid) in &mut self.columns {
+            let is_there = from.u8()? != 0;
+            valid.push(is_there);
+            match values {
+                values if !is_there => values.push_null(),
+                Values::I64(values) => values.push(from.i64()?),
+                Values::F64(values) => values.push(from.f64()?),
+                Values::I128(values) => values.push(from.i128()?),
+                Values::Bool(values) => values.push(from.u8()? != 0),
+                values @ Values::Bytes(..) => values.push_bytes(from.bytes()?),
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a row of NULLs.
+    pub fn push_nulls(&mut self) {
+        self.rows += 1;
+        for (_, _, values, valid) in &mut self.columns {
+            values.push_null();
+            valid.push(false);
+        }
+    }
+
+    /// The columns of the rows so far; the decoder is empty afterwards.
+    ///
+    /// # Errors
+    /// If a value does not fit its type.
+    pub fn finish(&mut self) -> Result<Vec<ArrayRef>, StateError> {
+        (self.rows, self.bytes) = (0, 0);
+        let columns = self.columns.iter_mut().map(|(ty, kind, values, valid)| {
+            std::mem::replace(values, Values::empty(*kind)).into_array(std::mem::take(valid), ty)
+        });
+        columns.collect()
+    }
+}
+
+/// Each array, map or row as one string.
+pub(super) fn flatten(array: &ArrayRef) -> Result<Lane, StateError> {
+    let (inner, offsets) = match array.data_type() {
+        DataType::List(_) => {
+            let list = array.as_list::<i32>();
+            (vec![list.values().clone()], Some(list.value_offsets()))
+        }
+        DataType::Map(..) => (
+            array.as_map().entries().columns().to_vec(),
+            Some(array.as_map().value_offsets()),
+        ),
+        _ => (array.as_struct().columns().to_vec(), None),
+    };
+    let encoder = RowEncoder::new(&inner)?;
+    let (mut ends, mut data) = (vec![0], Vec::new());
+    for row in 0..array.len() {
+        let parts = offsets.map_or(row..row + 1, |offsets| {
+            offsets[row] as usize..offsets[row + 1] as usize
+        });
+        if array.is_valid(row) {
+            parts.for_each(|part| encoder.put(part, &mut data));
+        }
+        let end = i32::try_from(data.len());
+        ends.push(end.map_err(|_| StateError("nested values of one batch exceed 2 GiB".to_owned()))?);
+    }
+    Ok(Lane::Bytes(
+        OffsetBuffer::new(ends.into()),
+        Buffer::from_vec(data),
+    ))
+}
+
+/// The reverse of [`flatten`].
+pub(super) fn unflatten(
+    strings: &OffsetBuffer<i32>,
+    data: &Buffer,
+    nulls: Option<NullBuffer>,
+    ty: &DataType,
+) -> Result<ArrayRef, StateError> {
+    let rows = strings.len() - 1;
+    let fields = match ty {
+        DataType::List(element) => vec![element.clone()].into(),
+        DataType::Map(entries, _) if let DataType::Struct(fields) = entries.data_type() => fields.clone(),
+        DataType::Struct(fields) => fields.clone(),
+        other => return Err(StateError(format!("type {other} has no values here"))),
+    };
+    let mut decoder = RowDecoder::new(&fields)?;
+    let mut ends = vec![0];
+    for row in 0..rows {
+        let mut from = Reader::new(Lane::slice(strings, data, row));
+        match ty {
+            DataType::Struct(_) if from.remaining() == 0 => decoder.push_nulls(),
+            DataType::Struct(_) => decoder.read(&mut from)?,
+            _ => {
+                while from.remaining() > 0 {
+                    decoder.read(&mut from)?;
+                }
+            }
+        }
+        ends.push(decoder.rows() as i32);
+    }
+    let (offsets, mut inner) = (OffsetBuffer::new(ends.into()), decoder.finish()?);
+    Ok(match ty {
+        DataType::List(element) => Arc::new(ListArray::try_new(
+            element.clone(),
+            offsets,
+            inner.remove(0),
+            nulls,
+        )?),
+        DataType::Map(entries, sorted) => {
+            let inner = StructArray::try_new(fields, inner, None)?;
+            Arc::new(MapArray::try_new(
+                entries.clone(),
+                offsets,
+                inner,
+                nulls,
+                *sorted,
+            )?)
+        }
+        _ => Arc::new(StructArray::try_new_with_length(fields, inner, nulls, rows)?),
+    })
+}

@@ -1,0 +1,93 @@
+//! From an operator's specification to the operator. The only place of a worker that knows them all.
+
+use super::group_aggregate::GroupAggregate;
+use super::join::Join;
+use super::rank::Rank;
+use super::unnest::Unnest;
+use super::upsert::ByKey;
+use super::{Calc, Operator, OperatorError, SinkOperator, WindowAggregate, WindowAssign};
+use crate::state::Home;
+use arrow::datatypes::SchemaRef;
+use holdfast_dataflow::connector::{ConnectorError, ConnectorRegistry, SinkContext};
+use holdfast_dataflow::expr::World;
+use holdfast_dataflow::notes::Notes;
+use holdfast_dataflow::operator::OperatorSpec;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+/// What one subtask of an operator is built in.
+pub struct Setting<'a> {
+    /// The schemas of its inputs.
+    pub inputs: &'a [SchemaRef],
+    /// The schema of what it emits.
+    pub output: &'a SchemaRef,
+    /// Where its state lies.
+    pub home: &'a Home,
+    /// What its expressions draw from.
+    pub world: World,
+    /// Connectors.
+    pub registry: &'a dyn ConnectorRegistry,
+    /// Who it is, for connectors.
+    pub subtask: SinkContext,
+    /// Counts the rows that a sink writes.
+    pub written: Arc<AtomicU64>,
+    /// What the people who run the job should know.
+    pub notes: Arc<Notes>,
+}
+
+/// Why an operator cannot be built.
+#[derive(Debug, thiserror::Error)]
+pub enum BuildError {
+    /// Its table cannot be opened.
+    #[error(transparent)]
+    Connector(#[from] ConnectorError),
+    /// Its specification is not possible, or its backend fails.
+    #[error(transparent)]
+    Operator(#[from] OperatorError),
+}
+
+/// An operator without state.
+///
+/// # Errors
+/// See [`BuildError`].
+pub fn build(spec: &OperatorSpec, setting: Setting<'_>) -> Result<Box<dyn Operator>, BuildError> {
+    let (output, home) = (setting.output.clone(), setting.home);
+    let input = |number: usize| {
+        let missing = || OperatorError(format!("it has no input {number}"));
+        setting.inputs.get(number).ok_or_else(missing)
+    };
+    Ok(match spec {
+        OperatorSpec::Source(_) => {
+            return Err(OperatorError("a source stands inside a chain".to_owned()).into());
+        }
+        OperatorSpec::Calc(spec) => Box::new(Calc::new(spec.clone()).in_world(&setting.world)),
+        OperatorSpec::WindowAssign(spec) => Box::new(WindowAssign::new(spec, output)?),
+        OperatorSpec::WindowAggregate(spec) => {
+            Box::new(WindowAggregate::new(spec, input(0)?, output, home.groups)?)
+        }
+        OperatorSpec::GroupAggregate(spec) => Box::new(GroupAggregate::new(spec, input(0)?, output, home)?),
+        OperatorSpec::Join(spec) => Box::new(Join::new(
+            spec,
+            [input(0)?, input(1)?],
+            output,
+            home,
+            &setting.world,
+        )?),
+        OperatorSpec::LookupJoin(spec) => {
+            return Err(ConnectorError::Definition(format!(
+                "table '{}' cannot be looked up",
+                spec.table.name
+            ))
+            .into());
+        }
+        OperatorSpec::Rank(spec) => Box::new(Rank::new(spec, input(0)?, output, home)?),
+        OperatorSpec::Unnest(spec) => Box::new(Unnest::new(spec, output)),
+        OperatorSpec::Normalize(spec) => Box::new(ByKey::normalizing(spec, output, home)?),
+        OperatorSpec::Materialize(spec) => Box::new(ByKey::materializing(spec, output, home)?),
+        OperatorSpec::Sink(table) => {
+            let sink = setting.registry.sink(table)?;
+            let operator = SinkOperator::new(sink.writer(setting.subtask)?, sink.commits(), setting.written);
+            Box::new(operator.taking(sink.changelog()))
+        }
+    })
+}

@@ -1,0 +1,326 @@
+//! Aggregation per key without a window. Every row changes its group's result, or every mini-batch does.
+//!
+//! ```
+//! # use holdfast_worker::operators::example::Example;
+//! let mut totals = Example::of("SELECT k, SUM(v) FROM a GROUP BY k");
+//! assert_eq!(totals.rows("+I 1 5, +I 1 2"), "+I 1 5, -U 1 5, +U 1 7");
+//! ```
+
+use super::{Collector, END_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
+use crate::aggregates::accumulator::Plan;
+use crate::aggregates::results::Results;
+use crate::aggregates::running::Running;
+use crate::keys::canonical::KeyBatch;
+use crate::keys::column::Column;
+use crate::state::bytes::{Reader, Writer};
+use crate::state::table::{Stored, Table};
+use crate::state::{Home, Restored, StateError};
+use arrow::array::{ArrayRef, UInt32Array};
+use arrow::compute::{concat_batches, take};
+use arrow::datatypes::{Schema, SchemaRef};
+use holdfast_common::CheckpointId;
+use holdfast_dataflow::connector::SinkTurn;
+use holdfast_dataflow::operator::GroupAggregateSpec;
+use holdfast_dataflow::rows::{RowKind, Rows};
+use std::time::Duration;
+
+/// Bytes of results after which a batch goes on in another step: each row of a growing list repeats the whole list.
+const RESULT_BYTES_MAX: usize = 16 << 20;
+/// Rows of a mini-batch at most, whatever its size is set to: they are worked in one step.
+const HELD_ROWS_MAX: usize = 1 << 18;
+
+/// The operator of a [`GroupAggregateSpec`].
+pub struct GroupAggregate {
+    spec: GroupAggregateSpec,
+    plans: Vec<Plan>,
+    schema: SchemaRef,
+    groups: Table<Group>,
+    keys: KeyBatch,
+    /// Rows that are not worked yet, and how many they are.
+    held: Vec<Rows>,
+    held_rows: usize,
+    /// When the first of them came.
+    since_ms: u64,
+    now_ms: u64,
+    is_due: bool,
+    /// By slot: whether the mini-batch has met the group.
+    met: Vec<bool>,
+}
+
+#[derive(Clone, Default)]
+struct Group {
+    rows: i64,
+    /// One for each aggregate.
+    running: Box<[Running]>,
+}
+
+/// What some rows did to a group: one of the rows, and the places of the results before and after.
+struct Change {
+    row: u32,
+    before: Option<u32>,
+    after: Option<u32>,
+}
+
+/// The results of groups, as they were at some moments.
+struct Log<'a> {
+    columns: Vec<Results<'a>>,
+    len: u32,
+}
+
+impl Log<'_> {
+    /// The place of a group's results as they are now; none if it has no rows.
+    #[inline]
+    fn note(&mut self, group: &Group) -> Result<Option<u32>, StateError> {
+        if group.rows == 0 {
+            return Ok(None);
+        }
+        if group.running.len() != self.columns.len() {
+            return Err(StateError("a group has the state of other aggregates".to_owned()));
+        }
+        for (column, running) in self.columns.iter_mut().zip(&group.running) {
+            column.push(running)?;
+        }
+        self.len += 1;
+        Ok(Some(self.len - 1))
+    }
+
+    fn is_full(&self) -> bool {
+        self.columns
+            .iter()
+            .any(|column| column.bytes() > RESULT_BYTES_MAX)
+    }
+}
+
+impl GroupAggregate {
+    pub(super) fn new(
+        spec: &GroupAggregateSpec,
+        input: &Schema,
+        schema: SchemaRef,
+        home: &Home,
+    ) -> Result<Self, OperatorError> {
+        let plans = spec.aggregates.iter().map(|call| Plan::new(call, input));
+        Ok(Self {
+            spec: spec.clone(),
+            plans: plans.collect::<Result<_, _>>()?,
+            schema,
+            groups: Table::new("groups", home, spec.ttl_ms)?,
+            keys: KeyBatch::default(),
+            held: Vec::new(),
+            held_rows: 0,
+            since_ms: 0,
+            now_ms: 0,
+            is_due: false,
+            met: Vec::new(),
+        })
+    }
+
+    /// All rows that are held, as one batch.
+    fn take_held(&mut self) -> Result<Rows, OperatorError> {
+        let mut held = std::mem::take(&mut self.held);
+        (self.held_rows, self.is_due) = (0, false);
+        if held.len() == 1 {
+            return Ok(held.remove(0));
+        }
+        let batch = concat_batches(&held[0].batch.schema(), held.iter().map(|rows| &rows.batch))?;
+        let kinds = held
+            .iter()
+            .flat_map(|rows| (0..rows.len()).map(|row| rows.kind(row)));
+        Ok(Rows::new(batch, kinds.collect()))
+    }
+
+    /// Applies rows to their groups: the changes, the results that they name, and how many of the rows are done.
+    fn apply(&mut self, rows: &Rows) -> Result<(Vec<Change>, Vec<ArrayRef>, usize), StateError> {
+        self.keys.fill(&rows.batch, &self.spec.keys)?;
+        let slots = self.groups.load(&self.keys)?;
+        let arguments = self.plans.iter().map(|plan| plan.argument(&rows.batch));
+        let arguments = arguments.collect::<Result<Vec<_>, _>>()?;
+        let columns = self.plans.iter().map(Results::new).collect();
+        let (mut log, mut changes) = (Log { columns, len: 0 }, Vec::with_capacity(slots.len()));
+        let (mut scratch, mut done) = (Vec::new(), slots.len());
+        let row_by_row = self.spec.mini_batch.is_none();
+        if !row_by_row {
+            let slots_used = slots.iter().max().map_or(0, |slot| *slot as usize + 1);
+            self.met.resize(self.met.len().max(slots_used), false);
+        }
+        for (row, slot) in slots.iter().enumerate() {
+            if row % 16 == 15 && log.is_full() {
+                done = row;
+                break;
+            }
+            let (group, adds) = (self.groups.get_mut(*slot), rows.kind(row).adds());
+            // As in Flink: the group of a row that goes may have expired.
+            if group.rows == 0 && !adds {
+                continue;
+            }
+            let is_news = row_by_row || !std::mem::replace(&mut self.met[*slot as usize], true);
+            let before = if is_news { log.note(group)? } else { None };
+            if group.rows == 0 {
+                group.running = self
+                    .plans
+                    .iter()
+                    .map(|plan| Running::new(plan, self.spec.retracts))
+                    .collect();
+            }
+            group.rows += if adds { 1 } else { -1 };
+            for ((running, plan), argument) in group.running.iter_mut().zip(&self.plans).zip(&arguments) {
+                running.change(plan, argument, (row, adds), &mut scratch)?;
+            }
+            if is_news {
+                let after = if row_by_row { log.note(group)? } else { None };
+                changes.push(Change {
+                    row: row as u32,
+                    before,
+                    after,
+                });
+            }
+        }
+        if !row_by_row {
+            for change in &mut changes {
+                let slot = slots[change.row as usize];
+                self.met[slot as usize] = false;
+                change.after = log.note(self.groups.get(slot))?;
+            }
+        }
+        self.groups.settle()?;
+        let results = log
+            .columns
+            .into_iter()
+            .map(Results::finish)
+            .collect::<Result<_, _>>()?;
+        Ok((changes, results, done))
+    }
+
+    fn emitted(&self, input: &Rows, changes: &[Change], results: &[ArrayRef]) -> Result<Rows, OperatorError> {
+        let columns = results.iter().map(Column::new).collect::<Result<Vec<_>, _>>()?;
+        // As in Flink, an update that changes nothing keeps state further down from expiring.
+        let keeps_alive = self.spec.ttl_ms.is_some() && !columns.is_empty();
+        let most = 2 * changes.len();
+        let (mut rows, mut places, mut kinds) = (
+            Vec::with_capacity(most),
+            Vec::with_capacity(most),
+            Vec::with_capacity(most),
+        );
+        for change in changes {
+            let mut emit = |place: u32, kind: RowKind| {
+                rows.push(change.row);
+                places.push(place);
+                kinds.push(kind);
+            };
+            match (change.before, change.after) {
+                (None, None) => {}
+                (None, Some(after)) => emit(after, RowKind::Insert),
+                (Some(before), None) => emit(before, RowKind::Delete),
+                (Some(before), Some(after)) => {
+                    if keeps_alive
+                        || !columns
+                            .iter()
+                            .all(|column| column.same(before as usize, after as usize))
+                    {
+                        emit(before, RowKind::UpdateBefore);
+                        emit(after, RowKind::UpdateAfter);
+                    }
+                }
+            }
+        }
+        let (rows, places) = (UInt32Array::from(rows), UInt32Array::from(places));
+        let keys = self
+            .spec
+            .keys
+            .iter()
+            .map(|key| take(input.batch.column(*key), &rows, None));
+        let results = results.iter().map(|column| take(column, &places, None));
+        let columns = keys.chain(results).collect::<Result<_, _>>()?;
+        Ok(Rows::new(batch_of(&self.schema, columns, kinds.len())?, kinds))
+    }
+}
+
+impl Operator for GroupAggregate {
+    fn on_rows(&mut self, _input: usize, rows: Rows, out: &mut dyn Collector) -> Result<(), OperatorError> {
+        if self.held.is_empty() {
+            self.since_ms = self.now_ms;
+        }
+        self.held_rows += rows.len();
+        self.held.push(rows);
+        if self
+            .spec
+            .mini_batch
+            .is_some_and(|batch| self.held_rows < batch.rows.min(HELD_ROWS_MAX))
+        {
+            return Ok(());
+        }
+        self.drain(out)
+    }
+
+    fn on_watermark(&mut self, watermark_ms: i64) -> Result<(), OperatorError> {
+        if watermark_ms == END_WATERMARK {
+            self.flush();
+        }
+        Ok(())
+    }
+
+    fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+        self.now_ms = now_ms;
+        let tick = self.groups.tick(now_ms);
+        self.groups.tidy()?;
+        let waiting = self.spec.mini_batch.filter(|_| !self.held.is_empty());
+        let left_ms = waiting.map(|batch| batch.latency_ms.saturating_sub(now_ms.abs_diff(self.since_ms)));
+        self.is_due |= left_ms == Some(0);
+        Ok(SinkTurn::Ready(left_ms.map(Duration::from_millis).or(tick)))
+    }
+
+    fn has_more(&self) -> bool {
+        self.is_due
+    }
+
+    fn drain(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
+        let rows = self.take_held()?;
+        let (changes, results, done) = self.apply(&rows)?;
+        if done < rows.len() {
+            (self.held_rows, self.is_due) = (rows.len() - done, true);
+            self.held.push(rows.slice(done, self.held_rows));
+        }
+        if changes.is_empty() {
+            return Ok(());
+        }
+        out.emit(self.emitted(&rows, &changes, &results)?)
+    }
+
+    fn flush(&mut self) {
+        self.is_due = !self.held.is_empty();
+    }
+
+    fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
+        OperatorSnapshot::of(self.groups.capture())
+    }
+
+    fn restore(&mut self, state: Restored<'_>) -> Result<(), OperatorError> {
+        Ok(self.groups.restore(state)?)
+    }
+}
+
+impl Stored for Group {
+    fn is_empty(&self) -> bool {
+        self.rows == 0
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.running
+            .iter()
+            .map(|running| size_of::<Running>() + running.heap_bytes())
+            .sum()
+    }
+
+    fn encode(&self, out: &mut Writer) {
+        out.i64(self.rows);
+        self.running.iter().for_each(|running| running.encode(out));
+    }
+
+    fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+        let (rows, mut running) = (from.i64()?, Vec::new());
+        while from.remaining() > 0 {
+            running.push(Running::decode(from)?);
+        }
+        let running = running.into();
+        Ok(Self { rows, running })
+    }
+}

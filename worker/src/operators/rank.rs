@@ -1,0 +1,411 @@
+//! The first rows of each key in some order: top-N, and with N = 1 the first or last row.
+//!
+//! ```
+//! # use holdfast_worker::operators::example::Example;
+//! let mut best = Example::of("SELECT k, v FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC) n FROM a) WHERE n <= 2");
+//! assert_eq!(best.rows("+I 1 5, +I 1 3, +I 1 1, +I 1 4"), "+I 1 5, +I 1 3, -D 1 3, +I 1 4");
+//! ```
+
+use super::time::{times_ms, window_closes_ms};
+use super::{Collector, NO_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
+use crate::keys::canonical::{KeyBatch, put_value};
+use crate::keys::column::Column;
+use crate::keys::row::{RowDecoder, RowEncoder};
+use crate::state::bytes::{Reader, Writer};
+use crate::state::sorted::Sorted;
+use crate::state::table::{Slot, Stored, Table};
+use crate::state::{Home, Restored, StateError};
+use arrow::array::Int64Array;
+use arrow::datatypes::{Schema, SchemaRef};
+use holdfast_common::CheckpointId;
+use holdfast_dataflow::connector::SinkTurn;
+use holdfast_dataflow::operator::{RankEmit, RankSpec};
+use holdfast_dataflow::rows::{RowKind, Rows};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The operator of a [`RankSpec`].
+pub struct Rank {
+    spec: RankSpec,
+    /// The indexes of the rows that are emitted.
+    shown: Range<usize>,
+    table: Table<Ranking>,
+    keys: KeyBatch,
+    /// A batch whose changes did not fit one step.
+    open: Option<Open>,
+    output: Output,
+    watermark_ms: i64,
+    late_rows: u64,
+}
+
+/// The rows of one key, the best first.
+#[derive(Clone, Default)]
+struct Ranking {
+    rows: Sorted<Ranked>,
+    bytes: usize,
+    /// When the rows are final.
+    due_ms: Option<i64>,
+    /// The first row in time was emitted.
+    is_done: bool,
+}
+
+/// Bytes that sort as the row does, then the row.
+#[derive(Clone)]
+struct Ranked {
+    bytes: Box<[u8]>,
+    order_len: u32,
+}
+
+impl Ranked {
+    fn order(&self) -> &[u8] {
+        &self.bytes[..self.order_len as usize]
+    }
+
+    fn row(&self) -> &[u8] {
+        &self.bytes[self.order_len as usize..]
+    }
+}
+
+struct Open {
+    rows: Rows,
+    encoder: RowEncoder,
+    order: Vec<Column>,
+    slots: Vec<Slot>,
+    /// When each row is final, unless changes are emitted at once.
+    due_ms: Option<Vec<i64>>,
+    next: usize,
+}
+
+/// Collects what is emitted.
+struct Output {
+    schema: SchemaRef,
+    decoder: RowDecoder,
+    places: Option<Vec<i64>>,
+    kinds: Vec<RowKind>,
+}
+
+impl Output {
+    fn push(&mut self, row: &Ranked, index: usize, kind: RowKind) -> Result<(), StateError> {
+        if let Some(places) = &mut self.places {
+            places.push(index as i64 + 1);
+        }
+        self.kinds.push(kind);
+        self.decoder.push(row.row())
+    }
+
+    /// One row goes and another comes; either may be missing.
+    fn replace(
+        &mut self,
+        old: Option<&Ranked>,
+        new: Option<&Ranked>,
+        index: usize,
+        updates: bool,
+    ) -> Result<(), StateError> {
+        let (goes, comes) = match (old, new) {
+            (Some(old), Some(new)) if old.row() == new.row() => return Ok(()),
+            (Some(_), Some(_)) if updates => (RowKind::UpdateBefore, RowKind::UpdateAfter),
+            _ => (RowKind::Delete, RowKind::Insert),
+        };
+        old.map_or(Ok(()), |old| self.push(old, index, goes))?;
+        new.map_or(Ok(()), |new| self.push(new, index, comes))
+    }
+
+    /// Emits what it changes that the row at `index` of `rows` has come, or is about to go.
+    fn shift(
+        &mut self,
+        rows: &Sorted<Ranked>,
+        shown: &Range<usize>,
+        index: usize,
+        adds: bool,
+    ) -> Result<(), StateError> {
+        let first = index.max(shown.start);
+        if first >= shown.end {
+            return Ok(());
+        }
+        // Without the row, each place from its own on holds the next row instead.
+        let by_place = self.places.is_some();
+        let mut change = |with, without, index, updates| {
+            if adds {
+                self.replace(without, with, index, updates)
+            } else {
+                self.replace(with, without, index, updates)
+            }
+        };
+        if !by_place {
+            let (with, without) = (rows.get(rows.place(first)), rows.get(rows.place(shown.end)));
+            return change(with, without, first, shown.len() == 1);
+        }
+        let mut behind = rows.iter_from(rows.place(first)).peekable();
+        for index in first..shown.end.min(rows.len()) {
+            change(behind.next(), behind.peek().copied(), index, true)?;
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self) -> Result<Rows, OperatorError> {
+        let mut columns = self.decoder.finish()?;
+        if let Some(places) = &mut self.places {
+            columns.push(Arc::new(Int64Array::from(std::mem::take(places))));
+        }
+        let kinds = std::mem::take(&mut self.kinds);
+        Ok(Rows::new(batch_of(&self.schema, columns, kinds.len())?, kinds))
+    }
+}
+
+impl Rank {
+    pub(super) fn new(
+        spec: &RankSpec,
+        input: &Schema,
+        schema: SchemaRef,
+        home: &Home,
+    ) -> Result<Self, OperatorError> {
+        let index = |place: u64| usize::try_from(place).unwrap_or(usize::MAX);
+        let is_windowed = matches!(spec.emit, RankEmit::AtWindowEnd { .. });
+        Ok(Self {
+            spec: spec.clone(),
+            shown: index(spec.first.saturating_sub(1))..index(spec.last),
+            table: Table::new("ranks", home, spec.ttl_ms.filter(|_| !is_windowed))?,
+            keys: KeyBatch::default(),
+            open: None,
+            output: Output {
+                schema,
+                decoder: RowDecoder::new(input.fields())?,
+                places: spec.numbered.then(Vec::new),
+                kinds: Vec::new(),
+            },
+            watermark_ms: NO_WATERMARK,
+            late_rows: 0,
+        })
+    }
+
+    /// Bytes that sort as a row does.
+    fn put_order(&self, open: &Open, row: usize, out: &mut Vec<u8>) {
+        for (key, column) in self.spec.order.iter().zip(&open.order) {
+            if column.is_null(row) {
+                // The canonical form of a value begins with 1.
+                out.push(if key.nulls_first { 0 } else { 2 });
+                continue;
+            }
+            let first = out.len() + 1;
+            put_value(out, column, row);
+            if key.descending {
+                out[first..].iter_mut().for_each(|byte| *byte = !*byte);
+            }
+        }
+    }
+
+    fn add(&mut self, open: &Open, row: usize, bytes: &mut Vec<u8>) -> Result<(), StateError> {
+        let (slot, due_ms) = (open.slots[row], open.due_ms.as_ref().map(|due_ms| due_ms[row]));
+        let ranking = self.table.get(slot);
+        if ranking.is_done {
+            return Ok(());
+        }
+        // A row of the watermark's own time is not late, but a window ends with it.
+        let at_end = matches!(self.spec.emit, RankEmit::AtWindowEnd { .. });
+        if due_ms.is_some_and(|due_ms| due_ms < self.watermark_ms || at_end && due_ms == self.watermark_ms) {
+            self.late_rows += 1;
+            return Ok(());
+        }
+        let newest_first = self.spec.newest_first;
+        let place = ranking.rows.find(|known| {
+            if newest_first {
+                known.order() < &bytes[..]
+            } else {
+                known.order() <= &bytes[..]
+            }
+        });
+        let index = ranking.rows.index(place);
+        if index >= self.shown.end && !self.spec.retracts {
+            return Ok(());
+        }
+        let order_len = bytes.len() as u32;
+        open.encoder.put(row, bytes);
+        let ranking = self.table.get_mut(slot);
+        ranking.bytes += bytes.len();
+        ranking.rows.insert(
+            place,
+            Ranked {
+                bytes: bytes[..].into(),
+                order_len,
+            },
+        );
+        match due_ms {
+            Some(due_ms) => {
+                ranking.due_ms = Some(ranking.due_ms.map_or(due_ms, |known_ms| known_ms.min(due_ms)))
+            }
+            None => self.output.shift(&ranking.rows, &self.shown, index, true)?,
+        }
+        if ranking.rows.len() > self.shown.end && !self.spec.retracts {
+            ranking.remove(self.shown.end);
+        }
+        Ok(())
+    }
+
+    fn take_back(&mut self, open: &Open, row: usize, bytes: &mut Vec<u8>) -> Result<(), StateError> {
+        let order_len = bytes.len();
+        open.encoder.put(row, bytes);
+        let (order, ranking) = (&bytes[..order_len], self.table.get_mut(open.slots[row]));
+        let place = ranking.rows.find(|known| known.order() < order);
+        let equals = ranking
+            .rows
+            .iter_from(place)
+            .take_while(|known| known.order() == order);
+        // A row that is not there has expired.
+        let found = equals.into_iter().position(|known| known.bytes[..] == bytes[..]);
+        if let Some(behind) = found {
+            let index = ranking.rows.index(place) + behind;
+            self.output.shift(&ranking.rows, &self.shown, index, false)?;
+            ranking.remove(index);
+        }
+        Ok(())
+    }
+
+    /// Works rows until the output is full.
+    fn step(&mut self, open: &mut Open) -> Result<(), StateError> {
+        let mut bytes = Vec::new();
+        while open.next < open.slots.len() && !self.output.decoder.is_full() {
+            bytes.clear();
+            self.put_order(open, open.next, &mut bytes);
+            if open.rows.kind(open.next).adds() {
+                self.add(open, open.next, &mut bytes)?;
+            } else {
+                self.take_back(open, open.next, &mut bytes)?;
+            }
+            open.next += 1;
+        }
+        Ok(())
+    }
+
+    /// Emits some of the rankings that are final.
+    fn emit_due(&mut self) -> Result<(), StateError> {
+        for slot in self.table.load_due(self.watermark_ms)? {
+            if self.output.decoder.is_full() {
+                break;
+            }
+            let after = Ranking {
+                is_done: matches!(self.spec.emit, RankEmit::FirstInTime { .. }),
+                ..Ranking::default()
+            };
+            let ranking = std::mem::replace(self.table.get_mut(slot), after);
+            for (index, row) in ranking.rows.iter().enumerate().skip(self.shown.start) {
+                self.output.push(row, index, RowKind::Insert)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Operator for Rank {
+    fn on_rows(&mut self, _input: usize, rows: Rows, out: &mut dyn Collector) -> Result<(), OperatorError> {
+        self.keys.fill(&rows.batch, &self.spec.keys)?;
+        let order = self
+            .spec
+            .order
+            .iter()
+            .map(|key| Column::new(rows.batch.column(key.column)));
+        self.open = Some(Open {
+            encoder: RowEncoder::new(rows.batch.columns())?,
+            order: order.collect::<Result<_, _>>()?,
+            slots: self.table.load(&self.keys)?,
+            due_ms: match self.spec.emit {
+                RankEmit::Changes => None,
+                RankEmit::AtWindowEnd { column, zone } => Some(window_closes_ms(&rows.batch, column, zone)?),
+                RankEmit::FirstInTime { column } => Some(times_ms(&rows.batch, column)?.to_vec()),
+            },
+            rows,
+            next: 0,
+        });
+        self.drain(out)
+    }
+
+    fn on_watermark(&mut self, watermark_ms: i64) -> Result<(), OperatorError> {
+        self.watermark_ms = self.watermark_ms.max(watermark_ms);
+        Ok(())
+    }
+
+    fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+        let again = self.table.tick(now_ms);
+        if self.open.is_none() {
+            self.table.tidy()?;
+        }
+        Ok(SinkTurn::Ready(again))
+    }
+
+    fn has_more(&self) -> bool {
+        self.open.is_some() || self.table.is_due(self.watermark_ms)
+    }
+
+    fn drain(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
+        match self.open.take() {
+            Some(mut open) => {
+                self.step(&mut open)?;
+                self.open = Some(open).filter(|open| open.next < open.slots.len());
+            }
+            None => self.emit_due()?,
+        }
+        if self.open.is_none() {
+            self.table.settle()?;
+        }
+        out.emit(self.output.finish()?)
+    }
+
+    fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
+        OperatorSnapshot::of(self.table.capture())
+    }
+
+    fn restore(&mut self, state: Restored<'_>) -> Result<(), OperatorError> {
+        self.watermark_ms = state.watermark_ms;
+        Ok(self.table.restore(state)?)
+    }
+
+    fn take_late_rows(&mut self) -> u64 {
+        std::mem::take(&mut self.late_rows)
+    }
+}
+
+impl Ranking {
+    fn remove(&mut self, index: usize) {
+        self.bytes -= self.rows.remove(self.rows.place(index)).bytes.len();
+    }
+}
+
+impl Stored for Ranking {
+    fn is_empty(&self) -> bool {
+        self.rows.is_empty() && !self.is_done
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.bytes + 2 * self.rows.len() * size_of::<Ranked>()
+    }
+
+    fn due_ms(&self) -> Option<i64> {
+        self.due_ms
+    }
+
+    fn encode(&self, out: &mut Writer) {
+        out.time(self.due_ms);
+        out.u8(u8::from(self.is_done));
+        for row in self.rows.iter() {
+            out.bytes(row.order());
+            out.bytes(row.row());
+        }
+    }
+
+    fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+        let mut ranking = Self {
+            due_ms: from.time()?,
+            is_done: from.u8()? != 0,
+            ..Self::default()
+        };
+        while from.remaining() > 0 {
+            let order = from.bytes()?;
+            let bytes: Box<[u8]> = [order, from.bytes()?].concat().into();
+            ranking.bytes += bytes.len();
+            ranking.rows.push(Ranked {
+                bytes,
+                order_len: order.len() as u32,
+            });
+        }
+        Ok(ranking)
+    }
+}
