@@ -13,8 +13,8 @@ use std::task::{Context, Poll, Waker};
 #[path = "../../../worker/src/exchange/codec.rs"]
 mod codec;
 #[path = "."]
-mod engine {
-    #[path = "../../../worker/src/engine/event.rs"]
+mod flow {
+    #[path = "../../../worker/src/flow/event.rs"]
     pub mod event;
 }
 #[path = "../../../worker/src/exchange/frame.rs"]

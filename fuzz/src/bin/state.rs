@@ -2,42 +2,46 @@
 #![no_main]
 #![allow(dead_code)]
 
+use aggregates::accumulator::Plan;
 use arrow::datatypes::{DataType, Field, Schema};
 use holdfast_dataflow::operator::{AggregateFunction, AggregateSpec};
 use holdfast_proto::snapshot::KeyGroupState;
-use operators::accumulator::Plan;
-use operators::{group_times::GroupTimes, window_state};
+use operators::{group_times::GroupTimes, pane};
 use std::collections::BTreeMap;
 
-#[path = "../../../worker/src/state/mod.rs"]
-mod state;
+#[path = "."]
+mod aggregates {
+    #[path = "../../../worker/src/aggregates/accumulator.rs"]
+    pub mod accumulator;
+    #[path = "../../../worker/src/aggregates/accumulator_state.rs"]
+    mod accumulator_state;
+    #[path = "../../../worker/src/aggregates/distinct.rs"]
+    mod distinct;
+    #[path = "../../../worker/src/aggregates/exact.rs"]
+    mod exact;
+    #[path = "../../../worker/src/aggregates/moments.rs"]
+    mod moments;
+}
+#[path = "../../../worker/src/keys/mod.rs"]
+mod keys;
 #[path = "."]
 mod operators {
-    #[path = "../../../worker/src/operators/accumulator.rs"]
-    pub mod accumulator;
-    #[path = "../../../worker/src/operators/accumulator_state.rs"]
-    mod accumulator_state;
-    #[path = "../../../worker/src/operators/distinct.rs"]
-    mod distinct;
-    #[path = "../../../worker/src/operators/exact.rs"]
-    mod exact;
-    #[path = "../../../worker/src/operators/group_times.rs"]
+    #[path = "../../../worker/src/operators/window/group_times.rs"]
     pub mod group_times;
-    #[path = "../../../worker/src/operators/moments.rs"]
-    mod moments;
-    #[path = "../../../worker/src/operators/window_state.rs"]
-    pub mod window_state;
+    #[path = "../../../worker/src/operators/window/pane.rs"]
+    pub mod pane;
 
     pub const NO_WATERMARK: i64 = i64::MIN;
+}
+#[path = "."]
+mod state {
+    #[path = "../../../worker/src/state/bytes.rs"]
+    pub mod bytes;
+
     #[derive(Debug, thiserror::Error)]
     #[error("{0}")]
-    pub struct OperatorError(pub String);
-    impl From<crate::state::StateError> for OperatorError {
-        fn from(error: crate::state::StateError) -> Self {
-            Self(error.0)
-        }
-    }
-    impl From<arrow::error::ArrowError> for OperatorError {
+    pub struct StateError(pub String);
+    impl From<arrow::error::ArrowError> for StateError {
         fn from(error: arrow::error::ArrowError) -> Self {
             Self(error.to_string())
         }
@@ -79,9 +83,9 @@ fn again(data: &[u8], plans: &[Plan]) -> Option<Vec<u8>> {
         data: data.to_vec().into(),
     };
     let mut panes = BTreeMap::new();
-    window_state::decode(&state, &mut panes, plans, &(0..1), 1).ok()?;
+    pane::decode(&state, &mut panes, plans, &(0..1), 1).ok()?;
     Some(
-        window_state::capture(&panes, plans, 1)
+        pane::capture(&panes, plans, 1)
             .serialize()
             .first()?
             .data

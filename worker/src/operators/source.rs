@@ -3,7 +3,7 @@
 
 use super::time::to_millis;
 use super::watermark::SplitWatermarks;
-use super::window_ends::WindowEnds;
+use super::window::WindowEnds;
 use super::{Calc, NO_WATERMARK, OperatorError};
 use arrow::array::ArrayRef;
 use arrow::buffer::NullBuffer;

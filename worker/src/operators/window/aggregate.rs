@@ -2,16 +2,16 @@
 //! panes are merged and the result is emitted in the order of window end and key, one bounded piece at a time. Must not
 //! know channels or checkpoints' course.
 
+use super::assign::clock_times;
+use super::blocks::Blocks;
+use super::bounds::Windows;
+use super::firing::{Firing, FiringStep};
 use super::group_times::GroupTimes;
-use super::time::from_millis;
-use super::window::Windows;
-use super::window_assign::clock_times;
-use super::window_blocks::Blocks;
-use super::window_firing::{Firing, FiringStep};
-use super::window_state::{self, Pane};
-use super::{Collector, NO_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError};
+use super::pane::{self, Pane};
 use crate::aggregates::accumulator::Plan;
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
+use crate::operators::time::from_millis;
+use crate::operators::{Collector, NO_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError};
 use crate::state::Restored;
 use arrow::array::ArrayRef;
 use arrow::datatypes::{Schema, SchemaRef};
@@ -114,7 +114,7 @@ impl WindowAggregate {
     ) -> Result<(), OperatorError> {
         let mine = keyed.filter(|state| range.contains(&state.key_group));
         for state in mine.skip(usize::from(inject::bug(bugs::STATE_LOST_ON_RESTORE))) {
-            window_state::decode(state, &mut self.panes, &self.plans, range, self.max_parallelism)?;
+            pane::decode(state, &mut self.panes, &self.plans, range, self.max_parallelism)?;
         }
         self.watermark_ms = watermark_ms;
         self.closed = self.windows.closed_end(watermark_ms);
@@ -328,7 +328,7 @@ impl Operator for WindowAggregate {
 
     fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
         debug_assert!(self.firing.is_none());
-        let captured = window_state::capture(&self.panes, &self.plans, self.max_parallelism);
+        let captured = pane::capture(&self.panes, &self.plans, self.max_parallelism);
         Ok(OperatorSnapshot {
             keyed: Some(Box::new(move |write| {
                 captured.serialize().into_iter().try_for_each(write)

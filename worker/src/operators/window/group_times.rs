@@ -2,7 +2,7 @@
 //! parallelism their windows must not fire again, although the subtask goes on from the least of what its key groups had
 //! reached. Pure. Must not know panes.
 
-use super::NO_WATERMARK;
+use crate::operators::NO_WATERMARK;
 use crate::state::StateError;
 use crate::state::bytes::{Reader, Writer};
 use std::collections::BTreeMap;

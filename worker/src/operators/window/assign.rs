@@ -1,8 +1,8 @@
 //! Appends the bounds of a row's windows to the row, once per window. Must not know state: nothing is kept.
 
-use super::time::{from_millis, to_millis};
-use super::window::Windows;
-use super::{Collector, Operator, OperatorError};
+use super::bounds::Windows;
+use crate::operators::time::{from_millis, to_millis};
+use crate::operators::{Collector, Operator, OperatorError};
 use arrow::buffer::ScalarBuffer;
 use arrow::datatypes::{DataType, SchemaRef};
 use arrow::record_batch::RecordBatch;

@@ -130,7 +130,7 @@ impl Windows {
 }
 
 /// The last instant before the clocks of a zone show `end_ms` for good.
-pub(super) fn last_instant_ms(zone: Zone, end_ms: i64) -> i64 {
+pub fn last_instant_ms(zone: Zone, end_ms: i64) -> i64 {
     let last_ms = end_ms.saturating_sub(1);
     let first_ms = zone.to_instant_ms(last_ms);
     let later_s = first_ms.saturating_add(TURN_BACK_MS_MAX).div_euclid(1000);

@@ -5,7 +5,6 @@
 //! on a thread of its own, and a pane that gets rows meanwhile copies its columns first (one plain copy of memory, and
 //! none of the keys as long as no new one comes).
 
-use super::OperatorError;
 use crate::aggregates::accumulator::{Accumulator, Plan};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::interner::Interner;
@@ -90,7 +89,7 @@ impl Pane {
     ///
     /// # Errors
     /// If the state is of another kind than the plan.
-    pub fn merge(&mut self, other: &Pane, part: Range<u32>, plans: &[Plan]) -> Result<(), OperatorError> {
+    pub fn merge(&mut self, other: &Pane, part: Range<u32>, plans: &[Plan]) -> Result<(), StateError> {
         let first = part.start as usize;
         let interner = Arc::make_mut(&mut self.keys);
         let numbers: Vec<u32> = part

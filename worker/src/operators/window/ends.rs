@@ -5,7 +5,7 @@
 //! unless a row comes after its window has ended: it would slip into a window that is still to fire. Right before such a
 //! row the watermark is announced, which happens at most once for each end of a window.
 
-use super::window::Windows;
+use super::bounds::Windows;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::operator::OperatorSpec;
 
@@ -86,8 +86,8 @@ impl WindowEnds {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::NO_WATERMARK;
     use super::*;
+    use crate::operators::NO_WATERMARK;
     use holdfast_dataflow::operator::WindowKind;
     use proptest::prelude::*;
 

@@ -3,10 +3,10 @@
 //!
 //! A block is kept where its panes have keys in common: then all blocks together take less room than three times the panes.
 
-use super::OperatorError;
-use super::window::Windows;
-use super::window_state::Pane;
+use super::bounds::Windows;
+use super::pane::Pane;
 use crate::aggregates::accumulator::Plan;
+use crate::operators::OperatorError;
 use holdfast_common::limits::FIRING_KEYS_PER_STEP;
 use std::collections::{BTreeMap, HashMap};
 

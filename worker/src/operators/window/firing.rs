@@ -1,10 +1,10 @@
 //! One window on its way out, in steps of bounded work: its panes are merged piece by piece, its keys are sorted in runs,
 //! and the runs are merged while they are emitted. Must not know event time or columns.
 
-use super::OperatorError;
-use super::window_state::Pane;
+use super::pane::Pane;
 use crate::aggregates::accumulator::Plan;
 use crate::keys::interner::prefix;
+use crate::operators::OperatorError;
 use holdfast_common::limits::{BATCH_ROWS, FIRING_KEYS_PER_STEP};
 use std::collections::VecDeque;
 
