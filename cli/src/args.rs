@@ -299,7 +299,7 @@ pub struct ExplainArgs {
 /// Of `members`.
 #[derive(Debug, Subcommand)]
 pub enum MembersCommand {
-    /// Add a coordinator that you have started already, under a number that was never used
+    /// Add a coordinator that you have started already, with an empty data directory
     Add {
         /// Its number
         id: u64,
@@ -311,7 +311,19 @@ pub enum MembersCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Remove a coordinator for good: its number must never come back
+    /// Put a coordinator that runs with an empty data directory in the place of the one that lost its disk
+    Replace {
+        /// The number of both
+        id: u64,
+        /// The new one's RPC address, host:port, if it is another than the old one's
+        addr: Option<String>,
+        /// Its REST address, if others reach it by another than it has itself
+        rest_addr: Option<String>,
+        /// Which cluster
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Remove a coordinator: its data directory can never join again
     Remove {
         /// Its number
         id: u64,

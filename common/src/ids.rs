@@ -41,7 +41,7 @@ number_id!(
     LeaderEpoch
 );
 number_id!(
-    /// A coordinator. Never reused: a coordinator that lost its disk returns under another number.
+    /// A coordinator's number. One that lost its disk gets it back only as a new member.
     NodeId
 );
 

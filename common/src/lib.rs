@@ -7,6 +7,7 @@
 pub mod clock;
 pub mod config;
 pub mod error;
+pub mod features;
 pub mod ids;
 pub mod inject;
 pub mod keygroup;

@@ -5,6 +5,7 @@ use crate::args::{MembersCommand, Output, Target};
 use crate::client::{Call, Safety, encode, target};
 use crate::exit::{Exit, Failure};
 use hyper::Method;
+use serde_json::Value;
 use std::time::Duration;
 
 /// A new member first receives the whole state.
@@ -12,7 +13,7 @@ const DEADLINE: Duration = Duration::from_secs(90);
 /// How long a coordinator that does not answer, or has not caught up, is given before that is told.
 const RETRY_FOR: Duration = Duration::from_secs(10);
 
-/// `members add`, `remove`, `transfer`.
+/// `members add`, `replace`, `remove`, `transfer`.
 pub async fn members(command: &MembersCommand) -> Result<Exit, Failure> {
     match command {
         MembersCommand::Add {
@@ -21,42 +22,53 @@ pub async fn members(command: &MembersCommand) -> Result<Exit, Failure> {
             rest_addr,
             target,
         } => {
-            let mut path = format!("/v1/members/{id}?rpc={}", encode(addr));
-            if let Some(rest) = rest_addr {
-                path.push_str(&format!("&rest={}", encode(rest)));
-            }
-            let done = format!("coordinator {id} is a voter now\n");
-            change(target, Method::POST, path, &done).await
+            let path = format!("/v1/members/{id}{}", query(addr, rest_addr.as_deref()));
+            let done = |_: &Value| format!("coordinator {id} is a voter now\n");
+            change(target, Call::new(Method::POST, path, Safety::Once), done).await
+        }
+        MembersCommand::Replace {
+            id,
+            addr,
+            rest_addr,
+            target,
+        } => {
+            let query = addr.as_ref().map(|addr| query(addr, rest_addr.as_deref()));
+            let path = format!("/v1/members/{id}/replace{}", query.unwrap_or_default());
+            let done = |answer: &Value| match answer["replaced"] == true {
+                true => format!("coordinator {id} is replaced and is a voter now\n"),
+                false => format!(
+                    "coordinator {id} is a voter with the data directory that it has: nothing is left to replace\n"
+                ),
+            };
+            // The next leader goes on where a lost one has stopped.
+            change(target, Call::new(Method::POST, path, Safety::Repeatable), done).await
         }
         MembersCommand::Remove { id, target } => {
-            let done = format!("coordinator {id} is no longer a member; its number must not be used again\n");
-            change(target, Method::DELETE, format!("/v1/members/{id}"), &done).await
+            let done = |_: &Value| {
+                format!("coordinator {id} is no longer a member; its data directory cannot join again\n")
+            };
+            let path = format!("/v1/members/{id}");
+            change(target, Call::new(Method::DELETE, path, Safety::Once), done).await
         }
         MembersCommand::Transfer { id, target } => {
-            let done = format!("coordinator {id} leads now\n");
-            change(
-                target,
-                Method::POST,
-                format!("/v1/leader/transfer?to={id}"),
-                &done,
-            )
-            .await
+            let done = |_: &Value| format!("coordinator {id} leads now\n");
+            let path = format!("/v1/leader/transfer?to={id}");
+            change(target, Call::new(Method::POST, path, Safety::Once), done).await
         }
     }
 }
 
-async fn change(args: &Target, method: Method, path: String, done: &str) -> Result<Exit, Failure> {
+fn query(rpc: &str, rest: Option<&str>) -> String {
+    let rest = rest.map(|rest| format!("&rest={}", encode(rest)));
+    format!("?rpc={}{}", encode(rpc), rest.unwrap_or_default())
+}
+
+async fn change(args: &Target, call: Call, done: impl FnOnce(&Value) -> String) -> Result<Exit, Failure> {
     let client = target::connect(args)?;
-    let value = client
-        .call(
-            &Call::new(method, path, Safety::Once)
-                .deadline(DEADLINE)
-                .retry_for(RETRY_FOR),
-        )
-        .await?;
+    let value = client.call(&call.deadline(DEADLINE).retry_for(RETRY_FOR)).await?;
     match args.output {
         Output::Json => print(&format!("{value}\n")),
-        Output::Table => print(done),
+        Output::Table => print(&done(&value)),
     }
     Ok(Exit::Ok)
 }

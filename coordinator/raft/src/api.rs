@@ -282,7 +282,7 @@ impl FromStr for LogStoreKind {
 /// How to start a coordinator's consensus.
 #[derive(Debug, Clone)]
 pub struct RaftConfig {
-    /// This coordinator. Never reused: one that lost its disk comes back under another number.
+    /// This coordinator's number.
     pub id: NodeId,
     /// Only coordinators with the same name talk to each other.
     pub cluster_name: String,

@@ -33,12 +33,8 @@ pub(crate) enum Reply {
     Silent,
     /// It refuses us, and says why.
     Refused(String),
-    /// It has never been part of a cluster. `rest` is where others reach its REST interface.
-    Pristine {
-        dir: DirId,
-        peers_hash: u64,
-        rest: String,
-    },
+    /// It has never been part of a cluster.
+    Pristine { dir: DirId, peers_hash: u64 },
     /// It has promised something but knows no membership yet.
     Between,
     /// It belongs to a cluster, whose membership has this directory under our number.
@@ -58,6 +54,8 @@ pub(crate) enum Decision {
     Member,
     /// The cluster is there and does not know us: an operator adds us.
     WaitToBeAdded,
+    /// The cluster knows our number with another directory: an operator puts us in its place.
+    WaitToReplace,
     /// Never go on.
     Refuse(String),
 }
@@ -65,23 +63,19 @@ pub(crate) enum Decision {
 /// Decides from what all initial peers but us said. Pure.
 pub(crate) fn decide(me: u64, my_dir: DirId, my_peers_hash: u64, replies: &BTreeMap<u64, Reply>) -> Decision {
     for (id, reply) in replies {
-        match reply {
-            Reply::Refused(why) => return Decision::Refuse(format!("coordinator {id} says: {why}")),
-            Reply::Formed { our_dir: Some(dir) } if *dir != my_dir => {
-                return Decision::Refuse(format!(
-                    "the cluster knows coordinator {me} with another data directory than this one: the disk was \
-                     wiped, or the id is used twice. A coordinator that lost its data must not come back under its \
-                     old id: remove it (holdfast members remove {me}) and add it under a new one"
-                ));
-            }
-            _ => {}
+        if let Reply::Refused(why) = reply {
+            return Decision::Refuse(format!("coordinator {id} says: {why}"));
         }
     }
-    if replies
-        .values()
-        .any(|r| matches!(r, Reply::Formed { our_dir: Some(_) }))
-    {
+    let known_as = |reply: &Reply| match reply {
+        Reply::Formed { our_dir } => *our_dir,
+        _ => None,
+    };
+    if replies.values().any(|reply| known_as(reply) == Some(my_dir)) {
         return Decision::Member;
+    }
+    if replies.values().any(|reply| known_as(reply).is_some()) {
+        return Decision::WaitToReplace;
     }
     if replies
         .values()
@@ -107,7 +101,7 @@ pub(crate) fn decide(me: u64, my_dir: DirId, my_peers_hash: u64, replies: &BTree
     }
     let mut dirs = BTreeMap::from([(me, my_dir)]);
     for (id, reply) in replies {
-        let Reply::Pristine { dir, peers_hash, .. } = reply else {
+        let Reply::Pristine { dir, peers_hash } = reply else {
             continue;
         };
         if *peers_hash != my_peers_hash {
@@ -124,10 +118,10 @@ pub(crate) fn decide(me: u64, my_dir: DirId, my_peers_hash: u64, replies: &BTree
     }
 }
 
-/// Asks one coordinator who it is.
-pub(crate) async fn probe(core: &Core, id: Option<u64>, addr: &str) -> Reply {
+/// Asks one coordinator who it is. The error says why there is no answer of coordinator `id`.
+pub(crate) async fn who_is_at(core: &Core, id: Option<u64>, addr: &str) -> Result<pb::ProbeResponse, Reply> {
     let Ok(mut client) = core.peers.client(addr, Lane::Append) else {
-        return Reply::Refused(format!("'{addr}' is no address"));
+        return Err(Reply::Refused(format!("'{addr}' is no address")));
     };
     let request = pb::ProbeRequest {
         cluster_name: core.config.cluster_name.clone(),
@@ -136,17 +130,25 @@ pub(crate) async fn probe(core: &Core, id: Option<u64>, addr: &str) -> Reply {
     let answer = match tokio::time::timeout(PROBE_DEADLINE, client.probe(request)).await {
         Ok(Ok(answer)) => answer.into_inner(),
         Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
-            return Reply::Refused(status.message().to_owned());
+            return Err(Reply::Refused(status.message().to_owned()));
         }
-        Ok(Err(_)) => return Reply::Silent,
+        Ok(Err(_)) => return Err(Reply::Silent),
         Err(_) => {
             core.peers.discard(addr, Lane::Append);
-            return Reply::Silent;
+            return Err(Reply::Silent);
         }
     };
     if id.is_some_and(|id| id != answer.node_id) {
-        return Reply::Mistaken(answer.node_id);
+        return Err(Reply::Mistaken(answer.node_id));
     }
+    Ok(answer)
+}
+
+async fn probe(core: &Core, id: Option<u64>, addr: &str) -> Reply {
+    let answer = match who_is_at(core, id, addr).await {
+        Ok(answer) => answer,
+        Err(reply) => return reply,
+    };
     let (Ok(dir), Ok(prober_dir)) = (dir_from(&answer.dir), dir_from(&answer.prober_dir)) else {
         return Reply::Refused("its answer is damaged".to_owned());
     };
@@ -158,7 +160,6 @@ pub(crate) async fn probe(core: &Core, id: Option<u64>, addr: &str) -> Reply {
         Reply::Pristine {
             dir,
             peers_hash: answer.peers_hash,
-            rest: answer.rest,
         }
     } else {
         Reply::Between
@@ -219,6 +220,18 @@ pub(crate) async fn run(core: Weak<Core>) {
                 );
                 SLOW_ROUND
             }
+            Decision::WaitToReplace => {
+                let id = core.id();
+                let text = format!(
+                    "the cluster knows coordinator {id} with another data directory: the disk was wiped, is not mounted, or \
+                     the number is used twice. If the old data are lost, run `holdfast members replace {id}`"
+                );
+                if said != text {
+                    tracing::error!("{text}");
+                    said = text;
+                }
+                SLOW_ROUND
+            }
             Decision::Refuse(reason) => {
                 core.fail(reason);
                 return;
@@ -276,7 +289,6 @@ mod tests {
         Reply::Pristine {
             dir: DirId(dir),
             peers_hash: 9,
-            rest: String::new(),
         }
     }
 
@@ -312,7 +324,6 @@ mod tests {
         let other = Reply::Pristine {
             dir: DirId(2),
             peers_hash: 8,
-            rest: String::new(),
         };
         assert!(matches!(at(1, &[(2, other)]), Decision::Wait(_)));
     }
@@ -330,10 +341,7 @@ mod tests {
         let wiped = Reply::Formed {
             our_dir: Some(DirId(77)),
         };
-        assert!(matches!(
-            at(1, &[(2, wiped), (3, pristine(3))]),
-            Decision::Refuse(_)
-        ));
+        assert_eq!(at(1, &[(2, wiped), (3, pristine(3))]), Decision::WaitToReplace);
     }
 
     #[test]

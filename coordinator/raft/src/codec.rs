@@ -103,6 +103,7 @@ fn node_to(node: &NodeInfo) -> pb::Node {
         rpc: node.rpc.clone(),
         rest: node.rest.clone(),
         dir: dir_to(node.dir),
+        former_rpc: node.former_rpc.clone(),
     }
 }
 
@@ -118,6 +119,7 @@ pub(crate) fn membership_from(wire: pb::Membership) -> Result<Membership> {
                     rpc: node.rpc,
                     rest: node.rest,
                     dir,
+                    former_rpc: node.former_rpc,
                 },
             ))
         })

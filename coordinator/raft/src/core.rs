@@ -7,8 +7,7 @@ use crate::consensus::Consensus;
 use crate::fsm::View;
 use crate::identity::Identity;
 use crate::net::Peers;
-use crate::types::{DirId, Membership, Metrics, NodeInfo, TypeConfig};
-use holdfast_common::NodeId;
+use crate::types::{DirId, Membership, Metrics, NodeInfo, StoredMembership, TypeConfig};
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::limits::PROPOSALS_PENDING_MAX;
 use holdfast_proto::raft::Caller;
@@ -45,6 +44,8 @@ pub(crate) struct Core {
     pub(crate) digest_mismatch: Mutex<Option<String>>,
     /// It is being stopped on purpose.
     pub(crate) stopping: AtomicBool,
+    /// See [`Self::may_campaign`].
+    is_named: AtomicBool,
     fatal: OnceLock<String>,
 }
 
@@ -75,6 +76,7 @@ impl Core {
             forgotten: Mutex::new(None),
             digest_mismatch: Mutex::new(None),
             stopping: AtomicBool::new(false),
+            is_named: AtomicBool::new(false),
             fatal: OnceLock::new(),
         }
     }
@@ -134,17 +136,34 @@ impl Core {
         Some(self.fatal.get().cloned().unwrap_or(reason))
     }
 
-    /// Where a member is reached. The configuration goes before the log: it is newer, and a wrong address cannot do
-    /// harm, since both ends prove who they are.
+    /// Where a member is reached.
     pub(crate) fn addr_of(&self, id: u64) -> Option<MemberAddr> {
-        if let Some(addr) = self.config.peers.get(&NodeId(id)) {
-            return Some(addr.clone());
-        }
         let membership = self.raft_metrics().membership_config;
-        membership.get_node(&id).map(|node| MemberAddr {
+        let record = membership.get_node(&id);
+        let recorded = record.map(|node| MemberAddr {
             rpc: node.rpc.clone(),
             rest: node.rest.clone(),
-        })
+        });
+        self.peers.configured(id, record).cloned().or(recorded)
+    }
+
+    /// Whether this coordinator may ask to be elected: once its log names its own data directory.
+    ///
+    /// openraft knows members by number alone. A newcomer replays old memberships, in which its number may mean a member that
+    /// it replaces; it would count its own vote as that one's, and form a second majority. The answer never turns back,
+    /// since that member's removal was committed before the newcomer was added.
+    pub(crate) fn may_campaign(&self) -> bool {
+        let is_own = |membership: &StoredMembership| {
+            let record = membership.get_node(&self.id());
+            record.is_some_and(|node| node.dir == self.identity.dir())
+        };
+        if self.is_named.load(Ordering::Relaxed) {
+            return true;
+        }
+        // One that is being removed stands in the applied membership alone, and may be needed to commit its removal.
+        let is_named = is_own(&self.raft_metrics().membership_config) || is_own(&self.view.membership.load());
+        self.is_named.fetch_or(is_named, Ordering::Relaxed);
+        is_named
     }
 
     /// What stands in every request to a coordinator.
@@ -191,5 +210,6 @@ pub(crate) fn node_info(addr: &MemberAddr, dir: DirId) -> NodeInfo {
         rpc: addr.rpc.clone(),
         rest: addr.rest.clone(),
         dir,
+        former_rpc: Vec::new(),
     }
 }

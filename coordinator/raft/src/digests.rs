@@ -142,7 +142,7 @@ async fn compare_all(core: &Arc<Core>, recent: &[(u64, Digest)]) {
         .collect();
     let membership = core.raft_metrics().membership_config;
     for (id, node) in membership.nodes().filter(|(id, _)| **id != core.id()) {
-        let addr = core.peers.addr(*id, &node.rpc);
+        let addr = core.peers.addr(*id, node);
         let Ok(mut client) = core.peers.client(&addr, Lane::Append) else {
             continue;
         };

@@ -101,6 +101,19 @@ impl RaftHandle {
         Box::pin(self.core.add_member(id, addr))
     }
 
+    /// Puts a coordinator that waits with an empty disk in the place of the member with its number, at `addr` or where that
+    /// member was. False if the member has its disk, so that nothing is to replace. Can be repeated.
+    ///
+    /// # Errors
+    /// See [`MembershipError`].
+    pub fn replace_member(
+        &self,
+        id: NodeId,
+        addr: Option<MemberAddr>,
+    ) -> BoxFuture<'_, Result<bool, MembershipError>> {
+        Box::pin(self.core.replace_member(id, addr))
+    }
+
     /// Removes a coordinator, which may be down.
     ///
     /// # Errors
@@ -316,7 +329,7 @@ impl Core {
                 (false, true) => "follower",
                 (false, false) => "learner",
             };
-            let configured = self.config.peers.get(&NodeId(*id));
+            let configured = self.peers.configured(*id, Some(node));
             let mut addr = configured.cloned().unwrap_or_else(|| MemberAddr {
                 rpc: node.rpc.clone(),
                 rest: String::new(),

@@ -153,7 +153,8 @@ async fn campaign(core: &Arc<Core>, (dead, term): (u64, u64), since: Instant) {
         .voter_ids()
         .filter(|id| *id != dead)
         .collect();
-    let Some(rank) = voters.iter().position(|id| *id == core.id()) else {
+    let rank = voters.iter().position(|id| *id == core.id());
+    let Some(rank) = rank.filter(|_| core.may_campaign()) else {
         return;
     };
     let rank = u32::try_from(rank).unwrap_or(u32::MAX);

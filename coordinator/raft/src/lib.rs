@@ -18,6 +18,7 @@ mod growth;
 mod handle;
 mod hint;
 mod identity;
+mod joining;
 mod leadership;
 #[cfg(test)]
 mod links_tests;

@@ -1,9 +1,8 @@
 //! Changing the set of coordinators, and handing leadership over. All of it runs on the leader; what a leader leaves
-//! unfinished, the next one finishes (`reconcile.rs`).
+//! unfinished, the next one finishes (`reconcile.rs`). `joining.rs` decides who is added.
 
-use crate::api::{MemberAddr, MembershipError};
-use crate::bootstrap::{Reply, probe};
-use crate::core::{Core, describe, node_info};
+use crate::api::MembershipError;
+use crate::core::{Core, describe};
 use crate::types::{LogId, Metrics, NodeInfo, TypeConfig};
 use holdfast_common::NodeId;
 use holdfast_common::inject::{self, points};
@@ -33,7 +32,7 @@ const POLL: Duration = Duration::from_millis(10);
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
 impl Core {
-    fn require_leader(&self) -> Result<(), MembershipError> {
+    pub(crate) fn require_leader(&self) -> Result<(), MembershipError> {
         if let Some(reason) = self.fatal() {
             return Err(MembershipError::Stopped(reason));
         }
@@ -44,83 +43,6 @@ impl Core {
         Err(MembershipError::NotLeader {
             leader: metrics.current_leader.map(NodeId),
         })
-    }
-
-    /// Adds a coordinator: first it only listens; once it has the log, it votes. From the first entry on that happens
-    /// whatever becomes of this call and this leader.
-    pub(crate) async fn add_member(&self, id: NodeId, addr: MemberAddr) -> Result<(), MembershipError> {
-        self.require_leader()?;
-        self.add_as_leader(id, addr).await.map_err(lost_on_the_way)
-    }
-
-    async fn add_as_leader(&self, id: NodeId, mut addr: MemberAddr) -> Result<(), MembershipError> {
-        let _one_at_a_time = self.changing.lock().await;
-        self.finish_change().await?;
-        let dir = match probe(self, Some(id.0), &addr.rpc).await {
-            Reply::Pristine { dir, rest, .. } => {
-                if addr.rest.is_empty() {
-                    addr.rest = rest;
-                }
-                dir
-            }
-            Reply::Formed { our_dir: Some(_) } | Reply::Between => {
-                return self.promote_known(id, &addr).await;
-            }
-            Reply::Formed { our_dir: None } => {
-                return Err(MembershipError::Invalid(format!(
-                    "coordinator {id} at {} belongs to a cluster that does not know this one",
-                    addr.rpc
-                )));
-            }
-            Reply::Silent => {
-                return Err(MembershipError::Later(format!(
-                    "coordinator {id} does not answer at {}: start it first",
-                    addr.rpc
-                )));
-            }
-            Reply::Refused(why) => return Err(MembershipError::Invalid(why)),
-            Reply::Mistaken(other) => {
-                return Err(MembershipError::Invalid(format!(
-                    "at {} answers coordinator {other}, not {id}",
-                    addr.rpc
-                )));
-            }
-        };
-        let node = node_info(&addr, dir);
-        let membership = self.raft_metrics().membership_config;
-        if let Some(known) = membership.get_node(&id.0)
-            && known.dir != dir
-        {
-            return Err(MembershipError::Invalid(format!(
-                "coordinator {id} is a member already, with another data directory: remove it and use a new id"
-            )));
-        }
-        if membership.get_node(&id.0).is_none() {
-            self.peers.forget_match(id.0);
-            self.change(ChangeMembers::AddNodes(BTreeMap::from([(id.0, node)])))
-                .await?;
-        }
-        self.promote(id.0).await
-    }
-
-    /// The coordinator has entries already: it is one of ours that stopped half way, or a stranger.
-    async fn promote_known(&self, id: NodeId, addr: &MemberAddr) -> Result<(), MembershipError> {
-        let is_member = self.raft_metrics().membership_config.get_node(&id.0).is_some();
-        let Some(known) = self.addr_of(id.0).filter(|_| is_member) else {
-            return Err(MembershipError::Invalid(format!(
-                "coordinator {id} at {} has been a member before: clear its data directory and use a new id",
-                addr.rpc
-            )));
-        };
-        // "Added" would let the operator believe that the address has changed.
-        let rest_moves = !addr.rest.is_empty() && !known.rest.is_empty() && addr.rest != known.rest;
-        if known.rpc != addr.rpc || rest_moves {
-            return Err(MembershipError::Invalid(format!(
-                "coordinator {id} is a member already, at {known}. To move it, change its address in \
-                 high-availability.raft.peers of every coordinator, and start them again one by one"
-            )));
-        }
-        self.promote(id.0).await
     }
 
     /// Makes a voter of a learner once it has the log. The caller holds `changing`.
@@ -200,7 +122,10 @@ impl Core {
 
     /// Answers the entry by which it was done. Whoever leaves the voters leaves the cluster: a learner is always one that is
     /// to vote.
-    async fn change(&self, change: ChangeMembers<u64, NodeInfo>) -> Result<LogId, MembershipError> {
+    pub(crate) async fn change(
+        &self,
+        change: ChangeMembers<u64, NodeInfo>,
+    ) -> Result<LogId, MembershipError> {
         inject::point(points::RAFT_MEMBERSHIP).map_err(|error| MembershipError::Later(error.to_string()))?;
         let change = self.raft.ask(|raft| raft.change_membership(change, false));
         match tokio::time::timeout(CHANGE_DEADLINE, change).await {
@@ -231,6 +156,11 @@ impl Core {
         if self.finish_change().await?.contains(&id.0) {
             return Ok(());
         }
+        self.remove_now(id).await
+    }
+
+    /// Returns once the removal is committed. The caller holds `changing`.
+    pub(crate) async fn remove_now(&self, id: NodeId) -> Result<(), MembershipError> {
         let membership = self.raft_metrics().membership_config;
         if membership.get_node(&id.0).is_none() {
             return Err(MembershipError::Invalid(format!(
@@ -357,7 +287,7 @@ impl Core {
 }
 
 /// A leader that is none any more cannot say that nothing has happened: what had begun, the next one finishes.
-fn lost_on_the_way(error: MembershipError) -> MembershipError {
+pub(crate) fn lost_on_the_way(error: MembershipError) -> MembershipError {
     match error {
         MembershipError::NotLeader { .. } => MembershipError::Unknown(
             "leadership changed meanwhile. What had begun, the next leader finishes: look at `holdfast status`".to_owned(),
@@ -385,7 +315,7 @@ pub(crate) fn silence(metrics: &Metrics, id: u64) -> Option<Duration> {
     acked.map(|sent| sent.elapsed())
 }
 
-fn recently_acked(core: &Core, metrics: &Metrics, id: u64) -> bool {
+pub(crate) fn recently_acked(core: &Core, metrics: &Metrics, id: u64) -> bool {
     silence(metrics, id).is_some_and(|silence| silence <= core.config.profile.election_max())
 }
 

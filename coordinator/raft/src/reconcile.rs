@@ -2,7 +2,7 @@
 //! has gone. The log says what is left to do:
 //!
 //! - There are two sets of voters: the second becomes the only one. Who is only in the first is no member then, and ends.
-//! - There are learners: all of them are to vote, since only [`Core::add_member`] makes any. Each does once it has the log.
+//! - There are learners: all of them are to vote, since only `joining.rs` makes any. Each does once it has the log.
 //!
 //! For a learner that does not answer nothing is proposed. It stays until it comes back or an operator removes it.
 

@@ -3,7 +3,7 @@
 //! One that hears of no leader for a while asks the others whether it is a member. They answer from the membership
 //! that they have applied, which is committed, with its place in the log. If that is not older than the newest
 //! membership in the log here, and this coordinator is not in it, it was removed: it would ask for votes in vain for
-//! ever, so it ends. A number that was removed is never given again to the same directory.
+//! ever, so it ends. A directory that was removed is never added again; its number may be, with another one.
 
 use crate::core::{Core, is_formed};
 use crate::net::Lane;
@@ -25,8 +25,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 const ASK_DEADLINE: Duration = Duration::from_millis(500);
 
 /// Refuses a caller that is not in the membership as applied here, and says as of which entry.
-pub(crate) fn require_member(membership: &StoredMembership, from: u64) -> Result<(), Status> {
-    if !is_formed(membership.membership()) || membership.get_node(&from).is_some() {
+pub(crate) fn require_member(membership: &StoredMembership, from: u64, dir: DirId) -> Result<(), Status> {
+    if !is_formed(membership.membership()) || membership.get_node(&from).is_some_and(|node| node.dir == dir) {
         return Ok(());
     }
     let index = membership.log_id().as_ref().map_or(0, |id| id.index());
@@ -58,12 +58,17 @@ pub(crate) async fn run(core: Weak<Core>) {
         if heard.elapsed() < SILENCE || metrics.state.is_leader() || !is_formed(membership.membership()) {
             continue;
         }
+        // One that replaces another is still replaying that one's memberships.
+        let record = membership.get_node(&core.id());
+        if record.is_some_and(|node| node.dir != core.identity.dir()) {
+            continue;
+        }
         let known = membership.log_id().as_ref().map_or(0, |id| id.index());
         if let Some((by, at)) = asked(&core, membership).await.filter(|(_, at)| *at >= known) {
             let id = core.id();
             core.fail(format!(
                 "coordinator {id} was removed from the cluster (coordinator {by} says so, as of entry {at}). To use this \
-                 machine again, clear its data directory and add it under a new id"
+                 machine again, empty its data directory, start it and run `holdfast members replace {id}`"
             ));
             return;
         }
@@ -77,7 +82,7 @@ async fn asked(core: &Core, membership: &StoredMembership) -> Option<(u64, u64)>
         others.insert(id.0, (addr.rpc.clone(), DirId::default()));
     }
     for (id, node) in membership.nodes() {
-        others.insert(*id, (core.peers.addr(*id, &node.rpc), node.dir));
+        others.insert(*id, (core.peers.addr(*id, node), node.dir));
     }
     others.remove(&core.id());
     let questions = others.iter().map(async |(id, (addr, dir))| {
@@ -105,14 +110,15 @@ mod tests {
 
     #[test]
     fn only_a_formed_cluster_says_who_is_no_member() {
-        assert!(require_member(&StoredMembership::default(), 9).is_ok());
+        assert!(require_member(&StoredMembership::default(), 9, DirId(9)).is_ok());
         let nodes = BTreeMap::from([(1, NodeInfo::default())]);
         let formed = StoredMembership::new(
             Some(LogId::new(LeaderId { term: 1, node_id: 1 }, 7)),
             Membership::new(vec![BTreeSet::from([1])], nodes).unwrap(),
         );
-        assert!(require_member(&formed, 1).is_ok());
-        let refusal = require_member(&formed, 9).unwrap_err();
+        assert!(require_member(&formed, 1, DirId::default()).is_ok());
+        assert!(require_member(&formed, 1, DirId(9)).is_err(), "it was replaced");
+        let refusal = require_member(&formed, 9, DirId(9)).unwrap_err();
         assert_eq!(removed_at(&refusal), Some(7));
         assert_eq!(removed_at(&Status::failed_precondition("something else")), None);
     }

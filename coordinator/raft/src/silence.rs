@@ -7,7 +7,7 @@
 //! - this process was awake in that time: one that was not scheduled has not listened, or
 //! - the leader's process is known to be gone, and those who know it have not been elected ([`crate::hint`]).
 //!
-//! Nothing about safety depends on it.
+//! Nothing about safety depends on these times. It does depend on [`Core::may_campaign`].
 
 use crate::core::Core;
 use holdfast_common::clock::SharedRandom;
@@ -40,7 +40,7 @@ pub(crate) async fn run(core: Weak<Core>) {
             // Copied out of their locks one after the other: no lock is taken under another one here.
             let heard = *core.leader_contact.lock();
             let gone = known_gone(&core, heard);
-            let allow = gone || watch.is_silent(heard, now, &core.random);
+            let allow = (gone || watch.is_silent(heard, now, &core.random)) && core.may_campaign();
             if allowed != Some(allow) {
                 core.raft.allow_elections(allow);
                 allowed = Some(allow);

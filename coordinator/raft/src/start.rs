@@ -237,7 +237,7 @@ async fn open(
     if identity.joined() && empty {
         return Err(StartError::Identity(format!(
             "coordinator {} has taken part in the cluster, but its log in {} is empty: the disk was wiped, or another \
-             log store was configured. Remove it from the cluster and add it under a new id",
+             log store was configured. {REJOIN}",
             config.id,
             log_dir.display()
         )));
@@ -279,8 +279,9 @@ async fn open(
     Ok(Core::new(config, raft, view, identity, peers, clock, random))
 }
 
-const REJOIN: &str =
-    "Remove this coordinator from the cluster, clear its data directory and add it under a new id";
+/// What to do with a coordinator whose data are of no use any more.
+pub(crate) const REJOIN: &str =
+    "Empty its data directory, start it again and run `holdfast members replace` with its number";
 
 fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
     let (_, min, max) = config.profile.millis();
@@ -291,6 +292,8 @@ fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
         heartbeat_interval: u64::try_from(answer.as_millis()).unwrap_or(min / 2),
         election_timeout_min: min,
         election_timeout_max: max,
+        // `silence` allows them.
+        enable_elect: false,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
         // It would be silent for a patience once its quorum was for a lease: see `leadership::Quiet`.

@@ -1,7 +1,7 @@
 //! What a simulator sees of the coordinators that run in its process, and does to their disks. Nothing here exists
 //! for a process that is not simulated.
 
-use crate::api::{Applied, ProposeError, RaftMetrics};
+use crate::api::{Applied, MembershipError, ProposeError, RaftMetrics};
 use crate::codec::membership_to;
 use crate::core::Core;
 use crate::handle::RaftHandle;
@@ -68,6 +68,18 @@ impl Node {
         }
         receiver
     }
+
+    /// Replaces a member, in the same way.
+    #[must_use]
+    pub fn replace(&self, id: NodeId) -> oneshot::Receiver<Result<bool, MembershipError>> {
+        let (sender, receiver) = oneshot::channel();
+        if let Some(core) = self.core.upgrade() {
+            self.host.spawn(async move {
+                let _ = sender.send(core.replace_member(id, None).await);
+            });
+        }
+        receiver
+    }
 }
 
 fn log_dir(data_dir: &Path) -> PathBuf {
@@ -78,6 +90,15 @@ fn log_dir(data_dir: &Path) -> PathBuf {
 /// first survive. Answers how many are lost.
 pub fn lose_power(data_dir: &Path, keep: impl FnOnce(usize) -> usize) -> usize {
     disk(&log_dir(data_dir)).lock().lose_power(keep)
+}
+
+/// A data directory whose coordinator is down gets an empty disk. Readers of its log keep the old one.
+///
+/// # Errors
+/// If its files cannot be removed.
+pub fn lose_disk(data_dir: &Path) -> std::io::Result<()> {
+    crate::store::simulated::discard(&log_dir(data_dir));
+    std::fs::remove_dir_all(data_dir)
 }
 
 /// How long syncs of the log take from now on, in turn; at least one.

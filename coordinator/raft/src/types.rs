@@ -55,6 +55,8 @@ pub(crate) struct NodeInfo {
     pub(crate) rest: String,
     /// The data directory that joined under this number: another one is refused.
     pub(crate) dir: DirId,
+    /// Where the members were that this one replaced.
+    pub(crate) former_rpc: Vec<String>,
 }
 
 /// Names a data directory: drawn at its first start.

@@ -281,7 +281,7 @@ async fn a_new_coordinator_waits_beside_one_that_was_replaced() {
 }
 
 #[tokio::test]
-async fn a_wiped_voter_is_refused_under_its_old_id() {
+async fn a_wiped_voter_is_replaced_and_one_without_its_log_refused() {
     for store in LOG_STORES {
         let mut cluster = Cluster::start_on(*store, 3).await;
         let leader = cluster.leader().await;
@@ -289,11 +289,9 @@ async fn a_wiped_voter_is_refused_under_its_old_id() {
         let wiped = cluster.others(leader)[0];
         cluster.crash(wiped).await;
         cluster.wipe(wiped);
-        let error = cluster.restart(wiped).await.unwrap_err();
-        assert!(
-            matches!(&error, StartError::Identity(text) if text.contains("wiped")),
-            "{error}"
-        );
+        cluster.restart(wiped).await.unwrap();
+        cluster.replace(wiped, None).await;
+        assert!(cluster.node(wiped).metrics().last_log > 0);
         // Its log alone gone is found without asking anyone.
         let other = cluster
             .others(leader)

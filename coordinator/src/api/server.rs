@@ -138,5 +138,6 @@ fn needs_leader() -> Router<Arc<Api>> {
             "/members/{id}",
             post(submit::add_member).delete(submit::remove_member),
         )
+        .route("/members/{id}/replace", post(submit::replace_member))
         .route("/leader/transfer", post(submit::transfer))
 }

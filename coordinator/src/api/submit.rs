@@ -371,6 +371,16 @@ fn address(query: &BTreeMap<String, String>, name: &str) -> Result<String, ApiEr
     Ok(text.to_owned())
 }
 
+fn member_addr(query: &BTreeMap<String, String>) -> Result<MemberAddr, ApiError> {
+    Ok(MemberAddr {
+        rpc: address(query, "rpc")?,
+        rest: match query.contains_key("rest") {
+            true => address(query, "rest")?,
+            false => String::new(),
+        },
+    })
+}
+
 /// `POST /v1/members/:id?rpc=…[&rest=…]`: first a learner, then a voter. It knows its own REST address.
 pub(crate) async fn add_member(
     State(api): Shared,
@@ -378,18 +388,27 @@ pub(crate) async fn add_member(
     Query(query): Query<BTreeMap<String, String>>,
 ) -> Result<Response, ApiError> {
     let id = node_id(&id)?;
-    let addr = MemberAddr {
-        rpc: address(&query, "rpc")?,
-        rest: match query.contains_key("rest") {
-            true => address(&query, "rest")?,
-            false => String::new(),
-        },
-    };
-    api.deps.handle.add_member(id, addr).await?;
+    api.deps.handle.add_member(id, member_addr(&query)?).await?;
     tracing::info!(%id, "coordinator added");
     let added = api.members().into_iter().find(|member| member.id == id);
     let addr = added.map(|member| member.addr).unwrap_or_default();
     Ok(Json(json!({ "added": id.0, "rpc": addr.rpc, "rest": addr.rest })).into_response())
+}
+
+/// `POST /v1/members/:id/replace[?rpc=…[&rest=…]]`: without an address, where the member was.
+pub(crate) async fn replace_member(
+    State(api): Shared,
+    Path(id): Path<String>,
+    Query(query): Query<BTreeMap<String, String>>,
+) -> Result<Response, ApiError> {
+    let id = node_id(&id)?;
+    let is_named = query.contains_key("rpc") || query.contains_key("rest");
+    let addr = is_named.then(|| member_addr(&query)).transpose()?;
+    let replaced = api.deps.handle.replace_member(id, addr).await?;
+    if replaced {
+        tracing::info!(%id, "coordinator replaced");
+    }
+    Ok(Json(json!({ "voter": id.0, "replaced": replaced })).into_response())
 }
 
 /// `DELETE /v1/members/:id`.

@@ -47,6 +47,9 @@ pub struct Node {
     /// The data directory that joined under this number.
     #[prost(bytes = "bytes", tag = "3")]
     pub dir: ::prost::bytes::Bytes,
+    /// Where the members were that this one replaced: a list of peers that names such an address is out of date.
+    #[prost(string, repeated, tag = "4")]
+    pub former_rpc: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeSet {
@@ -266,6 +269,9 @@ pub struct ProbeResponse {
     /// Where others reach its REST interface.
     #[prost(string, tag = "11")]
     pub rest: ::prost::alloc::string::String,
+    /// Of its build; 0 of builds below level 2.
+    #[prost(uint32, tag = "12")]
+    pub feature_level: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IndexDigest {

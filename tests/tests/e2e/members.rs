@@ -1,4 +1,4 @@
-//! The coordinator set changes while a job runs: add, hand over, remove; a wiped coordinator is refused.
+//! The coordinator set changes while a job runs: add, hand over, remove; a wiped coordinator is replaced.
 
 use anyhow::{Context, Result, anyhow, ensure};
 use std::net::TcpListener;
@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tests::cluster::{Cluster, CommandLine, Options, with_cluster};
 use tests::process::Process;
+use tests::rest::Call;
 use tests::scenario::Running;
 use tests::wait::{self, SOON};
 
@@ -220,41 +221,35 @@ fn removed_coordinator_is_not_waited_for_at_the_next_start() {
 }
 
 #[test]
-fn wiped_coordinator_is_refused() {
+fn wiped_coordinator_waits_and_one_command_replaces_it() {
     with_cluster("wiped", Options::default().no_restart(), |cluster| {
-        let victim = cluster
-            .followers()?
-            .into_iter()
-            .next()
-            .ok_or_else(|| anyhow!("no follower"))?;
-        let line = cluster.command_line(&victim)?;
-        let data = victim
-            .data_dir
-            .clone()
-            .ok_or_else(|| anyhow!("{} has no data_dir", victim.name()))?;
+        let running = Running::start(cluster, 8)?;
+        let victim = cluster.leader()?;
+        let (id, line) = (victim.id().to_string(), cluster.command_line(&victim)?);
+        let data = victim.data_dir.clone().context("it has no data_dir")?;
+        let replace = ["members", "replace", &id];
+        cluster.cli(&replace)?.expect_code(0)?.expect_text("nothing")?;
         cluster.kill_9(&victim)?;
         std::fs::remove_dir_all(&data).with_context(|| data.display().to_string())?;
-        std::fs::create_dir_all(&data)?;
         cluster.start_by_hand(&line)?;
-        let code = cluster.wait_end_by_hand(&line.place, Duration::from_secs(30)).context(
-            "a coordinator that lost its disk came back under its old id: it may have voted and forgotten it",
-        )?;
-        ensure!(code.is_some_and(|code| code != 0), "exit code {code:?}");
-        let log = std::fs::read_to_string(&line.log)?;
-        let tail = log
-            .lines()
-            .rev()
-            .take(20)
-            .collect::<Vec<_>>()
-            .join("\n")
-            .to_lowercase();
-        ensure!(
-            tail.contains("id") && tail.contains("remove"),
-            "the log does not say what to do:\n{tail}"
+        wait::until_true("its log to name the command", SOON, || {
+            Ok(std::fs::read_to_string(&line.log)?.contains(&format!("holdfast members replace {id}")))
+        })?;
+        let (rest, health) = (
+            victim.rest.clone().context("it has no REST")?,
+            Call::get("/health"),
         );
-        // The others go on.
-        let write = tests::rest::Call::new(hyper::Method::PUT, "/v1/kv/still-there").body("1");
+        let status = cluster.rest().call_at(&rest, &health, SOON)?.status;
+        ensure!(status == 503, "an empty disk is ready: {status}");
+        let rpc = victim.rpc.clone().context("it has no RPC")?;
+        let added = cluster.cli(&["members", "add", &id, &rpc])?;
+        added.expect_code(1)?.expect_text("members replace")?;
+        cluster.cli(&replace)?.expect_code(0)?.expect_text("is a voter")?;
+        // The new disk is half of the majority now.
+        hand_over(cluster, victim.number()?)?;
+        cluster.kill_9(&cluster.followers()?.pop().context("there is no follower")?)?;
+        let write = Call::new(hyper::Method::PUT, "/v1/kv/still-there").body("1");
         cluster.rest().call(&write, SOON)?.ok()?;
-        Ok(())
+        running.finish(cluster).map(drop)
     });
 }

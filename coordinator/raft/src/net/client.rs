@@ -58,7 +58,7 @@ impl NetworkFactory {
     }
 
     fn network(&self, target: u64, node: &NodeInfo, lane: Lane) -> Network {
-        let addr = self.peers.addr(target, &node.rpc);
+        let addr = self.peers.addr(target, node);
         Network {
             factory: self.clone(),
             target,
@@ -126,13 +126,21 @@ impl Network {
     ) -> Rpc<T> {
         match tokio::time::timeout(deadline, call).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(rpc_error(self.target, &status)),
+            Ok(Err(status)) => Err(self.failed(&status)),
             Err(_) => {
                 let young = self.factory.config.profile.election_min() * 3;
                 self.factory.peers.discard_old(&self.addr, self.lane, young);
                 Err(RPCError::Timeout(self.timeout(action, deadline)))
             }
         }
+    }
+
+    fn failed(&self, status: &Status) -> RPCError<TypeConfig> {
+        if status.code() == Code::FailedPrecondition {
+            let peers = &self.factory.peers;
+            peers.refused(self.target, &self.addr, self.lane, status.message());
+        }
+        rpc_error(self.target, status)
     }
 
     fn timeout(&self, action: RPCTypes, timeout: Duration) -> Timeout<TypeConfig> {
@@ -149,15 +157,7 @@ impl Network {
 fn rpc_error(target: u64, status: &Status) -> RPCError<TypeConfig> {
     let text = format!("coordinator {target}: {}", status.message());
     match status.code() {
-        Code::FailedPrecondition => {
-            tracing::warn!(
-                target_node = target,
-                reason = status.message(),
-                "a coordinator refuses this one"
-            );
-            RPCError::Unreachable(Unreachable::from_string(text))
-        }
-        Code::Unavailable => RPCError::Unreachable(Unreachable::from_string(text)),
+        Code::FailedPrecondition | Code::Unavailable => RPCError::Unreachable(Unreachable::from_string(text)),
         _ => RPCError::Network(NetworkError::from_string(text)),
     }
 }
@@ -228,7 +228,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             let opening = client.append(requests);
             let opened = match tokio::time::timeout(STREAM_IDLE.max(option.hard_ttl()), opening).await {
                 Ok(Ok(response)) => response.into_inner(),
-                Ok(Err(status)) => return Err(rpc_error(self.target, &status)),
+                Ok(Err(status)) => return Err(self.failed(&status)),
                 Err(_) => {
                     self.factory.peers.discard(&self.addr, self.lane);
                     return Err(RPCError::Timeout(

@@ -4,7 +4,7 @@
 
 use super::confirm::Confirmations;
 use crate::api::MemberAddr;
-use crate::types::LogId;
+use crate::types::{LogId, NodeInfo};
 use holdfast_common::NodeId;
 use holdfast_common::limits::{CONNECT_DEADLINE, RPC_MESSAGE_BYTES_MAX};
 use holdfast_proto::raft::raft_client::RaftClient;
@@ -17,6 +17,8 @@ use tonic::transport::{Channel, Endpoint};
 
 /// A silent peer is noticed after this much: a ping unanswered. Long streams have no other deadline.
 const KEEPALIVE: Duration = Duration::from_millis(1000);
+/// The same refusal is told again after this.
+const REFUSAL_REPEATED: Duration = Duration::from_secs(60);
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -50,6 +52,8 @@ pub(crate) struct Peers {
     quiet: AtomicBool,
     /// What the log of each is known to hold, from its vote for this one.
     matches: Mutex<HashMap<u64, Match>>,
+    /// Each peer's last refusal that was told, and when.
+    refusals: Mutex<HashMap<u64, (String, Instant)>>,
     /// Who has answered heartbeats.
     pub(crate) confirmations: Confirmations,
     /// Those who get nothing from this one.
@@ -70,6 +74,7 @@ impl Peers {
             channels: Mutex::default(),
             quiet: AtomicBool::new(false),
             matches: Mutex::default(),
+            refusals: Mutex::default(),
             confirmations: Confirmations::default(),
             #[cfg(test)]
             cut: Mutex::default(),
@@ -80,11 +85,29 @@ impl Peers {
         }
     }
 
-    /// The configured address of a peer, or what the membership says of one that is not configured.
-    pub(crate) fn addr(&self, id: u64, in_membership: &str) -> String {
-        self.configured
-            .get(&NodeId(id))
-            .map_or_else(|| in_membership.to_owned(), |addr| addr.rpc.clone())
+    /// What the configuration says of a peer. It goes before the log, since it is newer, unless it names the address of a
+    /// member that was replaced. A wrong address does no harm: both ends prove who they are.
+    pub(crate) fn configured(&self, id: u64, record: Option<&NodeInfo>) -> Option<&MemberAddr> {
+        let is_former = |addr: &MemberAddr| record.is_some_and(|node| node.former_rpc.contains(&addr.rpc));
+        self.configured.get(&NodeId(id)).filter(|addr| !is_former(addr))
+    }
+
+    /// Where a member is dialled.
+    pub(crate) fn addr(&self, id: u64, record: &NodeInfo) -> String {
+        let configured = self.configured(id, Some(record));
+        configured.map_or(&record.rpc, |addr| &addr.rpc).clone()
+    }
+
+    /// A peer has refused a call. One that waits to be replaced refuses every heartbeat, so a reason is told once a minute.
+    /// The connection goes, since the name may lead to the right process by now.
+    pub(crate) fn refused(&self, target: u64, addr: &str, lane: Lane, reason: &str) {
+        self.discard_old(addr, lane, KEEPALIVE);
+        let mut told = self.refusals.lock();
+        let is_told = |(said, at): &(String, Instant)| said == reason && at.elapsed() < REFUSAL_REPEATED;
+        if !told.get(&target).is_some_and(is_told) {
+            tracing::warn!(target_node = target, reason, "a coordinator refuses this one");
+            told.insert(target, (reason.to_owned(), Instant::now()));
+        }
     }
 
     /// A client on the lane's connection; nothing is dialled here.

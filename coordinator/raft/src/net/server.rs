@@ -9,6 +9,7 @@ use crate::core::{Core, describe, is_formed};
 use crate::hint::is_heard_again;
 use crate::types::{DirId, LogId, Snapshot, TypeConfig};
 use futures::{Stream, StreamExt};
+use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_common::inject::{self, points};
 use holdfast_common::limits::RPC_DEADLINE;
 use holdfast_proto::raft as pb;
@@ -57,8 +58,10 @@ fn raft_fatal(error: RaftError<TypeConfig>) -> Status {
 }
 
 impl Server {
-    /// Refuses requests from another cluster, for another coordinator, or between directories that are not the ones
-    /// which joined.
+    /// Refuses requests from another cluster, for another coordinator, or for another data directory than this one.
+    ///
+    /// The caller's directory is not looked at. A coordinator that has missed a replacement knows only the old one, and has
+    /// to follow the new one all the same; Raft itself turns away a member that was removed.
     fn admit(&self, caller: Option<&pb::Caller>) -> Result<(), Status> {
         let refuse = |text: String| Err(Status::failed_precondition(text));
         let Some(caller) = caller else {
@@ -86,19 +89,7 @@ impl Server {
         let to_dir = dir_from(&caller.to_dir).map_err(|e| invalid(&e))?;
         if to_dir != DirId::default() && to_dir != core.identity.dir() {
             return refuse(format!(
-                "coordinator {me} has lost its data directory: remove it from the cluster and add it under a new id"
-            ));
-        }
-        let from_dir = dir_from(&caller.from_dir).map_err(|e| invalid(&e))?;
-        let membership = core.view.membership.load();
-        let known = membership.get_node(&caller.from).map(|node| node.dir);
-        if let Some(known) = known
-            && known != DirId::default()
-            && known != from_dir
-        {
-            let from = caller.from;
-            return refuse(format!(
-                "coordinator {from} has another data directory than the one that joined"
+                "coordinator {me} has lost its data directory: run `holdfast members replace {me}`"
             ));
         }
         Ok(())
@@ -348,6 +339,7 @@ impl RaftService for Server {
                 .peers
                 .get(&core.config.id)
                 .map_or_else(String::new, |own| own.rest.clone()),
+            feature_level: FEATURE_LEVEL,
         }))
     }
 
@@ -357,8 +349,9 @@ impl RaftService for Server {
     ) -> Answer<pb::CompareDigestResponse> {
         let request = request.into_inner();
         self.admit(request.caller.as_ref())?;
-        let from = request.caller.map_or(0, |caller| caller.from);
-        crate::removal::require_member(&self.core.view.membership.load(), from)?;
+        let caller = request.caller.unwrap_or_default();
+        let (from, dir) = (caller.from, dir_from(&caller.from_dir).map_err(|e| invalid(&e))?);
+        crate::removal::require_member(&self.core.view.membership.load(), from, dir)?;
         Ok(Response::new(crate::digests::compare(
             &self.core,
             from,

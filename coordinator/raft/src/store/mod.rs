@@ -114,10 +114,7 @@ const READ_BYTES: usize = 2 << 20;
 pub(crate) fn open(kind: LogStoreKind, dir: &Path) -> Result<LogStore, StartError> {
     let broken = |error: io::Error| StartError::Storage {
         path: dir.to_owned(),
-        reason: format!(
-            "{error}. If the log is damaged, remove this coordinator from the cluster, clear its data directory and \
-             add it under a new id"
-        ),
+        reason: format!("{error}. The log may be damaged. {}", crate::start::REJOIN),
     };
     sync_tree(dir).map_err(broken)?;
     let opened = match kind {

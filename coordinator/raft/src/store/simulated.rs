@@ -84,6 +84,11 @@ pub(crate) fn disk(dir: &Path) -> Arc<Mutex<Disk>> {
     Arc::clone(DISKS.lock().entry(dir.to_owned()).or_default())
 }
 
+/// The directory gets a new disk when it is next opened.
+pub(crate) fn discard(dir: &Path) {
+    DISKS.lock().remove(dir);
+}
+
 /// What the writes come to.
 #[derive(Default)]
 struct Known {

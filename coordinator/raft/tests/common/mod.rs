@@ -234,6 +234,23 @@ impl Cluster {
         }
     }
 
+    /// Replaces a member at whoever leads, in the same way; answers whether the last try found something to replace.
+    pub async fn replace(&self, id: NodeId, addr: Option<MemberAddr>) -> bool {
+        let start = Instant::now();
+        loop {
+            let leader = self.leader().await;
+            match self.node(leader).replace_member(id, addr.clone()).await {
+                Ok(replaced) => return replaced,
+                Err(error) => assert!(start.elapsed() < PATIENCE, "{error}"),
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    pub fn set_address(&mut self, id: NodeId, addr: MemberAddr) {
+        self.addrs.insert(id, addr);
+    }
+
     /// Gives a coordinator the address of one that is gone.
     pub fn give_address(&mut self, from: NodeId, to: NodeId) {
         let addr = self.addr(from);

@@ -54,6 +54,12 @@ impl Observer {
         self.seen.insert(id, Seen::default());
     }
 
+    /// A coordinator has lost its disk, and has this one now.
+    pub fn new_disk(&mut self, id: NodeId, log: LogReader) {
+        self.logs.lose(id);
+        self.disks.insert(id, log);
+    }
+
     /// Looks at every coordinator that lives. `may_fail` says of which ones a fault was made that ends consensus.
     pub fn look(&mut self, ids: &[NodeId], may_fail: impl Fn(NodeId) -> bool) {
         for id in ids {
@@ -67,7 +73,9 @@ impl Observer {
                 if first {
                     trace::event(&format!("coordinator {id}: consensus has stopped: {reason}"));
                     // A disk may stay broken through restarts, longer than the fault's own record.
-                    if !may_fail(*id) && !reason.contains("the simulated disk cannot") {
+                    // A newcomer whose addition is not committed takes itself for removed, and is started again.
+                    let is_early = self.logs.has_lost(*id) && reason.contains("was removed");
+                    if !may_fail(*id) && !is_early && !reason.contains("the simulated disk cannot") {
                         self.violate("consensus-lives", format!("coordinator {id}: {reason}"));
                     }
                 }

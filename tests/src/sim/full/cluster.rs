@@ -4,6 +4,7 @@
 use super::clients;
 use super::determinism::{Dice, EPOCH_MS};
 use super::faults::{Fault, Host, Planned};
+use super::replacing::{Replacing, Step};
 use super::shape::Shape;
 use super::trace;
 use holdfast_common::NodeId;
@@ -88,6 +89,9 @@ pub struct Cluster {
     /// Those whose disk is broken: until their machine has lost its power, however often their process starts.
     broken: BTreeSet<Host>,
     restarted: Vec<NodeId>,
+    /// One at a time: a majority of lost disks is beyond every promise.
+    replacing: Option<Replacing>,
+    new_disks: Vec<(NodeId, LogReader)>,
 }
 
 impl Cluster {
@@ -118,6 +122,8 @@ impl Cluster {
             down: BTreeMap::new(),
             broken: BTreeSet::new(),
             restarted: Vec::new(),
+            replacing: None,
+            new_disks: Vec::new(),
         };
         cluster.add_coordinators(seed, shape)?;
         cluster.add_workers(seed, shape)?;
@@ -258,6 +264,17 @@ impl Cluster {
         self.broken.contains(&format!("c{id}"))
     }
 
+    /// The coordinator that has lost its disk and is no voter again yet.
+    #[must_use]
+    pub fn being_replaced(&self) -> Option<NodeId> {
+        self.replacing.as_ref().map(Replacing::id)
+    }
+
+    /// The logs that have taken the place of lost ones since the last call.
+    pub fn take_new_disks(&mut self) -> Vec<(NodeId, LogReader)> {
+        std::mem::take(&mut self.new_disks)
+    }
+
     /// Coordinators that were started since the last call.
     pub fn take_restarted(&mut self) -> Vec<NodeId> {
         std::mem::take(&mut self.restarted)
@@ -298,7 +315,34 @@ impl Cluster {
                 self.active.push(planned);
             }
         }
+        self.go_on_replacing(now_ms);
         self.supervise(now_ms);
+    }
+
+    fn go_on_replacing(&mut self, now_ms: u64) {
+        let ids = self.ids();
+        let Some(replacing) = &mut self.replacing else {
+            return;
+        };
+        match (replacing.step(now_ms, &ids), replacing.id()) {
+            (Step::Wait, _) => {}
+            (Step::Done, _) => self.replacing = None,
+            (Step::EmptyAgain, id) => self.lose_disk(id),
+        }
+    }
+
+    fn lose_disk(&mut self, id: NodeId) {
+        let host = format!("c{id}");
+        if self.sim.is_host_running(host.as_str()) {
+            self.sim.crash(host.as_str());
+        }
+        self.broken.remove(&host);
+        let dir = self.data_dir(&host);
+        if let Err(error) = testing::lose_disk(&dir) {
+            trace::event(&format!("{host} has no files to lose: {error}"));
+        }
+        self.new_disks.push((id, testing::read_log(&dir)));
+        self.replacing = Some(Replacing::new(id));
     }
 
     /// Ends all faults.
@@ -402,6 +446,16 @@ impl Cluster {
                 self.broken.insert(host.clone());
                 testing::fail_syncs(&self.dir.join(host));
             }
+            Fault::LostDisk(host) => {
+                let id = host.strip_prefix('c').and_then(|n| n.parse().ok()).map(NodeId);
+                let is_formed = id
+                    .and_then(|id| testing::node(id)?.state())
+                    .is_some_and(|s| s.cluster.is_some());
+                match id.filter(|_| is_formed && self.replacing.is_none()) {
+                    Some(id) => self.lose_disk(id),
+                    None => return false,
+                }
+            }
             Fault::Upgrade => {
                 holdfast_sql::testing::plan_as(super::upgrade::replanned);
                 for host in &self.everybody {
@@ -446,14 +500,15 @@ impl Cluster {
                 testing::set_sync_times(&self.dir.join(host), vec![Duration::from_millis(1)]);
             }
             // Its process has ended, and the supervisor brings it back.
-            Fault::BrokenDisk(_) | Fault::Upgrade => {}
+            Fault::BrokenDisk(_) | Fault::LostDisk(_) | Fault::Upgrade => {}
             Fault::Storage(_) => set_faults(None),
         }
     }
 }
 
 fn is_down(fault: &Fault, host: &Host) -> bool {
-    matches!(fault, Fault::Kill(h) | Fault::PowerLoss(h) if h == host) || *fault == Fault::Upgrade
+    matches!(fault, Fault::Kill(h) | Fault::PowerLoss(h) | Fault::LostDisk(h) if h == host)
+        || *fault == Fault::Upgrade
 }
 
 /// What it is counted as.
@@ -469,6 +524,7 @@ fn kind(fault: &Fault) -> &'static str {
         Fault::Slow(..) => "slow links",
         Fault::SlowDisk(..) => "slow disks",
         Fault::BrokenDisk(_) => "broken disks",
+        Fault::LostDisk(_) => "lost disks",
         Fault::Storage(_) => "storage faults",
         Fault::Upgrade => "upgrades",
     }

@@ -26,6 +26,8 @@ pub enum Fault {
     SlowDisk(Host, u64),
     /// A coordinator's disk cannot sync any more.
     BrokenDisk(Host),
+    /// A coordinator dies and comes back with an empty disk; an operator replaces it.
+    LostDisk(Host),
     /// Snapshot storage fails so many of a hundred calls, some of them after having done what was asked.
     Storage(u64),
     /// Everybody stops, and comes back as another version, which plans scripts differently.
@@ -70,6 +72,13 @@ pub fn plan(seed: u64, coordinators: &[Host], workers: &[Host], from_ms: u64, to
                 fault: Fault::Upgrade,
             },
         );
+    }
+    let mut dice = Dice::new(seed, "lost disks");
+    for _ in 0..*dice.choose(&[0, 0, 0, 1, 3]) {
+        let (at_ms, for_ms) = (dice.between(from_ms, to_ms), dice.between(10, 300));
+        let fault = Fault::LostDisk(dice.choose(coordinators).clone());
+        let place = planned.partition_point(|p| p.at_ms <= at_ms);
+        planned.insert(place, Planned { at_ms, for_ms, fault });
     }
     planned
 }

@@ -91,6 +91,8 @@ pub struct Logs {
     committed: BTreeMap<u64, (EntryId, Leader)>,
     leaders: BTreeSet<Leader>,
     disks: BTreeMap<NodeId, Disk>,
+    /// What lost disks had synced: their last answers may still be on their way.
+    lost: Vec<(NodeId, Log)>,
     compared: u64,
     /// What has to be judged once everybody's news are known.
     commits: Vec<Commit>,
@@ -121,6 +123,25 @@ impl Logs {
             disk.synced = synced;
         }
         self.disks.insert(of, disk);
+    }
+
+    /// A coordinator goes on with an empty disk.
+    pub fn lose(&mut self, of: NodeId) {
+        let disk = self.disks.remove(&of).unwrap_or_default();
+        self.lost.push((of, disk.synced));
+    }
+
+    /// Whether a coordinator has ever lost its disk.
+    #[must_use]
+    pub fn has_lost(&self, of: NodeId) -> bool {
+        self.lost.iter().any(|(id, _)| *id == of)
+    }
+
+    /// What each disk of a coordinator has synced.
+    fn synced(&self, of: NodeId) -> impl Iterator<Item = Log> {
+        let lost = self.lost.iter().filter(move |(id, _)| *id == of);
+        lost.map(|(_, log)| *log)
+            .chain(self.disks.get(&of).map(|disk| disk.synced))
     }
 
     fn write(&mut self, of: NodeId, log: &mut Log, write: LogWrite) {
@@ -260,7 +281,7 @@ impl Logs {
             let text = format!("{leader} does not have {id}, which was committed before");
             self.broken.push(("leaders-have-what-is-committed", text));
         }
-        let vote = |of: NodeId| self.disks.get(&of)?.synced.vote;
+        let vote = |of: NodeId| self.synced(of).filter_map(|log| log.vote).max();
         let has_voted = |of| vote(of).is_some_and(|vote| vote.leader >= leader);
         if let Some(voters) = self.voters(first).filter(|voters| !is_quorum(voters, has_voted)) {
             let votes: Vec<_> = voters.iter().flatten().map(|of| (of.0, vote(*of))).collect();
@@ -279,9 +300,7 @@ impl Logs {
     }
 
     fn is_synced(&self, of: NodeId, id: EntryId) -> bool {
-        self.disks
-            .get(&of)
-            .is_some_and(|disk| self.has(disk.synced.last, id))
+        self.synced(of).any(|log| self.has(log.last, id))
     }
 
     /// Whether a log that ends with `last` has an entry, or had it before a snapshot took its place.

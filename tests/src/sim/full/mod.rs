@@ -16,6 +16,7 @@ pub mod logs;
 mod net;
 pub mod output;
 pub mod process;
+mod replacing;
 pub mod shape;
 pub mod trace;
 pub mod upgrade;
@@ -136,6 +137,9 @@ impl Life {
         for id in self.cluster.take_restarted() {
             self.observer.restarted(id);
         }
+        for (id, log) in self.cluster.take_new_disks() {
+            self.observer.new_disk(id, log);
+        }
         self.submission.act(now_ms, &ids, &mut self.observer);
         self.cluster.step()?;
         determinism::set_elapsed(self.cluster.elapsed());
@@ -193,6 +197,9 @@ impl Life {
             .any(|m| m.leadership.is_leader && m.leadership.quorum_ok)
         {
             return "no coordinator leads with a quorum".to_owned();
+        }
+        if let Some(id) = self.cluster.being_replaced() {
+            return format!("coordinator {id} is not replaced");
         }
         match self.submission.status(&self.observer) {
             Some(JobStatus::Finished) => {}

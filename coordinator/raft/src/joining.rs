@@ -1,0 +1,198 @@
+//! How a coordinator joins a cluster that is there: under a new number, or in the place of one that lost its disk.
+//!
+//! A member is a number together with a data directory (`identity.rs`). To replace one is to remove it and, once that is
+//! committed, to add another member that happens to have the same number.
+
+use crate::api::{MemberAddr, MembershipError};
+use crate::bootstrap::{Reply, who_is_at};
+use crate::codec::dir_from;
+use crate::core::{Core, node_info};
+use crate::membership::{lost_on_the_way, recently_acked};
+use crate::types::{DirId, NodeInfo};
+use holdfast_common::NodeId;
+use openraft::ChangeMembers;
+use std::collections::BTreeMap;
+
+/// The first feature level whose builds never take an earlier member of their number for themselves. The log does not say
+/// which numbers were used, so every newcomer needs it.
+const KNOWS_ITS_DIRECTORY: u32 = 2;
+/// Addresses that a member's record remembers of those that it replaced.
+const FORMER_ADDRESSES_MAX: usize = 8;
+
+/// What a coordinator says of itself.
+struct Applicant {
+    dir: DirId,
+    is_pristine: bool,
+    rest: String,
+    feature_level: u32,
+}
+
+impl Core {
+    /// Adds a coordinator: first it only listens; once it has the log, it votes. From the first entry on that happens
+    /// whatever becomes of this call and this leader.
+    pub(crate) async fn add_member(&self, id: NodeId, addr: MemberAddr) -> Result<(), MembershipError> {
+        self.require_leader()?;
+        self.add_as_leader(id, addr).await.map_err(lost_on_the_way)
+    }
+
+    async fn add_as_leader(&self, id: NodeId, addr: MemberAddr) -> Result<(), MembershipError> {
+        let _one_at_a_time = self.changing.lock().await;
+        self.finish_change().await?;
+        let applicant = self.meet(id, &addr.rpc).await?;
+        match self.record_of(id) {
+            Some(record) if record.dir == applicant.dir => self.promote_known(id, &addr).await,
+            Some(_) => Err(MembershipError::Invalid(format!(
+                "coordinator {id} is a member already, with another data directory. If that one is lost, run \
+                 `holdfast members replace {id}`"
+            ))),
+            None => {
+                self.require_fit(id, &addr, &applicant)?;
+                self.join(id, new_record(&addr, applicant)).await
+            }
+        }
+    }
+
+    /// Gives a number to the coordinator that waits with an empty disk at `addr`, or where the number was. False if the
+    /// member's own directory answers there. Whatever interrupts it, the same call finishes it.
+    pub(crate) async fn replace_member(
+        &self,
+        id: NodeId,
+        addr: Option<MemberAddr>,
+    ) -> Result<bool, MembershipError> {
+        self.require_leader()?;
+        self.replace_as_leader(id, addr).await.map_err(lost_on_the_way)
+    }
+
+    async fn replace_as_leader(
+        &self,
+        id: NodeId,
+        named: Option<MemberAddr>,
+    ) -> Result<bool, MembershipError> {
+        let _one_at_a_time = self.changing.lock().await;
+        self.finish_change().await?;
+        let Some(addr) = named.clone().or_else(|| self.addr_of(id.0)) else {
+            return Err(MembershipError::Invalid(format!(
+                "coordinator {id} is neither a member nor in high-availability.raft.peers: name its address"
+            )));
+        };
+        // Before anything is changed: a removal without a successor helps nobody.
+        let applicant = self.meet(id, &addr.rpc).await?;
+        let old = self.record_of(id);
+        if old.as_ref().is_some_and(|old| old.dir == applicant.dir) {
+            return self.promote_known(id, &addr).await.map(|()| false);
+        }
+        self.require_fit(id, &addr, &applicant)?;
+        let configured = self.config.peers.get(&id).map(|addr| addr.rpc.as_str());
+        let record = match (named, old.clone()) {
+            (None, Some(old)) => NodeInfo {
+                dir: applicant.dir,
+                ..old
+            },
+            (_, old) => NodeInfo {
+                former_rpc: former_addresses(&addr.rpc, configured, old),
+                ..new_record(&addr, applicant)
+            },
+        };
+        if old.is_some() {
+            if id == self.config.id || recently_acked(self, &self.raft_metrics(), id.0) {
+                return Err(MembershipError::Later(format!(
+                    "coordinator {id} still runs with its data directory: stop it before it is replaced"
+                )));
+            }
+            self.remove_now(id).await?;
+        }
+        self.join(id, record).await.map(|()| true)
+    }
+
+    fn record_of(&self, id: NodeId) -> Option<NodeInfo> {
+        self.raft_metrics().membership_config.get_node(&id.0).cloned()
+    }
+
+    async fn meet(&self, id: NodeId, rpc: &str) -> Result<Applicant, MembershipError> {
+        let answer = who_is_at(self, Some(id.0), rpc)
+            .await
+            .map_err(|reply| match reply {
+                Reply::Refused(why) => MembershipError::Invalid(why),
+                Reply::Mistaken(other) => {
+                    MembershipError::Invalid(format!("at {rpc} answers coordinator {other}, not {id}"))
+                }
+                _ => MembershipError::Later(format!(
+                    "coordinator {id} does not answer at {rpc}: start it first"
+                )),
+            })?;
+        Ok(Applicant {
+            dir: dir_from(&answer.dir).map_err(|error| MembershipError::Invalid(error.to_string()))?,
+            is_pristine: answer.pristine,
+            rest: answer.rest,
+            feature_level: answer.feature_level,
+        })
+    }
+
+    fn require_fit(
+        &self,
+        id: NodeId,
+        addr: &MemberAddr,
+        applicant: &Applicant,
+    ) -> Result<(), MembershipError> {
+        let rpc = &addr.rpc;
+        if !applicant.is_pristine {
+            return Err(MembershipError::Invalid(format!(
+                "coordinator {id} at {rpc} has been a member before, of this cluster or another: stop it, empty its data \
+                 directory and start it again"
+            )));
+        }
+        if applicant.feature_level < KNOWS_ITS_DIRECTORY.max(self.view.state.load().feature_level) {
+            return Err(MembershipError::Invalid(format!(
+                "coordinator {id} at {rpc} runs a build that is too old to join: start it with the leader's"
+            )));
+        }
+        Ok(())
+    }
+
+    async fn join(&self, id: NodeId, record: NodeInfo) -> Result<(), MembershipError> {
+        self.peers.forget_match(id.0);
+        self.change(ChangeMembers::AddNodes(BTreeMap::from([(id.0, record)])))
+            .await?;
+        self.promote(id.0).await
+    }
+
+    /// The coordinator is one of ours, which may have stopped half way.
+    async fn promote_known(&self, id: NodeId, addr: &MemberAddr) -> Result<(), MembershipError> {
+        let known = self.addr_of(id.0).unwrap_or_default();
+        // "Added" would let the operator believe that the address has changed.
+        let rest_moves = !addr.rest.is_empty() && !known.rest.is_empty() && addr.rest != known.rest;
+        if known.rpc != addr.rpc || rest_moves {
+            return Err(MembershipError::Invalid(format!(
+                "coordinator {id} is a member already, at {known}. To move it, change its address in \
+                 high-availability.raft.peers of every coordinator, and start them again one by one"
+            )));
+        }
+        self.promote(id.0).await
+    }
+}
+
+fn new_record(addr: &MemberAddr, applicant: Applicant) -> NodeInfo {
+    let mut record = node_info(addr, applicant.dir);
+    if record.rest.is_empty() {
+        record.rest = applicant.rest;
+    }
+    record
+}
+
+/// Where lists of peers may still look for a number that is at `now`.
+fn former_addresses(now: &str, configured: Option<&str>, old: Option<NodeInfo>) -> Vec<String> {
+    let recorded = old
+        .into_iter()
+        .flat_map(|old| [old.rpc].into_iter().chain(old.former_rpc));
+    let mut former = Vec::new();
+    for rpc in configured.map(str::to_owned).into_iter().chain(recorded) {
+        if rpc != now && !former.contains(&rpc) && former.len() < FORMER_ADDRESSES_MAX {
+            former.push(rpc);
+        }
+    }
+    former
+}
+
+#[cfg(test)]
+#[path = "joining_tests.rs"]
+mod tests;
