@@ -27,6 +27,7 @@ mod random;
 mod results;
 mod sql;
 mod up;
+mod whereabouts;
 
 use args::{Cli, Command, ConfigCommand};
 use clap::Parser;

@@ -105,6 +105,13 @@ fn raise_open_files() {
 
 async fn serve(role: Role, config: &Configuration) -> Result<Exit, Failure> {
     let shutdown = stop_signal().map_err(|e| Failure::error(format!("cannot listen for signals: {e}")))?;
+    let own_address = || {
+        own_pod()
+            .ok()
+            .map(|pod| pod.address)
+            .filter(|ip| !ip.is_loopback())
+    };
+    crate::whereabouts::begin(config, role == Role::Coordinator, own_address);
     let registry = holdfast_connectors::registry_with(config);
     let clock = Arc::new(SystemClock);
     let random = Arc::new(SystemRandom);

@@ -4,6 +4,7 @@
 //! <root>/<cluster>/jobs/<job>/chk/<checkpoint>/a<attempt>/v<vertex>-<subtask>.part   one subtask's state
 //! <root>/<cluster>/jobs/<job>/chk/<checkpoint>/a<attempt>/manifest                   the self-contained manifest
 //! <root>/<cluster>/mark                                                              says that this is the cluster's storage
+//! <root>/addresses/<cluster's name>/<host>                                           where a coordinator has last started
 //! ```
 //! A zombie can only write under its own attempt, where nobody will ever read.
 
@@ -20,6 +21,21 @@ pub fn mark(cluster: ClusterId) -> String {
 pub fn mark_beside(path: &str) -> Option<String> {
     let (cluster, _) = path.split_once('/')?;
     Some(format!("{cluster}/mark"))
+}
+
+/// The address of a coordinator's host. It stands under the cluster's configured name, since a new worker knows no other.
+#[must_use]
+pub fn address(cluster_name: &str, host: &str) -> String {
+    let part = |text: &str| -> String {
+        let escape = |(at, byte): (usize, u8)| match byte.is_ascii_alphanumeric()
+            || (at > 0 && b"-.".contains(&byte))
+        {
+            true => char::from(byte).to_string(),
+            false => format!("_{byte:02x}"),
+        };
+        text.bytes().enumerate().map(escape).collect()
+    };
+    format!("addresses/{}/{}", part(cluster_name), part(host))
 }
 
 /// Everything of one job.

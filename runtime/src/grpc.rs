@@ -2,7 +2,7 @@
 
 use crate::net::{self, BoxFuture, Listener, Pipe};
 use crate::security::{self, Door, Tls};
-use crate::{HttpDialer, simulated};
+use crate::{HttpDialer, Names, simulated};
 use holdfast_common::limits::CONNECT_DEADLINE;
 use hyper_util::rt::TokioIo;
 use std::io;
@@ -24,9 +24,12 @@ pub fn channel(endpoint: &Endpoint) -> Channel {
 /// As [`channel`], for a client that is no process of the cluster and brings its own TLS.
 #[must_use]
 pub fn channel_with(endpoint: &Endpoint, tls: Option<Arc<Tls>>) -> Channel {
+    let is_coordinator = endpoint.uri().host().and_then(Names::with).is_some();
     match simulated() {
         Some(_) => endpoint.connect_with_connector_lazy(Dial),
-        None if tls.is_some() => endpoint.connect_with_connector_lazy(HttpDialer::new(tls, CONNECT_DEADLINE)),
+        None if tls.is_some() || is_coordinator => {
+            endpoint.connect_with_connector_lazy(HttpDialer::new(tls, CONNECT_DEADLINE))
+        }
         None => endpoint.connect_lazy(),
     }
 }

@@ -1,7 +1,7 @@
 //! Connections for clients of HTTP and gRPC, with TLS or without.
 
 use crate::security::Tls;
-use crate::{BoxFuture, Stream};
+use crate::{BoxFuture, Names, Stream};
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::rt::TokioIo;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use tonic::codegen::{Service, StdError};
 pub struct HttpDialer {
     tcp: HttpConnector,
     tls: Option<Arc<Tls>>,
+    deadline: Duration,
 }
 
 impl HttpDialer {
@@ -24,7 +25,7 @@ impl HttpDialer {
         let mut tcp = HttpConnector::new();
         tcp.set_connect_timeout(Some(deadline));
         tcp.set_nodelay(true);
-        Self { tcp, tls }
+        Self { tcp, tls, deadline }
     }
 }
 
@@ -45,10 +46,20 @@ impl Service<Uri> for HttpDialer {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         let (connecting, tls) = (self.tcp.call(uri.clone()), self.tls.clone());
+        let deadline = self.deadline;
         Box::pin(async move {
-            let tcp = connecting.await?.into_inner();
+            let host = uri.host().unwrap_or_default();
+            let tcp = match Names::with(host).zip(uri.port_u16()) {
+                Some((names, port)) => {
+                    let tcp = tokio::time::timeout(deadline, names.connect(host, port)).await;
+                    let tcp = tcp.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
+                    tcp.set_nodelay(true)?;
+                    tcp
+                }
+                None => connecting.await?.into_inner(),
+            };
             Ok(TokioIo::new(match tls {
-                Some(tls) => tls.connect(uri.host().unwrap_or_default(), tcp).await?,
+                Some(tls) => tls.connect(host, tcp).await?,
                 None => Stream::Tcp(tcp),
             }))
         })

@@ -9,12 +9,14 @@
 mod blocking;
 mod grpc;
 mod http;
+mod names;
 mod net;
 pub mod security;
 
 pub use blocking::{Panicked, background, blocking, blocking_on};
 pub use grpc::{channel, channel_with, incoming};
 pub use http::HttpDialer;
+pub use names::Names;
 pub use net::{
     Accept, Bound, BoxFuture, Io, Listener, Pipe, Stream, address_to_bind, bind_simulated, connect,
     connect_internal, listen,

@@ -2,7 +2,7 @@
 
 use crate::security::handshakes::Handshakes;
 use crate::security::{self, Door};
-use crate::simulated;
+use crate::{names, simulated};
 use holdfast_common::config::peers::host_of;
 use std::future::Future;
 use std::io;
@@ -161,7 +161,7 @@ pub async fn connect(addr: &str) -> io::Result<Stream> {
             let io = machine.connect(addr.to_owned()).await?;
             Ok(Stream::Simulated(Pipe(io)))
         }
-        None => TcpStream::connect(addr).await.map(Stream::Tcp),
+        None => names::connect(addr).await.map(Stream::Tcp),
     }
 }
 
@@ -172,7 +172,7 @@ pub async fn connect(addr: &str) -> io::Result<Stream> {
 pub async fn connect_internal(addr: &str) -> io::Result<Stream> {
     match security::tls(Door::Internal) {
         Some(tls) => {
-            tls.connect(host_of(addr).unwrap_or(addr), TcpStream::connect(addr).await?)
+            tls.connect(host_of(addr).unwrap_or(addr), names::connect(addr).await?)
                 .await
         }
         None => connect(addr).await,

@@ -1,8 +1,9 @@
 //! Snapshot storage: where checkpoints lie, and how their manifests look.
 //!
-//! Objects are created once and never changed; what is read is checked against its recorded size and checksum. This
+//! Checkpoints' objects are created once and never changed; what is read is checked against its recorded size and checksum. This
 //! crate knows neither what an object means nor when it may be deleted, and it reads no clock.
 
+mod addresses;
 mod directory;
 mod error;
 mod location;

@@ -273,7 +273,7 @@ impl SnapshotStore {
             })
     }
 
-    async fn within<T>(
+    pub(crate) async fn within<T>(
         &self,
         deadline: Duration,
         action: &str,

@@ -27,6 +27,7 @@ mod kill_everything;
 mod leader_kill;
 mod leader_sigterm;
 mod members;
+mod moved;
 mod partitions;
 mod queries;
 mod query_rows;
