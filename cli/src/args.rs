@@ -55,6 +55,9 @@ pub enum Command {
     /// Change the set of coordinators, or hand leadership over
     #[command(subcommand)]
     Members(MembersCommand),
+    /// End an upgrade
+    #[command(subcommand)]
+    Features(FeaturesCommand),
     /// About the configuration
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -339,6 +342,13 @@ pub enum MembersCommand {
         #[command(flatten)]
         target: Target,
     },
+}
+
+/// Of `features`.
+#[derive(Debug, Subcommand)]
+pub enum FeaturesCommand {
+    /// Switch on what the new version can do, once every process runs it. There is no way back to the old one afterwards
+    Enable(Target),
 }
 
 /// Of `config`.

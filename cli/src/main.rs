@@ -98,6 +98,7 @@ async fn run(command: &Command) -> Result<Exit, Failure> {
         Command::Explain(args) => commands::explain(args).await,
         Command::Status(target) => commands::status(target).await,
         Command::Members(command) => commands::members(command).await,
+        Command::Features(command) => commands::features(command).await,
         Command::Coordinator(_)
         | Command::Worker(_)
         | Command::Config(_)

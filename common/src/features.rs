@@ -1,9 +1,18 @@
 //! Feature levels: what the processes of a cluster may write and ask of each other.
 //!
-//! | level | first build | adds |
-//! |---|---|---|
-//! | 1 | 01c8cf5 | |
-//! | 2 | the next | a coordinator's number returns with an empty disk |
+//! A build understands its own level and the one before. A cluster is founded at the level of its build, and stays there
+//! until an operator runs `holdfast features enable`. Until then newer builds write nothing that the older one cannot read.
+//!
+//! | level | adds |
+//! |---|---|
+//! | 1 | the first release, commit 01c8cf5 |
+//! | 2 | files are read in pieces, and watched files are known by their content ([`FILE_PIECES`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 2;
+
+/// The level of the first release, whose messages name none.
+pub const FIRST_LEVEL: u32 = 1;
+
+/// From this level on subtasks share a source's files by pieces and first lines, and store positions that say so.
+pub const FILE_PIECES: u32 = 2;

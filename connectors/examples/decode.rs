@@ -70,6 +70,7 @@ fn main() {
             bad_records: Arc::default(),
             notes: Arc::default(),
             wake: Wake::default(),
+            feature_level: holdfast_common::features::FEATURE_LEVEL,
         };
         let mut reader = source.reader(context, Vec::new()).unwrap();
         let (mut rows, begin) = (0, cpu_seconds());

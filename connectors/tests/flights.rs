@@ -58,6 +58,7 @@ fn every_flight_is_read() {
         bad_records: Arc::default(),
         notes: Arc::default(),
         wake: Wake::default(),
+        feature_level: holdfast_common::features::FEATURE_LEVEL,
     };
     let bad = context.bad_records.clone();
     let mut reader = source.reader(context, Vec::new()).unwrap();

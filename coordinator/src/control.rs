@@ -1,6 +1,7 @@
 //! The service that workers attach to. It checks who comes, and hops to the leader's services by channel; on a
 //! coordinator that does not lead it says who does. Knows nothing of jobs.
 
+use crate::features::{Admitted, WorkerLevels};
 use crate::leader::input::{Hello, Input, SessionId};
 use crate::leader::log::ReplicatedLog;
 use crate::leader::wire;
@@ -21,7 +22,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// This build. Workers of another one are refused: both sides plan the same SQL and must reach the same plan.
+/// This build. Which others it works with depends on their feature level alone.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The leader's end of a worker's stream; dropping it ends the stream after what was sent.
@@ -63,6 +64,7 @@ pub struct Hub {
     next_session: Arc<AtomicU64>,
     cluster_name: Arc<str>,
     log: Arc<OnceLock<Arc<dyn ReplicatedLog>>>,
+    pub(crate) levels: WorkerLevels,
 }
 
 impl Hub {
@@ -74,6 +76,7 @@ impl Hub {
             next_session: Arc::new(AtomicU64::new(1)),
             cluster_name: cluster_name.into(),
             log: Arc::new(OnceLock::new()),
+            levels: WorkerLevels::default(),
         }
     }
 
@@ -110,21 +113,17 @@ impl Hub {
         }
     }
 
-    /// Why a worker must not come back as it is.
-    fn refusal(&self, register: &Register) -> Option<String> {
+    /// Takes a worker in, or says why it must not come back as it is.
+    fn admit(&self, session: SessionId, register: &Register) -> Result<Admitted, String> {
         if register.cluster_name != *self.cluster_name {
-            return Some(format!(
+            return Err(format!(
                 "this is cluster '{}', the worker belongs to '{}' (high-availability.cluster-id)",
                 self.cluster_name, register.cluster_name
             ));
         }
-        if register.version != VERSION {
-            return Some(format!(
-                "the coordinators are of version {VERSION}, the worker of version {}",
-                register.version
-            ));
-        }
-        None
+        let in_force = self.log.get().map_or(0, |log| log.state().feature_level);
+        self.levels
+            .admit(session, &register.resource_id, register.feature_level, in_force)
     }
 }
 
@@ -164,11 +163,14 @@ impl Control for ControlService {
                 self.hub.cluster_name
             )));
         }
-        if let Some(reason) = self.hub.refusal(&register) {
-            tracing::warn!(worker = register.resource_id, reason, "worker is refused");
-            return Ok(one(Body::Refused(Refused { reason })));
-        }
         let session = self.hub.next_session.fetch_add(1, Ordering::Relaxed);
+        let admitted = match self.hub.admit(session, &register) {
+            Ok(admitted) => admitted,
+            Err(reason) => {
+                tracing::warn!(worker = register.resource_id, reason, "worker is refused");
+                return Ok(one(Body::Refused(Refused { reason })));
+            }
+        };
         let hello =
             wire::hello(session, register).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let (outgoing, messages) = mpsc::channel(WORKER_QUEUE_MAX);
@@ -180,7 +182,10 @@ impl Control for ControlService {
         if active.events.send_timeout(event, RPC_DEADLINE).await.is_err() {
             return Ok(one(Body::NotLeader(self.hub.not_leader())));
         }
-        tokio::spawn(forward(session, stream, active.events));
+        tokio::spawn(async move {
+            forward(session, stream, active.events).await;
+            drop(admitted);
+        });
         if let Some(log) = self.hub.log.get() {
             tokio::spawn(tell_members(Arc::clone(log), worker));
         }

@@ -1,89 +1,94 @@
-//! The cluster's feature level: what every coordinator understands. The leader raises it once all of them run a build
-//! that does, so that during a rolling upgrade nothing is written that an older one could not read.
-//!
-//! A newly added member of an older build is not refused once the level is raised.
+//! Switching on what a new build can do. An upgrade changes no feature level by itself, so that every process can go back
+//! to the old build; `holdfast features enable` raises it, once every coordinator and worker understands it. From then on
+//! older builds are refused. [`holdfast_common::features`] lists the levels.
 
-use crate::leader::log::ReplicatedLog;
-use async_trait::async_trait;
-use holdfast_common::clock::SharedClock;
-use holdfast_common::{Incarnation, LeaderEpoch, NodeId};
-use holdfast_machine::command::{Command, Proposal};
-use holdfast_machine::state::State;
-use std::sync::Arc;
-use std::time::Duration;
+use holdfast_common::features::{FEATURE_LEVEL, FIRST_LEVEL};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The level of this build. Raised by one whenever a build writes what its predecessor does not understand.
-pub const FEATURE_LEVEL: u32 = 1;
+/// The levels of the workers that are attached to this coordinator.
+#[derive(Debug, Clone, Default)]
+pub struct WorkerLevels(Arc<Mutex<Attached>>);
 
-/// How often a leader looks whether the level can be raised. There is no hurry: it is raised once per upgrade.
-const LOOK: Duration = Duration::from_secs(1);
-
-/// Asks the members for the level of their builds.
-#[async_trait]
-pub trait Survey: Send + Sync + 'static {
-    /// One answer per member, learners and this coordinator among them; `None` of those that gave none.
-    async fn levels(&self) -> Vec<Option<u32>>;
+#[derive(Debug, Default)]
+struct Attached {
+    /// Name and level, by session.
+    workers: BTreeMap<u64, (String, u32)>,
+    /// This coordinator has proposed the new level, which the log may not show yet.
+    is_closed: bool,
 }
 
-/// Who this coordinator is in the log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Own {
-    /// Its number.
-    pub node: NodeId,
-    /// Its process.
-    pub incarnation: Incarnation,
+/// A worker counts as attached until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Admitted {
+    levels: WorkerLevels,
+    session: u64,
 }
 
-/// Raises the level whenever this coordinator leads and all members allow it. Runs until it is dropped.
-pub async fn keep_raising(
-    log: Arc<dyn ReplicatedLog>,
-    own: Own,
-    clock: SharedClock,
-    survey: Arc<dyn Survey>,
-) {
-    loop {
-        tokio::time::sleep(LOOK).await;
-        let leads = log.watch_leadership().borrow().is_leader;
-        let Some(epoch) = epoch_to_raise(&log.state(), own).filter(|_| leads) else {
-            continue;
+impl WorkerLevels {
+    fn lock(&self) -> MutexGuard<'_, Attached> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes a worker in, or says why its build does not fit a cluster with the level `in_force`.
+    pub(crate) fn admit(
+        &self,
+        session: u64,
+        name: &str,
+        level: u32,
+        in_force: u32,
+    ) -> Result<Admitted, String> {
+        let (level, mut attached) = (level.max(FIRST_LEVEL), self.lock());
+        let in_force = if attached.is_closed {
+            FEATURE_LEVEL
+        } else {
+            in_force
         };
-        let Some(level) = common_level(&survey.levels().await, log.state().feature_level) else {
-            continue;
-        };
-        let proposal = Proposal {
-            proposed_ms: clock.now_ms(),
-            session: None,
-            command: Command::SetFeatureLevel { epoch, level },
-        };
-        match log.propose(proposal).await {
-            Ok(_) => tracing::info!(
-                level,
-                "every coordinator supports this feature level: it is in force"
-            ),
-            Err(error) => {
-                tracing::debug!(%error, level, "the feature level was not raised, it is tried again")
-            }
+        if level < in_force {
+            return Err(format!(
+                "the cluster has switched feature level {in_force} on, and this worker's version has only {level}: upgrade it"
+            ));
         }
+        if level.abs_diff(FEATURE_LEVEL) > 1 {
+            return Err(format!(
+                "the leader's version has feature level {FEATURE_LEVEL} and this worker's {level}: only neighbouring \
+                 versions work together"
+            ));
+        }
+        attached.workers.insert(session, (name.to_owned(), level));
+        Ok(Admitted {
+            levels: self.clone(),
+            session,
+        })
+    }
+
+    /// Refuses older workers from now on, unless some are attached: then it names them. One step, so that none slips in
+    /// between the look and the log's entry.
+    pub(crate) fn close(&self) -> Result<(), Vec<String>> {
+        let mut attached = self.lock();
+        let older = attached
+            .workers
+            .values()
+            .filter(|(_, level)| *level < FEATURE_LEVEL);
+        let older: Vec<String> = older
+            .map(|(name, _)| format!("worker '{name}' runs an older version"))
+            .collect();
+        attached.is_closed |= older.is_empty();
+        if older.is_empty() { Ok(()) } else { Err(older) }
     }
 }
 
-/// The epoch under which this process may raise the level; `None` if it has not claimed one, or the level is as high as
-/// this build knows.
-fn epoch_to_raise(state: &State, own: Own) -> Option<LeaderEpoch> {
-    let claim = state.leader.as_ref()?;
-    let is_ours = (claim.node, claim.incarnation) == (own.node, own.incarnation);
-    (is_ours && state.feature_level < FEATURE_LEVEL).then_some(claim.epoch)
+impl Drop for Admitted {
+    fn drop(&mut self) {
+        self.levels.lock().workers.remove(&self.session);
+    }
 }
 
-/// The level that every member supports, if that is news. One silent member holds it back: it may be an old build.
-fn common_level(answers: &[Option<u32>], in_force: u32) -> Option<u32> {
-    let least = answers
-        .iter()
-        .copied()
-        .collect::<Option<Vec<u32>>>()?
-        .into_iter()
-        .min()?;
-    Some(least.min(FEATURE_LEVEL)).filter(|level| *level > in_force)
+/// Why this build must not go on in a cluster of this level, if it must not.
+pub(crate) fn too_new(in_force: u32) -> Option<String> {
+    (in_force > FEATURE_LEVEL).then(|| {
+        format!("the cluster has switched feature level {in_force} on, and this version has only {FEATURE_LEVEL}: upgrade it")
+    })
 }
 
 #[cfg(test)]
@@ -91,94 +96,27 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    const OWN: Own = Own {
-        node: NodeId(1),
-        incarnation: Incarnation(7),
-    };
+    const OLD: u32 = FEATURE_LEVEL - 1;
 
-    fn claimed(by: Own, level: u32) -> State {
-        let mut state = State::default();
-        let claim = Command::ClaimLeader {
-            node: by.node,
-            incarnation: by.incarnation,
-        };
-        for (index, command) in [
-            claim,
-            Command::SetFeatureLevel {
-                epoch: LeaderEpoch(1),
-                level,
-            },
-        ]
-        .into_iter()
-        .enumerate()
-        {
-            let proposal = Proposal {
-                proposed_ms: 1,
-                session: None,
-                command,
-            };
-            state.apply(index as u64 + 1, &proposal);
-        }
-        state
+    #[test]
+    fn neighbours_are_admitted_until_the_level_is_raised() {
+        let fits = |level, in_force| WorkerLevels::default().admit(1, "w", level, in_force).is_ok();
+        assert!(fits(OLD, OLD) && fits(FEATURE_LEVEL, OLD) && fits(FEATURE_LEVEL + 1, FEATURE_LEVEL));
+        assert!(!fits(OLD, FEATURE_LEVEL) && !fits(FEATURE_LEVEL + 2, OLD));
+        assert!(too_new(FEATURE_LEVEL).is_none() && too_new(FEATURE_LEVEL + 1).is_some());
     }
 
     #[test]
-    fn only_the_process_that_claimed_the_role_raises_and_only_upwards() {
-        assert_eq!(epoch_to_raise(&State::default(), OWN), None);
-        assert_eq!(epoch_to_raise(&claimed(OWN, 0), OWN), Some(LeaderEpoch(1)));
-        assert_eq!(epoch_to_raise(&claimed(OWN, FEATURE_LEVEL), OWN), None);
-        let restarted = Own {
-            incarnation: Incarnation(8),
-            ..OWN
-        };
-        assert_eq!(epoch_to_raise(&claimed(restarted, 0), OWN), None);
-    }
-
-    #[test]
-    fn one_old_or_silent_member_holds_the_level_back() {
-        assert_eq!(common_level(&[Some(1), Some(1), Some(1)], 0), Some(1));
+    fn no_older_worker_is_attached_once_the_level_is_proposed() {
+        let levels = WorkerLevels::default();
+        let old = levels.admit(1, "old", OLD, OLD).unwrap();
+        let _new = levels.admit(2, "new", FEATURE_LEVEL, OLD).unwrap();
         assert_eq!(
-            common_level(&[Some(1), Some(9)], 0),
-            Some(1),
-            "no more than this build knows"
+            levels.close().unwrap_err(),
+            ["worker 'old' runs an older version"]
         );
-        assert_eq!(common_level(&[Some(1), Some(0)], 0), None);
-        assert_eq!(common_level(&[Some(1), None], 0), None);
-        assert_eq!(common_level(&[Some(1)], 1), None);
-        assert_eq!(common_level(&[], 0), None);
-    }
-
-    struct Fixed(Vec<Option<u32>>);
-
-    #[async_trait]
-    impl Survey for Fixed {
-        async fn levels(&self) -> Vec<Option<u32>> {
-            self.0.clone()
-        }
-    }
-
-    #[tokio::test]
-    async fn the_level_reaches_the_log() {
-        use crate::leader::tests::fakes::MemLog;
-        let log = MemLog::new();
-        log.lead(true);
-        let clock: SharedClock = Arc::new(holdfast_common::clock::SystemClock);
-        let propose = |command| Proposal {
-            proposed_ms: 1,
-            session: None,
-            command,
-        };
-        let claim = Command::ClaimLeader {
-            node: OWN.node,
-            incarnation: OWN.incarnation,
-        };
-        log.propose(propose(claim)).await.unwrap();
-        let survey = Arc::new(Fixed(vec![Some(1), Some(1)]));
-        let raising = tokio::spawn(keep_raising(log.clone(), OWN, clock, survey));
-        let mut applied = log.watch_applied();
-        while log.state().feature_level < 1 {
-            applied.changed().await.unwrap();
-        }
-        raising.abort();
+        drop((old, levels.admit(3, "old", OLD, OLD).unwrap()));
+        levels.close().unwrap();
+        levels.admit(4, "old", OLD, OLD).unwrap_err();
     }
 }

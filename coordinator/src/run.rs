@@ -2,9 +2,9 @@
 //! stops in order.
 
 use crate::addresses::{Addresses, Place};
-use crate::api::{ApiDeps, Members, serve};
+use crate::api::{ApiDeps, serve};
 use crate::control::{Hub, VERSION};
-use crate::features::{Own, keep_raising};
+use crate::features::too_new;
 use crate::leader::lifecycle::{LeaderDeps, lead};
 use crate::leader::ports::TcpDialer;
 use crate::live::LiveView;
@@ -104,6 +104,7 @@ async fn run_until(
     let rest = settings.rest.listen_http()?;
     let rpc = settings.rpc.listen().await?;
     let hub = Hub::new(&settings.raft.cluster_name);
+    let workers = hub.levels.clone();
     let relay = Relay::default();
     let routes = tonic::service::Routes::new(hub.service()).add_service(relay.service());
     let (node, incarnation) = (settings.raft.id, settings.raft.incarnation);
@@ -133,16 +134,12 @@ async fn run_until(
         heartbeat_timeout: settings.heartbeat_timeout,
         live,
     };
-    let own = Own { node, incarnation };
-    let members = Arc::new(Members::new(handle.clone(), config));
-    // Members are asked over REST.
-    let raise = || keep_raising(Arc::new(handle.clone()), own, clock.clone(), members);
-    let raising = rest.is_some().then(|| tokio::spawn(raise()));
     let mut leading = tokio::spawn(lead(deps, stop.clone()));
     let api_deps = ApiDeps {
         handle: handle.clone(),
         live: live_reader,
         relay,
+        workers,
         registry,
         config: config.clone(),
         clock,
@@ -156,9 +153,6 @@ async fn run_until(
         }
     });
     let outcome = until_the_end(shutdown, fatal(&handle), &mut leading, &mut api).await;
-    if let Some(raising) = raising {
-        raising.abort();
-    }
     // Whoever asks during the handover is answered by the next leader, through this coordinator.
     let stopping = stop_in_order(&handle, stop, leading);
     tokio::select! {
@@ -236,7 +230,11 @@ async fn stop_in_order(handle: &RaftHandle, stop: CancellationToken, leading: Jo
 
 async fn fatal(handle: &RaftHandle) -> String {
     loop {
-        if let Some(reason) = handle.metrics().fatal {
+        if let Some(reason) = handle
+            .metrics()
+            .fatal
+            .or_else(|| too_new(handle.state().feature_level))
+        {
             tracing::error!(reason, "consensus has stopped, this process ends");
             return reason;
         }

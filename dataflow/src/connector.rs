@@ -145,6 +145,8 @@ pub struct SourceContext {
     pub notes: Arc<Notes>,
     /// For when input has come.
     pub wake: Wake,
+    /// Other subtasks, and the next reader of the positions, may run a build of this level ([`holdfast_common::features`]).
+    pub feature_level: u32,
 }
 
 /// Where one split goes on.

@@ -1,12 +1,14 @@
 //! The client commands: ask the cluster, show the answer.
 
 pub mod explain;
+mod features;
 mod jobs;
 mod members;
 mod run;
 mod status;
 
 pub use explain::{explain, planned_here, planned_there};
+pub use features::features;
 pub use jobs::{cancel, checkpoints, exceptions, job, jobs};
 pub use members::members;
 pub use run::{Submitted, fresh_key, run, settings_query, submit};

@@ -27,7 +27,7 @@ fn text(cluster: &ClusterInfo) -> String {
         cluster.feature_level,
         if cluster.feature_level < cluster.supported_feature_level {
             format!(
-                " (this build has {}: it comes into force when every coordinator runs such a build)",
+                " (this build has {}: run `holdfast features enable` when the upgrade is to stay)",
                 cluster.supported_feature_level
             )
         } else {

@@ -10,6 +10,7 @@ mod binary;
 mod content;
 mod cuts;
 mod fingerprint;
+mod former;
 mod head;
 mod local_sink;
 mod names;

@@ -11,7 +11,6 @@
 //! Only the newest split of a file is kept.
 
 use super::head::{failure, preamble, tell};
-use super::pieces::owner;
 use super::position::{Identity, LISTED, Position};
 use super::source::{FileTable, Files};
 use super::split::{Split, millis};
@@ -111,7 +110,12 @@ impl FileReader {
 
     /// The files that are there.
     pub(super) fn files(&self) -> Result<Files, ConnectorError> {
-        self.table.files_if_there(self.is_one_file)
+        let mut files = self.table.files_if_there(self.is_one_file)?;
+        if self.shares_by_name() {
+            // A file that is renamed to another subtask's name is a new one there.
+            files.retain(|name, _| self.owner(name, 0) == self.context.subtask);
+        }
+        Ok(files)
     }
 
     pub(super) fn push(
@@ -311,7 +315,7 @@ fn decode(
 impl FileReader {
     /// The table is one file, which another subtask reads. If this one went on waiting, event time would wait for it.
     fn never_has_any(&self) -> bool {
-        let reader = owner(&self.table.own_name(), 0, self.context.parallelism);
+        let reader = self.owner(&self.table.own_name(), 0);
         self.is_one_file && reader != self.context.subtask
     }
 
@@ -390,6 +394,7 @@ impl SourceReader for FileReader {
 
     fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
         let mut states = Vec::with_capacity(self.splits.len());
+        let is_former = self.shares_by_name();
         let splits = self.splits.iter_mut().enumerate();
         for (index, split) in splits.filter(|(_, split)| !split.is_dropped) {
             if let Some(stream) = self.open.get(&index)
@@ -397,7 +402,14 @@ impl SourceReader for FileReader {
             {
                 split.position.tail = stream.tail();
             }
-            states.extend(split.states());
+            match is_former.then(|| super::former::position(split)).flatten() {
+                Some(position) => states.push(SplitState {
+                    split_id: split.id.clone(),
+                    position: position.encode(),
+                    finished: split.finished,
+                }),
+                None => states.extend(split.states()),
+            }
         }
         if states.is_empty() && self.table.monitor.is_none() {
             states.push(SplitState {

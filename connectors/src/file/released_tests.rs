@@ -30,6 +30,34 @@ fn a_file_is_read_on() {
     assert_eq!(ids(&mut *reader), [7]);
 }
 
+/// At the first release's level a file is whole, the subtask's that its name's hash says, and stored in the first form.
+#[test]
+fn files_are_shared_and_stored_as_the_first_release_does_until_features_are_enabled() {
+    let dir = tempfile::tempdir().unwrap();
+    let names: Vec<String> = (0..9).map(|n| format!("{n}.csv")).collect();
+    for (n, name) in names.iter().enumerate() {
+        append(&dir.path().join(name), &format!("{n},x\n{n},y\n{n},z\n"));
+    }
+    let mut world = World::new();
+    world.feature_level = holdfast_common::features::FIRST_LEVEL;
+    for options in [&[][..], &[("source.monitor-interval", "1 s")]] {
+        let source = source(dir.path(), options).cut_at(4);
+        for subtask in 0..3 {
+            let is_mine =
+                |name: &&String| xxhash_rust::xxh3::xxh3_64(name.as_bytes()) % 3 == u64::from(subtask);
+            let mine: Vec<&String> = names.iter().filter(is_mine).collect();
+            let mut reader = world.open(&source, (subtask, 3), &[]).unwrap();
+            assert_eq!(ids(&mut *reader).len(), 3 * mine.len());
+            let states = reader.snapshot().unwrap();
+            assert_eq!(
+                states.iter().map(|state| &state.split_id).collect::<Vec<_>>(),
+                mine
+            );
+            assert!(states.iter().all(|state| state.position[0] == 1));
+        }
+    }
+}
+
 fn committable(data: &str) -> Committable {
     Committable {
         checkpoint: CheckpointId(54),

@@ -2,7 +2,7 @@
 //! alone and alike, from the files of the first start and then from the checkpoint.
 
 use super::head::head;
-use super::pieces::{Cutting, file_of, id_of, owner, piece_of};
+use super::pieces::{Cutting, file_of, id_of, piece_of};
 use super::position::{LISTED, Position, Waiting};
 use super::reader::FileReader;
 use super::source::Files;
@@ -25,14 +25,14 @@ struct Share {
 impl FileReader {
     /// The files that are there now.
     pub(super) fn share_out(&mut self, files: &Files) -> Result<(), ConnectorError> {
-        let (me, all) = (self.context.subtask, self.context.parallelism);
+        let me = self.context.subtask;
         let mut shares = Shares::new();
         for (name, found) in files {
             let mut cutting = Cutting::new(found.stamp.size, self.table.piece_bytes);
-            if cutting.count > 1 && !self.may_be_cut(&found.path)? {
+            if cutting.count > 1 && (self.shares_by_name() || !self.may_be_cut(&found.path)?) {
                 cutting.count = 1;
             }
-            let mine = (0..cutting.count).filter(|piece| owner(name, *piece, all) == me);
+            let mine = (0..cutting.count).filter(|piece| self.owner(name, *piece) == me);
             let pieces: Vec<u32> = mine.collect();
             let Some(first) = pieces.first().copied() else {
                 continue;
@@ -58,7 +58,7 @@ impl FileReader {
         restored: Vec<SplitState>,
         files: &Files,
     ) -> Result<(), ConnectorError> {
-        let (me, all) = (self.context.subtask, self.context.parallelism);
+        let me = self.context.subtask;
         let (mut shares, mut waiting) = (Shares::new(), BTreeMap::<String, Waiting>::new());
         for state in restored {
             let (name, piece) = (file_of(&state.split_id).to_owned(), piece_of(&state.split_id));
@@ -70,14 +70,14 @@ impl FileReader {
                 let mine = pieces
                     .iter()
                     .copied()
-                    .filter(|piece| owner(&name, *piece, all) == me);
+                    .filter(|piece| self.owner(&name, *piece) == me);
                 let mine: Vec<u32> = mine.collect();
                 let none = || Waiting {
                     cutting: *cutting,
                     pieces: Vec::new(),
                 };
                 waiting.entry(name).or_insert_with(none).pieces.extend(mine);
-            } else if owner(&name, piece, all) == me {
+            } else if self.owner(&name, piece) == me {
                 let share = Share {
                     position,
                     finished: state.finished,

@@ -9,7 +9,7 @@
 //! new one does not know the old one.
 
 use super::fingerprint::{Likeness, first_line, is_copy_of, likeness};
-use super::pieces::{file_of, owner, stem_of};
+use super::pieces::{file_of, stem_of};
 use super::position::{Identity, Position};
 use super::reader::FileReader;
 use super::source::{Files, Found};
@@ -326,16 +326,16 @@ impl FileReader {
 
     /// Whether the first lines of files say which subtask reads them.
     pub(super) fn shares_by_line(&self) -> bool {
-        self.context.parallelism > 1 && !self.is_one_file
+        self.context.parallelism > 1 && !self.is_one_file && !self.shares_by_name()
     }
 
     /// Whether this subtask reads a file. One without a row falls to somebody by its name until it has one.
     fn reads(&self, name: &str, first_line: Option<u64>) -> bool {
         let all = self.context.parallelism;
         let reader = match first_line {
-            _ if self.is_one_file => owner(&self.table.own_name(), 0, all),
-            Some(line) => u32::try_from(line % u64::from(all.max(1))).unwrap_or(0),
-            None => owner(name, 0, all),
+            _ if self.is_one_file => self.owner(&self.table.own_name(), 0),
+            Some(line) if !self.shares_by_name() => u32::try_from(line % u64::from(all.max(1))).unwrap_or(0),
+            _ => self.owner(name, 0),
         };
         reader == self.context.subtask
     }

@@ -42,6 +42,7 @@ pub(super) fn source(path: &Path, extra: &[(&str, &str)]) -> FileSource {
 pub(super) struct World {
     clock: Arc<TestClock>,
     pub(super) bad: Arc<AtomicU64>,
+    pub(super) feature_level: u32,
 }
 
 impl World {
@@ -49,6 +50,7 @@ impl World {
         Self {
             clock: Arc::default(),
             bad: Arc::default(),
+            feature_level: holdfast_common::features::FEATURE_LEVEL,
         }
     }
 
@@ -66,6 +68,7 @@ impl World {
             bad_records: self.bad.clone(),
             notes: Arc::default(),
             wake: Wake::default(),
+            feature_level: self.feature_level,
         };
         source.reader(context, restored.to_vec())
     }

@@ -41,6 +41,7 @@ fn readers(
             bad_records: Arc::default(),
             notes: Arc::default(),
             wake: Wake::default(),
+            feature_level: holdfast_common::features::FEATURE_LEVEL,
         };
         source.reader(context, restored.to_vec()).unwrap()
     };
@@ -332,6 +333,7 @@ fn a_changed_number_of_splits_is_refused() {
         bad_records: Arc::default(),
         notes: Arc::default(),
         wake: Wake::default(),
+        feature_level: holdfast_common::features::FEATURE_LEVEL,
     };
     let error = other.reader(context, states).err().unwrap();
     assert!(

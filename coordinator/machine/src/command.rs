@@ -37,6 +37,8 @@ pub enum Command {
         cluster_id: ClusterId,
         /// The configured name.
         name: String,
+        /// The level that the cluster begins with.
+        feature_level: u32,
     },
     /// A leader claims its role; the entry's index becomes the epoch.
     ClaimLeader {

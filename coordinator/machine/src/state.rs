@@ -19,8 +19,10 @@ pub struct State {
     pub cluster: Option<Cluster>,
     /// Who leads, as the log says.
     pub leader: Option<LeaderClaim>,
-    /// Features that every member supports.
+    /// What every process of the cluster understands ([`holdfast_common::features`]).
     pub feature_level: u32,
+    /// The entry that raised it; 0 if the cluster began with it.
+    pub feature_level_since: u64,
     /// Workers by resource id.
     pub workers: BTreeMap<String, Worker>,
     /// Jobs, ended ones included.
@@ -33,6 +35,15 @@ pub struct State {
     pub kv: OrdMap<String, KvEntry>,
     /// Bytes of its keys and values.
     pub kv_bytes: usize,
+}
+
+impl State {
+    /// The feature level when an attempt began. All its tasks go by that, also one that is deployed after the level has risen.
+    #[must_use]
+    pub fn feature_level_of(&self, attempt: AttemptId) -> u32 {
+        self.feature_level
+            .saturating_sub(u32::from(attempt.0 < self.feature_level_since))
+    }
 }
 
 /// The cluster's identity.

@@ -3,6 +3,7 @@
 use crate::apply::{Outcome, bounded};
 use crate::command::{Command, Rejection, Response};
 use crate::state::{Cluster, JobStatus, LeaderClaim, State, Worker};
+use holdfast_common::features::FIRST_LEVEL;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::{NAME_BYTES_MAX, WORKERS_MAX};
 use holdfast_common::{ClusterId, Incarnation, LeaderEpoch, NodeId};
@@ -10,9 +11,22 @@ use std::sync::Arc;
 
 pub(crate) fn dispatch(state: &mut State, index: u64, command: &Command) -> Outcome {
     match command {
-        Command::InitCluster { cluster_id, name } => Ok(init_cluster(state, *cluster_id, name)),
+        Command::InitCluster {
+            cluster_id,
+            name,
+            feature_level,
+        } => {
+            if state.cluster.is_none() {
+                state.feature_level = state.feature_level.max(*feature_level);
+            }
+            Ok(init_cluster(state, *cluster_id, name))
+        }
         Command::ClaimLeader { node, incarnation } => Ok(claim(state, index, *node, *incarnation)),
         Command::SetFeatureLevel { level, .. } => {
+            // The first release applies its own level too, and must come to the same state.
+            if *level > state.feature_level.max(FIRST_LEVEL) {
+                state.feature_level_since = index;
+            }
             state.feature_level = state.feature_level.max(*level);
             Ok(Response::Done)
         }

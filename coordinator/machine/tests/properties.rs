@@ -110,6 +110,7 @@ fn command(state: &State, step: &Step) -> Command {
         Step::Init(n) => Command::InitCluster {
             cluster_id: ClusterId(u128::from(n)),
             name: "c".to_owned(),
+            feature_level: 0,
         },
         Step::Claim(n) => Command::ClaimLeader {
             node: NodeId(u64::from(n)),

@@ -181,6 +181,7 @@ fn the_first_name_of_a_cluster_stays() {
     let name = |n| Command::InitCluster {
         cluster_id: ClusterId(n),
         name: "c".into(),
+        feature_level: 0,
     };
     assert_eq!(log.put(name(1)), Response::Cluster(ClusterId(1)));
     assert_eq!(log.put(name(2)), Response::Cluster(ClusterId(1)));

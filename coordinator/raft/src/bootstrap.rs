@@ -106,7 +106,7 @@ pub(crate) fn decide(me: u64, my_dir: DirId, my_peers_hash: u64, replies: &BTree
         };
         if *peers_hash != my_peers_hash {
             return Decision::Wait(format!(
-                "coordinator {id} is configured with other coordinators than this one: make the lists equal"
+                "coordinator {id} is configured with other coordinators than this one, or runs another version: make them equal"
             ));
         }
         dirs.insert(*id, *dir);

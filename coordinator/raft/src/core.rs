@@ -183,6 +183,7 @@ pub(crate) fn caller(config: &RaftConfig, identity: &Identity, to: u64, to_dir: 
         to,
         from_dir: dir_to(identity.dir()),
         to_dir: dir_to(to_dir),
+        feature_level: holdfast_common::features::FEATURE_LEVEL,
     }
 }
 

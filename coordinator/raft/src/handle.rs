@@ -3,10 +3,12 @@
 use crate::api::{
     Applied, DirIdentity, Leadership, MemberAddr, MemberInfo, MembershipError, ProposeError, RaftMetrics,
 };
+use crate::bootstrap::who_is_at;
 use crate::core::{Core, stopped};
 use crate::start::RuntimeGuard;
 use crate::types::{LogCommand, Metrics, TypeConfig};
 use holdfast_common::NodeId;
+use holdfast_common::features::{FEATURE_LEVEL, FIRST_LEVEL};
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::{LOG_ENTRY_BYTES_MAX, RPC_DEADLINE};
 use holdfast_machine::{Proposal, State};
@@ -91,6 +93,23 @@ impl RaftHandle {
     #[must_use]
     pub fn member_addr(&self, id: NodeId) -> Option<MemberAddr> {
         self.core.addr_of(id.0)
+    }
+
+    /// Asks every member for the feature level of its build; `None` of one that does not answer.
+    pub fn feature_levels(&self) -> BoxFuture<'_, Vec<(NodeId, Option<u32>)>> {
+        Box::pin(async move {
+            let mut levels = vec![(self.core.config.id, Some(FEATURE_LEVEL))];
+            for member in self.metrics().members {
+                if member.id != self.core.config.id {
+                    let answer = who_is_at(&self.core, Some(member.id.0), &member.addr.rpc).await;
+                    levels.push((
+                        member.id,
+                        answer.ok().map(|answer| answer.feature_level.max(FIRST_LEVEL)),
+                    ));
+                }
+            }
+            levels
+        })
     }
 
     /// Adds a coordinator that runs and waits: first as a learner, then, caught up, as a voter. Can be repeated.

@@ -8,6 +8,7 @@ use crate::api::{DirIdentity, MemberAddr, RaftConfig, StartError};
 use crate::codec::{dir_from, dir_to};
 use crate::disk::{NoFaults, create_dir, replace_file};
 use crate::types::DirId;
+use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_common::{ClusterId, Incarnation, NodeId};
 use holdfast_proto::raft as pb;
 use parking_lot::Mutex;
@@ -205,7 +206,8 @@ fn check(record: &Record, config: &RaftConfig) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Equal configurations of initial peers have equal hashes.
+/// Equal configurations of initial peers have equal hashes, within one feature level: only equal builds found a cluster
+/// together, since it begins at their level.
 pub(crate) fn peers_hash(peers: &BTreeMap<NodeId, MemberAddr>) -> u64 {
     // It guards against mistakes, not against malice.
     let text: String = peers
@@ -213,7 +215,7 @@ pub(crate) fn peers_hash(peers: &BTreeMap<NodeId, MemberAddr>) -> u64 {
         .map(|(id, addr)| format!("{id}@{};", addr.rpc))
         .collect();
     let crc = crc32c::crc32c(text.as_bytes());
-    (u64::from(crc) << 32) | text.len() as u64
+    (u64::from(crc ^ FEATURE_LEVEL) << 32) | text.len() as u64
 }
 
 fn write_record(path: &Path, record: &Record) -> io::Result<()> {

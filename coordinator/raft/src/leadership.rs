@@ -153,6 +153,7 @@ pub(crate) async fn name_cluster(core: Weak<Core>) {
                 let command = Command::InitCluster {
                     cluster_id: ClusterId(core.random.next_u128()),
                     name: core.config.cluster_name.clone(),
+                    feature_level: holdfast_common::features::FEATURE_LEVEL,
                 };
                 let proposal = Proposal {
                     proposed_ms: core.clock.now_ms(),

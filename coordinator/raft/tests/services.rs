@@ -148,6 +148,7 @@ async fn messages_that_are_not_meant_for_a_coordinator_are_refused() {
         to: to.0,
         from_dir: dir(leader),
         to_dir: dir(to),
+        feature_level: holdfast_common::features::FEATURE_LEVEL,
     };
     let other: prost::bytes::Bytes = vec![9; 16].into();
     let wrong = [
@@ -180,7 +181,14 @@ async fn messages_that_are_not_meant_for_a_coordinator_are_refused() {
             },
         ),
         (
-            "another data directory",
+            "upgrade coordinator",
+            Caller {
+                feature_level: 0,
+                ..good.clone()
+            },
+        ),
+        (
+            "is not a member",
             Caller {
                 from_dir: other,
                 ..good.clone()

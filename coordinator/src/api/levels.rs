@@ -1,70 +1,50 @@
-//! Asking the other coordinators, over REST, which feature level their builds support.
+//! `POST /v1/features/enable`: the last step of an upgrade ([`crate::features`]).
 
-use super::config::RestPeers;
-use super::forward::{Buffered, Forwarder};
-use super::view::cluster::ClusterInfo;
-use crate::features::{FEATURE_LEVEL, Survey};
-use async_trait::async_trait;
-use axum::http::{Extensions, Method};
-use bytes::Bytes;
-use holdfast_common::config::Configuration;
-use holdfast_common::limits::CONNECT_DEADLINE;
-use holdfast_raft::RaftHandle;
+use super::{Api, ApiError};
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use holdfast_common::features::FEATURE_LEVEL;
+use holdfast_machine::command::Command;
+use serde_json::{Value, json};
+use std::sync::Arc;
 
-/// Largest answer that is read: thousands of workers fit.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
-
-/// The members, as consensus knows them.
-pub struct Members {
-    handle: RaftHandle,
-    rest_peers: RestPeers,
-    forwarder: Forwarder,
-}
-
-impl Members {
-    /// Of this coordinator's cluster.
-    #[must_use]
-    pub fn new(handle: RaftHandle, config: &Configuration) -> Self {
-        Self {
-            handle,
-            rest_peers: RestPeers::of(config),
-            forwarder: Forwarder::new(),
-        }
+/// Raises the cluster's feature level to this build's, if every coordinator and every attached worker has it.
+pub(super) async fn enable(State(api): State<Arc<Api>>) -> Result<Json<Value>, ApiError> {
+    let (handle, answer) = (&api.deps.handle, Json(json!({ "feature_level": FEATURE_LEVEL })));
+    let state = handle.state();
+    if state.feature_level >= FEATURE_LEVEL {
+        return Ok(answer);
     }
-
-    async fn ask(&self, rest: &str) -> Option<u32> {
-        let request = Buffered {
-            method: Method::GET,
-            path_and_query: "/v1/cluster".to_owned(),
-            headers: super::access::own_headers(),
-            body: Bytes::new(),
-            extensions: Extensions::new(),
-        };
-        let answer = self.forwarder.send(rest, &request, CONNECT_DEADLINE).await.ok()?;
-        let body = axum::body::to_bytes(answer.into_body(), ANSWER_BYTES_MAX)
-            .await
-            .ok()?;
-        let info: ClusterInfo = serde_json::from_slice(&body).ok()?;
-        Some(info.supported_feature_level)
-    }
-}
-
-#[async_trait]
-impl Survey for Members {
-    async fn levels(&self) -> Vec<Option<u32>> {
-        let metrics = self.handle.metrics();
-        let mut levels = Vec::with_capacity(metrics.members.len());
-        for member in metrics.members {
-            if member.id == metrics.id {
-                levels.push(Some(FEATURE_LEVEL));
-                continue;
-            }
-            let rest = self.rest_peers.address(member.id, &member.addr.rest);
-            levels.push(match rest.is_empty() {
-                true => None,
-                false => self.ask(&rest).await,
-            });
-        }
-        levels
-    }
+    // Workers attach only after the claim.
+    let claim = state
+        .leader
+        .as_ref()
+        .filter(|claim| claim.node == handle.metrics().id);
+    let epoch = claim
+        .ok_or_else(|| ApiError::unavailable("the leader has not taken up its work yet"))?
+        .epoch;
+    let levels = handle.feature_levels().await.into_iter();
+    let behind: Vec<String> = levels
+        .filter_map(|(id, level)| match level {
+            None => Some(format!("coordinator {id} does not answer")),
+            Some(level) => (level < FEATURE_LEVEL).then(|| format!("coordinator {id} runs an older version")),
+        })
+        .collect();
+    let closed = if behind.is_empty() {
+        api.deps.workers.close()
+    } else {
+        Err(behind)
+    };
+    closed.map_err(|behind| {
+        let text = format!(
+            "feature level {FEATURE_LEVEL} is not switched on: {}. Finish the upgrade first",
+            behind.join(", ")
+        );
+        ApiError::new(StatusCode::CONFLICT, text)
+    })?;
+    let level = FEATURE_LEVEL;
+    api.propose(Command::SetFeatureLevel { epoch, level }).await?;
+    tracing::info!(level, "the new feature level is switched on");
+    Ok(answer)
 }

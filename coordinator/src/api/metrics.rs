@@ -51,7 +51,7 @@ metrics! {
     RaftFatal = "gauge" "holdfast_raft_fatal" "1 if consensus has stopped on this coordinator: the process must be replaced.";
     DigestMismatch = "gauge" "holdfast_state_digest_mismatch" "1 if coordinators computed different states from the same log: stop and report.";
     CertificateExpiry = "gauge" "holdfast_certificate_expiry_timestamp_seconds" "When a certificate of this coordinator expires, seconds since the epoch.";
-    FeatureLevel = "gauge" "holdfast_feature_level" "Features that every member supports.";
+    FeatureLevel = "gauge" "holdfast_feature_level" "The feature level that is switched on.";
     TaskManagers = "gauge" "holdfast_numRegisteredTaskManagers" "Registered workers.";
     SlotsTotal = "gauge" "holdfast_taskSlotsTotal" "Slots of all registered workers.";
     SlotsAvailable = "gauge" "holdfast_taskSlotsAvailable" "Slots without a task.";

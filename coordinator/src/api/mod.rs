@@ -19,7 +19,6 @@ mod submit;
 pub mod view;
 
 pub use error::ApiError;
-pub use levels::Members;
 pub use server::serve;
 pub use submit::key_of_job;
 
@@ -46,6 +45,8 @@ pub struct ApiDeps {
     pub live: LiveReceiver,
     /// The rows of queries.
     pub relay: crate::results::Relay,
+    /// The feature levels of the workers' builds.
+    pub workers: crate::features::WorkerLevels,
     /// For planning.
     pub registry: Arc<dyn ConnectorRegistry>,
     /// This coordinator's settings; job settings in it are defaults of submitted jobs.

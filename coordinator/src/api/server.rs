@@ -139,5 +139,6 @@ fn needs_leader() -> Router<Arc<Api>> {
             post(submit::add_member).delete(submit::remove_member),
         )
         .route("/members/{id}/replace", post(submit::replace_member))
+        .route("/features/enable", post(super::levels::enable))
         .route("/leader/transfer", post(submit::transfer))
 }

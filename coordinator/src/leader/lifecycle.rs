@@ -152,6 +152,7 @@ async fn claim(deps: &LeaderDeps) -> Option<(LeaderEpoch, ClusterId)> {
         let command = Command::InitCluster {
             cluster_id: ClusterId(deps.random.next_u128()),
             name: deps.cluster_name.clone(),
+            feature_level: holdfast_common::features::FEATURE_LEVEL,
         };
         propose_until_answered(log, &deps.clock, command).await.ok()?;
     }

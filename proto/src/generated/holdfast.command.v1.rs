@@ -77,6 +77,9 @@ pub struct InitCluster {
     pub cluster_id: ::prost::bytes::Bytes,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
+    /// That of the founders' build; absent in the first release.
+    #[prost(uint32, tag = "3")]
+    pub feature_level: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClaimLeader {
@@ -448,6 +451,9 @@ pub struct Header {
     pub leader: ::core::option::Option<LeaderClaim>,
     #[prost(uint32, tag = "5")]
     pub feature_level: u32,
+    /// The entry that raised the level above the first one.
+    #[prost(uint64, tag = "6")]
+    pub feature_level_since: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterRecord {

@@ -100,6 +100,9 @@ pub struct Register {
     pub cpu_cores: u32,
     #[prost(uint64, tag = "12")]
     pub memory_bytes: u64,
+    /// Of the worker's build; absent in the first release.
+    #[prost(uint32, tag = "15")]
+    pub feature_level: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AttemptReport {
@@ -396,6 +399,9 @@ pub struct Deploy {
     /// The uids that the plan's operators take over, vertex by vertex; none if they keep their own.
     #[prost(string, repeated, tag = "9")]
     pub operator_uids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The cluster's when the attempt began: the tasks do and store nothing of a later one.
+    #[prost(uint32, tag = "15")]
+    pub feature_level: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SlotPlace {

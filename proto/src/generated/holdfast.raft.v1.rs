@@ -16,6 +16,9 @@ pub struct Caller {
     pub from_dir: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "6")]
     pub to_dir: ::prost::bytes::Bytes,
+    /// Of the caller's build; absent in the first release.
+    #[prost(uint32, tag = "7")]
+    pub feature_level: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaderId {

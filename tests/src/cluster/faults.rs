@@ -7,7 +7,7 @@ use crate::wait::{self, SOON};
 use anyhow::{Context, Result, anyhow, ensure};
 use nix::sys::signal::Signal;
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -118,11 +118,19 @@ impl Cluster {
     /// # Errors
     /// If it cannot be started.
     pub fn start_by_hand(&mut self, command_line: &CommandLine) -> Result<()> {
+        self.start_as(&binary::holdfast()?, command_line)
+    }
+
+    /// As [`Self::start_by_hand`], with another build.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub fn start_as(&mut self, program: &Path, command_line: &CommandLine) -> Result<()> {
         let log = File::options()
             .create(true)
             .append(true)
             .open(&command_line.log)?;
-        let child = Command::new(binary::holdfast()?)
+        let child = Command::new(program)
             .args(&command_line.args)
             .current_dir(&command_line.cwd)
             .stdin(Stdio::null())

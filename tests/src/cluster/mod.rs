@@ -34,6 +34,8 @@ pub struct Options {
     pub config: Vec<(String, String)>,
     /// Whether `up` starts a dead child again.
     pub restart: bool,
+    /// Another build that `up` is to run.
+    pub program: Option<PathBuf>,
 }
 
 impl Default for Options {
@@ -44,6 +46,7 @@ impl Default for Options {
             slots: 2,
             config: Vec::new(),
             restart: true,
+            program: None,
         }
     }
 }
@@ -158,7 +161,7 @@ impl Cluster {
             .create(true)
             .append(true)
             .open(self.home().join("up.log"))?;
-        let mut command = Command::new(binary::holdfast()?);
+        let mut command = Command::new(self.options.program.clone().map_or_else(binary::holdfast, Ok)?);
         command
             .args(["up", "--coordinators", &self.options.coordinators.to_string()])
             .args(["--workers", &self.options.workers.to_string()])

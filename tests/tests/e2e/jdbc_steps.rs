@@ -248,6 +248,7 @@ fn reader(
         bad_records: Arc::default(),
         notes: notes.clone(),
         wake: Wake::default(),
+        feature_level: holdfast_common::features::FEATURE_LEVEL,
     };
     Ok(holdfast_connectors::registry()
         .source(table)?

@@ -39,6 +39,7 @@ mod security;
 mod sql_client;
 mod storage_outage;
 mod up_interrupted;
+mod upgrade;
 mod wire;
 mod worker_kill;
 mod worker_sigstop;

@@ -101,7 +101,7 @@ fn leader_id(cluster: &Cluster) -> Result<u64> {
 }
 
 /// On a busy machine a handover may not come about in time; then it is asked for again.
-fn hand_over(cluster: &Cluster, to: u64) -> Result<()> {
+pub fn hand_over(cluster: &Cluster, to: u64) -> Result<()> {
     wait::until_true(format!("member {to} to lead"), SOON, || {
         if leader_id(cluster)? == to {
             return Ok(true);

@@ -278,9 +278,6 @@ fn tokens_decide_who_looks_and_who_changes() -> Result<()> {
     wait::until_true("the leader's view from a follower", SOON, || {
         Ok(secure.ask(&follower, "GET /cluster", Some(&look))?.contains(&led))
     })?;
-    wait::until_true("the leader's survey of the followers", SOON, || {
-        Ok(secure.json("status")?["feature_level"] != 0)
-    })?;
     for (line, token, expected) in [
         ("GET /health", None, "200 OK"),
         ("GET /metrics", None, "401 Unauthorized"),

@@ -88,7 +88,7 @@ fn other_version(cluster: &Cluster) -> Result<()> {
         bail!("it was not refused: {answer:?}");
     };
     ensure!(
-        refused.reason.contains("0.0.1-older") && refused.reason.contains("coordinators are of version"),
+        refused.reason.contains("feature level") && refused.reason.contains("upgrade it"),
         "{}",
         refused.reason
     );

@@ -230,6 +230,7 @@ impl Agent {
                 leader_epoch_seen: epoch.0,
                 cpu_cores: machine::cpu_cores(),
                 memory_bytes: machine::memory_bytes(),
+                feature_level: holdfast_common::features::FEATURE_LEVEL,
             }
         })
     }

@@ -130,6 +130,7 @@ async fn place(work: DeployWork, job: JobId, attempt: AttemptId) -> Result<(), D
         slots,
         my_slots,
         restore,
+        feature_level: command.feature_level,
     };
     Ok(work.engine.deploy(deployment).await?)
 }

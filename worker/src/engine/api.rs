@@ -60,6 +60,8 @@ pub struct Deployment {
     pub my_slots: Vec<u32>,
     /// State to start from; `None` starts fresh.
     pub restore: Option<RestoreState>,
+    /// The tasks do and store nothing of a later level ([`holdfast_common::features`]).
+    pub feature_level: u32,
 }
 
 /// A checkpoint's state, as far as this worker's vertices need it.

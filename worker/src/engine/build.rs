@@ -292,6 +292,7 @@ impl Builder<'_> {
             bad_records: counters.bad.clone(),
             notes: counters.notes.clone(),
             wake: cell.wake(),
+            feature_level: self.d.feature_level,
         };
         let restored = splits
             .iter()

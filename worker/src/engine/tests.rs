@@ -113,6 +113,7 @@ impl Sim {
             ],
             my_slots: (0..self.parallelism).collect(),
             restore: self.completed.clone(),
+            feature_level: holdfast_common::features::FEATURE_LEVEL,
         };
         let site = Site {
             incarnation: me,

@@ -82,6 +82,7 @@ impl Cluster {
                 slots: slots.clone(),
                 my_slots: vec![slot],
                 restore: restore.clone(),
+                feature_level: holdfast_common::features::FEATURE_LEVEL,
             })
         });
         futures::future::try_join_all(deployments).await.map(|_| ())
@@ -319,6 +320,7 @@ fn a_deployment_ends_when_it_is_cancelled() {
             slots,
             my_slots: vec![0],
             restore: None,
+            feature_level: holdfast_common::features::FEATURE_LEVEL,
         };
         let deploying = tokio::spawn({
             let engine = engine.clone();

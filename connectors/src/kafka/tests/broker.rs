@@ -89,6 +89,7 @@ impl World {
             bad_records: Arc::default(),
             notes: Arc::default(),
             wake: Wake::default(),
+            feature_level: holdfast_common::features::FEATURE_LEVEL,
         };
         KafkaSource::new(table)
             .unwrap()

@@ -86,7 +86,12 @@ fn ids(checkpoints: &[CheckpointId]) -> Vec<u64> {
 
 fn command_to(command: &Command) -> (LeaderEpoch, Wire) {
     let wire = match command {
-        Command::InitCluster { cluster_id, name } => Wire::InitCluster(pb::InitCluster {
+        Command::InitCluster {
+            cluster_id,
+            name,
+            feature_level,
+        } => Wire::InitCluster(pb::InitCluster {
+            feature_level: *feature_level,
             cluster_id: wide_bytes(cluster_id.0),
             name: name.clone(),
         }),
@@ -270,6 +275,7 @@ fn job_from(bytes: &[u8]) -> Result<JobId> {
 fn command_from(epoch: LeaderEpoch, wire: Wire) -> Result<Command> {
     Ok(match wire {
         Wire::InitCluster(c) => Command::InitCluster {
+            feature_level: c.feature_level,
             cluster_id: ClusterId(wide("cluster id", &c.cluster_id)?),
             name: c.name,
         },

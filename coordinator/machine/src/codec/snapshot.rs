@@ -133,6 +133,7 @@ impl State {
             cluster: self.cluster.as_ref().map(cluster_to),
             leader: self.leader.as_ref().map(leader_to),
             feature_level: self.feature_level,
+            feature_level_since: self.feature_level_since,
         }));
         for worker in self.workers.values() {
             written = put(Body::Worker(worker_to(worker)));
@@ -224,6 +225,7 @@ fn header_from(header: pb::Header) -> Result<State> {
         cluster: header.cluster.map(cluster_from).transpose()?,
         leader: header.leader.map(leader_from).transpose()?,
         feature_level: header.feature_level,
+        feature_level_since: header.feature_level_since,
         ..State::default()
     })
 }

@@ -9,7 +9,7 @@ use crate::core::{Core, describe, is_formed};
 use crate::hint::is_heard_again;
 use crate::types::{DirId, LogId, Snapshot, TypeConfig};
 use futures::{Stream, StreamExt};
-use holdfast_common::features::FEATURE_LEVEL;
+use holdfast_common::features::{FEATURE_LEVEL, FIRST_LEVEL};
 use holdfast_common::inject::{self, points};
 use holdfast_common::limits::RPC_DEADLINE;
 use holdfast_proto::raft as pb;
@@ -58,7 +58,7 @@ fn raft_fatal(error: RaftError<TypeConfig>) -> Status {
 }
 
 impl Server {
-    /// Refuses requests from another cluster, for another coordinator, or for another data directory than this one.
+    /// Refuses requests from another cluster or an outdated build, for another coordinator, or for another data directory than this one.
     ///
     /// The caller's directory is not looked at. A coordinator that has missed a replacement knows only the old one, and has
     /// to follow the new one all the same; Raft itself turns away a member that was removed.
@@ -84,6 +84,13 @@ impl Server {
         {
             return refuse(format!(
                 "this coordinator belongs to cluster {known}, the caller to another one"
+            ));
+        }
+        let in_force = core.view.state.load().feature_level;
+        if caller.feature_level.max(FIRST_LEVEL) < in_force {
+            let from = caller.from;
+            return refuse(format!(
+                "the cluster has switched feature level {in_force} on: upgrade coordinator {from}"
             ));
         }
         let to_dir = dir_from(&caller.to_dir).map_err(|e| invalid(&e))?;

@@ -4,7 +4,7 @@
 
 use super::Scene;
 use super::workers::free_slots;
-use crate::features::FEATURE_LEVEL;
+use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_machine::state::JobStatus;
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +24,7 @@ pub struct ClusterInfo {
     /// Which coordinator claimed it.
     #[serde(default)]
     pub leader_epoch_by: Option<u64>,
-    /// The features that every member supports.
+    /// The features that are switched on.
     pub feature_level: u32,
     /// Those that the answering coordinator's build supports.
     #[serde(default)]

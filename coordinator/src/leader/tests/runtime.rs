@@ -86,6 +86,7 @@ impl Cluster {
             incarnation: Incarnation(n).to_bytes().to_vec().into(),
             slots: 2,
             version: VERSION.into(),
+            feature_level: holdfast_common::features::FEATURE_LEVEL,
             ..Register::default()
         }
     }
@@ -319,10 +320,10 @@ async fn strangers_are_refused_with_the_reason() {
         ),
         (
             Register {
-                version: "0.0.0".into(),
+                feature_level: 0,
                 ..cluster.register(2)
             },
-            "version 0.0.0",
+            "upgrade it",
         ),
     ] {
         let worker = RemoteWorker::start(cluster.rpc.clone(), register, cluster.store.clone()).await;

@@ -155,6 +155,7 @@ impl World {
         world.apply(Command::InitCluster {
             cluster_id: ClusterId(1),
             name: "test".into(),
+            feature_level: holdfast_common::features::FEATURE_LEVEL,
         });
         for i in 0..workers {
             world.workers.push(FakeWorker {

@@ -109,6 +109,7 @@ impl World {
             Command::InitCluster {
                 cluster_id: ClusterId(self.rng.wide()),
                 name: "simulated".to_owned(),
+                feature_level: holdfast_common::features::FEATURE_LEVEL,
             }
         };
         let proposal = self.stamp(node, command);

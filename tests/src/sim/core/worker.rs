@@ -153,6 +153,7 @@ impl World {
             pid: w.generation,
             attempts: self.reports(worker),
             leader_epoch_seen: w.ledger.epoch().0,
+            feature_level: holdfast_common::features::FEATURE_LEVEL,
             ..Register::default()
         }
     }

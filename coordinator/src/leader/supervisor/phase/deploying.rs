@@ -75,6 +75,7 @@ impl Supervisor {
             slots,
             restore,
             operator_uids: shape.uids(),
+            feature_level: ctx.state.feature_level_of(attempt.id),
         });
         ctx.send(worker, body);
     }

@@ -1,0 +1,236 @@
+//! A running cluster of the released binary is upgraded process by process, taken back, and upgraded for good. Every row of
+//! a generator, of windows, of a watched directory and of jobs that start in between is there once.
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use tests::cluster::{Cluster, Options, with_cluster};
+use tests::job::JobId;
+use tests::output::{Watcher, visible_lines};
+use tests::process::Process;
+use tests::scenario::Running;
+use tests::script::{Numbers, csv_table};
+use tests::wait::{self, LATER, SOON};
+use tests::{binary, oracle};
+
+const RELEASED: &str = "../shared/released/01c8cf5.holdfast.xz";
+/// New files in each step, and as many of the first ones grow: enough that two rules of sharing them would differ.
+const FILES_PER_STEP: u64 = 6;
+const ROWS_PER_WRITE: u64 = 5;
+
+/// The jobs that live through the upgrade, and their input.
+struct Load {
+    generated: Running,
+    watched: JobId,
+    copies: Watcher,
+    input: PathBuf,
+    steps: u64,
+    rows: u64,
+}
+
+/// Copies a directory with three subtasks, so that the two workers that are left of three both take part.
+fn copy_sql(input: &Path, options: &str, output: &Path) -> String {
+    format!(
+        "SET 'parallelism.default' = '3';
+SET 'execution.checkpointing.interval' = '200 ms';
+CREATE TABLE files (n BIGINT) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv'{options});
+{}INSERT INTO copies SELECT n FROM files;\n",
+        input.display(),
+        csv_table("copies", "n BIGINT", output)
+    )
+}
+
+impl Load {
+    fn start(cluster: &Cluster) -> Result<Self> {
+        let input = cluster.home().join("in");
+        std::fs::create_dir(&input)?;
+        let endless = Numbers {
+            rate: 2_000,
+            ..Numbers::lasting(600, &cluster.home().join("out"))
+        };
+        let watching = copy_sql(
+            &input,
+            ", 'source.monitor-interval' = '100 ms'",
+            &cluster.out("watched"),
+        );
+        Ok(Self {
+            generated: Running::start_spec(cluster, endless)?,
+            watched: cluster.submit_running(&watching)?,
+            copies: Watcher::start(&cluster.out("watched"), str::to_owned),
+            input,
+            steps: 0,
+            rows: 0,
+        })
+    }
+
+    /// Gives every job new rows, and waits until they are visible.
+    fn step(&mut self, cluster: &Cluster) -> Result<()> {
+        self.steps += 1;
+        let new = self.steps * FILES_PER_STEP..(self.steps + 1) * FILES_PER_STEP;
+        for file in (0..FILES_PER_STEP).chain(new) {
+            let rows: String = (self.rows..self.rows + ROWS_PER_WRITE)
+                .map(|n| format!("{n}\n"))
+                .collect();
+            let path = self.input.join(format!("{file}.csv"));
+            std::fs::File::options()
+                .create(true)
+                .append(true)
+                .open(path)?
+                .write_all(rows.as_bytes())?;
+            self.rows += ROWS_PER_WRITE;
+        }
+        let output = cluster.out(&format!("once-{}", self.steps));
+        let once = cluster.submit(&copy_sql(&self.input, "", &output))?;
+        cluster.wait_state(&once, "FINISHED", LATER)?;
+        oracle::check_numbers(&visible_lines(&output)?, self.rows).context("a job that has just begun")?;
+        wait::until_true("the rows of the watched directory", SOON, || {
+            oracle::check_numbers(&visible_lines(&cluster.out("watched"))?, self.rows).map(|()| true)
+        })?;
+        self.generated.raw.wait_growth(SOON).map(drop)
+    }
+
+    fn finish(self, cluster: &Cluster) -> Result<()> {
+        let Running {
+            id,
+            spec,
+            raw,
+            windows,
+            ..
+        } = self.generated;
+        // Each subtask counts up by itself: all below a whole window that has been emitted is there.
+        windows.wait_growth(SOON)?;
+        for job in [&id, &self.watched] {
+            cluster.wait_checkpoints(job, 2)?;
+            cluster.cancel(job)?;
+            cluster.wait_state(job, "CANCELED", SOON)?;
+        }
+        raw.finish().and(windows.finish()).and(self.copies.finish())?;
+        oracle::check_numbers(&visible_lines(&cluster.out("watched"))?, self.rows)?;
+        let lines = visible_lines(&spec.windows)?;
+        let found = lines
+            .iter()
+            .map(|line| oracle::parse_window(line))
+            .collect::<Result<Vec<_>>>()?;
+        // Ten rows for each thousand numbers.
+        let end = found.len() as u64 * 100;
+        oracle::check_rows(found, oracle::number_windows(end)).context("windows")?;
+        let mut numbers = visible_lines(&spec.raw)?;
+        numbers.retain(|line| line.parse().is_ok_and(|n: u64| n < end));
+        oracle::check_numbers(&numbers, end).context("generated numbers")
+    }
+}
+
+/// Stops a process in order, and starts it again as `program`.
+fn restart(cluster: &mut Cluster, process: &Process, program: &Path) -> Result<()> {
+    let line = cluster.command_line(process)?;
+    cluster.signal(process, Signal::SIGTERM)?;
+    wait::until_true(format!("the end of {}", process.name()), LATER, || {
+        Ok(!process.alive())
+    })?;
+    cluster.start_as(program, &line)
+}
+
+/// Each coordinator leads right after its restart, so that each build leads the other.
+fn roll_coordinators(cluster: &mut Cluster, load: &mut Load, program: &Path) -> Result<()> {
+    for coordinator in cluster.coordinators()? {
+        restart(cluster, &coordinator, program)?;
+        cluster.wait_healthy()?;
+        crate::members::hand_over(cluster, coordinator.number()?)?;
+        load.step(cluster)?;
+        check_states_agree(cluster)?;
+    }
+    Ok(())
+}
+
+fn roll_workers(cluster: &mut Cluster, load: &mut Load, program: &Path) -> Result<()> {
+    for worker in cluster.workers()? {
+        restart(cluster, &worker, program)?;
+        cluster.wait_healthy()?;
+        load.step(cluster)?;
+    }
+    check_states_agree(cluster)
+}
+
+/// Both builds must compute the same state from the same log.
+fn check_states_agree(cluster: &Cluster) -> Result<()> {
+    for coordinator in cluster.coordinators()? {
+        let log = std::fs::read_to_string(coordinator.log.as_ref().context("it has no log")?)?;
+        let differ = log.lines().find(|line| line.contains("states differ"));
+        ensure!(differ.is_none(), "{}: {differ:?}", coordinator.name());
+    }
+    Ok(())
+}
+
+fn level(cluster: &Cluster) -> Result<u64> {
+    cluster.leader_view()?["feature_level"]
+        .as_u64()
+        .context("no feature level")
+}
+
+fn there_and_back(cluster: &mut Cluster, load: &mut Load, old: &Path) -> Result<()> {
+    let (new, enable) = (&binary::holdfast()?, ["features", "enable"]);
+    load.step(cluster)?;
+    roll_coordinators(cluster, load, new)?;
+    cluster
+        .cli(&enable)?
+        .expect_code(1)?
+        .expect_text("runs an older version")?;
+    roll_workers(cluster, load, new)?;
+    ensure!(level(cluster)? <= 1, "new features came on by themselves");
+
+    // Back and forth in the other order: the old build leads new workers.
+    roll_coordinators(cluster, load, old)?;
+    roll_workers(cluster, load, old)?;
+    roll_workers(cluster, load, new)?;
+    roll_coordinators(cluster, load, new)?;
+    cluster.cli(&enable)?.expect_code(0)?;
+    ensure!(level(cluster)? > 1, "new features are not on");
+
+    // The jobs leave the old worker, and go on at the new level from what they stored at the old one.
+    let busy = cluster.wait_running(&load.watched)?.by_worker();
+    let view = cluster.leader_view()?;
+    let listed = view["workers"].as_array().into_iter().flatten();
+    let mut listed =
+        listed.filter(|worker| busy.contains_key(worker["resource_id"].as_str().unwrap_or_default()));
+    let pid = listed.next().and_then(|worker| worker["pid"].as_i64());
+    let worker = cluster
+        .workers()?
+        .into_iter()
+        .find(|worker| Some(i64::from(worker.pid)) == pid);
+    let worker = worker.context("no worker copies files")?;
+    restart(cluster, &worker, old)?;
+    let code = cluster.wait_end_by_hand(&worker.place(), SOON)?;
+    ensure!(code == Some(3), "an old worker ended with {code:?}");
+    load.step(cluster)
+}
+
+#[test]
+fn a_released_cluster_is_upgraded_process_by_process_and_back() -> Result<()> {
+    let packed = binary::workspace().join(RELEASED);
+    if !packed.exists() {
+        eprintln!("skipped: there is no {}", packed.display());
+        return Ok(());
+    }
+    let dir = tempfile::tempdir()?;
+    let old = dir.path().join("holdfast");
+    let mut unpack = Command::new("sh");
+    unpack
+        .args(["-c", r#"xz -dc "$0" > "$1" && chmod +x "$1""#])
+        .arg(packed)
+        .arg(&old);
+    binary::run_command(unpack, "xz".to_owned(), LATER)?.expect_code(0)?;
+    let options = Options {
+        slots: 4,
+        program: Some(old.clone()),
+        ..Options::default().no_restart()
+    };
+    with_cluster("upgrade", options, |cluster| {
+        cluster.kill_up_alone();
+        let mut load = Load::start(cluster)?;
+        there_and_back(cluster, &mut load, &old)?;
+        load.finish(cluster)
+    });
+    Ok(())
+}
