@@ -9,6 +9,8 @@ pub mod exchange;
 mod flow;
 pub mod keys;
 pub mod operators;
+#[doc(hidden)]
+pub mod rehearsal;
 pub mod state;
 
 pub use agent::run::{RunError, run};

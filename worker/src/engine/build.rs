@@ -15,6 +15,7 @@ use crate::flow::waker::Waker;
 use crate::operators::{
     self, BuildError, Chain, ChainNode, NO_WATERMARK, Operator, Setting, SourceHead, SourceTiming, WindowEnds,
 };
+use crate::state::disk::Disks;
 use crate::state::{Home, Restored};
 use arrow::datatypes::SchemaRef;
 use holdfast_common::clock::{SharedClock, SharedRandom};
@@ -46,6 +47,8 @@ pub struct Site {
     pub events: EventQueue,
     /// Temporary files of sinks.
     pub tmp_dir: PathBuf,
+    /// Stand in for the backend that a job names, in rehearsals.
+    pub disks: Option<Arc<dyn Disks>>,
     /// The waker of the thread that will run a slot of the job.
     pub wakers: BTreeMap<u32, Arc<Waker>>,
     /// Ends the attempt's links.
@@ -107,6 +110,7 @@ pub fn build(d: &Deployment, site: &Site) -> Result<Built, EngineError> {
             .get(&HEARTBEAT_TIMEOUT)
             .map_err(|e| EngineError::Invalid(e.to_string()))?,
     };
+    builder.home.disks = site.disks.clone().or(builder.home.disks);
     builder.make_cells();
     let mut tasks = Vec::new();
     for vertex in &d.graph.vertices {

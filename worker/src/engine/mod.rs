@@ -38,6 +38,7 @@ mod partition;
 mod placing;
 mod restore;
 mod slot;
+pub(crate) mod stepped;
 mod task;
 
 #[cfg(test)]
@@ -225,6 +226,7 @@ impl Engine {
         let (job, attempt) = (d.job, d.attempt);
         let placed = inner.threads.place(&d.my_slots);
         let site = Site {
+            disks: None,
             incarnation: inner.me.incarnation,
             registry: inner.registry.clone(),
             clock: inner.clock.clone(),

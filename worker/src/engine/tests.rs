@@ -116,6 +116,7 @@ impl Sim {
             feature_level: holdfast_common::features::FEATURE_LEVEL,
         };
         let site = Site {
+            disks: None,
             incarnation: me,
             registry: self.world.registry(),
             clock: self.clock.clone(),

@@ -1,7 +1,7 @@
 //! Aggregation per key without a window. Every row changes its group's result, or every mini-batch does.
 //!
 //! ```
-//! # use holdfast_worker::operators::example::Example;
+//! # use holdfast_worker::rehearsal::Example;
 //! let mut totals = Example::of("SELECT k, SUM(v) FROM a GROUP BY k");
 //! assert_eq!(totals.rows("+I 1 5, +I 1 2"), "+I 1 5, -U 1 5, +U 1 7");
 //! ```

@@ -4,7 +4,7 @@
 //! says so when it forgets the row, and takes nothing back.
 //!
 //! ```
-//! # use holdfast_worker::operators::example::Example;
+//! # use holdfast_worker::rehearsal::Example;
 //! let mut join = Example::of("SELECT * FROM a LEFT JOIN b ON a.k = b.k");
 //! assert_eq!(join.rows("+I 1 5"), "+I 1 5 null null");
 //! assert_eq!(join.right("+I 1 7"), "-D 1 5 null null, +I 1 5 1 7");

@@ -1,7 +1,7 @@
 //! The first rows of each key in some order: top-N, and with N = 1 the first or last row.
 //!
 //! ```
-//! # use holdfast_worker::operators::example::Example;
+//! # use holdfast_worker::rehearsal::Example;
 //! let mut best = Example::of("SELECT k, v FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC) n FROM a) WHERE n <= 2");
 //! assert_eq!(best.rows("+I 1 5, +I 1 3, +I 1 1, +I 1 4"), "+I 1 5, +I 1 3, -D 1 3, +I 1 4");
 //! ```

@@ -1,7 +1,7 @@
 //! A row for each element of an array, or entry of a map. Nothing is kept.
 //!
 //! ```
-//! # use holdfast_worker::operators::example::Example;
+//! # use holdfast_worker::rehearsal::Example;
 //! let mut lines = Example::of("SELECT k, x FROM a CROSS JOIN UNNEST(ARRAY[v, v + 1]) AS u (x)");
 //! assert_eq!(lines.rows("+I 1 5"), "+I 1 5, +I 1 6");
 //! ```

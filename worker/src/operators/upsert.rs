@@ -2,7 +2,7 @@
 //! of changes. Both keep whole rows by a primary key.
 //!
 //! ```
-//! # use holdfast_worker::operators::example::Example;
+//! # use holdfast_worker::rehearsal::Example;
 //! let mut source = Example::of("SELECT * FROM upserts");
 //! assert_eq!(source.rows("+U 1 5, +U 1 7, -D 1 null"), "+I 1 5, -U 1 5, +U 1 7, -D 1 7");
 //! ```

@@ -1,0 +1,94 @@
+//! An attempt whose tasks one thread steps by hand, without sockets or slot threads: what rehearsals run on.
+
+use super::api::{Deployment, EngineError, EngineEvent, RestoreState, SlotPlace};
+use super::build::{Site, build};
+use super::events::EventQueue;
+use super::task::{Progress, Task};
+use crate::flow::cell::Mail;
+use crate::state::disk::Disks;
+use holdfast_common::config::Configuration;
+use holdfast_common::{AttemptId, Incarnation, JobId, VertexId};
+use holdfast_dataflow::connector::ConnectorRegistry;
+use holdfast_dataflow::expr::World;
+use holdfast_dataflow::graph::JobGraph;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+/// See the module.
+pub(crate) struct Stepped {
+    tasks: Vec<Task>,
+    events: EventQueue,
+}
+
+impl Stepped {
+    /// All tasks of a graph, started. `disks` stand in for the backend that the graph's settings name.
+    pub(crate) fn start(
+        graph: JobGraph,
+        registry: Arc<dyn ConnectorRegistry>,
+        world: World,
+        disks: Option<Arc<dyn Disks>>,
+        restore: Option<RestoreState>,
+    ) -> Result<Self, EngineError> {
+        let (incarnation, events) = (Incarnation(1), EventQueue::default());
+        let here = SlotPlace {
+            incarnation,
+            data_addr: String::new(),
+        };
+        let deployment = Deployment {
+            job: JobId(world.random.next_u128()),
+            attempt: AttemptId(1),
+            plan: String::new(),
+            settings: Configuration::from_pairs(&graph.settings)
+                .map_err(|e| EngineError::Invalid(e.to_string()))?,
+            slots: vec![here; graph.parallelism as usize],
+            my_slots: (0..graph.parallelism).collect(),
+            graph: Arc::new(graph),
+            restore,
+        };
+        let site = Site {
+            incarnation,
+            registry,
+            clock: world.clock,
+            random: world.random,
+            events: events.clone(),
+            tmp_dir: std::env::temp_dir(),
+            disks,
+            wakers: BTreeMap::new(),
+            stop: CancellationToken::new(),
+        };
+        let tasks = build(&deployment, &site)?.tasks.into_iter().map(|(_, task)| task);
+        let tasks = tasks.collect();
+        let attempt = Self { tasks, events };
+        attempt.tell(|| Mail::Start);
+        Ok(attempt)
+    }
+
+    /// How many tasks there are.
+    pub(crate) fn tasks(&self) -> usize {
+        self.tasks.len()
+    }
+
+    /// Lets a task do some pieces of work. False if it had none.
+    pub(crate) fn step(&mut self, task: usize, turns: usize) -> bool {
+        self.tasks[task].step(turns) == Progress::Busy
+    }
+
+    /// The next thing that happened.
+    pub(crate) fn event(&self) -> Option<EngineEvent> {
+        self.events.pop()
+    }
+
+    /// Mail to all tasks.
+    pub(crate) fn tell(&self, mail: impl Fn() -> Mail) {
+        self.tasks.iter().for_each(|task| task.cell().send(mail()));
+    }
+
+    /// Mail to one task.
+    pub(crate) fn tell_one(&self, vertex: VertexId, subtask: u32, mail: Mail) {
+        let mut cells = self.tasks.iter().map(Task::cell);
+        if let Some(cell) = cells.find(|cell| (cell.id.vertex, cell.id.subtask) == (vertex, subtask)) {
+            cell.send(mail);
+        }
+    }
+}

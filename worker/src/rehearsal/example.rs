@@ -1,0 +1,73 @@
+//! A query that is fed row by row, for the examples that open the operators' files. Whatever goes wrong panics.
+
+use super::{Backend, Failure, Rehearsal};
+
+/// The tables that examples read. `a` and `b` may take rows back; the watermarks of `timed` and `other` are their times.
+const TABLES: &str = "
+CREATE TABLE a (k INT, v INT) WITH ('connector' = 'rows', 'fed' = 'retract');
+CREATE TABLE b (k INT, v INT) WITH ('connector' = 'rows', 'fed' = 'retract');
+CREATE TABLE upserts (k INT, v INT, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'rows', 'fed' = 'upsert');
+CREATE TABLE timed (k INT, v INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'rows', 'fed' = 'append');
+CREATE TABLE other (k INT, v INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'rows', 'fed' = 'append');
+";
+
+/// A running query. Rows are written as in [`super::tables`], and each call answers with the changes that came of it.
+pub struct Example {
+    job: Rehearsal,
+    backend: Backend,
+}
+
+fn sure<T>(result: Result<T, Failure>) -> T {
+    result.unwrap_or_else(|failure| panic!("{failure}"))
+}
+
+impl Example {
+    /// Starts a query, which `SET` statements may precede.
+    #[must_use]
+    pub fn of(query: &str) -> Self {
+        Self::on(query, Backend::Named("hashmap"))
+    }
+
+    /// The same on some backend.
+    #[must_use]
+    pub fn on(query: &str, backend: Backend) -> Self {
+        let mut job = Rehearsal::new(&format!("{TABLES}{query}"), 0);
+        sure(job.start(1, backend));
+        Self { job, backend }
+    }
+
+    /// Gives rows to `a`, `upserts` or `timed`.
+    pub fn rows(&mut self, rows: &str) -> String {
+        self.feed(&["a", "upserts", "timed"], rows)
+    }
+
+    /// Gives rows to `b` or `other`.
+    pub fn right(&mut self, rows: &str) -> String {
+        self.feed(&["b", "other"], rows)
+    }
+
+    /// Lets processing time pass.
+    pub fn wait(&mut self, seconds: u64) -> String {
+        sure(self.job.rest());
+        self.job.wait(seconds * 1000);
+        self.news()
+    }
+
+    /// Takes a checkpoint, and restores it after the job has stood still for a while.
+    pub fn restore_after(&mut self, seconds: u64) -> String {
+        sure(self.job.checkpoint());
+        self.job.wait(seconds * 1000);
+        sure(self.job.start(1, self.backend));
+        self.news()
+    }
+
+    fn feed(&mut self, tables: &[&str], rows: &str) -> String {
+        tables.iter().for_each(|table| self.job.tables.feed(table, rows));
+        self.news()
+    }
+
+    fn news(&mut self) -> String {
+        sure(self.job.rest());
+        self.job.tables.take_written().join(", ")
+    }
+}

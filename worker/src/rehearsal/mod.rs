@@ -1,0 +1,243 @@
+//! Scripts run in one thread, for tests and for the examples that open the operators' files. Planner, tasks, channels and state
+//! are the real ones; tables are texts ([`tables`]), and a seed decides which task is next.
+
+mod example;
+pub mod tables;
+
+pub use example::Example;
+
+use crate::engine::stepped::Stepped;
+use crate::engine::{CapturedState, EngineEvent, RestoreState, VertexRestore};
+use crate::flow::cell::Mail;
+use crate::state::disk::{Disks, Pretended};
+use holdfast_common::clock::{Clock, Random};
+use holdfast_common::config::Configuration;
+use holdfast_common::keygroup::key_hash;
+use holdfast_common::{CheckpointId, VertexId};
+use holdfast_dataflow::connector::Committable;
+use holdfast_dataflow::expr::World;
+use holdfast_proto::control::TaskStatus;
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tables::{Registry, Tables};
+
+/// What went wrong in a rehearsal.
+pub type Failure = Box<dyn Error>;
+
+/// Where a rehearsal's state lies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Backend {
+    /// A value of `state.backend.type`.
+    Named(&'static str),
+    /// Disks in memory, beside which a table may keep this many bytes.
+    Pretended(usize),
+}
+
+/// A clock that is moved by hand, or numbers that follow from a seed.
+struct Counter(AtomicU64);
+
+impl Clock for Counter {
+    fn now_ms(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl Random for Counter {
+    fn next_u64(&self) -> u64 {
+        key_hash(&self.0.fetch_add(1, Ordering::Relaxed).to_le_bytes())
+    }
+}
+
+/// One job through its attempts.
+pub struct Rehearsal {
+    script: String,
+    /// What the job reads and writes.
+    pub tables: Arc<Tables>,
+    clock: Arc<Counter>,
+    dice: Arc<Counter>,
+    attempt: Option<Stepped>,
+    finished: usize,
+    last: CheckpointId,
+    /// What tasks have captured and prepared for the checkpoint that is under way.
+    captured: Vec<(VertexId, u32, CapturedState)>,
+    prepared: Vec<Committable>,
+    completed: Option<RestoreState>,
+    /// What sinks wrote before the barrier of the last complete checkpoint, a change a line.
+    committed: Vec<String>,
+}
+
+impl Rehearsal {
+    /// A job that has not started.
+    #[must_use]
+    pub fn new(script: &str, seed: u64) -> Self {
+        Self {
+            script: tables::expand(script),
+            tables: Arc::default(),
+            clock: Arc::new(Counter(AtomicU64::new(0))),
+            dice: Arc::new(Counter(AtomicU64::new(seed << 32))),
+            attempt: None,
+            finished: 0,
+            last: CheckpointId(0),
+            captured: Vec::new(),
+            prepared: Vec::new(),
+            completed: None,
+            committed: Vec::new(),
+        }
+    }
+
+    /// A number below `end`.
+    pub fn roll(&self, end: usize) -> usize {
+        (self.dice.next_u64() % end as u64) as usize
+    }
+
+    /// Moves processing time on.
+    pub fn wait(&self, millis: u64) {
+        self.clock.0.fetch_add(millis, Ordering::Relaxed);
+    }
+
+    /// Kills the attempt that runs, and starts one from the last complete checkpoint.
+    pub fn start(&mut self, parallelism: usize, backend: Backend) -> Result<(), Failure> {
+        (self.attempt, self.finished) = (None, 0);
+        self.captured.clear();
+        self.prepared.clear();
+        let (name, disks) = match backend {
+            Backend::Named(name) => (name, None),
+            Backend::Pretended(bytes) => ("hashmap", Some(Arc::new(Pretended(bytes)) as Arc<dyn Disks>)),
+        };
+        let base = Configuration::from_pairs([
+            ("parallelism.default", parallelism.to_string().as_str()),
+            ("state.backend.type", name),
+            ("pipeline.auto-watermark-interval", "0 ms"),
+            ("execution.buffer-timeout.interval", "0 ms"),
+        ])?;
+        let registry = Registry(self.tables.clone());
+        let graph = holdfast_sql::plan(&self.script, &base, &registry)?;
+        let restore = self.completed.as_ref().map(|state| tables::by_uid(state, &graph));
+        let world = World {
+            clock: self.clock.clone(),
+            random: self.dice.clone(),
+        };
+        self.attempt = Some(Stepped::start(graph, Arc::new(registry), world, disks, restore)?);
+        Ok(())
+    }
+
+    fn attempt(&mut self) -> Result<&mut Stepped, Failure> {
+        Ok(self.attempt.as_mut().ok_or("the job has not started")?)
+    }
+
+    /// Steps one task, chosen by the seed.
+    pub fn step(&mut self) -> Result<(), Failure> {
+        let tasks = self.attempt()?.tasks();
+        self.step_task(self.roll(tasks), 1 + self.roll(3)).map(drop)
+    }
+
+    /// Steps all tasks until none has work.
+    pub fn rest(&mut self) -> Result<(), Failure> {
+        // A task that was idle may have flushed rows that another one has yet to see.
+        let mut idle_rounds = 0;
+        while idle_rounds < 3 {
+            idle_rounds += 1;
+            for task in 0..self.attempt()?.tasks() {
+                if self.step_task(task, 8)? {
+                    idle_rounds = 0;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn step_task(&mut self, task: usize, turns: usize) -> Result<bool, Failure> {
+        let worked = self.attempt()?.step(task, turns);
+        while let Some(event) = self.attempt()?.event() {
+            match event {
+                EngineEvent::TaskStatus {
+                    error: Some(error), ..
+                } => return Err(error.into()),
+                EngineEvent::TaskStatus { status, .. } => {
+                    self.finished += usize::from(status == TaskStatus::Finished)
+                }
+                EngineEvent::Snapshot {
+                    checkpoint,
+                    vertex,
+                    subtask,
+                    state,
+                    prepares,
+                    ..
+                } => {
+                    self.captured.push((vertex, subtask, state));
+                    for (sink_uid, prepare) in prepares {
+                        let committables = prepare()?;
+                        self.prepared.extend(committables.clone());
+                        let mail = Mail::Prepared {
+                            checkpoint,
+                            sink_uid,
+                            committables,
+                        };
+                        self.attempt()?.tell_one(vertex, subtask, mail);
+                    }
+                }
+                other => return Err(format!("{other:?}").into()),
+            }
+        }
+        Ok(worked)
+    }
+
+    /// Takes a checkpoint while the tasks go on, and commits it.
+    pub fn checkpoint(&mut self) -> Result<(), Failure> {
+        let checkpoint = CheckpointId(self.last.0 + 1);
+        self.last = checkpoint;
+        self.attempt()?.tell(|| Mail::Trigger(checkpoint));
+        let tasks = self.attempt()?.tasks();
+        self.until("a checkpoint", |job| job.captured.len() == tasks)?;
+        // State is written while its tasks change it, as on a worker.
+        (0..self.roll(20)).try_for_each(|_| self.step())?;
+        let mut vertices: BTreeMap<VertexId, VertexRestore> = BTreeMap::new();
+        for (vertex, subtask, state) in self.captured.drain(..) {
+            let parts = vertices.entry(vertex).or_default();
+            parts.old_parallelism += 1;
+            parts.parts.push((subtask, state.write()?));
+        }
+        self.completed = Some(RestoreState { checkpoint, vertices });
+        for committable in self.prepared.drain(..) {
+            self.committed
+                .extend(String::from_utf8(committable.data)?.lines().map(str::to_owned));
+        }
+        self.attempt()?.tell(|| Mail::Settled(checkpoint));
+        Ok(())
+    }
+
+    fn until(&mut self, what: &str, is_there: impl Fn(&Self) -> bool) -> Result<(), Failure> {
+        for _ in 0..5_000_000 {
+            if is_there(self) {
+                return Ok(());
+            }
+            self.step()?;
+        }
+        Err(format!("{what} does not come").into())
+    }
+
+    /// Runs the job to its end. The answer is all changes that were committed.
+    pub fn finish(mut self) -> Result<Vec<String>, Failure> {
+        let tasks = self.attempt()?.tasks();
+        self.until("the end", |job| job.finished == tasks)?;
+        self.checkpoint()?;
+        Ok(self.committed)
+    }
+
+    /// Runs a script to its end. It is killed three times after a checkpoint, and goes on with another parallelism and another
+    /// of these backends.
+    pub fn with_restores(script: &str, seed: u64, backends: &[Backend]) -> Result<Vec<String>, Failure> {
+        let mut job = Self::new(script, seed);
+        for attempt in 0..4 {
+            job.start(
+                1 + (seed as usize + attempt) % 3,
+                backends[job.roll(backends.len())],
+            )?;
+            (0..job.roll(25)).try_for_each(|_| job.step())?;
+            job.checkpoint()?;
+        }
+        job.finish()
+    }
+}

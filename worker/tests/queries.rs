@@ -1,0 +1,164 @@
+//! Scripts with the rows that they must leave, in `queries/*.txt`. Each runs with checkpoints, restores and other parallelisms
+//! in the middle, on every backend of this build.
+//!
+//! A file begins with statements that all its cases share. A case is `== name`, a script, `--`, and its rows in any order;
+//! `-- by N` says that they are upserts by their first N columns. `holdfast_worker::rehearsal::tables` has the form of rows.
+//! `HOLDFAST_QUERY=TEXT` runs only the cases with that text in their file's or their own name.
+#![allow(clippy::unwrap_used)]
+
+use holdfast_worker::rehearsal::tables::fold;
+use holdfast_worker::rehearsal::{Backend, Example, Rehearsal};
+use std::path::Path;
+
+const MEMORY: Backend = Backend::Named("hashmap");
+/// The second one writes after every batch, the third after some.
+const BACKENDS: &[Backend] = &[
+    MEMORY,
+    Backend::Pretended(0),
+    Backend::Pretended(1000),
+    #[cfg(feature = "rocksdb")]
+    Backend::Named("rocksdb"),
+];
+
+fn rows(script: &str, seed: u64, backends: &[Backend], key: Option<usize>) -> Result<Vec<String>, String> {
+    let changes = Rehearsal::with_restores(script, seed, backends).map_err(|failure| failure.to_string())?;
+    fold(&changes, key)
+}
+
+#[test]
+fn scripts_leave_their_rows() {
+    let wanted = std::env::var("HOLDFAST_QUERY").unwrap_or_default();
+    let mut failures = Vec::new();
+    for file in std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/queries")).unwrap() {
+        let file = file.unwrap();
+        let text = std::fs::read_to_string(file.path()).unwrap();
+        let mut cases = text.split("\n== ");
+        let shared = cases.next().unwrap();
+        for case in cases {
+            let (name, case) = case.split_once('\n').unwrap();
+            let name = format!("{}: {name}", file.file_name().display());
+            let (script, result) = case.rsplit_once("\n--").unwrap();
+            let (key, golden) = result.split_once('\n').unwrap_or((result, ""));
+            let key = key.strip_prefix(" by ").map(|columns| columns.parse().unwrap());
+            let mut golden: Vec<&str> = golden.lines().filter(|row| !row.is_empty()).collect();
+            golden.sort_unstable();
+            // Each backend by itself, then all in turns.
+            let runs = BACKENDS
+                .chunks(1)
+                .chain([BACKENDS])
+                .filter(|_| name.contains(&wanted));
+            failures.extend((0..).zip(runs).find_map(|(seed, backends)| {
+                let found = rows(&format!("{shared}\n{script}"), seed, backends, key);
+                let is_right = found.as_ref().is_ok_and(|found| *found == golden);
+                (!is_right).then(|| {
+                    format!("{name}, seed {seed} on {backends:?}:\n  {found:?}\n  instead of {golden:?}")
+                })
+            }));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// Rows of two small numbers that come and go, and those of them that stay.
+fn history(dice: &Rehearsal, len: usize) -> (String, String) {
+    let value = |end| match dice.roll(end) {
+        0 => "null".to_owned(),
+        number => number.to_string(),
+    };
+    let (mut changes, mut there) = (Vec::new(), Vec::new());
+    for _ in 0..len {
+        if there.is_empty() || dice.roll(5) > 1 {
+            there.push(format!("{} {}", value(5), value(8)));
+            changes.push(format!("+I {}", there[there.len() - 1]));
+        } else {
+            changes.push(format!("-D {}", there.swap_remove(dice.roll(there.len()))));
+        }
+    }
+    (changes.join(", "), there.join(", "))
+}
+
+#[test]
+fn rows_that_came_and_went_leave_no_trace() {
+    let ranked = "SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC) AS n FROM a";
+    let queries = [
+        "SELECT k, COUNT(*), COUNT(v), SUM(v), AVG(v), MIN(v), MAX(v), COUNT(DISTINCT v), SUM(DISTINCT v) FROM a GROUP BY k",
+        "SET 'table.exec.mini-batch.enabled' = 'true'; SET 'table.exec.mini-batch.allow-latency' = '1 s';
+         SET 'table.exec.mini-batch.size' = '9'; SELECT n, MIN(k), COUNT(*) FROM (SELECT k, COUNT(v) n FROM a GROUP BY k) GROUP BY n",
+        "SELECT * FROM a JOIN b ON a.k = b.k",
+        "SELECT * FROM a LEFT JOIN b ON a.k = b.k AND a.v < b.v",
+        "SELECT * FROM a RIGHT JOIN b ON a.k IS NOT DISTINCT FROM b.k AND a.v = b.v",
+        "SELECT * FROM a FULL JOIN b ON a.k = b.k AND a.v + b.v = 7",
+        "SELECT * FROM a WHERE EXISTS (SELECT * FROM b WHERE a.k = b.k AND a.v > b.v)",
+        "SELECT * FROM a WHERE NOT EXISTS (SELECT * FROM b WHERE a.k = b.k AND a.v = b.v)",
+        &format!("SELECT * FROM ({ranked}) WHERE n <= 3"),
+        &format!("SELECT k, v FROM ({ranked}) WHERE n BETWEEN 2 AND 4"),
+        &format!("SELECT k, v FROM ({ranked}) WHERE n = 1"),
+    ];
+    for (seed, query) in (0..).zip(queries.iter().cycle().take(3 * queries.len())) {
+        let dice = Rehearsal::new("", seed);
+        let (a, b) = (history(&dice, 90), history(&dice, 50));
+        let script = |a: &str, b: &str| {
+            format!(
+                "CREATE TABLE a (k INT, v INT) ROWS('{a}'); CREATE TABLE b (k INT, v INT) ROWS('{b}'); {query}"
+            )
+        };
+        let plain = rows(&script(&a.1, &b.1), 0, &[MEMORY], None).unwrap();
+        assert!(!plain.is_empty(), "{query}");
+        assert_eq!(
+            rows(&script(&a.0, &b.0), seed, BACKENDS, None),
+            Ok(plain),
+            "seed {seed}: {query}"
+        );
+    }
+}
+
+#[test]
+fn a_key_with_more_pairs_than_a_batch_gives_them_all() {
+    let many: Vec<String> = (0..5000).map(|v| format!("1 {v}")).collect();
+    let script = format!(
+        "CREATE TABLE a (k INT, v INT) ROWS('{}'); CREATE TABLE b (k INT, v INT) ROWS('+I 1 10, +I 1 20, +I 1 4990, -D 1 10');
+         SELECT COUNT(*), COUNT(b.v) FROM a LEFT JOIN b ON a.k = b.k AND a.v >= b.v",
+        many.join(",")
+    );
+    assert_eq!(rows(&script, 1, &[MEMORY], None).unwrap(), ["5010 4990"]);
+}
+
+#[test]
+fn state_expires_by_a_clock_that_stands_still_with_its_job() {
+    for backend in BACKENDS {
+        let ttl = "SET 'table.exec.state.ttl' = '10 s';";
+        let mut sums = Example::on(&format!("{ttl} SELECT k, SUM(v) FROM a GROUP BY k"), *backend);
+        sums.rows("1 5, 2 5");
+        sums.wait(6);
+        assert_eq!(sums.rows("1 1"), "-U 1 5, +U 1 6");
+        sums.restore_after(3600);
+        sums.wait(6);
+        assert_eq!(sums.rows("1 1, 2 1"), "-U 1 6, +U 1 7, +I 2 1", "{backend:?}");
+
+        // A join forgets single rows, also of a key that is in use.
+        let mut pairs = Example::on(
+            &format!("{ttl} SELECT a.v, b.v FROM a JOIN b ON a.k = b.k"),
+            *backend,
+        );
+        pairs.rows("1 1");
+        pairs.wait(6);
+        pairs.rows("1 2");
+        pairs.restore_after(3600);
+        pairs.wait(6);
+        assert_eq!(pairs.right("1 9"), "+I 2 9", "{backend:?}");
+    }
+}
+
+#[test]
+fn a_mini_batch_ends_by_size_by_time_and_at_a_barrier() {
+    let mut sums = Example::of(
+        "SET 'table.exec.mini-batch.enabled' = 'true'; SET 'table.exec.mini-batch.allow-latency' = '5 s';
+         SET 'table.exec.mini-batch.size' = '3'; SELECT k, SUM(v) FROM a GROUP BY k",
+    );
+    assert_eq!(sums.rows("1 1, 1 2"), "");
+    assert_eq!(sums.rows("1 4"), "+I 1 7");
+    assert_eq!(sums.rows("1 1"), "");
+    assert_eq!(sums.wait(5), "-U 1 7, +U 1 8");
+    assert_eq!(sums.rows("1 1"), "");
+    assert_eq!(sums.restore_after(0), "-U 1 8, +U 1 9");
+}
