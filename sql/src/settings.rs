@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 const DML_SYNC: &str = "table.dml-sync";
 const NOT_NULL: &str = "table.exec.sink.not-null-enforcer";
+const RESULT_MODE: &str = "sql-client.execution.result-mode";
 const COLUMN_WIDTHS: [&str; 2] = [
     "table.display.max-column-width",
     "sql-client.display.max-column-width",
@@ -39,7 +40,7 @@ impl Settings {
             DML_SYNC => require(is(&["true", "false"]), "true or false")?,
             NOT_NULL => require(is(&["error", "drop"]), "ERROR or DROP")?,
             _ if COLUMN_WIDTHS.contains(&name) => value.parse::<u16>().is_ok(),
-            "sql-client.execution.result-mode" => is(&["tableau"]),
+            RESULT_MODE => is(&["table", "changelog", "tableau"]),
             // Results are the same wherever state lies.
             "state.backend.type" if is(&["rocksdb", "forst"]) => false,
             _ => match rule_for_job(key, value) {
@@ -91,6 +92,11 @@ impl Settings {
     /// Whether an INSERT leaves out a row with NULL for a NOT NULL column. Otherwise such a row fails the job.
     pub(crate) fn drops_nulls(&self) -> bool {
         self.is(NOT_NULL, "drop")
+    }
+
+    /// Whether a terminal shows a changing result as a table. Otherwise it shows the changes.
+    pub(crate) fn shows_table(&self) -> bool {
+        !self.is(RESULT_MODE, "tableau") && !self.is(RESULT_MODE, "changelog")
     }
 
     /// Characters that a client shows of a text.

@@ -1,12 +1,14 @@
 //! The SQL client: the command `sql`, and what it shares with `run`, `explain` and `up --job`.
 //!
 //! `script` reads statements into steps, `runner` carries the steps out, `query` fetches a SELECT's rows, `tableau` lays
-//! them out, and `prompt` takes statements from a terminal.
+//! them out, `screen` shows the `table` that their changes come to, and `prompt` takes statements from a terminal.
 
 mod prompt;
 mod query;
 mod runner;
+mod screen;
 mod script;
+mod table;
 mod tableau;
 
 pub use runner::{Afterwards, Runner};

@@ -1,5 +1,6 @@
 //! Fetches the rows of SELECTs and shows them as they come.
 
+use super::screen::{self, Screen};
 use super::tableau::{Tableau, printable};
 use crate::args::Output;
 use crate::client::{Call, Client, ClientError, Safety, encode};
@@ -38,6 +39,9 @@ struct Query {
     job: String,
     limit: usize,
     text_width: usize,
+    /// A result that changes may be shown as a table; it has `screen` then, and otherwise `tableau`.
+    as_table: bool,
+    screen: Option<Screen>,
     tableau: Option<Tableau>,
     cursor: Option<String>,
     rows: usize,
@@ -47,11 +51,13 @@ struct Query {
 }
 
 impl Queries {
-    pub fn add(&mut self, job: String, limit: Option<u64>, text_width: u16) {
+    pub fn add(&mut self, job: String, limit: Option<u64>, text_width: u16, as_table: bool) {
         self.open.push(Query {
             job,
             limit: limit.and_then(|rows| rows.try_into().ok()).unwrap_or(usize::MAX),
             text_width: text_width.into(),
+            as_table: as_table && std::io::stdout().is_terminal(),
+            screen: None,
             tableau: None,
             cursor: None,
             rows: 0,
@@ -70,11 +76,13 @@ impl Queries {
         while !self.open.is_empty() {
             turn %= self.open.len();
             let wait_ms = WAIT_MS / self.open.len();
+            let has_screen = self.open.len() == 1 && output == Output::Table;
             let query = &mut self.open[turn];
+            query.as_table &= has_screen;
             let page = query.fetch(client, wait_ms).await?;
             query.tell_news(&page);
             let text = query.text(&page, output, &mut self.on_screen);
-            let has_enough = query.rows == query.limit;
+            let has_enough = query.rows == query.limit && !page.changes;
             self.write(client, text).await;
             if !has_enough && !page.done {
                 turn += 1;
@@ -109,7 +117,7 @@ impl Queries {
 
     /// Ends all queries.
     pub async fn cancel(self, client: &Client, output: Output) {
-        for query in self.open {
+        for mut query in self.open {
             query.close(client, output, false).await;
         }
     }
@@ -123,14 +131,19 @@ fn cause(page: &ResultPage) -> String {
 }
 
 impl Query {
-    async fn fetch(&mut self, client: &Client, wait_ms: usize) -> Result<ResultPage, Failure> {
+    async fn fetch(&mut self, client: &Client, mut wait_ms: usize) -> Result<ResultPage, Failure> {
+        if self.screen.as_ref().is_some_and(Screen::is_behind) {
+            wait_ms = screen::PAUSE.as_millis() as usize;
+        }
         let mut path = format!("/v1/jobs/{}/result?wait={wait_ms}", self.job);
         if let Some(cursor) = &self.cursor {
             path += &format!("&cursor={}", encode(cursor));
         }
         let call = Call::get(path).deadline(SILENCE_MAX).retry_for(SILENCE_MAX);
         let mut page: ResultPage = client.read(&call).await?;
-        page.rows.truncate(self.limit - self.rows);
+        if !page.changes {
+            page.rows.truncate(self.limit - self.rows);
+        }
         self.rows += page.rows.len();
         self.cursor = Some(page.cursor.clone());
         Ok(page)
@@ -139,6 +152,13 @@ impl Query {
     fn tell_news(&mut self, page: &ResultPage) {
         if page.restarts > self.restarts {
             self.restarts = page.restarts;
+            // Changes that come twice would leave wrong rows in the table for good.
+            if self.rows > page.rows.len()
+                && let Some(screen) = self.screen.take()
+            {
+                screen.close();
+                (self.as_table, self.rows) = (false, page.rows.len());
+            }
             say!(
                 "the query restarts, and rows since its last checkpoint come again{}",
                 cause(page)
@@ -158,6 +178,10 @@ impl Query {
 
     /// A page's rows, under a header unless the rows above are this query's.
     fn text(&mut self, page: &ResultPage, output: Output, on_screen: &mut Option<String>) -> String {
+        if self.as_table && page.changes {
+            let new = || Screen::new(&page.columns, self.limit, self.text_width);
+            return self.screen.get_or_insert_with(new).apply(&page.rows);
+        }
         let mut text = String::new();
         if page.columns.is_empty() || (page.rows.is_empty() && self.tableau.is_some()) {
             return text;
@@ -179,7 +203,10 @@ impl Query {
     }
 
     /// Cancels the job unless it `has_ended`, and says how many rows were shown and which were left out.
-    async fn close(&self, client: &Client, output: Output, has_ended: bool) {
+    async fn close(&mut self, client: &Client, output: Output, has_ended: bool) {
+        if let Some(screen) = self.screen.take() {
+            screen.close();
+        }
         let path = format!("/v1/jobs/{}", self.job);
         let details = client.read::<JobDetails>(&Call::get(&path).deadline(QUICK)).await;
         if !has_ended {

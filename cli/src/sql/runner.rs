@@ -242,10 +242,15 @@ impl Runner {
         if self.afterwards == Afterwards::Detach {
             let (file, line) = (script.file().unwrap_or_default(), job.pos.line);
             say!("{file}: the SELECT in line {line} is left out: with --detach nobody takes its rows");
-        } else if let JobKind::Query { limit, column_width } = job.kind {
+        } else if let JobKind::Query {
+            limit,
+            column_width,
+            as_table,
+        } = job.kind
+        {
             // A repeated script asks anew: the rows of the earlier query are gone.
             let submitted = self.submit(script, job, &commands::fresh_key(), 1).await?;
-            self.queries.add(submitted.id, limit, column_width);
+            self.queries.add(submitted.id, limit, column_width, as_table);
         }
         Ok(())
     }

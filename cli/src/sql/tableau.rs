@@ -79,7 +79,8 @@ impl Tableau {
     }
 }
 
-fn cut(text: String, width: usize) -> String {
+/// At most `width` columns of a terminal.
+pub fn cut(text: String, width: usize) -> String {
     if text.width() <= width {
         return text;
     }
@@ -92,7 +93,7 @@ fn cut(text: String, width: usize) -> String {
 }
 
 /// The widest value of a type, if there is one.
-fn type_width(name: &str) -> Option<usize> {
+pub fn type_width(name: &str) -> Option<usize> {
     let mut parts = name.split(['(', ',', ')']);
     let (kind, digits) = (
         parts.next()?,
@@ -110,6 +111,29 @@ fn type_width(name: &str) -> Option<usize> {
         "TIMESTAMP" => 20 + digits?,
         _ => return None,
     })
+}
+
+/// Rows without their kinds, in columns as wide as these rows need. Cells are cut at `widths_max`.
+pub fn fitted<'r, R: Iterator<Item = &'r [Option<String>]>>(
+    names: &[String],
+    rows: impl Fn() -> R,
+    widths_max: &[usize],
+) -> String {
+    let cells = |row: &'r [Option<String>]| row.iter().map(|cell| cell.as_deref().unwrap_or(NULL));
+    let names: Vec<String> = names.iter().map(|name| printable(name)).collect();
+    let mut widths: Vec<usize> = names.iter().map(|name| name.width()).collect();
+    for row in rows() {
+        for ((width, max), cell) in widths.iter_mut().zip(widths_max).zip(cells(row)) {
+            *width = printable(cell).width().min(*max).max(*width);
+        }
+    }
+    let tableau = Tableau {
+        names,
+        widths,
+        cut_at: 0,
+    };
+    let lines: String = rows().map(|row| tableau.line(cells(row))).collect();
+    format!("{}{lines}{}", tableau.header(), tableau.border())
 }
 
 /// A table whose rows are all known.

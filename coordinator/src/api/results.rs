@@ -79,6 +79,21 @@ fn collecting(graph: &JobGraph) -> Option<&TableSpec> {
         .find(|table| table.connector == COLLECT)
 }
 
+/// Whether the one sink of a query is given rows that are taken back.
+fn result_changes(graph: &JobGraph) -> bool {
+    let mut last = graph
+        .vertices
+        .iter()
+        .filter(|vertex| graph.outputs(vertex.id).next().is_none());
+    last.any(|vertex| {
+        let input = graph.inputs(vertex.id).any(|edge| edge.changes);
+        vertex
+            .chain
+            .iter()
+            .fold(input, |changes, node| node.spec.facts().changes(changes))
+    })
+}
+
 /// A misspelt `cursor` would bring the same rows for ever.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -127,6 +142,7 @@ pub(super) async fn page(
     };
     Ok(Json(ResultPage {
         columns: columns.collect(),
+        changes: result_changes(&graph),
         rows: rows.collect(),
         cursor: cursor.to_string(),
         status: job.status.as_str().to_owned(),

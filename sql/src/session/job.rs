@@ -68,7 +68,11 @@ impl BoundJob {
         Ok(BoundJob {
             inserts: vec![BoundInsert { table, plan, pos }],
             settings: settings.clone(),
-            kind: JobKind::Query { limit, column_width },
+            kind: JobKind::Query {
+                limit,
+                column_width,
+                as_table: settings.shows_table(),
+            },
         })
     }
 

@@ -85,6 +85,8 @@ pub enum JobKind {
         limit: Option<u64>,
         /// Characters that the client shows of a text.
         column_width: u16,
+        /// A terminal shows the table that changes come to, and not the changes.
+        as_table: bool,
     },
 }
 

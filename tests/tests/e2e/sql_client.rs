@@ -253,6 +253,25 @@ fn ctrl_c_ends_a_query_and_neither_the_prompt_nor_an_insert() {
         )?;
         prompt.press("SELECT n\rFROM endl\t;\r", &["| +I |"])?;
         prompt.press("\x03", &["Received a total of", PROMPT])?;
+        prompt.press(
+            "SELECT n, COUNT(*) > 3 AS many FROM endless GROUP BY n;\r",
+            &["| 7 | TRUE |", "1 row; Ctrl-C"],
+        )?;
+        prompt.press(
+            "\x03",
+            &[
+                "\x1b[?1049l",
+                "| n | many |",
+                "| 7 | TRUE |",
+                "1 row in set",
+                PROMPT,
+            ],
+        )?;
+        prompt.press(
+            "SET 'sql-client.execution.result-mode' = 'changelog';\rSELECT COUNT(*) FROM endless;\r",
+            &["| -U |", "| +U |"],
+        )?;
+        prompt.press("\x03", &["| +U |", "Received a total of", PROMPT])?;
         prompt.press("quit\r", &[])?;
         ensure!(prompt.exit_code()? == Some(0));
 
@@ -267,6 +286,8 @@ fn ctrl_c_ends_a_query_and_neither_the_prompt_nor_an_insert() {
         expect_jobs(
             cluster,
             &[
+                "collect CANCELED",
+                "collect CANCELED",
                 "collect CANCELED",
                 "collect CANCELED",
                 "insert-into_nowhere RUNNING",

@@ -193,15 +193,9 @@ impl SinkWriter for Writer {
 
     fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
         for (cells, kind) in self.connectors.cells(rows)?.into_iter().zip(kinds) {
-            let kind = match kind {
-                RowKind::Insert => "+I",
-                RowKind::UpdateBefore => "-U",
-                RowKind::UpdateAfter => "+U",
-                RowKind::Delete => "-D",
-            };
             let cells = cells.into_iter().map(|text| QueryCell { text }).collect();
             self.outbox.push(QueryRow {
-                kind: kind.to_owned(),
+                kind: kind.short().to_owned(),
                 cells,
             })?;
         }

@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 pub struct ResultPage {
     /// The query's columns, in every answer.
     pub columns: Vec<ResultColumn>,
+    /// Whether rows are also taken back. Older builds do not say, and have no such queries.
+    #[serde(default)]
+    pub changes: bool,
     /// Rows behind the cursor of the request; none if none came in time.
     pub rows: Vec<ResultRow>,
     /// For the next request, which thereby confirms these rows.
