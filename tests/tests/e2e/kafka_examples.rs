@@ -2,10 +2,12 @@
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
+use std::cell::RefCell;
 use std::process::Command;
 use tests::binary;
 use tests::cluster::{Cluster, Options, with_cluster};
 use tests::database::{self, Product, Server};
+use tests::job::JobId;
 use tests::kafka::Kafka;
 use tests::output::visible_lines;
 use tests::registry::Registry;
@@ -27,17 +29,20 @@ for day in (1, 2):
 assert producer.flush(30) == 0
 "#;
 
-struct Examples<'a> {
+pub struct Examples<'a> {
     cluster: &'a Cluster,
-    kafka: Kafka,
+    pub kafka: Kafka,
     /// Of topics.
     prefix: String,
-    replaced: Vec<(&'static str, String)>,
+    pub replaced: Vec<(&'static str, String)>,
+    /// The jobs of the last script.
+    running: RefCell<Vec<JobId>>,
 }
 
 impl Examples<'_> {
-    /// Creates the topics of a script, runs it, and returns the topics once it has taken a checkpoint.
-    fn start(&self, name: &str) -> Result<Vec<String>> {
+    /// Creates the topics of a script, runs it in place of the last one, and returns the topics once its jobs have taken a
+    /// checkpoint.
+    pub fn start(&self, name: &str) -> Result<Vec<String>> {
         const TOPIC: &str = "'topic' = '";
         let mut script = std::fs::read_to_string(binary::workspace().join("examples/kafka").join(name))?;
         script = script.replace(TOPIC, &format!("{TOPIC}{}-", self.prefix));
@@ -50,8 +55,17 @@ impl Examples<'_> {
             .filter_map(|rest| rest.split('\'').next());
         let topics: Vec<String> = topics.map(str::to_owned).collect();
         topics.iter().try_for_each(|topic| self.kafka.create(topic, 1))?;
-        let job = self.cluster.submit_running(&script)?;
-        self.cluster.wait_checkpoints(&job, 1)?;
+        self.running
+            .take()
+            .iter()
+            .try_for_each(|job| self.cluster.cancel(job))?;
+        let answer = self.cluster.post_job(&script, name)?.ok()?.json()?;
+        for job in answer["jobs"].as_array().context("no jobs")? {
+            let job = JobId(job["jobid"].as_str().context("no id")?.to_owned());
+            self.cluster.wait_running(&job)?;
+            self.cluster.wait_checkpoints(&job, 1)?;
+            self.running.borrow_mut().push(job);
+        }
         Ok(topics)
     }
 
@@ -127,7 +141,7 @@ impl Examples<'_> {
     }
 }
 
-fn becomes(wanted: &str, look: impl Fn() -> Result<String>) -> Result<()> {
+pub fn becomes(wanted: &str, look: impl Fn() -> Result<String>) -> Result<()> {
     wait::until_true(wanted, LATER, || {
         let found = look()?;
         ensure!(found.trim() == wanted, "found {found}");
@@ -136,8 +150,8 @@ fn becomes(wanted: &str, look: impl Fn() -> Result<String>) -> Result<()> {
     .map(drop)
 }
 
-#[test]
-fn scripts_written_for_flink_give_their_rows() {
+/// Runs a story with a cluster and a PostgreSQL of its own, if there are a broker and databases.
+pub fn with_examples(name: &str, story: impl FnOnce(&mut Examples<'_>, &Server) -> Result<()>) {
     let Some(kafka) = Kafka::from_env().filter(|_| database::wanted()) else {
         return;
     };
@@ -145,27 +159,41 @@ fn scripts_written_for_flink_give_their_rows() {
         coordinators: 1,
         ..Options::default()
     };
-    with_cluster("kafka-examples", options, |cluster| {
-        let (server, registry) = (Server::start(Product::Postgres)?, Registry::start(0)?);
-        let replaced = vec![
-            ("localhost:9092", kafka.broker.clone()),
-            (
-                "localhost:5432",
-                server.url().split('/').nth(2).context("an address")?.to_owned(),
-            ),
-            ("http://localhost:8081", registry.url().to_owned()),
-            ("/tmp/rides", cluster.out("rides").display().to_string()),
-        ];
-        let examples = Examples {
-            cluster,
-            prefix: kafka.unique("example"),
-            kafka,
-            replaced,
-        };
+    with_cluster(
+        name,
+        options
+            .set("parallelism.default", "2")
+            .set("heartbeat.timeout", "30 s"),
+        |cluster| {
+            let server = Server::start(Product::Postgres)?;
+            let replaced = vec![
+                ("localhost:9092", kafka.broker.clone()),
+                ("localhost:5432", format!("127.0.0.1:{}", server.port)),
+                ("/tmp/rides", cluster.out("rides").display().to_string()),
+            ];
+            let mut examples = Examples {
+                cluster,
+                prefix: kafka.unique("example"),
+                kafka,
+                replaced,
+                running: RefCell::default(),
+            };
+            story(&mut examples, &server)
+        },
+    );
+}
+
+#[test]
+fn scripts_written_for_flink_give_their_rows() {
+    with_examples("kafka-examples", |examples, server| {
+        let registry = Registry::start(0)?;
+        examples
+            .replaced
+            .push(("http://localhost:8081", registry.url().to_owned()));
         examples.filter()?;
         examples.window()?;
-        examples.postgres(&server)?;
-        examples.two_sinks(&server)?;
+        examples.postgres(server)?;
+        examples.two_sinks(server)?;
         examples.files(&registry)
     });
 }

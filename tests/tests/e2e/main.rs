@@ -21,6 +21,7 @@ mod jdbc;
 mod jdbc_steps;
 mod kafka;
 mod kafka_avro;
+mod kafka_changes;
 mod kafka_examples;
 mod kafka_security;
 mod kill_everything;
