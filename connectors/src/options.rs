@@ -12,6 +12,8 @@ pub(crate) struct Options<'a> {
     table: &'a TableSpec,
     /// What stands before every key that is asked for.
     prefix: &'a str,
+    /// A format whose options are asked for, and the one that has them in its place.
+    renamed: Option<(&'static str, &'static str)>,
 }
 
 impl<'a> Options<'a> {
@@ -42,12 +44,30 @@ impl<'a> Options<'a> {
 
     /// The options whose keys begin with `prefix`, by the rest of their keys. The caller has checked their names.
     pub(crate) fn behind(table: &'a TableSpec, prefix: &'a str) -> Self {
-        Self { table, prefix }
+        Self {
+            table,
+            prefix,
+            renamed: None,
+        }
+    }
+
+    /// For a format that has the options of another under its own name: `json.x` then means `debezium-json.x`.
+    pub(crate) fn renamed(&self, asked: &'static str, own: &'static str) -> Self {
+        Self {
+            renamed: Some((asked, own)),
+            ..*self
+        }
     }
 
     /// A key as the table spells it.
     pub(crate) fn key(&self, key: &str) -> String {
-        format!("{}{key}", self.prefix)
+        match self
+            .renamed
+            .and_then(|(asked, own)| Some((own, key.strip_prefix(asked)?)))
+        {
+            Some((own, rest)) => format!("{}{own}{rest}", self.prefix),
+            None => format!("{}{key}", self.prefix),
+        }
     }
 
     /// The `n` of a `CHAR(n)` or `VARCHAR(n)` column.

@@ -4,7 +4,9 @@ use crate::format::{Style, TextColumn, check_schema};
 use crate::options::Options;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
-use holdfast_dataflow::connector::{Committable, ConnectorError, PrepareJob, Sink, SinkContext, SinkWriter};
+use holdfast_dataflow::connector::{
+    Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkWriter,
+};
 use holdfast_dataflow::graph::TableSpec;
 use std::io::Write as _;
 
@@ -26,6 +28,10 @@ impl PrintSink {
 }
 
 impl Sink for PrintSink {
+    fn changelog(&self) -> Changelog {
+        Changelog::Retract
+    }
+
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         Ok(Box::new(PrintWriter {
             prefix: prefix(self.identifier.as_deref(), context.subtask, context.parallelism),
@@ -62,8 +68,8 @@ struct PrintWriter {
     to_stderr: bool,
 }
 
-/// Rows as Flink prints insertions.
-fn printed(prefix: &str, rows: &RecordBatch) -> Result<Vec<u8>, ConnectorError> {
+/// Rows as Flink prints them. Without `kinds` all are new.
+fn printed(prefix: &str, rows: &RecordBatch, kinds: &[RowKind]) -> Result<Vec<u8>, ConnectorError> {
     let columns: Vec<TextColumn<'_>> = rows
         .columns()
         .iter()
@@ -72,7 +78,8 @@ fn printed(prefix: &str, rows: &RecordBatch) -> Result<Vec<u8>, ConnectorError> 
     let mut out = Vec::new();
     for row in 0..rows.num_rows() {
         out.extend_from_slice(prefix.as_bytes());
-        out.extend_from_slice(b"+I[");
+        out.extend_from_slice(kinds.get(row).unwrap_or(&RowKind::Insert).short().as_bytes());
+        out.push(b'[');
         for (index, column) in columns.iter().enumerate() {
             if index > 0 {
                 out.extend_from_slice(b", ");
@@ -90,7 +97,11 @@ fn printed(prefix: &str, rows: &RecordBatch) -> Result<Vec<u8>, ConnectorError> 
 
 impl SinkWriter for PrintWriter {
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
-        let text = printed(&self.prefix, rows)?;
+        self.change(rows, &[])
+    }
+
+    fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+        let text = printed(&self.prefix, rows, kinds)?;
         let result = if self.to_stderr {
             std::io::stderr().lock().write_all(&text)
         } else {
@@ -116,6 +127,10 @@ impl BlackholeSink {
 }
 
 impl Sink for BlackholeSink {
+    fn changelog(&self) -> Changelog {
+        Changelog::Retract
+    }
+
     fn writer(&self, _: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         Ok(Box::new(Self))
     }
@@ -135,6 +150,10 @@ impl Sink for BlackholeSink {
 
 impl SinkWriter for BlackholeSink {
     fn write(&mut self, _: &RecordBatch) -> Result<(), ConnectorError> {
+        Ok(())
+    }
+
+    fn change(&mut self, _: &RecordBatch, _: &[RowKind]) -> Result<(), ConnectorError> {
         Ok(())
     }
 
@@ -163,8 +182,9 @@ mod tests {
         ])
         .unwrap();
         assert_eq!(
-            String::from_utf8(printed("x:1> ", &rows).unwrap()).unwrap(),
-            "x:1> +I[1970-01-01T00:00, a, b, 1.0]\nx:1> +I[2013-01-01T05:15:01.250, null, 0.5]\n"
+            String::from_utf8(printed("x:1> ", &rows, &[RowKind::Insert, RowKind::UpdateBefore]).unwrap())
+                .unwrap(),
+            "x:1> +I[1970-01-01T00:00, a, b, 1.0]\nx:1> -U[2013-01-01T05:15:01.250, null, 0.5]\n"
         );
     }
 

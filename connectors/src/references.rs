@@ -5,12 +5,14 @@
 // A wrapper that leaves a method to its default would change the connector in silence.
 #![warn(clippy::missing_trait_methods)]
 
+use arrow::array::ArrayRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::secrets::{self, HIDDEN, REFERENCES};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Cells, Changelog, Committable, ConnectorError, ConnectorRegistry, PrepareJob, RowKind, Sink, SinkContext,
-    SinkTurn, SinkWriter, Source, SourceContext, SourcePoll, SourceReader, SplitState,
+    Cells, Changelog, Committable, ConnectorError, ConnectorRegistry, Found, Lookup, LookupContext,
+    PrepareJob, RowKind, Sink, SinkContext, SinkTurn, SinkWriter, Source, SourceContext, SourcePoll,
+    SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
 use std::io::Read;
@@ -259,6 +261,10 @@ impl Source for Deferred<Arc<dyn Source>> {
         self.planned.bounded()
     }
 
+    fn changelog(&self) -> Changelog {
+        self.planned.changelog()
+    }
+
     fn idle_timeout(&self) -> Option<Duration> {
         self.planned.idle_timeout()
     }
@@ -270,6 +276,15 @@ impl Source for Deferred<Arc<dyn Source>> {
     fn reader(&self, context: SourceContext, restored: Vec<SplitState>) -> Outcome<Box<dyn SourceReader>> {
         let reader = self.run(|table| self.connectors.source(table)?.reader(context, restored))?;
         Ok(Box::new(reader))
+    }
+
+    fn has_lookup(&self) -> Outcome<bool> {
+        self.planned.has_lookup()
+    }
+
+    fn lookup(&self, keys: &[usize], context: LookupContext) -> Outcome<Box<dyn Lookup>> {
+        let lookup = self.run(|table| self.connectors.source(table)?.lookup(keys, context))?;
+        Ok(Box::new(lookup))
     }
 }
 
@@ -311,6 +326,16 @@ impl Sink for Deferred<Arc<dyn Sink>> {
 struct Discreet<T> {
     inner: T,
     resolved: Arc<Resolved>,
+}
+
+impl Lookup for Discreet<Box<dyn Lookup>> {
+    fn ask(&mut self, keys: &[ArrayRef]) -> Outcome<()> {
+        self.resolved.hide(self.inner.ask(keys))
+    }
+
+    fn answer(&mut self) -> Outcome<Option<Found>> {
+        self.resolved.hide(self.inner.answer())
+    }
 }
 
 impl SourceReader for Discreet<Box<dyn SourceReader>> {

@@ -7,7 +7,14 @@ use holdfast_dataflow::graph::TableSpec;
 use holdfast_storage::S3Settings;
 use std::sync::Arc;
 
-const SOURCES: [&str; 5] = ["datagen", "filesystem", "jdbc", "kafka", "nexmark"];
+const SOURCES: [&str; 6] = [
+    "datagen",
+    "filesystem",
+    "jdbc",
+    "kafka",
+    "nexmark",
+    "upsert-kafka",
+];
 const SINKS: [&str; 6] = [
     "blackhole",
     "filesystem",

@@ -7,9 +7,11 @@
 use crate::graph::TableSpec;
 use crate::notes::Notes;
 pub use crate::rows::{Changelog, RowKind};
+use arrow::array::ArrayRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::clock::SharedClock;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -102,6 +104,57 @@ pub trait Source: Send + Sync {
         context: SourceContext,
         restored: Vec<SplitState>,
     ) -> Result<Box<dyn SourceReader>, ConnectorError>;
+
+    /// Whether it has [`Self::lookup`]. Planning asks this of the table of a lookup join.
+    ///
+    /// # Errors
+    /// [`ConnectorError::Definition`] if the table's options for lookups are wrong.
+    fn has_lookup(&self) -> Result<bool, ConnectorError> {
+        Ok(false)
+    }
+
+    /// One subtask's way to the rows that have given values in the columns at `keys`, of which there is at least one.
+    ///
+    /// # Errors
+    /// If the table cannot be asked.
+    fn lookup(&self, _keys: &[usize], _context: LookupContext) -> Result<Box<dyn Lookup>, ConnectorError> {
+        Err(ConnectorError::Definition(
+            "only a table of connector 'jdbc' can be looked up".to_owned(),
+        ))
+    }
+}
+
+/// Where lookups run.
+#[derive(Clone)]
+pub struct LookupContext {
+    /// The age of what is cached.
+    pub clock: SharedClock,
+    /// For when an answer has come.
+    pub wake: Wake,
+}
+
+/// Asks a table as it is now, for one batch of keys at a time. No call waits.
+pub trait Lookup: Send {
+    /// Begins to look for the keys in these columns, one key in each row. The last question has had its answer.
+    ///
+    /// # Errors
+    /// The attempt fails.
+    fn ask(&mut self, keys: &[ArrayRef]) -> Result<(), ConnectorError>;
+
+    /// The answer, once. Without a question it only tells of failures.
+    ///
+    /// # Errors
+    /// The attempt fails.
+    fn answer(&mut self) -> Result<Option<Found>, ConnectorError>;
+}
+
+/// The answer of a [`Lookup`].
+#[derive(Debug)]
+pub struct Found {
+    /// Rows in the table's physical schema.
+    pub rows: RecordBatch,
+    /// For each key of the question, which of them it has. A key with a NULL has none.
+    pub ranges: Vec<Range<usize>>,
 }
 
 /// Wakes the slot that a reader or writer is stepped by. A connector that waits for something elsewhere calls it when there

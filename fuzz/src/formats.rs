@@ -203,7 +203,7 @@ fn check(table: &TableSpec, text: &[u8], step: usize) {
     encoder.header(&mut out, &table.schema).unwrap();
     let (columns, names) = (encoder.columns(&batch).unwrap(), encoder.names(&batch));
     for row in 0..batch.num_rows() {
-        encoder.row(&mut out, &columns, &names, row).unwrap();
+        encoder.row(&mut out, &columns, &names, row, true).unwrap();
     }
     let again = read(table, &out, out.len().max(1), false);
     let again = again.unwrap_or_else(|e| panic!("{e:?}: {}", String::from_utf8_lossy(&out)));

@@ -229,16 +229,30 @@ impl MySql {
             None if indexes.is_empty() => filter.to_owned(),
             None => format!("USE INDEX () {filter}"),
         };
-        let connection = self.connection()?;
         // By default the server gives up on a reader that back-pressure holds for a minute.
-        connection.query_drop("SET net_write_timeout = 86400").await?;
+        self.connection()?
+            .query_drop("SET net_write_timeout = 86400")
+            .await?;
         let sql = format!("SELECT {columns} FROM {} {rest}", table.sql_name());
+        self.query(table, kinds, sql, &[]).await
+    }
+
+    /// The rows of a query whose columns are wanted as these `kinds`.
+    pub(crate) async fn query(
+        &mut self,
+        table: &Table,
+        kinds: Vec<Kind>,
+        sql: String,
+        parameters: &[Parameter<'_>],
+    ) -> Result<RowStream<'_>, Error> {
+        let values = parameters.iter().map(parameter).collect::<Result<Vec<_>, _>>()?;
         let zero_is_null = table
             .database
             .parameters
             .is("zeroDateTimeBehavior", &["converttonull"]);
-        let rows = connection
-            .exec_stream(sql, ())
+        let rows = self
+            .connection()?
+            .exec_stream(sql, values)
             .await?
             .map_ok(move |mut row: Row| {
                 let stored = row.columns();

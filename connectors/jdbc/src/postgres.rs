@@ -64,6 +64,12 @@ fn type_of(kind: Kind) -> Type {
     }
 }
 
+fn typed<'a>(parameters: &[Parameter<'a>]) -> impl Iterator<Item = (Text<'a>, Type)> {
+    parameters
+        .iter()
+        .map(|(column, value)| (Text(*value), type_of(column.kind)))
+}
+
 fn config(database: &Database, mode: Mode, label: &str) -> Config {
     let parameters = &database.parameters;
     let mut config = Config::new();
@@ -130,12 +136,31 @@ impl Postgres {
 
     /// One round trip, and no prepared statement stays on the server.
     pub(crate) async fn execute(&self, sql: &str, parameters: &[Parameter<'_>]) -> Result<(), Error> {
-        let typed = parameters
-            .iter()
-            .map(|(column, value)| (Text(*value), type_of(column.kind)));
-        let answer = self.client.query_typed_raw(sql, typed).await?;
+        let answer = self.client.query_typed_raw(sql, typed(parameters)).await?;
         // The statement is committed when its answer ends, and deferred constraints can refuse it until then.
         Ok(answer.try_for_each(|_| future::ok(())).await?)
+    }
+
+    /// The rows of a query whose columns are all of the type `text`.
+    pub(crate) async fn query(
+        &self,
+        sql: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<RowStream<'_>, Error> {
+        let rows = self.client.query_typed_raw(sql, typed(parameters)).await?;
+        let texts = rows.err_into().and_then(async |row| {
+            let text = |at| Ok(row.try_get::<_, Option<String>>(at)?.map(Vec::from));
+            (0..row.len()).map(text).collect()
+        });
+        Ok(texts.boxed_local())
+    }
+
+    /// Has all further answers spell values as those of a scan do.
+    pub(crate) async fn spell_exactly(&self) -> Result<(), Error> {
+        Ok(self
+            .client
+            .batch_execute(&EXACT_TEXT.replace("LOCAL ", ""))
+            .await?)
     }
 
     /// The first value of a query's answer.
@@ -185,12 +210,7 @@ impl Postgres {
         columns: &str,
         filter: &str,
     ) -> Result<RowStream<'_>, Error> {
-        // Flink passes the name on as it stands, so its users put a query there.
-        let from = if table.name.starts_with('(') {
-            table.name.clone()
-        } else {
-            table.sql_name()
-        };
+        let from = table.relation();
         let sql = format!(
             "BEGIN READ ONLY; {STORED_ORDER}; {EXACT_TEXT}; SELECT {columns} FROM {from}\n{filter}; COMMIT"
         );

@@ -1,4 +1,4 @@
-//! A table of a database, and the statements that change it. Pure.
+//! A table of a database, and the statements that change it and look into it. Pure.
 
 use crate::{Database, Dialect};
 use std::fmt::Write;
@@ -70,25 +70,61 @@ impl Table {
         (0..self.columns.len()).collect()
     }
 
+    /// `(?, ?)` of the row with this number.
+    fn placeholder(&self, sql: &mut String, places: &[usize], row: usize) {
+        for (at, place) in places.iter().enumerate() {
+            sql.push_str(if at == 0 { "(" } else { ", " });
+            let _ = match (self.database.dialect, self.columns[*place].kind) {
+                (Dialect::Postgres, _) => write!(sql, "${}", row * places.len() + at + 1),
+                // MySQL compares a decimal with text in floating point, where two keys can be one.
+                (Dialect::MySql, Kind::Decimal(scale @ ..=30)) => {
+                    write!(sql, "CAST(? AS DECIMAL(38, {scale}))")
+                }
+                (Dialect::MySql, _) => write!(sql, "?"),
+            };
+        }
+        sql.push(')');
+    }
+
     /// `(?, ?), (?, ?)`.
     fn placeholders(&self, places: &[usize], rows: usize) -> String {
         let mut sql = String::new();
         for row in 0..rows {
-            sql.push_str(if row == 0 { "(" } else { ", (" });
-            for (at, place) in places.iter().enumerate() {
-                sql.push_str(if at == 0 { "" } else { ", " });
-                let _ = match (self.database.dialect, self.columns[*place].kind) {
-                    (Dialect::Postgres, _) => write!(sql, "${}", row * places.len() + at + 1),
-                    // MySQL compares a decimal with text in floating point, where two keys can be one.
-                    (Dialect::MySql, Kind::Decimal(scale @ ..=30)) => {
-                        write!(sql, "CAST(? AS DECIMAL(38, {scale}))")
-                    }
-                    (Dialect::MySql, _) => write!(sql, "?"),
-                };
-            }
-            sql.push(')');
+            sql.push_str(if row == 0 { "" } else { ", " });
+            self.placeholder(&mut sql, places, row);
         }
         sql
+    }
+
+    /// What stands behind `FROM`. Flink passes the name on to PostgreSQL as it stands, so its users put a query there.
+    pub(crate) fn relation(&self) -> String {
+        match self.database.dialect == Dialect::Postgres && self.name.starts_with('(') {
+            true => self.name.clone(),
+            false => self.sql_name(),
+        }
+    }
+
+    /// Reads the rows of so many keys. A last column has the numbers of the keys that a row belongs to, as `0,5`. MySQL
+    /// takes all keys twice.
+    pub(crate) fn lookup(&self, key: &[usize], places: &[usize], keys: usize) -> String {
+        let (mut sql, key_columns) = ("SELECT ".to_owned(), self.column_list(key));
+        for column in places.iter().map(|place| self.column(*place)) {
+            let _ = match self.database.dialect {
+                // The client takes the answer to a statement with parameters in binary, and this is the text of a scan.
+                Dialect::Postgres => {
+                    write!(sql, "CASE WHEN {column} IS NOT NULL THEN concat({column}) END, ")
+                }
+                Dialect::MySql => write!(sql, "{column}, "),
+            };
+        }
+        sql.push_str("CONCAT_WS(','");
+        for number in 0..keys {
+            let _ = write!(sql, ", CASE WHEN ({key_columns}) = ");
+            self.placeholder(&mut sql, key, number);
+            let _ = write!(sql, " THEN '{number}' END");
+        }
+        let (relation, keys) = (self.relation(), self.placeholders(key, keys));
+        format!("{sql}) FROM {relation}\nWHERE ({key_columns}) IN ({keys})")
     }
 
     pub(crate) fn insert(&self, places: &[usize], rows: usize) -> String {

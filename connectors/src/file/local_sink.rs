@@ -9,7 +9,9 @@ use super::stream::io_error;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
-use holdfast_dataflow::connector::{Committable, ConnectorError, PrepareJob, Sink, SinkContext, SinkWriter};
+use holdfast_dataflow::connector::{
+    Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkWriter,
+};
 use rustix::fs::{CWD, RenameFlags};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -155,6 +157,10 @@ impl LocalSink {
 }
 
 impl Sink for LocalSink {
+    fn changelog(&self) -> Changelog {
+        self.output.changelog
+    }
+
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         holdfast_storage::create_dirs_durably(&self.directory)
             .map_err(|e| io_error("create the directory", &self.directory, &e))?;
@@ -333,7 +339,11 @@ struct LocalWriter {
 
 impl SinkWriter for LocalWriter {
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
-        self.parts.write(rows)
+        self.parts.write(rows, &[])
+    }
+
+    fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+        self.parts.write(rows, kinds)
     }
 
     fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {

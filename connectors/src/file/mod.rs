@@ -12,6 +12,7 @@ mod cuts;
 mod fingerprint;
 mod former;
 mod head;
+mod in_order;
 mod local_sink;
 mod names;
 mod object_commit;
@@ -74,6 +75,8 @@ pub(crate) fn sink(table: &TableSpec, s3: &S3Settings) -> Result<Arc<dyn Sink>, 
 
 #[cfg(test)]
 mod binary_tests;
+#[cfg(test)]
+mod change_tests;
 #[cfg(test)]
 mod coding_tests;
 #[cfg(test)]

@@ -14,7 +14,9 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use holdfast_common::limits::{SINK_PART_BYTES, STORAGE_BYTES_PER_SECOND_MIN, STORAGE_DEADLINE};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
-use holdfast_dataflow::connector::{Committable, ConnectorError, PrepareJob, Sink, SinkContext, SinkWriter};
+use holdfast_dataflow::connector::{
+    Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkWriter,
+};
 use holdfast_storage::object_store::list::PaginatedListOptions;
 use holdfast_storage::object_store::multipart::MultipartStore;
 use holdfast_storage::object_store::path::Path as ObjectPath;
@@ -96,6 +98,10 @@ impl ObjectSink {
 }
 
 impl Sink for ObjectSink {
+    fn changelog(&self) -> Changelog {
+        self.target.output.changelog
+    }
+
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         std::fs::create_dir_all(&context.tmp_dir)
             .map_err(|e| io_error("create the directory", &context.tmp_dir, &e))?;
@@ -384,7 +390,11 @@ struct Waiting {
 
 impl SinkWriter for ObjectWriter {
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
-        self.parts.write(rows)
+        self.parts.write(rows, &[])
+    }
+
+    fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+        self.parts.write(rows, kinds)
     }
 
     fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {

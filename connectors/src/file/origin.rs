@@ -2,6 +2,7 @@
 
 use super::partition::{DEFAULT_NAME_KEY, Partitioning, split_folder, value_in};
 use super::position::Position;
+use super::table::FileFormat;
 use crate::options::Options;
 use arrow::array::{
     ArrayRef, Int64Array, StringArray, TimestampMillisecondArray, UInt32Array, new_null_array,
@@ -46,17 +47,26 @@ pub(super) struct Origins {
 }
 
 impl Origins {
-    /// `drops_unread`: the format finds columns by name, and need not know of those that the query does not read.
+    /// Tells `format` which columns hold metadata of its records.
     pub(super) fn new(
         table: &TableSpec,
         options: &Options<'_>,
         partitioning: &Partitioning,
-        drops_unread: bool,
+        format: &mut FileFormat,
     ) -> Result<Self, ConnectorError> {
+        // These formats find columns by name, and need not know of those that the query does not read.
+        let drops_unread = matches!(format, FileFormat::Binary(_));
         let (mut origins, mut content, mut unread) = (Vec::new(), Vec::new(), Vec::new());
         for (place, field) in table.schema.fields().iter().enumerate() {
             let is_unread = table.unread.contains(&place);
-            origins.push(match table.metadata.get(&place) {
+            let mut key = table.metadata.get(&place);
+            if let FileFormat::Text(format) = format
+                && let Some(name) = key.take_if(|key| format.carries_changes() && !key.starts_with("file."))
+            {
+                let read = format.read_metadata(content.len(), field, name);
+                read.map_err(|reason| options.wrong_column(field.name(), &reason))?;
+            }
+            origins.push(match key {
                 Some(key) => metadata(options, field, key)?,
                 None if table.partitioned_by.contains(&place) => Origin::Folder,
                 None if is_unread && drops_unread => Origin::Unread,

@@ -6,7 +6,7 @@ use super::success_rule::SuccessRule;
 use super::table::{FileFormat, TableOptions};
 use crate::format::Format;
 use crate::options::Options;
-use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::connector::{Changelog, ConnectorError};
 use holdfast_dataflow::graph::TableSpec;
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ pub(super) enum Encoding {
 pub(super) struct Output {
     pub(super) encoding: Encoding,
     pub(super) extension: &'static str,
+    pub(super) changelog: Changelog,
     /// Places of the columns that stand in the files.
     pub(super) stored: Vec<usize>,
     pub(super) partitioning: Partitioning,
@@ -32,8 +33,12 @@ impl Output {
             let reason = "is metadata, and that of files can only be read: declare it VIRTUAL";
             return Err(options.wrong_column(table.schema.field(*place).name(), reason));
         }
+        let changelog = checked.format.changelog();
         let (extension, encoding) = match checked.format {
-            FileFormat::Text(format) => (format.extension(), Encoding::Text(format)),
+            FileFormat::Text(format) => {
+                format.check_sink(&options)?;
+                (format.extension(), Encoding::Text(format))
+            }
             FileFormat::Binary(format) => (
                 format.name(),
                 Encoding::Binary(format.encoders(&options, &checked.stored_schema)?),
@@ -42,6 +47,7 @@ impl Output {
         let output = Self {
             encoding,
             extension,
+            changelog,
             stored: checked.stored,
             success: SuccessRule::new(&options, &checked.partitioning)?.map(Arc::new),
             partitioning: checked.partitioning,

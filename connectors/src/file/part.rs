@@ -9,12 +9,13 @@ use super::names::WriterNames;
 use super::output::{Encoding, Output};
 use super::stream::io_error;
 use crate::format::Encoder;
-use arrow::array::UInt32Array;
+use arrow::array::{AsArray, BooleanArray, UInt32Array};
 use arrow::compute::{concat_batches, take_record_batch};
+use arrow::datatypes::{DataType, Field, Schema};
 use arrow::error::ArrowError;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::limits::SINK_BUFFER_BYTES;
-use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind};
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Write as _};
@@ -171,12 +172,15 @@ impl PartWriter {
         }
     }
 
-    pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
+    /// Without `kinds` all rows are new.
+    pub(super) fn write(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
         self.failure.check()?;
-        let result = match self.output.partitioning.is_none() {
-            true => self.write_to("", rows),
-            false => self.gather(rows),
-        };
+        let result = self
+            .stored(rows, kinds)
+            .and_then(|stored| match self.output.partitioning.is_none() {
+                true => self.write_to("", &stored),
+                false => self.gather(rows, stored),
+            });
         result.inspect_err(|error| self.failure.set(error))
     }
 
@@ -188,7 +192,21 @@ impl PartWriter {
         Ok(std::mem::take(&mut self.closed))
     }
 
-    fn gather(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
+    /// The columns that stand in the files. Changes have a last one that says whether the row is added, so that it stays
+    /// with its row on the way to a partition.
+    fn stored(&self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<RecordBatch, ConnectorError> {
+        let stored = rows.project(&self.output.stored).map_err(not_divided)?;
+        if self.output.changelog == Changelog::Append {
+            return Ok(stored);
+        }
+        let adds = (0..rows.num_rows()).map(|row| kinds.get(row).is_none_or(|kind| kind.adds()));
+        let (mut fields, mut columns) = (stored.schema_ref().fields().to_vec(), stored.columns().to_vec());
+        fields.push(Arc::new(Field::new("adds", DataType::Boolean, false)));
+        columns.push(Arc::new(BooleanArray::new(adds.collect(), None)));
+        RecordBatch::try_new(Arc::new(Schema::new(fields)), columns).map_err(not_divided)
+    }
+
+    fn gather(&mut self, rows: &RecordBatch, stored: RecordBatch) -> Result<(), ConnectorError> {
         let Self { gathered, output, .. } = self;
         output.partitioning.folders(rows, |folder| {
             if let Some(known) = gathered.folders.get_mut(folder) {
@@ -204,7 +222,6 @@ impl PartWriter {
             gathered.rows += 1;
             Ok(())
         })?;
-        let stored = rows.project(&output.stored).map_err(not_divided)?;
         gathered.bytes += stored.get_array_memory_size() + rows.num_rows() * size_of::<u32>();
         gathered.batches.push(stored);
         if gathered.bytes >= GATHERED_BYTES_MAX {
@@ -287,7 +304,7 @@ impl PartWriter {
             rows: 0,
         };
         let encoder = match &self.output.encoding {
-            Encoding::Text(format) => PartEncoder::Text(format.encoder()),
+            Encoding::Text(format) => PartEncoder::Text(format.encoder(), self.output.changelog),
             Encoding::Binary(new) => PartEncoder::Binary(new().map_err(not_encoded)?),
         };
         Ok(OpenPart {
@@ -317,7 +334,7 @@ fn not_encoded(reason: Reason) -> ConnectorError {
 }
 
 enum PartEncoder {
-    Text(Encoder),
+    Text(Encoder, Changelog),
     Binary(Box<dyn BinaryEncoder>),
 }
 
@@ -337,14 +354,25 @@ impl OpenPart {
         } = self;
         let mut count = 0;
         match encoder {
-            PartEncoder::Text(encoder) => {
+            PartEncoder::Text(encoder, changelog) => {
                 if part.rows == 0 {
                     encoder.header(buffer, rows.schema_ref())?;
                 }
-                let (columns, names) = (encoder.columns(rows)?, encoder.names(rows));
+                let (mut columns, names) = (encoder.columns(rows)?, encoder.names(rows));
+                let mut adds = None;
+                if *changelog != Changelog::Append {
+                    columns.pop();
+                    adds = Some(rows.column(columns.len()).as_boolean());
+                }
                 let room = roll_bytes.saturating_sub(part.size).min(SINK_BUFFER_BYTES as u64);
                 for row in first..rows.num_rows() {
-                    encoder.row(buffer, &columns, &names, row)?;
+                    encoder.row(
+                        buffer,
+                        &columns,
+                        &names,
+                        row,
+                        adds.is_none_or(|adds| adds.value(row)),
+                    )?;
                     count += 1;
                     if buffer.len() as u64 >= room {
                         break;
@@ -367,7 +395,7 @@ impl OpenPart {
 
     fn held_bytes(&self) -> usize {
         match &self.encoder {
-            PartEncoder::Text(_) => 0,
+            PartEncoder::Text(..) => 0,
             PartEncoder::Binary(encoder) => encoder.held_bytes(),
         }
     }

@@ -11,6 +11,7 @@
 //! Only the newest split of a file is kept.
 
 use super::head::{failure, preamble, tell};
+use super::in_order::by_name;
 use super::position::{Identity, LISTED, Position};
 use super::source::{FileTable, Files};
 use super::split::{Split, millis};
@@ -149,6 +150,12 @@ impl FileReader {
             !split.finished && split.rest_until_ms <= now
         });
         match event_time_ms {
+            _ if self.format.carries_changes() => {
+                let open = self.open.keys().next().copied();
+                open.or_else(|| {
+                    readable.min_by(|a, b| by_name(self.splits[*a].name(), self.splits[*b].name()))
+                })
+            }
             None => {
                 let open = self.open.keys().next().copied();
                 open.or_else(|| readable.next())
@@ -246,7 +253,8 @@ impl FileReader {
         }
     }
 
-    fn rows(&mut self, index: usize) -> Result<Option<SourceBatch>, ConnectorError> {
+    fn rows(&mut self, index: usize) -> Result<Option<SourcePoll>, ConnectorError> {
+        let kinds = self.decoder.take_kinds();
         let (rows, skipped) = self.decoder.flush()?;
         self.context.bad_records.fetch_add(skipped, Ordering::Relaxed);
         for remark in self.decoder.remarks() {
@@ -257,9 +265,13 @@ impl FileReader {
         }
         let split = &self.splits[index];
         let rows = self.table.origins.complete(rows, &split.path, &split.position)?;
-        Ok(Some(SourceBatch {
+        let batch = SourceBatch {
             split: split.number,
             rows,
+        };
+        Ok(Some(match kinds.is_empty() {
+            true => SourcePoll::Batch(batch),
+            false => SourcePoll::Changes(batch, kinds),
         }))
     }
 
@@ -354,10 +366,7 @@ impl FileReader {
             (Step::Resting, Some(_)) => self.rest(index),
             (Step::Finished | Step::Resting, _) => self.finish(index),
         }
-        match rows {
-            Some(batch) => Ok(SourcePoll::Batch(batch)),
-            None => Ok(SourcePoll::Pending(Duration::ZERO)),
-        }
+        Ok(rows.unwrap_or(SourcePoll::Pending(Duration::ZERO)))
     }
 }
 

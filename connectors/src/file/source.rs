@@ -1,6 +1,7 @@
 //! The `filesystem` source table, and which files it has. Knows no positions.
 
 use super::binary::BinaryReader;
+use super::in_order::Bystander;
 use super::origin::Origins;
 use super::partition::Partitioning;
 use super::pieces::{PIECE_BYTES, file_of};
@@ -8,7 +9,9 @@ use super::reader::FileReader;
 use super::stream::{Stamp, io_error, is_gone, stamp_of};
 use super::table::{FileFormat, TableOptions};
 use holdfast_common::limits::SOURCE_FILES_MAX;
-use holdfast_dataflow::connector::{ConnectorError, Source, SourceContext, SourceReader, SplitState};
+use holdfast_dataflow::connector::{
+    Changelog, ConnectorError, Source, SourceContext, SourceReader, SplitState,
+};
 use holdfast_dataflow::graph::TableSpec;
 use regex::Regex;
 use std::collections::BTreeMap;
@@ -57,7 +60,7 @@ impl FileSource {
             TableOptions {
                 monitor,
                 pattern,
-                format,
+                mut format,
                 partitioning,
                 ..
             },
@@ -66,12 +69,7 @@ impl FileSource {
         Ok(Self {
             table: Arc::new(FileTable {
                 root: super::path::resolve(&options, path)?,
-                origins: Origins::new(
-                    table,
-                    &options,
-                    &partitioning,
-                    matches!(format, FileFormat::Binary(_)),
-                )?,
+                origins: Origins::new(table, &options, &partitioning, &mut format)?,
                 partitioning,
                 monitor,
                 piece_bytes: PIECE_BYTES,
@@ -96,11 +94,21 @@ impl Source for FileSource {
         self.table.monitor.is_none()
     }
 
+    fn changelog(&self) -> Changelog {
+        self.format.changelog()
+    }
+
     fn reader(
         &self,
-        context: SourceContext,
+        mut context: SourceContext,
         restored: Vec<SplitState>,
     ) -> Result<Box<dyn SourceReader>, ConnectorError> {
+        if self.changelog() != Changelog::Append {
+            if context.subtask > 0 {
+                return Ok(Box::new(Bystander));
+            }
+            context.parallelism = 1;
+        }
         let table = self.table.clone();
         Ok(match self.format.clone() {
             FileFormat::Text(format) => Box::new(FileReader::new(table, format, context, restored)?),

@@ -15,7 +15,9 @@ use arrow::record_batch::RecordBatch;
 use futures::{FutureExt as _, TryStreamExt as _, future::BoxFuture, future::try_join_all};
 use holdfast_common::limits::STORAGE_DEADLINE;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
-use holdfast_dataflow::connector::{Committable, ConnectorError, PrepareJob, Sink, SinkContext, SinkWriter};
+use holdfast_dataflow::connector::{
+    Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkWriter,
+};
 use holdfast_storage::object_store::path::Path as ObjectPath;
 use holdfast_storage::object_store::{self, ObjectStore, ObjectStoreExt as _};
 use holdfast_storage::{ObjectLocation, S3Settings, StorageError};
@@ -54,6 +56,10 @@ pub(super) struct MarkingSink {
 }
 
 impl Sink for MarkingSink {
+    fn changelog(&self) -> Changelog {
+        self.files.changelog()
+    }
+
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         Ok(Box::new(ReportingWriter {
             files: self.files.writer(context.clone())?,
@@ -131,6 +137,10 @@ impl SinkWriter for ReportingWriter {
 
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
         self.files.write(rows)
+    }
+
+    fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+        self.files.change(rows, kinds)
     }
 
     fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {

@@ -8,7 +8,7 @@ use crate::format::{self, Format};
 use crate::options::Options;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
 use holdfast_common::config::MemorySize;
-use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::connector::{Changelog, ConnectorError};
 use holdfast_dataflow::graph::TableSpec;
 use regex::Regex;
 use std::sync::Arc;
@@ -34,6 +34,15 @@ const KEYS: [&str; 13] = [
 pub(super) enum FileFormat {
     Text(Format),
     Binary(Arc<dyn BinaryFormat>),
+}
+
+impl FileFormat {
+    pub(super) fn changelog(&self) -> Changelog {
+        match self {
+            Self::Text(format) if format.carries_changes() => Changelog::Retract,
+            _ => Changelog::Append,
+        }
+    }
 }
 
 /// What both sides need beside the path.
@@ -65,13 +74,15 @@ impl TableOptions {
                 table.name
             )));
         }
-        let mut known = KEYS.to_vec();
-        known.extend(success_rule::keys());
-        known.extend(
-            binary
-                .as_ref()
-                .map_or_else(|| format::keys_of(table), |format| format.keys().to_vec()),
-        );
+        let mut known: Vec<String> = KEYS
+            .into_iter()
+            .chain(success_rule::keys())
+            .map(str::to_owned)
+            .collect();
+        known.extend(match &binary {
+            Some(format) => format.keys().iter().map(|key| (*key).to_owned()).collect(),
+            None => format::keys_of(table),
+        });
         let options = Options::new(table, &known)?;
         let is_stored =
             |place: &usize| !table.partitioned_by.contains(place) && !table.metadata.contains_key(place);

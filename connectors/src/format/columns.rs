@@ -7,7 +7,7 @@ use super::nested::{self, Damage};
 use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit};
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
-use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::connector::{ConnectorError, RowKind};
 
 /// Refuses columns of types that the text formats do not have.
 pub(crate) fn check_schema(table: &str, schema: &Schema) -> Result<(), ConnectorError> {
@@ -59,6 +59,8 @@ pub(super) struct Columns {
     pub(super) columns: Vec<Column>,
     ignore_errors: bool,
     rows: usize,
+    /// One for each row, in a format that carries changes.
+    pub(super) kinds: Vec<RowKind>,
     /// Line of the current record, for remarks.
     pub(super) line: u64,
     /// The current record has a field that did not parse.
@@ -79,6 +81,7 @@ impl Columns {
             columns,
             ignore_errors,
             rows: 0,
+            kinds: Vec::new(),
             line: 1,
             damaged: false,
             bad: 0,
@@ -136,6 +139,12 @@ impl Columns {
         self.bad += u64::from(std::mem::take(&mut self.damaged));
     }
 
+    /// A row of a format that carries changes is complete.
+    pub(super) fn end_change(&mut self, kind: RowKind) {
+        self.kinds.push(kind);
+        self.end_row();
+    }
+
     /// `rows` records are complete.
     pub(super) fn end_rows(&mut self, rows: usize) {
         self.rows += rows;
@@ -167,6 +176,7 @@ impl Columns {
     #[cold]
     pub(super) fn truncate(&mut self, rows: usize) {
         self.rows = rows;
+        self.kinds.truncate(rows);
         self.take_back();
     }
 

@@ -1,5 +1,6 @@
 //! The options `json.*` of a table.
 
+use super::envelope::{Envelope, EnvelopeOptions};
 use super::time::Separator;
 use crate::options::Options;
 use holdfast_dataflow::connector::ConnectorError;
@@ -22,6 +23,8 @@ pub(crate) struct JsonOptions {
     pub(super) fail_on_missing: bool,
     pub(super) iso_8601: bool,
     pub(super) ignore_nulls: bool,
+    /// What stands around the rows, if they are changes.
+    pub(super) changes: Option<EnvelopeOptions>,
 }
 
 impl JsonOptions {
@@ -35,6 +38,7 @@ impl JsonOptions {
             fail_on_missing: options.flag("json.fail-on-missing-field")?,
             iso_8601: options.choice("json.timestamp-format.standard", &["SQL", "ISO-8601"])? == "ISO-8601",
             ignore_nulls: options.flag("json.encode.ignore-null-fields")?,
+            changes: None,
         };
         if json.ignore_errors && json.fail_on_missing {
             return Err(options.wrong(
@@ -43,6 +47,15 @@ impl JsonOptions {
             ));
         }
         Ok(json)
+    }
+
+    /// Of a format that carries changes.
+    pub(super) fn within(envelope: &'static Envelope, options: &Options<'_>) -> Result<Self, ConnectorError> {
+        let options = options.renamed("json", envelope.name);
+        Ok(Self {
+            changes: Some(EnvelopeOptions::new(envelope, &options)?),
+            ..Self::new(&options)?
+        })
     }
 
     /// What stands between date and time.

@@ -6,9 +6,10 @@
 
 use super::column::Column;
 use super::columns::Columns;
+use super::envelope_read::EnvelopeReader;
 use super::json_layout::{JsonLayout, Next, next};
 use super::json_nested::JsonNested;
-use super::json_object::{Fields, Trouble, names};
+use super::json_object::{Fields, Trouble, Value, names};
 use super::json_options::JsonOptions;
 use super::json_scan::{self as scan, Fault};
 use super::json_value;
@@ -36,18 +37,26 @@ pub(crate) struct JsonDecoder {
     row: u64,
     found_in: Vec<u64>,
     scratch: json_value::Scratch,
+    /// Objects are changes, with the rows within them.
+    envelopes: Option<Box<EnvelopeReader>>,
 }
 
 impl JsonDecoder {
     pub(super) fn new(schema: &SchemaRef, unread: &[usize], options: JsonOptions) -> Self {
         let fields = schema.fields().iter().enumerate();
+        let metadata = options
+            .changes
+            .as_ref()
+            .map_or(&[][..], |changes| &changes.metadata);
         let by_name = fields
+            .filter(|(index, _)| metadata.iter().all(|(place, _)| place != index))
             .map(|(index, field)| (field.name().clone(), index))
             .collect();
         Self {
             columns: Columns::new(schema, unread, options.ignore_errors),
             scratch: json_value::Scratch::new(options.separator(), schema.fields().len()),
             nested: JsonNested::of_fields(schema.fields(), &options),
+            envelopes: options.changes.clone().map(EnvelopeReader::new).map(Box::new),
             options,
             fields: Fields::new(by_name),
             layout: JsonLayout::default(),
@@ -71,7 +80,7 @@ impl JsonDecoder {
     pub(super) fn beginning(&self, head: &[u8], at_end: bool) -> Option<Beginning> {
         let json = JsonLayout::of(head, at_end || head.len() >= HEAD_BYTES_MAX)?;
         let layout = Layout {
-            is_one_piece: json != JsonLayout::Lines,
+            is_one_piece: json != JsonLayout::Lines || self.envelopes.is_some(),
             json,
             ..Layout::default()
         };
@@ -225,6 +234,9 @@ impl JsonDecoder {
     /// Takes the object at `at` as a row, or leaves it out if errors are ignored. Returns the place where more may stand.
     #[inline]
     fn take_row(&mut self, json: &[u8], at: usize) -> Result<usize, String> {
+        if self.envelopes.is_some() {
+            return self.take_change(json, at);
+        }
         match self.fill(json, at) {
             Ok(end) => {
                 self.columns.end_row();
@@ -232,6 +244,46 @@ impl JsonDecoder {
             }
             Err(trouble) => self.leave_out(json, at, trouble),
         }
+    }
+
+    /// As [`Self::take_row`] for an envelope. All its rows count or none: half an update would lose a row.
+    #[inline(never)]
+    fn take_change(&mut self, json: &[u8], at: usize) -> Result<usize, String> {
+        let Some(mut envelopes) = self.envelopes.take() else {
+            return Ok(json.len());
+        };
+        let rows = self.columns.rows();
+        let read = envelopes.read(json, at, self);
+        self.envelopes = Some(envelopes);
+        read.or_else(|trouble| {
+            self.columns.truncate(rows);
+            let name = self
+                .options
+                .changes
+                .as_ref()
+                .map_or("json", |changes| changes.envelope.name);
+            // Advice names the option as `json` has it.
+            let advised = |reason: String| reason.replace("'json.timestamp-", &format!("'{name}.timestamp-"));
+            self.leave_out(json, at, trouble).map_err(advised)
+        })
+    }
+
+    /// The next row has got its value of a column from outside of its object.
+    pub(super) fn has_beside(&mut self, index: usize) {
+        self.found_in[index] = self.row + 1;
+    }
+
+    /// Gives the next row such a value.
+    pub(super) fn put_beside(&mut self, index: usize, value: Value<'_>) -> Result<(), String> {
+        self.has_beside(index);
+        let scratch = &mut self.scratch;
+        if let Some(nested) = &mut self.nested[index] {
+            return self
+                .columns
+                .fill_nested(index, |column, damage| nested.put(column, value, scratch, damage));
+        }
+        let result = scratch.put(&mut self.columns.columns[index], value);
+        self.columns.settle(index, result)
     }
 
     #[cold]
@@ -247,8 +299,9 @@ impl JsonDecoder {
         Ok(end)
     }
 
-    #[inline]
-    fn fill(&mut self, json: &[u8], at: usize) -> Result<usize, Trouble> {
+    /// Appends the values of the object at `at`, and returns the place behind it.
+    #[inline(always)]
+    pub(super) fn fill(&mut self, json: &[u8], at: usize) -> Result<usize, Trouble> {
         self.row += 1;
         let (row, mut found) = (self.row, 0);
         let (columns, found_in, scratch) = (&mut self.columns, &mut self.found_in, &mut self.scratch);

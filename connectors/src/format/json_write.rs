@@ -1,5 +1,6 @@
 //! Batches to JSON objects. Pure.
 
+use super::envelope::Body;
 use super::json_options::JsonOptions;
 use super::text::{Inner, Kind, Style, TextColumn};
 use arrow::datatypes::Schema;
@@ -30,6 +31,41 @@ impl JsonEncoder {
         self.object(out, columns, row, |out, index| {
             out.extend_from_slice(&names[index])
         });
+    }
+
+    /// The same within an envelope that says whether the row comes or goes, if the format has one.
+    #[inline]
+    pub(super) fn change(
+        &self,
+        out: &mut Vec<u8>,
+        columns: &[TextColumn<'_>],
+        names: &[Vec<u8>],
+        row: usize,
+        adds: bool,
+    ) {
+        let Some(envelope) = self.options.changes.as_ref().map(|changes| changes.envelope) else {
+            return self.row(out, columns, names, row);
+        };
+        let (before, behind) = match (envelope.body, adds, self.options.ignore_nulls) {
+            (Body::Data, ..) => (r#"{"data":"#, ""),
+            (Body::DataArrays, ..) => (r#"{"data":["#, "]"),
+            (Body::BeforeAndAfter, true, false) => (r#"{"before":null,"after":"#, ""),
+            (Body::BeforeAndAfter, true, true) => (r#"{"after":"#, ""),
+            (Body::BeforeAndAfter, false, false) => (r#"{"before":"#, r#","after":null"#),
+            (Body::BeforeAndAfter, false, true) => (r#"{"before":"#, ""),
+        };
+        out.extend_from_slice(before.as_bytes());
+        self.row(out, columns, names, row);
+        for text in [
+            behind,
+            r#",""#,
+            envelope.action_field,
+            r#"":""#,
+            envelope.word(adds),
+            r#""}"#,
+        ] {
+            out.extend_from_slice(text.as_bytes());
+        }
     }
 
     #[inline]

@@ -3,35 +3,53 @@
 //! No call waits. While a schema is fetched or registered elsewhere, `ready` answers `false`, and the [`Wake`] rings when
 //! that has changed.
 
+use super::avro::debezium::{self, Unwrapping};
 use super::avro::{self, AvroDecoder, AvroEncoder, AvroFormat, AvroMessages};
 use super::columns::Columns;
-use super::raw::{self, RawOptions};
+use super::envelope::Envelope;
+use super::raw::RawOptions;
 use super::{
-    Decoder, Encoder, Format, Remark, TextColumn, check_schema, csv_options, format_name, json_options,
+    Decoder, Encoder, Format, Remark, TextColumn, check_schema, format_name, no_metadata, text_keys,
 };
 use crate::options::Options;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
-use holdfast_dataflow::connector::{ConnectorError, Wake};
+use holdfast_dataflow::connector::{ConnectorError, RowKind, Wake};
 use holdfast_dataflow::graph::TableSpec;
 use std::sync::Arc;
 
-const NAMES: [&str; 5] = ["csv", "json", "raw", "avro", "avro-confluent"];
+const NAMES: [&str; 6] = ["csv", "json", "raw", "avro", "avro-confluent", debezium::NAME];
 
 /// The option `{prefix}format` and the options that this format may have, each with `prefix` before it.
 pub(crate) fn keys(table: &TableSpec, prefix: &str) -> Result<Vec<String>, ConnectorError> {
     let options = Options::behind(table, prefix);
-    let mut keys = match format_name(&options, &NAMES)? {
-        "csv" => csv_options::KEYS.to_vec(),
-        "json" => json_options::KEYS.to_vec(),
-        "raw" => raw::KEYS.to_vec(),
-        "avro" => avro::KEYS.to_vec(),
-        _ => avro::confluent_keys(table.options.keys().filter_map(|key| key.strip_prefix(prefix))),
+    let name = format_name(&options, &NAMES)?;
+    let mut keys = match text_keys(name) {
+        Some(keys) => keys,
+        None if name == "avro" => avro::KEYS.iter().map(|key| (*key).to_owned()).collect(),
+        None => {
+            // Debezium's options are Confluent's with its name before them.
+            let maker = name.strip_suffix("avro-confluent").unwrap_or_default();
+            let given = table
+                .options
+                .keys()
+                .filter_map(|key| key.strip_prefix(prefix)?.strip_prefix(maker));
+            avro::confluent_keys(given)
+                .iter()
+                .map(|key| format!("{maker}{key}"))
+                .collect()
+        }
     };
     // Only files have a line of names.
-    keys.retain(|key| *key != "csv.skip-header");
-    keys.push("format");
-    Ok(keys.into_iter().map(|key| options.key(key)).collect())
+    keys.retain(|key| key != "csv.skip-header");
+    keys.push("format".to_owned());
+    Ok(keys.iter().map(|key| options.key(key)).collect())
+}
+
+/// Whether the messages of the format behind `prefix` also update and delete rows.
+pub(crate) fn carries_changes(table: &TableSpec, prefix: &str) -> bool {
+    let name = format_name(&Options::behind(table, prefix), &NAMES);
+    name.is_ok_and(|name| name == debezium::NAME || Envelope::named(name).is_some())
 }
 
 /// A checked format with the columns that its messages hold.
@@ -39,6 +57,8 @@ pub(crate) fn keys(table: &TableSpec, prefix: &str) -> Result<Vec<String>, Conne
 pub(crate) struct MessageFormat {
     schema: SchemaRef,
     family: Family<Format, Arc<AvroFormat>>,
+    /// Avro's records are Debezium's envelopes.
+    is_wrapped: bool,
 }
 
 /// Formats that files have too, and Avro.
@@ -58,51 +78,86 @@ impl MessageFormat {
     ) -> Result<Self, ConnectorError> {
         let options = Options::behind(table, prefix);
         check_schema(&table.name, &schema)?;
-        let family = match format_name(&options, &NAMES)? {
+        let name = format_name(&options, &NAMES)?;
+        let family = match name {
             "avro" => Family::Avro(AvroFormat::plain(&table.name, &options, &schema)?),
             "avro-confluent" => Family::Avro(AvroFormat::confluent(&table.name, &options, &schema, subject)?),
+            debezium::NAME => {
+                let (options, envelope) = (
+                    options.renamed("avro-confluent", name),
+                    debezium::envelope(&schema),
+                );
+                Family::Avro(AvroFormat::confluent(&table.name, &options, &envelope, subject)?)
+            }
             "raw" => Family::Text(Format::Raw(RawOptions::new(&options)?)),
             _ => Family::Text(Format::new(&options)?),
         };
         if let Family::Text(format) = &family {
             format.check(&table.name, &schema)?;
         }
-        Ok(Self { schema, family })
+        Ok(Self {
+            schema,
+            family,
+            is_wrapped: name == debezium::NAME,
+        })
+    }
+
+    /// As [`Format::read_metadata`].
+    pub(crate) fn read_metadata(&mut self, place: usize, name: &str) -> Result<(), String> {
+        match &mut self.family {
+            Family::Text(format) => format.read_metadata(place, self.schema.field(place), name),
+            Family::Avro(_) => Err(no_metadata(name)),
+        }
     }
 
     /// Refuses what can be read and not written.
-    pub(crate) fn check_sink(&self) -> Result<(), ConnectorError> {
+    pub(crate) fn check_sink(&self, options: &Options<'_>) -> Result<(), ConnectorError> {
+        if let Family::Text(format) = &self.family {
+            format.check_sink(options)?;
+        }
         self.encoder(Wake::default()).map(drop)
     }
 
     /// The `unread` columns, by their places, are NULL throughout.
     pub(crate) fn decoder(&self, unread: &[usize], wake: Wake) -> MessageDecoder {
-        MessageDecoder(match &self.family {
+        let family = match &self.family {
             Family::Text(format) => Family::Text(format.decoder(&self.schema, unread)),
+            Family::Avro(format) if self.is_wrapped => {
+                Family::Avro(AvroDecoder::new(format.clone(), &[], wake))
+            }
             Family::Avro(format) => Family::Avro(AvroDecoder::new(format.clone(), unread, wake)),
-        })
+        };
+        let unwrapping = self.is_wrapped.then(|| Unwrapping::new(self.schema.clone()));
+        MessageDecoder { family, unwrapping }
     }
 
     pub(crate) fn encoder(&self, wake: Wake) -> Result<MessageEncoder, ConnectorError> {
-        Ok(MessageEncoder(match &self.family {
+        let family = match &self.family {
             Family::Text(format) => {
                 let encoder = format.encoder();
                 let names = encoder.names(&RecordBatch::new_empty(self.schema.clone()));
                 Family::Text(TextEncoder { encoder, names })
             }
             Family::Avro(format) => Family::Avro(AvroEncoder::new(format.clone(), wake)?),
-        }))
+        };
+        Ok(MessageEncoder {
+            family,
+            is_wrapped: self.is_wrapped,
+        })
     }
 }
 
 /// Messages to batches.
-pub(crate) struct MessageDecoder(Family<Decoder, AvroDecoder>);
+pub(crate) struct MessageDecoder {
+    family: Family<Decoder, AvroDecoder>,
+    unwrapping: Option<Unwrapping>,
+}
 
 impl MessageDecoder {
     /// Whether [`Self::decode`] can take this message now. If not, its schema is being fetched.
     #[inline]
     pub(crate) fn ready(&mut self, message: Option<&[u8]>) -> Result<bool, ConnectorError> {
-        match (&mut self.0, message) {
+        match (&mut self.family, message) {
             (Family::Avro(avro), Some(message)) => avro.ready(message),
             _ => Ok(true),
         }
@@ -112,16 +167,21 @@ impl MessageDecoder {
     /// message that fails.
     #[inline]
     pub(crate) fn decode(&mut self, message: Option<&[u8]>) -> Result<usize, String> {
-        let before = self.rows();
-        let result = match (&mut self.0, message) {
+        let (before, records) = (self.rows(), self.columns().rows());
+        let mut result = match (&mut self.family, message) {
             (Family::Text(Decoder::Json(json)), Some(message)) => json.message(message),
             (Family::Text(Decoder::Csv(csv)), Some(message)) => csv.message(message),
             (Family::Text(Decoder::Raw(raw)), message) => raw.message(message),
             (Family::Avro(avro), Some(message)) => avro.message(message),
             (_, None) => Ok(()),
         };
+        if let (Ok(()), Some(unwrapping), Family::Avro(avro)) = (&result, &mut self.unwrapping, &self.family)
+            && avro.columns.rows() > records
+        {
+            result = unwrapping.follow(&avro.columns);
+        }
         if result.is_err() {
-            self.columns().truncate(before);
+            self.columns().truncate(records);
         }
         result.map(|()| self.rows() - before)
     }
@@ -129,15 +189,28 @@ impl MessageDecoder {
     /// Rows gathered.
     #[inline]
     pub(crate) fn rows(&self) -> usize {
-        match &self.0 {
-            Family::Text(text) => text.rows(),
-            Family::Avro(avro) => avro.columns.rows(),
+        match (&self.family, &self.unwrapping) {
+            (Family::Text(text), _) => text.rows(),
+            (Family::Avro(avro), None) => avro.columns.rows(),
+            (Family::Avro(_), Some(unwrapping)) => unwrapping.rows(),
+        }
+    }
+
+    /// As [`Decoder::take_kinds`].
+    pub(crate) fn take_kinds(&mut self) -> Vec<RowKind> {
+        match &mut self.unwrapping {
+            Some(unwrapping) => std::mem::take(&mut unwrapping.kinds),
+            None => std::mem::take(&mut self.columns().kinds),
         }
     }
 
     /// The gathered rows, and how many records had errors that were passed over.
     pub(crate) fn flush(&mut self) -> Result<(RecordBatch, u64), ConnectorError> {
-        self.columns().finish()
+        let (records, bad) = self.columns().finish()?;
+        match &mut self.unwrapping {
+            Some(unwrapping) => Ok((unwrapping.finish(&records).map_err(in_envelope)?, bad)),
+            None => Ok((records, bad)),
+        }
     }
 
     /// What people should know of the messages since the last call.
@@ -146,7 +219,7 @@ impl MessageDecoder {
     }
 
     fn columns(&mut self) -> &mut Columns {
-        match &mut self.0 {
+        match &mut self.family {
             Family::Text(Decoder::Json(json)) => &mut json.columns,
             Family::Text(Decoder::Csv(csv)) => &mut csv.columns,
             Family::Text(Decoder::Raw(raw)) => &mut raw.columns,
@@ -155,8 +228,18 @@ impl MessageDecoder {
     }
 }
 
+fn in_envelope(error: arrow::error::ArrowError) -> ConnectorError {
+    ConnectorError::Data(format!(
+        "a row of {} does not fit the table: {error}",
+        debezium::NAME
+    ))
+}
+
 /// Rows to messages.
-pub(crate) struct MessageEncoder(Family<TextEncoder, AvroEncoder>);
+pub(crate) struct MessageEncoder {
+    family: Family<TextEncoder, AvroEncoder>,
+    is_wrapped: bool,
+}
 
 struct TextEncoder {
     encoder: Encoder,
@@ -166,31 +249,45 @@ struct TextEncoder {
 impl MessageEncoder {
     /// Whether [`Self::batch`] can take rows now. If not, their schema is being registered.
     pub(crate) fn ready(&mut self) -> Result<bool, ConnectorError> {
-        match &mut self.0 {
+        match &mut self.family {
             Family::Text(_) => Ok(true),
             Family::Avro(avro) => avro.ready(),
         }
     }
 
-    /// Prepares rows whose columns are the format's by their places.
-    pub(crate) fn batch<'b>(&'b self, rows: &'b RecordBatch) -> Result<Messages<'b>, ConnectorError> {
-        Ok(Messages(match &self.0 {
+    /// Prepares rows whose columns are the format's by their places. Without `kinds` all are new.
+    pub(crate) fn batch<'b>(
+        &'b self,
+        rows: &'b RecordBatch,
+        kinds: &'b [RowKind],
+    ) -> Result<Messages<'b>, ConnectorError> {
+        let family = match &self.family {
             Family::Text(text) => Family::Text((text, text.encoder.columns(rows)?)),
+            Family::Avro(avro) if self.is_wrapped => {
+                Family::Avro(avro.batch(&debezium::wrap(rows, kinds).map_err(in_envelope)?)?)
+            }
             Family::Avro(avro) => Family::Avro(avro.batch(rows)?),
-        }))
+        };
+        Ok(Messages { family, kinds })
     }
 }
 
 /// The messages of a batch, one for each row.
-pub(crate) struct Messages<'b>(Family<(&'b TextEncoder, Vec<TextColumn<'b>>), AvroMessages<'b>>);
+pub(crate) struct Messages<'b> {
+    family: Family<(&'b TextEncoder, Vec<TextColumn<'b>>), AvroMessages<'b>>,
+    kinds: &'b [RowKind],
+}
 
 impl Messages<'_> {
     /// Appends a row's message; `false` if that is the null message.
     #[inline]
     pub(crate) fn write(&self, out: &mut Vec<u8>, row: usize) -> Result<bool, ConnectorError> {
-        match &self.0 {
+        match &self.family {
             Family::Text((text, columns)) => match &text.encoder {
-                Encoder::Json(json) => json.row(out, columns, &text.names, row),
+                Encoder::Json(json) => {
+                    let adds = self.kinds.get(row).is_none_or(|kind| kind.adds());
+                    json.change(out, columns, &text.names, row, adds);
+                }
                 // An empty message would be no row, so a single empty field needs its quotes.
                 Encoder::Csv(csv) if columns.len() == 1 => csv.line(out, columns, row)?,
                 Encoder::Csv(csv) => csv.row(out, columns, row)?,

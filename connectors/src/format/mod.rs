@@ -17,6 +17,8 @@ mod csv_write;
 pub(crate) mod cut;
 mod decimal;
 mod digits;
+mod envelope;
+mod envelope_read;
 #[cfg(feature = "fuzz")]
 #[path = "../../../fuzz/src/formats.rs"]
 pub mod fuzz;
@@ -44,40 +46,23 @@ pub(crate) use layout::{Beginning, HEAD_BYTES_MAX, Layout, Remark};
 pub(crate) use text::{Style, TextColumn};
 
 use crate::options::Options;
-use arrow::datatypes::{Schema, SchemaRef};
+use arrow::datatypes::{Field, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use csv_options::CsvOptions;
 use csv_read::CsvDecoder;
 use csv_write::CsvEncoder;
-use holdfast_dataflow::connector::ConnectorError;
+use envelope::{ENVELOPES, Envelope};
+use holdfast_dataflow::connector::{ConnectorError, RowKind};
 use json_options::JsonOptions;
 use json_read::JsonDecoder;
 use json_write::JsonEncoder;
 use raw::{RawDecoder, RawOptions};
 
-/// Flink's formats whose records say what has changed.
-const CHANGE_FORMATS: [&str; 5] = [
-    "debezium-json",
-    "debezium-avro-confluent",
-    "canal-json",
-    "maxwell-json",
-    "ogg-json",
-];
-
-/// The option `format`, which must be one of `names`.
+/// The option `format`: one of `names`, or a JSON format that carries changes.
 fn format_name(options: &Options<'_>, names: &[&'static str]) -> Result<&'static str, ConnectorError> {
-    let all = names.join(", ");
-    let name = options.required("format", &format!("one of {all}"))?;
-    if CHANGE_FORMATS
-        .iter()
-        .any(|known| name.eq_ignore_ascii_case(known))
-    {
-        let reason = format!(
-            "is not supported yet: it carries updates and deletions, and queries take new rows only. There are {all}"
-        );
-        return Err(options.wrong("format", &reason));
-    }
-    options.choice("format", names)
+    let names = [names, &ENVELOPES.map(|envelope| envelope.name)].concat();
+    options.required("format", &format!("one of {}", names.join(", ")))?;
+    options.choice("format", &names)
 }
 
 /// A table's format with its options.
@@ -85,23 +70,37 @@ fn format_name(options: &Options<'_>, names: &[&'static str]) -> Result<&'static
 pub(crate) enum Format {
     /// Comma-separated values.
     Csv(CsvOptions),
-    /// JSON objects.
+    /// JSON objects: rows, or changes of rows.
     Json(JsonOptions),
     /// One column, as it is.
     Raw(RawOptions),
 }
 
 /// The option keys that a table of this format may have.
-pub(crate) fn keys_of(table: &holdfast_dataflow::graph::TableSpec) -> Vec<&'static str> {
+pub(crate) fn keys_of(table: &holdfast_dataflow::graph::TableSpec) -> Vec<String> {
     let format = table.options.get("format").map(|f| f.trim().to_ascii_lowercase());
-    let mut keys = match format.as_deref() {
-        Some("csv") => csv_options::KEYS.to_vec(),
-        Some("json") => json_options::KEYS.to_vec(),
-        Some("raw") => raw::KEYS.to_vec(),
-        _ => [csv_options::KEYS, json_options::KEYS, raw::KEYS].concat(),
+    let mut keys = match format {
+        // A table whose format has a wrong name is refused for that, and not for the format's options.
+        Some(name) => text_keys(&name).unwrap_or_else(|| table.options.keys().cloned().collect()),
+        None => ["csv", "json", "raw"]
+            .into_iter()
+            .filter_map(text_keys)
+            .flatten()
+            .collect(),
     };
-    keys.push("format");
+    keys.push("format".to_owned());
     keys
+}
+
+/// The options of a format of texts.
+fn text_keys(name: &str) -> Option<Vec<String>> {
+    let keys = match name {
+        "csv" => csv_options::KEYS,
+        "json" => json_options::KEYS,
+        "raw" => raw::KEYS,
+        _ => return Envelope::named(name).map(Envelope::keys),
+    };
+    Some(keys.iter().map(|key| (*key).to_owned()).collect())
 }
 
 impl Format {
@@ -111,7 +110,40 @@ impl Format {
             "csv" => Ok(Self::Csv(CsvOptions::new(options)?)),
             "json" => Ok(Self::Json(JsonOptions::new(options)?)),
             "raw" => Ok(Self::Raw(RawOptions::of_lines(options)?)),
-            _ => Err(options.wrong("format", "is no format of texts, as csv, json and raw are")),
+            name => match Envelope::named(name) {
+                Some(envelope) => Ok(Self::Json(JsonOptions::within(envelope, options)?)),
+                None => Err(options.wrong("format", "is no format of texts, as csv, json and raw are")),
+            },
+        }
+    }
+
+    /// Whether its records also update and delete rows.
+    pub(crate) fn carries_changes(&self) -> bool {
+        matches!(self, Self::Json(json) if json.changes.is_some())
+    }
+
+    /// Has the column at `place` of a decoder's schema filled with metadata of the records, or says why it cannot be.
+    pub(crate) fn read_metadata(&mut self, place: usize, column: &Field, name: &str) -> Result<(), String> {
+        match self {
+            Self::Json(JsonOptions {
+                changes: Some(changes),
+                ..
+            }) => changes.read_metadata(place, column, name),
+            _ => Err(no_metadata(name)),
+        }
+    }
+
+    /// Refuses what can be read and not written.
+    pub(crate) fn check_sink(&self, options: &Options<'_>) -> Result<(), ConnectorError> {
+        match self {
+            Self::Json(JsonOptions {
+                changes: Some(changes),
+                ..
+            }) if changes.includes_schema => Err(options.wrong(
+                "debezium-json.schema-include",
+                "is for reading: no schema is written",
+            )),
+            _ => Ok(()),
         }
     }
 
@@ -153,6 +185,12 @@ impl Format {
             Self::Raw(options) => Encoder::Raw(options.clone()),
         }
     }
+}
+
+fn no_metadata(name: &str) -> String {
+    format!(
+        "asks its format for the metadata '{name}'; only debezium-json and the other JSON formats of changes have any"
+    )
 }
 
 /// Where and why a record does not parse.
@@ -243,6 +281,14 @@ impl Decoder {
         }
     }
 
+    /// The kinds of the gathered rows; none unless the format carries changes. Goes with each [`Self::flush`].
+    pub(crate) fn take_kinds(&mut self) -> Vec<RowKind> {
+        match self {
+            Self::Json(json) => std::mem::take(&mut json.columns.kinds),
+            Self::Csv(_) | Self::Raw(_) => Vec::new(),
+        }
+    }
+
     /// The gathered rows, and how many records had errors that were passed over.
     pub(crate) fn flush(&mut self) -> Result<(RecordBatch, u64), ConnectorError> {
         match self {
@@ -282,17 +328,18 @@ impl Encoder {
         }
     }
 
-    /// Appends one row with its line end.
+    /// Appends one row with its line end. Only a format that carries changes writes whether it `adds` the row.
     pub(crate) fn row(
         &self,
         out: &mut Vec<u8>,
         columns: &[TextColumn<'_>],
         names: &[Vec<u8>],
         row: usize,
+        adds: bool,
     ) -> Result<(), ConnectorError> {
         match self {
             Self::Csv(csv) => csv.line(out, columns, row)?,
-            Self::Json(json) => json.row(out, columns, names, row),
+            Self::Json(json) => json.change(out, columns, names, row, adds),
             Self::Raw(raw) => raw.line(out, &columns[0], row)?,
         }
         out.push(b'\n');

@@ -8,6 +8,7 @@ use arrow::datatypes::{DataType, Int32Type, Int64Type, TimeUnit, TimestampMillis
 use holdfast_dataflow::graph::TableSpec;
 use proptest::prelude::*;
 
+mod changes;
 mod foreign;
 mod json;
 pub(super) mod messages;
@@ -45,7 +46,7 @@ fn encode(table: &TableSpec, rows: &RecordBatch) -> Result<String, ConnectorErro
     let mut out = Vec::new();
     let (columns, names) = (encoder.columns(rows)?, encoder.names(rows));
     for row in 0..rows.num_rows() {
-        encoder.row(&mut out, &columns, &names, row)?;
+        encoder.row(&mut out, &columns, &names, row, true)?;
     }
     Ok(String::from_utf8(out).unwrap())
 }

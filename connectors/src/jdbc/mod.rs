@@ -2,9 +2,11 @@
 //! subtask has a task with a connection, on threads that all such tables of the process share.
 
 mod array;
+mod cache;
 mod decode;
 mod encode;
 mod fetcher;
+mod lookup;
 mod sink;
 mod source;
 mod table;

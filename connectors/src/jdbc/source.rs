@@ -2,6 +2,7 @@
 
 use super::decode;
 use super::fetcher::{Arrival, Fetcher, Position, Split};
+use super::lookup::{JdbcLookup, LookupOptions};
 use super::table::{self, JdbcTable, KEYS};
 use crate::options::Options;
 use arrow::array::new_null_array;
@@ -9,7 +10,8 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::{
-    ConnectorError, Source, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitState,
+    ConnectorError, Lookup, LookupContext, Source, SourceBatch, SourceContext, SourcePoll, SourceReader,
+    SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_jdbc::{Range, Rows};
@@ -28,12 +30,14 @@ const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
 pub(crate) struct JdbcSource {
-    table: Arc<JdbcTable>,
+    pub(super) table: Arc<JdbcTable>,
     schema: SchemaRef,
     /// The places of the columns that are read, ascending.
-    columns: Vec<usize>,
+    pub(super) columns: Vec<usize>,
     partitions: Arc<[Option<Range>]>,
     piece_rows: usize,
+    /// They matter only to a lookup join.
+    lookup: Result<LookupOptions, ConnectorError>,
 }
 
 impl JdbcSource {
@@ -50,10 +54,17 @@ impl JdbcSource {
             partitions: partitions(&options)?.into(),
             piece_rows: table::rows(&options, "scan.fetch-size", 0)?
                 .map_or(BATCH_ROWS, |rows| rows.min(BATCH_ROWS)),
+            lookup: LookupOptions::new(&options),
         })
     }
 
-    fn batch(&self, rows: &Rows) -> Result<RecordBatch, String> {
+    /// Rows of the columns that are read, as the table's.
+    pub(super) fn batch(&self, rows: &Rows) -> Result<RecordBatch, ConnectorError> {
+        self.decode(rows)
+            .map_err(|reason| ConnectorError::Data(format!("{}: {reason}", self.table)))
+    }
+
+    fn decode(&self, rows: &Rows) -> Result<RecordBatch, String> {
         let mut arrays = Vec::new();
         for (place, field) in self.schema.fields().iter().enumerate() {
             let Ok(fetched) = self.columns.binary_search(&place) else {
@@ -119,6 +130,24 @@ impl Source for JdbcSource {
         true
     }
 
+    fn has_lookup(&self) -> Result<bool, ConnectorError> {
+        self.lookup.clone().map(|_| true)
+    }
+
+    fn lookup(&self, keys: &[usize], context: LookupContext) -> Result<Box<dyn Lookup>, ConnectorError> {
+        let mut source = self.clone();
+        // A row that is found needs a column to be counted by.
+        if source.columns.is_empty() {
+            source.columns.extend(keys.first());
+        }
+        Ok(Box::new(JdbcLookup::new(
+            source,
+            self.lookup.clone()?,
+            keys,
+            context,
+        )))
+    }
+
     fn reader(
         &self,
         context: SourceContext,
@@ -178,10 +207,7 @@ impl SourceReader for JdbcReader {
         let table = &self.source.table;
         match self.arrivals.try_recv() {
             Ok(Arrival::Rows(split, rows, position)) => {
-                let rows = self
-                    .source
-                    .batch(&rows)
-                    .map_err(|reason| ConnectorError::Data(format!("{table}: {reason}")))?;
+                let rows = self.source.batch(&rows)?;
                 self.splits[split].position = position;
                 Ok(SourcePoll::Batch(SourceBatch { split, rows }))
             }

@@ -172,10 +172,11 @@ impl KafkaReader {
                 self.finished.push(split);
             }
         }
-        let rows = self.rows.flush(place, position.next, &self.context)?;
+        let (rows, kinds) = self.rows.flush(place, position.next, &self.context)?;
         Ok(match waits && rows.num_rows() == 0 {
             true => SourcePoll::Pending(LOOK_AGAIN),
-            false => SourcePoll::Batch(SourceBatch { split, rows }),
+            false if kinds.is_empty() => SourcePoll::Batch(SourceBatch { split, rows }),
+            false => SourcePoll::Changes(SourceBatch { split, rows }, kinds),
         })
     }
 }

@@ -6,14 +6,14 @@ use super::table::{Part, RecordLayout};
 use crate::format::message::MessageDecoder;
 use arrow::array::{
     ArrayBuilder, ArrayRef, BinaryBuilder, Int32Array, Int64Array, ListArray, MapArray, StringArray,
-    StringBuilder, StructArray, TimestampMillisecondArray, UInt64Array,
+    StringBuilder, StructArray, TimestampMillisecondArray, UInt64Array, make_array, new_null_array,
 };
 use arrow::buffer::OffsetBuffer;
-use arrow::compute::take_arrays;
+use arrow::compute::{interleave, take_arrays};
 use arrow::datatypes::{DataType, Field};
 use arrow::error::ArrowError;
 use arrow::record_batch::RecordBatch;
-use holdfast_dataflow::connector::{ConnectorError, SourceContext, Wake};
+use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SourceContext, Wake};
 use holdfast_dataflow::nested;
 use holdfast_kafka::{Batch, Record};
 use std::collections::BTreeMap;
@@ -28,7 +28,8 @@ const HEADER_BYTES_MAX: usize = 256 << 20;
 /// The record that a row comes from.
 struct Origin {
     key_row: usize,
-    value_row: usize,
+    /// `None` of a record that deletes its key.
+    value_row: Option<usize>,
     offset: i64,
     timestamp_ms: i64,
     leader_epoch: i32,
@@ -84,7 +85,11 @@ impl Rows {
         if !(self.value.ready(record.value)? && key_is_ready) {
             return Ok(None);
         }
-        let values = self.value.decode(record.value).map_err(ConnectorError::Data)?;
+        let deletes = self.layout.changelog == Changelog::Upsert && record.value.is_none();
+        let values = match deletes {
+            true => 1,
+            false => self.value.decode(record.value).map_err(ConnectorError::Data)?,
+        };
         if self.has_values_only() || values == 0 {
             return Ok(Some(values));
         }
@@ -104,7 +109,8 @@ impl Rows {
                 "its keys and values make {rows} rows, more than {PAIRS_MAX}"
             )));
         }
-        for value_row in self.value.rows() - values..self.value.rows() {
+        for from_last in (1..=values).rev() {
+            let value_row = (!deletes).then(|| self.value.rows() - from_last);
             for key_row in key_rows.clone() {
                 self.origins.push(Origin {
                     key_row,
@@ -122,13 +128,13 @@ impl Rows {
         Ok(Some(rows))
     }
 
-    /// The rows since the last call. They come from before the offset `next`.
+    /// The rows since the last call, with their kinds if the table has changes. They come from before the offset `next`.
     pub(super) fn flush(
         &mut self,
         place: &Place,
         next: i64,
         context: &SourceContext,
-    ) -> Result<RecordBatch, ConnectorError> {
+    ) -> Result<(RecordBatch, Vec<RowKind>), ConnectorError> {
         let here = |what: &str| format!("{place}, before offset {next}: {what}");
         let flush = |decoder: &mut MessageDecoder| -> Result<RecordBatch, ConnectorError> {
             let (rows, skipped) = decoder.flush()?;
@@ -140,19 +146,27 @@ impl Rows {
             }
             Ok(rows)
         };
+        let kinds = self.value.take_kinds();
         let values = flush(&mut self.value)?;
         if self.has_values_only() {
-            return Ok(values);
+            return Ok((values, kinds));
         }
         let keys = self.key.as_mut().map(flush).transpose()?;
         context.notes.tell(
             "records left out since they have no key",
             std::mem::take(&mut self.keyless),
-            || here("a table without 'key.format' reads them"),
+            || here("a table of connector 'kafka' without 'key.format' reads them"),
         );
         let rows = self.assemble(keys.as_ref(), &values, place);
-        self.origins.clear();
-        rows.map_err(|e| ConnectorError::Data(here(&format!("metadata do not fit their column: {e}"))))
+        let rows =
+            rows.map_err(|e| ConnectorError::Data(here(&format!("metadata do not fit their column: {e}"))));
+        let kind = |origin: Origin| match (self.layout.changelog, origin.value_row) {
+            (Changelog::Append, _) => None,
+            (_, None) => Some(RowKind::Delete),
+            (Changelog::Upsert, Some(_)) => Some(RowKind::UpdateAfter),
+            (Changelog::Retract, Some(row)) => kinds.get(row).copied(),
+        };
+        Ok((rows?, self.origins.drain(..).filter_map(kind).collect()))
     }
 
     fn assemble(
@@ -176,14 +190,20 @@ impl Rows {
             columns.extend(part.columns.iter().copied().zip(lined_up(keys, |o| o.key_row)?));
         }
         // A column that stands in both is the value's, as in Flink.
-        columns.extend(
-            self.layout
-                .value
-                .columns
-                .iter()
-                .copied()
-                .zip(lined_up(values, |o| o.value_row)?),
-        );
+        let places = self.layout.value.columns.iter().copied();
+        if origins().all(|o| o.value_row.is_some()) {
+            columns.extend(places.zip(lined_up(values, |o| o.value_row.unwrap_or_default())?));
+        } else {
+            let source = |(row, o): (usize, &Origin)| o.value_row.map_or((1, row), |row| (0, row));
+            let sources: Vec<_> = origins().enumerate().map(source).collect();
+            for (place, values) in places.zip(values.columns()) {
+                let deleted = match columns.get(&place) {
+                    Some(key) => key.clone(),
+                    None => blank(self.layout.schema.field(place), sources.len())?,
+                };
+                columns.insert(place, interleave(&[values, &deleted], &sources)?);
+            }
+        }
         for (column, metadata) in &self.layout.metadata {
             let own: ArrayRef = match metadata {
                 Metadata::Topic => Arc::new(StringArray::from_iter_values(origins().map(|_| &place.topic))),
@@ -215,6 +235,15 @@ impl Rows {
             );
         }
         RecordBatch::try_new(self.layout.schema.clone(), columns.into_values().collect())
+    }
+}
+
+/// What deletions have in a column that is not in their key: NULL, or the type's zero where that cannot be.
+fn blank(field: &Field, rows: usize) -> Result<ArrayRef, ArrowError> {
+    let nulls = new_null_array(field.data_type(), rows);
+    match field.is_nullable() {
+        true => Ok(nulls),
+        false => Ok(make_array(nulls.to_data().into_builder().nulls(None).build()?)),
     }
 }
 

@@ -63,7 +63,6 @@ pub(super) struct Target {
 pub(crate) struct KafkaSink {
     target: Arc<Target>,
     layout: RecordLayout,
-    is_upsert: bool,
 }
 
 impl KafkaSink {
@@ -124,7 +123,6 @@ impl KafkaSink {
         Ok(Self {
             target: Arc::new(target),
             layout,
-            is_upsert: table::is_upsert(table),
         })
     }
 }
@@ -198,11 +196,7 @@ fn buffer_flush(
 
 impl Sink for KafkaSink {
     fn changelog(&self) -> Changelog {
-        if self.is_upsert {
-            Changelog::Upsert
-        } else {
-            Changelog::Append
-        }
+        self.layout.changelog
     }
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {

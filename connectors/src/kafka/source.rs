@@ -1,11 +1,13 @@
-//! A `kafka` table that is read: its options, checked.
+//! A `kafka` or `upsert-kafka` table that is read: its options, checked.
 
 use super::client;
 use super::reader::KafkaReader;
 use super::rows::Rows;
 use super::table::{self, RecordLayout, Topics};
 use crate::options::Options;
-use holdfast_dataflow::connector::{ConnectorError, Source, SourceContext, SourceReader, SplitState};
+use holdfast_dataflow::connector::{
+    Changelog, ConnectorError, Source, SourceContext, SourceReader, SplitState,
+};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_kafka::{At, FetchLimits, Settings};
 use std::collections::BTreeMap;
@@ -60,13 +62,6 @@ pub(crate) struct KafkaSource {
 
 impl KafkaSource {
     pub(crate) fn new(table: &TableSpec) -> Result<Self, ConnectorError> {
-        if table::is_upsert(table) {
-            return Err(table::refuse(
-                table,
-                "connector 'upsert-kafka' cannot be read yet, since queries over changing rows are not there; \
-                 connector 'kafka' reads each version of a key as a row",
-            ));
-        }
         let options = table::options(table)?;
         let topics = Topics::new(&options)?;
         let size = |key: &str, default: i32| -> Result<i32, ConnectorError> {
@@ -88,12 +83,16 @@ impl KafkaSource {
             "specific-offsets",
         ];
         let settings = Arc::new(client::settings(&options, &format!("holdfast-{}", table.name))?);
-        let begin = edge(
-            &options,
-            &topics,
-            "scan.startup",
-            options.choice("scan.startup.mode", &starts)?,
-        )?;
+        let begin = match table::is_upsert(table) {
+            // A key's last row may be anywhere in the topic.
+            true => Edge::At(At::Earliest),
+            false => edge(
+                &options,
+                &topics,
+                "scan.startup",
+                options.choice("scan.startup.mode", &starts)?,
+            )?,
+        };
         let end = match options.choice("scan.bounded.mode", &ends)? {
             "unbounded" => None,
             mode => Some(edge(&options, &topics, "scan.bounded", mode)?),
@@ -155,6 +154,10 @@ impl KafkaSource {
 impl Source for KafkaSource {
     fn bounded(&self) -> bool {
         self.reading.end.is_some()
+    }
+
+    fn changelog(&self) -> Changelog {
+        self.layout.changelog
     }
 
     fn idle_timeout(&self) -> Option<Duration> {

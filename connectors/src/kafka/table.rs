@@ -6,7 +6,7 @@ use super::metadata::Metadata;
 use crate::format::message::{self, MessageFormat};
 use crate::options::Options;
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::connector::{Changelog, ConnectorError};
 use holdfast_dataflow::graph::TableSpec;
 use regex::Regex;
 use std::sync::Arc;
@@ -157,6 +157,8 @@ pub(super) struct Part {
 #[derive(Clone)]
 pub(super) struct RecordLayout {
     pub(super) schema: SchemaRef,
+    /// With upserts a record without a value deletes its key. Other changes stand in the values.
+    pub(super) changelog: Changelog,
     pub(super) key: Option<Part>,
     pub(super) value: Part,
     pub(super) metadata: Vec<(usize, Metadata)>,
@@ -169,14 +171,22 @@ impl RecordLayout {
         topics: &Topics,
         is_sink: bool,
     ) -> Result<Self, ConnectorError> {
-        let key = key_columns(table, options)?;
+        let changelog = changelog(table, options)?;
+        let key = key_columns(table, options, changelog)?;
         let prefix = options.text("key.fields-prefix").unwrap_or_default();
         let all = options.choice("value.fields-include", &["ALL", "EXCEPT_KEY"])? == "ALL";
         if all && !prefix.is_empty() {
             return Err(options.wrong("key.fields-prefix", "needs 'value.fields-include' = 'EXCEPT_KEY'"));
         }
-        let in_value =
-            |column: &usize| !table.metadata.contains_key(column) && (all || !key.contains(column));
+        // Metadata that the value's format has.
+        let of_value = |column: &usize| {
+            let name = table.metadata.get(column)?.strip_prefix("value.")?;
+            (changelog == Changelog::Retract).then_some(name)
+        };
+        let in_value = |column: &usize| {
+            of_value(column).is_some()
+                || (!table.metadata.contains_key(column) && (all || !key.contains(column)))
+        };
         let value = (0..table.schema.fields().len()).filter(in_value).collect();
         let part = |columns: Vec<usize>,
                     options_prefix: &str,
@@ -195,14 +205,29 @@ impl RecordLayout {
             };
             let fields = columns.iter().map(field).collect::<Result<Vec<Field>, _>>()?;
             let subject = topics.single().map(|topic| format!("{topic}-{role}"));
-            let format = MessageFormat::new(table, options_prefix, Arc::new(Schema::new(fields)), subject)?;
+            let mut format =
+                MessageFormat::new(table, options_prefix, Arc::new(Schema::new(fields)), subject)?;
+            for (place, column) in columns.iter().enumerate() {
+                let read = match of_value(column) {
+                    Some(name) if is_sink => Err(format!(
+                        "has the metadata 'value.{name}', which cannot be written; declare it VIRTUAL"
+                    )),
+                    Some(name) => format.read_metadata(place, name),
+                    None => Ok(()),
+                };
+                read.map_err(|reason| options.wrong_column(table.schema.field(*column).name(), &reason))?;
+            }
             if is_sink {
-                format.check_sink()?;
+                format.check_sink(&Options::behind(table, options_prefix))?;
             }
             Ok(Part { columns, format })
         };
         let mut metadata = Vec::new();
-        for (column, name) in &table.metadata {
+        for (column, name) in table
+            .metadata
+            .iter()
+            .filter(|(column, _)| of_value(column).is_none())
+        {
             let field = table.schema.field(*column);
             let found = Metadata::find(name, field.data_type(), is_sink);
             metadata.push((
@@ -212,6 +237,7 @@ impl RecordLayout {
         }
         Ok(Self {
             schema: table.schema.clone(),
+            changelog,
             key: (!key.is_empty())
                 .then(|| part(key, "key.", prefix, "key"))
                 .transpose()?,
@@ -229,8 +255,30 @@ impl RecordLayout {
     }
 }
 
-fn key_columns(table: &TableSpec, options: &Options<'_>) -> Result<Vec<usize>, ConnectorError> {
-    if is_upsert(table) {
+fn changelog(table: &TableSpec, options: &Options<'_>) -> Result<Changelog, ConnectorError> {
+    if message::carries_changes(table, "key.") {
+        return Err(options.wrong(
+            "key.format",
+            "carries changes, which a key cannot; take json or avro-confluent",
+        ));
+    }
+    match (is_upsert(table), message::carries_changes(table, value_prefix(table))) {
+        (true, true) => Err(options.wrong(
+            "value.format",
+            "carries changes, and connector 'upsert-kafka' takes plain rows; connector 'kafka' takes this format",
+        )),
+        (true, false) => Ok(Changelog::Upsert),
+        (false, true) => Ok(Changelog::Retract),
+        (false, false) => Ok(Changelog::Append),
+    }
+}
+
+fn key_columns(
+    table: &TableSpec,
+    options: &Options<'_>,
+    changelog: Changelog,
+) -> Result<Vec<usize>, ConnectorError> {
+    if changelog == Changelog::Upsert {
         options.required("key.format", "the format of the PRIMARY KEY")?;
         if table.primary_key.is_empty() {
             return Err(refuse(
@@ -240,10 +288,10 @@ fn key_columns(table: &TableSpec, options: &Options<'_>) -> Result<Vec<usize>, C
         }
         return Ok(table.primary_key.clone());
     }
-    if !table.primary_key.is_empty() {
+    if changelog == Changelog::Append && !table.primary_key.is_empty() {
         return Err(refuse(
             table,
-            "connector 'kafka' only appends and cannot keep a PRIMARY KEY; use 'upsert-kafka', or name the records' key in 'key.fields'",
+            "connector 'kafka' only appends in this format and cannot keep a PRIMARY KEY; use 'upsert-kafka' or a format like debezium-json, or name the records' key in 'key.fields'",
         ));
     }
     let names = list(options.text("key.fields").unwrap_or_default());

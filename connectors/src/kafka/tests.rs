@@ -71,6 +71,10 @@ fn wrong_tables_are_refused_with_the_reason() {
         metadata: [(1, name.to_owned())].into(),
         ..spec("")
     };
+    let of_debezium = |name: &str| TableSpec {
+        metadata: [(1, name.to_owned())].into(),
+        ..spec("value.format=debezium-json")
+    };
     for (table, reason) in [
         (spec("properties.group.id="), "set another 'scan.startup.mode'"),
         (
@@ -92,7 +96,31 @@ fn wrong_tables_are_refused_with_the_reason() {
             spec("key.format=json|key.fields=id|key.fields-prefix=i"),
             "EXCEPT_KEY",
         ),
-        (upsert(spec("key.format=json")), "cannot be read yet"),
+        (
+            upsert(spec("key.format=json|value.format=canal-json")),
+            "takes plain rows",
+        ),
+        (
+            spec("key.format=debezium-json|key.fields=id"),
+            "which a key cannot",
+        ),
+        (
+            TableSpec {
+                primary_key: vec![0],
+                ..spec("")
+            },
+            "cannot keep a PRIMARY KEY",
+        ),
+        (
+            spec("value.format=debezium-json|value.debezium-json.schema-include=true"),
+            "'value.debezium-json.schema-include' = 'true' is for reading",
+        ),
+        (
+            of_debezium("value.source.tabel"),
+            "debezium-json has schema, ingestion-timestamp",
+        ),
+        (of_debezium("value.source.table"), "declare it as STRING"),
+        (of_debezium("value.source.table"), "declare it VIRTUAL"),
         (with_metadata("ofset"), "Kafka has topic, partition"),
         (with_metadata("headers"), "MAP<STRING, BYTES>"),
         (with_metadata("offset"), "VIRTUAL"),

@@ -13,7 +13,9 @@ use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::TimestampMillisecondType;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::{ConnectorError, PrepareJob, RowKind, SinkContext, SinkTurn, SinkWriter};
+use holdfast_dataflow::connector::{
+    Changelog, ConnectorError, PrepareJob, RowKind, SinkContext, SinkTurn, SinkWriter,
+};
 use holdfast_kafka::put_headers;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -180,9 +182,9 @@ impl KafkaWriter {
             .key
             .as_ref()
             .zip(key_rows.as_ref())
-            .map(|(encoder, rows)| encoder.batch(rows))
+            .map(|(encoder, rows)| encoder.batch(rows, &[]))
             .transpose()?;
-        let values = self.value.batch(&value_rows)?;
+        let values = self.value.batch(&value_rows, kinds)?;
         let count = rows.num_rows();
         let mut bytes = Vec::with_capacity((self.record_bytes * count / 8 * 9).min(self.target.buffer_bytes));
         let mut entries = Vec::with_capacity(count);
@@ -194,7 +196,8 @@ impl KafkaWriter {
                 let is_there = messages.map_or(Ok(false), |messages| messages.write(&mut bytes, row))?;
                 Ok(is_there.then_some(begin..bytes.len()))
             };
-            let is_tombstone = matches!(kinds.get(row), Some(RowKind::Delete | RowKind::UpdateBefore));
+            let is_tombstone =
+                self.layout.changelog == Changelog::Upsert && kinds.get(row).is_some_and(|kind| !kind.adds());
             let (key, value) = (write(keys.as_ref())?, write((!is_tombstone).then_some(&values))?);
             let timestamp_ms = times
                 .filter(|times| times.is_valid(row))

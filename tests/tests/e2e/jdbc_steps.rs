@@ -1,14 +1,15 @@
 //! The `jdbc` connector stepped by hand against real servers, for what a script cannot bring about at a chosen moment:
-//! deletions, an old attempt that writes late, a scan that is interrupted. Runs where HOLDFAST_DATABASES=1.
+//! deletions, an old attempt that writes late, a scan or lookup that is interrupted. Runs where HOLDFAST_DATABASES=1.
 
 use anyhow::Result;
-use arrow::array::{AsArray, Int64Array, RecordBatch, StringArray};
+use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use holdfast_common::clock::SystemClock;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::RowKind::{Delete, Insert, UpdateAfter, UpdateBefore};
 use holdfast_dataflow::connector::{
-    SinkContext, SinkTurn, SinkWriter, SourceContext, SourcePoll, SourceReader, SplitState, Wake,
+    Lookup, LookupContext, SinkContext, SinkTurn, SinkWriter, SourceContext, SourcePoll, SourceReader,
+    SplitState, Wake,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::notes::Notes;
@@ -35,6 +36,7 @@ fn jdbc_step_by_step() -> Result<()> {
         refusals_name_their_cause(&server)?;
         an_absent_server_holds_the_writer_back(&mut server)?;
         an_interrupted_scan_is_exact(&mut server)?;
+        lookups_go_by_the_databases_equality(&mut server)?;
         tls_checks_what_the_url_asks_for(&mut server)?;
     }
     Ok(())
@@ -117,6 +119,70 @@ fn refused(result: Result<()>, parts: &[&str]) {
         parts.iter().all(|part| error.contains(part)),
         "{parts:?}: {error}"
     );
+}
+
+/// The ids of each key's rows.
+fn look_up(lookup: &mut dyn Lookup, keys: &[ArrayRef]) -> Result<Vec<Vec<i64>>> {
+    lookup.ask(keys)?;
+    let found = wait::until("an answer", LATER, || Ok(lookup.answer().transpose()))??;
+    let ids = found.rows.column(0).as_primitive::<Int64Type>().values();
+    let sorted = |range: std::ops::Range<usize>| {
+        let mut ids = ids[range].to_vec();
+        ids.sort_unstable();
+        ids
+    };
+    Ok(found.ranges.into_iter().map(sorted).collect())
+}
+
+fn lookups_go_by_the_databases_equality(server: &mut Server) -> Result<()> {
+    let lookup = |server: &Server, name, keys: &[usize]| {
+        let context = LookupContext {
+            clock: Arc::new(SystemClock),
+            wake: Wake::default(),
+        };
+        holdfast_connectors::registry()
+            .source(&table(server, &[("table-name", name)]))?
+            .lookup(keys, context)
+    };
+    // Both databases take a capital for its small letter in such a column.
+    let word = |letter: &str| letter.repeat(32);
+    let (a, b, kind) = (word("a"), word("b"), server.either("uuid", "varchar(32)"));
+    server.sql(&format!("CREATE TABLE asked (id int, word {kind}); INSERT INTO asked VALUES (1, '{a}'), (2, '{a}'), (99, '{b}'), (4, NULL)"))?;
+    let words = [
+        Some(word("A")),
+        None,
+        Some(word("c")),
+        Some(b),
+        Some(a.clone()),
+        Some(a),
+    ];
+    let words: ArrayRef = Arc::new(StringArray::from(words.to_vec()));
+    let mut by_word = lookup(server, "asked", &[1])?;
+    let wanted = [&[1, 2][..], &[], &[], &[99], &[1, 2], &[1, 2]];
+    assert_eq!(look_up(&mut *by_word, std::slice::from_ref(&words))?, wanted);
+
+    let ids = Arc::new(Int64Array::from(vec![2, 4, 1, 1, 1, 3]));
+    let by_both = look_up(&mut *lookup(server, "asked", &[1, 0])?, &[words.clone(), ids])?;
+    assert_eq!(by_both, [&[2][..], &[], &[], &[], &[1], &[]]);
+    // More keys than a statement has.
+    let by_id = look_up(
+        &mut *lookup(server, "asked", &[0])?,
+        &[Arc::new(Int64Array::from_iter_values(0..101))],
+    )?;
+    assert_eq!((by_id.concat(), &by_id[99][..]), (vec![1, 2, 4, 99], &[99][..]));
+
+    refused(
+        look_up(
+            &mut *lookup(server, "absent", &[1])?,
+            std::slice::from_ref(&words),
+        )
+        .map(drop),
+        &["create the table first"],
+    );
+    server.kill_9()?;
+    server.restart()?;
+    assert_eq!(look_up(&mut *by_word, &[words])?, wanted);
+    Ok(())
 }
 
 fn the_last_change_of_a_key_wins(server: &Server) -> Result<()> {

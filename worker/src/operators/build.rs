@@ -2,13 +2,14 @@
 
 use super::group_aggregate::GroupAggregate;
 use super::join::Join;
+use super::lookup_join::LookupJoin;
 use super::rank::Rank;
 use super::unnest::Unnest;
 use super::upsert::ByKey;
 use super::{Calc, Operator, OperatorError, SinkOperator, WindowAggregate, WindowAssign};
 use crate::state::Home;
 use arrow::datatypes::SchemaRef;
-use holdfast_dataflow::connector::{ConnectorError, ConnectorRegistry, SinkContext};
+use holdfast_dataflow::connector::{ConnectorError, ConnectorRegistry, LookupContext, SinkContext};
 use holdfast_dataflow::expr::World;
 use holdfast_dataflow::notes::Notes;
 use holdfast_dataflow::operator::OperatorSpec;
@@ -74,11 +75,10 @@ pub fn build(spec: &OperatorSpec, setting: Setting<'_>) -> Result<Box<dyn Operat
             &setting.world,
         )?),
         OperatorSpec::LookupJoin(spec) => {
-            return Err(ConnectorError::Definition(format!(
-                "table '{}' cannot be looked up",
-                spec.table.name
-            ))
-            .into());
+            let SinkContext { clock, wake, .. } = setting.subtask;
+            let table = setting.registry.source(&spec.table)?;
+            let lookup = table.lookup(&spec.table_keys, LookupContext { clock, wake })?;
+            Box::new(LookupJoin::new(spec, output, lookup).in_world(&setting.world))
         }
         OperatorSpec::Rank(spec) => Box::new(Rank::new(spec, input(0)?, output, home)?),
         OperatorSpec::Unnest(spec) => Box::new(Unnest::new(spec, output)),

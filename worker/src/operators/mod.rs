@@ -7,6 +7,7 @@ mod chain;
 mod group_aggregate;
 mod join;
 mod join_rows;
+mod lookup_join;
 mod rank;
 mod sink;
 mod source;

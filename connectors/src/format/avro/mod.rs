@@ -1,6 +1,7 @@
 //! Messages in the formats `avro`, where both sides derive the schema from the table, and `avro-confluent`, where a zero
 //! byte and the id of a schema in a registry stand before each record.
 
+pub(super) mod debezium;
 mod input;
 mod json;
 mod read;

@@ -250,7 +250,7 @@ fn a_given_schema_is_registered_and_written() {
     let write = |json: &str| {
         let mut out = Vec::new();
         let written = encoder
-            .batch(&rows(&columns, json))
+            .batch(&rows(&columns, json), &[])
             .and_then(|messages| messages.write(&mut out, 0));
         written.map(|_| out).map_err(|e| e.to_string())
     };
@@ -269,4 +269,50 @@ fn a_given_schema_is_registered_and_written() {
         b"\0\0\0\0\x07\0\x02\x02x"
     );
     assert_eq!(write(r#"{"u":"x"}"#).unwrap(), b"\0\0\0\0\x07\x02\x02x");
+}
+
+#[test]
+fn debeziums_envelopes_are_written_and_read() {
+    use holdfast_dataflow::connector::RowKind::{Delete, Insert, UpdateAfter, UpdateBefore};
+    let value = json!({"type": "record", "name": "Value", "fields": [{"name": "id", "type": "int"}]});
+    let schema = record(&[
+        ("before", json!(["null", value])),
+        ("after", json!(["null", "Value"])),
+        ("op", json!("string")),
+    ]);
+    let (url, _requests) = scripted(vec![(200, json!({"id": 7})), (200, json!({"schema": schema}))]);
+    let columns = [("id", D::Int32)];
+    let format = format(
+        "debezium-avro-confluent",
+        &[("url", &url), ("subject", "s"), ("schema", &schema)],
+        &columns,
+    );
+    let (wake, wait) = bell();
+    let mut encoder = format.encoder(wake.clone()).unwrap();
+    while !encoder.ready().unwrap() {
+        wait();
+    }
+    let batch = rows(&columns, r#"[{"id":1},{"id":2}]"#);
+    let messages = encoder.batch(&batch, &[UpdateBefore, UpdateAfter]).unwrap();
+    let written = [0, 1].map(|row| {
+        let mut out = Vec::new();
+        messages.write(&mut out, row).unwrap();
+        out
+    });
+    assert_eq!(
+        written,
+        [b"\0\0\0\0\x07\x02\x02\0\x02d", b"\0\0\0\0\x07\0\x02\x04\x02c"]
+    );
+
+    let mut decoder = format.decoder(&[], wake);
+    while !decoder.ready(Some(&written[0])).unwrap() {
+        wait();
+    }
+    assert_eq!(decoder.decode(Some(&written[0])), Ok(1));
+    let without_before = decoder.decode(Some(b"\0\0\0\0\x07\0\x02\x04\x02u"));
+    assert!(without_before.unwrap_err().contains("REPLICA IDENTITY"));
+    assert_eq!(decoder.decode(Some(&written[1])), Ok(1));
+    assert_eq!(decoder.decode(Some(b"\0\0\0\0\x07\x02\x04\x02\x06\x02u")), Ok(2));
+    assert_eq!(decoder.take_kinds(), [Delete, Insert, UpdateBefore, UpdateAfter]);
+    assert_eq!(printed(&decoder.flush().unwrap().0), "+I[1]+I[2]+I[2]+I[3]");
 }

@@ -44,7 +44,7 @@ pub(crate) fn rows(columns: &[(&str, D)], json: &str) -> RecordBatch {
 
 fn write(format: &MessageFormat, rows: &RecordBatch) -> Vec<Option<Vec<u8>>> {
     let encoder = format.encoder(Wake::default()).unwrap();
-    let messages = encoder.batch(rows).unwrap();
+    let messages = encoder.batch(rows, &[]).unwrap();
     let message = |row| {
         let mut out = Vec::new();
         messages.write(&mut out, row).unwrap().then_some(out)
@@ -264,9 +264,9 @@ fn what_a_format_cannot_do_is_refused_by_name() {
     for (name, options, ty, wanted) in [
         (
             "debezium-json",
-            &[("schema-include", "true")][..],
+            &[("schema-include", "perhaps")][..],
             D::Utf8,
-            "'debezium-json' is not supported yet",
+            "'value.debezium-json.schema-include' = 'perhaps'",
         ),
         (
             "json",
@@ -298,7 +298,7 @@ fn what_a_format_cannot_do_is_refused_by_name() {
         ),
     ] {
         let error = try_format(name, options, &[("v", ty)])
-            .and_then(|format| format.check_sink())
+            .and_then(|format| format.encoder(Wake::default()).map(drop))
             .unwrap_err();
         assert!(error.to_string().contains(wanted), "{error}");
     }

@@ -1,0 +1,170 @@
+//! Lookups: the slot's thread finds a batch's different keys and looks into the cache, and a task asks the database for the
+//! others.
+
+use super::cache::{Cache, CacheRule};
+use super::encode;
+use super::source::JdbcSource;
+use crate::options::Options;
+use arrow::array::ArrayRef;
+use holdfast_common::clock::SharedClock;
+use holdfast_dataflow::connector::{ConnectorError, Found, Lookup, LookupContext};
+use holdfast_jdbc::{Error, Finder, Rows};
+use std::collections::HashMap;
+use std::sync::Arc;
+use tokio::sync::mpsc::{self, error::TryRecvError};
+use tokio_util::task::AbortOnDropHandle;
+
+/// The options `lookup.*`.
+#[derive(Clone, Copy)]
+pub(super) struct LookupOptions {
+    cache: Option<CacheRule>,
+    retries_max: u32,
+}
+
+impl LookupOptions {
+    pub(super) fn new(options: &Options<'_>) -> Result<Self, ConnectorError> {
+        Ok(Self {
+            cache: CacheRule::new(options)?,
+            retries_max: options.value("lookup.max-retries")?.unwrap_or(3),
+        })
+    }
+}
+
+/// A batch whose keys are being looked up.
+#[derive(Default)]
+struct Question {
+    /// Of each row the number of its key; `None` if that has a NULL.
+    numbers: Vec<Option<usize>>,
+    /// The rows of each different key, as far as they are known.
+    known: Vec<Option<Arc<Rows>>>,
+    /// The keys that the database is asked for, with their numbers.
+    missing: Vec<(usize, Arc<[u8]>)>,
+}
+
+pub(super) struct JdbcLookup {
+    source: JdbcSource,
+    cache: Option<Cache>,
+    clock: SharedClock,
+    question: Option<Question>,
+    /// One question at a time bounds both.
+    keys: mpsc::UnboundedSender<Rows>,
+    answers: mpsc::UnboundedReceiver<Result<Vec<Rows>, Error>>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl JdbcLookup {
+    pub(super) fn new(
+        source: JdbcSource,
+        options: LookupOptions,
+        key: &[usize],
+        context: LookupContext,
+    ) -> Self {
+        let (keys, mut asked) = mpsc::unbounded_channel();
+        let (answer, answers) = mpsc::unbounded_channel();
+        let (table, columns, key) = (source.table.clone(), source.columns.clone(), key.to_vec());
+        let task = super::spawn(move || async move {
+            let tell = |result| {
+                // A subtask that is gone ends this task too.
+                let _ = answer.send(result);
+                context.wake.wake();
+            };
+            let work = async {
+                let mut finder = Finder::open(&table.remote, &key, &columns, options.retries_max).await?;
+                while let Some(keys) = asked.recv().await {
+                    tell(Ok(finder.find(&keys).await?));
+                }
+                Ok(())
+            };
+            work.await.unwrap_or_else(|error| tell(Err(error)));
+        });
+        Self {
+            source,
+            cache: options.cache.map(Cache::new),
+            clock: context.clock,
+            question: None,
+            keys,
+            answers,
+            _task: task,
+        }
+    }
+
+    fn found(&self, question: &Question) -> Result<Found, ConnectorError> {
+        let (mut all, mut ranges) = (Rows::new(self.source.columns.len()), Vec::new());
+        for rows in question.known.iter().flatten() {
+            let first = all.count();
+            (0..rows.count())
+                .flat_map(|row| rows.row(row))
+                .for_each(|value| all.push(value));
+            ranges.push(first..all.count());
+        }
+        let range = |number: &Option<usize>| number.map_or(0..0, |number| ranges[number].clone());
+        Ok(Found {
+            rows: self.source.batch(&all)?,
+            ranges: question.numbers.iter().map(range).collect(),
+        })
+    }
+}
+
+impl Lookup for JdbcLookup {
+    fn ask(&mut self, keys: &[ArrayRef]) -> Result<(), ConnectorError> {
+        let (table, now_ms) = (&self.source.table, self.clock.now_ms());
+        let (mut question, mut asked) = (Question::default(), Rows::new(keys.len()));
+        let mut numbers: HashMap<Arc<[u8]>, usize> = HashMap::new();
+        // A key is its values' texts, and behind them where each stands.
+        let (mut key, mut texts) = (Vec::new(), Vec::new());
+        for row in 0..keys.first().map_or(0, |column| column.len()) {
+            if keys.iter().any(|column| column.is_null(row)) {
+                question.numbers.push(None);
+                continue;
+            }
+            key.clear();
+            texts.clear();
+            for column in keys {
+                let begin = key.len();
+                encode::value(&mut key, column, row, table.remote.database.dialect)
+                    .map_err(|e| ConnectorError::Data(format!("{table}: {e}")))?;
+                texts.push(begin..key.len());
+            }
+            key.extend(texts.iter().skip(1).flat_map(|text| text.start.to_le_bytes()));
+            let number = numbers.get(key.as_slice()).copied().unwrap_or_else(|| {
+                let (number, key) = (question.known.len(), Arc::<[u8]>::from(key.as_slice()));
+                let cached = self.cache.as_mut().and_then(|cache| cache.get(&key, now_ms));
+                if cached.is_none() {
+                    texts.iter().for_each(|text| asked.push(Some(&key[text.clone()])));
+                    question.missing.push((number, key.clone()));
+                }
+                question.known.push(cached);
+                numbers.insert(key, number);
+                number
+            });
+            question.numbers.push(Some(number));
+        }
+        if !question.missing.is_empty() {
+            // A task that has ended has left its reason among the answers.
+            let _ = self.keys.send(asked);
+        }
+        self.question = Some(question);
+        Ok(())
+    }
+
+    fn answer(&mut self) -> Result<Option<Found>, ConnectorError> {
+        let answer = match self.answers.try_recv() {
+            Ok(answer) => answer.map_err(|error| self.source.table.failed(&error))?,
+            Err(TryRecvError::Empty) => Vec::new(),
+            Err(TryRecvError::Disconnected) => return Err(self.source.table.ended()),
+        };
+        let is_answered = |question: &mut Question| question.missing.len() == answer.len();
+        let Some(mut question) = self.question.take_if(is_answered) else {
+            return Ok(None);
+        };
+        let now_ms = self.clock.now_ms();
+        for ((number, key), rows) in question.missing.drain(..).zip(answer) {
+            let rows = Arc::new(rows);
+            if let Some(cache) = &mut self.cache {
+                cache.put(key, rows.clone(), now_ms);
+            }
+            question.known[number] = Some(rows);
+        }
+        self.found(&question).map(Some)
+    }
+}

@@ -1,0 +1,290 @@
+//! Joins each row with what a table holds now. Nothing is kept: a barrier waits until the rows before it have their answers.
+//!
+//! The table is asked for one batch at a time, and rows keep their order and their kinds. While an answer is awaited the
+//! task stands still without holding its slot's thread.
+
+use super::calc::condition;
+use super::{Collector, Operator, OperatorError, batch_of};
+use arrow::array::{ArrayRef, UInt32Array, new_null_array};
+use arrow::compute::{take, take_arrays};
+use arrow::datatypes::SchemaRef;
+use arrow::record_batch::RecordBatch;
+use holdfast_common::limits::BATCH_ROWS;
+use holdfast_dataflow::connector::{ConnectorError, Found, Lookup, SinkTurn};
+use holdfast_dataflow::expr::World;
+use holdfast_dataflow::operator::LookupJoinSpec;
+use holdfast_dataflow::rows::Rows;
+use std::collections::VecDeque;
+
+/// The operator of a [`LookupJoinSpec`].
+pub struct LookupJoin {
+    spec: LookupJoinSpec,
+    schema: SchemaRef,
+    lookup: Box<dyn Lookup>,
+    /// The table was asked for the first of them.
+    waiting: VecDeque<Rows>,
+    /// Its answer. Ranges shrink as their pairs are emitted.
+    found: Option<Found>,
+    /// Its next row, and whether that has had a pair.
+    row: usize,
+    has_pair: bool,
+}
+
+/// A row of the input, and a row that was found or none.
+type Pair = (u32, Option<u32>);
+
+fn failed(error: ConnectorError) -> OperatorError {
+    OperatorError(format!("the lookup failed: {error}"))
+}
+
+impl LookupJoin {
+    pub(super) fn new(spec: &LookupJoinSpec, schema: SchemaRef, lookup: Box<dyn Lookup>) -> Self {
+        Self {
+            spec: spec.clone(),
+            schema,
+            lookup,
+            waiting: VecDeque::new(),
+            found: None,
+            row: 0,
+            has_pair: false,
+        }
+    }
+
+    /// Hands the time and random bits to a condition that asks for them.
+    pub(super) fn in_world(mut self, world: &World) -> Self {
+        self.spec.condition = self
+            .spec
+            .condition
+            .map(|expr| expr.in_world(world).unwrap_or(expr));
+        self
+    }
+
+    fn ask(&mut self) -> Result<(), OperatorError> {
+        let Some(rows) = self.waiting.front() else {
+            return Ok(());
+        };
+        let keys: Vec<ArrayRef> = self
+            .spec
+            .keys
+            .iter()
+            .map(|key| rows.batch.column(*key).clone())
+            .collect();
+        self.lookup.ask(&keys).map_err(failed)
+    }
+
+    fn joined(
+        &self,
+        input: &RecordBatch,
+        found: &RecordBatch,
+        pairs: &[Pair],
+    ) -> Result<RecordBatch, OperatorError> {
+        let left = UInt32Array::from_iter_values(pairs.iter().map(|pair| pair.0));
+        let right: UInt32Array = pairs.iter().map(|pair| pair.1).collect();
+        let mut columns = take_arrays(input.columns(), &left, None)?;
+        for column in found.columns() {
+            columns.push(match found.num_rows() {
+                0 => new_null_array(column.data_type(), pairs.len()),
+                _ => take(column, &right, None)?,
+            });
+        }
+        batch_of(&self.schema, columns, pairs.len())
+    }
+
+    /// The next batch that comes of `input`.
+    fn step(&mut self, input: &Rows, found: &mut Found) -> Result<Rows, OperatorError> {
+        let (first, mut pairs) = (self.row, Vec::<Pair>::new());
+        let mut room = BATCH_ROWS;
+        while self.row < input.len() && room > 0 {
+            let (range, before) = (&mut found.ranges[self.row], pairs.len());
+            pairs.extend(
+                range
+                    .take(room)
+                    .map(|partner| (self.row as u32, Some(partner as u32))),
+            );
+            room -= (pairs.len() - before).max(1);
+            self.row += usize::from(range.start >= range.end);
+        }
+        if let Some(expr) = self.spec.condition.as_ref().filter(|_| !pairs.is_empty()) {
+            let meets = condition(expr, &self.joined(&input.batch, &found.rows, &pairs)?)?;
+            let mut meets = meets.iter();
+            pairs.retain(|_| meets.next() == Some(Some(true)));
+        }
+        if self.spec.outer {
+            pairs = self.with_lone_rows(first, pairs);
+        }
+        let kinds = pairs.iter().map(|pair| input.kind(pair.0 as usize)).collect();
+        Ok(Rows::new(self.joined(&input.batch, &found.rows, &pairs)?, kinds))
+    }
+
+    /// Puts in the rows from `first` on that are done and have had no pair.
+    fn with_lone_rows(&mut self, first: usize, pairs: Vec<Pair>) -> Vec<Pair> {
+        let (mut all, mut pairs) = (Vec::new(), pairs.into_iter().peekable());
+        for row in first as u32..self.row as u32 {
+            let before = all.len();
+            all.extend(std::iter::from_fn(|| pairs.next_if(|pair| pair.0 == row)));
+            if !std::mem::take(&mut self.has_pair) && all.len() == before {
+                all.push((row, None));
+            }
+        }
+        self.has_pair |= pairs.peek().is_some();
+        all.extend(pairs);
+        all
+    }
+}
+
+impl Operator for LookupJoin {
+    fn on_rows(&mut self, _input: usize, rows: Rows, _out: &mut dyn Collector) -> Result<(), OperatorError> {
+        self.waiting.push_back(rows);
+        match self.waiting.len() {
+            1 => self.ask(),
+            _ => Ok(()),
+        }
+    }
+
+    fn turn(&mut self, _now_ms: u64) -> Result<SinkTurn, OperatorError> {
+        if self.found.is_none() {
+            self.found = self.lookup.answer().map_err(failed)?;
+        }
+        Ok(match self.has_more() && self.found.is_none() {
+            true => SinkTurn::Full,
+            false => SinkTurn::Ready(None),
+        })
+    }
+
+    fn has_more(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    fn drain(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
+        let Some((mut found, input)) = self
+            .found
+            .take()
+            .and_then(|found| Some((found, self.waiting.pop_front()?)))
+        else {
+            return Ok(());
+        };
+        let rows = self.step(&input, &mut found)?;
+        if self.row < input.len() {
+            self.waiting.push_front(input);
+            self.found = Some(found);
+        } else {
+            self.row = 0;
+            self.ask()?;
+        }
+        out.emit(rows)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use arrow::array::{AsArray, BooleanArray, Int32Array};
+    use arrow::datatypes::Int32Type;
+    use holdfast_dataflow::expr::{ExprError, RowExpr};
+    use holdfast_dataflow::rows::RowKind;
+    use std::sync::Arc;
+
+    fn numbers(columns: &[&[i32]]) -> RecordBatch {
+        let column = |values: &&[i32]| ("n", Arc::new(Int32Array::from(values.to_vec())) as ArrayRef, true);
+        RecordBatch::try_from_iter_with_nullable(columns.iter().map(column)).unwrap()
+    }
+
+    /// The key `n` has the rows 0 to `n - 1`. An answer comes at the second call.
+    #[derive(Default)]
+    struct Counting(VecDeque<Option<Found>>);
+
+    impl Lookup for Counting {
+        fn ask(&mut self, keys: &[ArrayRef]) -> Result<(), ConnectorError> {
+            let keys = keys[0].as_primitive::<Int32Type>().values();
+            let rows = numbers(&[&(0..*keys.iter().max().unwrap()).collect::<Vec<_>>()]);
+            let ranges = keys.iter().map(|key| 0..*key as usize).collect();
+            self.0.extend([None, Some(Found { rows, ranges })]);
+            Ok(())
+        }
+
+        fn answer(&mut self) -> Result<Option<Found>, ConnectorError> {
+            Ok(self.0.pop_front().flatten())
+        }
+    }
+
+    struct Emitted(Vec<(RowKind, i32, Option<i32>)>);
+
+    impl Collector for Emitted {
+        fn emit(&mut self, rows: Rows) -> Result<(), OperatorError> {
+            assert!(rows.len() <= BATCH_ROWS);
+            let column = |place: usize| rows.batch.column(place).as_primitive::<Int32Type>().iter();
+            let pairs = column(0).flatten().zip(column(1)).enumerate();
+            self.0
+                .extend(pairs.map(|(row, (key, found))| (rows.kind(row), key, found)));
+            Ok(())
+        }
+
+        fn watermark(&mut self, _: i64) -> Result<(), OperatorError> {
+            Ok(())
+        }
+    }
+
+    /// The row that was found is this one.
+    #[derive(Debug)]
+    struct Is(i32);
+
+    impl RowExpr for Is {
+        fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef, ExprError> {
+            let found = batch.column(1).as_primitive::<Int32Type>();
+            Ok(Arc::new(BooleanArray::from_unary(found, |number| {
+                number == self.0
+            })))
+        }
+
+        fn describe(&self) -> String {
+            format!("{self:?}")
+        }
+    }
+
+    #[test]
+    fn rows_keep_their_order_and_kinds_however_many_pairs_they_have() {
+        let many = 2 * BATCH_ROWS as i32 + 1;
+        let batches = [vec![2, 0, many, 1, many], vec![0]];
+        let kind = |key: i32| {
+            if key == 1 {
+                RowKind::Insert
+            } else {
+                RowKind::Delete
+            }
+        };
+        for (outer, wanted) in [false, true]
+            .into_iter()
+            .flat_map(|outer| [None, Some(1), Some(many - 1), Some(many)].map(|is| (outer, is)))
+        {
+            let spec = LookupJoinSpec {
+                table: holdfast_dataflow::graph::TableSpec::default(),
+                keys: vec![0],
+                table_keys: vec![0],
+                condition: wanted.map(|number| Arc::new(Is(number)) as _),
+                outer,
+            };
+            let mut join = LookupJoin::new(&spec, numbers(&[&[], &[]]).schema(), Box::<Counting>::default());
+            let (mut got, mut expected) = (Emitted(Vec::new()), Vec::new());
+            for keys in &batches {
+                let rows = Rows::new(numbers(&[keys]), keys.iter().copied().map(kind).collect());
+                join.on_rows(0, rows, &mut got).unwrap();
+            }
+            assert_eq!(join.turn(0), Ok(SinkTurn::Full));
+            while join.has_more() {
+                if join.turn(0) != Ok(SinkTurn::Full) {
+                    join.drain(&mut got).unwrap();
+                }
+            }
+            for key in batches.concat() {
+                let mut found: Vec<_> = (0..key)
+                    .map(Some)
+                    .filter(|row| wanted.is_none() || *row == wanted)
+                    .collect();
+                found.extend((outer && found.is_empty()).then_some(None));
+                expected.extend(found.into_iter().map(|row| (kind(key), key, row)));
+            }
+            assert!(got.0 == expected, "outer: {outer}, condition: {wanted:?}");
+        }
+    }
+}
