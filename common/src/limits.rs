@@ -145,9 +145,9 @@ pub const HANDSHAKES_MAX: usize = 512;
 pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
 /// How long before a certificate expires people are warned.
 pub const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 24 * 60 * 60);
-/// Planned job graphs that a coordinator keeps for REST: a list of jobs wants all of them at once, every second, and each
+/// Planned job graphs that a process keeps: a list of jobs wants all of them at once, every second, and each
 /// takes milliseconds to make and some tens of kilobytes to keep.
-pub const REST_PLANS_MAX: usize = 2 * ENDED_JOBS_MAX;
+pub const PLANS_KEPT_MAX: usize = 2 * ENDED_JOBS_MAX;
 /// Longest `Idempotency-Key`: room for a UUID with a prefix; it is stored in the log.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 256;
 /// What the log keeps of an ended job's task counters: some seven hundred subtasks. More is not kept at all.
@@ -160,8 +160,8 @@ pub const SOURCE_POLL_BYTES_MAX: usize = 4 << 20;
 pub const RECORD_BYTES_MAX: usize = 8 << 20;
 /// Tasks of one job, all its vertices together: whoever looks at the job is shown each of them.
 pub const JOB_TASKS_MAX: u64 = 100_000;
-/// Scripts that are planned for REST at the same time. Each may take hundreds of megabytes, and consensus needs a processor.
-pub const REST_PLANS_AT_ONCE: usize = 2;
+/// Submitted scripts, and also jobs, that a process plans at the same time. Each may take hundreds of megabytes, and consensus needs a processor.
+pub const PLANS_AT_ONCE: usize = 2;
 /// Files of one source table; every one has an entry in every checkpoint.
 pub const SOURCE_FILES_MAX: usize = 100_000;
 /// Files that one reader of a table with event time reads side by side: each has a buffer and a descriptor. More unread

@@ -7,7 +7,6 @@ pub mod features;
 pub mod leader;
 pub mod live;
 mod notes;
-pub mod planner;
 pub mod results;
 mod run;
 mod storage;

@@ -8,7 +8,6 @@ use crate::features::too_new;
 use crate::leader::lifecycle::{LeaderDeps, lead};
 use crate::leader::ports::TcpDialer;
 use crate::live::LiveView;
-use crate::planner::SqlPlanner;
 use crate::results::Relay;
 use crate::storage::LateStorage;
 use futures::future::LocalBoxFuture;
@@ -16,6 +15,7 @@ use holdfast_common::Incarnation;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::config::{ConfigError, Configuration, options, sound};
 use holdfast_dataflow::connector::ConnectorRegistry;
+use holdfast_planner::Planner;
 use holdfast_raft::{RaftConfig, RaftHandle, RaftNode, StartError, was_started};
 use holdfast_storage::StorageError;
 use std::path::PathBuf;
@@ -117,13 +117,12 @@ async fn run_until(
 
     let (live, live_reader) = watch::channel(Arc::new(LiveView::default()));
     let stop = CancellationToken::new();
+    let planner = Planner::new(Arc::clone(&registry));
     let deps = LeaderDeps {
         log: Arc::new(handle.clone()),
         hub,
         snapshots: Arc::new(snapshots),
-        planner: Arc::new(SqlPlanner {
-            registry: Arc::clone(&registry),
-        }),
+        planner: Arc::new(planner.clone()),
         dialer: Arc::new(TcpDialer),
         clock: clock.clone(),
         random: random.clone(),
@@ -137,6 +136,7 @@ async fn run_until(
     let mut leading = tokio::spawn(lead(deps, stop.clone()));
     let api_deps = ApiDeps {
         handle: handle.clone(),
+        planner,
         live: live_reader,
         relay,
         workers,

@@ -2,7 +2,6 @@
 //! rows of `t` were read.
 #![allow(clippy::unwrap_used)]
 
-use crate::agent::plans::{Planner, SqlPlanner};
 use crate::operators::{END_WATERMARK, Operator, WindowAggregate};
 use crate::testing::{Input, World};
 use arrow::array::AsArray;
@@ -27,7 +26,7 @@ fn graph() -> JobGraph {
     };
     let registry = World::new(input, 1).registry();
     let sql = include_str!("../released/01c8cf5/job.sql");
-    SqlPlanner { registry }.plan(sql, &BTreeMap::new()).unwrap()
+    holdfast_sql::plan(sql, &Default::default(), &*registry).unwrap()
 }
 
 #[test]

@@ -5,6 +5,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use holdfast_common::JobId;
 use holdfast_machine::command::Rejection;
+use holdfast_planner::NoPlan;
 use holdfast_raft::{MembershipError, ProposeError};
 use holdfast_sql::PlanError;
 use serde_json::json;
@@ -132,6 +133,15 @@ impl From<Rejection> for ApiError {
             | Rejection::Forgotten { .. } => StatusCode::CONFLICT,
         };
         Self::new(status, rejection.to_string())
+    }
+}
+
+impl From<NoPlan> for ApiError {
+    fn from(error: NoPlan) -> Self {
+        match error {
+            NoPlan::Refused(error) => error.into(),
+            NoPlan::Failed(reason) => Self::new(StatusCode::INTERNAL_SERVER_ERROR, reason),
+        }
     }
 }
 

@@ -12,7 +12,6 @@ mod handlers;
 mod leaders_view;
 mod levels;
 mod metrics;
-mod plans;
 mod results;
 mod server;
 mod submit;
@@ -30,8 +29,8 @@ use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::command::{Command, Proposal, Response};
 use holdfast_machine::state::{Job, State};
+use holdfast_planner::Planner;
 use holdfast_raft::{MemberInfo, RaftHandle};
-use plans::Plans;
 use std::sync::Arc;
 use view::Scene;
 use view::cluster::{CoordinatorInfo, RaftView};
@@ -47,7 +46,9 @@ pub struct ApiDeps {
     pub relay: crate::results::Relay,
     /// The feature levels of the workers' builds.
     pub workers: crate::features::WorkerLevels,
-    /// For planning.
+    /// Plans scripts.
+    pub planner: Planner,
+    /// Tells where sinks write.
     pub registry: Arc<dyn ConnectorRegistry>,
     /// This coordinator's settings; job settings in it are defaults of submitted jobs.
     pub config: Configuration,
@@ -64,7 +65,6 @@ pub(crate) struct Api {
     deps: ApiDeps,
     /// REST addresses as this coordinator's configuration has them, for members whose own record lacks one.
     rest_peers: config::RestPeers,
-    plans: Plans,
     clients: results::Clients,
     forwarder: Forwarder,
 }
@@ -92,7 +92,6 @@ impl Api {
         Self {
             deps,
             rest_peers,
-            plans: Plans::default(),
             clients: results::Clients::default(),
             forwarder: Forwarder::new(),
         }
@@ -111,7 +110,9 @@ impl Api {
     }
 
     async fn graph(&self, job: &Job) -> Option<Arc<JobGraph>> {
-        self.plans.of_job(job, &self.deps.registry).await
+        let planned = self.deps.planner.of_job(&job.sql, &job.settings).await;
+        let warn = |error: &_| tracing::warn!(job = %job.id, %error, "a job cannot be planned for display");
+        planned.inspect_err(warn).ok().map(|planned| planned.graph)
     }
 
     async fn propose(&self, command: Command) -> Result<Response, ApiError> {

@@ -2,7 +2,6 @@
 
 use super::config::with_request;
 use super::handlers::{job_id, kv_json};
-use super::plans::{in_turn, plan};
 use super::view::plan::{Explanations, explanation};
 use super::{Api, ApiError};
 use axum::Json;
@@ -15,8 +14,8 @@ use holdfast_common::limits::{
     IDEMPOTENCY_KEY_BYTES_MAX, JOB_TASKS_MAX, KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, SQL_TEXT_BYTES_MAX,
 };
 use holdfast_common::{JobId, NodeId};
-use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::command::{Command, Response as Answered};
+use holdfast_planner::Planned;
 use holdfast_raft::{MemberAddr, ProposeError};
 use holdfast_sql::{Agenda, JobKind, Session, Step};
 use serde_json::{Value, json};
@@ -92,11 +91,11 @@ fn refuse_another_script(submitted: Option<&str>, body: &[u8]) -> Result<(), Api
     }
 }
 
-async fn planned(api: &Api, sql: String, settings: &BTreeMap<String, String>) -> Result<JobGraph, ApiError> {
+async fn planned(api: &Api, sql: String, settings: &BTreeMap<String, String>) -> Result<Planned, ApiError> {
     let pairs = settings.iter().map(|(k, v)| (k.as_str(), v.as_str()));
     let base = with_request(&api.deps.config, pairs)?;
-    let outcome = plan(sql, base, api.deps.registry.clone()).await;
-    let graph = outcome.map_err(|e| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, e))??;
+    let planned = api.deps.planner.draft(sql, base).await?;
+    let graph = &planned.graph;
     let tasks: u64 = graph.vertices.iter().map(|v| u64::from(v.parallelism)).sum();
     if tasks > JOB_TASKS_MAX {
         return Err(ApiError::bad_request(format!(
@@ -106,7 +105,7 @@ async fn planned(api: &Api, sql: String, settings: &BTreeMap<String, String>) ->
             graph.parallelism
         )));
     }
-    Ok(graph)
+    Ok(planned)
 }
 
 /// The idempotency key of a script's job, counted from 1. The first has the submission's own.
@@ -120,9 +119,11 @@ pub fn key_of_job(key: &str, number: usize) -> String {
 
 /// Takes a script apart into its jobs.
 async fn agenda(api: &Api, sql: String) -> Result<Agenda, ApiError> {
-    let registry = api.deps.registry.clone();
-    let outcome = in_turn(move || Session::default().read(&sql, registry.as_ref())).await;
-    let agenda = outcome.map_err(|e| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, e))??;
+    let reading = api
+        .deps
+        .planner
+        .in_turn(move |registry| Session::default().read(&sql, registry));
+    let agenda = reading.await??;
     agenda.require_job()?;
     Ok(agenda)
 }
@@ -174,7 +175,7 @@ fn accepted(jobs: Vec<Value>, agenda: &Agenda) -> Response {
 /// A job of a script before any is proposed.
 enum Prepared {
     InLog(JobId),
-    Planned(JobGraph, Option<String>),
+    Planned(Planned, Option<String>),
 }
 
 /// `POST /v1/jobs`: all jobs are planned before the first is proposed, so that a wrong script is refused as a whole, with
@@ -213,7 +214,7 @@ pub(crate) async fn submit(
     for (script, job) in prepared {
         let (id, existing) = match job {
             Prepared::InLog(id) => (id, true),
-            Prepared::Planned(graph, key) => propose_job(&api, &script.sql, graph, key)
+            Prepared::Planned(planned, key) => propose_job(&api, &script.sql, planned, key)
                 .await
                 .map_err(|error| error.after_jobs(&ids))?,
         };
@@ -234,16 +235,17 @@ pub(crate) async fn submit(
 async fn propose_job(
     api: &Api,
     sql: &str,
-    graph: JobGraph,
+    planned: Planned,
     key: Option<String>,
 ) -> Result<(JobId, bool), ApiError> {
-    let fingerprint = graph.fingerprint();
+    api.deps.planner.keep(sql, &planned);
+    let Planned { graph, fingerprint } = planned;
     let command = Command::SubmitJob {
         job: JobId(api.deps.random.next_u128()),
         name: graph.name.clone(),
         sql: sql.to_owned(),
         settings: graph.settings.clone(),
-        fingerprint: fingerprint.clone(),
+        fingerprint,
         parallelism: graph.parallelism,
         max_parallelism: graph.max_parallelism,
         idempotency_key: key,
@@ -258,7 +260,6 @@ async fn propose_job(
                     sql.as_bytes(),
                 )?;
             } else {
-                api.plans.put(&fingerprint, Arc::new(graph));
                 tracing::info!(%job, "job submitted");
             }
             Ok((job, existing))
@@ -284,7 +285,7 @@ pub(crate) async fn explain(
     let agenda = agenda(&api, sql_text(&headers, &body)?).await?;
     let mut jobs = Vec::new();
     for sql in agenda.scripts().collect::<Vec<_>>() {
-        let graph = planned(&api, sql.to_owned(), &settings).await?;
+        let graph = planned(&api, sql.to_owned(), &settings).await?.graph;
         jobs.push(explanation(
             &graph,
             api.deps.registry.as_ref(),

@@ -4,11 +4,11 @@
 use super::collect::collect;
 use super::input::{EVERYTHING, Effect, Input, ReadFailure, StoredCheckpoint};
 use super::log::{ReplicatedLog, propose_until_answered};
-use super::ports::{Dialer, Planner, Snapshots};
+use super::ports::{Dialer, Shapes, Snapshots};
 use super::shape::{Planned, Shape};
 use holdfast_common::clock::SharedClock;
 use holdfast_common::inject::{self, bugs, points};
-use holdfast_common::limits::{PLAN_DEADLINE, STORAGE_DEADLINE};
+use holdfast_common::limits::STORAGE_DEADLINE;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, layout};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Job, State};
@@ -33,9 +33,6 @@ const REDIAL_AFTER_MS: [u64; 8] = [0, 5, 10, 20, 40, 80, 160, 320];
 /// Ended jobs whose objects are looked for at once. A new leader looks after all that are remembered, just when those that
 /// run need their manifests.
 const CLEANUPS_MAX: usize = 4;
-
-/// Scripts planned at once. A new leader plans those of all jobs, just when consensus needs a processor.
-const PLANS_MAX: usize = 2;
 
 /// Manifests by job and checkpoint.
 #[derive(Debug, Default)]
@@ -77,37 +74,6 @@ impl ManifestCache {
     }
 }
 
-/// Shapes that were planned, by job: a plan depends on the job's record alone. And who may plan now.
-#[derive(Debug)]
-pub struct ShapeCache {
-    shapes: Mutex<BTreeMap<JobId, Shape>>,
-    turns: Semaphore,
-}
-
-impl Default for ShapeCache {
-    fn default() -> Self {
-        Self {
-            shapes: Mutex::default(),
-            turns: Semaphore::new(PLANS_MAX),
-        }
-    }
-}
-
-impl ShapeCache {
-    fn get(&self, job: JobId) -> Option<Shape> {
-        let shapes = self.shapes.lock().unwrap_or_else(PoisonError::into_inner);
-        shapes.get(&job).cloned()
-    }
-
-    fn put(&self, job: JobId, shape: Shape) {
-        let mut shapes = self.shapes.lock().unwrap_or_else(PoisonError::into_inner);
-        if shapes.len() >= MANIFESTS_MAX {
-            shapes.pop_first();
-        }
-        shapes.insert(job, shape);
-    }
-}
-
 /// Who may clean up after an ended job now.
 #[derive(Debug)]
 pub struct CleanupTurns(Semaphore);
@@ -129,7 +95,7 @@ pub struct Io {
     /// Storage.
     pub snapshots: Arc<dyn Snapshots>,
     /// Plans.
-    pub planner: Arc<dyn Planner>,
+    pub planner: Arc<dyn Shapes>,
     /// Redials.
     pub dialer: Arc<dyn Dialer>,
     /// Stamps.
@@ -138,8 +104,6 @@ pub struct Io {
     pub cluster: ClusterId,
     /// Manifests read or written lately.
     pub manifests: Arc<ManifestCache>,
-    /// Plans made before.
-    pub shapes: Arc<ShapeCache>,
     /// Turns of ended jobs.
     pub turns: Arc<CleanupTurns>,
 }
@@ -162,37 +126,12 @@ impl Io {
     /// Plans a job's script. Where this version plans it differently than the one that took the job, the plan takes over the
     /// operators' identities from the newest checkpoint.
     pub async fn plan(self, job: Arc<Job>) -> Option<Input> {
-        let planned = match self.shape(&job).await {
+        let shape = self.planner.shape(&job).await;
+        let planned = match shape.map_err(|reason| format!("the script cannot be planned: {reason}")) {
             Ok(shape) if shape.fingerprint == job.fingerprint => shape.into(),
             shape => self.fit(&job, shape).await,
         };
         Some(Input::Planned { job: job.id, planned })
-    }
-
-    /// The plan's shape, made on a thread for blocking work.
-    async fn shape(&self, job: &Arc<Job>) -> Result<Shape, String> {
-        let (id, job) = (job.id, Arc::clone(job));
-        // The deadline begins with the turn.
-        let _turn = match self.shapes.get(id) {
-            None => self.shapes.turns.acquire().await.ok(),
-            Some(_) => None,
-        };
-        if let Some(shape) = self.shapes.get(id) {
-            return Ok(shape);
-        }
-        let (planner, shapes) = (Arc::clone(&self.planner), Arc::clone(&self.shapes));
-        let planning = holdfast_runtime::blocking(move || {
-            let shape = planner.shape(&job)?;
-            // Here, since a leader that steps down does not wait: it may lead again.
-            shapes.put(id, shape.clone());
-            Ok(shape)
-        });
-        let planned = match tokio::time::timeout(PLAN_DEADLINE, planning).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(panic)) => Err(format!("planning has panicked: {panic}")),
-            Err(_) => Err(format!("planning took over {} s", PLAN_DEADLINE.as_secs())),
-        };
-        planned.map_err(|reason| format!("the script cannot be planned: {reason}"))
     }
 
     /// Fits a plan to the newest checkpoint that can be read. All of a job's checkpoints know its operators by the same uids.

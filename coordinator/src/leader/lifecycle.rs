@@ -2,9 +2,9 @@
 //! claimed its epoch in the log; until it loses leadership or contact with a quorum, or another claim is in the log.
 
 use super::core::CoreConfig;
-use super::io::{Io, ManifestCache, ShapeCache};
+use super::io::{Io, ManifestCache};
 use super::log::{ReplicatedLog, propose_until_answered};
-use super::ports::{Dialer, Planner, Snapshots};
+use super::ports::{Dialer, Shapes, Snapshots};
 use super::services::{Ended, Services};
 use super::time::LogClock;
 use crate::control::{Active, Hub};
@@ -46,7 +46,7 @@ pub struct LeaderDeps {
     /// Snapshot storage.
     pub snapshots: Arc<dyn Snapshots>,
     /// Plans of jobs.
-    pub planner: Arc<dyn Planner>,
+    pub planner: Arc<dyn Shapes>,
     /// Redials.
     pub dialer: Arc<dyn Dialer>,
     /// Stamps.
@@ -70,7 +70,6 @@ pub struct LeaderDeps {
 /// Leads whenever this coordinator may, until `stop`.
 pub async fn lead(deps: LeaderDeps, stop: CancellationToken) {
     let manifests = Arc::new(ManifestCache::default());
-    let shapes = Arc::new(ShapeCache::default());
     let mut leadership = deps.log.watch_leadership();
     let mut broken = 0;
     loop {
@@ -89,7 +88,7 @@ pub async fn lead(deps: LeaderDeps, stop: CancellationToken) {
         };
         tracing::info!(node = %deps.node, %epoch, term, "this coordinator leads");
         let began = Instant::now();
-        let ended = serve(&deps, (epoch, term), cluster, &manifests, &shapes, stop.clone()).await;
+        let ended = serve(&deps, (epoch, term), cluster, &manifests, stop.clone()).await;
         tracing::info!(node = %deps.node, %epoch, reason = ?ended, "leading has ended");
         if ended == Ended::Stopped {
             return;
@@ -111,7 +110,6 @@ async fn serve(
     (epoch, term): (LeaderEpoch, u64),
     cluster: ClusterId,
     manifests: &Arc<ManifestCache>,
-    shapes: &Arc<ShapeCache>,
     stop: CancellationToken,
 ) -> Ended {
     let clock: SharedClock = Arc::new(LogClock::new(Arc::clone(&deps.clock), deps.log.state().now_ms));
@@ -123,7 +121,6 @@ async fn serve(
         clock,
         cluster,
         manifests: Arc::clone(manifests),
-        shapes: Arc::clone(shapes),
         turns: Arc::default(),
     };
     let config = CoreConfig {

@@ -63,13 +63,22 @@ impl Snapshots for SnapshotStore {
     }
 }
 
-/// Plans a job's script. Called on a thread for blocking work.
-pub trait Planner: Send + Sync + 'static {
+/// What the leader needs of the process's planner.
+#[async_trait]
+pub trait Shapes: Send + Sync + 'static {
     /// The shape of the job's plan.
     ///
     /// # Errors
     /// Why there is none, with the position in the script.
-    fn shape(&self, job: &Job) -> Result<Shape, String>;
+    async fn shape(&self, job: &Job) -> Result<Shape, String>;
+}
+
+#[async_trait]
+impl Shapes for holdfast_planner::Planner {
+    async fn shape(&self, job: &Job) -> Result<Shape, String> {
+        let planned = self.of_job(&job.sql, &job.settings).await;
+        Ok(Shape::of(&planned.map_err(|error| error.to_string())?.graph))
+    }
 }
 
 /// Looks whether anybody listens at an address.

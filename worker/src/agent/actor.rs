@@ -5,7 +5,6 @@ use super::alone::Alone;
 use super::commands::arrived;
 use super::ledger::Ledger;
 use super::link::{Found, MakeRegister, Session, seek};
-use super::plans::Plans;
 use super::snapshots::{Captured, Origin, declined, make_durable};
 use super::told::Told;
 use super::uploads::Uploads;
@@ -15,6 +14,7 @@ use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::inject::{self, points};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, VertexId};
 use holdfast_dataflow::connector::ConnectorRegistry;
+use holdfast_planner::Planner;
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::worker_message::Body as Said;
 use holdfast_proto::control::{
@@ -98,7 +98,7 @@ pub struct Agent {
     events: EngineEvents,
     pub(super) store: SnapshotStore,
     pub(super) registry: Arc<dyn ConnectorRegistry>,
-    pub(super) plans: Plans,
+    pub(super) planner: Planner,
     clock: SharedClock,
     random: SharedRandom,
     pub(super) ledger: Ledger,
@@ -123,7 +123,7 @@ impl Agent {
         engine: (Engine, EngineEvents),
         store: SnapshotStore,
         registry: Arc<dyn ConnectorRegistry>,
-        plans: Plans,
+        planner: Planner,
         clock: SharedClock,
         random: SharedRandom,
     ) -> Self {
@@ -134,7 +134,7 @@ impl Agent {
             events,
             store,
             registry,
-            plans,
+            planner,
             clock,
             random,
             ledger: Ledger::default(),

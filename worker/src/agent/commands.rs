@@ -153,7 +153,7 @@ impl Agent {
         self.deploying.insert((job, attempt), stop.clone());
         let work = deploy::DeployWork {
             engine: self.engine.clone(),
-            plans: self.plans.clone(),
+            planner: self.planner.clone(),
             store: self.store.clone(),
             config: Arc::clone(&self.config),
             old,
@@ -187,16 +187,16 @@ impl Agent {
         if !self.committing.insert(key) {
             return Ok(());
         }
-        let (plans, registry) = (self.plans.clone(), Arc::clone(&self.registry));
+        let (planner, registry) = (self.planner.clone(), Arc::clone(&self.registry));
         self.tasks.spawn(async move {
-            let planned = plans
-                .get(
-                    &command.sql,
-                    &command.config,
-                    &command.plan_fingerprint,
-                    &command.operator_uids,
-                )
-                .await;
+            let planned = super::plans::as_leader_has(
+                &planner,
+                &command.sql,
+                &command.config,
+                &command.plan_fingerprint,
+                &command.operator_uids,
+            )
+            .await;
             let other_plan = planned.as_ref().is_err_and(|error| error.is_other);
             let result = match planned {
                 Ok(graph) => {

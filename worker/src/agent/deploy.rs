@@ -1,13 +1,14 @@
 //! Deploys an attempt's tasks on this worker: plan, read the state back, hand both to the engine.
 
 use super::actor::AgentConfig;
-use super::plans::{PlanError, Plans};
+use super::plans::{self, PlanError};
 use super::restore::{RestoreError, fetch};
 use crate::engine::{Deployment, Engine, EngineError, SlotPlace};
 use holdfast_common::config::Configuration;
 use holdfast_common::inject::{self, points};
 use holdfast_common::{AttemptId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::graph::JobGraph;
+use holdfast_planner::Planner;
 use holdfast_proto::control::worker_message::Body;
 use holdfast_proto::control::{Deploy, DeployFailed, Deployed};
 use holdfast_storage::SnapshotStore;
@@ -67,7 +68,7 @@ pub struct DeployWork {
     /// Runs the tasks.
     pub engine: Engine,
     /// Plans the script.
-    pub plans: Plans,
+    pub planner: Planner,
     /// Holds the state.
     pub store: SnapshotStore,
     /// This worker.
@@ -104,15 +105,14 @@ pub async fn deploy(
 async fn place(work: DeployWork, job: JobId, attempt: AttemptId) -> Result<(), DeployError> {
     inject::point(points::WORKER_DEPLOY).map_err(|e| e.to_string())?;
     let command = &work.command;
-    let graph = work
-        .plans
-        .get(
-            &command.sql,
-            &command.config,
-            &command.plan_fingerprint,
-            &command.operator_uids,
-        )
-        .await?;
+    let graph = plans::as_leader_has(
+        &work.planner,
+        &command.sql,
+        &command.config,
+        &command.plan_fingerprint,
+        &command.operator_uids,
+    )
+    .await?;
     let (slots, my_slots) = slots(command, work.config.incarnation)?;
     let restore = match &command.restore {
         Some(restore) => Some(fetch(&work.store, restore, &graph, &vertices_here(&graph, &my_slots)).await?),

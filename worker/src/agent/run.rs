@@ -2,7 +2,6 @@
 
 use super::actor::{Agent, AgentConfig};
 use super::health;
-use super::plans::{Plans, SqlPlanner};
 use super::results::Collecting;
 use crate::engine::{Engine, EngineConfig, EngineError};
 use futures::future::LocalBoxFuture;
@@ -12,6 +11,7 @@ use holdfast_common::config::address::{bare, is_loopback};
 use holdfast_common::config::peers::host_of;
 use holdfast_common::config::{ConfigError, Configuration, options, sound};
 use holdfast_dataflow::connector::ConnectorRegistry;
+use holdfast_planner::Planner;
 use holdfast_storage::{SnapshotStore, StorageError};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -177,10 +177,8 @@ async fn run_until(
         settings: config.clone(),
         leader,
     };
-    let plans = Plans::new(Arc::new(SqlPlanner {
-        registry: Arc::clone(&registry),
-    }));
-    Agent::new(agent_config, engine, store, registry, plans, clock, random)
+    let planner = Planner::new(Arc::clone(&registry));
+    Agent::new(agent_config, engine, store, registry, planner, clock, random)
         .run(shutdown)
         .await
 }

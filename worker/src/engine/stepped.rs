@@ -39,6 +39,7 @@ impl Stepped {
             job: JobId(world.random.next_u128()),
             attempt: AttemptId(1),
             plan: String::new(),
+            feature_level: holdfast_common::features::FEATURE_LEVEL,
             settings: Configuration::from_pairs(&graph.settings)
                 .map_err(|e| EngineError::Invalid(e.to_string()))?,
             slots: vec![here; graph.parallelism as usize],

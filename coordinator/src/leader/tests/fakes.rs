@@ -2,7 +2,7 @@
 //! attaches over gRPC and does what it is told.
 
 use crate::leader::log::ReplicatedLog;
-use crate::leader::ports::{Planner, Snapshots};
+use crate::leader::ports::{Shapes, Snapshots};
 use crate::leader::shape::{Shape, VertexShape};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -152,8 +152,9 @@ impl Snapshots for MemStore {
 /// Two vertices, one as wide as the job.
 pub struct FixedPlan;
 
-impl Planner for FixedPlan {
-    fn shape(&self, job: &Job) -> Result<Shape, String> {
+#[async_trait]
+impl Shapes for FixedPlan {
+    async fn shape(&self, job: &Job) -> Result<Shape, String> {
         Ok(Shape {
             fingerprint: job.fingerprint.clone(),
             max_parallelism: job.max_parallelism,

@@ -390,7 +390,6 @@ async fn a_worker_that_does_not_take_its_messages_is_let_go_and_may_come_back() 
         clock: Arc::new(SystemClock),
         cluster: ClusterId(1),
         manifests: Arc::default(),
-        shapes: Arc::default(),
         turns: Arc::default(),
     };
     let config = CoreConfig {

@@ -6,7 +6,7 @@ use holdfast_common::clock::Clock;
 use holdfast_common::{ClusterId, NodeId};
 use holdfast_coordinator::leader::io::{Io, ManifestCache};
 use holdfast_coordinator::leader::log::ReplicatedLog;
-use holdfast_coordinator::leader::ports::{Dialer, Planner};
+use holdfast_coordinator::leader::ports::{Dialer, Shapes};
 use holdfast_coordinator::leader::shape::Shape;
 use holdfast_machine::command::Proposal;
 use holdfast_machine::state::{Job, State};
@@ -53,8 +53,9 @@ impl ReplicatedLog for Absent {
     }
 }
 
-impl Planner for Absent {
-    fn shape(&self, _: &Job) -> Result<Shape, String> {
+#[async_trait]
+impl Shapes for Absent {
+    async fn shape(&self, _: &Job) -> Result<Shape, String> {
         Err("the simulator plans itself".to_owned())
     }
 }
@@ -76,7 +77,6 @@ pub(super) fn leader_io(outside: &Outside, cluster: ClusterId, manifests: &Arc<M
         clock: Arc::new(Still),
         cluster,
         manifests: Arc::clone(manifests),
-        shapes: Arc::default(),
         turns: Arc::default(),
     }
 }
