@@ -20,6 +20,7 @@ mod functions;
 mod lookup;
 mod lower;
 mod nodes;
+mod operation;
 mod parse;
 mod physical;
 mod session;

@@ -4,6 +4,7 @@
 use crate::catalog::Table;
 use crate::lookup::Columns;
 use crate::lower::drawn::Drawing;
+use crate::operation::Operation;
 use arrow::datatypes::{DataType, Field, SchemaRef, TimeUnit};
 use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError, ExprSchema};
 use datafusion_expr::logical_plan::{Extension, Projection, UserDefinedLogicalNodeCore};
@@ -258,7 +259,7 @@ pub(crate) struct Attached {
 }
 
 impl Props {
-    fn nothing(width: usize) -> Self {
+    pub(crate) fn nothing(width: usize) -> Self {
         Props {
             rowtime: vec![false; width],
             window: None,
@@ -296,6 +297,7 @@ pub(crate) fn props(plan: &LogicalPlan) -> Props {
             let columns: Vec<Expr> = plan.schema().columns().into_iter().map(Expr::Column).collect();
             carried(&props(&drawing.input), drawing.input.schema(), &columns)
         }
+        LogicalPlan::Extension(_) if let Some(operation) = Operation::of(plan) => operation.props(),
         LogicalPlan::Extension(extension) => match window_tvf(extension) {
             Some(tvf) => {
                 let mut out = Props::nothing(width);

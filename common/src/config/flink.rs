@@ -112,11 +112,6 @@ const PROMISES: &[Promise] = &[
         reason: "values are written at their full length; shorten them in the query, and leave this key out",
     },
     Promise {
-        keys: &["table.exec.source.cdc-events-duplicate"],
-        harmless: &["false"],
-        reason: "changes that come twice are not recognised yet; leave this key out if the source sends each once",
-    },
-    Promise {
         keys: &["table.exec.sort.default-limit"],
         harmless: &["-1"],
         reason: "every row is kept; write LIMIT in the query, and leave this key out",

@@ -97,6 +97,12 @@ options! {
     CHECKPOINT_RETENTION: String = "execution.checkpointing.externalized-checkpoint-retention", Some("DELETE_ON_CANCELLATION"), Job, "RETAIN_ON_CANCELLATION or DELETE_ON_CANCELLATION: what happens to a cancelled job's checkpoints. Flink's default, NO_EXTERNALIZED_CHECKPOINTS, means the latter here. No job can start from them yet.", Words(&["RETAIN_ON_CANCELLATION", "DELETE_ON_CANCELLATION", "NO_EXTERNALIZED_CHECKPOINTS"], "");
     WATERMARK_INTERVAL: Duration = "pipeline.auto-watermark-interval", Some("200 ms"), Job, "Least time between two watermarks of a source.";
     IDLE_TIMEOUT: Duration = "table.exec.source.idle-timeout", Some("0 ms"), Job, "A source split that is silent for this long no longer holds the watermark back; 0 turns it off.";
+    STATE_TTL: Duration = "table.exec.state.ttl", Some("0 ms"), Job, "How long GROUP BY, joins, ranks and upserts keep what has not changed; 0 is for ever. Windows and intervals clear their own state.";
+    MINI_BATCH: bool = "table.exec.mini-batch.enabled", Some("false"), Job, "GROUP BY collects rows, and emits one change for each of their groups. Needs the latency and the size.";
+    MINI_BATCH_LATENCY: Duration = "table.exec.mini-batch.allow-latency", Some("0 ms"), Job, "Longest time that a row waits in a mini-batch.";
+    MINI_BATCH_SIZE: i64 = "table.exec.mini-batch.size", Some("-1"), Job, "Most rows of one subtask's mini-batch.";
+    UPSERT_MATERIALIZE: String = "table.exec.sink.upsert-materialize", Some("AUTO"), Job, "Whether changes are put in order by the primary key before a sink of upserts: AUTO where the query needs it, FORCE or NONE.", Words(&["AUTO", "FORCE", "NONE"], "");
+    CDC_DUPLICATES: bool = "table.exec.source.cdc-events-duplicate", Some("false"), Job, "Sources of changes may repeat them. Each then needs a PRIMARY KEY, by which its last rows are kept.";
     LOCAL_TIME_ZONE: String = "table.local-time-zone", Some("UTC"), Job, "The time zone in which a TIMESTAMP_LTZ has its date and time of day: a name like `Europe/Oslo` or an offset like `GMT+08:00`. Flink: the machine's.";
     CLIENT_TIMEOUT: Duration = "client.heartbeat.timeout", Some("30 s"), Job, "A `SELECT` whose client has not asked for rows for this long is cancelled. Flink: 3 min.";
     BUFFER_TIMEOUT: Duration = "execution.buffer-timeout.interval", Some("10 ms"), Job, "Longest time that rows wait for a batch to fill before they are sent to the next worker. Flink: 100 ms.";

@@ -206,7 +206,10 @@ mod tests {
         let mut config = Configuration::new();
         assert_eq!(config.set_for_job("pipeline.name", "x"), Ok(true));
         assert_eq!(config.set_for_job("state.checkpoints.dir", "s3://b/c"), Ok(false));
-        assert_eq!(config.set_for_job("table.exec.state.ttl", "1 h"), Ok(false));
+        assert_eq!(
+            config.set_for_job("table.exec.rank.topn-cache-size", "9"),
+            Ok(false)
+        );
         let error = config.set_for_job("rest.port", "1").unwrap_err();
         assert_eq!(
             error,

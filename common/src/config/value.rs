@@ -48,7 +48,7 @@ macro_rules! number {
         }
     )*};
 }
-number!(u16 => "Port", u32 => "Integer", u64 => "Long", f64 => "Double");
+number!(u16 => "Port", u32 => "Integer", u64 => "Long", i64 => "Long", f64 => "Double");
 
 impl ConfigValue for Duration {
     const NAME: &'static str = "Duration";

@@ -22,7 +22,7 @@ pub use lookup_join::LookupJoinSpec;
 pub use rank::{RankEmit, RankSpec, SortKey};
 pub use source::{SourceSpec, WatermarkSpec};
 pub use unnest::UnnestSpec;
-pub use upsert::{MaterializeSpec, NormalizeSpec};
+pub use upsert::{MaterializeSpec, NormalizeSpec, RecallSpec};
 pub use window::WindowKind;
 pub use window_aggregate::{WindowAggregateSpec, WindowOutput};
 pub use window_assign::WindowAssignSpec;
@@ -56,6 +56,8 @@ pub enum OperatorSpec {
     Normalize(NormalizeSpec),
     /// Turns changes into upserts by a sink's key.
     Materialize(MaterializeSpec),
+    /// Gives a row that is taken back the values with which it came.
+    Recall(RecallSpec),
     /// Writes a table.
     Sink(TableSpec),
 }
@@ -76,6 +78,7 @@ impl OperatorSpec {
             Self::Unnest(spec) => spec,
             Self::Normalize(spec) => spec,
             Self::Materialize(spec) => spec,
+            Self::Recall(spec) => spec,
             Self::Sink(spec) => spec,
         }
     }

@@ -25,6 +25,43 @@ pub struct MaterializeSpec {
     pub ttl_ms: Option<i64>,
 }
 
+/// Keeps the rows of each key, and emits the newest in the place of one that is taken back.
+///
+/// It stands behind values such as `NOW()`, which are others by then: nobody would find the row that is meant.
+#[derive(Debug, Clone)]
+pub struct RecallSpec {
+    /// Columns that tell rows apart without those values; with none, the vertex has parallelism 1.
+    pub keys: Vec<usize>,
+    /// `table.exec.state.ttl`.
+    pub ttl_ms: Option<i64>,
+}
+
+impl Facts for RecallSpec {
+    fn kind(&self) -> &'static str {
+        "recall"
+    }
+
+    fn name(&self) -> String {
+        "Recall".to_owned()
+    }
+
+    fn text(&self) -> String {
+        format!("Recall keys [{}]{}", numbers(&self.keys), ttl(self.ttl_ms))
+    }
+
+    fn explain(&self, around: &Around<'_>) -> String {
+        format!(
+            "Recall by({}){}",
+            names(around.inputs, &self.keys),
+            ttl(self.ttl_ms)
+        )
+    }
+
+    fn meaning(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+        Some(meaning("drawn rows", inputs, &self.keys))
+    }
+}
+
 impl Facts for NormalizeSpec {
     fn kind(&self) -> &'static str {
         "normalize"

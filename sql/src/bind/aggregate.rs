@@ -1,22 +1,22 @@
 //! Aggregate functions and GROUP BY. The functions carry Flink's result types; workers evaluate them.
 
 use super::expr::{Place, Scope};
-use super::{Typed, composed, group_window, operator};
+use super::{Typed, composed, operator, query};
 use crate::error::{self, PlanError, Pos, Result};
 use crate::functions::any_arguments;
-use crate::nodes;
-use crate::types;
-use arrow::datatypes::DataType;
+use crate::operation::{Action, Operation, Planned};
+use crate::{lookup, nodes, sqltext, types};
+use arrow::datatypes::{DataType, Field};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, DataFusionError};
 use datafusion_expr::expr::AggregateFunction as AggregateExpr;
 use datafusion_expr::function::AccumulatorArgs;
 use datafusion_expr::logical_plan::{Aggregate, Projection};
-use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Expr, LogicalPlan, Signature};
-use holdfast_dataflow::operator::AggregateFunction;
-use sqlparser::ast::{
-    self, DuplicateTreatment, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr,
+use datafusion_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, Expr, ExprSchemable, LogicalPlan, Signature,
 };
+use holdfast_dataflow::operator::AggregateFunction;
+use sqlparser::ast::{self, DuplicateTreatment, FunctionArg, FunctionArgExpr, FunctionArguments};
 use std::sync::Arc;
 
 /// The aggregates that exist.
@@ -37,11 +37,14 @@ pub(crate) const NAMES: &[&str] = &[
     "LISTAGG",
     "ARRAY_AGG",
     "APPROX_COUNT_DISTINCT",
+    "COLLECT",
+    "JSON_ARRAYAGG",
+    "JSON_OBJECTAGG",
+    "PERCENTILE",
 ];
 
 /// Aggregates and ranking functions of Flink that are not there yet.
 const MISSING: &[&str] = &[
-    "COLLECT",
     "ROW_NUMBER",
     "RANK",
     "DENSE_RANK",
@@ -50,8 +53,6 @@ const MISSING: &[&str] = &[
     "LAG",
     "LEAD",
     "CUME_DIST",
-    "JSON_OBJECTAGG",
-    "JSON_ARRAYAGG",
     "SINGLE_VALUE",
 ];
 
@@ -95,7 +96,7 @@ impl AggregateUDFImpl for FlinkAggregate {
 
     fn accumulator(&self, _args: AccumulatorArgs<'_>) -> datafusion_common::Result<Box<dyn Accumulator>> {
         Err(DataFusionError::NotImplemented(
-            "aggregates are evaluated by the window operator".into(),
+            "aggregates are evaluated by workers".into(),
         ))
     }
 }
@@ -104,7 +105,7 @@ impl AggregateUDFImpl for FlinkAggregate {
 fn result_type(name: &str, arg: &DataType) -> Option<DataType> {
     match (name, arg) {
         ("COUNT", _) => Some(DataType::Int64),
-        (_, ty) if ty.is_nested() || ty.is_null() || types::is_interval(ty) => None,
+        (_, ty) if ty.is_null() || types::is_interval(ty) => None,
         ("FIRST_VALUE" | "LAST_VALUE", ty) => Some(ty.clone()),
         ("ARRAY_AGG", ty) => Some(holdfast_dataflow::nested::array(ty.clone())),
         ("MIN" | "MAX", ty) => (types::is_numeric(ty)
@@ -121,7 +122,10 @@ fn result_type(name: &str, arg: &DataType) -> Option<DataType> {
 pub(crate) fn call(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Result<Typed> {
     let pos = scope.pos;
     let Some(name) = NAMES.iter().copied().find(|known| *known == name) else {
-        return Err(PlanError::unsupported(pos, &format!("the aggregate {name}"), ""));
+        return Err(match name {
+            "ROW_NUMBER" => PlanError::new(pos, "ROW_NUMBER() needs OVER (PARTITION BY ... ORDER BY ...)"),
+            _ => PlanError::unsupported(pos, &format!("the aggregate {name}"), ""),
+        });
     };
     if !scope.place.aggregates() {
         return Err(PlanError::new(
@@ -161,7 +165,19 @@ pub(crate) fn call(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Resul
         filter: filter.transpose()?.map(|filter| filter.expr),
         pos,
     };
+    let all = || {
+        let values = list.args.iter().map(|arg| match arg {
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => inner.bind(value),
+            other => Err(PlanError::new(
+                pos,
+                format!("{name} does not take {other} beside other arguments"),
+            )),
+        });
+        values.collect::<Result<Vec<_>>>()
+    };
     let value = match list.args.as_slice() {
+        _ if name.starts_with("JSON_") => return composed::json(&rows, name, &all()?),
+        _ if name == "PERCENTILE" => return composed::percentile(&rows, &all()?),
         [FunctionArg::Unnamed(FunctionArgExpr::Wildcard)] if name == "COUNT" && !rows.distinct => {
             return rows.aggregate(AggregateFunction::Count, None);
         }
@@ -173,16 +189,17 @@ pub(crate) fn call(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Resul
             return composed::listagg(&rows, inner.bind(value)?, Some(&inner.bind(separator)?));
         }
         [_, _, ..] if name == "COUNT" => {
-            let values = list.args.iter().map(|arg| match arg {
-                FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => inner.bind(value),
-                other => Err(PlanError::new(
-                    pos,
-                    format!("COUNT does not take {other} beside other arguments"),
-                )),
-            });
-            let values = values.collect::<Result<Vec<_>>>()?;
+            let values = all()?;
             if let Some(nested) = values.iter().find(|value| value.ty.is_nested()) {
-                return Err(nested_key("COUNT", nested));
+                let feature = format!(
+                    "COUNT of a whole {} beside other arguments",
+                    types::name(&nested.ty)
+                );
+                return Err(PlanError::unsupported(
+                    nested.pos,
+                    &feature,
+                    "name its fields, or CAST it to STRING",
+                ));
             }
             composed::tuple(values, pos)
         }
@@ -208,6 +225,7 @@ pub(crate) fn call(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Resul
         "FIRST_VALUE" => AggregateFunction::First,
         "LAST_VALUE" => AggregateFunction::Last,
         "ARRAY_AGG" => AggregateFunction::List,
+        "COLLECT" => return composed::collect(&rows, value),
         "LISTAGG" => return composed::listagg(&rows, value, None),
         _ => return composed::spread(&rows, name, value),
     };
@@ -222,6 +240,20 @@ pub(super) struct Rows {
 }
 
 impl Rows {
+    /// All of them.
+    pub(super) fn all(pos: Pos) -> Self {
+        Rows {
+            distinct: false,
+            filter: None,
+            pos,
+        }
+    }
+
+    /// Those that meet a condition.
+    pub(super) fn only(self, filter: Option<Expr>) -> Self {
+        Rows { filter, ..self }
+    }
+
     /// An aggregate that workers know, over these rows.
     pub(super) fn aggregate(&self, function: AggregateFunction, argument: Option<Typed>) -> Result<Typed> {
         let name = function.name();
@@ -230,7 +262,6 @@ impl Rows {
         let argument = argument.filter(|a| !(counts && a.as_literal().is_some_and(|v| !v.is_null())));
         let result = match &argument {
             None => DataType::Int64,
-            Some(arg) if self.distinct && arg.ty.is_nested() => return Err(nested_key("DISTINCT", arg)),
             Some(arg) => result_type(name, &arg.ty).ok_or_else(|| {
                 PlanError::new(arg.pos, format!("{name} does not take {}", types::name(&arg.ty)))
             })?,
@@ -252,9 +283,12 @@ impl Rows {
     }
 }
 
-fn nested_key(clause: &str, key: &Typed) -> PlanError {
-    let feature = format!("{clause} of a whole {}", types::name(&key.ty));
-    PlanError::unsupported(key.pos, &feature, "name its fields, or CAST it to STRING")
+/// The function of an aggregate's call.
+pub(crate) fn function_of(call: &Expr) -> Option<AggregateFunction> {
+    match call {
+        Expr::AggregateFunction(call) => Some(call.func.inner().downcast_ref::<FlinkAggregate>()?.function),
+        _ => None,
+    }
 }
 
 /// `GROUP BY (a, b), c` is `GROUP BY a, b, c`.
@@ -266,60 +300,35 @@ pub(super) fn unbracketed(exprs: &[ast::Expr]) -> impl Iterator<Item = &ast::Exp
     })
 }
 
-/// The expressions of GROUP BY.
-pub(crate) fn group_by(scope: &Scope<'_>, group_by: &GroupByExpr) -> Result<Vec<Typed>> {
-    let exprs = match group_by {
-        GroupByExpr::Expressions(exprs, modifiers) if modifiers.is_empty() => exprs,
-        _ => {
-            return Err(PlanError::unsupported(
-                scope.pos,
-                "GROUP BY with ALL, ROLLUP, CUBE or TOTALS",
-                "",
-            ));
-        }
-    };
-    let mut bound = Vec::with_capacity(exprs.len());
-    for expr in unbracketed(exprs) {
-        if let Some((name, call)) = group_window::window_call(expr) {
-            bound.extend(group_window::keys(scope, &name, call)?);
-            continue;
-        }
-        let key = scope.at(Place::GroupBy).bind(expr)?;
-        if key.as_literal().is_some() && key.as_text().is_none() {
-            return Err(PlanError::new(
-                key.pos,
-                "GROUP BY takes columns and expressions, not constants or positions",
-            ));
-        }
-        bound.push(key);
-    }
-    Ok(bound)
-}
-
 /// Whether an expression holds an aggregate.
 pub(crate) fn has_aggregate(expr: &Expr) -> bool {
     expr.exists(|e| Ok(matches!(e, Expr::AggregateFunction(_))))
         .unwrap_or(false)
 }
 
-/// Puts a windowed aggregation over `input` and rewrites `outputs` (SELECT list and HAVING) to refer to it.
-pub(crate) fn aggregate(
+/// Each row of a plan once.
+pub(super) fn distinct(plan: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
+    let keys = Typed::columns(&plan, pos);
+    aggregate(plan, keys, Vec::new(), None, pos)
+}
+
+/// Puts an aggregation over `input` and rewrites `outputs` (SELECT list, HAVING and so on) to refer to it. It goes by windows if
+/// their bounds are among the keys; otherwise its state lives as long as a hint says.
+pub(super) fn aggregate(
     input: LogicalPlan,
     named: Vec<Typed>,
-    outputs: &mut [Typed],
+    outputs: Vec<&mut Typed>,
+    ttl_ms: Option<i64>,
     pos: Pos,
 ) -> Result<LogicalPlan> {
     // Generated SQL may name a key twice. The aggregation has it once, and what follows goes by position.
     let mut keys: Vec<Typed> = Vec::with_capacity(named.len());
     for key in named {
-        if key.ty.is_nested() {
-            return Err(nested_key("GROUP BY or DISTINCT", &key));
-        }
         if !keys.iter().any(|known| known.expr == key.expr) {
             keys.push(key);
         }
     }
-    check_window(&input, &keys, outputs, pos)?;
+    let is_windowed = is_windowed(&input, &keys);
     let mut calls: Vec<Expr> = Vec::new();
     for output in outputs.iter() {
         output
@@ -332,12 +341,30 @@ pub(crate) fn aggregate(
             })
             .map_err(error::at(output.pos))?;
     }
+    // One group needs something to show that it is there.
+    if keys.is_empty() && calls.is_empty() {
+        calls.push(Rows::all(pos).aggregate(AggregateFunction::Count, None)?.expr);
+    }
     let mut prepared = Prepared::new(&input);
     let groups: Vec<Expr> = keys.iter().map(|k| prepared.column(&k.expr)).collect();
     let aggregates: Vec<Expr> = calls.iter().map(|c| prepared.aggregate(c)).collect();
     let input = prepared.plan(input).map_err(error::at(pos))?;
-    let aggregate = Aggregate::try_new(Arc::new(input), groups, aggregates).map_err(error::at(pos))?;
-    let plan = LogicalPlan::Aggregate(aggregate);
+    let plan = match is_windowed {
+        true => Aggregate::try_new(Arc::new(input), groups, aggregates).map(LogicalPlan::Aggregate),
+        false => {
+            let place = keys
+                .first()
+                .or(outputs.iter().find(|o| has_aggregate(&o.expr)).map(|o| &**o));
+            endless(
+                input,
+                groups,
+                aggregates,
+                ttl_ms,
+                place.map_or(pos, |first| first.pos),
+            )
+        }
+    };
+    let plan = plan.map_err(error::at(pos))?;
     let produced: Vec<Expr> = plan
         .schema()
         .iter()
@@ -355,6 +382,37 @@ pub(crate) fn aggregate(
     Ok(plan)
 }
 
+/// An aggregation without a window.
+fn endless(
+    input: LogicalPlan,
+    keys: Vec<Expr>,
+    calls: Vec<Expr>,
+    ttl_ms: Option<i64>,
+    pos: Pos,
+) -> Planned<LogicalPlan> {
+    let taken = input.schema().fields().iter().map(|field| field.name().clone());
+    let names = lookup::distinct(taken.chain(calls.iter().map(sqltext::text)), 1, |name, n| {
+        format!("{name}_{n}")
+    });
+    let results = calls
+        .iter()
+        .zip(&names[input.schema().fields().len()..])
+        .map(|(call, name)| {
+            Ok((
+                None,
+                Arc::new(Field::new(name, call.get_type(input.schema())?, true)),
+            ))
+        });
+    let results = results.collect::<Planned<_>>()?;
+    let action = Action::Group {
+        keys: keys.len(),
+        ttl_ms,
+    };
+    Operation::new(action, vec![input], [keys, calls].concat(), pos)
+        .adding(results)
+        .plan()
+}
+
 /// Replaces keys and aggregates by the aggregation's columns; what is neither is an error.
 fn rebase(expr: Expr, known: &[(&Expr, &Expr)], pos: Pos) -> Result<Expr> {
     let mut stray = None;
@@ -363,7 +421,10 @@ fn rebase(expr: Expr, known: &[(&Expr, &Expr)], pos: Pos) -> Result<Expr> {
             if let Some((_, column)) = known.iter().find(|(from, _)| **from == e) {
                 return Ok(Transformed::new((*column).clone(), true, TreeNodeRecursion::Jump));
             }
-            if let Expr::Column(column) = &e {
+            // What subqueries and ROW_NUMBER give comes behind the aggregation.
+            if let Expr::Column(column) = &e
+                && !query::is_fresh(column)
+            {
                 stray = stray.take().or_else(|| Some(column.clone()));
             }
             Ok(Transformed::no(e))
@@ -389,8 +450,8 @@ fn column_pos(column: &Column, fallback: Pos) -> Pos {
     })
 }
 
-/// Only aggregations over windows exist so far.
-pub(super) fn check_window(input: &LogicalPlan, keys: &[Typed], outputs: &[Typed], pos: Pos) -> Result<()> {
+/// Whether the start and the end of a window are among some keys.
+fn is_windowed(input: &LogicalPlan, keys: &[Typed]) -> bool {
     let props = nodes::props(input);
     let role = |key: &Typed| match &key.expr {
         Expr::Column(column) => input
@@ -400,47 +461,17 @@ pub(super) fn check_window(input: &LogicalPlan, keys: &[Typed], outputs: &[Typed
         _ => None,
     };
     let has = |wanted: usize| keys.iter().any(|key| role(key) == Some(wanted));
-    if has(0) && has(1) {
-        return Ok(());
-    }
-    let place = keys
-        .first()
-        .map(|k| k.pos)
-        .or_else(|| outputs.iter().find(|o| has_aggregate(&o.expr)).map(|o| o.pos))
-        .unwrap_or(pos);
-    // Over the results of windows, GROUP BY without their bounds is meant as it stands.
-    let aggregated = input
-        .exists(|plan| Ok(matches!(plan, LogicalPlan::Aggregate(_))))
-        .unwrap_or(false);
-    if props.window.is_some() && !aggregated {
-        let missing = if has(0) { "window_end" } else { "window_start" };
-        return Err(PlanError::new(
-            place,
-            format!(
-                "an aggregation over a window groups by window_start and window_end: add {missing} to GROUP BY"
-            ),
-        ));
-    }
-    let feature = if keys.is_empty() {
-        "an aggregation without GROUP BY"
-    } else {
-        "GROUP BY without a window"
-    };
-    Err(PlanError::unsupported(
-        place,
-        feature,
-        "read FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' HOUR)) and GROUP BY window_start, window_end",
-    ))
+    has(0) && has(1)
 }
 
 /// Computes keys and arguments that are no plain columns before the aggregation.
-struct Prepared {
+pub(super) struct Prepared {
     columns: Vec<Expr>,
     added: Vec<Expr>,
 }
 
 impl Prepared {
-    fn new(input: &LogicalPlan) -> Self {
+    pub(super) fn new(input: &LogicalPlan) -> Self {
         let columns = input
             .schema()
             .iter()
@@ -452,12 +483,22 @@ impl Prepared {
         }
     }
 
-    fn name(index: usize) -> String {
-        format!("$expr{index}")
+    /// The name of an added column. An aggregation below may have left some of its own.
+    fn name(&self, index: usize) -> String {
+        let is_free = |name: &String| {
+            self.columns
+                .iter()
+                .all(|c| c.try_as_col().is_none_or(|c| c.name != *name))
+        };
+        (0..)
+            .map(|n| format!("$expr{n}"))
+            .filter(is_free)
+            .nth(index)
+            .unwrap_or_default()
     }
 
     /// The column that holds an expression's value.
-    fn column(&mut self, expr: &Expr) -> Expr {
+    pub(super) fn column(&mut self, expr: &Expr) -> Expr {
         if matches!(expr, Expr::Column(_)) {
             return expr.clone();
         }
@@ -465,7 +506,7 @@ impl Prepared {
             self.added.push(expr.clone());
             self.added.len() - 1
         });
-        Expr::Column(Column::new_unqualified(Self::name(index)))
+        Expr::Column(Column::new_unqualified(self.name(index)))
     }
 
     fn aggregate(&mut self, expr: &Expr) -> Expr {
@@ -478,13 +519,13 @@ impl Prepared {
         Expr::AggregateFunction(call)
     }
 
-    fn plan(self, input: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
+    pub(super) fn plan(self, input: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
         if self.added.is_empty() {
             return Ok(input);
         }
-        let mut exprs = self.columns;
-        for (index, expr) in self.added.into_iter().enumerate() {
-            exprs.push(expr.alias(Self::name(index)));
+        let mut exprs = self.columns.clone();
+        for (index, expr) in self.added.iter().enumerate() {
+            exprs.push(expr.clone().alias(self.name(index)));
         }
         Projection::try_new(exprs, Arc::new(input)).map(LogicalPlan::Projection)
     }

@@ -2,7 +2,7 @@
 
 use super::expr::Scope;
 use super::special;
-use super::{Typed, aggregate, collection, drawn, group_window, json, nested, operator};
+use super::{Typed, aggregate, collection, drawn, group_window, grouping, json, nested, operator, rank};
 use crate::error::{PlanError, Pos, Result, did_you_mean};
 use crate::functions::java_time::{Formatter, Pattern};
 use crate::functions::{self, Arg, Def, Native, bytes, pattern, printf, time_text};
@@ -22,23 +22,15 @@ const MISSING: &[&str] = &[
     "TRY_PARSE_JSON",
     "OBJECT_OF",
     "OBJECT_UPDATE",
-    "ARRAY_AGG",
-    "PERCENTILE",
-    "GROUPING",
     "GROUP_ID",
-    "GROUPING_ID",
 ];
 
 /// Binds a call.
 pub(crate) fn function(scope: &Scope<'_>, call: &ast::Function) -> Result<Typed> {
     let name = call.name.to_string().replace('`', "").to_uppercase();
     let pos = scope.pos;
-    if call.over.is_some() {
-        let advice = match aggregate::is_aggregate(&name) {
-            true => "aggregate over TABLE(TUMBLE(...)) or TABLE(HOP(...))",
-            false => "",
-        };
-        return Err(PlanError::unsupported(pos, &format!("{name}(...) OVER"), advice));
+    if let Some(over) = &call.over {
+        return rank::call(scope, &name, call, over);
     }
     if !call.within_group.is_empty() {
         return Err(PlanError::unsupported(pos, "WITHIN GROUP", ""));
@@ -66,6 +58,7 @@ pub(crate) fn function(scope: &Scope<'_>, call: &ast::Function) -> Result<Typed>
         name if drawn::NAMES.contains(&name) || (name == "UNIX_TIMESTAMP" && args.is_empty()) => {
             drawn::bind(name, args, pos)
         }
+        name if grouping::NAMES.contains(&name) => grouping::call(scope, name, args),
         name if json::NAMES.contains(&name) => json::bind(name, &args, pos),
         name if special::NAMES.contains(&name) => special::bind(name, args, pos),
         name if collection::names().any(|known| known == name) => collection::bind(name, args, pos),
@@ -134,7 +127,15 @@ pub(crate) fn plain(scope: &Scope<'_>, name: &str, args: Vec<Typed>) -> Result<T
 
 /// Every function's name.
 pub(crate) fn names<'a>() -> impl Iterator<Item = &'a str> {
-    let listed = [special::NAMES, drawn::NAMES, json::NAMES, aggregate::NAMES].concat();
+    let listed = [
+        special::NAMES,
+        drawn::NAMES,
+        json::NAMES,
+        aggregate::NAMES,
+        grouping::NAMES,
+        &["ROW_NUMBER"],
+    ]
+    .concat();
     let all: Vec<&str> = functions::defs()
         .map(|def| def.name)
         .chain(collection::names())

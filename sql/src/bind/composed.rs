@@ -1,9 +1,9 @@
 //! Aggregates that workers do not know: each is a function of those that they do.
 
 use super::aggregate::Rows;
-use super::{Typed, operator};
+use super::{Typed, json, nested, operator};
 use crate::error::{PlanError, Pos, Result};
-use crate::functions::{Call, Evaluated, Native};
+use crate::functions::{Call, Evaluated, Native, listed};
 use crate::types::{self, SqlType};
 use arrow::array::{Array, AsArray, BinaryArray, Float64Array, StringArray};
 use arrow::compute::cast;
@@ -38,6 +38,68 @@ fn join(call: &Call<'_>) -> Evaluated {
             (!texts.is_empty()).then(|| texts.join(separator))
         });
     Ok(Arc::new(joined.collect::<StringArray>()))
+}
+
+/// `COLLECT(value)`. A MULTISET is a map from its values to their numbers.
+pub(super) fn collect(rows: &Rows, value: Typed) -> Result<Typed> {
+    let ty = holdfast_dataflow::nested::map(value.ty.clone(), DataType::Int32);
+    let list = rows.aggregate(AggregateFunction::List, Some(value))?;
+    Ok(Typed::call(
+        Native::new("COLLECT", ty, listed::multiset),
+        vec![list],
+        rows.pos,
+    ))
+}
+
+/// `JSON_ARRAYAGG(value)` and `JSON_OBJECTAGG(key VALUE value)`. The last argument says what becomes of NULLs.
+pub(super) fn json(rows: &Rows, name: &str, args: &[Typed]) -> Result<Typed> {
+    let (function, element) = match (name, args) {
+        ("JSON_ARRAYAGG", [value, nulls]) => (
+            json::constructor("JSON_ARRAYAGG", listed::json_array, nulls),
+            json::written(value)?,
+        ),
+        ("JSON_OBJECTAGG", [key, value, nulls]) => {
+            let member = vec![json::text(key, "a key of JSON_OBJECTAGG")?, json::written(value)?];
+            (
+                json::constructor("JSON_OBJECTAGG", listed::json_object, nulls).fallible(true),
+                nested::row(member, rows.pos)?,
+            )
+        }
+        _ => {
+            return Err(PlanError::new(
+                rows.pos,
+                "write JSON_ARRAYAGG(value), or JSON_OBJECTAGG(KEY key VALUE value)",
+            ));
+        }
+    };
+    let list = rows.aggregate(AggregateFunction::List, Some(element))?;
+    Ok(Typed::call(function, vec![list], rows.pos))
+}
+
+/// `PERCENTILE(number, fraction)`, or with an array of fractions.
+pub(super) fn percentile(rows: &Rows, args: &[Typed]) -> Result<Typed> {
+    let result = match args.get(1) {
+        Some(fractions) if fractions.ty.is_nested() => holdfast_dataflow::nested::array(DataType::Float64),
+        _ => DataType::Float64,
+    };
+    match args {
+        [value, fraction] if types::is_numeric(&value.ty) && types::implicit(&fraction.ty, &result) => {
+            let list = rows.aggregate(
+                AggregateFunction::List,
+                Some(operator::coerce(value.clone(), &DataType::Float64)?),
+            )?;
+            let args = vec![list, operator::coerce(fraction.clone(), &result)?];
+            Ok(Typed::call(
+                Native::new("PERCENTILE", result, listed::percentile).fallible(true),
+                args,
+                rows.pos,
+            ))
+        }
+        _ => Err(PlanError::new(
+            rows.pos,
+            "PERCENTILE takes a number, and a fraction or an ARRAY of fractions",
+        )),
+    }
 }
 
 /// `VAR_POP`, `STDDEV_SAMP` and their like, from the squared deviations and their number. They have the type of `AVG`.

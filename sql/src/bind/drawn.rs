@@ -4,11 +4,10 @@ use super::{Typed, operator};
 use crate::error::{PlanError, Pos, Result};
 use crate::functions::drawn::{self, Draw, JavaRandom};
 use crate::functions::{Call, Evaluated, Native, int_at};
-use crate::{nodes, types};
+use crate::types;
 use arrow::array::{AsArray, Int32Array};
 use arrow::datatypes::{DataType, Float64Type, Int32Type, Int64Type, TimeUnit, TimestampMillisecondType};
 use datafusion_common::ScalarValue;
-use datafusion_expr::LogicalPlan;
 use std::sync::Arc;
 
 /// The functions of this file; `UNIX_TIMESTAMP` without arguments is one, too.
@@ -118,29 +117,6 @@ fn below(call: &Call<'_>) -> Evaluated {
     let row = |i| Some(drawn::below(int_at(&call.args[0], i)?, int_at(&call.args[1], i)?));
     let values: std::result::Result<Int32Array, _> = (0..call.rows).map(|i| row(i).transpose()).collect();
     Ok(Arc::new(values?))
-}
-
-/// Whether a plan's column is `PROCTIME()`, passed on unchanged.
-pub(super) fn is_proctime(plan: &LogicalPlan, column: usize) -> bool {
-    let is = |expr| Draw::of(&datafusion_expr::Expr::unalias(expr)) == Some(Draw::Proctime);
-    match plan {
-        LogicalPlan::TableScan(scan) => {
-            let computed =
-                nodes::scanned(&scan.source).and_then(|table| table.computed.as_ref()?.get(column));
-            computed.cloned().is_some_and(is)
-        }
-        LogicalPlan::Projection(projection) => {
-            let (expr, input) = (&projection.expr[column], &projection.input);
-            match nodes::plain_column(expr).and_then(|c| input.schema().maybe_index_of_column(c)) {
-                Some(below) => is_proctime(input, below),
-                None => is(expr.clone()),
-            }
-        }
-        LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::Union(_) => {
-            plan.inputs().iter().any(|input| is_proctime(input, column))
-        }
-        _ => false,
-    }
 }
 
 /// The refusal of a window over such a column.

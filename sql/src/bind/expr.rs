@@ -1,13 +1,15 @@
 //! Binds expressions: resolves columns, and hands operators, constants and calls to their files.
 
 use super::query::UNNAMED;
-use super::{Typed, call, literal, nested, operator, period, size, special};
+use super::subquery::{self, Pending};
+use super::{Typed, call, from, literal, nested, operator, period, size, special};
 use crate::error::{PlanError, Pos, Result, did_you_mean, hint};
 use crate::functions::decimal::Op;
 use crate::functions::{Native, math, pattern, time};
 use crate::lookup::Columns;
 use crate::types;
 use arrow::datatypes::DataType;
+use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{Column, Spans};
 use datafusion_expr::{Expr, Operator};
 use sqlparser::ast::{
@@ -23,6 +25,12 @@ pub(crate) enum Place {
     Having,
     /// WHERE.
     Where,
+    /// ON, and whatever else stands in FROM.
+    On,
+    /// QUALIFY.
+    Qualify,
+    /// ORDER BY of a query.
+    OrderBy,
     /// GROUP BY.
     GroupBy,
     /// Inside of an aggregate.
@@ -40,6 +48,9 @@ impl Place {
             Place::Select => "SELECT",
             Place::Having => "HAVING",
             Place::Where => "WHERE",
+            Place::On => "ON",
+            Place::Qualify => "QUALIFY",
+            Place::OrderBy => "ORDER BY",
             Place::GroupBy => "GROUP BY",
             Place::Aggregate => "an aggregate function",
             Place::Values => "VALUES",
@@ -49,12 +60,15 @@ impl Place {
 
     /// Whether aggregates may stand there.
     pub(crate) fn aggregates(self) -> bool {
-        matches!(self, Place::Select | Place::Having)
+        matches!(
+            self,
+            Place::Select | Place::Having | Place::Qualify | Place::OrderBy
+        )
     }
 }
 
 /// Binds expressions over one set of columns.
-#[derive(Debug, Clone, Copy)]
+#[derive(Clone, Copy)]
 pub(crate) struct Scope<'a> {
     /// The columns.
     pub columns: &'a Columns<'a>,
@@ -62,6 +76,8 @@ pub(crate) struct Scope<'a> {
     pub place: Place,
     /// Place of nodes for which the parser kept none.
     pub pos: Pos,
+    /// The SELECT that they belong to, if any.
+    pub pending: Option<&'a Pending<'a>>,
 }
 
 impl Scope<'_> {
@@ -82,13 +98,16 @@ impl Scope<'_> {
     /// Binds an expression that stands at `pos`.
     fn any(&self, expr: &ast::Expr) -> Result<Typed> {
         let (scope, pos) = (self, self.pos);
+        if let Some(subquery) = subquery::bind(scope, expr) {
+            return subquery;
+        }
         match expr {
             ast::Expr::Identifier(name)
                 if name.value.eq_ignore_ascii_case("PI") && self.columns.named(&name.value).is_empty() =>
             {
                 call::plain(scope, "PI", Vec::new())
             }
-            ast::Expr::Identifier(name) => scope.column(None, name),
+            ast::Expr::Identifier(name) => scope.name(name),
             ast::Expr::CompoundIdentifier(parts) => scope.compound(parts),
             ast::Expr::CompoundFieldAccess { root, access_chain } => {
                 nested::access(scope, root, access_chain)
@@ -236,8 +255,76 @@ impl Scope<'_> {
         Ok(Typed::new(f(Box::new(value.expr)), DataType::Boolean, self.pos))
     }
 
-    /// `[[[catalog.]database.]table.]column[.field …]`. A table with that column goes before a column with that field.
+    /// A name by itself. ORDER BY looks among the selected columns first, QUALIFY last.
+    fn name(&self, name: &Ident) -> Result<Typed> {
+        let is_known = !self.columns.named(&name.value).is_empty();
+        let is_selected = self.place == Place::OrderBy || (self.place == Place::Qualify && !is_known);
+        if let Some(pending) = self.pending.filter(|_| is_selected)
+            && let Some((_, value)) = pending
+                .selected
+                .borrow()
+                .iter()
+                .find(|(alias, _)| *alias == name.value)
+        {
+            return Ok(Typed {
+                pos: self.pos,
+                ..value.clone()
+            });
+        }
+        match self.column(None, name) {
+            Err(error) if !is_known => self.outer(std::slice::from_ref(name)).unwrap_or(Err(error)),
+            own => own,
+        }
+    }
+
+    /// `[[[catalog.]database.]table.]column[.field …]`, of this query or of the one around it.
     pub(super) fn compound(&self, parts: &[Ident]) -> Result<Typed> {
+        self.own(parts)
+            .or_else(|error| self.outer(parts).unwrap_or(Err(error)))
+    }
+
+    /// What a name is in the queries around a subquery, if they have it.
+    fn outer(&self, parts: &[Ident]) -> Option<Result<Typed>> {
+        let mut around = self.pending?.binder.outer.iter().rev().enumerate();
+        let (distance, plan, value) = around.find_map(|(distance, plan)| {
+            let columns = Columns::new(plan.schema());
+            Some((
+                distance,
+                plan,
+                Scope {
+                    columns: &columns,
+                    ..*self
+                }
+                .own(parts)
+                .ok()?,
+            ))
+        })?;
+        if distance > 0 {
+            let feature = "a subquery that reads a column of a query two levels around it";
+            return Some(Err(PlanError::unsupported(
+                value.pos,
+                feature,
+                "join the tables of the query between",
+            )));
+        }
+        let expr = value.expr.transform_up(|part| match part {
+            Expr::Column(column) => {
+                let field = plan.schema().field(plan.schema().index_of_column(&column)?);
+                Ok(Transformed::yes(Expr::OuterReferenceColumn(
+                    field.clone(),
+                    column,
+                )))
+            }
+            other => Ok(Transformed::no(other)),
+        });
+        Some(
+            expr.map(|expr| Typed::new(expr.data, value.ty, value.pos))
+                .map_err(crate::error::at(self.pos)),
+        )
+    }
+
+    /// A table with that column goes before a column with that field.
+    fn own(&self, parts: &[Ident]) -> Result<Typed> {
         let is_qualified = |pair: &[Ident]| {
             let mut named = self.columns.named(&pair[1].value).iter();
             named.any(|i| {
@@ -278,7 +365,7 @@ impl Scope<'_> {
                 .iter()
                 .any(|(r, _)| r.is_some_and(|r| r.table() == name.value))
         };
-        match (parts.as_slice(), self.compound(&parts)) {
+        match (parts.as_slice(), self.own(&parts)) {
             ([only], _) if is_table(only) => Ok(None),
             ([.., last], Err(_)) if parts.len() == 1 || is_table(last) => Ok(None),
             (_, row) => nested::all_fields(&row?).map(Some),
@@ -291,7 +378,9 @@ impl Scope<'_> {
         let mut found = None;
         for index in self.columns.named(&name.value) {
             let (relation, field) = self.columns.schema().qualified_field(*index);
-            if table.is_none_or(|t| relation.is_some_and(|r| r.table() == t.value)) {
+            if table.map_or(!from::is_merged(relation), |t| {
+                relation.is_some_and(|r| r.table() == t.value)
+            }) {
                 if found.is_some() {
                     return Err(PlanError::new(
                         pos,
@@ -332,7 +421,7 @@ impl Scope<'_> {
             let mut tables: Vec<&str> = schema
                 .iter()
                 .filter_map(|(r, _)| r.map(|r| r.table()))
-                .filter(|table| *table != UNNAMED)
+                .filter(|table| !table.starts_with(UNNAMED))
                 .collect();
             tables.dedup();
             let rows = schema
@@ -598,16 +687,12 @@ impl Scope<'_> {
 /// The refusal of an expression by its name.
 fn refused(expr: &ast::Expr, pos: Pos) -> PlanError {
     let (name, advice) = match expr {
-        ast::Expr::InSubquery { .. } => ("IN (SELECT ...)", "list the values"),
-        ast::Expr::Exists { .. } => ("EXISTS (SELECT ...)", ""),
-        ast::Expr::Subquery(_) => ("a scalar subquery", ""),
         ast::Expr::ILike { .. } => ("ILIKE", "use LOWER(text) LIKE pattern"),
         ast::Expr::RLike { .. } => ("RLIKE", "use REGEXP(text, pattern)"),
         ast::Expr::AtTimeZone { .. } => ("AT TIME ZONE", ""),
-        ast::Expr::GroupingSets(_) => ("GROUPING SETS", "write one query for each set"),
-        ast::Expr::Cube(_) => ("CUBE", "write one query for each set"),
-        ast::Expr::Rollup(_) => ("ROLLUP", "write one query for each set"),
-        ast::Expr::AnyOp { .. } | ast::Expr::AllOp { .. } => ("a comparison with ANY or ALL", ""),
+        ast::Expr::AnyOp { .. } | ast::Expr::AllOp { .. } => {
+            ("ANY or ALL without a subquery", "write IN (...)")
+        }
         other => return PlanError::unsupported(pos, &format!("the expression {other}"), ""),
     };
     PlanError::unsupported(pos, name, advice)

@@ -7,7 +7,7 @@ use crate::catalog::{Catalog, Table};
 use crate::error::{self, PlanError, Pos, Result, hint};
 use crate::lookup::{self, Columns};
 use crate::nodes;
-use crate::parse::statement::Insert;
+use crate::parse::statement::{Insert, OnConflict};
 use crate::types;
 use arrow::datatypes::DataType;
 use datafusion_common::{Column, DFSchema, ScalarValue};
@@ -25,6 +25,8 @@ pub(crate) struct BoundInsert {
     pub plan: LogicalPlan,
     /// The statement's place.
     pub pos: Pos,
+    /// `ON CONFLICT DO NOTHING`: of several rows with one primary key the first one counts.
+    pub keeps_first: bool,
 }
 
 /// Binds an INSERT. With `drops_nulls` it leaves out rows that have NULL for a NOT NULL column.
@@ -84,7 +86,22 @@ pub(crate) fn bind(catalog: &Catalog, insert: &Insert, drops_nulls: bool) -> Res
         plan = LogicalPlan::Filter(filter.map_err(error::at(pos))?);
     }
     let plan = nodes::projection(outputs, plan).map_err(error::at(pos))?;
-    Ok(BoundInsert { table, plan, pos })
+    let keeps_first = insert.on_conflict == OnConflict::Nothing;
+    if keeps_first && table.spec.primary_key.is_empty() {
+        return Err(PlanError::new(
+            pos,
+            format!(
+                "ON CONFLICT needs a PRIMARY KEY, and the table {} has none",
+                table.name
+            ),
+        ));
+    }
+    Ok(BoundInsert {
+        table,
+        plan,
+        pos,
+        keeps_first,
+    })
 }
 
 /// The values of `PARTITION (column = constant, …)` by their columns' indexes.
@@ -108,6 +125,7 @@ fn partition(table: &Table, insert: &Insert) -> Result<BTreeMap<usize, Typed>> {
         let scope = Scope {
             columns: &Columns::new(&no_columns),
             place: Place::Table,
+            pending: None,
             pos,
         };
         let (value, ty) = (scope.bind(value)?, table.physical.field(index).data_type());

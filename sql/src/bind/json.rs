@@ -64,7 +64,7 @@ fn word(arg: &Typed) -> &str {
     arg.as_text().unwrap_or_default()
 }
 
-fn text(arg: &Typed, what: &str) -> Result<Typed> {
+pub(super) fn text(arg: &Typed, what: &str) -> Result<Typed> {
     if !types::implicit(&arg.ty, &DataType::Utf8) {
         return Err(PlanError::new(
             arg.pos,
@@ -74,14 +74,14 @@ fn text(arg: &Typed, what: &str) -> Result<Typed> {
     operator::coerce(arg.clone(), &DataType::Utf8)
 }
 
-fn constructor(name: &'static str, eval: Eval, nulls: &Typed) -> Native {
+pub(super) fn constructor(name: &'static str, eval: Eval, nulls: &Typed) -> Native {
     Native::new(name, DataType::Utf8, eval)
         .params(vec![i64::from(word(nulls) == "NULL")])
         .text(format!("{} ON NULL", word(nulls)))
 }
 
 /// A value as JSON. The result of a constructor that stands right there is JSON already; any other STRING is quoted.
-fn written(value: &Typed) -> Result<Typed> {
+pub(super) fn written(value: &Typed) -> Result<Typed> {
     if types::is_interval(&value.ty) {
         return Err(PlanError::new(value.pos, "an INTERVAL has no form in JSON"));
     }

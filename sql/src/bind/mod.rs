@@ -5,9 +5,12 @@ pub(crate) mod aggregate;
 pub(crate) mod call;
 pub(crate) mod collection;
 mod composed;
+mod correlation;
 pub(crate) mod drawn;
 pub(crate) mod expr;
+mod from;
 pub(crate) mod group_window;
+mod grouping;
 pub(crate) mod insert;
 pub(crate) mod json;
 pub(crate) mod literal;
@@ -15,8 +18,11 @@ mod nested;
 pub(crate) mod operator;
 mod period;
 pub(crate) mod query;
+mod rank;
+mod sets;
 pub(crate) mod size;
 pub(crate) mod special;
+mod subquery;
 mod values;
 pub(crate) mod window;
 
@@ -24,7 +30,7 @@ use crate::error::Pos;
 use crate::functions::Native;
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
-use datafusion_expr::Expr;
+use datafusion_expr::{Expr, LogicalPlan};
 
 /// A bound expression.
 #[derive(Debug, Clone)]
@@ -51,6 +57,14 @@ impl Typed {
             ty,
             pos,
         )
+    }
+
+    /// All columns of a plan.
+    pub(crate) fn columns(plan: &LogicalPlan, pos: Pos) -> Vec<Self> {
+        let columns = plan.schema().iter();
+        columns
+            .map(|(table, field)| Typed::new(Expr::from((table, field)), field.data_type().clone(), pos))
+            .collect()
     }
 
     /// A condition, or its opposite.

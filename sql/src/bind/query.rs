@@ -1,11 +1,15 @@
-//! Queries: FROM, WHERE, GROUP BY, HAVING, SELECT, UNION ALL, WITH. What Flink has beyond that is refused by name.
+//! Queries: WITH, UNION ALL, and the clauses of SELECT in the order in which they work. What is not there is refused by name.
 
 use super::expr::{Place, Scope};
-use super::{Typed, aggregate, group_window, operator, size, values, window};
+use super::grouping::{self, Grouping};
+use super::rank::Limit;
+use super::subquery::{self, Pending};
+use super::{Typed, aggregate, from, group_window, operator, sets, size, values, window};
 use crate::catalog::{Catalog, Relation};
 use crate::error::{self, PlanError, Pos, Result};
 use crate::lookup::{self, Columns};
 use crate::nodes::{self, ScanSource};
+use crate::parse::hints::StateTtl;
 use crate::parse::name::{self, Name};
 use crate::types;
 use arrow::datatypes::DataType;
@@ -15,18 +19,32 @@ use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use holdfast_common::limits::SQL_DEPTH_MAX;
 use sqlparser::ast::{
     self, GroupByExpr, Ident, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr,
-    SetOperator, SetQuantifier, Spanned, TableAlias, TableFactor,
+    SetOperator, SetQuantifier, TableAlias, TableFactor,
 };
+use std::cell::Cell;
 use std::collections::HashSet;
+use std::rc::Rc;
 use std::sync::Arc;
 
 /// The table's name in a subquery of FROM that has none.
 pub(super) const UNNAMED: &str = "__subquery";
 
+/// How the names of [`Binder::fresh_name`] begin.
+const FRESH: &str = "$f";
+
+/// Whether a column has a name of [`Binder::fresh_name`].
+pub(super) fn is_fresh(column: &Column) -> bool {
+    column.relation.is_none() && column.name.starts_with(FRESH)
+}
+
 /// Binds queries against a catalogue and the WITH clauses around them.
+#[derive(Clone)]
 pub(crate) struct Binder<'a> {
     catalog: &'a Catalog,
     ctes: Vec<(String, LogicalPlan)>,
+    /// The rows of the queries around a subquery, the nearest last.
+    pub(super) outer: Vec<LogicalPlan>,
+    fresh_names: Rc<Cell<usize>>,
 }
 
 impl<'a> Binder<'a> {
@@ -35,17 +53,28 @@ impl<'a> Binder<'a> {
         Binder {
             catalog,
             ctes: Vec::new(),
+            outer: Vec::new(),
+            fresh_names: Rc::default(),
         }
+    }
+
+    /// The binder for a subquery that may read the row of `outer`.
+    pub(super) fn inside_of(&self, outer: &LogicalPlan) -> Self {
+        let mut inner = self.clone();
+        inner.outer.push(outer.clone());
+        inner
+    }
+
+    /// A name that no other column of the statement has.
+    pub(super) fn fresh_name(&self) -> String {
+        format!("{FRESH}{}", self.fresh_names.replace(self.fresh_names.get() + 1))
     }
 
     /// Binds a query.
     pub(crate) fn query(&self, query: &Query, pos: Pos) -> Result<LogicalPlan> {
         let pos = pos.at(query);
         refuse_query_clauses(query, pos)?;
-        let mut inner = Binder {
-            catalog: self.catalog,
-            ctes: self.ctes.clone(),
-        };
+        let mut inner = self.clone();
         if let Some(with) = &query.with {
             if with.recursive {
                 return Err(PlanError::unsupported(pos, "WITH RECURSIVE", ""));
@@ -58,7 +87,11 @@ impl<'a> Binder<'a> {
                 inner.ctes.push((cte.alias.name.value.clone(), plan));
             }
         }
-        let plan = inner.set_expr(&query.body, pos)?;
+        let plan = match (query.body.as_ref(), Limit::of(query, pos)?) {
+            (SetExpr::Select(select), limit) => inner.select(select, limit, pos.at(select.as_ref()))?,
+            (body, Some(limit)) => limited(inner.set_expr(body, pos)?, limit, pos)?,
+            (body, None) => inner.set_expr(body, pos)?,
+        };
         size::check_query(&plan, pos)?;
         Ok(plan)
     }
@@ -71,7 +104,7 @@ impl<'a> Binder<'a> {
 
     fn set_expr(&self, body: &SetExpr, pos: Pos) -> Result<LogicalPlan> {
         match body {
-            SetExpr::Select(select) => self.select(select, pos.at(select.as_ref())),
+            SetExpr::Select(select) => self.select(select, None, pos.at(select.as_ref())),
             SetExpr::Query(query) => self.query(query, pos),
             SetExpr::SetOperation {
                 left,
@@ -80,17 +113,28 @@ impl<'a> Binder<'a> {
                 right,
             } => {
                 let at = pos.at(right.as_ref());
-                match (op, set_quantifier) {
-                    (SetOperator::Union, SetQuantifier::All) => {
-                        let left = self.set_expr(left, pos)?;
-                        let right = self.set_expr(right, at)?;
-                        union(left, right, at)
+                let is_all = match (op, set_quantifier) {
+                    (SetOperator::Minus, _) => {
+                        return Err(PlanError::new(at, "syntax error: MINUS is written EXCEPT"));
                     }
-                    (SetOperator::Union, _) => {
-                        Err(PlanError::unsupported(at, "UNION without ALL", "write UNION ALL"))
-                    }
-                    (other, _) => Err(PlanError::unsupported(at, &other.to_string(), "")),
+                    (_, SetQuantifier::All) => true,
+                    (_, SetQuantifier::Distinct | SetQuantifier::None) => false,
+                    _ => return Err(PlanError::new(at, "syntax error: BY NAME is not Flink's SQL")),
+                };
+                let name = format!("{op}{}", if is_all { " ALL" } else { "" });
+                let (left, right) = (self.set_expr(left, pos)?, self.set_expr(right, at)?);
+                if *op == SetOperator::Union {
+                    let all = union(left, right, &name, at)?;
+                    return if is_all {
+                        Ok(all)
+                    } else {
+                        aggregate::distinct(all, at)
+                    };
                 }
+                let (names, common) = common_columns(&left, &right, &name, at)?;
+                let [left, right] = [left, right].map(|side| cast_columns(side, &common, names.clone(), at));
+                let combine = if is_all { sets::all } else { sets::distinct };
+                combine(left?, right?, *op == SetOperator::Intersect, at)
             }
             SetExpr::Table(table) => {
                 let parts = table.schema_name.iter().chain(&table.table_name);
@@ -133,87 +177,111 @@ impl<'a> Binder<'a> {
         }
     }
 
-    fn select(&self, select: &Select, pos: Pos) -> Result<LogicalPlan> {
+    fn select(&self, select: &Select, limit: Option<Limit<'_>>, pos: Pos) -> Result<LogicalPlan> {
         refuse_select_clauses(select, pos)?;
-        let mut plan = self.from(select, pos)?;
-        let schema = Arc::clone(plan.schema());
-        let columns = Columns::new(&schema);
+        let ttl = self
+            .catalog
+            .hints
+            .state_ttl(select.select_token.0.span.end.into());
+        let mut from = self.from(select, &ttl, pos)?;
+        if let Some(condition) = &select.selection {
+            from = self.restricted(from, condition, Place::Where, pos)?;
+        }
+        let schema = Arc::clone(from.schema());
         let scope = Scope {
-            columns: &columns,
+            columns: &Columns::new(&schema),
             place: Place::Where,
             pos,
+            pending: None,
         };
-        if let Some(condition) = &select.selection {
-            let condition = operator::boolean(scope.bind(condition)?, "WHERE")?;
-            plan = filter(plan, condition)?;
-        }
-        plan = group_window::assign(&scope, plan, &select.group_by)?;
-        let schema = Arc::clone(plan.schema());
-        let columns = Columns::new(&schema);
+        let from = group_window::assign(&scope, from, &select.group_by)?;
+
+        let pending = Pending::new(self, &from, &select.named_window);
         let scope = Scope {
-            columns: &columns,
+            columns: &Columns::new(from.schema()),
             place: Place::Select,
             pos,
+            pending: Some(&pending),
         };
-        let keys = aggregate::group_by(&scope, &select.group_by)?;
+        let grouping = Grouping::bind(&scope, &select.group_by)?;
         let (names, mut outputs) = select_list(&scope, &select.projection)?;
-        let having = match &select.having {
-            Some(having) => Some(operator::boolean(
-                scope.at(Place::Having).bind(having)?,
-                "HAVING",
-            )?),
-            None => None,
+        pending
+            .selected
+            .replace(names.iter().cloned().zip(outputs.iter().cloned()).collect());
+        let condition = |clause: &Option<ast::Expr>, place: Place| {
+            let bound = clause
+                .as_ref()
+                .map(|clause| operator::boolean(scope.at(place).bind(clause)?, place.name()));
+            bound.transpose()
         };
-        let grouped =
-            !keys.is_empty() || having.is_some() || outputs.iter().any(|o| aggregate::has_aggregate(&o.expr));
-        if grouped {
-            let has_having = having.is_some();
-            outputs.extend(having);
-            plan = aggregate::aggregate(plan, keys, &mut outputs, pos)?;
-            if has_having && let Some(condition) = outputs.pop() {
-                plan = filter(plan, condition)?;
-            }
+        let (mut having, mut qualify) = (
+            condition(&select.having, Place::Having)?,
+            condition(&select.qualify, Place::Qualify)?,
+        );
+        let mut order = limit.map_or(Ok(Vec::new()), |limit| limit.order(&scope, &outputs))?;
+        let (early, mut late): (Vec<_>, Vec<_>) = pending
+            .joins
+            .take()
+            .into_iter()
+            .partition(|join| join.is_before_grouping);
+        let mut numberings = pending.numberings.take();
+
+        let mut plan = subquery::attach(from.clone(), early)?;
+        let mut later: Vec<&mut Typed> = outputs
+            .iter_mut()
+            .chain(&mut having)
+            .chain(&mut qualify)
+            .collect();
+        later.extend(late.iter_mut().map(|join| &mut join.condition));
+        later.extend(numberings.iter_mut().flat_map(|numbering| numbering.values()));
+        later.extend(order.iter_mut().map(|sorted| &mut sorted.value));
+        let aggregates = later
+            .iter()
+            .any(|value| aggregate::has_aggregate(&value.expr) || grouping::is_called(&value.expr));
+        if aggregates || grouping.is_written || select.having.is_some() {
+            plan = grouping.apply(plan, later, ttl.of(&from::tables(&from))?, pos)?;
         }
+        plan = having
+            .into_iter()
+            .try_fold(subquery::attach(plan, late)?, filter)?;
+        plan = numberings
+            .into_iter()
+            .try_fold(plan, |plan, numbering| numbering.attach(plan))?;
+        plan = qualify.into_iter().try_fold(plan, filter)?;
         if select.distinct == Some(ast::Distinct::Distinct) {
-            if aggregate::check_window(&plan, &outputs, &[], pos).is_err() {
-                let advice = "select window_start and window_end of TABLE(TUMBLE(...)) too";
-                return Err(PlanError::unsupported(
-                    pos,
-                    "SELECT DISTINCT without a window",
-                    advice,
-                ));
-            }
-            plan = aggregate::aggregate(plan, outputs.clone(), &mut outputs, pos)?;
+            let keys = outputs.clone();
+            let later = outputs
+                .iter_mut()
+                .chain(order.iter_mut().map(|sorted| &mut sorted.value));
+            plan = aggregate::aggregate(plan, keys, later.collect(), ttl.of(&from::tables(&from))?, pos)?;
+        }
+        if let Some(limit) = limit {
+            plan = limit.apply(plan, order)?;
         }
         project(plan, names, outputs, pos)
     }
 
-    fn from(&self, select: &Select, pos: Pos) -> Result<LogicalPlan> {
-        let (relation, joins) = match select.from.as_slice() {
-            [] if select
+    fn from(&self, select: &Select, ttl: &StateTtl, pos: Pos) -> Result<LogicalPlan> {
+        match self.tables(&select.from, ttl, pos)? {
+            Some(plan)
+                if select.from.len() > 1 || select.from.iter().any(|table| !table.joins.is_empty()) =>
+            {
+                ttl.check_names(&from::tables(&plan)).map(|()| plan)
+            }
+            Some(plan) => Ok(plan),
+            None if select
                 .projection
                 .iter()
                 .any(|item| matches!(item, SelectItem::Wildcard(_))) =>
             {
-                return Err(PlanError::new(pos, "SELECT * needs FROM"));
+                Err(PlanError::new(pos, "SELECT * needs FROM"))
             }
-            [] => return values::numbers(1, pos),
-            [only] => (&only.relation, &only.joins),
-            [_, second, ..] => {
-                return Err(PlanError::unsupported(
-                    pos.at(&second.relation),
-                    "a join (two tables in FROM)",
-                    "",
-                ));
-            }
-        };
-        if let Some(join) = joins.first() {
-            return Err(PlanError::unsupported(pos.at(&join.relation), "a JOIN", ""));
+            None => values::numbers(1, pos),
         }
-        self.table_factor(relation, pos.at(relation))
     }
 
-    fn table_factor(&self, factor: &TableFactor, pos: Pos) -> Result<LogicalPlan> {
+    /// A table that reads no other one of its FROM.
+    pub(super) fn table_factor(&self, factor: &TableFactor, ttl: &StateTtl, pos: Pos) -> Result<LogicalPlan> {
         match factor {
             TableFactor::Table {
                 name,
@@ -226,7 +294,10 @@ impl<'a> Binder<'a> {
                 ..
             } => {
                 if version.is_some() {
-                    return Err(PlanError::unsupported(pos, "FOR SYSTEM_TIME AS OF", ""));
+                    return Err(PlanError::new(
+                        pos,
+                        "FOR SYSTEM_TIME AS OF stands behind the right table of a JOIN",
+                    ));
                 }
                 if sample.is_some() || *with_ordinality || !partitions.is_empty() {
                     return Err(PlanError::unsupported(
@@ -242,10 +313,10 @@ impl<'a> Binder<'a> {
                 aliased(plan, alias.as_ref(), pos)
             }
             TableFactor::Derived {
-                lateral: false,
                 subquery,
                 alias,
                 sample: None,
+                ..
             } => match alias {
                 Some(_) => aliased(self.query(subquery, pos)?, alias.as_ref(), pos),
                 None => self.subquery(subquery, pos),
@@ -256,11 +327,10 @@ impl<'a> Binder<'a> {
             TableFactor::NestedJoin {
                 table_with_joins,
                 alias,
-            } if table_with_joins.joins.is_empty() => aliased(
-                self.table_factor(&table_with_joins.relation, pos)?,
-                alias.as_ref(),
-                pos,
-            ),
+            } => {
+                let joined = self.tables(std::slice::from_ref(table_with_joins), ttl, pos)?;
+                aliased(joined.unwrap_or_default(), alias.as_ref(), pos)
+            }
             other => Err(PlanError::unsupported(pos, refused_factor(other), "")),
         }
     }
@@ -268,9 +338,6 @@ impl<'a> Binder<'a> {
 
 fn refused_factor(factor: &TableFactor) -> &'static str {
     match factor {
-        TableFactor::Derived { .. } | TableFactor::Function { .. } => "LATERAL",
-        TableFactor::UNNEST { .. } => "UNNEST",
-        TableFactor::NestedJoin { .. } => "a JOIN",
         TableFactor::MatchRecognize { .. } => "MATCH_RECOGNIZE",
         TableFactor::Pivot { .. } | TableFactor::Unpivot { .. } => "PIVOT",
         _ => "this kind of table in FROM",
@@ -278,20 +345,6 @@ fn refused_factor(factor: &TableFactor) -> &'static str {
 }
 
 fn refuse_query_clauses(query: &Query, pos: Pos) -> Result<()> {
-    let at = |span: sqlparser::tokenizer::Span| pos.or_span(span);
-    if let Some(order) = &query.order_by {
-        return Err(PlanError::unsupported(
-            at(order.span()),
-            "ORDER BY",
-            "a stream has no end at which it could be sorted; sort the output files",
-        ));
-    }
-    if let Some(limit) = &query.limit_clause {
-        return Err(PlanError::unsupported(at(limit.span()), "LIMIT or OFFSET", ""));
-    }
-    if query.fetch.is_some() {
-        return Err(PlanError::unsupported(pos, "FETCH FIRST", ""));
-    }
     if !query.locks.is_empty()
         || query.for_clause.is_some()
         || query.settings.is_some()
@@ -307,12 +360,6 @@ fn refuse_query_clauses(query: &Query, pos: Pos) -> Result<()> {
 }
 
 fn refuse_select_clauses(select: &Select, pos: Pos) -> Result<()> {
-    if let Some(qualify) = &select.qualify {
-        return Err(PlanError::unsupported(pos.at(qualify), "QUALIFY", ""));
-    }
-    if let Some(window) = select.named_window.first() {
-        return Err(PlanError::unsupported(pos.ident(&window.0), "WINDOW", ""));
-    }
     let foreign = select.top.is_some()
         || matches!(select.distinct, Some(ast::Distinct::On(_)))
         || select.into.is_some()
@@ -398,7 +445,9 @@ fn expand(
 ) -> Result<()> {
     let before = outputs.len();
     for (relation, field) in scope.columns.schema().iter() {
-        if table.is_none_or(|t| relation.is_some_and(|r| r.table() == t)) {
+        if table.map_or(!from::is_merged(relation), |t| {
+            relation.is_some_and(|r| r.table() == t)
+        }) {
             let column = Column::new(relation.cloned(), field.name());
             outputs.push(Typed::new(Expr::Column(column), field.data_type().clone(), pos));
             names.push(field.name().clone());
@@ -411,6 +460,36 @@ fn expand(
         )),
         _ => Ok(()),
     }
+}
+
+/// ORDER BY and LIMIT behind a query that is no plain SELECT: they read its columns.
+fn limited(plan: LogicalPlan, limit: Limit<'_>, pos: Pos) -> Result<LogicalPlan> {
+    let (columns, outputs) = (Columns::new(plan.schema()), Typed::columns(&plan, pos));
+    let order = limit.order(
+        &Scope {
+            columns: &columns,
+            place: Place::Where,
+            pos,
+            pending: None,
+        },
+        &outputs,
+    )?;
+    if let Some(sorted) = order
+        .iter()
+        .find(|sorted| aggregate::has_aggregate(&sorted.value.expr))
+    {
+        return Err(PlanError::new(
+            sorted.value.pos,
+            "this ORDER BY takes columns of the query, and no aggregates",
+        ));
+    }
+    let names = plan
+        .schema()
+        .fields()
+        .iter()
+        .map(|field| field.name().clone())
+        .collect();
+    project(limit.apply(plan, order)?, names, outputs, pos)
 }
 
 fn filter(plan: LogicalPlan, condition: Typed) -> Result<LogicalPlan> {
@@ -428,13 +507,13 @@ fn project(plan: LogicalPlan, names: Vec<String>, outputs: Vec<Typed>, pos: Pos)
     nodes::projection(exprs, plan).map_err(error::at(pos))
 }
 
-fn alias(plan: LogicalPlan, name: TableReference, pos: Pos) -> Result<LogicalPlan> {
+pub(super) fn alias(plan: LogicalPlan, name: TableReference, pos: Pos) -> Result<LogicalPlan> {
     SubqueryAlias::try_new(Arc::new(plan), name)
         .map(LogicalPlan::SubqueryAlias)
         .map_err(error::at(pos))
 }
 
-fn aliased(plan: LogicalPlan, table_alias: Option<&TableAlias>, pos: Pos) -> Result<LogicalPlan> {
+pub(super) fn aliased(plan: LogicalPlan, table_alias: Option<&TableAlias>, pos: Pos) -> Result<LogicalPlan> {
     let Some(table_alias) = table_alias else {
         return Ok(plan);
     };
@@ -483,13 +562,18 @@ pub(crate) fn rename(plan: LogicalPlan, columns: &[Ident], pos: Pos) -> Result<L
     )
 }
 
-/// Two queries under each other, in their common types and the first one's names.
-fn union(left: LogicalPlan, right: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
+/// The first query's names, and the common types of both. `what` combines them.
+fn common_columns(
+    left: &LogicalPlan,
+    right: &LogicalPlan,
+    what: &str,
+    pos: Pos,
+) -> Result<(Vec<String>, Vec<DataType>)> {
     let (width, other) = (left.schema().fields().len(), right.schema().fields().len());
     if width != other {
         return Err(PlanError::new(
             pos,
-            format!("UNION ALL of {width} and {other} columns: both sides need the same number"),
+            format!("{what} of {width} and {other} columns: both sides need the same number"),
         ));
     }
     let names: Vec<String> = left.schema().fields().iter().map(|f| f.name().clone()).collect();
@@ -505,7 +589,7 @@ fn union(left: LogicalPlan, right: LogicalPlan, pos: Pos) -> Result<LogicalPlan>
             PlanError::new(
                 pos,
                 format!(
-                    "column {} of UNION ALL is {} on one side and {} on the other: write a CAST",
+                    "column {} of {what} is {} on one side and {} on the other: write a CAST",
                     n + 1,
                     types::name(a.data_type()),
                     types::name(b.data_type())
@@ -514,6 +598,12 @@ fn union(left: LogicalPlan, right: LogicalPlan, pos: Pos) -> Result<LogicalPlan>
         })?;
         common.push(ty);
     }
+    Ok((names, common))
+}
+
+/// Two queries under each other.
+pub(super) fn union(left: LogicalPlan, right: LogicalPlan, what: &str, pos: Pos) -> Result<LogicalPlan> {
+    let (names, common) = common_columns(&left, &right, what, pos)?;
     let side = |plan: LogicalPlan| cast_columns(plan, &common, names.clone(), pos).map(Arc::new);
     let fits = left
         .schema()

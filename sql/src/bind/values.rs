@@ -52,6 +52,7 @@ pub(super) fn bind(values: &ast::Values, pos: Pos) -> Result<LogicalPlan> {
     let scope = Scope {
         columns: &Columns::new(&nothing),
         place: Place::Values,
+        pending: None,
         pos,
     };
     let width = values.rows.first().map_or(0, |row| row.len());

@@ -294,7 +294,7 @@ pub(super) fn time_column(input: &LogicalPlan, time: &Ident, name: &str, pos: Po
         ));
     };
     let (relation, field) = schema.qualified_field(index);
-    if super::drawn::is_proctime(input, index) {
+    if crate::operation::is_proctime(input, index) {
         return Err(super::drawn::proctime_window(name, pos));
     }
     if !nodes::props(input).rowtime.get(index).copied().unwrap_or(false) {

@@ -10,7 +10,7 @@ use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{Column, DFSchema, TableReference};
 use datafusion_expr::Expr;
-use holdfast_dataflow::connector::COLLECT;
+use holdfast_dataflow::connector::{COLLECT, ConnectorError};
 use holdfast_dataflow::graph::TableSpec;
 use sqlparser::ast::Ident;
 use std::collections::{BTreeMap, HashSet};
@@ -124,6 +124,21 @@ impl Table {
             option_pos: self.option_pos.clone(),
             ..Table::plain(spec, self.declared)
         }
+    }
+
+    /// The columns of the PRIMARY KEY among all columns.
+    pub(crate) fn key(&self) -> Vec<usize> {
+        let names = self
+            .spec
+            .primary_key
+            .iter()
+            .map(|place| self.physical.field(*place).name().as_str());
+        places(&self.schema, &names.collect::<Vec<_>>())
+    }
+
+    /// What its connector has refused, at its place in the script.
+    pub(crate) fn refused(&self, error: &ConnectorError) -> PlanError {
+        PlanError::new(self.error_pos(&error.to_string()), error.to_string())
     }
 
     /// Where an error of the connector belongs: the first option that its text names, else the WITH clause.
@@ -319,6 +334,7 @@ fn columns(
                 let scope = Scope {
                     columns: &over,
                     place: Place::Table,
+                    pending: None,
                     pos: pos.ident(&column.name),
                 };
                 let bound = scope.bind(expression)?;
@@ -379,6 +395,7 @@ fn bind_watermark(def: &WatermarkDef, table: &str, schema: &SchemaRef) -> Result
     let scope = Scope {
         columns: &Columns::new(&over),
         place: Place::Table,
+        pending: None,
         pos: def.pos,
     };
     let bound = scope.bind(&def.expression)?;

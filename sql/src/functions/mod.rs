@@ -13,6 +13,7 @@ pub(crate) mod integer;
 mod java_parse;
 pub(crate) mod java_time;
 pub(crate) mod json;
+pub(crate) mod listed;
 pub(crate) mod logic;
 pub(crate) mod math;
 pub(crate) mod nested;

@@ -1,10 +1,10 @@
 //! Operators before they are chained: a graph in which equal operators over equal inputs are one.
 
 use arrow::datatypes::SchemaRef;
-use holdfast_dataflow::graph::Partitioning;
+use datafusion_expr::Expr;
 use holdfast_dataflow::identity::schema_text;
 use holdfast_dataflow::operator::OperatorSpec;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// How rows come to an operator.
@@ -16,15 +16,31 @@ pub(super) enum Exchange {
     Hash(Vec<usize>),
     /// All to one subtask.
     Single,
+    /// Into the two inputs of a join, each by its keys. So many of the operators before it feed the left one.
+    Sides {
+        left_inputs: usize,
+        keys: [Vec<usize>; 2],
+    },
 }
 
 impl Exchange {
-    /// The edge between two parallelisms.
-    pub(super) fn partitioning(&self, from: u32, to: u32) -> Partitioning {
+    /// All rows of a key to one subtask.
+    pub(super) fn by(keys: &[usize]) -> Self {
+        if keys.is_empty() {
+            Exchange::Single
+        } else {
+            Exchange::Hash(keys.to_vec())
+        }
+    }
+
+    /// The input that the operator at this place before it feeds, and how its rows come.
+    pub(super) fn of(&self, place: usize) -> (u32, Exchange) {
         match self {
-            Exchange::Hash(columns) => Partitioning::Hash(columns.clone()),
-            Exchange::Forward if from == to => Partitioning::Forward,
-            Exchange::Forward | Exchange::Single => Partitioning::Rebalance,
+            Exchange::Sides { left_inputs, keys } => {
+                let is_right = place >= *left_inputs;
+                (u32::from(is_right), Exchange::by(&keys[usize::from(is_right)]))
+            }
+            other => (0, other.clone()),
         }
     }
 }
@@ -36,7 +52,7 @@ pub(super) struct Node {
     pub spec: OperatorSpec,
     /// Schema of what it emits.
     pub schema: SchemaRef,
-    /// Where its rows come from: all into its one input.
+    /// Where its rows come from.
     pub inputs: Vec<usize>,
     /// How they come.
     pub exchange: Exchange,
@@ -47,12 +63,78 @@ pub(super) struct Node {
 pub(super) struct Dag {
     /// The operators.
     pub nodes: Vec<Node>,
+    /// One for each of them.
+    origins: Vec<Origin>,
     known: BTreeMap<String, usize>,
+    /// Where the INSERT that is being lowered begins.
+    pub statement_line: u32,
+    /// Lines that the next operator comes from.
+    lines: BTreeSet<u32>,
+}
+
+/// Where an operator and its changes come from.
+#[derive(Debug, Clone, Default)]
+struct Origin {
+    lines: BTreeSet<u32>,
+    /// If it takes rows back: the part of the script that makes it do so, for people.
+    changes: Option<String>,
 }
 
 impl Dag {
-    /// Adds an operator, or finds the equal one. Sinks are never shared: two equal INSERTs write twice.
+    /// Notes a line of the script for the next operator.
+    pub(super) fn note(&mut self, line: u32) {
+        self.lines.insert(line);
+    }
+
+    /// Notes the lines in which the columns of expressions are named.
+    pub(super) fn note_columns<'a>(&mut self, exprs: impl IntoIterator<Item = &'a Expr>) {
+        let spans = exprs
+            .into_iter()
+            .flat_map(Expr::column_refs)
+            .flat_map(|column| column.spans.iter());
+        self.lines
+            .extend(spans.filter_map(|span| u32::try_from(span.start.line).ok()));
+    }
+
+    /// Gives the lines that were noted to operators that are there already.
+    pub(super) fn credit(&mut self, ids: &[usize]) {
+        let lines = std::mem::take(&mut self.lines);
+        ids.iter().for_each(|id| self.origins[*id].lines.extend(&lines));
+    }
+
+    /// The lines of the script that an operator comes from.
+    pub(super) fn lines(&self, id: usize) -> Vec<u32> {
+        self.origins[id]
+            .lines
+            .iter()
+            .copied()
+            .filter(|line| *line > 0)
+            .collect()
+    }
+
+    /// Why any of these operators takes rows back, if one does.
+    pub(super) fn changes(&self, ids: &[usize]) -> Option<&str> {
+        ids.iter().find_map(|id| self.origins[*id].changes.as_deref())
+    }
+
+    /// Names the part of the script that an operator is, if it would take rows back whatever its input does.
+    pub(super) fn blame(&mut self, id: usize, what: String) {
+        if self.nodes[id].spec.facts().changes(false) {
+            self.origins[id].changes = Some(what);
+        }
+    }
+
+    /// Adds an operator that comes from the lines that were noted, or else from the statement.
     pub(super) fn add(&mut self, node: Node) -> usize {
+        if self.lines.is_empty() {
+            self.note(self.statement_line);
+        }
+        let lines = std::mem::take(&mut self.lines);
+        self.add_from(node, lines)
+    }
+
+    /// Adds an operator, or finds the equal one. Sinks are never shared: two equal INSERTs write twice.
+    pub(super) fn add_from(&mut self, node: Node, lines: BTreeSet<u32>) -> usize {
         let key = format!(
             "{}|{}|{:?}|{:?}",
             node.spec.facts().text(),
@@ -62,8 +144,14 @@ impl Dag {
         );
         let is_sink = matches!(node.spec, OperatorSpec::Sink(_));
         if !is_sink && let Some(known) = self.known.get(&key) {
+            self.origins[*known].lines.extend(lines);
             return *known;
         }
+        let (facts, cause) = (node.spec.facts(), self.changes(&node.inputs));
+        let changes = facts
+            .changes(cause.is_some())
+            .then(|| cause.map_or_else(|| facts.name(), str::to_owned));
+        self.origins.push(Origin { lines, changes });
         let id = self.nodes.len();
         self.nodes.push(node);
         self.known.insert(key, id);
@@ -95,6 +183,8 @@ impl Dag {
                 spec.output = picked.iter().map(|i| spec.output[*i]).collect();
                 merged.schema = schema;
                 self.nodes[id] = merged;
+                let lines = std::mem::take(&mut self.origins[input].lines);
+                self.origins[id].lines.extend(lines);
                 self.nodes[input].inputs.clear();
             }
         }
@@ -152,6 +242,8 @@ impl Dag {
                 node
             })
             .collect();
+        let mut kept = read.iter();
+        self.origins.retain(|_| kept.next() == Some(&true));
         self.known.clear();
     }
 }

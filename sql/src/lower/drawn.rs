@@ -8,30 +8,30 @@ use super::dag::{Exchange, Node};
 use super::flow::{Base, Branch, Lowering, plain_schema};
 use crate::error::{self, Pos, Result};
 use crate::functions::drawn::{self, Draw};
+use crate::operation::{Operation, Planned, filters};
 use crate::physical::Compiler;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{Column, DFSchema, DFSchemaRef, DataFusionError};
 use datafusion_expr::logical_plan::{Extension, Filter, Projection, UserDefinedLogicalNodeCore};
-use datafusion_expr::{Expr, ExprSchemable, LogicalPlan};
-use holdfast_dataflow::operator::{CalcSpec, OperatorSpec};
+use datafusion_expr::utils::{conjunction, split_conjunction_owned};
+use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, lit};
+use holdfast_dataflow::operator::{CalcSpec, OperatorSpec, RecallSpec};
 use std::cmp::Ordering;
 use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
-
-type Planned<T> = std::result::Result<T, DataFusionError>;
 
 /// The input's columns, and one more for each draw.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Drawing {
     pub input: LogicalPlan,
     /// Each under the name of its column.
-    draws: Vec<Expr>,
+    pub draws: Vec<Expr>,
     schema: DFSchemaRef,
 }
 
 impl Drawing {
-    fn new(input: LogicalPlan, draws: Vec<Expr>) -> Planned<Self> {
+    pub(super) fn new(input: LogicalPlan, draws: Vec<Expr>) -> Planned<Self> {
         let kept = input
             .schema()
             .iter()
@@ -75,12 +75,18 @@ pub(super) fn separate(plan: LogicalPlan, known: &mut Vec<Expr>, pos: Pos) -> Re
             }
             LogicalPlan::Filter(filter) if draws(&filter.predicate) => {
                 let schema = Arc::clone(filter.input.schema());
-                let predicate = drawn::as_columns(filter.predicate, known)?;
-                let input = drawing(
-                    Arc::unwrap_or_clone(filter.input),
-                    &predicate.column_refs(),
-                    known,
-                )?;
+                let (mut predicate, mut input) = (filter.predicate, Arc::unwrap_or_clone(filter.input));
+                // The other conditions may be the keys of a join or the bounds of a rank, and have to reach it.
+                if input.exists(|node| Ok(Operation::of(node).is_some()))? {
+                    let (drawing, others): (Vec<Expr>, _) =
+                        split_conjunction_owned(predicate).into_iter().partition(draws);
+                    (predicate, input) = (
+                        conjunction(drawing).unwrap_or_else(|| lit(true)),
+                        filters::above(input, others)?,
+                    );
+                }
+                let predicate = drawn::as_columns(predicate, known)?;
+                let input = drawing(input, &predicate.column_refs(), known)?;
                 Projection::new_from_schema(
                     Arc::new(LogicalPlan::Filter(Filter::try_new(predicate, input)?)),
                     schema,
@@ -111,6 +117,7 @@ fn drawing(input: LogicalPlan, read: &HashSet<&Column>, known: &[Expr]) -> Plann
 
 impl Lowering<'_> {
     pub(super) fn drawing(&mut self, drawing: &Drawing, pos: Pos) -> Result<Branch> {
+        let recalls = !self.drops_before;
         let flow = self.flow(&drawing.input, pos)?;
         let Branch {
             base, mut columns, ..
@@ -128,12 +135,21 @@ impl Lowering<'_> {
             inputs: base.inputs,
             exchange: Exchange::Forward,
         });
-        Ok(Base {
+        let mut base = Base {
             inputs: vec![id],
             schema,
             window: None,
+        };
+        if recalls && self.dag.changes(&base.inputs).is_some() {
+            let key = self.upsert_key(&drawing.input).and_then(|key| key.columns());
+            let keys = key.unwrap_or_else(|| (0..drawing.input.schema().fields().len()).collect());
+            let spec = RecallSpec {
+                keys: keys.clone(),
+                ttl_ms: self.tuning.ttl_ms(None),
+            };
+            base = self.by_key(OperatorSpec::Recall(spec), base, &keys);
         }
-        .all())
+        Ok(base.all())
     }
 }
 

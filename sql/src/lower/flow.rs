@@ -3,19 +3,20 @@
 
 use super::dag::{Dag, Exchange, Node};
 use super::drawn::Drawing;
-use super::reads::{Reads, unread};
-use crate::catalog::Table;
+use super::reads::Reads;
+use super::tuning::Tuning;
 use crate::error::{self, PlanError, Pos, Result};
 use crate::lookup::{self, Columns};
 use crate::nodes::{self, WINDOW_COLUMNS, Windows};
+use crate::operation::{Action, Operation};
 use crate::physical::{self, Compiler};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, DFSchema};
 use datafusion_expr::utils::{conjunction, split_conjunction_owned};
-use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, TableScan};
-use holdfast_dataflow::connector::{Changelog, ConnectorRegistry};
-use holdfast_dataflow::operator::{CalcSpec, OperatorSpec, SourceSpec, WatermarkSpec, WindowAssignSpec};
+use datafusion_expr::{Expr, ExprSchemable, LogicalPlan};
+use holdfast_dataflow::connector::ConnectorRegistry;
+use holdfast_dataflow::operator::{CalcSpec, OperatorSpec, WindowAssignSpec};
 use holdfast_dataflow::zone::Zone;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -67,11 +68,14 @@ impl Base {
 
 /// Builds the operators of a job.
 pub(super) struct Lowering<'a> {
-    registry: &'a dyn ConnectorRegistry,
+    pub(super) registry: &'a dyn ConnectorRegistry,
     pub(super) dag: Dag,
-    read: Reads,
+    pub(super) read: Reads,
     /// `table.local-time-zone`.
     pub(super) zone: Zone,
+    pub(super) tuning: Tuning,
+    /// Whether the rows that are being lowered reach a sink that goes by their key, and no operator looks at `-U` before.
+    pub(super) drops_before: bool,
 }
 
 /// A reference to a column of a base.
@@ -88,7 +92,7 @@ fn column_index(expr: &Expr, schema: &Schema) -> Option<usize> {
 }
 
 /// Replaces a plan's columns by the flow's expressions.
-fn substitute(expr: &Expr, input: &Columns<'_>, columns: &[Expr], pos: Pos) -> Result<Expr> {
+pub(super) fn substitute(expr: &Expr, input: &Columns<'_>, columns: &[Expr], pos: Pos) -> Result<Expr> {
     expr.clone()
         .unalias_nested()
         .data
@@ -111,11 +115,13 @@ pub(super) fn distinct_names(names: impl Iterator<Item = String>) -> Vec<String>
 }
 
 impl<'a> Lowering<'a> {
-    pub(super) fn new(registry: &'a dyn ConnectorRegistry, read: Reads, zone: Zone) -> Self {
+    pub(super) fn new(registry: &'a dyn ConnectorRegistry, read: Reads, zone: Zone, tuning: Tuning) -> Self {
         Lowering {
             registry,
             read,
             zone,
+            tuning,
+            drops_before: false,
             dag: Dag::default(),
         }
     }
@@ -124,40 +130,14 @@ impl<'a> Lowering<'a> {
         self.dag
     }
 
-    /// Adds the operators of one INSERT.
-    pub(super) fn insert(&mut self, table: &Table, plan: &LogicalPlan, pos: Pos) -> Result<()> {
-        let sink = self
-            .registry
-            .sink(&table.spec)
-            .map_err(|e| PlanError::new(table.error_pos(&e.to_string()), e.to_string()))?;
-        let flow = self.flow(plan, pos)?;
-        let base = self.materialize(flow, &table.physical, pos)?;
-        // One subtask writes all rows of a key: they stay in order, and two writers never wait for each other's locks.
-        let key = &table.spec.primary_key;
-        let is_flat = key
-            .iter()
-            .all(|column| !base.schema.field(*column).data_type().is_nested());
-        let by_key = sink.changelog() == Changelog::Upsert && !key.is_empty() && is_flat;
-        self.dag.add(Node {
-            spec: OperatorSpec::Sink(table.spec.clone()),
-            schema: Arc::clone(&table.physical),
-            inputs: base.inputs,
-            exchange: if by_key {
-                Exchange::Hash(key.clone())
-            } else {
-                Exchange::Forward
-            },
-        });
-        Ok(())
-    }
-
     pub(super) fn flow(&mut self, plan: &LogicalPlan, pos: Pos) -> Result<Flow> {
         match plan {
-            LogicalPlan::TableScan(scan) => self.scan(scan, pos),
+            LogicalPlan::TableScan(scan) => Ok(vec![self.scan(scan, pos)?]),
             LogicalPlan::SubqueryAlias(alias) => self.flow(&alias.input, pos),
             LogicalPlan::Filter(filter) => {
                 let mut flow = self.flow(&filter.input, pos)?;
                 let input = Columns::new(filter.input.schema());
+                self.dag.note_columns([&filter.predicate]);
                 for branch in &mut flow {
                     let predicate = substitute(&filter.predicate, &input, &branch.columns, pos)?;
                     branch.filters.extend(split_conjunction_owned(predicate));
@@ -173,6 +153,7 @@ impl<'a> Lowering<'a> {
                 {
                     flow = vec![self.settle(flow, input.schema(), pos)?];
                 }
+                self.dag.note_columns(&projection.expr);
                 for branch in &mut flow {
                     branch.columns = projection
                         .expr
@@ -189,74 +170,53 @@ impl<'a> Lowering<'a> {
                 }
                 Ok(all)
             }
-            LogicalPlan::Aggregate(aggregate) => Ok(vec![self.aggregate(aggregate, plan.schema(), pos)?]),
+            LogicalPlan::Aggregate(aggregate) => {
+                let branch = self.aggregate(aggregate, plan.schema(), pos)?;
+                self.dag
+                    .note_columns(aggregate.group_expr.iter().chain(&aggregate.aggr_expr));
+                self.dag.credit(&branch.base.inputs);
+                Ok(vec![branch])
+            }
             LogicalPlan::Extension(extension) if let Some(drawing) = Drawing::of(extension) => {
                 Ok(vec![self.drawing(drawing, pos)?])
             }
+            LogicalPlan::Extension(_) if let Some(operation) = Operation::of(plan) => {
+                Ok(vec![self.operation(operation)?])
+            }
             LogicalPlan::Extension(extension) => match nodes::window_tvf(extension) {
-                Some(tvf) => Ok(vec![self.window(tvf, pos)?]),
+                Some(tvf) => {
+                    let windows = self.window(tvf, pos)?;
+                    Ok(vec![self.check_appends(windows, pos)?])
+                }
                 None => Err(unexpected(plan, pos)),
             },
             other => Err(unexpected(other, pos)),
         }
     }
 
-    fn scan(&mut self, scan: &TableScan, pos: Pos) -> Result<Flow> {
-        let table = nodes::scanned(&scan.source)
-            .ok_or_else(|| PlanError::new(pos, format!("{} is no table", scan.table_name)))?;
-        let base = Base {
-            inputs: vec![self.source(table)?],
-            schema: Arc::clone(&table.schema),
-            window: None,
-        };
-        let mut branch = base.all();
-        if let Some(indexes) = &scan.projection {
-            branch.columns = indexes.iter().map(|i| branch.columns[*i].clone()).collect();
+    fn operation(&mut self, operation: &Operation) -> Result<Branch> {
+        self.drops_before &= matches!(operation.action, Action::Join(joining) if joining.looks_up);
+        match &operation.action {
+            Action::Group { ttl_ms, .. } => self.group_aggregate(operation, *ttl_ms),
+            Action::Join(joining) if joining.looks_up => self.lookup_join(operation, *joining),
+            Action::Join(joining) => self.join(operation, *joining),
+            Action::Rank(ranking) => self.rank(operation, ranking),
+            Action::Unnest { ordinality, outer } => self.unnest(operation, *ordinality, *outer),
         }
-        Ok(vec![branch])
     }
 
-    fn source(&mut self, table: &Table) -> Result<usize> {
-        let source = self
-            .registry
-            .source(&table.spec)
-            .map_err(|e| PlanError::new(table.error_pos(&e.to_string()), e.to_string()))?;
-        let pos = table.with_pos;
-        let local = |expr| super::zone::expr(expr, self.zone, pos);
-        let computed = match &table.computed {
-            Some(exprs) => Some(CalcSpec {
-                filter: None,
-                projection: Some(
-                    Compiler::new(&table.physical)
-                        .all(&exprs.iter().map(local).collect::<Result<Vec<_>>>()?, pos)?,
+    /// Refuses windows over rows that change.
+    fn check_appends(&self, windows: Branch, pos: Pos) -> Result<Branch> {
+        match self.dag.changes(&windows.base.inputs) {
+            None => Ok(windows),
+            Some(cause) => Err(PlanError::new(
+                pos,
+                format!(
+                    "a window takes new rows only, but {cause} also updates or deletes rows: GROUP BY a time like \
+                     FLOOR(ts TO HOUR) instead, whose results are updated, too"
                 ),
-                schema: Arc::clone(&table.schema),
-            }),
-            None => None,
-        };
-        let watermark = match &table.watermark {
-            Some((column, expr)) => Some(WatermarkSpec {
-                column: *column,
-                expression: Compiler::new(&table.schema).compile(&local(expr)?, pos)?,
-            }),
-            None => None,
-        };
-        let mut spec = table.spec.clone();
-        if let Some(read) = self.read.get(&table.name) {
-            spec.unread = unread(table, read);
+            )),
         }
-        Ok(self.dag.add(Node {
-            spec: OperatorSpec::Source(SourceSpec {
-                table: spec,
-                computed,
-                watermark,
-                bounded: source.bounded(),
-                changes: false,
-            }),
-            schema: Arc::clone(&table.schema),
-            inputs: Vec::new(),
-            exchange: Exchange::Forward,
-        }))
     }
 
     fn window(&mut self, tvf: &nodes::WindowTvf, pos: Pos) -> Result<Branch> {
@@ -499,7 +459,7 @@ fn repeats_work(exprs: &[Expr], input: &Columns<'_>, branch: &Branch) -> bool {
 }
 
 /// All conditions; those that cannot fail come first, so that they keep bad rows from the others.
-fn ordered_conjunction(filters: Vec<Expr>) -> Option<Expr> {
+pub(super) fn ordered_conjunction(filters: Vec<Expr>) -> Option<Expr> {
     let always = |f: &Expr| {
         matches!(
             f,

@@ -3,7 +3,9 @@
 use super::dag::{Dag, Exchange};
 use crate::error::{PlanError, Pos, Result};
 use holdfast_common::VertexId;
-use holdfast_dataflow::graph::{Edge, JobGraph, OperatorNode, SCAN_PARALLELISM, SINK_PARALLELISM, Vertex};
+use holdfast_dataflow::graph::{
+    Edge, JobGraph, OperatorNode, Partitioning, SCAN_PARALLELISM, SINK_PARALLELISM, Vertex,
+};
 use holdfast_dataflow::identity::Uids;
 use holdfast_dataflow::operator::OperatorSpec;
 use std::collections::BTreeMap;
@@ -25,7 +27,7 @@ pub(super) fn build(
         let operator = OperatorNode {
             uid: uids[id].clone(),
             name: node.spec.facts().name(),
-            lines: Vec::new(),
+            lines: dag.lines(id),
             spec: node.spec.clone(),
             schema: Arc::clone(&node.schema),
         };
@@ -66,10 +68,10 @@ fn parallelisms(dag: &Dag, parallelism: u32, max_parallelism: u32) -> Result<Vec
     let mut out: Vec<u32> = Vec::with_capacity(dag.nodes.len());
     for node in &dag.nodes {
         let widest = node.inputs.iter().map(|i| out[*i]).max();
-        let usual = match (&node.exchange, widest) {
+        let usual = match (node.exchange.of(0).1, widest) {
             (Exchange::Single, _) => 1,
-            (Exchange::Hash(_), _) | (Exchange::Forward, None) => parallelism,
             (Exchange::Forward, Some(widest)) => widest,
+            _ => parallelism,
         };
         out.push(of_table(&node.spec, max_parallelism)?.unwrap_or(usual));
     }
@@ -119,15 +121,26 @@ fn edges(dag: &Dag, parallelisms: &[u32], vertex_of: &[usize]) -> Vec<Edge> {
         if chained_to(dag, id, parallelisms).is_some() {
             continue;
         }
-        for input in &node.inputs {
+        for (place, from) in node.inputs.iter().enumerate() {
+            let (input, exchange) = node.exchange.of(place);
+            let (schema, changes) = (&dag.nodes[*from].schema, dag.changes(&[*from]).is_some());
+            let partitioning = match exchange {
+                Exchange::Hash(columns) => Partitioning::Hash(columns),
+                Exchange::Forward if parallelisms[*from] == parallelisms[id] => Partitioning::Forward,
+                // A row that is taken back must go where it went when it came.
+                _ if changes && parallelisms[id] > 1 => {
+                    Partitioning::Hash((0..schema.fields().len()).collect())
+                }
+                _ => Partitioning::Rebalance,
+            };
             edges.push(Edge {
                 id: u32::try_from(edges.len()).unwrap_or(u32::MAX),
-                from: vertex(*input),
+                from: vertex(*from),
                 to: vertex(id),
-                input: 0,
-                partitioning: node.exchange.partitioning(parallelisms[*input], parallelisms[id]),
-                schema: Arc::clone(&dag.nodes[*input].schema),
-                changes: false,
+                input,
+                partitioning,
+                schema: Arc::clone(schema),
+                changes,
             });
         }
     }

@@ -1,13 +1,24 @@
-//! Lowering: from optimised logical plans to the job graph. `flow` turns a plan into operators, `dag` holds them and
-//! shares equal ones, `graph` chains them into vertices. Knows nothing of SQL text beyond positions for errors.
+//! Lowering: from optimised logical plans to the job graph. `flow` turns a plan into operators, with a file for each that
+//! does more than compute; `dag` holds them, shares equal ones and knows which take rows back; `graph` chains them into vertices.
+//! Knows nothing of SQL text beyond positions for errors.
 
 mod aggregate;
 mod dag;
 pub(crate) mod drawn;
 mod flow;
 mod graph;
+mod group_aggregate;
+mod input;
+mod join;
+mod lookup_join;
 mod optimize;
+mod rank;
 mod reads;
+mod sink;
+mod source;
+mod tuning;
+mod unnest;
+mod upsert_key;
 mod zone;
 
 use crate::bind::insert::BoundInsert;
@@ -53,11 +64,11 @@ pub(crate) fn lower(
         let plan = drawn::separate(plan, &mut draws, insert.pos)?;
         let plan = optimize::optimize(plan, insert.pos)?;
         reads::note_reads(&mut read, &plan, insert.pos)?;
-        plans.push((insert.table, plan, insert.pos));
+        plans.push(BoundInsert { plan, ..insert });
     }
-    let mut lowering = flow::Lowering::new(registry, read, zone);
-    for (table, plan, pos) in &plans {
-        lowering.insert(table, plan, *pos)?;
+    let mut lowering = flow::Lowering::new(registry, read, zone, tuning::Tuning::of(config)?);
+    for insert in &plans {
+        lowering.insert(insert)?;
     }
     let mut dag = lowering.finish();
     dag.absorb_projections();

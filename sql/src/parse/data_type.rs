@@ -3,7 +3,7 @@
 
 use super::dialect::{take_word, word_at};
 use crate::types::NESTING_MAX;
-use sqlparser::ast::{ArrayElemTypeDef, DataType, Ident, ObjectName, StructBracketKind, StructField};
+use sqlparser::ast::{ArrayElemTypeDef, DataType, StructBracketKind, StructField};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
@@ -38,9 +38,9 @@ fn array(element: DataType) -> DataType {
     DataType::Array(ArrayElemTypeDef::AngleBracket(Box::new(element)))
 }
 
-/// A type that is only read in order to be refused by its name.
-fn multiset() -> DataType {
-    DataType::Custom(ObjectName::from(vec![Ident::new("MULTISET")]), Vec::new())
+/// A MULTISET is a map from its values to their numbers.
+fn multiset(element: DataType) -> DataType {
+    DataType::Map(Box::new(element), Box::new(DataType::Int(None)))
 }
 
 impl Reader<'_, '_> {
@@ -55,7 +55,7 @@ impl Reader<'_, '_> {
             };
             ty = match word_at(self.parser, ahead).as_str() {
                 "ARRAY" => array(ty),
-                "MULTISET" => multiset(),
+                "MULTISET" => multiset(ty),
                 _ => break,
             };
             depth += 1;
@@ -99,7 +99,7 @@ impl Reader<'_, '_> {
                 }
                 DataType::Map(Box::new(key), Box::new(self.inner(depth)?))
             }
-            _ => self.inner(depth).map(|_| multiset())?,
+            _ => multiset(self.inner(depth)?),
         };
         if !std::mem::take(&mut self.closed) && !self.take(&Token::Gt) {
             if !self.take(&Token::ShiftRight) {

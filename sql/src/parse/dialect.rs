@@ -79,7 +79,6 @@ impl Dialect for FlinkDialect {
         }))
     }
 
-    // Parsed, so that they are refused by name.
     fn supports_window_function_null_treatment_arg(&self) -> bool {
         true
     }
@@ -88,6 +87,7 @@ impl Dialect for FlinkDialect {
         true
     }
 
+    // Parsed, so that it is refused by name.
     fn supports_match_recognize(&self) -> bool {
         true
     }
@@ -112,6 +112,9 @@ impl Dialect for FlinkDialect {
                 Some(json::query(parser, name))
             }
             (name @ ("JSON_OBJECT" | "JSON_ARRAY"), Token::LParen) => Some(json::constructor(parser, name)),
+            (name @ ("JSON_OBJECTAGG" | "JSON_ARRAYAGG"), Token::LParen) => {
+                Some(json::aggregate(parser, name))
+            }
             (name @ ("ARRAY" | "MAP"), Token::LBracket) => Some(constructor(parser, name)),
             _ => None,
         }

@@ -3,17 +3,20 @@
 
 use super::ddl::TableOption;
 use super::dialect::FlinkDialect;
-use crate::error::{PlanError, Pos, Result};
+use crate::error::{PlanError, Pos, Result, hint};
+use holdfast_common::config::ConfigValue;
 use sqlparser::ast::Ident;
 use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whitespace};
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// The hints of one statement.
 #[derive(Debug, Default)]
 pub(crate) struct Hints {
     options: BTreeMap<Pos, Hint>,
-    /// Names of all other hints. They steer joins and state, and change no result here.
+    state_ttl: BTreeMap<Pos, Vec<TableOption>>,
+    /// Names of all other hints. They steer joins, and change no result here.
     pub others: Vec<String>,
 }
 
@@ -67,6 +70,13 @@ impl Hints {
                         hint.options.push(option(pair, pos)?);
                     }
                 }
+                "STATE_TTL" => {
+                    let pairs = arguments.split(|token| *token == Token::Comma);
+                    match pairs.map(|pair| option(pair, pos)).collect::<Option<Vec<_>>>() {
+                        Some(pairs) => self.state_ttl.entry(behind).or_default().extend(pairs),
+                        None => self.others.push(name.value.to_uppercase()),
+                    }
+                }
                 // A misspelt OPTIONS must not pass for a hint without effect.
                 other if strsim::damerau_levenshtein(other, "OPTIONS") <= 2 => return None,
                 other => self.others.push(other.to_owned()),
@@ -82,6 +92,11 @@ impl Hints {
         Some(&hint.options)
     }
 
+    /// The hint `STATE_TTL` behind the SELECT that ends at `behind`.
+    pub(crate) fn state_ttl(&self, behind: Pos) -> StateTtl {
+        StateTtl(self.state_ttl.get(&behind).cloned().unwrap_or_default())
+    }
+
     /// Refuses options that no table has taken.
     pub(crate) fn check_taken(&self) -> Result<()> {
         match self.options.values().find(|hint| !hint.taken.get()) {
@@ -91,6 +106,41 @@ impl Hints {
             )),
             None => Ok(()),
         }
+    }
+}
+
+/// `STATE_TTL('table' = '1 d', …)`: how long a join or an aggregation keeps the rows of its tables.
+pub(crate) struct StateTtl(Vec<TableOption>);
+
+impl StateTtl {
+    /// The time for an input that has these tables. One that is a join itself has none.
+    pub(crate) fn of(&self, tables: &BTreeSet<&str>) -> Result<Option<i64>> {
+        let given = self
+            .0
+            .iter()
+            .rfind(|given| tables.len() == 1 && tables.contains(given.key.as_str()));
+        let millis = |TableOption { key, pos, value }: &TableOption| match Duration::parse(value) {
+            Ok(time) => Ok(i64::try_from(time.as_millis()).unwrap_or(i64::MAX)),
+            Err(_) => Err(PlanError::new(
+                *pos,
+                format!("STATE_TTL of '{key}' is a time like '1 d', not '{value}'"),
+            )),
+        };
+        given.map(millis).transpose()
+    }
+
+    /// Refuses a name that is none of `tables`.
+    pub(crate) fn check_names(&self, tables: &BTreeSet<&str>) -> Result<()> {
+        let Some(TableOption { key, pos, .. }) =
+            self.0.iter().find(|given| !tables.contains(given.key.as_str()))
+        else {
+            return Ok(());
+        };
+        let known = hint(key, "tables", tables.iter().copied());
+        Err(PlanError::new(
+            *pos,
+            format!("STATE_TTL names '{key}', and FROM has no table or alias of that name{known}"),
+        ))
     }
 }
 

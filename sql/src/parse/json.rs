@@ -2,12 +2,13 @@
 //!
 //! - `JSON_VALUE`, `JSON_QUERY`, `JSON_EXISTS`: document, path, a NULL of the result's type, the wrapper's word, and what
 //!   stands for an empty result and for an error: each a word, and the value of DEFAULT.
-//! - `JSON_OBJECT`, `JSON_ARRAY`: keys and values, then `'NULL'` or `'ABSENT'`.
+//! - `JSON_OBJECT`, `JSON_ARRAY` and their aggregates: keys and values, then `'NULL'` or `'ABSENT'`.
 //! - `IS JSON`: the text, and the kind's word.
 
 use super::data_type;
 use super::dialect::{call, cast_of, take_word, word_at};
 use sqlparser::ast::{CastKind, DataType, Expr, UnaryOperator, Value};
+use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Span, Token};
 
@@ -81,7 +82,7 @@ pub(super) fn query(parser: &mut Parser, name: &str) -> Result<Expr, ParserError
 
 /// `JSON_OBJECT([KEY] k VALUE v, … [ABSENT ON NULL])` or `JSON_ARRAY(v, … [NULL ON NULL])`
 pub(super) fn constructor(parser: &mut Parser, name: &str) -> Result<Expr, ParserError> {
-    let is_object = name == "JSON_OBJECT";
+    let is_object = name.starts_with("JSON_OBJECT");
     let span = parser.next_token().span;
     parser.expect_token(&Token::LParen)?;
     let mut args = Vec::new();
@@ -110,6 +111,21 @@ pub(super) fn constructor(parser: &mut Parser, name: &str) -> Result<Expr, Parse
     args.push(word(if keeps_null { "NULL" } else { "ABSENT" }));
     parser.expect_token(&Token::RParen)?;
     Ok(call(name, span, args))
+}
+
+/// `JSON_OBJECTAGG(…)` or `JSON_ARRAYAGG(…)`, and `FILTER (WHERE …)` behind it.
+pub(super) fn aggregate(parser: &mut Parser, name: &str) -> Result<Expr, ParserError> {
+    let mut aggregate = constructor(parser, name)?;
+    if let Expr::Function(call) = &mut aggregate
+        && parser.peek_nth_token_ref(1).token == Token::LParen
+        && take_word(parser, "FILTER")
+    {
+        parser.expect_token(&Token::LParen)?;
+        parser.expect_keyword(Keyword::WHERE)?;
+        call.filter = Some(Box::new(parser.parse_expr()?));
+        parser.expect_token(&Token::RParen)?;
+    }
+    Ok(aggregate)
 }
 
 /// `text IS [NOT] JSON [kind]`, if that comes next.

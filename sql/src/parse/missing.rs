@@ -7,22 +7,11 @@ use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 /// Words by which a feature is known, its name, and what to do instead.
 const FEATURES: &[(&[&str], &str, &str)] = &[
     (&["MATCH_RECOGNIZE"], "MATCH_RECOGNIZE", ""),
-    (&["OVER", "("], "OVER", ""),
     (
         &["SESSION", "("],
         "the window table function SESSION",
         "use TUMBLE or HOP",
     ),
-    (
-        &["PARTITION", "BY"],
-        "PARTITION BY in a window table function",
-        "GROUP BY the columns",
-    ),
-    (&["JSON_OBJECTAGG", "("], "the aggregate JSON_OBJECTAGG", ""),
-    (&["JSON_ARRAYAGG", "("], "the aggregate JSON_ARRAYAGG", ""),
-    (&["LATERAL"], "LATERAL", ""),
-    (&["UNNEST", "("], "UNNEST", ""),
-    (&["FOR", "SYSTEM_TIME"], "FOR SYSTEM_TIME AS OF", ""),
     (&["WITHIN", "GROUP"], "WITHIN GROUP", ""),
 ];
 

@@ -3,7 +3,7 @@
 use super::dialect::FlinkDialect;
 use super::hints::Hints;
 use super::name::{self, Name};
-use super::statement::{Insert, Statement, StatementKind};
+use super::statement::{Insert, OnConflict, Statement, StatementKind};
 use super::{characters, missing, nesting, zones};
 use crate::error::{PlanError, Pos, Result};
 use holdfast_common::limits::SQL_RETRIES_MAX;
@@ -344,14 +344,21 @@ impl<'a> ScriptParser<'a> {
         }
         let columns = self.column_list()?;
         let query = self.query()?;
-        // The last row of a key wins in any case.
-        self.take_words(&["ON", "CONFLICT", "DO", "DEDUPLICATE"]);
+        let on_conflict = match self.take_words(&["ON", "CONFLICT", "DO"]) {
+            true if self.take_words(&["NOTHING"]) => OnConflict::Nothing,
+            true if self.take_words(&["ERROR"]) => OnConflict::Error,
+            true if !self.take_words(&["DEDUPLICATE"]) => {
+                return Err(self.unexpected("DEDUPLICATE, NOTHING or ERROR"));
+            }
+            _ => OnConflict::Deduplicate,
+        };
         Ok(Insert {
             pos,
             table,
             partition,
             columns,
             query,
+            on_conflict,
         })
     }
 

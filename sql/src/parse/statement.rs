@@ -144,4 +144,17 @@ pub(crate) struct Insert {
     pub partition: Vec<(Ident, Expr)>,
     pub columns: Vec<Ident>,
     pub query: Query,
+    pub on_conflict: OnConflict,
+}
+
+/// `ON CONFLICT DO …`: what becomes of several rows with one primary key.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum OnConflict {
+    /// The last one counts.
+    #[default]
+    Deduplicate,
+    /// The first one counts.
+    Nothing,
+    /// Flink fails the job. Here the last one counts.
+    Error,
 }

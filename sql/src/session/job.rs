@@ -6,12 +6,14 @@ use crate::bind::query::Binder;
 use crate::bind::{Typed, operator, size};
 use crate::catalog::{Catalog, Table};
 use crate::error::{self, PlanError, Pos, Result};
+use crate::operation::Operation;
 use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable};
-use crate::parse::statement::Insert;
+use crate::parse::statement::{Insert, OnConflict};
 use crate::settings::{Settings, refused};
 use crate::types::SqlType;
 use crate::{lower, nodes};
 use arrow::datatypes::{DataType, Field, Fields, Schema};
+use datafusion_common::tree_node::TreeNode;
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_common::config::{Configuration, options};
 use holdfast_dataflow::connector::{COLLECT, ConnectorRegistry};
@@ -51,8 +53,15 @@ impl BoundJob {
         mut query: Query,
         pos: Pos,
     ) -> Result<Self> {
-        let limit = take_limit(&mut query, pos)?;
-        let plan = in_local_time(Binder::new(catalog).query(&query, pos)?, pos)?;
+        let whole = query.clone();
+        let mut limit = take_limit(&mut query, pos)?;
+        let mut plan = Binder::new(catalog).query(&query, pos)?;
+        // The client counts what it is sent. Where rows change, the job has to count them.
+        let changes = |node: &LogicalPlan| Ok(Operation::of(node).is_some_and(Operation::may_change));
+        if limit.is_some() && plan.exists(changes).unwrap_or(false) {
+            (plan, limit) = (Binder::new(catalog).query(&whole, pos)?, None);
+        }
+        let plan = in_local_time(plan, pos)?;
         let fields = plan.schema().fields().iter();
         let fields: Fields = fields
             .map(|f| Field::new(f.name(), f.data_type().clone(), true))
@@ -66,7 +75,12 @@ impl BoundJob {
         let table = Arc::new(Table::plain(spec, pos));
         let column_width = settings.column_width();
         Ok(BoundJob {
-            inserts: vec![BoundInsert { table, plan, pos }],
+            inserts: vec![BoundInsert {
+                table,
+                plan,
+                pos,
+                keeps_first: false,
+            }],
             settings: settings.clone(),
             kind: JobKind::Query {
                 limit,
@@ -144,9 +158,10 @@ fn apply_runtime_mode(graph: &mut JobGraph, mode: &str, pos: Pos) -> Result<()> 
     Ok(())
 }
 
-/// Takes `LIMIT n` or `FETCH FIRST n ROWS ONLY` off a query. Other forms stay, and binding refuses them.
+/// Takes `LIMIT n` or `FETCH FIRST n ROWS ONLY` off a query. With ORDER BY or OFFSET they stay, and become a rank.
 fn take_limit(query: &mut Query, pos: Pos) -> Result<Option<u64>> {
     let count = match (&query.limit_clause, &query.fetch) {
+        _ if query.order_by.is_some() => return Ok(None),
         (
             Some(LimitClause::LimitOffset {
                 limit: Some(count),
@@ -216,5 +231,6 @@ pub(super) fn complete_table(
         partition: Vec::new(),
         columns,
         query,
+        on_conflict: OnConflict::default(),
     })
 }

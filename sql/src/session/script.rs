@@ -7,7 +7,7 @@ use crate::bind::query::{Binder, rename};
 use crate::catalog::Catalog;
 use crate::error::{PlanError, Pos, Result};
 use crate::parse::script::parse;
-use crate::parse::statement::{Definition, Statement, StatementKind};
+use crate::parse::statement::{Definition, OnConflict, Statement, StatementKind};
 use crate::settings::Settings;
 use crate::testing;
 use holdfast_common::config::Configuration;
@@ -132,6 +132,15 @@ impl Script {
                 self.definitions.add(pos, &text);
             }
             StatementKind::Inserts(inserts) => {
+                if inserts
+                    .iter()
+                    .any(|insert| insert.on_conflict == OnConflict::Error)
+                {
+                    self.no_effect(
+                        "ON CONFLICT DO ERROR (the last row of a key counts)".to_owned(),
+                        pos,
+                    );
+                }
                 let job = BoundJob::of_inserts(&self.catalog, &self.settings, &inserts)?;
                 self.job(job, explained, &text, pos)?;
             }

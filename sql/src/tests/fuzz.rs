@@ -9,6 +9,8 @@ fn scripts() -> Vec<(String, String)> {
         "plans.txt",
         "windows.txt",
         "tables.txt",
+        "changes.txt",
+        "joins.txt",
         "errors.txt",
         "refusals.txt",
     ] {

@@ -72,6 +72,16 @@ fn windows() {
 }
 
 #[test]
+fn changes() {
+    check(&folder().join("changes.txt"), plan_or_error);
+}
+
+#[test]
+fn joins() {
+    check(&folder().join("joins.txt"), plan_or_error);
+}
+
+#[test]
 fn tables() {
     check(&folder().join("tables.txt"), plan_or_error);
 }

@@ -1,8 +1,10 @@
 //! What every job graph keeps, whatever the script.
 
-use arrow::datatypes::{DataType, Schema};
+use arrow::datatypes::{DataType, Schema, SchemaRef};
 use holdfast_dataflow::graph::{Edge, JobGraph, OperatorNode, Partitioning};
-use holdfast_dataflow::operator::{CalcSpec, OperatorSpec, WindowAggregateSpec, WindowOutput};
+use holdfast_dataflow::operator::{
+    CalcSpec, JoinKind, JoinSpec, OperatorSpec, WindowAggregateSpec, WindowOutput,
+};
 use std::collections::BTreeSet;
 
 /// Panics if the graph breaks a rule that workers rely on.
@@ -21,7 +23,15 @@ pub(super) fn check(graph: &JobGraph) {
         assert_eq!(is_source, inputs.is_empty(), "vertex {index}: {text}");
         for edge in &inputs {
             check_edge(graph, edge);
-            assert_eq!(edge.schema, inputs[0].schema, "{text}");
+            assert_eq!(
+                edge.schema,
+                graph.input_schemas(vertex.id)[edge.input as usize],
+                "{text}"
+            );
+        }
+        let mut changes = inputs.iter().any(|edge| edge.changes);
+        if let OperatorSpec::Join(join) = &vertex.chain[0].spec {
+            check_join(join, &vertex.chain[0], &graph.input_schemas(vertex.id));
         }
         let mut schema = inputs.first().map(|edge| edge.schema.as_ref().clone());
         for (place, node) in vertex.chain.iter().enumerate() {
@@ -34,8 +44,13 @@ pub(super) fn check(graph: &JobGraph) {
                 assert!(graph.outputs(vertex.id).count() > 0, "{text}");
             }
             check_node(node, schema.as_ref(), place);
+            changes = check_changes(node, changes);
             schema = Some(node.schema.as_ref().clone());
         }
+        assert!(
+            graph.outputs(vertex.id).all(|edge| edge.changes == changes),
+            "{text}"
+        );
     }
     for (index, edge) in graph.edges.iter().enumerate() {
         assert_eq!(edge.id as usize, index);
@@ -48,17 +63,61 @@ fn check_edge(graph: &JobGraph, edge: &Edge) {
     assert_eq!(edge.schema, from.chain.last().unwrap().schema);
     match &edge.partitioning {
         Partitioning::Forward => assert_eq!(from.parallelism, to.parallelism),
-        Partitioning::Rebalance => {}
+        Partitioning::Rebalance => assert!(!edge.changes || to.parallelism == 1),
         Partitioning::Hash(columns) => {
             assert!(!columns.is_empty());
             assert!(columns.iter().all(|c| *c < edge.schema.fields().len()));
-            match &to.chain[0].spec {
-                OperatorSpec::WindowAggregate(spec) => assert_eq!(*columns, spec.keys),
-                OperatorSpec::Sink(table) => assert_eq!(*columns, table.primary_key),
-                _ => panic!("a hash edge into {}", to.name),
-            }
         }
     }
+    let keys = match &to.chain[0].spec {
+        OperatorSpec::WindowAggregate(spec) => &spec.keys,
+        OperatorSpec::GroupAggregate(spec) => &spec.keys,
+        OperatorSpec::Join(spec) => &spec.sides[edge.input as usize].keys,
+        OperatorSpec::Rank(spec) => &spec.keys,
+        OperatorSpec::Normalize(spec) => &spec.keys,
+        OperatorSpec::Materialize(spec) => &spec.keys,
+        OperatorSpec::Recall(spec) => &spec.keys,
+        _ => return,
+    };
+    match &edge.partitioning {
+        Partitioning::Hash(columns) => assert_eq!(columns, keys),
+        _ => assert!(keys.is_empty() && to.parallelism == 1, "{}", to.name),
+    }
+}
+
+/// Whether an operator emits changes. It must know whether it takes some.
+fn check_changes(node: &OperatorNode, takes_changes: bool) -> bool {
+    match &node.spec {
+        OperatorSpec::GroupAggregate(spec) => assert_eq!(spec.retracts, takes_changes),
+        OperatorSpec::Rank(spec) => assert_eq!(spec.retracts, takes_changes),
+        OperatorSpec::Join(JoinSpec { time: Some(_), .. }) | OperatorSpec::WindowAggregate(_) => {
+            assert!(!takes_changes)
+        }
+        _ => {}
+    }
+    assert!(!node.lines.is_empty(), "{} has no line", node.name);
+    node.spec.facts().changes(takes_changes)
+}
+
+fn check_join(join: &JoinSpec, node: &OperatorNode, inputs: &[SchemaRef]) {
+    let keys = |side: usize| {
+        join.sides[side]
+            .keys
+            .iter()
+            .map(move |key| inputs[side].field(*key).data_type())
+    };
+    assert!(keys(0).eq(keys(1)) && keys(0).count() == join.nulls_equal.len());
+    let emitted = if matches!(join.kind, JoinKind::Semi | JoinKind::Anti) {
+        &inputs[..1]
+    } else {
+        inputs
+    };
+    let columns = emitted.iter().flat_map(|input| input.fields());
+    assert!(
+        columns
+            .map(|f| f.data_type())
+            .eq(node.schema.fields().iter().map(|f| f.data_type()))
+    );
 }
 
 fn types(schema: &Schema) -> Vec<(&str, &DataType)> {
@@ -99,6 +158,7 @@ fn check_node(node: &OperatorNode, input: Option<&Schema>, place: usize) {
         | OperatorSpec::Rank(_)
         | OperatorSpec::Unnest(_)
         | OperatorSpec::Normalize(_)
+        | OperatorSpec::Recall(_)
         | OperatorSpec::Materialize(_) => assert!(input.is_some()),
         OperatorSpec::Sink(table) => {
             assert_eq!(node.schema, table.schema);

@@ -17,16 +17,17 @@ use crate::{PlanError, Script, stack};
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Changelog, Committable, ConnectorError, ConnectorRegistry, Sink, SinkContext, SinkWriter, Source,
-    SourceContext, SourceReader, SplitState,
+    COLLECT, Changelog, Committable, ConnectorError, ConnectorRegistry, Sink, SinkContext, SinkWriter,
+    Source, SourceContext, SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::{JobGraph, TableSpec};
 use std::sync::Arc;
 
-/// Takes every table, except for a connector 'unknown' and an option 'bad'.
+/// Takes every table, except for a connector 'unknown' and an option 'bad'. Which rows it gives and takes goes by its connector.
 struct FakeRegistry;
 
-struct FakeTable(Changelog);
+/// Its rows, and whether it can be looked up.
+struct FakeTable(Changelog, bool);
 
 fn check(table: &TableSpec) -> Result<(), ConnectorError> {
     let refuse = |what: &str| {
@@ -47,16 +48,24 @@ fn check(table: &TableSpec) -> Result<(), ConnectorError> {
 impl ConnectorRegistry for FakeRegistry {
     fn source(&self, table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
         check(table)?;
-        Ok(Arc::new(FakeTable(Changelog::Append)))
+        let gives = match table.connector.as_str() {
+            "jdbc" => Changelog::Append,
+            other => changelog(other),
+        };
+        Ok(Arc::new(FakeTable(gives, table.connector == "jdbc")))
     }
 
     fn sink(&self, table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError> {
         check(table)?;
-        Ok(Arc::new(FakeTable(if table.connector == "jdbc" {
-            Changelog::Upsert
-        } else {
-            Changelog::Append
-        })))
+        Ok(Arc::new(FakeTable(changelog(&table.connector), false)))
+    }
+}
+
+fn changelog(connector: &str) -> Changelog {
+    match connector {
+        "jdbc" | "upserts" => Changelog::Upsert,
+        "changes" | COLLECT => Changelog::Retract,
+        _ => Changelog::Append,
     }
 }
 
@@ -67,6 +76,14 @@ fn never<T>() -> Result<T, ConnectorError> {
 impl Source for FakeTable {
     fn bounded(&self) -> bool {
         true
+    }
+
+    fn changelog(&self) -> Changelog {
+        self.0
+    }
+
+    fn has_lookup(&self) -> Result<bool, ConnectorError> {
+        Ok(self.1)
     }
 
     fn reader(&self, _: SourceContext, _: Vec<SplitState>) -> Result<Box<dyn SourceReader>, ConnectorError> {

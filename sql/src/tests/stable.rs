@@ -6,7 +6,13 @@ use std::collections::BTreeSet;
 
 fn fingerprints() -> Vec<String> {
     let mut all = Vec::new();
-    for file in ["plans.txt", "windows.txt", "tables.txt"] {
+    for file in [
+        "plans.txt",
+        "windows.txt",
+        "tables.txt",
+        "changes.txt",
+        "joins.txt",
+    ] {
         let (prelude, cases) = golden::read(&golden::folder().join(file));
         for (_, sql, _) in cases {
             if let Ok(graph) = plan_after(&prelude, &sql) {

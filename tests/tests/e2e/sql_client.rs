@@ -63,7 +63,7 @@ fn expect_jobs(cluster: &Cluster, sorted: &[&str]) -> Result<()> {
 #[test]
 fn each_insert_is_a_job_and_is_submitted_once() {
     with_cluster("sql-jobs", small(), |cluster| {
-        let two = "SET 'pipeline.name' = 'a'; SET table.exec.state.ttl = 1h; INSERT INTO nowhere SELECT n FROM three;\n\
+        let two = "SET 'pipeline.name' = 'a'; SET pipeline.object-reuse = true; INSERT INTO nowhere SELECT n FROM three;\n\
                    SET 'pipeline.name' = 'b'; INSERT INTO nowhere SELECT n FROM three;\n";
         let wrong = format!("{two}INSERT INTO nowhere SELECT n FROM three /*+ OPTIONS('rows' = '1') */;");
         piped(cluster, &["run", "-"], &wrong)?
@@ -82,7 +82,7 @@ fn each_insert_is_a_job_and_is_submitted_once() {
         let second = answer["jobs"][1]["jobid"].as_str().context("no second job")?;
         let again = piped(cluster, &["run", "-", "--idempotency-key", "key"], two)?.expect_code(0)?;
         again.expect_text(&format!("job {second} was submitted before"))?;
-        again.expect_text("no effect in Holdfast: 'table.exec.state.ttl'")?;
+        again.expect_text("no effect in Holdfast: 'pipeline.object-reuse'")?;
         let longer = cluster.post_job(&format!("{TABLES}{two}{two}"), "key")?;
         ensure!(longer.status == 422, "{}", longer.text());
         piped(cluster, &["explain", "-"], two)?.expect_text("job 'b'")?;

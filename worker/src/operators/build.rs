@@ -83,6 +83,7 @@ pub fn build(spec: &OperatorSpec, setting: Setting<'_>) -> Result<Box<dyn Operat
         OperatorSpec::Rank(spec) => Box::new(Rank::new(spec, input(0)?, output, home)?),
         OperatorSpec::Unnest(spec) => Box::new(Unnest::new(spec, output)),
         OperatorSpec::Normalize(spec) => Box::new(ByKey::normalizing(spec, output, home)?),
+        OperatorSpec::Recall(spec) => Box::new(ByKey::recalling(spec, output, home)?),
         OperatorSpec::Materialize(spec) => Box::new(ByKey::materializing(spec, output, home)?),
         OperatorSpec::Sink(table) => {
             let sink = setting.registry.sink(table)?;

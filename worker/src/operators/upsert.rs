@@ -16,7 +16,7 @@ use crate::state::{Home, Restored, StateError};
 use arrow::datatypes::SchemaRef;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::SinkTurn;
-use holdfast_dataflow::operator::{MaterializeSpec, NormalizeSpec};
+use holdfast_dataflow::operator::{MaterializeSpec, NormalizeSpec, RecallSpec};
 use holdfast_dataflow::rows::{RowKind, Rows};
 use smallvec::SmallVec;
 use std::collections::HashSet;
@@ -28,7 +28,7 @@ struct Versions(SmallVec<[Box<[u8]>; 1]>);
 /// What an operator does with a batch, given each row's slot.
 type Rule = fn(&mut ByKey, &Rows, &RowEncoder, &[Slot]) -> Result<(), StateError>;
 
-/// The operator of a [`NormalizeSpec`] or a [`MaterializeSpec`].
+/// The operator of a [`NormalizeSpec`], a [`MaterializeSpec`] or a [`RecallSpec`].
 pub struct ByKey {
     rule: Rule,
     key: Vec<usize>,
@@ -54,6 +54,14 @@ impl ByKey {
         home: &Home,
     ) -> Result<Self, OperatorError> {
         Self::new(Self::materialize, &spec.keys, spec.ttl_ms, schema, home)
+    }
+
+    pub(super) fn recalling(
+        spec: &RecallSpec,
+        schema: SchemaRef,
+        home: &Home,
+    ) -> Result<Self, OperatorError> {
+        Self::new(Self::recall, &spec.keys, spec.ttl_ms, schema, home)
     }
 
     fn new(
@@ -104,6 +112,20 @@ impl ByKey {
                 }
             }
             self.table.get_mut(*slot).0.push(new[..].into());
+        }
+        Ok(())
+    }
+
+    /// A row that has expired, or came before the job began, is taken back as it is.
+    fn recall(&mut self, rows: &Rows, encoder: &RowEncoder, slots: &[Slot]) -> Result<(), StateError> {
+        let mut values = Vec::new();
+        for (row, slot) in slots.iter().enumerate() {
+            values.clear();
+            encoder.put(row, &mut values);
+            let (kind, versions) = (rows.kind(row), &mut self.table.get_mut(*slot).0);
+            let earlier = if kind.adds() { None } else { versions.pop() };
+            versions.extend(kind.adds().then(|| values[..].into()));
+            self.emit(earlier.as_deref().unwrap_or(&values), kind)?;
         }
         Ok(())
     }

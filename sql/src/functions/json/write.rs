@@ -87,12 +87,12 @@ pub(super) fn number(text: &str) -> String {
 }
 
 /// An array of values that are JSON already.
-pub(super) fn brackets(values: &[impl Borrow<str>]) -> String {
+pub(crate) fn brackets(values: &[impl Borrow<str>]) -> String {
     format!("[{}]", values.join(","))
 }
 
 /// An object of values that are JSON already.
-pub(super) fn braces(members: BTreeMap<&str, impl Display>) -> String {
+pub(crate) fn braces(members: BTreeMap<&str, impl Display>) -> String {
     let members: Vec<String> = members
         .into_iter()
         .map(|(key, value)| format!("{}:{value}", quoted(key)))

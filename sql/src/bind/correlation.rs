@@ -1,0 +1,308 @@
+//! Frees a subquery from the row of the query around it, so that the two can be joined: conditions that read that row are
+//! pulled up and become those of the join. A group or a rank on their way gets the columns that they compare as further keys.
+//!
+//! That works for equalities. For anything else the subquery is first joined with the *domain*: the distinct values that the
+//! outer columns have. It then computes its rows for each of them, and only equalities are left.
+
+use super::query::Binder;
+use super::{Typed, aggregate, from, operator};
+use crate::error::{self, PlanError, Pos, Result};
+use crate::nodes;
+use crate::operation::join::{conjuncts, equality};
+use crate::operation::{self, Action, Joining, Operation, filters};
+use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion_common::{Column, ScalarValue};
+use datafusion_expr::{Expr, LogicalPlan, Operator};
+use holdfast_dataflow::operator::{AggregateFunction, JoinKind};
+
+/// A subquery that can be joined.
+pub(super) struct Detached {
+    /// Its columns have names that no other plan of the statement has.
+    pub plan: LogicalPlan,
+    /// The columns that the subquery selects.
+    pub outputs: Vec<Typed>,
+    /// Which of its rows belong to an outer row; over the columns of both.
+    pub conditions: Vec<Expr>,
+}
+
+/// Frees `plan` from the rows of `outer`. An aggregate without GROUP BY has a row for each outer row, even over no rows. With
+/// `may_lack_empty` the caller does not tell that row from none.
+pub(super) fn detach(
+    binder: &Binder<'_>,
+    plan: LogicalPlan,
+    outer: &LogicalPlan,
+    may_lack_empty: bool,
+    pos: Pos,
+) -> Result<Detached> {
+    let selected = operation::columns(&plan);
+    let puller = Puller { binder, outer, pos };
+    let pulled = puller.pull(&plan, may_lack_empty)?;
+    let renamed: Vec<Expr> = selected
+        .into_iter()
+        .map(|column| column.alias(binder.fresh_name()))
+        .collect();
+    let plan = nodes::projection(
+        renamed.into_iter().chain(pulled.compared()).collect(),
+        pulled.plan.clone(),
+    );
+    let plan = plan.map_err(error::at(pos))?;
+    let outputs = plan
+        .schema()
+        .iter()
+        .take(plan.schema().fields().len() - pulled.compared().len());
+    let outputs =
+        outputs.map(|(table, field)| Typed::new(Expr::from((table, field)), field.data_type().clone(), pos));
+    let inside = |condition| replaced(condition, |column| Expr::Column(column.clone()));
+    Ok(Detached {
+        outputs: outputs.collect(),
+        conditions: pulled.conditions.into_iter().map(inside).collect(),
+        plan,
+    })
+}
+
+/// A plan with further columns.
+pub(super) fn with_columns(plan: LogicalPlan, more: Vec<Expr>, pos: Pos) -> Result<LogicalPlan> {
+    if more.is_empty() {
+        return Ok(plan);
+    }
+    let all = operation::columns(&plan).into_iter().chain(more);
+    nodes::projection(all.collect(), plan).map_err(error::at(pos))
+}
+
+fn reads_outer(node: &LogicalPlan) -> bool {
+    node.expressions().iter().any(Expr::contains_outer)
+}
+
+fn is_correlated(plan: &LogicalPlan) -> bool {
+    plan.exists(|node| Ok(reads_outer(node))).unwrap_or(false)
+}
+
+/// An expression with something else for each outer column.
+fn replaced(expr: Expr, mut with: impl FnMut(&Column) -> Expr) -> Expr {
+    let replaced = expr.clone().transform_up(|e| {
+        Ok(match &e {
+            Expr::OuterReferenceColumn(_, column) => Transformed::yes(with(column)),
+            _ => Transformed::no(e),
+        })
+    });
+    replaced.map_or(expr, |replaced| replaced.data)
+}
+
+/// The different parts of some expressions that are of a kind, in their order.
+fn parts<'a>(exprs: impl IntoIterator<Item = &'a Expr>, is_wanted: fn(&Expr) -> bool) -> Vec<Expr> {
+    let mut found = Vec::new();
+    for expr in exprs {
+        let _ = expr.apply(|part| {
+            if is_wanted(part) && !found.contains(part) {
+                found.push(part.clone());
+            }
+            Ok(TreeNodeRecursion::Continue)
+        });
+    }
+    found
+}
+
+/// A plan without outer columns. It has the columns that it had, and those that the conditions compare.
+struct Pulled {
+    plan: LogicalPlan,
+    conditions: Vec<Expr>,
+}
+
+impl Pulled {
+    fn compared(&self) -> Vec<Expr> {
+        parts(&self.conditions, |part| matches!(part, Expr::Column(_)))
+    }
+
+    /// Whether all rows that belong to one outer row have the same values in the compared columns.
+    fn is_by_keys(&self) -> bool {
+        let is_key = |a: &Expr, b: &Expr| matches!(a, Expr::Column(_)) && !b.any_column_refs();
+        self.conditions.iter().all(|condition| {
+            !condition.any_column_refs()
+                || equality(condition).is_some_and(|(a, b, _)| is_key(a, b) || is_key(b, a))
+        })
+    }
+}
+
+struct Puller<'a> {
+    binder: &'a Binder<'a>,
+    outer: &'a LogicalPlan,
+    pos: Pos,
+}
+
+impl Puller<'_> {
+    fn pull(&self, plan: &LogicalPlan, may_lack_empty: bool) -> Result<Pulled> {
+        if !is_correlated(plan) {
+            let (plan, conditions) = (plan.clone(), Vec::new());
+            return Ok(Pulled { plan, conditions });
+        }
+        match plan {
+            LogicalPlan::Filter(filter) => self.filter(self.pull(&filter.input, false)?, &filter.predicate),
+            LogicalPlan::Projection(projection) => {
+                let (mut input, mut exprs) = (
+                    self.pull(&projection.input, may_lack_empty)?,
+                    projection.expr.clone(),
+                );
+                if reads_outer(plan) {
+                    input = self.with_domain(input, &mut exprs, JoinKind::Inner)?;
+                }
+                self.projected(input, exprs)
+            }
+            LogicalPlan::SubqueryAlias(alias) => {
+                let renamed = operation::columns(&alias.input)
+                    .into_iter()
+                    .zip(alias.schema.iter());
+                let renamed = renamed
+                    .map(|(column, (table, field))| column.alias_qualified(table.cloned(), field.name()));
+                self.projected(self.pull(&alias.input, false)?, renamed.collect())
+            }
+            _ => match Operation::of(plan) {
+                Some(operation) if !reads_outer(plan) => self.operation(operation.clone(), may_lack_empty),
+                _ => Err(self.refusal()),
+            },
+        }
+    }
+
+    fn refusal(&self) -> PlanError {
+        PlanError::unsupported(
+            self.pos,
+            "a subquery that reads the outer query below a window, a UNION or an outer join",
+            "compare with the outer columns in the subquery's outermost WHERE",
+        )
+    }
+
+    fn projected(&self, input: Pulled, mut exprs: Vec<Expr>) -> Result<Pulled> {
+        exprs.extend(input.compared());
+        let plan = nodes::projection(exprs, input.plan).map_err(error::at(self.pos))?;
+        Ok(Pulled { plan, ..input })
+    }
+
+    fn filter(&self, mut input: Pulled, predicate: &Expr) -> Result<Pulled> {
+        let (correlated, local): (Vec<Expr>, _) = conjuncts(predicate.clone())
+            .into_iter()
+            .partition(Expr::contains_outer);
+        let mut compared = Vec::new();
+        for condition in correlated {
+            let condition = condition.transform_down(|part| {
+                if part.contains_outer() || !part.any_column_refs() {
+                    return Ok(Transformed::no(part));
+                }
+                let name = self.binder.fresh_name();
+                compared.push(part.alias(&name));
+                Ok(Transformed::new(
+                    Expr::Column(Column::new_unqualified(name)),
+                    true,
+                    TreeNodeRecursion::Jump,
+                ))
+            });
+            input
+                .conditions
+                .push(condition.map_err(error::at(self.pos))?.data);
+        }
+        let plan = filters::above(input.plan, local).map_err(error::at(self.pos))?;
+        input.plan = with_columns(plan, compared, self.pos)?;
+        Ok(input)
+    }
+
+    fn operation(&self, mut operation: Operation, may_lack_empty: bool) -> Result<Pulled> {
+        let is_global = matches!(operation.action, Action::Group { keys: 0, .. });
+        let mut conditions = Vec::new();
+        for side in 0..operation.inputs.len() {
+            let mut input = self.pull(&operation.inputs[side], false)?;
+            let mut keys = Vec::new();
+            match &mut operation.action {
+                Action::Join(joining) => {
+                    let is_optional =
+                        joining.pads(side) || (side == 1 && (joining.looks_up || !joining.pairs()));
+                    if is_optional && !input.conditions.is_empty() {
+                        return Err(self.refusal());
+                    }
+                }
+                Action::Unnest { .. } => {}
+                Action::Group { .. } | Action::Rank(_) => {
+                    if !input.is_by_keys() {
+                        input = self.with_domain(input, &mut [], JoinKind::Inner)?;
+                    }
+                    keys = input.compared();
+                }
+            }
+            if let Action::Group { keys: count, .. } = &mut operation.action {
+                *count += keys.len();
+            }
+            operation.exprs.splice(0..0, keys);
+            operation.inputs[side] = input.plan;
+            conditions.extend(input.conditions);
+        }
+        let plan = operation.clone().plan().map_err(error::at(self.pos))?;
+        let pulled = Pulled { plan, conditions };
+        if !is_global || may_lack_empty {
+            return Ok(pulled);
+        }
+        let padded = self.with_domain(pulled, &mut [], JoinKind::Left)?;
+        let calls = operation.exprs[operation.keys().len()..]
+            .iter()
+            .zip(&operation.added);
+        let results = calls.map(|(call, (_, field))| {
+            let column = Expr::Column(Column::new_unqualified(field.name()));
+            match aggregate::function_of(call) {
+                Some(AggregateFunction::Count) => {
+                    Ok(zero_for_null(column, self.pos)?.expr.alias(field.name()))
+                }
+                _ => Ok(column),
+            }
+        });
+        self.projected(padded, results.collect::<Result<_>>()?)
+    }
+
+    /// Joins the domain with `input` by its conditions, and lets `exprs` read the domain for the outer row.
+    fn with_domain(&self, input: Pulled, exprs: &mut [Expr], kind: JoinKind) -> Result<Pulled> {
+        let is_outer = |part: &Expr| matches!(part, Expr::OuterReferenceColumn(..));
+        let read = parts(input.conditions.iter().chain(&*exprs), is_outer);
+        if is_correlated(self.outer) {
+            return Err(self.refusal());
+        }
+        let values = read
+            .iter()
+            .map(|column| replaced(column.clone(), |column| Expr::Column(column.clone())));
+        let values: Vec<(Expr, String)> = values.map(|value| (value, self.binder.fresh_name())).collect();
+        let named = values.iter().map(|(value, name)| value.clone().alias(name));
+        let domain = nodes::projection(named.collect(), self.outer.clone()).map_err(error::at(self.pos))?;
+        let domain = aggregate::distinct(domain, self.pos)?;
+        let in_domain = |expr: Expr| {
+            replaced(expr, |column| {
+                let name = values
+                    .iter()
+                    .find(|(value, _)| value.try_as_col() == Some(column));
+                Expr::Column(Column::new_unqualified(name.map_or("", |(_, name)| name)))
+            })
+        };
+        exprs.iter_mut().for_each(|expr| *expr = in_domain(expr.clone()));
+        let on = input.conditions.into_iter().map(in_domain).collect();
+        let same = read
+            .into_iter()
+            .zip(domain.schema().fields())
+            .map(|(outer, field)| {
+                let typed = |expr| Typed::new(expr, field.data_type().clone(), self.pos);
+                let inner = typed(in_domain(outer.clone()));
+                Ok(operator::compare(inner, Operator::IsNotDistinctFrom, typed(outer), self.pos)?.expr)
+            });
+        let conditions = same.collect::<Result<_>>()?;
+        let plan = from::join(Joining::of(kind), [domain, input.plan], on, self.pos)?;
+        Ok(Pulled { plan, conditions })
+    }
+}
+
+/// A count that a join has padded.
+pub(super) fn zero_for_null(count: Expr, pos: Pos) -> Result<Typed> {
+    let zero = Typed::literal(ScalarValue::Int64(Some(0)), pos);
+    let is_there = Typed::new(
+        count.clone().is_not_null(),
+        arrow::datatypes::DataType::Boolean,
+        pos,
+    );
+    operator::case(
+        vec![is_there],
+        vec![Typed::new(count, zero.ty.clone(), pos)],
+        Some(zero),
+        pos,
+    )
+}

@@ -1,0 +1,528 @@
+//! FROM with several tables: joins of every kind, LATERAL, UNNEST, and lookups by `FOR SYSTEM_TIME AS OF`.
+
+use super::expr::{Place, Scope};
+use super::query::{Binder, UNNAMED, aliased};
+use super::{Typed, correlation, operator, window};
+use crate::error::{self, PlanError, Pos, Result, hint};
+use crate::functions::drawn::Draw;
+use crate::lookup::Columns;
+use crate::nodes;
+use crate::operation::{self, Action, Joining, Operation, filters};
+use crate::parse::hints::StateTtl;
+use crate::parse::name;
+use crate::types;
+use arrow::datatypes::{DataType, Field};
+use datafusion_common::{Column, TableReference};
+use datafusion_expr::{Expr, LogicalPlan, Operator};
+use holdfast_dataflow::nested;
+use holdfast_dataflow::operator::JoinKind;
+use sqlparser::ast::{
+    self, FunctionArg, FunctionArgExpr, Ident, JoinConstraint, JoinOperator, TableAlias, TableFactor,
+    TableVersion, TableWithJoins,
+};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The "database" of a column that USING has merged with another: only its table's name finds it, and `*` leaves it out.
+const MERGED: &str = "__merged";
+
+/// Whether the column of a table is one that USING has merged.
+pub(super) fn is_merged(table: Option<&TableReference>) -> bool {
+    table.is_some_and(|table| table.schema() == Some(MERGED))
+}
+
+/// The names of the tables that a plan's columns belong to.
+pub(super) fn tables(plan: &LogicalPlan) -> BTreeSet<&str> {
+    let tables = plan.schema().iter().filter_map(|(table, _)| table);
+    tables.map(TableReference::table).collect()
+}
+
+/// The name of a table that has none, unlike those of `plans`.
+fn unnamed(plans: &[&LogicalPlan]) -> TableReference {
+    let taken: BTreeSet<&str> = plans.iter().flat_map(|plan| tables(plan)).collect();
+    let mut names = (1..).map(|n| format!("{UNNAMED}{n}"));
+    TableReference::bare(
+        names
+            .find(|name| !taken.contains(name.as_str()))
+            .unwrap_or_default(),
+    )
+}
+
+/// Gives the columns that have no table one that `other` has not: both may have columns of the same name.
+fn apart(plan: LogicalPlan, other: &LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
+    let taken = tables(other);
+    let is_nameless = |table: Option<&TableReference>| {
+        table.is_none_or(|table| table.table().starts_with(UNNAMED) && taken.contains(table.table()))
+    };
+    if !plan.schema().iter().any(|(table, _)| is_nameless(table)) {
+        return Ok(plan);
+    }
+    let name = unnamed(&[&plan, other]);
+    let columns = plan
+        .schema()
+        .iter()
+        .map(|(table, field)| match Expr::from((table, field)) {
+            column if is_nameless(table) => column.alias_qualified(Some(name.clone()), field.name()),
+            column => column,
+        });
+    nodes::projection(columns.collect(), plan).map_err(error::at(pos))
+}
+
+/// Refuses a table whose name is there already.
+fn check_names<'a>(left: &LogicalPlan, mut names: impl Iterator<Item = &'a str>, pos: Pos) -> Result<()> {
+    let taken = tables(left);
+    match names.find(|name| taken.contains(name)) {
+        Some(name) => Err(PlanError::new(
+            pos,
+            format!("two tables in FROM are called '{name}': give one of them another name with AS"),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Two plans joined, with conditions as far down as they go.
+pub(super) fn join(
+    joining: Joining,
+    inputs: [LogicalPlan; 2],
+    conditions: Vec<Expr>,
+    pos: Pos,
+) -> Result<LogicalPlan> {
+    let plan = Operation::new(Action::Join(joining), inputs.into(), conditions, pos).plan();
+    plan.and_then(|plan| filters::filtered(plan, Vec::new()))
+        .map_err(error::at(pos))
+}
+
+/// What stands between a table and those before it.
+#[derive(Clone, Copy)]
+struct Link<'a> {
+    kind: JoinKind,
+    constraint: &'a JoinConstraint,
+    ttl: &'a StateTtl,
+    pos: Pos,
+}
+
+impl Link<'_> {
+    /// Refuses a join other than those in which each left row looks for its partners.
+    fn check_from_left(&self, what: &str) -> Result<()> {
+        match self.kind {
+            JoinKind::Inner | JoinKind::Left => Ok(()),
+            _ => Err(PlanError::new(
+                self.pos,
+                format!(
+                    "{what} stands behind JOIN, LEFT JOIN, CROSS JOIN or a comma, not behind RIGHT JOIN or FULL JOIN"
+                ),
+            )),
+        }
+    }
+}
+
+impl Binder<'_> {
+    /// Binds the tables of FROM; `None` if there are none.
+    pub(super) fn tables(
+        &self,
+        from: &[TableWithJoins],
+        ttl: &StateTtl,
+        pos: Pos,
+    ) -> Result<Option<LogicalPlan>> {
+        let mut plan = None;
+        for TableWithJoins { relation, joins } in from {
+            let comma = Link {
+                kind: JoinKind::Inner,
+                constraint: &JoinConstraint::None,
+                ttl,
+                pos: pos.at(relation),
+            };
+            let mut left = match plan {
+                Some(left) => self.linked(left, relation, comma)?,
+                None if unnest_call(relation).is_some() => {
+                    // Its arrays are constants, or come from a query around this one.
+                    let nothing = nodes::projection(Vec::new(), super::values::numbers(1, pos)?);
+                    self.linked(nothing.map_err(error::at(pos))?, relation, comma)?
+                }
+                None => self.table_factor(relation, ttl, comma.pos)?,
+            };
+            for join in joins {
+                let pos = pos.at(&join.relation);
+                let (kind, constraint) = kind_of(&join.join_operator, pos)?;
+                left = self.linked(
+                    left,
+                    &join.relation,
+                    Link {
+                        kind,
+                        constraint,
+                        ttl,
+                        pos,
+                    },
+                )?;
+            }
+            plan = Some(left);
+        }
+        Ok(plan)
+    }
+
+    fn linked(&self, left: LogicalPlan, factor: &TableFactor, link: Link<'_>) -> Result<LogicalPlan> {
+        let (pos, mut joining) = (link.pos, Joining::of(link.kind));
+        if let Some(call) = unnest_call(factor) {
+            return self.unnest(left, &call, link);
+        }
+        let right = match factor {
+            TableFactor::Derived {
+                lateral: true,
+                subquery,
+                alias,
+                sample: None,
+            } => {
+                return self.lateral(left, subquery, alias.as_ref(), link);
+            }
+            TableFactor::Table {
+                name,
+                alias,
+                args: None,
+                version: Some(version),
+                ..
+            } => {
+                link.check_from_left("FOR SYSTEM_TIME AS OF")?;
+                self.check_processing_time(&left, version, pos)?;
+                joining.looks_up = true;
+                aliased(self.named(&name::parts(name), pos)?, alias.as_ref(), pos)?
+            }
+            TableFactor::Function {
+                name, args, alias, ..
+            } => {
+                let plan = match args.as_slice() {
+                    [FunctionArg::Unnamed(FunctionArgExpr::Expr(call))]
+                        if name.to_string().eq_ignore_ascii_case("TABLE") =>
+                    {
+                        window::table_expression(self, call, pos)?
+                    }
+                    _ => window::table_function(self, &name.to_string(), args, pos)?,
+                };
+                aliased(plan, alias.as_ref(), pos)?
+            }
+            _ => self.table_factor(factor, link.ttl, pos)?,
+        };
+        let right = apart(right, &left, pos)?;
+        let left = apart(left, &right, pos)?;
+        check_names(&left, tables(&right).into_iter(), pos)?;
+        joining.ttl_ms = [link.ttl.of(&tables(&left))?, link.ttl.of(&tables(&right))?];
+        let inputs = [left, right];
+        match link.constraint {
+            JoinConstraint::None => join(joining, inputs, Vec::new(), pos),
+            JoinConstraint::On(on) if link.kind == JoinKind::Inner => {
+                self.restricted(join(joining, inputs, Vec::new(), pos)?, on, Place::On, pos)
+            }
+            JoinConstraint::On(on) => {
+                let pairs = join(joining, inputs.clone(), Vec::new(), pos)?;
+                let on = operator::boolean(self.over(&pairs, on, Place::On, pos)?, "ON")?;
+                join(joining, inputs, vec![on.expr], pos)
+            }
+            JoinConstraint::Using(names) => {
+                let names: Vec<Ident> = names.iter().flat_map(name::parts).collect();
+                using(joining, inputs, &names, pos)
+            }
+            JoinConstraint::Natural => {
+                let [left, right] = inputs
+                    .each_ref()
+                    .map(|plan| visible(plan).map(|(_, name)| name).collect::<Vec<_>>());
+                let common = left.into_iter().filter(|name| right.contains(name));
+                let names: Vec<Ident> = common.map(Ident::new).collect();
+                using(joining, inputs, &names, pos)
+            }
+        }
+    }
+
+    fn check_processing_time(&self, left: &LogicalPlan, version: &TableVersion, pos: Pos) -> Result<()> {
+        let TableVersion::ForSystemTimeAsOf(time) = version else {
+            return Err(PlanError::new(
+                pos,
+                "syntax error: expected FOR SYSTEM_TIME AS OF",
+            ));
+        };
+        let time = self.over(left, time, Place::On, pos)?;
+        if is_processing_time(left, &time.expr) {
+            return Ok(());
+        }
+        Err(PlanError::unsupported(
+            time.pos,
+            "a temporal join by event time (FOR SYSTEM_TIME AS OF another column than PROCTIME())",
+            "give the left table a column `proc AS PROCTIME()` to look rows up as they are now, or join without this clause",
+        ))
+    }
+
+    /// `LATERAL (SELECT …)`, which may read the columns to its left.
+    fn lateral(
+        &self,
+        left: LogicalPlan,
+        query: &ast::Query,
+        alias: Option<&TableAlias>,
+        link: Link<'_>,
+    ) -> Result<LogicalPlan> {
+        let pos = link.pos;
+        link.check_from_left("LATERAL")?;
+        let name = alias.map_or_else(
+            || unnamed(&[&left]),
+            |alias| TableReference::bare(alias.name.value.clone()),
+        );
+        check_names(&left, std::iter::once(name.table()), pos)?;
+        let plan = aliased(self.inside_of(&left).query(query, pos)?, alias, pos)?;
+        let names: Vec<String> = plan
+            .schema()
+            .fields()
+            .iter()
+            .map(|field| field.name().clone())
+            .collect();
+        let detached = correlation::detach(self, plan, &left, false, pos)?;
+        let named = detached.outputs.into_iter().zip(names);
+        let named = named.map(|(output, column)| output.expr.alias_qualified(Some(name.clone()), column));
+        let right = correlation::with_columns(detached.plan, named.collect(), pos)?;
+        let mut shown = operation::columns(&left);
+        shown.extend(
+            right
+                .schema()
+                .iter()
+                .filter(|(table, _)| table.is_some())
+                .map(Expr::from),
+        );
+        let (joining, inputs, mut conditions) = (Joining::of(link.kind), [left, right], detached.conditions);
+        match link.constraint {
+            JoinConstraint::None => {}
+            JoinConstraint::On(on) => {
+                let pairs = join(joining, inputs.clone(), Vec::new(), pos)?;
+                conditions.push(operator::boolean(self.over(&pairs, on, Place::On, pos)?, "ON")?.expr);
+            }
+            _ => {
+                return Err(PlanError::unsupported(
+                    pos,
+                    "LATERAL with USING or NATURAL",
+                    "write ON",
+                ));
+            }
+        }
+        nodes::projection(shown, join(joining, inputs, conditions, pos)?).map_err(error::at(pos))
+    }
+
+    fn unnest(&self, left: LogicalPlan, call: &UnnestCall<'_>, link: Link<'_>) -> Result<LogicalPlan> {
+        let pos = link.pos;
+        link.check_from_left("UNNEST")?;
+        let [FunctionArg::Unnamed(FunctionArgExpr::Expr(array))] = call.args else {
+            return Err(PlanError::new(pos, "UNNEST takes one ARRAY or MAP"));
+        };
+        let array = self.over(&left, array, Place::On, pos)?;
+        let mut columns = element_columns(&array)?;
+        if call.ordinality {
+            columns.push(("ORDINALITY".to_owned(), DataType::Int32));
+        }
+        let names = call.alias.map_or(&[][..], |alias| &alias.columns);
+        if !names.is_empty() && names.len() != columns.len() {
+            let text = format!(
+                "{} column names are given, UNNEST has {} columns",
+                names.len(),
+                columns.len()
+            );
+            return Err(PlanError::new(pos, text));
+        }
+        match (call.alias, columns.as_mut_slice()) {
+            // `UNNEST(tags) AS tag` names the only column, too.
+            (Some(alias), [(only, _)]) if names.is_empty() && only == "EXPR$0" => {
+                only.clone_from(&alias.name.value)
+            }
+            (_, columns) => columns
+                .iter_mut()
+                .zip(names)
+                .for_each(|(column, given)| column.0.clone_from(&given.name.value)),
+        }
+        let table = call.alias.map_or_else(
+            || unnamed(&[&left]),
+            |alias| TableReference::bare(alias.name.value.clone()),
+        );
+        check_names(&left, call.alias.map(|_| table.table()).into_iter(), pos)?;
+        let added = columns
+            .into_iter()
+            .map(|(name, ty)| (Some(table.clone()), Arc::new(Field::new(name, ty, true))));
+        let input = correlation::with_columns(left, vec![array.expr.alias(ARRAY)], pos)?;
+        let (ordinality, outer) = (call.ordinality, link.kind == JoinKind::Left);
+        let arrays = vec![Expr::Column(Column::new_unqualified(ARRAY))];
+        let unnest = Operation::new(Action::Unnest { ordinality, outer }, vec![input], arrays, pos);
+        let plan = unnest.adding(added.collect()).plan().map_err(error::at(pos))?;
+        match link.constraint {
+            JoinConstraint::None => Ok(plan),
+            JoinConstraint::On(on) if !outer => self.restricted(plan, on, Place::On, pos),
+            JoinConstraint::On(on)
+                if self.over(&plan, on, Place::On, pos)?.expr == datafusion_expr::lit(true) =>
+            {
+                Ok(plan)
+            }
+            _ => Err(PlanError::new(
+                pos,
+                "UNNEST is joined by CROSS JOIN, JOIN ... ON or LEFT JOIN ... ON TRUE: move the condition to WHERE",
+            )),
+        }
+    }
+
+    /// Binds an expression without subqueries over the columns of a plan.
+    fn over(&self, plan: &LogicalPlan, expr: &ast::Expr, place: Place, pos: Pos) -> Result<Typed> {
+        let pending = super::subquery::Pending::without_subqueries(self, plan);
+        let scope = Scope {
+            columns: &Columns::new(plan.schema()),
+            place,
+            pos,
+            pending: Some(&pending),
+        };
+        scope.bind(expr)
+    }
+}
+
+/// The column that UNNEST takes apart.
+const ARRAY: &str = "$array";
+
+/// Whether an expression over a plan is its processing time.
+pub(super) fn is_processing_time(plan: &LogicalPlan, expr: &Expr) -> bool {
+    let column = expr
+        .try_as_col()
+        .and_then(|column| plan.schema().maybe_index_of_column(column));
+    Draw::of(expr) == Some(Draw::Proctime)
+        || column.is_some_and(|column| operation::is_proctime(plan, column))
+}
+
+fn kind_of(operator: &JoinOperator, pos: Pos) -> Result<(JoinKind, &JoinConstraint)> {
+    let (kind, constraint) = match operator {
+        JoinOperator::Join(constraint) | JoinOperator::Inner(constraint) => (JoinKind::Inner, constraint),
+        JoinOperator::Left(constraint) | JoinOperator::LeftOuter(constraint) => (JoinKind::Left, constraint),
+        JoinOperator::Right(constraint) | JoinOperator::RightOuter(constraint) => {
+            (JoinKind::Right, constraint)
+        }
+        JoinOperator::FullOuter(constraint) => (JoinKind::Full, constraint),
+        JoinOperator::CrossJoin(constraint) => return Ok((JoinKind::Inner, constraint)),
+        _ => {
+            let text = "syntax error: the joins are INNER, LEFT, RIGHT, FULL and CROSS; write IN or EXISTS for a semi join";
+            return Err(PlanError::new(pos, text));
+        }
+    };
+    if *constraint == JoinConstraint::None {
+        return Err(PlanError::new(
+            pos,
+            "the JOIN needs ON or USING; CROSS JOIN pairs all rows",
+        ));
+    }
+    Ok((kind, constraint))
+}
+
+/// The columns that `*` stands for, by their places and names.
+fn visible(plan: &LogicalPlan) -> impl Iterator<Item = (usize, &str)> + Clone {
+    let all = (0..plan.schema().fields().len()).map(|place| (place, plan.schema().qualified_field(place)));
+    all.filter(|(_, (table, _))| !is_merged(*table))
+        .map(|(place, (_, field))| (place, field.name().as_str()))
+}
+
+/// A join by columns of equal names. Each two become one, and these stand first.
+fn using(joining: Joining, inputs: [LogicalPlan; 2], names: &[Ident], pos: Pos) -> Result<LogicalPlan> {
+    let table = unnamed(&[&inputs[0], &inputs[1]]);
+    let (mut conditions, mut columns, mut merged) = (Vec::new(), Vec::new(), Vec::new());
+    for name in names {
+        let pos = pos.ident(name);
+        let [left, right] = [(&inputs[0], "left"), (&inputs[1], "right")].map(|(plan, side)| {
+            let mut found = visible(plan).filter(|(_, column)| *column == name.value);
+            let reason = match (found.next(), found.next()) {
+                (Some((place, _)), None) => {
+                    let (table, field) = plan.schema().qualified_field(place);
+                    return Ok(Typed::new(
+                        Expr::from((table, field)),
+                        field.data_type().clone(),
+                        pos,
+                    ));
+                }
+                (None, _) => format!(
+                    "no column '{}'{}",
+                    name.value,
+                    hint(&name.value, "columns", visible(plan).map(|c| c.1))
+                ),
+                _ => format!("several columns '{}': write ON", name.value),
+            };
+            Err(PlanError::new(
+                pos,
+                format!("the {side} side of the join has {reason}"),
+            ))
+        });
+        let (left, right) = (left?, right?);
+        conditions.push(operator::compare(left.clone(), Operator::Eq, right.clone(), pos)?.expr);
+        merged.extend([left.expr.clone(), right.expr.clone()]);
+        let ty = types::common(&left.ty, &right.ty).unwrap_or_else(|| left.ty.clone());
+        let value = match joining.kind {
+            JoinKind::Full => {
+                let has_left = Typed::new(left.expr.clone().is_not_null(), DataType::Boolean, pos);
+                operator::case(vec![has_left], vec![left], Some(right), pos)?
+            }
+            JoinKind::Right => operator::coerce(right, &ty)?,
+            _ => operator::coerce(left, &ty)?,
+        };
+        columns.push(value.expr.alias_qualified(Some(table.clone()), &name.value));
+    }
+    let plan = join(joining, inputs, conditions, pos)?;
+    columns.extend(
+        plan.schema()
+            .iter()
+            .map(|(table, field)| match (Expr::from((table, field)), table) {
+                (column, Some(table)) if merged.contains(&column) => {
+                    column.alias_qualified(Some(TableReference::partial(MERGED, table.table())), field.name())
+                }
+                (column, _) => column,
+            }),
+    );
+    nodes::projection(columns, plan).map_err(error::at(pos))
+}
+
+/// `UNNEST(…) [WITH ORDINALITY] [AS t (…)]`
+struct UnnestCall<'a> {
+    args: &'a [FunctionArg],
+    ordinality: bool,
+    alias: Option<&'a TableAlias>,
+}
+
+fn unnest_call(factor: &TableFactor) -> Option<UnnestCall<'_>> {
+    let (name, args, ordinality, alias) = match factor {
+        TableFactor::Table {
+            name,
+            args: Some(args),
+            with_ordinality,
+            alias,
+            ..
+        } => (name, &args.args, *with_ordinality, alias),
+        TableFactor::Function {
+            name,
+            args,
+            with_ordinality,
+            alias,
+            ..
+        } => (name, args, *with_ordinality, alias),
+        _ => return None,
+    };
+    let alias = alias.as_ref();
+    name.to_string()
+        .eq_ignore_ascii_case("UNNEST")
+        .then_some(UnnestCall {
+            args,
+            ordinality,
+            alias,
+        })
+}
+
+/// The columns that UNNEST makes of an element.
+fn element_columns(array: &Typed) -> Result<Vec<(String, DataType)>> {
+    match (&array.ty, nested::map_types(&array.ty)) {
+        (_, Some((key, value))) => Ok(vec![
+            ("KEY".to_owned(), key.clone()),
+            ("VALUE".to_owned(), value.clone()),
+        ]),
+        (DataType::List(element), _) => Ok(match element.data_type() {
+            DataType::Struct(fields) => fields
+                .iter()
+                .map(|f| (f.name().clone(), f.data_type().clone()))
+                .collect(),
+            other => vec![("EXPR$0".to_owned(), other.clone())],
+        }),
+        (other, _) => Err(PlanError::new(
+            array.pos,
+            format!("UNNEST takes an ARRAY or a MAP, not {}", types::name(other)),
+        )),
+    }
+}

@@ -1,0 +1,241 @@
+//! GROUP BY with its GROUPING SETS, ROLLUP and CUBE. With several sets each row is repeated for each of them, with the set's
+//! number as a further key and NULL for the keys that the set lacks.
+
+use super::expr::{Place, Scope};
+use super::{Typed, aggregate, correlation, group_window, nested, operator};
+use crate::error::{self, PlanError, Pos, Result};
+use crate::functions::{Call, Evaluated, Native};
+use crate::operation::{Action, Operation};
+use arrow::array::AsArray;
+use arrow::datatypes::{DataType, Field, Int32Type, Int64Type};
+use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion_common::{Column, ScalarValue};
+use datafusion_expr::{Expr, LogicalPlan, lit};
+use sqlparser::ast::{self, GroupByExpr};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Sets of one GROUP BY: those of a CUBE of 12 keys. Each costs as much as the whole query does without.
+const SETS_MAX: usize = 4096;
+
+/// The columns with the numbers of all sets, and with that of a row's.
+const SETS: &str = "$sets";
+const SET: &str = "$set";
+
+/// What a query groups by.
+pub(super) struct Grouping {
+    keys: Vec<Typed>,
+    /// Each by the places of its keys.
+    sets: Vec<BTreeSet<usize>>,
+    /// Whether there is a GROUP BY, be it `()`.
+    pub is_written: bool,
+}
+
+impl Grouping {
+    pub(super) fn bind(scope: &Scope<'_>, group_by: &GroupByExpr) -> Result<Self> {
+        let exprs = match group_by {
+            GroupByExpr::Expressions(exprs, modifiers) if modifiers.is_empty() => exprs,
+            _ => {
+                let text = "syntax error: write GROUP BY a, GROUPING SETS (...), with a comma";
+                return Err(PlanError::new(scope.pos, text));
+            }
+        };
+        let mut grouping = Grouping {
+            keys: Vec::new(),
+            sets: vec![BTreeSet::new()],
+            is_written: !exprs.is_empty(),
+        };
+        for expr in exprs {
+            let too_many = || {
+                PlanError::new(
+                    scope.pos.at(expr),
+                    format!("GROUP BY has more than {SETS_MAX} grouping sets"),
+                )
+            };
+            let mut each = |lists: &[Vec<ast::Expr>]| {
+                lists
+                    .iter()
+                    .map(|list| grouping.set(scope, list))
+                    .collect::<Result<Vec<_>>>()
+            };
+            let sets = match expr {
+                ast::Expr::GroupingSets(sets) => each(sets)?,
+                ast::Expr::Rollup(parts) => {
+                    let parts = each(parts)?;
+                    (0..=parts.len())
+                        .rev()
+                        .map(|length| parts[..length].iter().flatten().copied().collect())
+                        .collect()
+                }
+                ast::Expr::Cube(parts) if parts.len() > SETS_MAX.ilog2() as usize => return Err(too_many()),
+                ast::Expr::Cube(parts) => {
+                    let with_or_without = |sets: Vec<_>, part| product(&sets, &[part, BTreeSet::new()]);
+                    each(parts)?
+                        .into_iter()
+                        .fold(vec![BTreeSet::new()], with_or_without)
+                }
+                plain => vec![grouping.set(scope, std::slice::from_ref(plain))?],
+            };
+            if grouping.sets.len() * sets.len() > SETS_MAX {
+                return Err(too_many());
+            }
+            grouping.sets = product(&grouping.sets, &sets);
+        }
+        Ok(grouping)
+    }
+
+    /// Binds the keys of one set. Generated SQL may name a key twice.
+    fn set(&mut self, scope: &Scope<'_>, exprs: &[ast::Expr]) -> Result<BTreeSet<usize>> {
+        let mut set = BTreeSet::new();
+        for expr in aggregate::unbracketed(exprs) {
+            let keys = match group_window::window_call(expr) {
+                Some((name, call)) => group_window::keys(scope, &name, call)?,
+                None => vec![scope.at(Place::GroupBy).bind(expr)?],
+            };
+            for key in keys {
+                if key.as_literal().is_some() && key.as_text().is_none() {
+                    let text = "GROUP BY takes columns and expressions, not constants or positions";
+                    return Err(PlanError::new(key.pos, text));
+                }
+                let known = self.keys.iter().position(|known| known.expr == key.expr);
+                set.insert(known.unwrap_or(self.keys.len()));
+                self.keys.extend(known.is_none().then_some(key));
+            }
+        }
+        Ok(set)
+    }
+
+    /// Groups `input`, and rewrites `outputs` to read the groups.
+    pub(super) fn apply(
+        self,
+        mut input: LogicalPlan,
+        mut outputs: Vec<&mut Typed>,
+        ttl_ms: Option<i64>,
+        pos: Pos,
+    ) -> Result<LogicalPlan> {
+        let mut keys = self.keys.clone();
+        if self.sets.len() > 1 {
+            input = self.repeated(input, pos)?;
+            for (place, key) in keys.iter_mut().enumerate() {
+                let having = (0..).zip(&self.sets).filter(|(_, set)| set.contains(&place));
+                let having: Vec<Expr> = having.map(|(number, _): (i32, _)| lit(number)).collect();
+                if having.len() < self.sets.len() {
+                    let is_key = Typed::new(set_number().in_list(having, false), DataType::Boolean, pos);
+                    *key = operator::case(vec![is_key], vec![key.clone()], None, key.pos)?;
+                }
+            }
+            keys.push(Typed::new(set_number(), DataType::Int32, pos));
+        }
+        for output in &mut outputs {
+            output.expr = self.of_set(output, &keys)?;
+        }
+        aggregate::aggregate(input, keys, outputs, ttl_ms, pos)
+    }
+
+    /// Each row once for each set.
+    fn repeated(&self, input: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
+        let numbers = (0..)
+            .zip(&self.sets)
+            .map(|(number, _)| Typed::literal(ScalarValue::Int32(Some(number)), pos));
+        let numbers = nested::array(numbers.collect(), pos)?.expr.alias(SETS);
+        let input = correlation::with_columns(input, vec![numbers], pos)?;
+        let action = Action::Unnest {
+            ordinality: false,
+            outer: false,
+        };
+        let unnest = Operation::new(
+            action,
+            vec![input],
+            vec![Expr::Column(Column::new_unqualified(SETS))],
+            pos,
+        );
+        let number = (None, Arc::new(Field::new(SET, DataType::Int32, true)));
+        unnest.adding(vec![number]).plan().map_err(error::at(pos))
+    }
+
+    /// An output as a set has it: over the keys that are `grouped` by, and with the values of GROUPING. Aggregates keep their arguments.
+    fn of_set(&self, output: &Typed, grouped: &[Typed]) -> Result<Expr> {
+        let place = |expr: &Expr| self.keys.iter().position(|key| key.expr == *expr);
+        let mut has_stray = false;
+        let rewritten = output.expr.clone().transform_down(|expr| {
+            let done = |expr| Ok(Transformed::new(expr, true, TreeNodeRecursion::Jump));
+            match (&expr, place(&expr)) {
+                (_, Some(place)) => done(grouped[place].expr.clone()),
+                (Expr::AggregateFunction(_), _) => done(expr),
+                (Expr::ScalarFunction(call), _)
+                    if Native::of(&expr).is_some_and(|f| f.name == UNRESOLVED) =>
+                {
+                    let places: Option<Vec<usize>> = call.args.iter().map(place).collect();
+                    has_stray |= places.is_none();
+                    done(self.bits(&places.unwrap_or_default()))
+                }
+                _ => Ok(Transformed::no(expr)),
+            }
+        });
+        if has_stray {
+            return Err(PlanError::new(
+                output.pos,
+                "GROUPING takes expressions of GROUP BY",
+            ));
+        }
+        Ok(rewritten.map_err(error::at(output.pos))?.data)
+    }
+
+    /// The value of GROUPING: a bit for each of these keys, which is 1 if the row's set lacks it.
+    fn bits(&self, keys: &[usize]) -> Expr {
+        let of_set = |set: &BTreeSet<usize>| {
+            keys.iter()
+                .fold(0, |bits, key| bits << 1 | i64::from(!set.contains(key)))
+        };
+        match self.sets.iter().map(of_set).collect::<Vec<i64>>() {
+            values if values.len() == 1 => lit(values[0]),
+            values => {
+                let text = format!("{values:?}");
+                Native::new("GROUPING", DataType::Int64, value_of_set)
+                    .params(values)
+                    .text(text)
+                    .call(vec![set_number()])
+            }
+        }
+    }
+}
+
+fn set_number() -> Expr {
+    Expr::Column(Column::new_unqualified(SET))
+}
+
+/// Each set of `a` together with each of `b`.
+fn product(a: &[BTreeSet<usize>], b: &[BTreeSet<usize>]) -> Vec<BTreeSet<usize>> {
+    a.iter().flat_map(|a| b.iter().map(move |b| a | b)).collect()
+}
+
+fn value_of_set(call: &Call<'_>) -> Evaluated {
+    let sets = call.args[0].as_primitive::<Int32Type>();
+    Ok(Arc::new(sets.unary::<_, Int64Type>(|set| {
+        call.params.get(set as usize).copied().unwrap_or(0)
+    })))
+}
+
+/// The functions of this file.
+pub(super) const NAMES: &[&str] = &["GROUPING", "GROUPING_ID"];
+
+/// The name of such a call until its sets are known.
+const UNRESOLVED: &str = "GROUPING_OF";
+
+/// Binds `GROUPING(…)`.
+pub(super) fn call(scope: &Scope<'_>, name: &str, args: Vec<Typed>) -> Result<Typed> {
+    if !scope.place.aggregates() || !(1..64).contains(&args.len()) {
+        let text = format!("{name} takes 1 to 63 expressions of GROUP BY, and stands in SELECT or HAVING");
+        return Err(PlanError::new(scope.pos, text));
+    }
+    let function = Native::new(UNRESOLVED, DataType::Int64, |_| {
+        Err("GROUPING needs GROUP BY".to_owned())
+    });
+    Ok(Typed::call(function, args, scope.pos))
+}
+
+/// Whether an expression calls GROUPING.
+pub(super) fn is_called(expr: &Expr) -> bool {
+    let is_call = |part: &Expr| Ok(Native::of(part).is_some_and(|function| function.name == UNRESOLVED));
+    expr.exists(is_call).unwrap_or(false)
+}

@@ -1,0 +1,506 @@
+//! Subqueries in expressions become joins. IN, EXISTS, ANY and ALL that are a whole condition of WHERE become a semi or anti
+//! join. Anywhere else a subquery is reduced to at most one row for each outer row and joined from the left, and the expression
+//! reads that row's columns.
+
+use super::aggregate::{self, Rows};
+use super::correlation::{self, Detached};
+use super::expr::{Place, Scope};
+use super::query::Binder;
+use super::rank::Numbering;
+use super::{Typed, from, operator};
+use crate::error::{self, PlanError, Pos, Result};
+use crate::functions::drawn::Draw;
+use crate::functions::{Call, Evaluated, Native};
+use crate::lookup::Columns;
+use crate::nodes;
+use crate::operation::join::conjuncts;
+use crate::operation::{self, Action, Joining, Operation, filters};
+use arrow::array::AsArray;
+use arrow::datatypes::{DataType, Int64Type};
+use datafusion_common::ScalarValue;
+use datafusion_common::tree_node::TreeNode;
+use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, Operator, lit};
+use holdfast_dataflow::operator::{AggregateFunction, JoinKind};
+use sqlparser::ast::{self, BinaryOperator, NamedWindowDefinition, UnaryOperator};
+use std::cell::RefCell;
+use std::sync::Arc;
+
+/// What the expressions of one SELECT ask of its plan. Each has got a column that the plan does not have yet.
+pub(crate) struct Pending<'a> {
+    pub(super) binder: &'a Binder<'a>,
+    /// The rows of FROM.
+    pub(super) plan: &'a LogicalPlan,
+    /// The WINDOW clause.
+    pub(super) windows: &'a [NamedWindowDefinition],
+    takes_subqueries: bool,
+    pub(super) joins: RefCell<Vec<SubqueryJoin>>,
+    pub(super) numberings: RefCell<Vec<Numbering>>,
+    /// The SELECT list, which QUALIFY and ORDER BY may name.
+    pub(super) selected: RefCell<Vec<(String, Typed)>>,
+}
+
+/// A subquery with at most one row for each outer row.
+pub(super) struct SubqueryJoin {
+    plan: LogicalPlan,
+    pub condition: Typed,
+    /// Whether a key or an aggregate reads it.
+    pub is_before_grouping: bool,
+}
+
+impl<'a> Pending<'a> {
+    pub(super) fn new(
+        binder: &'a Binder<'a>,
+        plan: &'a LogicalPlan,
+        windows: &'a [NamedWindowDefinition],
+    ) -> Self {
+        Pending {
+            binder,
+            plan,
+            windows,
+            takes_subqueries: true,
+            joins: RefCell::default(),
+            numberings: RefCell::default(),
+            selected: RefCell::default(),
+        }
+    }
+
+    /// For expressions that have no rows of their own to which a subquery could be joined.
+    pub(super) fn without_subqueries(binder: &'a Binder<'a>, plan: &'a LogicalPlan) -> Self {
+        Pending {
+            takes_subqueries: false,
+            ..Pending::new(binder, plan, &[])
+        }
+    }
+
+    fn query(&self, query: &ast::Query, pos: Pos) -> Result<LogicalPlan> {
+        self.binder.inside_of(self.plan).query(query, pos)
+    }
+
+    fn detach(&self, plan: LogicalPlan, may_lack_empty: bool, pos: Pos) -> Result<Detached> {
+        correlation::detach(self.binder, plan, self.plan, may_lack_empty, pos)
+    }
+
+    /// Notes the join with a subquery, and returns the columns that it selects.
+    fn join(&self, scope: &Scope<'_>, detached: Detached) -> Result<Vec<Typed>> {
+        let pos = scope.pos;
+        let conditions = detached.conditions.into_iter().map(|c| truth(c, pos));
+        self.joins.borrow_mut().push(SubqueryJoin {
+            plan: detached.plan,
+            condition: operator::logic(conditions.collect(), true, pos)?,
+            is_before_grouping: matches!(scope.place, Place::GroupBy | Place::Aggregate),
+        });
+        Ok(detached.outputs)
+    }
+}
+
+/// `plan` with the columns of subqueries.
+pub(super) fn attach(plan: LogicalPlan, joins: Vec<SubqueryJoin>) -> Result<LogicalPlan> {
+    joins
+        .into_iter()
+        .try_fold(plan, |left, SubqueryJoin { plan, condition, .. }| {
+            from::join(
+                Joining::of(JoinKind::Left),
+                [left, plan],
+                vec![condition.expr],
+                condition.pos,
+            )
+        })
+}
+
+fn truth(expr: Expr, pos: Pos) -> Typed {
+    Typed::new(expr, DataType::Boolean, pos)
+}
+
+/// Whether a subquery has a row, or one that compares so with a value.
+struct Test<'a> {
+    query: &'a ast::Query,
+    comparison: Option<(&'a ast::Expr, Operator)>,
+    /// Whether it holds if there is no such row.
+    negated: bool,
+}
+
+impl<'a> Test<'a> {
+    fn of(expr: &'a ast::Expr) -> Option<Test<'a>> {
+        let test = |query, comparison, negated| {
+            Some(Test {
+                query,
+                comparison,
+                negated,
+            })
+        };
+        let quantified = |value, op: &BinaryOperator, rows: &'a ast::Expr, is_all: bool| {
+            let ast::Expr::Subquery(query) = rows else {
+                return None;
+            };
+            let op = match op {
+                BinaryOperator::Eq => Operator::Eq,
+                BinaryOperator::NotEq => Operator::NotEq,
+                BinaryOperator::Lt => Operator::Lt,
+                BinaryOperator::LtEq => Operator::LtEq,
+                BinaryOperator::Gt => Operator::Gt,
+                BinaryOperator::GtEq => Operator::GtEq,
+                _ => return None,
+            };
+            test(
+                query,
+                Some((value, if is_all { op.negate()? } else { op })),
+                is_all,
+            )
+        };
+        match expr {
+            ast::Expr::Nested(inner) => Test::of(inner),
+            ast::Expr::UnaryOp {
+                op: UnaryOperator::Not,
+                expr,
+            } => Test::of(expr).and_then(|inner| test(inner.query, inner.comparison, !inner.negated)),
+            ast::Expr::Exists { subquery, negated } => test(subquery, None, *negated),
+            ast::Expr::InSubquery {
+                expr,
+                subquery,
+                negated,
+            } => test(subquery, Some((expr, Operator::Eq)), *negated),
+            ast::Expr::AnyOp {
+                left,
+                compare_op,
+                right,
+                ..
+            } => quantified(left, compare_op, right, false),
+            ast::Expr::AllOp {
+                left,
+                compare_op,
+                right,
+            } => quantified(left, compare_op, right, true),
+            _ => None,
+        }
+    }
+
+    /// The values that are compared, and the subquery with a column for each.
+    fn bind(&self, scope: &Scope<'_>, pending: &Pending<'_>) -> Result<(Vec<Typed>, LogicalPlan)> {
+        let (pos, plan) = (scope.pos, pending.query(self.query, scope.pos)?);
+        let width = plan.schema().fields().len();
+        let values = match self.comparison {
+            None => {
+                let rows = match plan {
+                    LogicalPlan::Projection(projection) => Arc::unwrap_or_clone(projection.input),
+                    other => other,
+                };
+                return Ok((
+                    Vec::new(),
+                    nodes::projection(Vec::new(), rows).map_err(error::at(pos))?,
+                ));
+            }
+            Some((ast::Expr::Tuple(values), Operator::Eq)) if width > 1 => values
+                .iter()
+                .map(|value| scope.bind(value))
+                .collect::<Result<_>>()?,
+            Some((value, _)) => vec![scope.bind(value)?],
+        };
+        if values.len() != width {
+            let text = format!(
+                "the subquery has {width} columns, and is compared with {}",
+                values.len()
+            );
+            return Err(PlanError::new(pos, text));
+        }
+        Ok((values, plan))
+    }
+
+    fn compare(&self, values: &[Typed], columns: &[Typed], pos: Pos) -> Result<Vec<Expr>> {
+        let op = self.comparison.map_or(Operator::Eq, |(_, op)| op);
+        let pairs = values.iter().zip(columns);
+        pairs
+            .map(|(value, column)| Ok(operator::compare(value.clone(), op, column.clone(), pos)?.expr))
+            .collect()
+    }
+
+    /// The rows of `plan` for which the test holds.
+    fn restrict(
+        &self,
+        mut plan: LogicalPlan,
+        scope: &Scope<'_>,
+        pending: &Pending<'_>,
+    ) -> Result<LogicalPlan> {
+        let pos = scope.pos;
+        let (values, rows) = self.bind(scope, pending)?;
+        plan = attach(plan, pending.joins.take())?;
+        let Detached {
+            plan: rows,
+            outputs,
+            mut conditions,
+        } = pending.detach(rows, false, pos)?;
+        let comparisons = self.compare(&values, &outputs, pos)?;
+        if !self.negated {
+            conditions.extend(comparisons);
+            return from::join(Joining::of(JoinKind::Semi), [plan, rows], conditions, pos);
+        }
+        // A comparison that is unknown makes the whole test unknown, and that drops the row, too.
+        let anti = Joining::of(JoinKind::Anti);
+        let may_be_null =
+            |value: &Typed, plan: &LogicalPlan| value.expr.nullable(plan.schema()).unwrap_or(true);
+        match (values.as_slice(), outputs.as_slice(), self.comparison) {
+            // Asked in one condition, the join would have no key. So a second one asks for the NULLs, among two rows at most.
+            ([value], [column], Some((_, Operator::Eq)))
+                if conditions.is_empty() && !value.ty.is_nested() =>
+            {
+                let has_nulls = may_be_null(value, &plan) || may_be_null(column, &rows);
+                let is_null = column.expr.clone().is_null().alias(pending.binder.fresh_name());
+                let nulls = nodes::projection(vec![is_null], rows.clone()).map_err(error::at(pos))?;
+                plan = from::join(anti, [plan, rows], comparisons, pos)?;
+                if !has_nulls {
+                    return Ok(plan);
+                }
+                let is_unknown = operation::columns(&nulls)
+                    .into_iter()
+                    .fold(value.expr.clone().is_null(), Expr::or);
+                from::join(
+                    anti,
+                    [plan, aggregate::distinct(nulls, pos)?],
+                    vec![is_unknown],
+                    pos,
+                )
+            }
+            _ => {
+                conditions.extend(comparisons.into_iter().map(Expr::is_not_false));
+                from::join(anti, [plan, rows], conditions, pos)
+            }
+        }
+    }
+
+    /// The test as a value.
+    fn value(&self, scope: &Scope<'_>, pending: &Pending<'_>) -> Result<Typed> {
+        let pos = scope.pos;
+        let (values, rows) = self.bind(scope, pending)?;
+        let columns = Typed::columns(&rows, pos);
+        // The distinct values of some expressions over the rows, behind a mark that only a padded row lacks.
+        let distinct = |exprs: Vec<Expr>| {
+            let named = std::iter::once(lit(true))
+                .chain(exprs)
+                .map(|expr| expr.alias(pending.binder.fresh_name()));
+            let plan = nodes::projection(named.collect(), rows.clone()).map_err(error::at(pos))?;
+            pending.detach(aggregate::distinct(plan, pos)?, false, pos)
+        };
+        let (value, column) = match (values.as_slice(), columns.as_slice(), self.comparison) {
+            ([], ..) => {
+                let mark = pending.join(scope, distinct(Vec::new())?)?.remove(0);
+                return Ok(truth(mark.expr.is_not_null(), pos).negated(self.negated));
+            }
+            ([value], [column], Some((_, Operator::Eq))) => (value, column),
+            _ => {
+                let feature = "ANY, ALL or IN with several columns inside of an expression";
+                return Err(PlanError::unsupported(
+                    pos,
+                    feature,
+                    "let it be a condition of its own in WHERE",
+                ));
+            }
+        };
+        // In the type of the comparison, two different values cannot both be equal to the outer one.
+        let common = crate::types::common(&value.ty, &column.ty).unwrap_or_else(|| column.ty.clone());
+        let mut equal = distinct(vec![operator::coerce(column.clone(), &common)?.expr])?;
+        equal
+            .conditions
+            .extend(self.compare(&values, &equal.outputs[1..], pos)?);
+        let is_found = pending.join(scope, equal)?.remove(0).expr.is_not_null();
+        let is_null = truth(column.expr.clone().is_null(), pos);
+        let mut has_null = [Rows::all(pos).aggregate(AggregateFunction::Max, Some(is_null))?];
+        let summary = selected(rows, &mut has_null, pending, pos)?;
+        let has_null = pending
+            .join(scope, pending.detach(summary, true, pos)?)?
+            .remove(0)
+            .expr;
+        let is_unknown = has_null
+            .clone()
+            .is_not_null()
+            .and(has_null.or(value.expr.clone().is_null()));
+        let answers =
+            [Some(true), None, Some(false)].map(|answer| Typed::literal(ScalarValue::Boolean(answer), pos));
+        let [yes, unknown, no] = answers;
+        let cases = vec![truth(is_found, pos), truth(is_unknown, pos)];
+        Ok(operator::case(cases, vec![yes, unknown], Some(no), pos)?.negated(self.negated))
+    }
+}
+
+/// One value that is made of aggregates over all rows of a plan.
+fn selected(
+    rows: LogicalPlan,
+    value: &mut [Typed; 1],
+    pending: &Pending<'_>,
+    pos: Pos,
+) -> Result<LogicalPlan> {
+    let plan = aggregate::aggregate(rows, Vec::new(), value.iter_mut().collect(), None, pos)?;
+    let value = value[0].expr.clone().alias(pending.binder.fresh_name());
+    nodes::projection(vec![value], plan).map_err(error::at(pos))
+}
+
+/// Binds an expression that is a subquery, or a test of one; `None` if it is neither.
+pub(super) fn bind(scope: &Scope<'_>, expr: &ast::Expr) -> Option<Result<Typed>> {
+    let test = Test::of(expr);
+    if test.is_none() && !matches!(expr, ast::Expr::Subquery(_)) {
+        return None;
+    }
+    Some(
+        match (
+            scope.pending.filter(|pending| pending.takes_subqueries),
+            test,
+            expr,
+        ) {
+            (Some(pending), Some(test), _) => test.value(scope, pending),
+            (Some(pending), None, ast::Expr::Subquery(query)) => scalar(scope, pending, query),
+            _ => Err(PlanError::unsupported(
+                scope.pos,
+                &format!("a subquery in {}", scope.place.name()),
+                "select its value in a subquery of FROM",
+            )),
+        },
+    )
+}
+
+/// `(SELECT …)` as a value.
+fn scalar(scope: &Scope<'_>, pending: &Pending<'_>, query: &ast::Query) -> Result<Typed> {
+    let pos = scope.pos;
+    let mut plan = pending.query(query, pos)?;
+    let columns = Typed::columns(&plan, pos);
+    let [column] = columns.as_slice() else {
+        let text = format!(
+            "a subquery that stands for a value has one column, this one has {}",
+            columns.len()
+        );
+        return Err(PlanError::new(pos, text));
+    };
+    let mut over_nothing = over_nothing(&plan);
+    if !has_one_row_at_most(&plan) {
+        let value = Rows::all(pos).aggregate(AggregateFunction::Last, Some(column.clone()))?;
+        let rows = Rows::all(pos).aggregate(AggregateFunction::Count, None)?;
+        let single = Native::new("SINGLE_VALUE", column.ty.clone(), single_value).fallible(true);
+        plan = selected(
+            plan,
+            &mut [Typed::call(single, vec![value, rows], pos)],
+            pending,
+            pos,
+        )?;
+        over_nothing = Some(ScalarValue::Null);
+    }
+    let detached = pending.detach(plan, over_nothing.is_some(), pos)?;
+    let value = pending.join(scope, detached)?.remove(0);
+    match over_nothing {
+        Some(ScalarValue::Int64(_)) => correlation::zero_for_null(value.expr, pos),
+        _ => Ok(value),
+    }
+}
+
+fn single_value(call: &Call<'_>) -> Evaluated {
+    match call.args[1]
+        .as_primitive::<Int64Type>()
+        .iter()
+        .flatten()
+        .find(|rows| *rows > 1)
+    {
+        Some(rows) => Err(format!(
+            "a subquery that stands for one value has {rows} rows: aggregate them, or write IN"
+        )),
+        None => Ok(Arc::clone(&call.args[0])),
+    }
+}
+
+fn has_one_row_at_most(plan: &LogicalPlan) -> bool {
+    match (plan, Operation::of(plan)) {
+        (LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_), _) => {
+            plan.inputs().into_iter().all(has_one_row_at_most)
+        }
+        (_, Some(operation)) => match &operation.action {
+            Action::Group { keys, .. } => *keys == 0,
+            Action::Rank(ranking) => operation.keys().is_empty() && ranking.last == Some(ranking.first),
+            _ => false,
+        },
+        _ => false,
+    }
+}
+
+/// The value of `SELECT … FROM nothing` with an aggregate, if it is plainly NULL or a count of 0.
+fn over_nothing(plan: &LogicalPlan) -> Option<ScalarValue> {
+    let LogicalPlan::Projection(projection) = plan else {
+        return None;
+    };
+    let group = Operation::of(&projection.input)
+        .filter(|input| matches!(input.action, Action::Group { keys: 0, .. }))?;
+    let columns = Columns::new(projection.input.schema());
+    let function =
+        |column: &Expr| aggregate::function_of(&group.exprs[columns.index_of(nodes::plain_column(column)?)?]);
+    let value = projection.expr.first()?;
+    if function(value) == Some(AggregateFunction::Count) {
+        return Some(ScalarValue::Int64(Some(0)));
+    }
+    filters::is_null(value, &|column| {
+        function(column) != Some(AggregateFunction::Count)
+    })
+    .then_some(ScalarValue::Null)
+}
+
+/// The conditions that AND joins, without recursion: there may be thousands.
+fn conditions_of(condition: &ast::Expr) -> Vec<&ast::Expr> {
+    let (mut open, mut found) = (vec![condition], Vec::new());
+    while let Some(next) = open.pop() {
+        match next {
+            ast::Expr::BinaryOp {
+                left,
+                op: BinaryOperator::And,
+                right,
+            } => open.extend([&**right, &**left]),
+            ast::Expr::Nested(inner) => open.push(inner),
+            other => found.push(other),
+        }
+    }
+    found
+}
+
+impl Binder<'_> {
+    /// The rows of `plan` that meet the condition of WHERE or of an inner join.
+    pub(super) fn restricted(
+        &self,
+        plan: LogicalPlan,
+        condition: &ast::Expr,
+        place: Place,
+        pos: Pos,
+    ) -> Result<LogicalPlan> {
+        let (columns, pending) = (Columns::new(plan.schema()), Pending::new(self, &plan, &[]));
+        let scope = Scope {
+            columns: &columns,
+            place,
+            pos,
+            pending: Some(&pending),
+        };
+        let bind = |condition| operator::boolean(scope.bind(condition)?, place.name());
+        let (tests, others): (Vec<_>, Vec<_>) = conditions_of(condition)
+            .into_iter()
+            .partition(|c| Test::of(c).is_some());
+        let condition = match tests.is_empty() {
+            true => bind(condition)?,
+            false => operator::logic(others.into_iter().map(bind).collect::<Result<_>>()?, true, pos)?,
+        };
+        let joins = pending.joins.take();
+        let at = error::at(condition.pos);
+        if tests.is_empty() && joins.is_empty() && Operation::of(&plan).is_none() {
+            return filters::above(plan.clone(), vec![condition.expr]).map_err(at);
+        }
+        // Conditions go into a join at once: they say whether time bounds it, and so what its columns are to the query around.
+        let is_drawn = |c: &Expr| c.exists(|part| Ok(Draw::of(part).is_some())).unwrap_or(true);
+        let (late, early) = conjuncts(condition.expr)
+            .into_iter()
+            .partition(|c| c.contains_outer() || is_drawn(c));
+        let mut rows = filters::filtered(attach(plan.clone(), joins)?, early).map_err(&at)?;
+        for expr in tests {
+            let scope = Scope {
+                pos: pos.at(expr),
+                ..scope
+            };
+            if let Some(test) = Test::of(expr) {
+                rows = test.restrict(rows, &scope, &pending)?;
+            }
+        }
+        rows = filters::above(rows, late).map_err(&at)?;
+        if rows.schema().fields().len() == plan.schema().fields().len() {
+            return Ok(rows);
+        }
+        nodes::projection(operation::columns(&plan), rows).map_err(at)
+    }
+}

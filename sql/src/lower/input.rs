@@ -1,0 +1,111 @@
+//! The rows that an operator takes: the columns that it keeps, and those that it needs computed.
+
+use super::dag::{Exchange, Node};
+use super::flow::{Base, Branch, Lowering, distinct_names, substitute};
+use crate::error::{self, Pos, Result};
+use crate::lookup::Columns;
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, lit};
+use holdfast_dataflow::operator::OperatorSpec;
+use std::sync::Arc;
+
+/// Operators that emit what another one takes.
+pub(super) struct Input {
+    pub base: Base,
+    /// Where the values that were asked for stand.
+    pub places: Vec<usize>,
+}
+
+impl Lowering<'_> {
+    /// The rows of `plan` with the columns that are `kept`, then with those of `values` that are not among them.
+    pub(super) fn input(
+        &mut self,
+        plan: &LogicalPlan,
+        kept: Vec<Expr>,
+        values: &[Expr],
+        pos: Pos,
+    ) -> Result<Input> {
+        let mut exprs = kept;
+        let mut places = Vec::with_capacity(values.len());
+        for value in values {
+            places.push(exprs.iter().position(|known| known == value).unwrap_or_else(|| {
+                exprs.push(value.clone());
+                exprs.len() - 1
+            }));
+        }
+        // Rows travel and are kept by their columns, so they have one even where only their number counts.
+        if exprs.is_empty() {
+            exprs.push(lit(true));
+        }
+        let columns = Columns::new(plan.schema());
+        let field = |expr: &Expr| match expr.try_as_col().and_then(|column| columns.index_of(column)) {
+            Some(place) => {
+                let field = plan.schema().field(place);
+                Ok((field.name().clone(), field.data_type().clone()))
+            }
+            None => Ok((
+                "$value".to_owned(),
+                expr.get_type(plan.schema()).map_err(error::at(pos))?,
+            )),
+        };
+        let wanted = schema_of(exprs.iter().map(field).collect::<Result<_>>()?);
+        let mut flow = self.flow(plan, pos)?;
+        for branch in &mut flow {
+            let computed = exprs
+                .iter()
+                .map(|expr| substitute(expr, &columns, &branch.columns, pos));
+            branch.columns = computed.collect::<Result<_>>()?;
+        }
+        let base = self.materialize(flow, &wanted, pos)?;
+        Ok(Input { base, places })
+    }
+
+    /// Adds an operator that the script has at `pos`, and returns its columns. If it takes rows back, `what` names it.
+    pub(super) fn operator(&mut self, node: Node, what: &str, pos: Pos) -> Branch {
+        let schema = Arc::clone(&node.schema);
+        self.dag.note(pos.line);
+        let id = self.dag.add(node);
+        self.dag.blame(id, format!("{what} in line {}", pos.line));
+        Base {
+            inputs: vec![id],
+            schema,
+            window: None,
+        }
+        .all()
+    }
+
+    /// Adds an operator that emits the columns that it takes, and has all rows of a key.
+    pub(super) fn by_key(&mut self, spec: OperatorSpec, base: Base, keys: &[usize]) -> Base {
+        let id = self.dag.add(Node {
+            spec,
+            schema: Arc::clone(&base.schema),
+            inputs: base.inputs,
+            exchange: Exchange::by(keys),
+        });
+        Base {
+            inputs: vec![id],
+            ..base
+        }
+    }
+}
+
+/// Columns of these names and types, the names made distinct.
+pub(super) fn schema_of(columns: Vec<(String, DataType)>) -> SchemaRef {
+    let (names, types): (Vec<_>, Vec<_>) = columns.into_iter().unzip();
+    let fields = distinct_names(names.into_iter()).into_iter().zip(types);
+    Arc::new(Schema::new(
+        fields
+            .map(|(name, ty)| Field::new(name, ty, true))
+            .collect::<Vec<_>>(),
+    ))
+}
+
+/// The columns of several schemas side by side.
+pub(super) fn beside<'a>(fields: impl IntoIterator<Item = &'a Arc<Field>>) -> SchemaRef {
+    schema_of(
+        fields
+            .into_iter()
+            .map(|field| (field.name().clone(), field.data_type().clone()))
+            .collect(),
+    )
+}

@@ -1,0 +1,101 @@
+//! Writing a table: whether it takes what the query does to its rows, and what makes upserts of changes.
+
+use super::dag::{Exchange, Node};
+use super::flow::Lowering;
+use crate::bind::insert::BoundInsert;
+use crate::catalog::Table;
+use crate::error::{PlanError, Pos, Result};
+use holdfast_dataflow::connector::Changelog;
+use holdfast_dataflow::graph::SINK_PARALLELISM;
+use holdfast_dataflow::operator::{MaterializeSpec, OperatorSpec, RankEmit, RankSpec};
+use std::sync::Arc;
+
+impl Lowering<'_> {
+    /// Adds the operators of one INSERT.
+    pub(super) fn insert(&mut self, insert: &BoundInsert) -> Result<()> {
+        let BoundInsert {
+            table,
+            plan,
+            pos,
+            keeps_first,
+        } = insert;
+        let takes = self
+            .registry
+            .sink(&table.spec)
+            .map_err(|e| table.refused(&e))?
+            .changelog();
+        let key = &table.spec.primary_key;
+        let upserts = takes == Changelog::Upsert && !key.is_empty();
+        let has_key = self.upsert_key(plan).is_some_and(|upsert_key| upsert_key.is(key));
+        let keeps_first = *keeps_first && !has_key;
+        let materializes = self.tuning.materializes.unwrap_or(!has_key) && !keeps_first;
+        self.drops_before = upserts && has_key && !materializes;
+        self.dag.statement_line = pos.line;
+        let flow = self.flow(plan, *pos)?;
+        let mut base = self.materialize(flow, &table.physical, *pos)?;
+        let cause = self.dag.changes(&base.inputs);
+        if let Some(cause) = cause.filter(|_| takes != Changelog::Retract && !upserts) {
+            return Err(refusal(table, cause, *pos));
+        }
+        let (changes, ttl_ms) = (cause.is_some(), self.tuning.ttl_ms(None));
+        let before = if keeps_first {
+            Some(OperatorSpec::Rank(RankSpec {
+                keys: key.clone(),
+                order: Vec::new(),
+                newest_first: false,
+                first: 1,
+                last: 1,
+                numbered: false,
+                retracts: changes,
+                emit: RankEmit::Changes,
+                ttl_ms,
+            }))
+        } else {
+            let keys = key.clone();
+            (upserts && changes && materializes)
+                .then_some(OperatorSpec::Materialize(MaterializeSpec { keys, ttl_ms }))
+        };
+        // One subtask writes all rows of a key: they stay in order, and two writers never wait for each other's locks.
+        let is_flat = key
+            .iter()
+            .all(|column| !base.schema.field(*column).data_type().is_nested());
+        let mut by_key = if changes {
+            !key.is_empty()
+        } else {
+            upserts && is_flat
+        };
+        if let Some(spec) = before {
+            base = self.by_key(spec, base, key);
+            by_key = table.spec.options.contains_key(SINK_PARALLELISM);
+        }
+        self.dag.note(pos.line);
+        self.dag.note(table.declared.line);
+        self.dag.add(Node {
+            spec: OperatorSpec::Sink(table.spec.clone()),
+            schema: Arc::clone(&table.physical),
+            inputs: base.inputs,
+            exchange: if by_key {
+                Exchange::Hash(key.clone())
+            } else {
+                Exchange::Forward
+            },
+        });
+        Ok(())
+    }
+}
+
+fn refusal(table: &Table, cause: &str, pos: Pos) -> PlanError {
+    let advice = match table.spec.connector.as_str() {
+        "kafka" => "use the connector 'upsert-kafka' with a PRIMARY KEY, or the format 'debezium-json'",
+        "jdbc" => "give the table a PRIMARY KEY (...) NOT ENFORCED",
+        "filesystem" => {
+            "use the format 'debezium-json', or write to 'jdbc' or 'upsert-kafka' with a PRIMARY KEY"
+        }
+        _ => "write to 'jdbc' or 'upsert-kafka' with a PRIMARY KEY, or in the format 'debezium-json'",
+    };
+    let name = &table.name;
+    PlanError::new(
+        pos,
+        format!("the table '{name}' takes new rows only, but {cause} also updates or deletes rows: {advice}"),
+    )
+}

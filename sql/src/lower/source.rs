@@ -1,0 +1,166 @@
+//! Reading a table, and making its changes name the rows that they take back.
+
+use super::dag::{Exchange, Node};
+use super::flow::{Base, Branch, Lowering, column};
+use super::input::beside;
+use super::reads::unread;
+use crate::catalog::Table;
+use crate::error::{PlanError, Pos, Result};
+use crate::functions::drawn::Draw;
+use crate::nodes;
+use crate::physical::Compiler;
+use datafusion_common::tree_node::TreeNode;
+use datafusion_expr::{Expr, TableScan};
+use holdfast_dataflow::connector::{Changelog, Source};
+use holdfast_dataflow::operator::{
+    CalcSpec, NormalizeSpec, OperatorSpec, RecallSpec, SourceSpec, WatermarkSpec,
+};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl Lowering<'_> {
+    /// The connector's view of a table that is read.
+    pub(super) fn connector_of(&self, table: &Table) -> Result<Arc<dyn Source>> {
+        self.registry.source(&table.spec).map_err(|e| table.refused(&e))
+    }
+
+    pub(super) fn scan(&mut self, scan: &TableScan, pos: Pos) -> Result<Branch> {
+        let table = nodes::scanned(&scan.source)
+            .ok_or_else(|| PlanError::new(pos, format!("{} is no table", scan.table_name)))?;
+        let source = self.connector_of(table)?;
+        let mut base = Base {
+            inputs: vec![self.source(table, source.as_ref())?],
+            schema: Arc::clone(&table.schema),
+            window: None,
+        };
+        let read = scan
+            .projection
+            .clone()
+            .unwrap_or_else(|| (0..table.schema.fields().len()).collect());
+        let (key, ttl_ms) = (table.key(), self.tuning.ttl_ms(None));
+        let normalizes = match source.changelog() {
+            Changelog::Append => false,
+            Changelog::Upsert => true,
+            Changelog::Retract => self.tuning.has_duplicate_changes,
+        };
+        if normalizes && key.is_empty() {
+            let text = format!(
+                "the table '{}' needs a PRIMARY KEY, by which its upserts or repeated changes ('table.exec.source.cdc-events-duplicate') \
+                 find their rows",
+                table.name
+            );
+            return Err(PlanError::new(table.declared, text));
+        }
+        let is_passing = |column: &usize| is_passing(table, *column);
+        let recalls =
+            source.changelog() == Changelog::Retract && !self.drops_before && read.iter().any(is_passing);
+        if normalizes || recalls {
+            // Only what is read is kept.
+            let kept: Vec<usize> = read
+                .iter()
+                .chain(&key)
+                .copied()
+                .collect::<BTreeSet<_>>()
+                .into_iter()
+                .collect();
+            let is_key = |column: &usize| {
+                if key.is_empty() {
+                    !is_passing(column)
+                } else {
+                    key.contains(column)
+                }
+            };
+            let keys: Vec<usize> = (0..kept.len()).filter(|place| is_key(&kept[*place])).collect();
+            let columns = kept.iter().map(|place| column(&table.schema, *place)).collect();
+            let schema = beside(kept.iter().map(|place| &table.schema.fields()[*place]));
+            base = self.materialize(
+                vec![Branch {
+                    columns,
+                    ..base.all()
+                }],
+                &schema,
+                pos,
+            )?;
+            let spec = match normalizes {
+                true => OperatorSpec::Normalize(NormalizeSpec {
+                    keys: keys.clone(),
+                    ttl_ms,
+                }),
+                false => OperatorSpec::Recall(RecallSpec {
+                    keys: keys.clone(),
+                    ttl_ms,
+                }),
+            };
+            self.dag.note(table.declared.line);
+            base = self.by_key(spec, base, &keys);
+        }
+        let columns = read
+            .into_iter()
+            .map(|place| column(&table.schema, place))
+            .collect();
+        Ok(Branch {
+            base,
+            columns,
+            filters: Vec::new(),
+        })
+    }
+
+    fn source(&mut self, table: &Table, source: &dyn Source) -> Result<usize> {
+        let pos = table.with_pos;
+        let local = |expr| super::zone::expr(expr, self.zone, pos);
+        let computed = match &table.computed {
+            Some(exprs) => Some(CalcSpec {
+                filter: None,
+                projection: Some(
+                    Compiler::new(&table.physical)
+                        .all(&exprs.iter().map(local).collect::<Result<Vec<_>>>()?, pos)?,
+                ),
+                schema: Arc::clone(&table.schema),
+            }),
+            None => None,
+        };
+        let watermark = match &table.watermark {
+            Some((column, expr)) => Some(WatermarkSpec {
+                column: *column,
+                expression: Compiler::new(&table.schema).compile(&local(expr)?, pos)?,
+            }),
+            None => None,
+        };
+        let mut spec = table.spec.clone();
+        if let Some(read) = self.read.get(&table.name) {
+            spec.unread = unread(table, read);
+        }
+        let node = Node {
+            spec: OperatorSpec::Source(SourceSpec {
+                table: spec,
+                computed,
+                watermark,
+                bounded: source.bounded(),
+                changes: source.changelog() != Changelog::Append,
+            }),
+            schema: Arc::clone(&table.schema),
+            inputs: Vec::new(),
+            exchange: Exchange::Forward,
+        };
+        let id = self.dag.add_from(node, [table.declared.line].into());
+        self.dag.blame(id, format!("the table '{}'", table.name));
+        Ok(id)
+    }
+}
+
+/// Whether a column has another value when its row is taken back than when it came: it is drawn, or it is the message's metadata.
+fn is_passing(table: &Table, place: usize) -> bool {
+    let is_metadata = |name: &str| {
+        table
+            .physical
+            .index_of(name)
+            .is_ok_and(|at| table.spec.metadata.contains_key(&at))
+    };
+    let passes = |part: &Expr| {
+        Ok(Draw::of(part).is_some() || part.try_as_col().is_some_and(|column| is_metadata(&column.name)))
+    };
+    match &table.computed {
+        Some(exprs) => exprs[place].exists(passes).unwrap_or(true),
+        None => table.spec.metadata.contains_key(&place),
+    }
+}
