@@ -99,7 +99,16 @@ impl Running {
     /// # Errors
     /// If none can be found.
     pub fn busy_worker(&self, cluster: &Cluster) -> Result<Process> {
-        let job = cluster.wait_running(&self.id)?;
+        busy_worker(cluster, &self.id)
+    }
+}
+
+/// A worker that has tasks of a job, once the job runs.
+///
+/// # Errors
+/// If there is none.
+pub fn busy_worker(cluster: &Cluster, id: &JobId) -> Result<Process> {
+        let job = cluster.wait_running(id)?;
         let view = cluster.view()?;
         let busy = job.by_worker();
         let pids = view["workers"]
@@ -116,5 +125,4 @@ impl Running {
             .into_iter()
             .find(|p| pids.contains(&i64::from(p.pid)) && p.alive())
             .ok_or_else(|| anyhow!("no living worker runs the job: {busy:?}, {}", view["workers"]))
-    }
 }

@@ -7,6 +7,7 @@ mod bad_input;
 mod bad_process;
 mod bind_address;
 mod cancel;
+mod changes;
 mod commands;
 mod connectors;
 mod container;
