@@ -108,21 +108,21 @@ impl Running {
 /// # Errors
 /// If there is none.
 pub fn busy_worker(cluster: &Cluster, id: &JobId) -> Result<Process> {
-        let job = cluster.wait_running(id)?;
-        let view = cluster.view()?;
-        let busy = job.by_worker();
-        let pids = view["workers"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(|worker| {
-                let name = worker["resource_id"].as_str()?;
-                busy.contains_key(name).then_some(worker["pid"].as_i64()?)
-            });
-        let pids: Vec<i64> = pids.collect();
-        let workers = cluster.workers()?;
-        workers
-            .into_iter()
-            .find(|p| pids.contains(&i64::from(p.pid)) && p.alive())
-            .ok_or_else(|| anyhow!("no living worker runs the job: {busy:?}, {}", view["workers"]))
+    let job = cluster.wait_running(id)?;
+    let view = cluster.view()?;
+    let busy = job.by_worker();
+    let pids = view["workers"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|worker| {
+            let name = worker["resource_id"].as_str()?;
+            busy.contains_key(name).then_some(worker["pid"].as_i64()?)
+        });
+    let pids: Vec<i64> = pids.collect();
+    let workers = cluster.workers()?;
+    workers
+        .into_iter()
+        .find(|p| pids.contains(&i64::from(p.pid)) && p.alive())
+        .ok_or_else(|| anyhow!("no living worker runs the job: {busy:?}, {}", view["workers"]))
 }

@@ -55,7 +55,9 @@ fn changes_add_up_over_killed_workers() {
             let change: Value = serde_json::from_str(&line)?;
             for (row, step) in [(&change["before"], -1), (&change["after"], 1)] {
                 if row.is_object() {
-                    *found.entry(["k", "n", "paired", "total"].map(|column| row[column].as_i64())).or_default() += step;
+                    *found
+                        .entry(["k", "n", "paired", "total"].map(|column| row[column].as_i64()))
+                        .or_default() += step;
                 }
             }
         }

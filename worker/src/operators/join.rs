@@ -214,7 +214,7 @@ impl Join {
     }
 
     /// Forgets the rows of these keys that have outlived `table.exec.state.ttl`.
-    fn forget_expired(&mut self, slots: &[Slot]) -> Result<(), StateError> {
+    fn forget_expired(&mut self, slots: &[Slot]) {
         for side in [LEFT, RIGHT] {
             let Some(ttl_ms) = self.spec.sides[side].ttl_ms.filter(|_| self.spec.time.is_none()) else {
                 continue;
@@ -225,11 +225,10 @@ impl Join {
                     .at(0)
                     .is_some_and(|oldest| oldest.time_ms <= expired_ms)
                 {
-                    self.table.get_mut(*slot).sides[side].retain(|kept| Ok(kept.time_ms > expired_ms))?;
+                    self.table.get_mut(*slot).sides[side].retain(|kept| kept.time_ms > expired_ms);
                 }
             }
         }
-        Ok(())
     }
 
     /// Moves the probe on until a batch of candidates is found. Their kept rows go into the other side's decoder.
@@ -254,7 +253,7 @@ impl Join {
                 if differences.contains(&probe.times_ms[probe.row].saturating_sub(kept.time_ms)) {
                     decoder.push(kept.row)?;
                     found.rows.push(probe.row as u32);
-                    found.offsets.push(probe.offset);
+                    found.offsets.push(kept.offset);
                 }
                 probe.offset = kept.next;
             }
@@ -377,20 +376,22 @@ impl Join {
             let (rows, mut next_ms) = (self.table.get_mut(slot), None::<i64>);
             for side in [LEFT, RIGHT] {
                 let is_outer = Alone::of(self.spec.kind, side) == Alone::Unpaired;
+                let mut decoded = Ok(());
                 rows.sides[side].retain(|kept| {
                     let due_ms = kept.time_ms.saturating_add(kept_ms[side]);
                     let emits = is_outer && kept.pairs == 0;
                     // One that finds the batch full stays due.
                     if due_ms > self.time_ms || emits && self.decoders[side].is_full() {
                         next_ms = Some(next_ms.map_or(due_ms, |next_ms| next_ms.min(due_ms)));
-                        return Ok(true);
+                        return true;
                     }
-                    if emits {
-                        self.decoders[side].push(kept.row)?;
+                    if emits && decoded.is_ok() {
+                        decoded = self.decoders[side].push(kept.row);
                         self.decoders[1 - side].push_nulls();
                     }
-                    Ok(false)
-                })?;
+                    false
+                });
+                decoded?;
             }
             rows.due_ms = next_ms;
         }
@@ -414,7 +415,7 @@ impl Operator for Join {
             NullBuffer::union(all.as_ref(), rows.batch.column(*key).logical_nulls().as_ref())
         });
         let slots = self.table.load(&self.keys)?;
-        self.forget_expired(&slots)?;
+        self.forget_expired(&slots);
         self.probe = Some(Probe {
             side,
             encoder: RowEncoder::new(rows.batch.columns())?,

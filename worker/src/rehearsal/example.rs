@@ -1,6 +1,8 @@
 //! A query that is fed row by row, for the examples that open the operators' files. Whatever goes wrong panics.
 
 use super::{Backend, Failure, Rehearsal};
+use holdfast_proto::snapshot::SubtaskState;
+use prost::Message;
 
 /// The tables that examples read. `a` and `b` may take rows back; the watermarks of `timed` and `other` are their times.
 const TABLES: &str = "
@@ -59,6 +61,35 @@ impl Example {
         self.job.wait(seconds * 1000);
         sure(self.job.start(1, self.backend));
         self.news()
+    }
+
+    /// The state of the last checkpoint, as bytes.
+    #[must_use]
+    pub fn stored(&self) -> Vec<u8> {
+        let vertices = self
+            .job
+            .completed
+            .iter()
+            .flat_map(|state| state.vertices.values());
+        let parts = vertices.flat_map(|vertex| &vertex.parts);
+        parts
+            .flat_map(|(_, part)| part.encode_length_delimited_to_vec())
+            .collect()
+    }
+
+    /// Goes on from [`Self::stored`] of the same query, which had been given the same rows.
+    pub fn restore(&mut self, mut stored: &[u8]) {
+        sure(self.job.checkpoint());
+        for vertex in self
+            .job
+            .completed
+            .iter_mut()
+            .flat_map(|state| state.vertices.values_mut())
+        {
+            vertex.parts[0].1 =
+                sure(SubtaskState::decode_length_delimited(&mut stored).map_err(Failure::from));
+        }
+        sure(self.job.start(1, self.backend));
     }
 
     fn feed(&mut self, tables: &[&str], rows: &str) -> String {
