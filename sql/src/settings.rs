@@ -41,8 +41,8 @@ impl Settings {
             NOT_NULL => require(is(&["error", "drop"]), "ERROR or DROP")?,
             _ if COLUMN_WIDTHS.contains(&name) => value.parse::<u16>().is_ok(),
             RESULT_MODE => is(&["table", "changelog", "tableau"]),
-            // Results are the same wherever state lies.
-            "state.backend.type" if is(&["rocksdb", "forst"]) => false,
+            // Results are the same wherever state lies, and scripts of the first release run with these.
+            "state.backend.type" if is(&["forst"]) || (is(&["rocksdb"]) && !options::HAS_ROCKSDB) => false,
             _ => match rule_for_job(key, value) {
                 Ok(Ruling::Kept { key, value }) => {
                     self.kept.insert(key, value);
@@ -135,7 +135,7 @@ mod tests {
                 "fixed-dely",
                 "did you mean 'fixed-delay'?",
             ),
-            ("state.backend.type", "rocks", "is hashmap, not 'rocks'"),
+            ("state.backend.type", "rocks", "not 'rocks'"),
             ("parallelism.default", "40000", "is 1 to 32768, not '40000'"),
             (
                 "table.exec.state.tll",
@@ -148,6 +148,12 @@ mod tests {
             assert_eq!((error.line, error.column), (4, 7), "{error}");
             assert!(error.message.contains(text), "{error}");
         }
+    }
+
+    #[test]
+    fn rocksdb_counts_where_the_build_has_it() {
+        let counts = Settings::default().set("state.backend", "rocksdb", Pos::default());
+        assert_eq!(counts, Ok(options::HAS_ROCKSDB));
     }
 
     #[test]

@@ -39,9 +39,10 @@ const FORBIDDEN: &[Forbidden] = &[
         homes: &[
             "worker/src/engine/",
             "worker/src/exchange/",
+            "worker/src/state/rocksdb.rs",
             "coordinator/raft/src/",
         ],
-        instead: "use a task of the process's runtime; only slot threads and the log stores have threads of their own",
+        instead: "use a task of the process's runtime; only slot threads, RocksDB and the log stores have threads of their own",
     },
     Forbidden {
         call: "rand::random",

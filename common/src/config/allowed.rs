@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn what_flink_has_and_holdfast_has_not_is_refused_with_the_reason() {
         let cases = [
-            ("state.backend.type", "rocksdb", "is hashmap, not 'rocksdb': "),
+            ("state.backend.type", "forst", "not 'forst': "),
             (
                 "execution.checkpointing.storage",
                 "elsewhere",

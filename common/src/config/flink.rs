@@ -192,7 +192,7 @@ pub(super) fn translate<'v>(info: &OptionInfo, value: &'v str) -> Option<Cow<'v,
     }
     Some(if key == options::CHECKPOINT_DIR.info.key {
         storage_url(value)
-    } else if key == options::TM_TMP_DIR.info.key {
+    } else if key == options::TM_TMP_DIR.info.key || key == options::ROCKSDB_DIR.info.key {
         Cow::Borrowed(first_directory(value))
     } else if info.type_name == <u16 as ConfigValue>::NAME {
         // A range or a list of ports; the first one does.

@@ -439,7 +439,7 @@ mod tests {
                 line: 3,
             },
         };
-        let (environment, _) = from_environment([variable("HOLDFAST_STATE__BACKEND__TYPE", "rocksdb")]);
+        let (environment, _) = from_environment([variable("HOLDFAST_STATE__BACKEND__TYPE", "forst")]);
         let flag = from_flag("restart-strategy.type=fixed-dely").unwrap();
         for (entry, place) in [
             (
@@ -448,7 +448,7 @@ mod tests {
             ),
             (
                 &environment[0],
-                "environment variable HOLDFAST_STATE__BACKEND__TYPE: 'state.backend.type' is hashmap, not 'rocksdb'",
+                "environment variable HOLDFAST_STATE__BACKEND__TYPE: 'state.backend.type' is ",
             ),
             (
                 &flag,

@@ -3,7 +3,7 @@
 //! Defaults that differ from Flink's say why.
 
 use super::allowed::Allowed::{self, Directory, Numbers, Words};
-use super::{ConfigOption, ConfigValue, OptionInfo, Scope, ValueError};
+use super::{ConfigOption, ConfigValue, MemorySize, OptionInfo, Scope, ValueError};
 use crate::limits::{FAILURE_TIMES_PER_JOB, MAX_PARALLELISM_MAX};
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -11,6 +11,18 @@ use std::time::Duration;
 fn check<T: ConfigValue>(text: &str) -> Result<(), ValueError> {
     T::parse(text).map(|_| ())
 }
+
+/// Whether this build has the state backend `rocksdb`.
+pub const HAS_ROCKSDB: bool = cfg!(feature = "rocksdb");
+
+const STATE_BACKENDS: Allowed = match HAS_ROCKSDB {
+    true => Words(&["hashmap", "rocksdb"], "rocksdb holds more state than memory"),
+    false => Words(
+        &["hashmap"],
+        "this binary was built without RocksDB; build it with `cargo build --release --features rocksdb`, or set hashmap if \
+         the state fits the workers' memory",
+    ),
+};
 
 macro_rules! allowed {
     () => {
@@ -76,12 +88,16 @@ options! {
     TM_DATA_BIND_PORT: u16 = "taskmanager.data.bind-port", None, Process, "Port that a worker binds for data if it is not `taskmanager.data.port`.";
     TM_SLOTS: u32 = "taskmanager.numberOfTaskSlots", Some("1"), Process, "Slots of a worker. Each runs one subtask of every vertex of a job, on a thread of its own.", Numbers(1, u32::MAX as u64);
     TM_TMP_DIR: String = "io.tmp.dirs", None, Process, "A worker's directory for temporary files, S3 output that waits among them; otherwise `holdfast-NAME` in the system's. Of a list the first one is used.", Directory;
+    TM_MANAGED_MEMORY: MemorySize = "taskmanager.memory.managed.size", Some("512 mb"), Process, "Memory for the state of all of a worker's jobs with `rocksdb`, 1 mb at least. Half holds the values that operators used lately, half is RocksDB's. It does not bound `hashmap`. Flink: 40 % of the process.";
+    ROCKSDB_DIR: String = "state.backend.rocksdb.localdir", None, Process, "A worker's directory for RocksDB's files; otherwise `io.tmp.dirs`, or the system's. Of a list the first one is used.", Directory;
+    ROCKSDB_WRITE_BUFFER_RATIO: f64 = "state.backend.rocksdb.memory.write-buffer-ratio", Some("0.5"), Process, "The share of RocksDB's memory that buffers writes, held between 0.1 and 0.9. The rest caches filters, indexes and blocks.";
+    ROCKSDB_THREADS: u32 = "state.backend.rocksdb.thread.num", Some("2"), Process, "Threads of a worker that write and merge RocksDB's files, 2 at least.";
 
     // Jobs
     JOB_NAME: String = "pipeline.name", None, Job, "The job's name; by default made from its sinks.";
     PARALLELISM: u32 = "parallelism.default", Some("1"), Job, "Parallelism of a job: the slots that it takes.", Numbers(1, MAX_PARALLELISM_MAX as u64);
     MAX_PARALLELISM: u32 = "pipeline.max-parallelism", None, Job, "Number of key groups, fixed for the life of the job's state. By default 128, or more for a parallelism above 85, as in Flink.", Numbers(1, MAX_PARALLELISM_MAX as u64);
-    STATE_BACKEND: String = "state.backend.type", Some("hashmap"), Job, "Where working state lies: `hashmap` (memory).", Words(&["hashmap"], "state lies in the workers' memory, other backends are not supported yet; set hashmap if it fits there");
+    STATE_BACKEND: String = "state.backend.type", Some("hashmap"), Job, "Where working state lies: `hashmap` (memory), or `rocksdb` (a local disk) in a binary that was built with that feature.", STATE_BACKENDS;
     RUNTIME_MODE: String = "execution.runtime-mode", Some("STREAMING"), Job, "BATCH takes only sources that end, and closes windows at that end, so that no row is late. AUTOMATIC is BATCH if all sources end.", Words(&["STREAMING", "BATCH", "AUTOMATIC"], "");
     CHECKPOINT_INTERVAL: Duration = "execution.checkpointing.interval", Some("1 s"), Job, "Time between the starts of two checkpoints; `0 ms` turns periodic checkpoints off. Flink has no default.";
     CHECKPOINT_MODE: String = "execution.checkpointing.mode", Some("EXACTLY_ONCE"), Job, "Always EXACTLY_ONCE; AT_LEAST_ONCE has no effect.", Words(&["EXACTLY_ONCE"], "weaker guarantees are not offered");

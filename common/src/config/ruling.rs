@@ -46,8 +46,8 @@ pub fn rule(key: &str, value: &str) -> Result<Ruling, ConfigError> {
     })
 }
 
-/// What becomes of a setting that a job brings along, with `SET` in its script or with its submission. Where checkpoints lie
-/// is the cluster's affair, so that such a key has no effect there.
+/// What becomes of a setting that a job brings along, with `SET` in its script or with its submission. Where checkpoints and
+/// state lie is the cluster's affair, so that such a key has no effect there.
 ///
 /// # Errors
 /// As [`rule`], and for other keys that only a process reads.
@@ -55,6 +55,10 @@ pub fn rule_for_job(key: &str, value: &str) -> Result<Ruling, ConfigError> {
     let of_storage = [
         options::CHECKPOINT_DIR.info.key,
         options::CHECKPOINT_STORAGE.info.key,
+        options::TM_MANAGED_MEMORY.info.key,
+        options::ROCKSDB_DIR.info.key,
+        options::ROCKSDB_WRITE_BUFFER_RATIO.info.key,
+        options::ROCKSDB_THREADS.info.key,
     ];
     let switches_on = key.ends_with("enabled") && !value.trim().eq_ignore_ascii_case("false");
     match options::lookup(flink::present_name(key)) {
@@ -174,7 +178,17 @@ mod tests {
             assert!(matches!(error, ConfigError::NotHere { .. }), "{error}");
             assert_eq!(rule(key, harmless), Ok(Ruling::NoEffect), "{key}");
         }
-        assert!(rule("state.backend", "rocksdb").is_err());
+    }
+
+    #[test]
+    fn a_build_without_rocksdb_says_how_to_get_it() {
+        match rule_for_job("state.backend", "RocksDB") {
+            Ok(ruling) if options::HAS_ROCKSDB => assert_eq!(ruling, kept("state.backend.type", "rocksdb")),
+            other => assert!(other.unwrap_err().to_string().contains("--features rocksdb")),
+        }
+        let dirs = "state.backend.rocksdb.localdir";
+        assert_eq!(rule(dirs, "/a,/b"), Ok(kept(dirs, "/a")));
+        assert_eq!(rule_for_job(dirs, "/a"), Ok(Ruling::NoEffect));
     }
 
     #[test]

@@ -123,6 +123,9 @@ async fn run_until(
         path: tmp_dir.clone(),
         reason: error.to_string(),
     })?;
+    if options::HAS_ROCKSDB {
+        crate::state::scratch::sweep(&crate::state::scratch::root(config)?);
+    }
     let url = config.get(&options::CHECKPOINT_DIR)?;
     let store = SnapshotStore::open(&url, config)
         .map_err(RunError::Storage)?

@@ -98,7 +98,7 @@ pub fn build(d: &Deployment, site: &Site) -> Result<Built, EngineError> {
     let mut builder = Builder {
         d,
         site,
-        home: Home::of(&d.settings, d.graph.max_parallelism, &site.tmp_dir)
+        home: Home::of(&d.settings, d.graph.max_parallelism)
             .map_err(|e| EngineError::Invalid(e.0))?,
         cells: BTreeMap::new(),
         inbound: BTreeMap::new(),

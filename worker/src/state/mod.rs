@@ -4,15 +4,17 @@
 pub mod bytes;
 pub mod disk;
 mod pages;
+#[cfg(feature = "rocksdb")]
+mod rocksdb;
+pub mod scratch;
 pub mod sorted;
 pub mod table;
 
 use disk::{Disk, Disks};
-use holdfast_common::config::Configuration;
+use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_proto::snapshot::KeyGroupState;
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::Path;
 use std::sync::Arc;
 
 /// Why state cannot be read, or a column cannot be used.
@@ -22,6 +24,12 @@ pub struct StateError(pub String);
 
 impl From<arrow::error::ArrowError> for StateError {
     fn from(error: arrow::error::ArrowError) -> Self {
+        Self(error.to_string())
+    }
+}
+
+impl From<ConfigError> for StateError {
+    fn from(error: ConfigError) -> Self {
         Self(error.to_string())
     }
 }
@@ -40,8 +48,14 @@ impl Home {
     ///
     /// # Errors
     /// If this build does not have it.
-    pub fn of(_settings: &Configuration, groups: u32, _tmp_dir: &Path) -> Result<Self, StateError> {
-        Ok(Self { groups, disks: None })
+    pub fn of(settings: &Configuration, groups: u32) -> Result<Self, StateError> {
+        let disks: Option<Arc<dyn Disks>> = match settings.get(&options::STATE_BACKEND)?.as_str() {
+            "hashmap" => None,
+            #[cfg(feature = "rocksdb")]
+            "rocksdb" => Some(Arc::new(rocksdb::RocksDisks::of(settings)?)),
+            other => return Err(StateError(format!("this worker has no state backend '{other}'"))),
+        };
+        Ok(Self { groups, disks })
     }
 
     /// An empty disk for one table, if the backend has any.

@@ -1,0 +1,404 @@
+//! The backend `rocksdb`: a database for each disk, in a directory that ends with it. It has no write-ahead log and is never
+//! opened again, since a restore reads snapshot storage.
+//!
+//! All disks of a process share `taskmanager.memory.managed.size`:
+//!
+//! | share | holds | divided |
+//! |---|---|---|
+//! | a half | the working sets of the disks' owners | evenly among the open disks |
+//! | a quarter | write buffers, two a disk | evenly among the open disks |
+//! | a quarter | filters, indexes and blocks | by use, in one cache |
+
+use super::StateError;
+use super::bytes::{Reader, Writer};
+use super::disk::{Disk, Disks, Found, Frozen, Visit};
+use super::scratch::{self, Scratch};
+use ::rocksdb::{
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompactionStyle, DBCompressionType, DBRawIterator,
+    DEFAULT_COLUMN_FAMILY_NAME, LogLevel, Options, ReadOptions, WriteBatch, WriteOptions,
+};
+use holdfast_common::config::{Configuration, options};
+use parking_lot::Mutex;
+use std::fmt::Display;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Weak};
+
+/// Flink's files have 0 where no job uses RocksDB.
+const MEMORY_BYTES_MIN: u64 = 1 << 20;
+/// RocksDB takes no smaller write buffer. A larger one is slower to search than the file that it would become.
+const BUFFER_BYTES: (usize, usize) = (64 << 10, 64 << 20);
+/// Keys that are read together. Their blocks stay in the cache meanwhile.
+const KEYS_AT_ONCE: usize = 128;
+/// Bytes of frozen content that are read ahead at a time.
+const STRETCH_BYTES: usize = 1 << 20;
+
+/// What a process has configured.
+#[derive(Clone, PartialEq)]
+struct Budget {
+    root: PathBuf,
+    working_bytes: usize,
+    buffer_bytes: usize,
+    cache_bytes: usize,
+    threads: i32,
+}
+
+impl Budget {
+    fn read(settings: &Configuration) -> Result<Self, StateError> {
+        let bytes = settings.get(&options::TM_MANAGED_MEMORY)?.0.max(MEMORY_BYTES_MIN);
+        let half = usize::try_from(bytes / 2).unwrap_or(usize::MAX);
+        let ratio = settings.get(&options::ROCKSDB_WRITE_BUFFER_RATIO)?.clamp(0.1, 0.9);
+        let buffer_bytes = (half as f64 * ratio) as usize;
+        Ok(Self {
+            root: scratch::root(settings)?,
+            working_bytes: half,
+            buffer_bytes,
+            cache_bytes: half - buffer_bytes,
+            threads: settings.get(&options::ROCKSDB_THREADS)?.clamp(2, 256).cast_signed(),
+        })
+    }
+}
+
+/// What the disks of a process share.
+struct Shared {
+    budget: Budget,
+    cache: Cache,
+    open: AtomicUsize,
+}
+
+impl Shared {
+    fn share_of(&self, bytes: usize) -> usize {
+        bytes / self.open.load(Ordering::Relaxed).max(1)
+    }
+
+    /// The size of each of a disk's two write buffers: one fills while the other is written.
+    fn buffer_bytes(&self) -> usize {
+        (self.share_of(self.budget.buffer_bytes) / 2).clamp(BUFFER_BYTES.0, BUFFER_BYTES.1)
+    }
+
+    fn failed(&self, error: impl Display) -> StateError {
+        let (root, key) = (self.budget.root.display(), options::ROCKSDB_DIR.info.key);
+        StateError(format!("RocksDB below {root} has failed: {error}; check that disk, or name another with '{key}'"))
+    }
+
+    fn options(&self, buffer_bytes: usize) -> Result<Options, ::rocksdb::Error> {
+        let mut blocks = BlockBasedOptions::default();
+        blocks.set_block_cache(&self.cache);
+        blocks.set_bloom_filter(10.0, false);
+        // Filters and indexes grow with the state, so they count against the cache, in parts that are read one by one.
+        blocks.set_cache_index_and_filter_blocks(true);
+        blocks.set_cache_index_and_filter_blocks_with_high_priority(true);
+        blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        blocks.set_partition_filters(true);
+        blocks.set_pin_top_level_index_and_filter(true);
+        let mut options = Options::default().get_options_from_string("avoid_flush_during_shutdown=true")?;
+        options.set_block_based_table_factory(&blocks);
+        options.create_if_missing(true);
+        options.set_write_buffer_size(buffer_bytes);
+        options.set_max_write_buffer_number(2);
+        options.set_arena_block_size(BUFFER_BYTES.0 / 4);
+        options.set_memtable_whole_key_filtering(true);
+        options.set_memtable_prefix_bloom_ratio(0.02);
+        // Each write buffer spans all keys: merging by level would rewrite a whole level for a few of them.
+        options.set_compaction_style(DBCompactionStyle::Universal);
+        options.set_level_zero_file_num_compaction_trigger(6);
+        options.set_compression_type(DBCompressionType::None);
+        options.set_max_background_jobs(self.budget.threads);
+        options.set_max_file_opening_threads(1);
+        options.set_manifest_preallocation_size(0);
+        options.set_log_level(LogLevel::Warn);
+        options.set_stats_dump_period_sec(0);
+        options.set_stats_persist_period_sec(0);
+        Ok(options)
+    }
+}
+
+/// See the module.
+pub(super) struct RocksDisks(Arc<Shared>);
+
+impl RocksDisks {
+    /// Joins the attempts that run with the same settings, which in a worker are all. The cache ends with the last one.
+    pub(super) fn of(settings: &Configuration) -> Result<Self, StateError> {
+        static IN_USE: Mutex<Vec<Weak<Shared>>> = Mutex::new(Vec::new());
+        let budget = Budget::read(settings)?;
+        // A worker beside this one may have died, and this attempt takes its place.
+        scratch::sweep(&budget.root);
+        let mut in_use = IN_USE.lock();
+        in_use.retain(|shared| shared.strong_count() > 0);
+        let known = in_use.iter().filter_map(Weak::upgrade).find(|shared| shared.budget == budget);
+        Ok(Self(known.unwrap_or_else(|| {
+            let shared = Arc::new(Shared {
+                cache: Cache::new_lru_cache(budget.cache_bytes),
+                budget,
+                open: AtomicUsize::new(0),
+            });
+            in_use.push(Arc::downgrade(&shared));
+            shared
+        })))
+    }
+}
+
+impl Disks for RocksDisks {
+    fn open(&self) -> Result<Box<dyn Disk>, StateError> {
+        let shared = self.0.clone();
+        let directory = Scratch::create(&shared.budget.root).map_err(|e| shared.failed(e))?;
+        let buffer_bytes = shared.buffer_bytes();
+        let options = shared.options(buffer_bytes).map_err(|e| shared.failed(e))?;
+        let families = [(DEFAULT_COLUMN_FAMILY_NAME, options.clone())];
+        let db = DB::open_cf_with_opts(&options, directory.path(), families).map_err(|e| shared.failed(e))?;
+        let mut writing = WriteOptions::default();
+        writing.disable_wal(true);
+        // Keys come sorted.
+        writing.set_memtable_insert_hint_per_batch(true);
+        shared.open.fetch_add(1, Ordering::Relaxed);
+        Ok(Box::new(RocksDisk {
+            database: Arc::new(Database {
+                db,
+                _directory: directory,
+                shared,
+            }),
+            writing,
+            buffer_bytes,
+        }))
+    }
+}
+
+/// Lives until its disk and all that was frozen of it are gone. The database closes before its directory is removed.
+struct Database {
+    db: DB,
+    _directory: Scratch,
+    shared: Arc<Shared>,
+}
+
+impl Database {
+    /// Visits the keys from `first` on. The answer is whether there are no more.
+    fn visit(&self, mut entries: DBRawIterator<'_>, first: &[u8], visit: Visit<'_>) -> Result<bool, StateError> {
+        entries.seek(first);
+        while let Some((key, value)) = entries.item() {
+            if !visit(key, value)? {
+                return Ok(false);
+            }
+            entries.next();
+        }
+        entries.status().map(|()| true).map_err(|e| self.shared.failed(e))
+    }
+
+    /// Takes a snapshot, says so with an empty stretch, and sends its content until nobody listens.
+    fn send_frozen(&self, to: &SyncSender<Result<Stretch, StateError>>) {
+        let snapshot = self.db.snapshot();
+        let (mut stretch, mut first) = (Ok(Stretch::default()), Vec::new());
+        loop {
+            let goes_on = stretch.as_ref().is_ok_and(|stretch| !stretch.is_last);
+            if to.send(stretch).is_err() || !goes_on {
+                return;
+            }
+            let mut reading = ReadOptions::default();
+            reading.fill_cache(false);
+            let mut entries = Writer {
+                out: Vec::with_capacity(STRETCH_BYTES + STRETCH_BYTES / 8),
+            };
+            // An iterator keeps write buffers and files that were merged, so none lives while snapshot storage is waited for.
+            let ended = self.visit(snapshot.raw_iterator_opt(reading), &std::mem::take(&mut first), &mut |key, value| {
+                if entries.out.len() >= STRETCH_BYTES {
+                    first = key.to_vec();
+                    return Ok(false);
+                }
+                entries.bytes(key);
+                entries.bytes(value);
+                Ok(true)
+            });
+            stretch = ended.map(|is_last| Stretch { entries, is_last });
+        }
+    }
+}
+
+/// Some keys of frozen content, each followed by its value.
+#[derive(Default)]
+struct Stretch {
+    entries: Writer,
+    is_last: bool,
+}
+
+struct RocksDisk {
+    database: Arc<Database>,
+    writing: WriteOptions,
+    /// What RocksDB was told last.
+    buffer_bytes: usize,
+}
+
+impl Drop for RocksDisk {
+    fn drop(&mut self) {
+        self.database.shared.open.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl RocksDisk {
+    /// Follows the disk's share, which changes as others open and close.
+    fn resize(&mut self) -> Result<(), StateError> {
+        let Database { db, shared, .. } = &*self.database;
+        let wanted = shared.buffer_bytes();
+        if std::mem::replace(&mut self.buffer_bytes, wanted) == wanted {
+            return Ok(());
+        }
+        let resized = db.set_options(&[("write_buffer_size", &wanted.to_string())]);
+        resized.map_err(|e| shared.failed(e))
+    }
+}
+
+impl Disk for RocksDisk {
+    fn memory_bytes_max(&self) -> usize {
+        let shared = &self.database.shared;
+        shared.share_of(shared.budget.working_bytes)
+    }
+
+    fn get(&mut self, keys: &[&[u8]], found: Found<'_>) -> Result<(), StateError> {
+        let Database { db, shared, .. } = &*self.database;
+        let family = db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME);
+        let family = family.ok_or_else(|| shared.failed("it has no column family"))?;
+        let reading = ReadOptions::default();
+        for (first, some) in (0..).step_by(KEYS_AT_ONCE).zip(keys.chunks(KEYS_AT_ONCE)) {
+            let values = db.batched_multi_get_cf_opt(family, some, true, &reading);
+            for (at, value) in (first..).zip(values) {
+                if let Some(value) = value.map_err(|e| shared.failed(e))? {
+                    found(at, &value)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, changes: &[(&[u8], Option<&[u8]>)]) -> Result<(), StateError> {
+        self.resize()?;
+        let Database { db, shared, .. } = &*self.database;
+        let mut batch = WriteBatch::default();
+        for (at, (key, value)) in changes.iter().enumerate() {
+            match value {
+                Some(value) => batch.put(key, value),
+                None => batch.delete(key),
+            }
+            // A batch goes into one write buffer, however large it is.
+            if at + 1 == changes.len() || batch.size_in_bytes() >= self.buffer_bytes / 4 {
+                db.write_opt(std::mem::take(&mut batch), &self.writing).map_err(|e| shared.failed(e))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn scan(&mut self, first: &[u8], visit: Visit<'_>) -> Result<(), StateError> {
+        self.database.visit(self.database.db.raw_iterator(), first, visit).map(drop)
+    }
+
+    /// RocksDB's snapshot borrows its database, so a thread holds both.
+    fn freeze(&mut self) -> Result<Frozen, StateError> {
+        let (database, shared) = (self.database.clone(), self.database.shared.clone());
+        let (sender, stretches) = sync_channel(0);
+        let thread = std::thread::Builder::new().name("rocksdb-frozen".to_owned());
+        thread.spawn(move || database.send_frozen(&sender)).map_err(|e| shared.failed(e))?;
+        let next = move || stretches.recv().map_err(|_| shared.failed("the thread that reads it has ended"))?;
+        next()?;
+        Ok(Box::new(move |visit| {
+            loop {
+                let Stretch { entries, is_last } = next()?;
+                let mut from = Reader::new(&entries.out);
+                while from.remaining() > 0 {
+                    if !visit(from.bytes()?, from.bytes()?)? {
+                        return Ok(());
+                    }
+                }
+                if is_last {
+                    return Ok(());
+                }
+            }
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::super::disk::Pretended;
+    use super::*;
+    use std::path::Path;
+
+    type Entries = Vec<(Vec<u8>, Vec<u8>)>;
+
+    fn disks(root: &Path) -> RocksDisks {
+        let settings = Configuration::from_pairs([
+            ("state.backend.rocksdb.localdir", root.to_str().unwrap()),
+            ("taskmanager.memory.managed.size", "4 mb"),
+        ]);
+        RocksDisks::of(&settings.unwrap()).unwrap()
+    }
+
+    fn visited(limit: usize, run: impl FnOnce(Visit<'_>) -> Result<(), StateError>) -> Entries {
+        let mut entries = Vec::new();
+        let mut keep = |key: &[u8], value: &[u8]| {
+            entries.push((key.to_vec(), value.to_vec()));
+            Ok(entries.len() < limit)
+        };
+        run(&mut keep).unwrap();
+        entries
+    }
+
+    /// Writes several times the memory, and tells all that is read on the way. What is frozen is read at the end.
+    fn story(disks: &dyn Disks) -> Vec<Entries> {
+        let mut disk = disks.open().unwrap();
+        // The first one's write buffers shrink.
+        let _other = disks.open().unwrap();
+        let (mut read, mut frozen) = (Vec::new(), vec![disk.freeze().unwrap()]);
+        for round in 1..=12_u32 {
+            let keys: Vec<[u8; 4]> = (0..6000).step_by(round as usize % 3 + 1).map(u32::to_be_bytes).collect();
+            let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
+            let mut found = Vec::new();
+            let mut keep = |at: usize, value: &[u8]| {
+                found.push((keys[at].to_vec(), value.to_vec()));
+                Ok(())
+            };
+            disk.get(&keys, &mut keep).unwrap();
+            read.push(found);
+            let value = [round as u8; 700];
+            let change = |at: usize| (at % 7 != round as usize % 7).then_some(&value[..at % 700]);
+            let changes: Vec<_> = keys.iter().enumerate().map(|(at, key)| (*key, change(at))).collect();
+            disk.write(&changes).unwrap();
+            read.push(visited(50, |visit| disk.scan(&(round * 499).to_be_bytes(), visit)));
+            if round % 4 == 0 {
+                frozen.push(disk.freeze().unwrap());
+            }
+        }
+        drop(disk);
+        read.extend(frozen.into_iter().map(|frozen| visited(usize::MAX, frozen)));
+        read
+    }
+
+    #[test]
+    fn it_reads_what_a_sorted_map_reads() {
+        let root = tempfile::tempdir().unwrap();
+        let (found, expected) = (story(&disks(root.path())), story(&Pretended(0)));
+        let last = expected.last().unwrap().iter();
+        assert!(last.map(|(_, value)| value.len()).sum::<usize>() > STRETCH_BYTES);
+        assert!(found == expected);
+    }
+
+    #[test]
+    fn attempts_share_the_memory_and_leave_no_files() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::create_dir(root.path().join("holdfast-rocksdb-1-1")).unwrap();
+        let first = disks(root.path()).open().unwrap();
+        assert_eq!(first.memory_bytes_max(), 2 << 20);
+        let second = disks(root.path()).open().unwrap();
+        assert_eq!([&first, &second].map(|disk| disk.memory_bytes_max()), [1 << 20; 2]);
+        assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 2);
+        drop(first);
+        assert_eq!(second.memory_bytes_max(), 2 << 20);
+        drop(second);
+        assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn a_directory_that_cannot_be_made_is_named_with_its_key() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let error = disks(file.path()).open().err().unwrap().0;
+        assert!(error.contains(file.path().to_str().unwrap()) && error.contains("localdir"), "{error}");
+    }
+}
