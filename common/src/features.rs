@@ -6,7 +6,7 @@
 //! | level | adds |
 //! |---|---|
 //! | 1 | the first release, commit 01c8cf5 |
-//! | 2 | files are read in pieces, and watched files are known by their content ([`FILE_PIECES`]) |
+//! | 2 | files are read in pieces ([`FILE_PIECES`]); large state lies in several objects ([`KEYED_OBJECTS`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 2;
@@ -16,3 +16,6 @@ pub const FIRST_LEVEL: u32 = 1;
 
 /// From this level on subtasks share a source's files by pieces and first lines, and store positions that say so.
 pub const FILE_PIECES: u32 = 2;
+
+/// From this level on large keyed state lies in objects beside a subtask's part, which checkpoints share.
+pub const KEYED_OBJECTS: u32 = 2;

@@ -2,11 +2,13 @@
 //!
 //! ```text
 //! <root>/<cluster>/jobs/<job>/chk/<checkpoint>/a<attempt>/v<vertex>-<subtask>.part   one subtask's state
+//! <root>/<cluster>/jobs/<job>/chk/<checkpoint>/a<attempt>/v<vertex>-<subtask>-<n>.keyed   a range of its key groups
 //! <root>/<cluster>/jobs/<job>/chk/<checkpoint>/a<attempt>/manifest                   the self-contained manifest
 //! <root>/<cluster>/mark                                                              says that this is the cluster's storage
 //! <root>/addresses/<cluster's name>/<host>                                           where a coordinator has last started
 //! ```
-//! A zombie can only write under its own attempt, where nobody will ever read.
+//! A zombie can only write under its own attempt, where nobody will ever read. A keyed object outlives the checkpoint
+//! that wrote it while later ones of the attempt name it.
 
 use crate::{AttemptId, CheckpointId, ClusterId, JobId, VertexId};
 
@@ -76,6 +78,18 @@ pub fn part(
         vertex.0,
         subtask
     )
+}
+
+/// A keyed object beside a [`part`].
+#[must_use]
+pub fn keyed(part: &str, number: usize) -> String {
+    format!("{}-{number}.keyed", part.trim_end_matches(".part"))
+}
+
+/// Whether a path is that of a [`keyed`] object.
+#[must_use]
+pub fn is_keyed(path: &str) -> bool {
+    path.ends_with(".keyed")
 }
 
 /// The manifest of one checkpoint.

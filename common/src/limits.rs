@@ -122,6 +122,8 @@ pub const COMMITTABLES_UNSETTLED_MAX: usize = 100_000;
 pub const COMMITTABLES_TASK_BYTES_MAX: usize = 8 << 20;
 /// The same of a whole job: the leader holds it in memory and writes it into one manifest.
 pub const COMMITTABLES_JOB_BYTES_MAX: usize = 128 << 20;
+/// Keyed objects of one task's snapshot, some 128 to 256 GiB: their list fills the other half of an acknowledgement.
+pub const KEYED_OBJECTS_TASK_MAX: usize = 32_768;
 /// Committables in one Commit message, encoded: a quarter of a message, since the script and its settings go with them.
 pub const COMMIT_SLICE_BYTES: usize = 4 << 20;
 /// Committables in one Commit message: on an object store each costs a call or two, sixteen at a time, and all of them have

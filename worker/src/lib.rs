@@ -11,6 +11,7 @@ pub mod keys;
 pub mod operators;
 #[doc(hidden)]
 pub mod rehearsal;
+pub mod snapshots;
 pub mod state;
 
 pub use agent::run::{RunError, run};

@@ -55,6 +55,7 @@ pub fn rule_for_job(key: &str, value: &str) -> Result<Ruling, ConfigError> {
     let of_storage = [
         options::CHECKPOINT_DIR.info.key,
         options::CHECKPOINT_STORAGE.info.key,
+        options::CHECKPOINT_INLINE.info.key,
         options::TM_MANAGED_MEMORY.info.key,
         options::ROCKSDB_DIR.info.key,
         options::ROCKSDB_WRITE_BUFFER_RATIO.info.key,

@@ -1,13 +1,15 @@
 //! Deletes objects of checkpoints that nobody needs any more, and of those that never completed. Deletes nothing that
 //! a kept manifest refers to; what a retired manifest refers to goes before the manifest itself, so that an interrupted
 //! collection can be taken up again.
+//!
+//! A checkpoint in flight names only objects of its own and of the newest complete one, which is always kept.
 
 use super::cleaner::is_orphan;
 use super::input::{CollectWork, StoredCheckpoint};
 use super::io::{ManifestCache, read_manifest};
 use super::ports::Snapshots;
 use holdfast_common::inject::{self, bugs};
-use holdfast_common::{CheckpointId, ClusterId, JobId, layout};
+use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, layout};
 use holdfast_proto::snapshot::Manifest;
 use holdfast_storage::StorageError;
 use std::collections::{BTreeSet, VecDeque};
@@ -28,7 +30,7 @@ pub async fn collect(
     job: JobId,
     work: &CollectWork,
 ) -> Result<BTreeSet<CheckpointId>, String> {
-    let needed = referenced(store, manifests, job, &work.kept).await?;
+    let needed = referenced(store, manifests, cluster, job, &work.kept).await?;
     let mut gone = BTreeSet::new();
     let mut troubles = Vec::new();
     let mut rest: VecDeque<&StoredCheckpoint> = work.retired.iter().collect();
@@ -58,7 +60,7 @@ pub async fn collect(
     if inject::bug(bugs::COLLECT_BY_AGE)
         && let Some(newest) = work.kept.last()
     {
-        let nothing = BTreeSet::new();
+        let nothing = Needed::nothing(cluster, job);
         delete_checkpoint(store, manifests, cluster, job, newest, &nothing).await?;
     }
     if work.orphans_below.is_some() {
@@ -79,26 +81,54 @@ pub async fn collect(
     Ok(gone)
 }
 
-/// Everything that kept manifests refer to. One that is known or found to be damaged refers to nothing that could still
-/// be read; its own objects stay, since the log owns them.
+/// What must not be deleted.
+struct Needed {
+    cluster: ClusterId,
+    job: JobId,
+    paths: BTreeSet<String>,
+    /// Attempts with a kept manifest that cannot be read. Their tasks may run on, and name any of their keyed objects again.
+    unknown: BTreeSet<AttemptId>,
+}
+
+impl Needed {
+    fn nothing(cluster: ClusterId, job: JobId) -> Self {
+        Self {
+            cluster,
+            job,
+            paths: BTreeSet::new(),
+            unknown: BTreeSet::new(),
+        }
+    }
+
+    fn contains(&self, path: &str) -> bool {
+        let owner = || layout::parse_checkpoint_path(self.cluster, self.job, path);
+        self.paths.contains(path)
+            || (layout::is_keyed(path) && owner().is_some_and(|(_, attempt)| self.unknown.contains(&attempt)))
+    }
+}
+
+/// Everything that kept manifests refer to. One that the log knows as damaged refers to nothing that will be read, and its
+/// attempt is over; its own objects stay, since the log owns them.
 async fn referenced(
     store: &dyn Snapshots,
     manifests: &ManifestCache,
+    cluster: ClusterId,
     job: JobId,
     kept: &[StoredCheckpoint],
-) -> Result<BTreeSet<String>, String> {
-    let mut paths = BTreeSet::new();
+) -> Result<Needed, String> {
+    let mut needed = Needed::nothing(cluster, job);
     for checkpoint in kept.iter().filter(|c| !c.damaged) {
         match read_manifest(store, manifests, job, checkpoint).await {
-            Ok(manifest) => paths.extend(parts(&manifest)),
+            Ok(manifest) => needed.paths.extend(objects(&manifest)),
             Err(StorageError::NotFound(_) | StorageError::Damaged { .. }) => {
                 tracing::error!(%job, checkpoint = %checkpoint.id, path = checkpoint.manifest_path, "manifest of a retained checkpoint is damaged");
+                needed.unknown.insert(checkpoint.attempt);
             }
             Err(error) => return Err(error.to_string()),
         }
-        paths.insert(checkpoint.manifest_path.clone());
+        needed.paths.insert(checkpoint.manifest_path.clone());
     }
-    Ok(paths)
+    Ok(needed)
 }
 
 async fn delete_checkpoint(
@@ -107,14 +137,14 @@ async fn delete_checkpoint(
     cluster: ClusterId,
     job: JobId,
     checkpoint: &StoredCheckpoint,
-    needed: &BTreeSet<String>,
+    needed: &Needed,
 ) -> Result<(), String> {
     let prefix = layout::checkpoint_prefix(cluster, job, checkpoint.id, checkpoint.attempt);
     let listed = store.list(&prefix).await.map_err(|e| e.to_string())?;
     let mut paths: BTreeSet<String> = listed.into_iter().collect();
     if !checkpoint.damaged {
         match read_manifest(store, manifests, job, checkpoint).await {
-            Ok(manifest) => paths.extend(parts(&manifest)),
+            Ok(manifest) => paths.extend(objects(&manifest)),
             Err(StorageError::NotFound(_) | StorageError::Damaged { .. }) => {}
             Err(error) => return Err(error.to_string()),
         }
@@ -135,10 +165,96 @@ async fn delete_all(store: &dyn Snapshots, paths: Vec<String>) -> Result<(), Str
     Ok(())
 }
 
-fn parts(manifest: &Manifest) -> impl Iterator<Item = String> {
-    manifest
-        .vertices
-        .iter()
-        .flat_map(|v| &v.parts)
-        .filter_map(|p| p.part.as_ref().map(|object| object.path.clone()))
+fn objects(manifest: &Manifest) -> impl Iterator<Item = String> {
+    let parts = manifest.vertices.iter().flat_map(|vertex| &vertex.parts);
+    let objects = parts.flat_map(|part| {
+        part.keyed
+            .iter()
+            .flat_map(|keyed| &keyed.object)
+            .chain(&part.part)
+    });
+    objects.map(|object| object.path.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use holdfast_common::VertexId;
+    use holdfast_common::config::Configuration;
+    use holdfast_proto::snapshot::{KeyedObject, ObjectRef, SubtaskPart, VertexState};
+    use holdfast_storage::{SnapshotStore, manifest_encode, manifest_sha256};
+
+    const CLUSTER: ClusterId = ClusterId(1);
+    const JOB: JobId = JobId(2);
+    const ATTEMPT: AttemptId = AttemptId(3);
+
+    /// The keyed object that a checkpoint writes.
+    fn keyed(checkpoint: u64) -> String {
+        let part = layout::part(CLUSTER, JOB, CheckpointId(checkpoint), ATTEMPT, VertexId(0), 0);
+        layout::keyed(&part, 0)
+    }
+
+    async fn checkpoint(store: &SnapshotStore, number: u64, names: &[u64]) -> StoredCheckpoint {
+        let named = |of: &u64| KeyedObject {
+            object: Some(ObjectRef {
+                path: keyed(*of),
+                ..ObjectRef::default()
+            }),
+            ..KeyedObject::default()
+        };
+        let part = SubtaskPart {
+            keyed: names.iter().map(named).collect(),
+            ..SubtaskPart::default()
+        };
+        let vertex = VertexState {
+            parts: vec![part],
+            ..VertexState::default()
+        };
+        let body = manifest_encode(&Manifest {
+            vertices: vec![vertex],
+            ..Manifest::default()
+        });
+        let stored = StoredCheckpoint {
+            id: CheckpointId(number),
+            attempt: ATTEMPT,
+            manifest_path: layout::manifest(CLUSTER, JOB, CheckpointId(number), ATTEMPT),
+            sha256: manifest_sha256(&body),
+            damaged: false,
+        };
+        store.put_new(&keyed(number), "state".into()).await.unwrap();
+        store.put_new(&stored.manifest_path, body).await.unwrap();
+        stored
+    }
+
+    /// The checkpoints whose keyed objects are left by a collection that looks for orphans too.
+    async fn left(store: &SnapshotStore, retired: &StoredCheckpoint, kept: &StoredCheckpoint) -> Vec<u64> {
+        let work = CollectWork {
+            retired: vec![retired.clone()],
+            kept: vec![kept.clone()],
+            orphans_below: Some(CheckpointId(kept.id.0 + 1)),
+        };
+        collect(store, &ManifestCache::default(), CLUSTER, JOB, &work)
+            .await
+            .unwrap();
+        let listed = store.list("").await.unwrap();
+        (1..=5)
+            .filter(|number| listed.contains(&keyed(*number)))
+            .collect()
+    }
+
+    #[tokio::test]
+    async fn a_shared_object_stays_while_a_kept_manifest_names_it_or_cannot_be_read() {
+        let store = SnapshotStore::open("memory://collect-shared", &Configuration::new()).unwrap();
+        let first = checkpoint(&store, 1, &[1]).await;
+        let second = checkpoint(&store, 2, &[1, 2]).await;
+        assert_eq!(left(&store, &first, &second).await, [1, 2]);
+        let third = checkpoint(&store, 3, &[1, 3]).await;
+        assert_eq!(left(&store, &second, &third).await, [1, 3]);
+        let fourth = checkpoint(&store, 4, &[1, 4]).await;
+        store.delete(vec![fourth.manifest_path.clone()]).await.unwrap();
+        assert_eq!(left(&store, &third, &fourth).await, [1, 3, 4]);
+        let fifth = checkpoint(&store, 5, &[4, 5]).await;
+        assert_eq!(left(&store, &fourth, &fifth).await, [4, 5]);
+    }
 }

@@ -7,7 +7,7 @@ use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_machine::command::{Command, Response};
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::{TaskReport, TaskStatus};
-use holdfast_proto::snapshot::{Manifest, ObjectRef, SinkCommittables};
+use holdfast_proto::snapshot::{KeyedObject, Manifest, ObjectRef, SinkCommittables};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One stream of one worker to this leader.
@@ -275,6 +275,8 @@ pub struct CommitPart {
 pub struct TaskAck {
     /// Its state, if it has any.
     pub part: Option<ObjectRef>,
+    /// The objects that the part lists.
+    pub keyed: Vec<KeyedObject>,
     /// What its sinks have prepared.
     pub committables: Vec<SinkCommittables>,
     /// Bytes of state.

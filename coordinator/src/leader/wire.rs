@@ -79,6 +79,7 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WireError> {
             task: task(m.vertex, m.subtask),
             ack: TaskAck {
                 part: m.part,
+                keyed: m.keyed,
                 committables: m.committables,
                 state_bytes: m.state_bytes,
             },

@@ -113,14 +113,21 @@ fn object(bytes: &[u8]) -> Option<Object> {
     Some(object)
 }
 
-/// Objects of a vertex: field 4 holds the parts, whose field 2 is the object.
+/// Objects of a vertex: field 4 holds the parts, whose field 2 is an object, as is field 1 of each field 3.
 fn objects(vertex: &[u8]) -> Option<Vec<Object>> {
     let mut found = Vec::new();
     for field in fields(vertex)? {
         let (4, Field::Bytes(part)) = field else { continue };
         for field in fields(part)? {
-            if let (2, Field::Bytes(bytes)) = field {
-                found.push(object(bytes)?);
+            match field {
+                (2, Field::Bytes(bytes)) => found.push(object(bytes)?),
+                (3, Field::Bytes(keyed)) => {
+                    found.push(fields(keyed)?.into_iter().find_map(|field| match field {
+                        (1, Field::Bytes(bytes)) => object(bytes),
+                        _ => None,
+                    })?)
+                }
+                _ => {}
             }
         }
     }
@@ -188,18 +195,19 @@ mod tests {
     #[test]
     fn a_manifest_is_read_and_a_flipped_bit_is_noticed() {
         let mut bytes = b"HFM1\x01\0\0\0".to_vec();
-        // checkpoint 7, attempt 300, epoch 5, one vertex with one part "a" of 9 bytes.
+        // checkpoint 7, attempt 300, epoch 5, one vertex with one part "a" of 9 bytes and its keyed object "k".
         bytes.extend([0x18, 7, 0x20, 0xac, 2, 0x28, 5]);
         let part = [0x12, 7, 0x0a, 1, b'a', 0x10, 9, 0x18, 3];
-        bytes.extend([0x62, 11, 0x22, 9]);
+        bytes.extend([0x62, 22, 0x22, 20]);
         bytes.extend(part);
+        bytes.extend([0x1a, 9, 0x0a, 7, 0x0a, 1, b'k', 0x10, 9, 0x18, 3]);
         // One sink with one file, whose text is {"name":"f"}.
         bytes.extend([0x6a, 16, 0x12, 14, 0x1a, 12]);
         bytes.extend(br#"{"name":"f"}"#);
         let crc = crc32c(&bytes);
         bytes.extend(crc.to_le_bytes());
-        let object = Object {
-            path: "a".into(),
+        let object = |path: &str| Object {
+            path: path.into(),
             size: 9,
             crc32c: 3,
         };
@@ -207,7 +215,7 @@ mod tests {
             checkpoint: 7,
             attempt: 300,
             epoch: 5,
-            objects: vec![object],
+            objects: vec![object("a"), object("k")],
             files: vec!["f".into()],
         };
         assert_eq!(read(&bytes).unwrap(), expected);

@@ -261,6 +261,9 @@ pub struct Ack {
     pub alignment_ms: u32,
     #[prost(uint64, tag = "11")]
     pub state_bytes: u64,
+    /// All that the part lists.
+    #[prost(message, repeated, tag = "14")]
+    pub keyed: ::prost::alloc::vec::Vec<super::super::snapshot::v1::KeyedObject>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Declined {

@@ -17,7 +17,7 @@ pub struct SubtaskState {
     pub late_records_dropped: u64,
     #[prost(uint64, tag = "6")]
     pub bad_records_skipped: u64,
-    /// Of what the operators have written; absent in the first release, which is version 1.
+    /// Of what the operators have written; absent in the first release, which is version 1. Version 2 lists keyed objects.
     #[prost(uint32, tag = "7")]
     pub version: u32,
 }
@@ -45,6 +45,28 @@ pub struct OperatorState {
     /// Sources: where each split goes on.
     #[prost(message, repeated, tag = "4")]
     pub splits: ::prost::alloc::vec::Vec<SplitState>,
+    /// Where its keyed state lies if that is too large for the part, in the order of key groups.
+    #[prost(message, repeated, tag = "5")]
+    pub objects: ::prost::alloc::vec::Vec<KeyedObject>,
+}
+/// An object with a range of one operator's key groups. An earlier checkpoint of the same attempt may have written it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyedObject {
+    #[prost(message, optional, tag = "1")]
+    pub object: ::core::option::Option<ObjectRef>,
+    #[prost(string, tag = "2")]
+    pub uid: ::prost::alloc::string::String,
+    /// Both are included. A large key group goes on in the next object.
+    #[prost(uint32, tag = "3")]
+    pub first_group: u32,
+    #[prost(uint32, tag = "4")]
+    pub last_group: u32,
+}
+/// The content of a keyed object.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeyedPieces {
+    #[prost(message, repeated, tag = "1")]
+    pub pieces: ::prost::alloc::vec::Vec<KeyGroupState>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyGroupState {
@@ -95,12 +117,15 @@ pub struct ObjectRef {
     #[prost(uint32, tag = "3")]
     pub crc32c: u32,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SubtaskPart {
     #[prost(uint32, tag = "1")]
     pub subtask: u32,
     #[prost(message, optional, tag = "2")]
     pub part: ::core::option::Option<ObjectRef>,
+    /// All that the part lists.
+    #[prost(message, repeated, tag = "3")]
+    pub keyed: ::prost::alloc::vec::Vec<KeyedObject>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VertexState {

@@ -5,11 +5,12 @@ use super::alone::Alone;
 use super::commands::arrived;
 use super::ledger::Ledger;
 use super::link::{Found, MakeRegister, Session, seek};
-use super::snapshots::{Captured, Origin, declined, make_durable};
+use super::snapshots::{Captured, declined, make_durable};
 use super::told::Told;
 use super::uploads::Uploads;
 use super::{deploy, machine, run::RunError};
 use crate::engine::{Engine, EngineEvent, EngineEvents};
+use crate::snapshots::write::Origin;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::inject::{self, points};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, VertexId};
@@ -432,8 +433,9 @@ impl Agent {
         let over = self
             .uploads
             .token(&self.ledger, (of.job, of.attempt), of.checkpoint);
+        let writer = self.uploads.writer(of.job, of.attempt);
         self.tasks.spawn(async move {
-            let body = make_durable(engine, store, cluster, captured, over).await;
+            let body = make_durable(engine, store, writer, cluster, captured, over).await;
             Done::Say(Box::new(body))
         });
     }

@@ -3,6 +3,7 @@
 use super::actor::{Agent, Done};
 use super::commits::{CommitWork, commit};
 use super::deploy;
+use crate::snapshots::write::SnapshotWriter;
 use holdfast_common::inject::{self, points};
 use holdfast_common::{AttemptId, CheckpointId, JobId, LeaderEpoch};
 use holdfast_proto::control::coordinator_message::Body;
@@ -80,6 +81,7 @@ impl Agent {
                         .ledger
                         .checkpoints_decided(job, attempt, CheckpointId(m.checkpoint + 1));
                     agent.uploads.decided(job, attempt, checkpoint);
+                    agent.uploads.writer(job, attempt).settled(checkpoint);
                     agent.engine.settled(job, attempt, checkpoint);
                 })
             }
@@ -146,6 +148,13 @@ impl Agent {
         tracing::info!(%job, %attempt, "attempt is being deployed");
         self.triggered.retain(|(j, _), _| *j != job);
         self.uploads.end(job, old.unwrap_or_default());
+        let settings = deploy::settings(&self.config, &command);
+        // Wrong settings fail the deployment, which tells the leader.
+        if let Ok(writer) =
+            settings.and_then(|settings| SnapshotWriter::new(&settings, command.feature_level))
+        {
+            self.uploads.begin(job, attempt, writer);
+        }
         let stop = CancellationToken::new();
         for (_, older) in self.deploying.range((job, AttemptId(0))..(job, attempt)) {
             older.cancel();

@@ -2,9 +2,9 @@
 
 use super::actor::AgentConfig;
 use super::plans::{self, PlanError};
-use super::restore::{RestoreError, fetch};
 use crate::engine::{Deployment, Engine, EngineError, SlotPlace};
-use holdfast_common::config::Configuration;
+use crate::snapshots::read::{RestoreError, StoredObjects, fetch};
+use holdfast_common::config::{ConfigError, Configuration};
 use holdfast_common::inject::{self, points};
 use holdfast_common::{AttemptId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::graph::JobGraph;
@@ -114,13 +114,12 @@ async fn place(work: DeployWork, job: JobId, attempt: AttemptId) -> Result<(), D
     )
     .await?;
     let (slots, my_slots) = slots(command, work.config.incarnation)?;
+    let objects = Arc::new(StoredObjects::new(work.store.clone()));
     let restore = match &command.restore {
-        Some(restore) => Some(fetch(&work.store, restore, &graph, &vertices_here(&graph, &my_slots)).await?),
+        Some(restore) => Some(fetch(&objects, restore, &graph, &vertices_here(&graph, &my_slots)).await?),
         None => None,
     };
-    let mut settings = work.config.settings.clone();
-    let over = Configuration::from_pairs(&command.config).map_err(|e| e.to_string())?;
-    settings.merge(&over);
+    let settings = settings(&work.config, command).map_err(|e| e.to_string())?;
     let deployment = Deployment {
         job,
         attempt,
@@ -132,7 +131,15 @@ async fn place(work: DeployWork, job: JobId, attempt: AttemptId) -> Result<(), D
         restore,
         feature_level: command.feature_level,
     };
-    Ok(work.engine.deploy(deployment).await?)
+    let deployed = work.engine.deploy(deployment).await;
+    deployed.map_err(|error| objects.failure().map_or_else(|| error.into(), DeployError::from))
+}
+
+/// The job's settings over the worker's.
+pub(super) fn settings(config: &AgentConfig, command: &Deploy) -> Result<Configuration, ConfigError> {
+    let mut settings = config.settings.clone();
+    settings.merge(&Configuration::from_pairs(&command.config)?);
+    Ok(settings)
 }
 
 /// All slots of the job, and which of them are this process's.

@@ -14,7 +14,6 @@ pub mod ledger;
 pub mod link;
 mod machine;
 pub mod plans;
-pub mod restore;
 mod results;
 pub mod run;
 pub mod snapshots;

@@ -1,42 +1,24 @@
 //! Makes a task's captured state durable: runs what its sinks prepared, uploads the state, and says so, or declines.
 
 use crate::engine::{CapturedState, Engine};
-use bytes::Bytes;
+use crate::snapshots::write::{Origin, SnapshotWriter, not_stored};
+use holdfast_common::ClusterId;
 use holdfast_common::inject::{self, points};
 use holdfast_common::limits::COMMITTABLES_TASK_BYTES_MAX;
-use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, VertexId, layout};
 use holdfast_dataflow::connector::{Committable, ConnectorError, PrepareJob};
 use holdfast_proto::control::worker_message::Body;
 use holdfast_proto::control::{Ack, Declined};
-use holdfast_proto::snapshot::{self, ObjectRef, SinkCommittables};
+use holdfast_proto::snapshot::{self, SinkCommittables};
 use holdfast_storage::SnapshotStore;
 use prost::Message;
 use std::collections::BTreeMap;
-use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Deadline of what a sink does to make its output durable; then its task fails, since the output would be lost.
 pub(super) const PREPARE_DEADLINE: Duration = Duration::from_secs(600);
-
-/// Why state is not uploaded, or not to its end.
-const OVER: &str = "its checkpoint or its attempt is over";
-
-/// Whose state it is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Origin {
-    /// The job.
-    pub job: JobId,
-    /// The attempt.
-    pub attempt: AttemptId,
-    /// The checkpoint.
-    pub checkpoint: CheckpointId,
-    /// The vertex.
-    pub vertex: VertexId,
-    /// The subtask.
-    pub subtask: u32,
-}
 
 /// A captured state.
 pub struct Captured {
@@ -59,6 +41,7 @@ pub struct Captured {
 pub async fn make_durable(
     engine: Engine,
     store: SnapshotStore,
+    writer: Arc<SnapshotWriter>,
     cluster: ClusterId,
     captured: Captured,
     over: CancellationToken,
@@ -104,16 +87,16 @@ pub async fn make_durable(
         );
         return declined(origin, text, false);
     }
-    let uploaded = upload(&store, cluster, origin, captured.state, &over).await;
-    let acknowledged = uploaded.and_then(|part| {
+    let uploaded = writer.write(&store, cluster, origin, captured.state, &over).await;
+    let acknowledged = uploaded.and_then(|written| {
         inject::point(points::WORKER_UPLOAD_AFTER).map_err(not_stored)?;
-        Ok(part)
+        Ok(written)
     });
-    let part = match acknowledged {
-        Ok(part) => part,
+    let written = match acknowledged {
+        Ok(written) => written,
         Err(reason) => return declined(origin, reason, false),
     };
-    let bytes = part.as_ref().map_or(0, |p| p.size);
+    let bytes = written.bytes();
     tracing::debug!(
         checkpoint = origin.checkpoint.0,
         vertex = origin.vertex.0,
@@ -129,7 +112,8 @@ pub async fn make_durable(
         vertex: origin.vertex.0,
         subtask: origin.subtask,
         state_bytes: bytes,
-        part,
+        part: written.part,
+        keyed: written.keyed,
         committables,
         sync_us: captured.sync_us,
         async_ms: u32::try_from(begun.elapsed().as_millis()).unwrap_or(u32::MAX),
@@ -191,53 +175,6 @@ async fn run_prepare(prepare: PrepareJob) -> Result<Vec<Committable>, ConnectorE
     }
 }
 
-async fn upload(
-    store: &SnapshotStore,
-    cluster: ClusterId,
-    origin: Origin,
-    state: CapturedState,
-    over: &CancellationToken,
-) -> Result<Option<ObjectRef>, String> {
-    if over.is_cancelled() {
-        return Err(OVER.to_owned());
-    }
-    // Writing takes time in proportion to the state: not on a thread that serves sockets, and not on a slot's.
-    let written = holdfast_runtime::blocking(move || {
-        inject::point(points::WORKER_UPLOAD_BEFORE)?;
-        Ok::<_, std::io::Error>(Bytes::from(
-            state.write().map_err(std::io::Error::other)?.encode_to_vec(),
-        ))
-    });
-    let body = match written.await {
-        Ok(Ok(body)) => body,
-        Ok(Err(error)) => return Err(not_stored(error)),
-        Err(panic) => return Err(format!("its state could not be written: {panic}")),
-    };
-    if body.is_empty() {
-        return Ok(None);
-    }
-    if over.is_cancelled() {
-        return Err(OVER.to_owned());
-    }
-    let path = layout::part(
-        cluster,
-        origin.job,
-        origin.checkpoint,
-        origin.attempt,
-        origin.vertex,
-        origin.subtask,
-    );
-    // The store gives large state its time; an attempt that is over has none, so that nothing lands long after its end.
-    tokio::select! {
-        stored = store.put_new(&path, body) => stored.map(Some).map_err(not_stored),
-        () = over.cancelled() => Err(OVER.to_owned()),
-    }
-}
-
-fn not_stored(reason: impl Display) -> String {
-    format!("its state could not be stored: {reason}")
-}
-
 /// A refusal to take part in a checkpoint.
 #[must_use]
 pub fn declined(origin: Origin, reason: String, busy: bool) -> Body {
@@ -270,8 +207,7 @@ fn to_record((uid, committables): (String, Vec<Committable>)) -> SinkCommittable
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::engine::Tally;
-    use holdfast_common::config::Configuration;
+    use holdfast_common::CheckpointId;
 
     #[test]
     fn output_that_no_acknowledgement_could_name_is_refused_with_its_size() {
@@ -302,38 +238,5 @@ mod tests {
         let waits = prepare_all(prepares, |uid, committables| told.push((uid, committables.len()))).await;
         assert!(waits.unwrap().unwrap().contains("no answer"));
         assert_eq!(told, [("a".to_owned(), 0), ("b".to_owned(), 1)]);
-    }
-
-    #[tokio::test]
-    async fn an_attempt_that_is_over_leaves_no_state_in_storage() {
-        let store = SnapshotStore::open("memory://over-leaves-nothing", &Configuration::new()).unwrap();
-        let origin = Origin {
-            job: JobId(1),
-            attempt: AttemptId(2),
-            checkpoint: CheckpointId(3),
-            vertex: VertexId(0),
-            subtask: 0,
-        };
-        let state = || CapturedState {
-            operators: Vec::new(),
-            watermark_ms: Some(7),
-            ended: false,
-            tally: Tally::default(),
-        };
-        let over = CancellationToken::new();
-        let stored = upload(&store, ClusterId(9), origin, state(), &over)
-            .await
-            .unwrap();
-        store.get(&stored.unwrap()).await.unwrap();
-        let listed = || async { store.list("").await.unwrap().len() };
-        assert_eq!(listed().await, 1);
-        over.cancel();
-        let later = Origin {
-            checkpoint: CheckpointId(4),
-            ..origin
-        };
-        let refused = upload(&store, ClusterId(9), later, state(), &over).await;
-        assert!(refused.unwrap_err().contains("over"));
-        assert_eq!(listed().await, 1);
     }
 }

@@ -1,23 +1,36 @@
 //! Who may still write to snapshot storage. An attempt that is over begins no more uploads: nobody would ever refer to them,
 //! and the leader, once it has heard that the attempt has stopped, searches storage a last time when those that had begun
-//! must have ended. Nor does a checkpoint that was aborted go on: each holds a whole state in memory, and where another
+//! must have ended. Nor does a checkpoint that was aborted go on: each holds a frozen state, and where another
 //! worker's storage fails, the next one is triggered soon.
 //!
 //! An object that is being written to `file://` storage is written to its end, and may stay until the next checkpoint that
 //! fails, the next attempt or the next leader.
 
 use super::ledger::Ledger;
+use crate::snapshots::write::SnapshotWriter;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 /// One token per checkpoint that state was captured for here, until it is decided or the attempt is over.
 #[derive(Debug, Default)]
 pub(super) struct Uploads {
     open: BTreeMap<(JobId, AttemptId, CheckpointId), CancellationToken>,
+    writers: BTreeMap<(JobId, AttemptId), Arc<SnapshotWriter>>,
 }
 
 impl Uploads {
+    /// An attempt is deployed.
+    pub(super) fn begin(&mut self, job: JobId, attempt: AttemptId, writer: SnapshotWriter) {
+        self.writers.insert((job, attempt), Arc::new(writer));
+    }
+
+    /// An attempt's writer. One that is over gets any, since its token lets nothing be written.
+    pub(super) fn writer(&self, job: JobId, attempt: AttemptId) -> Arc<SnapshotWriter> {
+        self.writers.get(&(job, attempt)).cloned().unwrap_or_default()
+    }
+
     /// For one upload: it is not to begin once the token is cancelled, which it is if the attempt is over already.
     pub(super) fn token(
         &mut self,
@@ -36,6 +49,8 @@ impl Uploads {
     /// Every attempt of a job up to this one is over.
     pub(super) fn end(&mut self, job: JobId, up_to: AttemptId) {
         self.cancel(|(j, attempt, _)| *j == job && *attempt <= up_to);
+        self.writers
+            .retain(|(j, attempt), _| *j != job || *attempt > up_to);
     }
 
     /// The attempt's checkpoints up to this one are complete, or never will be.

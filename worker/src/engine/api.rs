@@ -1,12 +1,13 @@
 //! What the agent hands to the engine and what it gets back: plain types. Must not know threads, sockets or operators.
 
 use super::capture::CapturedState;
+use crate::state::StateError;
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::connector::{Committable, PrepareJob};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_proto::control::TaskStatus;
-use holdfast_proto::snapshot::SubtaskState;
+use holdfast_proto::snapshot::{KeyGroupState, ObjectRef, SubtaskState};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -71,6 +72,17 @@ pub struct RestoreState {
     pub checkpoint: CheckpointId,
     /// By vertex.
     pub vertices: BTreeMap<VertexId, VertexRestore>,
+    /// Reads the objects that parts list; `None` where they list none.
+    pub objects: Option<Arc<dyn KeyedObjects>>,
+}
+
+/// Pieces of keyed state as they are read.
+pub type Pieces<'a> = Box<dyn Iterator<Item = Result<KeyGroupState, StateError>> + 'a>;
+
+/// Keyed state that is too large to be handed over at once.
+pub trait KeyedObjects: fmt::Debug + Send + Sync {
+    /// The pieces of these objects, in their order. The iterator blocks.
+    fn read(&self, objects: Vec<ObjectRef>) -> Pieces<'_>;
 }
 
 /// The state of all former subtasks of one vertex.

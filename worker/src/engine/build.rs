@@ -16,7 +16,7 @@ use crate::operators::{
     self, BuildError, Chain, ChainNode, NO_WATERMARK, Operator, Setting, SourceHead, SourceTiming, WindowEnds,
 };
 use crate::state::disk::Disks;
-use crate::state::{Home, Restored};
+use crate::state::{Home, Restored, StateError};
 use arrow::datatypes::SchemaRef;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::config::options::{BUFFER_TIMEOUT, HEARTBEAT_TIMEOUT, IDLE_TIMEOUT, WATERMARK_INTERVAL};
@@ -98,8 +98,7 @@ pub fn build(d: &Deployment, site: &Site) -> Result<Built, EngineError> {
     let mut builder = Builder {
         d,
         site,
-        home: Home::of(&d.settings, d.graph.max_parallelism)
-            .map_err(|e| EngineError::Invalid(e.0))?,
+        home: Home::of(&d.settings, d.graph.max_parallelism).map_err(|e| EngineError::Invalid(e.0))?,
         cells: BTreeMap::new(),
         inbound: BTreeMap::new(),
         outbound: BTreeMap::new(),
@@ -360,11 +359,16 @@ impl Builder<'_> {
         })?;
         if let Some(state) = state.filter(|_| node.spec.is_stateful()) {
             let range = range_of(subtask, groups, vertex.parallelism);
-            let mine = state
-                .keyed(&node.uid)
-                .filter(|piece| range.contains(&piece.key_group));
+            // Large state takes minutes to read, for which a cancelled attempt must not hold the memory.
+            let mut mine =
+                state
+                    .keyed(&node.uid, range.clone())
+                    .map(|piece| match self.site.stop.is_cancelled() {
+                        true => Err(StateError("the attempt was cancelled".to_owned())),
+                        false => piece,
+                    });
             let restored = Restored {
-                keyed: &mut mine.cloned().map(Ok),
+                keyed: &mut mine,
                 groups: range.clone(),
                 watermark_ms: state.watermark_ms(subtask, vertex.parallelism),
                 reached: state.reached(&node.uid, &range, groups)?,

@@ -5,7 +5,7 @@
 
 use crate::flow::cell::Tally;
 use crate::state::{KeyedCapture, StateError, collect};
-use holdfast_proto::snapshot::{OperatorState, SplitState, SubtaskState};
+use holdfast_proto::snapshot::{KeyGroupState, OperatorState, SplitState, SubtaskState};
 
 /// Version of a subtask's state as a whole. Its operators have versions of their own for what they write.
 pub const STATE_VERSION: u32 = 1;
@@ -35,17 +35,29 @@ pub struct CapturedState {
 }
 
 impl CapturedState {
-    /// Writes it. Takes time in proportion to the state: not for a slot thread.
+    /// Writes it as one message. Takes time in proportion to the state: not for a slot thread.
     ///
     /// # Errors
     /// If a backend cannot be read.
     pub fn write(self) -> Result<SubtaskState, StateError> {
+        self.write_with(|_, capture| collect(Some(capture)))
+    }
+
+    /// The same, where `keep` reads the keyed state of each uid and answers what of it the message is to hold.
+    ///
+    /// # Errors
+    /// Those of `keep`.
+    pub fn write_with(
+        self,
+        mut keep: impl FnMut(&str, KeyedCapture) -> Result<Vec<KeyGroupState>, StateError>,
+    ) -> Result<SubtaskState, StateError> {
         let operators = self.operators.into_iter().map(|o| {
             Ok(OperatorState {
+                keyed: o.keyed.map_or(Ok(Vec::new()), |capture| keep(&o.uid, capture))?,
                 uid: o.uid,
-                keyed: collect(o.keyed)?,
                 operator: o.operator.into(),
                 splits: o.splits,
+                objects: Vec::new(),
             })
         });
         Ok(SubtaskState {

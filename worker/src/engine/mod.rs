@@ -49,9 +49,12 @@ mod threads_tests;
 pub use crate::flow::cell::Tally;
 pub use aligner::{Aligner, Verdict};
 pub use api::{
-    Deployment, EngineConfig, EngineError, EngineEvent, EngineEvents, RestoreState, SlotPlace, VertexRestore,
+    Deployment, EngineConfig, EngineError, EngineEvent, EngineEvents, KeyedObjects, Pieces, RestoreState,
+    SlotPlace, VertexRestore,
 };
 pub use capture::{CapturedOperator, CapturedState, STATE_VERSION};
+#[cfg(test)]
+pub(crate) use restore::VertexState;
 
 use crate::exchange::{Hub, Peer};
 use crate::flow::cell::{Mail, TaskCell};

@@ -2,12 +2,13 @@
 //! time by key group, since a subtask must neither fire again what a former owner of a key group had fired, nor take rows
 //! for late that none had taken for late. Pure. Must not know how operators use it.
 
-use super::api::{EngineError, RestoreState};
+use super::api::{EngineError, KeyedObjects, Pieces, RestoreState, VertexRestore};
 use crate::operators::{GroupTimes, NO_WATERMARK};
+use crate::state::StateError;
 use holdfast_common::CheckpointId;
 use holdfast_common::keygroup::subtask_of;
 use holdfast_dataflow::graph::Vertex;
-use holdfast_proto::snapshot::{KeyGroupState, OperatorState, SplitState, SubtaskState};
+use holdfast_proto::snapshot::{OperatorState, SplitState, SubtaskState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -15,11 +16,22 @@ use std::ops::Range;
 #[derive(Debug, Clone, Copy)]
 pub struct VertexState<'a> {
     parts: &'a [(u32, SubtaskState)],
+    objects: Option<&'a dyn KeyedObjects>,
     /// The checkpoint.
     pub checkpoint: CheckpointId,
 }
 
 impl<'a> VertexState<'a> {
+    /// A vertex's state, unchecked.
+    #[must_use]
+    pub fn of(restore: &'a RestoreState, state: &'a VertexRestore) -> Self {
+        Self {
+            parts: &state.parts,
+            objects: restore.objects.as_deref(),
+            checkpoint: restore.checkpoint,
+        }
+    }
+
     /// Finds and checks a vertex's state.
     ///
     /// # Errors
@@ -42,10 +54,7 @@ impl<'a> VertexState<'a> {
                 state.old_parallelism
             )));
         }
-        let found = Self {
-            parts: &state.parts,
-            checkpoint: restore.checkpoint,
-        };
+        let found = Self::of(restore, state);
         found.check_operators(vertex).map_err(refuse)?;
         Ok(found)
     }
@@ -54,8 +63,10 @@ impl<'a> VertexState<'a> {
         let known: BTreeSet<&str> = vertex.chain.iter().map(|n| n.uid.as_str()).collect();
         for (subtask, part) in self.parts {
             for operator in &part.operators {
-                let empty =
-                    operator.keyed.is_empty() && operator.splits.is_empty() && operator.operator.is_empty();
+                let empty = operator.keyed.is_empty()
+                    && operator.objects.is_empty()
+                    && operator.splits.is_empty()
+                    && operator.operator.is_empty();
                 if !known.contains(operator.uid.as_str()) && !empty {
                     return Err(format!(
                         "subtask {subtask} has state of operator '{}', which this version's plan of the script does not \
@@ -85,9 +96,32 @@ impl<'a> VertexState<'a> {
             .filter(move |o| o.uid == uid)
     }
 
-    /// Keyed state of an operator, of all former subtasks.
-    pub fn keyed(&self, uid: &'a str) -> impl Iterator<Item = &'a KeyGroupState> {
-        self.operators(uid).flat_map(|o| &o.keyed)
+    /// An operator's pieces of some key groups, of all former subtasks. Objects of other key groups are not read.
+    #[must_use]
+    pub fn keyed(&self, uid: &'a str, groups: Range<u32>) -> Pieces<'a> {
+        let (reader, Range { start, end }) = (self.objects, groups);
+        let pieces = self.operators(uid).flat_map(move |operator| {
+            let needed = operator
+                .objects
+                .iter()
+                .filter(|o| o.first_group < end && o.last_group >= start);
+            let needed: Vec<_> = needed
+                .map(|keyed| keyed.object.clone().unwrap_or_default())
+                .collect();
+            let read: Pieces<'a> = match reader {
+                _ if needed.is_empty() => Box::new(std::iter::empty()),
+                Some(reader) => reader.read(needed),
+                None => Box::new(std::iter::once(Err(StateError(
+                    "its keyed objects were not given".to_owned(),
+                )))),
+            };
+            operator.keyed.iter().cloned().map(Ok).chain(read)
+        });
+        Box::new(pieces.filter(move |piece| {
+            piece
+                .as_ref()
+                .map_or(true, |piece| (start..end).contains(&piece.key_group))
+        }))
     }
 
     /// Splits of a source, of all former subtasks.
@@ -168,6 +202,7 @@ mod tests {
     fn state(parts: &[(u32, SubtaskState)]) -> VertexState<'_> {
         VertexState {
             parts,
+            objects: None,
             checkpoint: CheckpointId(1),
         }
     }

@@ -284,7 +284,11 @@ impl Sim {
             entry.old_parallelism = self.parallelism;
             entry.parts.push((subtask, state.write().unwrap()));
         }
-        self.completed = Some(RestoreState { checkpoint, vertices });
+        self.completed = Some(RestoreState {
+            checkpoint,
+            vertices,
+            objects: None,
+        });
         self.send_all(|| Mail::Settled(checkpoint));
     }
 

@@ -153,7 +153,11 @@ impl Cluster {
             entry.old_parallelism = self.engines.len() as u32;
             entry.parts.push((subtask, state));
         }
-        RestoreState { checkpoint, vertices }
+        RestoreState {
+            checkpoint,
+            vertices,
+            objects: None,
+        }
     }
 }
 

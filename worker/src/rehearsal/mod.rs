@@ -199,7 +199,11 @@ impl Rehearsal {
             parts.old_parallelism += 1;
             parts.parts.push((subtask, state.write()?));
         }
-        self.completed = Some(RestoreState { checkpoint, vertices });
+        self.completed = Some(RestoreState {
+            checkpoint,
+            vertices,
+            objects: None,
+        });
         for committable in self.prepared.drain(..) {
             self.committed
                 .extend(String::from_utf8(committable.data)?.lines().map(str::to_owned));

@@ -48,14 +48,19 @@ impl Budget {
     fn read(settings: &Configuration) -> Result<Self, StateError> {
         let bytes = settings.get(&options::TM_MANAGED_MEMORY)?.0.max(MEMORY_BYTES_MIN);
         let half = usize::try_from(bytes / 2).unwrap_or(usize::MAX);
-        let ratio = settings.get(&options::ROCKSDB_WRITE_BUFFER_RATIO)?.clamp(0.1, 0.9);
+        let ratio = settings
+            .get(&options::ROCKSDB_WRITE_BUFFER_RATIO)?
+            .clamp(0.1, 0.9);
         let buffer_bytes = (half as f64 * ratio) as usize;
         Ok(Self {
             root: scratch::root(settings)?,
             working_bytes: half,
             buffer_bytes,
             cache_bytes: half - buffer_bytes,
-            threads: settings.get(&options::ROCKSDB_THREADS)?.clamp(2, 256).cast_signed(),
+            threads: settings
+                .get(&options::ROCKSDB_THREADS)?
+                .clamp(2, 256)
+                .cast_signed(),
         })
     }
 }
@@ -79,7 +84,9 @@ impl Shared {
 
     fn failed(&self, error: impl Display) -> StateError {
         let (root, key) = (self.budget.root.display(), options::ROCKSDB_DIR.info.key);
-        StateError(format!("RocksDB below {root} has failed: {error}; check that disk, or name another with '{key}'"))
+        StateError(format!(
+            "RocksDB below {root} has failed: {error}; check that disk, or name another with '{key}'"
+        ))
     }
 
     fn options(&self, buffer_bytes: usize) -> Result<Options, ::rocksdb::Error> {
@@ -126,7 +133,10 @@ impl RocksDisks {
         scratch::sweep(&budget.root);
         let mut in_use = IN_USE.lock();
         in_use.retain(|shared| shared.strong_count() > 0);
-        let known = in_use.iter().filter_map(Weak::upgrade).find(|shared| shared.budget == budget);
+        let known = in_use
+            .iter()
+            .filter_map(Weak::upgrade)
+            .find(|shared| shared.budget == budget);
         Ok(Self(known.unwrap_or_else(|| {
             let shared = Arc::new(Shared {
                 cache: Cache::new_lru_cache(budget.cache_bytes),
@@ -173,7 +183,12 @@ struct Database {
 
 impl Database {
     /// Visits the keys from `first` on. The answer is whether there are no more.
-    fn visit(&self, mut entries: DBRawIterator<'_>, first: &[u8], visit: Visit<'_>) -> Result<bool, StateError> {
+    fn visit(
+        &self,
+        mut entries: DBRawIterator<'_>,
+        first: &[u8],
+        visit: Visit<'_>,
+    ) -> Result<bool, StateError> {
         entries.seek(first);
         while let Some((key, value)) = entries.item() {
             if !visit(key, value)? {
@@ -199,15 +214,19 @@ impl Database {
                 out: Vec::with_capacity(STRETCH_BYTES + STRETCH_BYTES / 8),
             };
             // An iterator keeps write buffers and files that were merged, so none lives while snapshot storage is waited for.
-            let ended = self.visit(snapshot.raw_iterator_opt(reading), &std::mem::take(&mut first), &mut |key, value| {
-                if entries.out.len() >= STRETCH_BYTES {
-                    first = key.to_vec();
-                    return Ok(false);
-                }
-                entries.bytes(key);
-                entries.bytes(value);
-                Ok(true)
-            });
+            let ended = self.visit(
+                snapshot.raw_iterator_opt(reading),
+                &std::mem::take(&mut first),
+                &mut |key, value| {
+                    if entries.out.len() >= STRETCH_BYTES {
+                        first = key.to_vec();
+                        return Ok(false);
+                    }
+                    entries.bytes(key);
+                    entries.bytes(value);
+                    Ok(true)
+                },
+            );
             stretch = ended.map(|is_last| Stretch { entries, is_last });
         }
     }
@@ -279,14 +298,17 @@ impl Disk for RocksDisk {
             }
             // A batch goes into one write buffer, however large it is.
             if at + 1 == changes.len() || batch.size_in_bytes() >= self.buffer_bytes / 4 {
-                db.write_opt(std::mem::take(&mut batch), &self.writing).map_err(|e| shared.failed(e))?;
+                db.write_opt(std::mem::take(&mut batch), &self.writing)
+                    .map_err(|e| shared.failed(e))?;
             }
         }
         Ok(())
     }
 
     fn scan(&mut self, first: &[u8], visit: Visit<'_>) -> Result<(), StateError> {
-        self.database.visit(self.database.db.raw_iterator(), first, visit).map(drop)
+        self.database
+            .visit(self.database.db.raw_iterator(), first, visit)
+            .map(drop)
     }
 
     /// RocksDB's snapshot borrows its database, so a thread holds both.
@@ -294,8 +316,14 @@ impl Disk for RocksDisk {
         let (database, shared) = (self.database.clone(), self.database.shared.clone());
         let (sender, stretches) = sync_channel(0);
         let thread = std::thread::Builder::new().name("rocksdb-frozen".to_owned());
-        thread.spawn(move || database.send_frozen(&sender)).map_err(|e| shared.failed(e))?;
-        let next = move || stretches.recv().map_err(|_| shared.failed("the thread that reads it has ended"))?;
+        thread
+            .spawn(move || database.send_frozen(&sender))
+            .map_err(|e| shared.failed(e))?;
+        let next = move || {
+            stretches
+                .recv()
+                .map_err(|_| shared.failed("the thread that reads it has ended"))?
+        };
         next()?;
         Ok(Box::new(move |visit| {
             loop {
@@ -348,7 +376,10 @@ mod tests {
         let _other = disks.open().unwrap();
         let (mut read, mut frozen) = (Vec::new(), vec![disk.freeze().unwrap()]);
         for round in 1..=12_u32 {
-            let keys: Vec<[u8; 4]> = (0..6000).step_by(round as usize % 3 + 1).map(u32::to_be_bytes).collect();
+            let keys: Vec<[u8; 4]> = (0..6000)
+                .step_by(round as usize % 3 + 1)
+                .map(u32::to_be_bytes)
+                .collect();
             let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
             let mut found = Vec::new();
             let mut keep = |at: usize, value: &[u8]| {
@@ -359,9 +390,15 @@ mod tests {
             read.push(found);
             let value = [round as u8; 700];
             let change = |at: usize| (at % 7 != round as usize % 7).then_some(&value[..at % 700]);
-            let changes: Vec<_> = keys.iter().enumerate().map(|(at, key)| (*key, change(at))).collect();
+            let changes: Vec<_> = keys
+                .iter()
+                .enumerate()
+                .map(|(at, key)| (*key, change(at)))
+                .collect();
             disk.write(&changes).unwrap();
-            read.push(visited(50, |visit| disk.scan(&(round * 499).to_be_bytes(), visit)));
+            read.push(visited(50, |visit| {
+                disk.scan(&(round * 499).to_be_bytes(), visit)
+            }));
             if round % 4 == 0 {
                 frozen.push(disk.freeze().unwrap());
             }
@@ -387,7 +424,10 @@ mod tests {
         let first = disks(root.path()).open().unwrap();
         assert_eq!(first.memory_bytes_max(), 2 << 20);
         let second = disks(root.path()).open().unwrap();
-        assert_eq!([&first, &second].map(|disk| disk.memory_bytes_max()), [1 << 20; 2]);
+        assert_eq!(
+            [&first, &second].map(|disk| disk.memory_bytes_max()),
+            [1 << 20; 2]
+        );
         assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 2);
         drop(first);
         assert_eq!(second.memory_bytes_max(), 2 << 20);
@@ -399,6 +439,9 @@ mod tests {
     fn a_directory_that_cannot_be_made_is_named_with_its_key() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let error = disks(file.path()).open().err().unwrap().0;
-        assert!(error.contains(file.path().to_str().unwrap()) && error.contains("localdir"), "{error}");
+        assert!(
+            error.contains(file.path().to_str().unwrap()) && error.contains("localdir"),
+            "{error}"
+        );
     }
 }

@@ -86,8 +86,11 @@ impl Drop for Scratch {
 pub fn sweep(root: &Path) {
     for entry in std::fs::read_dir(root).into_iter().flatten().flatten() {
         let name = entry.file_name();
-        let numbers = name.to_str().and_then(|name| name.strip_prefix(PREFIX)?.split_once('-'));
-        let is_ours = numbers.is_some_and(|(id, number)| id.parse::<u32>().is_ok() && number.parse::<u64>().is_ok());
+        let numbers = name
+            .to_str()
+            .and_then(|name| name.strip_prefix(PREFIX)?.split_once('-'));
+        let is_ours =
+            numbers.is_some_and(|(id, number)| id.parse::<u32>().is_ok() && number.parse::<u64>().is_ok());
         if is_ours && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             drop(Scratch::take(entry.path()));
         }
@@ -103,8 +106,12 @@ mod tests {
     fn a_sweep_takes_what_a_crash_has_left_and_nothing_else() {
         let root = tempfile::tempdir().unwrap();
         let owned = Scratch::create(root.path()).unwrap();
-        let [left, foreign, linked] =
-            ["holdfast-rocksdb-1-7", "holdfast-rocksdb-my-notes", "holdfast-rocksdb-1-8"].map(|name| root.path().join(name));
+        let [left, foreign, linked] = [
+            "holdfast-rocksdb-1-7",
+            "holdfast-rocksdb-my-notes",
+            "holdfast-rocksdb-1-8",
+        ]
+        .map(|name| root.path().join(name));
         for dir in [&left, &foreign] {
             std::fs::create_dir(dir).unwrap();
             std::fs::write(dir.join("000007.sst"), "state").unwrap();

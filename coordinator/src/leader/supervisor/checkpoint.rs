@@ -338,6 +338,7 @@ fn parts_of(c: &InFlight, vertex: VertexId) -> Vec<SubtaskPart> {
             Some(SubtaskPart {
                 subtask: *subtask,
                 part: Some(ack.part.clone()?),
+                keyed: ack.keyed.clone(),
             })
         })
         .collect()

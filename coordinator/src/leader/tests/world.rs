@@ -792,6 +792,7 @@ fn answer_trigger(
         checkpoint: checkpoint_id,
         task,
         ack: TaskAck {
+            keyed: Vec::new(),
             part: Some(ObjectRef {
                 path: format!("{}-{}-{checkpoint}", task.0, task.1),
                 size: 1,

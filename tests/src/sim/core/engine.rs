@@ -11,9 +11,10 @@ use holdfast_coordinator::leader::ports::Snapshots;
 use holdfast_proto::control::{
     Ack, Commit, CommitDone, CommitFailed, Declined, Deploy, Restore, TaskState, TaskStatus,
 };
-use holdfast_proto::snapshot::{self, Manifest, ObjectRef, SinkCommittables};
+use holdfast_proto::snapshot::{self, KeyedObject, Manifest, ObjectRef, SinkCommittables};
 use holdfast_storage::{StorageError, manifest_decode};
 use holdfast_worker::operators::Operator;
+use holdfast_worker::snapshots::reuse::{Reusable, digest};
 use std::collections::BTreeMap;
 
 /// The sink's uid in manifests.
@@ -22,6 +23,39 @@ const UID: &str = "sink-operator";
 /// A checksum for simulated objects.
 pub(super) fn checksum(bytes: &[u8]) -> u32 {
     (xxhash_rust::xxh3::xxh3_64(bytes) >> 32) as u32
+}
+
+/// The task that has keyed objects.
+const KEYED_TASK: TaskKey = (SOURCE, 0);
+
+/// Adds keyed objects to a snapshot, and answers those that are to be written. Nobody reads them; they are there to be
+/// collected. The content of one changes seldom, and that of the other keeps coming back.
+fn add_keyed(captured: &mut Captured, part: &str, reusable: &Reusable) -> Vec<(String, Bytes)> {
+    let number = captured.checkpoint.0;
+    let mut new = Vec::new();
+    for (at, content) in [
+        format!("age {}", number / 8),
+        format!("{}", number.is_multiple_of(3)),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let body = Bytes::from(content);
+        let object = reusable.find(digest(&body)).cloned().unwrap_or_else(|| {
+            new.push((layout::keyed(part, at), body.clone()));
+            ObjectRef {
+                path: layout::keyed(part, at),
+                size: body.len() as u64,
+                crc32c: checksum(&body),
+            }
+        });
+        let keyed = KeyedObject {
+            object: Some(object),
+            ..KeyedObject::default()
+        };
+        captured.keyed.push((digest(&body), keyed));
+    }
+    new
 }
 
 impl World {
@@ -111,6 +145,9 @@ impl World {
     }
 
     pub(super) fn settle_tasks(&mut self, worker: usize, key: AttemptKey, checkpoint: CheckpointId) {
+        if let Some(local) = self.workers[worker].engine.get_mut(&key) {
+            local.reusable.settled(checkpoint);
+        }
         self.each_task(worker, key, |t| t.settle(checkpoint));
     }
 
@@ -262,6 +299,9 @@ impl World {
             return self.decline(worker, captured.id, checkpoint, (reason, false));
         }
         let path = layout::part(cluster, job, checkpoint, attempt, vertex, subtask);
+        let local = self.workers[worker].engine.get(&(job, attempt));
+        let local = local.filter(|_| (vertex, subtask) == KEYED_TASK);
+        let keyed = local.map(|local| add_keyed(&mut captured, &path, &local.reusable));
         let outside = self.outside.clone();
         let work = async move {
             let body = Bytes::from(captured.state.clone());
@@ -273,7 +313,13 @@ impl World {
             let result = if body.is_empty() {
                 Ok(None)
             } else {
-                let stored = outside.put_new(&path, body).await;
+                let objects = keyed.into_iter().flatten().chain([(path, body)]);
+                let mut stored = Ok(());
+                for (path, body) in objects {
+                    if stored.is_ok() {
+                        stored = outside.put_new(&path, body).await;
+                    }
+                }
                 stored.map(|()| Some(object)).map_err(|e| e.to_string())
             };
             Completion::Worker(worker, Box::new(WorkerDone::Uploaded(Box::new(captured), result)))
@@ -287,6 +333,13 @@ impl World {
             Err(reason) => return self.decline(worker, captured.id, captured.checkpoint, (reason, false)),
         };
         let ((job, attempt), (vertex, subtask)) = captured.id;
+        if let Some(local) = self.workers[worker].engine.get_mut(&(job, attempt))
+            && (vertex, subtask) == KEYED_TASK
+        {
+            local
+                .reusable
+                .acknowledge(captured.checkpoint, captured.keyed.clone());
+        }
         let record = |c: &holdfast_dataflow::connector::Committable| snapshot::Committable {
             checkpoint: c.checkpoint.0,
             subtask: c.subtask,
@@ -304,6 +357,7 @@ impl World {
             subtask,
             state_bytes: part.as_ref().map_or(0, |p| p.size),
             part,
+            keyed: captured.keyed.iter().map(|(_, keyed)| keyed.clone()).collect(),
             committables: if sinks.committables.is_empty() {
                 Vec::new()
             } else {
@@ -411,6 +465,7 @@ async fn build(
         seen: restored,
         slots,
         tasks: BTreeMap::new(),
+        reusable: Reusable::default(),
     };
     for (task, splits) in tasks {
         let state = match &manifest {

@@ -144,6 +144,7 @@ impl World {
             .range(prefix.clone()..)
             .map(|(path, _)| path.clone())
             .take_while(|path| path.starts_with(&prefix))
+            .filter(|path| !holdfast_common::layout::is_keyed(path))
             .collect();
         let Some(path) = paths.get(self.rng.index(paths.len())).cloned() else {
             return;

@@ -153,6 +153,18 @@ impl World {
         }
     }
 
+    /// Whether a checkpoint that may be restored names a keyed object.
+    fn is_named(&self, job: &holdfast_machine::state::Job, path: &str) -> bool {
+        let kept = job.checkpoints.values().filter(|c| !c.retired && !c.damaged);
+        let vertices = kept
+            .filter_map(|c| self.manifest(c).ok())
+            .flat_map(|manifest| manifest.vertices);
+        let mut keyed = vertices
+            .flat_map(|vertex| vertex.parts)
+            .flat_map(|part| part.keyed);
+        keyed.any(|keyed| keyed.object.is_some_and(|object| object.path == path))
+    }
+
     fn judge_deleted(&mut self, paths: &[String]) {
         let Some(cluster) = self.checks.reference.cluster.as_ref().map(|c| c.id) else {
             return;
@@ -163,6 +175,7 @@ impl World {
                 owner.is_some_and(|(id, attempt)| {
                     let checkpoint = job.checkpoints.get(&id);
                     checkpoint.is_some_and(|c| c.attempt == attempt && !c.retired && !c.damaged)
+                        || (layout::is_keyed(path) && self.is_named(job, path))
                 })
             })
         });

@@ -246,7 +246,7 @@ impl World {
         }
     }
 
-    fn manifest(&self, checkpoint: &Checkpoint) -> Result<Manifest, String> {
+    pub(super) fn manifest(&self, checkpoint: &Checkpoint) -> Result<Manifest, String> {
         let path = &checkpoint.manifest_path;
         let bytes = self
             .store
@@ -278,8 +278,14 @@ impl World {
                     .and_then(|parts| parts.iter().find(|p| p.subtask == subtask))
                     .ok_or_else(|| format!("no part of vertex {vertex} subtask {subtask}"))?;
                 // A sink that has seen nothing has no state.
-                let Some(object) = &part.part else { continue };
-                self.is_there(checkpoint.attempt, object)?;
+                for object in part
+                    .keyed
+                    .iter()
+                    .flat_map(|keyed| &keyed.object)
+                    .chain(&part.part)
+                {
+                    self.is_there(checkpoint.attempt, object)?;
+                }
             }
         }
         Ok(())

@@ -41,6 +41,8 @@ pub(super) struct Local {
     /// Slot i runs subtask i.
     pub(super) slots: Vec<Incarnation>,
     pub(super) tasks: BTreeMap<TaskKey, Task>,
+    /// What the first task may name again. It alone has keyed objects.
+    pub(super) reusable: holdfast_worker::snapshots::reuse::Reusable,
 }
 
 pub(super) struct Task {
@@ -75,6 +77,10 @@ pub(super) struct Captured {
     pub(super) id: TaskId,
     pub(super) checkpoint: CheckpointId,
     pub(super) state: Vec<u8>,
+    pub(super) keyed: Vec<(
+        holdfast_worker::snapshots::reuse::Digest,
+        holdfast_proto::snapshot::KeyedObject,
+    )>,
     pub(super) committables: Vec<Committable>,
     pub(super) prepare: Option<PrepareJob>,
 }
@@ -290,6 +296,7 @@ impl Task {
             id,
             checkpoint,
             state,
+            keyed: Vec::new(),
             committables,
             prepare,
         };

@@ -143,6 +143,8 @@ impl Cluster {
         config.set("high-availability.raft.profile", shape.profile())?;
         config.set("high-availability.raft.peers", &self.peers())?;
         config.set("execution.checkpointing.dir", "memory://simulated")?;
+        // The little state that there is takes the road of large state.
+        config.set("execution.checkpointing.data-inline-threshold", "0")?;
         Ok(config)
     }
 

@@ -1,23 +1,29 @@
-//! Reads a checkpoint back: the manifest by its digest, the parts by their checksums. What is missing or does not match
-//! is damage; what the storage does not give now is not.
+//! Reads a checkpoint back: the manifest by its digest, parts and keyed objects by their checksums. What is missing or does
+//! not match is damage; what the storage does not give now is not. Keyed objects are read while the tasks are built.
 //!
 //! State is found by operators' uids alone. Another version may have chained them into other vertices.
 
-use bytes::Bytes;
+use super::LISTING_VERSION;
+use crate::state::StateError;
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_common::inject::{self, points};
 use holdfast_common::{CheckpointId, VertexId};
 use holdfast_dataflow::graph::{JobGraph, Vertex};
 use holdfast_proto::control::Restore;
-use holdfast_proto::snapshot::{Manifest, ObjectRef, SubtaskState, VertexState};
+use holdfast_proto::snapshot::{KeyedPieces, Manifest, ObjectRef, SubtaskState, VertexState};
 use holdfast_storage::{SnapshotStore, StorageError, manifest_decode, read_twice};
+use parking_lot::Mutex;
 use prost::Message;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tokio::runtime::Handle;
 
-use crate::engine::{RestoreState, STATE_VERSION, VertexRestore};
+use crate::engine::{KeyedObjects, Pieces, RestoreState, VertexRestore};
 
 /// Parts read at the same time: enough to hide a store's latency, few enough for its connections.
 const PARTS_AT_ONCE: usize = 8;
+/// Keyed objects that are read ahead of the task that is built.
+const OBJECTS_AT_ONCE: usize = 4;
 
 /// Why a checkpoint was not read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -47,16 +53,87 @@ impl From<StorageError> for RestoreError {
     }
 }
 
-/// Reads the state of the given vertices.
+/// The keyed objects of snapshot storage, for one deployment.
+#[derive(Debug)]
+pub struct StoredObjects {
+    store: SnapshotStore,
+    runtime: Handle,
+    /// By path, what was read in advance.
+    loaded: Mutex<BTreeMap<String, Result<KeyedPieces, RestoreError>>>,
+    failure: Mutex<Option<RestoreError>>,
+}
+
+impl StoredObjects {
+    /// Reads on the current runtime.
+    #[must_use]
+    pub fn new(store: SnapshotStore) -> Self {
+        Self {
+            store,
+            runtime: Handle::current(),
+            loaded: Mutex::default(),
+            failure: Mutex::default(),
+        }
+    }
+
+    /// Why an object was not read. The engine tells it as text only.
+    #[must_use]
+    pub fn failure(&self) -> Option<RestoreError> {
+        self.failure.lock().clone()
+    }
+
+    /// A simulator builds tasks on the thread that would have to read for them.
+    async fn load_all(&self, state: &RestoreState) {
+        let parts = state.vertices.values().flat_map(|vertex| &vertex.parts);
+        let listed = parts
+            .flat_map(|(_, part)| &part.operators)
+            .flat_map(|operator| &operator.objects);
+        for object in listed
+            .filter_map(|keyed| keyed.object.clone())
+            .collect::<Vec<_>>()
+        {
+            let pieces = fetch_message(&self.store, &object).await;
+            self.loaded.lock().insert(object.path, pieces);
+        }
+    }
+}
+
+impl KeyedObjects for StoredObjects {
+    fn read(&self, objects: Vec<ObjectRef>) -> Pieces<'_> {
+        let reads = stream::iter(objects).map(move |object| async move {
+            let loaded = self.loaded.lock().get(&object.path).cloned();
+            if let Some(loaded) = loaded {
+                return loaded;
+            }
+            let store = self.store.clone();
+            let read = self
+                .runtime
+                .spawn(async move { fetch_message::<KeyedPieces>(&store, &object).await });
+            read.await
+                .map_err(|error| RestoreError::misfit(format!("reading an object broke off: {error}")))?
+        });
+        let objects = futures::executor::block_on_stream(Box::pin(reads.buffered(OBJECTS_AT_ONCE)));
+        Box::new(objects.flat_map(|object| match object {
+            Ok(object) => object.pieces.into_iter().map(Ok).collect(),
+            Err(error) => {
+                let text = StateError(error.reason.clone());
+                self.failure.lock().get_or_insert(error);
+                vec![Err(text)]
+            }
+        }))
+    }
+}
+
+/// Reads the parts of the given vertices.
 ///
 /// # Errors
 /// If the manifest or a part is damaged or cannot be read.
 pub async fn fetch(
-    store: &SnapshotStore,
+    objects: &Arc<StoredObjects>,
     restore: &Restore,
     graph: &JobGraph,
     vertices: &BTreeSet<VertexId>,
 ) -> Result<RestoreState, RestoreError> {
+    let store = &objects.store;
     inject::point(points::WORKER_RESTORE).map_err(|error| RestoreError {
         reason: error.to_string(),
         damaged: false,
@@ -77,6 +154,7 @@ pub async fn fetch(
     let mut state = RestoreState {
         checkpoint: CheckpointId(restore.checkpoint),
         vertices: Default::default(),
+        objects: Some(objects.clone()),
     };
     let operators = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
     let known: BTreeSet<&str> = operators.map(|operator| operator.uid.as_str()).collect();
@@ -92,6 +170,9 @@ pub async fn fetch(
             part.operators.retain(|operator| !is_elsewhere(&operator.uid));
         }
         state.vertices.insert(vertex.id, restored);
+    }
+    if holdfast_runtime::is_simulated() {
+        objects.load_all(&state).await;
     }
     Ok(state)
 }
@@ -137,19 +218,25 @@ async fn fetch_vertex(store: &SnapshotStore, vertex: &VertexState) -> Result<Ver
     })
 }
 
+async fn fetch_message<M: Message + Default>(
+    store: &SnapshotStore,
+    object: &ObjectRef,
+) -> Result<M, RestoreError> {
+    M::decode(store.get(object).await?).map_err(|error| RestoreError {
+        reason: format!("object '{}' is damaged: {error}", object.path),
+        damaged: true,
+    })
+}
+
 async fn fetch_part(
     store: &SnapshotStore,
     subtask: u32,
     object: ObjectRef,
 ) -> Result<(u32, SubtaskState), RestoreError> {
-    let bytes: Bytes = store.get(&object).await?;
-    let state = SubtaskState::decode(bytes).map_err(|error| RestoreError {
-        reason: format!("object '{}' is damaged: {error}", object.path),
-        damaged: true,
-    })?;
-    if state.version > STATE_VERSION {
+    let state: SubtaskState = fetch_message(store, &object).await?;
+    if state.version > LISTING_VERSION {
         return Err(RestoreError::misfit(format!(
-            "object '{}' has state of version {}, and this build reads up to {STATE_VERSION}; use the release that wrote it",
+            "object '{}' has state of version {}, and this build reads up to {LISTING_VERSION}; use the release that wrote it",
             object.path, state.version
         )));
     }
@@ -165,6 +252,10 @@ mod tests {
     use holdfast_proto::snapshot::SubtaskPart;
     use holdfast_storage::{manifest_encode, manifest_sha256};
 
+    fn objects(store: &SnapshotStore) -> Arc<StoredObjects> {
+        Arc::new(StoredObjects::new(store.clone()))
+    }
+
     /// A checkpoint of two subtasks, whose states differ in what they repeat so often.
     async fn checkpoint(store: &SnapshotStore, root: &str, size: usize) -> Restore {
         let mut parts = Vec::new();
@@ -178,6 +269,7 @@ mod tests {
             parts.push(SubtaskPart {
                 subtask,
                 part: Some(part),
+                keyed: Vec::new(),
             });
         }
         let manifest = Manifest {
@@ -208,12 +300,12 @@ mod tests {
         let store = SnapshotStore::open("memory://restore-test", &Configuration::new()).unwrap();
         let restore = checkpoint(&store, "a", 1).await;
         let (wanted, graph) = (BTreeSet::from([VertexId(0)]), graph(2, 1, 1, 0));
-        let state = fetch(&store, &restore, &graph, &wanted).await.unwrap();
+        let state = fetch(&objects(&store), &restore, &graph, &wanted).await.unwrap();
         let vertex = &state.vertices[&VertexId(0)];
         assert_eq!((vertex.old_parallelism, vertex.parts.len()), (2, 2));
         assert_eq!(vertex.parts[1].1.input_watermarks_ms, vec![1]);
         assert!(
-            fetch(&store, &restore, &graph, &BTreeSet::new())
+            fetch(&objects(&store), &restore, &graph, &BTreeSet::new())
                 .await
                 .unwrap()
                 .vertices
@@ -225,11 +317,16 @@ mod tests {
             ..restore.clone()
         };
         assert!(
-            fetch(&store, &other, &graph, &wanted).await.unwrap_err().damaged,
+            fetch(&objects(&store), &other, &graph, &wanted)
+                .await
+                .unwrap_err()
+                .damaged,
             "another manifest"
         );
         store.delete(vec!["a/v0-1.part".to_owned()]).await.unwrap();
-        let error = fetch(&store, &restore, &graph, &wanted).await.unwrap_err();
+        let error = fetch(&objects(&store), &restore, &graph, &wanted)
+            .await
+            .unwrap_err();
         assert!(error.damaged && error.reason.contains("a/v0-1.part"), "{error}");
         let unavailable = RestoreError::from(StorageError::Unavailable("no route".into()));
         assert!(!unavailable.damaged);
@@ -248,7 +345,7 @@ mod tests {
             }
         })));
         let state = fetch(
-            &store,
+            &objects(&store),
             &restore,
             &graph(2, 1, 1, 0),
             &BTreeSet::from([VertexId(0)]),

@@ -1,0 +1,20 @@
+//! A task's state in snapshot storage: a list of objects, of which some may be older than the checkpoint. Must not know the
+//! leader, operators or backends.
+//!
+//! ```text
+//! CapturedState ─ pieces ─▶ cut.rs ─ objects ─▶ reuse.rs ─ those that are new ─▶ write.rs ─▶ storage ─▶ read.rs
+//! ```
+//!
+//! The *part* of a subtask holds its splits, its event time and small keyed state. Large keyed state lies in *keyed objects*,
+//! each with a range of one operator's key groups. The part lists them for a restore, the manifest for the collector.
+
+mod cut;
+pub mod read;
+pub mod reuse;
+pub mod write;
+
+#[cfg(test)]
+mod tests;
+
+/// Version of a part that lists keyed objects. A build that would overlook the list refuses the version.
+const LISTING_VERSION: u32 = 2;

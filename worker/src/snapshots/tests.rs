@@ -1,0 +1,207 @@
+//! Snapshots written to a store and read back.
+#![allow(clippy::unwrap_used)]
+
+use super::read::StoredObjects;
+use super::write::{Origin, SnapshotWriter, Written};
+use crate::engine::{
+    CapturedOperator, CapturedState, RestoreState, STATE_VERSION, Tally, VertexRestore, VertexState,
+};
+use crate::state::StateError;
+use holdfast_common::config::Configuration;
+use holdfast_common::features::{FEATURE_LEVEL, FIRST_LEVEL};
+use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, VertexId};
+use holdfast_proto::snapshot::{KeyGroupState, SubtaskState};
+use holdfast_storage::SnapshotStore;
+use prost::Message;
+use std::ops::Range;
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+/// Twelve key groups of a megabyte are three objects.
+const LARGE: usize = 1 << 20;
+
+fn pieces(bytes: usize) -> Vec<KeyGroupState> {
+    let piece = |key_group| KeyGroupState {
+        table: "t".to_owned(),
+        key_group,
+        data: vec![key_group as u8; bytes].into(),
+    };
+    (0..12).map(piece).collect()
+}
+
+struct Task {
+    store: SnapshotStore,
+    writer: SnapshotWriter,
+    over: CancellationToken,
+}
+
+impl Task {
+    fn new(name: &str, feature_level: u32, settings: &[(&str, &str)]) -> Self {
+        let settings = Configuration::from_pairs(settings.iter().copied()).unwrap();
+        Self {
+            store: SnapshotStore::open(&format!("memory://snapshots-{name}"), &settings).unwrap(),
+            writer: SnapshotWriter::new(&settings, feature_level).unwrap(),
+            over: CancellationToken::new(),
+        }
+    }
+
+    /// A piece without a table stands for a backend that fails there.
+    async fn write(&self, checkpoint: u64, pieces: &[KeyGroupState]) -> Result<Written, String> {
+        let pieces = pieces.to_vec();
+        let operator = CapturedOperator {
+            uid: "op".to_owned(),
+            keyed: Some(Box::new(move |write| {
+                pieces
+                    .into_iter()
+                    .try_for_each(|piece| match piece.table.is_empty() {
+                        true => Err(StateError("the disk is broken".to_owned())),
+                        false => write(piece),
+                    })
+            })),
+            operator: Vec::new(),
+            splits: Vec::new(),
+        };
+        let state = CapturedState {
+            operators: vec![operator],
+            watermark_ms: Some(7),
+            ended: false,
+            tally: Tally::default(),
+        };
+        let origin = Origin {
+            job: JobId(1),
+            attempt: AttemptId(2),
+            checkpoint: CheckpointId(checkpoint),
+            vertex: VertexId(0),
+            subtask: 0,
+        };
+        self.writer
+            .write(&self.store, ClusterId(9), origin, state, &self.over)
+            .await
+    }
+
+    async fn stored(&self) -> usize {
+        self.store.list("").await.unwrap().len()
+    }
+
+    async fn part(&self, written: &Written) -> SubtaskState {
+        SubtaskState::decode(self.store.get(written.part.as_ref().unwrap()).await.unwrap()).unwrap()
+    }
+
+    /// The pieces of some key groups, or whether damage is why there are none.
+    async fn read(&self, written: &Written, groups: Range<u32>) -> Result<Vec<KeyGroupState>, bool> {
+        let objects = Arc::new(StoredObjects::new(self.store.clone()));
+        let vertex = VertexRestore {
+            old_parallelism: 1,
+            parts: vec![(0, self.part(written).await)],
+        };
+        let restore = RestoreState {
+            checkpoint: CheckpointId(1),
+            vertices: Default::default(),
+            objects: Some(objects.clone()),
+        };
+        let read = move || {
+            VertexState::of(&restore, &vertex)
+                .keyed("op", groups)
+                .collect::<Result<_, _>>()
+        };
+        let pieces = holdfast_runtime::blocking(read).await.unwrap();
+        pieces.map_err(|_| objects.failure().unwrap().damaged)
+    }
+}
+
+#[tokio::test]
+async fn small_state_is_one_part_and_so_is_all_while_older_builds_may_read_it() {
+    for (name, level, pieces) in [
+        ("small", FEATURE_LEVEL, pieces(100)),
+        ("older", FIRST_LEVEL, pieces(LARGE)),
+    ] {
+        let task = Task::new(name, level, &[]);
+        let written = task.write(1, &pieces).await.unwrap();
+        let part = task.part(&written).await;
+        assert_eq!((task.stored().await, part.version), (1, STATE_VERSION));
+        assert!(written.keyed.is_empty() && part.operators[0].keyed == pieces);
+        assert!(task.read(&written, 2..5).await.unwrap() == pieces[2..5]);
+    }
+}
+
+#[tokio::test]
+async fn a_subtask_reads_only_the_objects_of_its_key_groups_and_notices_their_damage() {
+    let (task, pieces) = (Task::new("ranges", FEATURE_LEVEL, &[]), pieces(LARGE));
+    let written = task.write(1, &pieces).await.unwrap();
+    let ranges: Vec<_> = written
+        .keyed
+        .iter()
+        .map(|o| (o.first_group, o.last_group))
+        .collect();
+    assert_eq!(ranges, [(0, 3), (4, 7), (8, 11)]);
+    assert_eq!(written.bytes() >> 20, 12);
+    assert!(
+        task.part(&written).await.version > STATE_VERSION,
+        "the first release must refuse it"
+    );
+    assert!(task.read(&written, 0..12).await.unwrap() == pieces);
+
+    let last = &written.keyed[2].object.as_ref().unwrap().path;
+    let mut body = task.store.get_by_path(last).await.unwrap().to_vec();
+    task.store.delete(vec![last.clone()]).await.unwrap();
+    assert!(task.read(&written, 3..8).await.unwrap() == pieces[3..8]);
+    assert!(task.read(&written, 3..9).await == Err(true));
+    body[LARGE / 2] ^= 1;
+    task.store.put_new(last, body.into()).await.unwrap();
+    assert!(task.read(&written, 11..12).await == Err(true));
+}
+
+#[tokio::test]
+async fn what_is_unchanged_since_a_complete_checkpoint_is_named_again() {
+    let (task, mut pieces) = (Task::new("reuse", FEATURE_LEVEL, &[]), pieces(LARGE));
+    task.write(1, &pieces).await.unwrap();
+    let complete = task.write(2, &pieces).await.unwrap();
+    assert_eq!(task.stored().await, 4 + 4, "the first has not completed");
+    task.writer.settled(CheckpointId(2));
+    pieces[5].data = vec![99; LARGE].into();
+    let next = task.write(3, &pieces).await.unwrap();
+    assert_eq!(task.stored().await, 4 + 4 + 2);
+    assert_eq!(
+        [0, 1, 2].map(|at| next.keyed[at] == complete.keyed[at]),
+        [true, false, true]
+    );
+    assert!(task.read(&next, 0..12).await.unwrap() == pieces);
+}
+
+#[tokio::test]
+async fn checkpoints_that_are_not_incremental_share_nothing() {
+    let settings = [
+        ("execution.checkpointing.incremental", "false"),
+        ("execution.checkpointing.data-inline-threshold", "0"),
+    ];
+    let task = Task::new("whole", FEATURE_LEVEL, &settings);
+    task.write(1, &pieces(10)).await.unwrap();
+    task.writer.settled(CheckpointId(1));
+    task.write(2, &pieces(10)).await.unwrap();
+    assert_eq!(task.stored().await, 2 + 2);
+}
+
+#[tokio::test]
+async fn state_that_breaks_off_gets_no_part() {
+    let (task, mut pieces) = (Task::new("broken", FEATURE_LEVEL, &[]), pieces(LARGE));
+    pieces[9].table.clear();
+    assert!(
+        task.write(1, &pieces)
+            .await
+            .unwrap_err()
+            .contains("the disk is broken")
+    );
+    let stored = task.store.list("").await.unwrap();
+    assert!(
+        stored.iter().all(|path| holdfast_common::layout::is_keyed(path)),
+        "{stored:?}"
+    );
+}
+
+#[tokio::test]
+async fn an_attempt_that_is_over_leaves_no_state_in_storage() {
+    let task = Task::new("over", FEATURE_LEVEL, &[]);
+    task.over.cancel();
+    assert!(task.write(1, &pieces(LARGE)).await.unwrap_err().contains("over"));
+    assert_eq!(task.stored().await, 0);
+}
