@@ -4,7 +4,8 @@ import org.apache.flink.core.execution.JobClient;
 import org.apache.flink.runtime.util.EnvironmentInformation;
 import org.apache.flink.table.api.*;
 
-/** Flink's client for a whole benchmark. Each input line is `version`, `cancel`, or a script that ends with one INSERT. */
+/** Flink's client for a whole benchmark. Each input line is `version`, `cancel`, or a script that ends with one INSERT,
+ * which is answered with the id of its job. */
 public class Submitter {
   public static void main(String[] args) throws Exception {
     PrintStream answers = System.out;
@@ -19,13 +20,19 @@ public class Submitter {
         }
         if (line.equals("cancel")) {
           job.cancel().get();
-        } else {
-          TableEnvironment table = TableEnvironment.create(GlobalConfiguration.loadConfiguration(args[0]));
-          for (String statement : line.split(";")) {
+          answers.println("null");
+          continue;
+        }
+        TableEnvironment table = TableEnvironment.create(GlobalConfiguration.loadConfiguration(args[0]));
+        for (String statement : line.split(";")) {
+          if (statement.strip().startsWith("SET ")) {
+            String[] quoted = statement.split("'");
+            table.getConfig().set(quoted[1], quoted[3]);
+          } else {
             job = table.executeSql(statement).getJobClient().orElse(null);
           }
         }
-        answers.println("null");
+        answers.println("\"" + job.getJobID() + '"');
       }
     } catch (Throwable failure) {
       // Flink's threads would keep the process alive.

@@ -9,14 +9,16 @@
 #   flink.sh revive NAME  starts one again that was killed
 #   flink.sh stop
 #
-# Or one JobManager and one TaskManager with the Kafka connector, as children of the caller:
+# Or one JobManager and one TaskManager, as children of the caller:
 #
-#   flink.sh setup-kafka  fetches Flink and the connector (from Maven Central); REST will be on PORT, RPC on the next one
+#   flink.sh setup-one    fetches Flink; REST will be on PORT, RPC on the next one
+#   flink.sh setup-kafka  the same with the Kafka connector (from Maven Central)
 #   flink.sh run NAME     becomes the jobmanager, the taskmanager or the submitter (Submitter.java)
 #
 # FLINK_VERSION is the Flink to fetch, unless FLINK_JARS names a folder with its jars; that folder is only read.
 # WORK is where everything lies, logs in WORK/log; target/peers/flink unless it is set.
 # TUNED=1 shortens the timeouts for lost leaders and workers as far as Flink works with; CHECKPOINT is the interval.
+# MANAGED is a TaskManager's memory for RocksDB.
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -77,11 +79,15 @@ setup() {
 }
 
 setup_kafka() {
-    install_flink
-    mkdir -p "$work/extra" "$work/classes" "$work/conf1"
+    setup_one
     if [ ! -e "$work/extra/flink-sql-connector-kafka-$connector.jar" ]; then
         mvn -q dependency:copy "-Dartifact=org.apache.flink:flink-sql-connector-kafka:$connector" "-DoutputDirectory=$work/extra"
     fi
+}
+
+setup_one() {
+    install_flink
+    mkdir -p "$work/extra" "$work/classes" "$work/conf1"
     if [ "$here/Submitter.java" -nt "$work/extra/submitter.jar" ]; then
         javac -proc:none -cp "$jars/*" -d "$work/classes" "$here/Submitter.java"
         jar --create --file "$work/extra/submitter.jar" -C "$work/classes" .
@@ -151,7 +157,7 @@ taskmanager() {
         -D taskmanager.cpu.cores=2 \
         -D taskmanager.memory.task.heap.size=1500m -D taskmanager.memory.task.off-heap.size=0 \
         -D taskmanager.memory.framework.heap.size=128m -D taskmanager.memory.framework.off-heap.size=128m \
-        -D taskmanager.memory.managed.size=256m \
+        -D "taskmanager.memory.managed.size=${MANAGED:-256m}" \
         -D taskmanager.memory.network.min=128m -D taskmanager.memory.network.max=128m \
         -D taskmanager.memory.jvm-metaspace.size=256m \
         -D taskmanager.memory.jvm-overhead.min=192m -D taskmanager.memory.jvm-overhead.max=192m
@@ -215,6 +221,7 @@ submit() {
 
 case ${1:-} in
 setup | start | stop) "$1" ;;
+setup-one) setup_one ;;
 setup-kafka) setup_kafka ;;
 submit | revive | run) "$1" "$2" ;;
 pid) cat "$work/log/$2.pid" ;;

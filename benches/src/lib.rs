@@ -9,3 +9,5 @@ pub mod kafka;
 pub mod load;
 pub mod output;
 pub mod queries;
+pub mod stateful;
+pub mod systems;

@@ -3,6 +3,7 @@
 use anyhow::Result;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
+use tests::stats::Samples;
 
 /// Form of the results on standard output. Progress goes to standard error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -55,4 +56,15 @@ impl Machine {
             kernel: kernel.trim().to_owned(),
         }
     }
+}
+
+/// The median of some values, with the least and the greatest.
+pub fn spread(values: impl Iterator<Item = f64> + Clone, digits: usize) -> String {
+    let least = values.clone().fold(f64::INFINITY, f64::min);
+    let all: Samples = values.collect();
+    format!(
+        "{:.digits$} ({least:.digits$} to {:.digits$})",
+        all.p50(),
+        all.max()
+    )
 }

@@ -4,11 +4,11 @@
 //! `cargo run --release -p benches --bin kafka-beside-flink -- --broker HOST:PORT --kafka-libs DIR [--alone]`
 
 use anyhow::{Context, Result, ensure};
-use benches::kafka::program::{Program, peer};
 use benches::kafka::report::Report;
-use benches::kafka::system::{Flink, Holdfast, System};
 use benches::kafka::{PROJECTION, QUERIES, Query};
 use benches::output::{Form, Machine};
+use benches::systems::program::{Program, peer};
+use benches::systems::{Flink, Holdfast, Setup, System};
 use clap::{Parser, value_parser};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -199,13 +199,18 @@ fn main() -> Result<()> {
         java.arg(peer("KafkaLoad.java")).arg(&args.broker),
         work.join("load.log"),
     )?;
-    let mut systems: Vec<Box<dyn System>> = vec![Box::new(Holdfast::start(&work, args.checkpoint_ms)?)];
+    let setup = Setup {
+        work: &work,
+        checkpoint_ms: args.checkpoint_ms,
+        managed_mb: 256,
+    };
+    let mut systems: Vec<Box<dyn System>> = vec![Box::new(Holdfast::start(&setup, None)?)];
     if !args.alone {
         systems.push(Box::new(Flink::start(
-            &work,
+            &setup,
+            "setup-kafka",
             &args.flink_version,
             args.flink_port,
-            args.checkpoint_ms,
         )?));
     }
     for system in &systems {

@@ -1,8 +1,6 @@
-//! Kafka JSON → query → Kafka, on Holdfast and on Flink: the scripts, the two systems, and the report.
+//! Kafka JSON → query → Kafka, on Holdfast and on Flink: the scripts and the report.
 
-pub mod program;
 pub mod report;
-pub mod system;
 
 /// A measured query. `peers/KafkaLoad.java` writes its input, and reads its results' last two columns by place.
 pub struct Query {

@@ -1,6 +1,6 @@
 //! What was measured, round by round, and its table.
 
-use crate::output::Machine;
+use crate::output::{Machine, spread};
 use ::tests::stats::Samples;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -62,16 +62,6 @@ impl Report {
         }
         text
     }
-}
-
-fn spread(values: impl Iterator<Item = f64> + Clone, digits: usize) -> String {
-    let least = values.clone().fold(f64::INFINITY, f64::min);
-    let all: Samples = values.collect();
-    format!(
-        "{:.digits$} ({least:.digits$} to {:.digits$})",
-        all.p50(),
-        all.max()
-    )
 }
 
 #[cfg(test)]

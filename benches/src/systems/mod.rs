@@ -1,14 +1,26 @@
 //! The two systems, alike from outside: one coordinator or JobManager, and one worker or TaskManager with two slots. Neither
 //! restarts a job, so that a failure cannot pass for slowness.
 
-use super::program::{Program, peer};
+pub mod program;
+
 use anyhow::{Context, Result, ensure};
-use std::path::Path;
+use program::{Program, peer};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use tests::cluster::{Cluster, Options};
 use tests::job::JobId;
 use tests::rest::Rest;
 use tests::wait::{self, LATER, SOON};
+
+/// What both systems are started with.
+pub struct Setup<'a> {
+    /// Where their files lie.
+    pub work: &'a Path,
+    /// The interval of checkpoints, unless a script sets another.
+    pub checkpoint_ms: u64,
+    /// `taskmanager.memory.managed.size`.
+    pub managed_mb: u64,
+}
 
 /// A system that runs one job at a time.
 pub trait System {
@@ -16,11 +28,15 @@ pub trait System {
     fn name(&self) -> &str;
     /// The process that runs the tasks.
     fn worker_pid(&self) -> i32;
-    /// Submits a script.
+    /// That process's output.
+    fn worker_log(&self) -> &Path;
+    /// Its REST interface.
+    fn rest(&self) -> &Rest;
+    /// Submits a script of one line. The answer is the job's id.
     ///
     /// # Errors
     /// If it is refused.
-    fn submit(&mut self, script: &str) -> Result<()>;
+    fn submit(&mut self, script: &str) -> Result<String>;
     /// Cancels the job.
     ///
     /// # Errors
@@ -32,19 +48,21 @@ pub trait System {
 pub struct Holdfast {
     cluster: Cluster,
     worker_pid: i32,
+    worker_log: PathBuf,
     job: Option<JobId>,
 }
 
 impl Holdfast {
-    /// Starts it with its files below `work`.
+    /// Starts `program`, or the workspace's binary.
     ///
     /// # Errors
     /// If it does not come up.
-    pub fn start(work: &Path, checkpoint_ms: u64) -> Result<Self> {
+    pub fn start(setup: &Setup<'_>, program: Option<PathBuf>) -> Result<Self> {
         let options = Options {
             coordinators: 1,
             workers: 1,
             slots: 2,
+            program,
             ..Options::default()
         };
         let options = options
@@ -52,12 +70,24 @@ impl Holdfast {
             .set("restart-strategy.type", "none")
             // Flink's default.
             .set("heartbeat.timeout", "50 s")
-            .set("execution.checkpointing.interval", &format!("{checkpoint_ms} ms"));
-        let cluster = Cluster::start_in(work, "kafka", options)?;
-        let worker_pid = cluster.workers()?.first().context("no worker")?.pid;
+            .set(
+                "taskmanager.memory.managed.size",
+                &format!("{} mb", setup.managed_mb),
+            )
+            .set(
+                "state.backend.rocksdb.localdir",
+                &setup.work.display().to_string(),
+            )
+            .set(
+                "execution.checkpointing.interval",
+                &format!("{} ms", setup.checkpoint_ms),
+            );
+        let cluster = Cluster::start_in(setup.work, "beside-flink", options)?;
+        let worker = cluster.workers()?.pop().context("no worker")?;
         Ok(Self {
             cluster,
-            worker_pid,
+            worker_pid: worker.pid,
+            worker_log: worker.log.context("the worker has no log")?,
             job: None,
         })
     }
@@ -72,9 +102,16 @@ impl System for Holdfast {
         self.worker_pid
     }
 
-    fn submit(&mut self, script: &str) -> Result<()> {
-        self.job = Some(self.cluster.submit_running(script)?);
-        Ok(())
+    fn worker_log(&self) -> &Path {
+        &self.worker_log
+    }
+
+    fn rest(&self) -> &Rest {
+        self.cluster.rest()
+    }
+
+    fn submit(&mut self, script: &str) -> Result<String> {
+        Ok(self.job.insert(self.cluster.submit(script)?).0.clone())
     }
 
     fn cancel(&mut self) -> Result<()> {
@@ -85,17 +122,24 @@ impl System for Holdfast {
 /// Flink, as `peers/flink.sh` installs and runs it.
 pub struct Flink {
     name: String,
+    rest: Rest,
+    log: PathBuf,
     submitter: Program,
     taskmanager: Program,
     _jobmanager: Program,
 }
 
 impl Flink {
-    /// Installs what `work` lacks, and starts it with REST on `port` and RPC on the next one.
+    /// Installs what is missing by the script's verb `install`, and starts it with REST on `port` and RPC on the next one.
     ///
     /// # Errors
     /// If it does not come up.
-    pub fn start(work: &Path, version: &str, port: u16, checkpoint_ms: u64) -> Result<Self> {
+    pub fn start(setup: &Setup<'_>, install: &str, version: &str, port: u16) -> Result<Self> {
+        let Setup {
+            work,
+            checkpoint_ms,
+            managed_mb,
+        } = *setup;
         let script = |verb: &str| {
             let mut command = Command::new(peer("flink.sh"));
             command
@@ -103,11 +147,12 @@ impl Flink {
                 .env("WORK", work.join(format!("flink-{version}")))
                 .env("FLINK_VERSION", version)
                 .env("PORT", port.to_string())
+                .env("MANAGED", format!("{managed_mb}m"))
                 .env("CHECKPOINT", format!("{checkpoint_ms}ms"));
             command
         };
-        let status = script("setup-kafka").stdout(std::io::stderr()).status()?;
-        ensure!(status.success(), "flink.sh setup-kafka: {status}");
+        let status = script(install).stdout(std::io::stderr()).status()?;
+        ensure!(status.success(), "flink.sh {install}: {status}");
         let start = |role: &str| Program::start(script("run").arg(role), work.join(format!("{role}.log")));
         let (_jobmanager, taskmanager) = (start("jobmanager")?, start("taskmanager")?);
         let mut submitter = start("submitter")?;
@@ -121,6 +166,8 @@ impl Flink {
         let name = format!("flink-{}", submitter.ask::<String>("version")?);
         Ok(Self {
             name,
+            rest,
+            log: work.join("taskmanager.log"),
             submitter,
             taskmanager,
             _jobmanager,
@@ -137,7 +184,15 @@ impl System for Flink {
         self.taskmanager.pid()
     }
 
-    fn submit(&mut self, script: &str) -> Result<()> {
+    fn worker_log(&self) -> &Path {
+        &self.log
+    }
+
+    fn rest(&self) -> &Rest {
+        &self.rest
+    }
+
+    fn submit(&mut self, script: &str) -> Result<String> {
         self.submitter.ask(script)
     }
 

@@ -1,0 +1,299 @@
+//! Holdfast and Flink in turns on the same files: rows per CPU-second of aggregates and joins. docs/benchmarks.md has the
+//! method.
+//!
+//! `cargo run --release -p benches --bin beside-flink -- [--only CASE,…] [--rounds N] [--alone] [--binary PATH]`
+
+use anyhow::{Context, Result, bail, ensure};
+use benches::output::{Form, Machine, spread};
+use benches::stateful::{CASES, Case, MANAGED_MB};
+use benches::systems::{Flink, Holdfast, Setup, System};
+use clap::{Parser, value_parser};
+use serde::Serialize;
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+use tests::process::cpu_time;
+use tests::rest::Call;
+use tests::wait::SOON;
+
+/// Rows whose results both systems print, to be compared.
+const CHECKED_ROWS: u64 = 50_000;
+/// Longest job.
+const TURN: Duration = Duration::from_secs(600);
+
+/// Aggregates and joins, beside Flink.
+#[derive(Debug, Parser)]
+struct Args {
+    /// Only these cases.
+    #[arg(long, value_delimiter = ',', value_parser = CASES.map(|case| case.name))]
+    only: Vec<String>,
+    /// Rounds of each case.
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u64).range(1..))]
+    rounds: u64,
+    /// After so many seconds of a case's rounds no further one begins.
+    #[arg(long, default_value_t = 70)]
+    case_seconds: u64,
+    /// Per cent of each case's rows and keys.
+    #[arg(long, default_value_t = 100, value_parser = value_parser!(u64).range(1..=10_000))]
+    percent: u64,
+    /// Holdfast alone, for a profiler.
+    #[arg(long)]
+    alone: bool,
+    /// Holdfast's binary; by default the workspace's. The case `rocksdb` needs one with that feature.
+    #[arg(long)]
+    binary: Option<PathBuf>,
+    /// The Flink to fetch, unless FLINK_JARS names a folder with its jars.
+    #[arg(long, default_value = "2.3.0")]
+    flink_version: String,
+    /// Flink takes this port and the next.
+    #[arg(long, default_value_t = 24591)]
+    flink_port: u16,
+    /// Where Flink is installed, and where input, state and logs go: up to 6 GB.
+    #[arg(long, default_value = "target/peers/stateful")]
+    work: PathBuf,
+    /// Form of the results.
+    #[arg(long, value_enum, default_value_t)]
+    output: Form,
+}
+
+/// One job.
+#[derive(Debug, Serialize)]
+struct Turn {
+    cpu_seconds: f64,
+    wall_seconds: f64,
+    checkpoints: u64,
+    /// Of the largest checkpoint.
+    state_bytes: u64,
+}
+
+#[derive(Debug, Serialize)]
+struct Measured {
+    case: &'static str,
+    rows: u64,
+    /// For each system, each round.
+    turns: Vec<Vec<Turn>>,
+}
+
+#[derive(Debug, Serialize)]
+struct Report {
+    machine: Machine,
+    systems: Vec<String>,
+    managed_mb: u64,
+    cases: Vec<Measured>,
+}
+
+/// A case's input, which is removed with this.
+struct Files {
+    directory: TempDir,
+    rows: u64,
+}
+
+impl Files {
+    fn write(work: &Path, case: &Case, rows: u64) -> Result<Self> {
+        let directory = tempfile::Builder::new().prefix("input-").tempdir_in(work)?;
+        let rows = case.input.write(directory.path(), rows)?;
+        Ok(Self { directory, rows })
+    }
+}
+
+/// Runs a job to its end. Both systems answer the same routes.
+fn run(system: &mut dyn System, case: &Case, files: &Files, prints: bool) -> Result<Turn> {
+    let (name, pid) = (system.name().to_owned(), system.worker_pid());
+    let is_flink = name.starts_with("flink");
+    let (before, start) = (cpu_time(pid)?, Instant::now());
+    let id = system.submit(&case.script(files.directory.path(), is_flink, prints))?;
+    let get = |what: &str| system.rest().get(&format!("/v1/jobs/{id}{what}"), SOON);
+    let job = loop {
+        let job = get("")?;
+        match job["state"].as_str() {
+            Some("FINISHED") => break job,
+            Some("FAILED" | "CANCELED") => {
+                bail!("{} has failed on {name}: {}", case.name, get("/exceptions")?)
+            }
+            _ => ensure!(
+                start.elapsed() < TURN,
+                "{} does not end on {name} within {TURN:?}",
+                case.name
+            ),
+        }
+        // Answers take processor time from the job.
+        std::thread::sleep(Duration::from_millis(200));
+    };
+    let (cpu, wall) = (cpu_time(pid)?.saturating_sub(before), start.elapsed());
+    // Flink does not tell how many rows its sources have read.
+    let read = &job["records-in"];
+    ensure!(
+        is_flink || *read == files.rows,
+        "{name} has read {read} of {} rows",
+        files.rows
+    );
+    let checkpoints = get("/checkpoints")?;
+    Ok(Turn {
+        cpu_seconds: cpu.as_secs_f64(),
+        wall_seconds: wall.as_secs_f64(),
+        checkpoints: checkpoints["counts"]["completed"].as_u64().unwrap_or(0),
+        state_bytes: checkpoints["summary"]["state_size"]["max"].as_u64().unwrap_or(0),
+    })
+}
+
+/// Both systems print the results of the measured script over a small input, and must leave the same rows.
+fn compare(systems: &mut [Box<dyn System>], case: &Case, files: &Files) -> Result<()> {
+    let mut results = Vec::new();
+    for system in systems {
+        run(system.as_mut(), case, files, true)?;
+        let log = std::fs::read(system.worker_log())?;
+        results.push(case.rows_of(&String::from_utf8_lossy(&log)));
+    }
+    let [ours, theirs] = &results[..] else {
+        return Ok(());
+    };
+    let first = ours.iter().zip(theirs).find(|(ours, theirs)| ours != theirs);
+    ensure!(
+        ours == theirs && !ours.is_empty(),
+        "{}: Holdfast leaves {} rows and Flink {}; the first that differ: {first:?}",
+        case.name,
+        ours.len(),
+        theirs.len()
+    );
+    eprintln!("{}: both leave the same {} rows", case.name, ours.len());
+    Ok(())
+}
+
+fn measure(systems: &mut [Box<dyn System>], case: &Case, args: &Args, work: &Path) -> Result<Measured> {
+    let rows = case.rows * args.percent / 100;
+    if let [_, flink] = systems {
+        // For the JIT compilers.
+        run(flink.as_mut(), case, &Files::write(work, case, rows / 5)?, false)?;
+        compare(systems, case, &Files::write(work, case, CHECKED_ROWS.min(rows))?)?;
+    }
+    let files = Files::write(work, case, rows)?;
+    let mut turns: Vec<Vec<Turn>> = systems.iter().map(|_| Vec::new()).collect();
+    let start = Instant::now();
+    for round in 0..args.rounds as usize {
+        // The systems take turns at going first.
+        for at in (0..turns.len())
+            .map(|turn| (round + turn) % systems.len())
+            .collect::<Vec<_>>()
+        {
+            let turn = run(systems[at].as_mut(), case, &files, false)?;
+            eprintln!("{} on {}: {turn:?}", case.name, systems[at].name());
+            ensure!(
+                turn.cpu_seconds > 0.0,
+                "{rows} rows take no measurable CPU time: raise --percent"
+            );
+            turns[at].push(turn);
+        }
+        if start.elapsed().as_secs() >= args.case_seconds {
+            break;
+        }
+    }
+    Ok(Measured {
+        case: case.name,
+        rows: files.rows,
+        turns,
+    })
+}
+
+/// A binary without the feature would run the script's `SET` on `hashmap`; the same setting in a request it refuses.
+fn has_rocksdb(holdfast: &dyn System) -> Result<bool> {
+    let method = "POST".parse().context("a method")?;
+    let call = Call::new(method, "/v1/sql/explain?state.backend.type=rocksdb").body("SELECT 1");
+    Ok(!holdfast
+        .rest()
+        .call(&call, SOON)?
+        .text()
+        .contains("state.backend.type' is"))
+}
+
+fn table(report: &Report) -> String {
+    let Report { machine, systems, .. } = report;
+    let mut text = format!(
+        "{} processors ({}), {MANAGED_MB} MB for RocksDB; rows per CPU-second, median (least to greatest)\n\n\
+         | | rows | rounds | {} | ratio | checkpoints a turn | largest in MB |\n|{}",
+        machine.cpus,
+        machine.model,
+        systems.join(" | "),
+        "---|".repeat(systems.len() + 6)
+    );
+    for Measured { case, rows, turns } in &report.cases {
+        let each = |between: &str, cell: &dyn Fn(&[Turn]) -> String| {
+            let cells: Vec<String> = turns.iter().map(|turns| cell(turns)).collect();
+            cells.join(between)
+        };
+        let most =
+            |of: fn(&Turn) -> u64| each(", ", &|turns| turns.iter().map(of).max().unwrap_or(0).to_string());
+        let rates = each(" | ", &|turns| {
+            spread(turns.iter().map(|turn| *rows as f64 / turn.cpu_seconds), 0)
+        });
+        let ratio = match &turns[..] {
+            [ours, theirs] => spread(
+                ours.iter()
+                    .zip(theirs)
+                    .map(|(a, b)| b.cpu_seconds / a.cpu_seconds),
+                1,
+            ),
+            _ => String::new(),
+        };
+        let (checkpoints, megabytes) = (most(|turn| turn.checkpoints), most(|turn| turn.state_bytes >> 20));
+        let rounds = turns[0].len();
+        let _ = write!(
+            text,
+            "\n| {case} | {rows} | {rounds} | {rates} | {ratio} | {checkpoints} | {megabytes} |"
+        );
+    }
+    text
+}
+
+fn main() -> Result<()> {
+    let args = Args::parse();
+    std::fs::create_dir_all(&args.work).with_context(|| args.work.display().to_string())?;
+    let work = args.work.canonicalize()?;
+    let setup = Setup {
+        work: &work,
+        checkpoint_ms: 1000,
+        managed_mb: MANAGED_MB,
+    };
+    let binary = args
+        .binary
+        .as_ref()
+        .map(|path| path.canonicalize().with_context(|| path.display().to_string()));
+    let mut systems: Vec<Box<dyn System>> = vec![Box::new(Holdfast::start(&setup, binary.transpose()?)?)];
+    eprintln!("holdfast runs its tasks in process {}", systems[0].worker_pid());
+    if !args.alone {
+        systems.push(Box::new(Flink::start(
+            &setup,
+            "setup-one",
+            &args.flink_version,
+            args.flink_port,
+        )?));
+    }
+    let mut report = Report {
+        machine: Machine::this(),
+        systems: systems.iter().map(|system| system.name().to_owned()).collect(),
+        managed_mb: MANAGED_MB,
+        cases: Vec::new(),
+    };
+    let mut failure = Ok(());
+    for case in CASES
+        .iter()
+        .filter(|case| args.only.is_empty() || args.only.iter().any(|name| name == case.name))
+    {
+        if case.needs_rocksdb() && !has_rocksdb(systems[0].as_ref())? {
+            eprintln!(
+                "{} is left out: name a binary that was built with `--features rocksdb` with --binary",
+                case.name
+            );
+            continue;
+        }
+        match measure(&mut systems, case, &args, &work) {
+            Ok(measured) => report.cases.push(measured),
+            // What was measured is printed all the same. A job may still run, so nothing more is.
+            Err(error) => {
+                failure = Err(error);
+                break;
+            }
+        }
+    }
+    args.output.print(&report, table).and(failure)
+}
