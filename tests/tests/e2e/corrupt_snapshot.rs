@@ -21,15 +21,15 @@ fn files_below(dir: &Path, found: &mut Vec<PathBuf>) -> Result<()> {
     Ok(())
 }
 
-/// Flips a bit in the middle of every state file of a checkpoint.
-fn damage(storage: &Path, checkpoint: u64) -> Result<usize> {
+/// Flips a bit in the middle of every file of a checkpoint that has this extension.
+fn damage(storage: &Path, checkpoint: u64, extension: &str) -> Result<usize> {
     let mut files = Vec::new();
     files_below(storage, &mut files)?;
     let number = format!("{checkpoint:010}");
     let mut damaged = 0;
     for file in files {
         let ours = file.components().any(|c| c.as_os_str() == number.as_str());
-        if !ours || file.extension().is_none_or(|e| e != "part") {
+        if !ours || file.extension().is_none_or(|e| e != extension) {
             continue;
         }
         let mut bytes = std::fs::read(&file)?;
@@ -45,15 +45,36 @@ fn damage(storage: &Path, checkpoint: u64) -> Result<usize> {
 
 #[test]
 fn corrupt_snapshot_falls_back_and_is_reported() {
-    with_cluster("corrupt-snapshot", Options::default(), |cluster| {
-        let mut spec = Numbers::lasting(20, &cluster.home().join("out"));
+    falls_back(Options::default(), "part", 20);
+}
+
+/// `HOLDFAST_BACKEND=rocksdb` tries a binary that has it.
+#[test]
+fn a_damaged_object_of_large_state_falls_back_too() {
+    let backend = std::env::var("HOLDFAST_BACKEND").unwrap_or_else(|_| "hashmap".to_owned());
+    let local = tempfile::tempdir().expect("a directory");
+    let options = Options::default()
+        .set("execution.checkpointing.data-inline-threshold", "0")
+        .set("state.backend.type", &backend)
+        .set(
+            "state.backend.rocksdb.localdir",
+            &local.path().display().to_string(),
+        );
+    falls_back(options, "keyed", 15);
+    let left: Vec<_> = std::fs::read_dir(local.path()).expect("a directory").collect();
+    assert!(left.is_empty(), "of killed and of ended tasks: {left:?}");
+}
+
+fn falls_back(options: Options, extension: &str, seconds: u64) {
+    with_cluster("corrupt-snapshot", options, |cluster| {
+        let mut spec = Numbers::lasting(seconds, &cluster.home().join("out"));
         // Long enough that no checkpoint completes between the look and the kill.
         spec.checkpoint = Duration::from_secs(3);
         let id = cluster.submit_running(&spec.sql())?;
         cluster.wait_checkpoints(&id, 2)?;
         let newest = cluster.wait_checkpoints(&id, 1)?.latest;
         cluster.kill_all()?;
-        let damaged = damage(&cluster.dir().join("checkpoints"), newest)?;
+        let damaged = damage(&cluster.dir().join("checkpoints"), newest, extension)?;
         ensure!(
             damaged > 0,
             "checkpoint {newest} has no state file below {}",

@@ -89,7 +89,7 @@ impl<'a> VertexState<'a> {
         Ok(())
     }
 
-    fn operators(&self, uid: &'a str) -> impl Iterator<Item = &'a OperatorState> {
+    fn operators(&self, uid: &'a str) -> impl Iterator<Item = &'a OperatorState> + use<'a> {
         self.parts
             .iter()
             .flat_map(|(_, part)| &part.operators)
