@@ -41,7 +41,7 @@ pub enum Command {
     /// List jobs
     Jobs(Target),
     /// Show a job
-    Job(JobArgs),
+    Job(ShowJobArgs),
     /// Cancel a job
     Cancel(JobArgs),
     /// Show a job's checkpoints
@@ -286,6 +286,17 @@ pub struct JobArgs {
     /// Which cluster
     #[command(flatten)]
     pub target: Target,
+}
+
+/// Of `job`.
+#[derive(Debug, Args)]
+pub struct ShowJobArgs {
+    /// Which job
+    #[command(flatten)]
+    pub job: JobArgs,
+    /// Show its restarts and the leader changes in its life, with their phases and what they have cost
+    #[arg(long)]
+    pub timeline: bool,
 }
 
 /// Of `explain`.

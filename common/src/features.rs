@@ -7,6 +7,7 @@
 //! |---|---|
 //! | 1 | the first release, commit 01c8cf5 |
 //! | 2 | files are read in pieces ([`FILE_PIECES`]); large state lies in several objects ([`KEYED_OBJECTS`]) |
+//! | 2 | the log has the failover timeline ([`TIMELINE`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 2;
@@ -19,3 +20,6 @@ pub const FILE_PIECES: u32 = 2;
 
 /// From this level on large keyed state lies in objects beside a subtask's part, which checkpoints share.
 pub const KEYED_OBJECTS: u32 = 2;
+
+/// From this level on the leader puts the events of the failover timeline into the log.
+pub const TIMELINE: u32 = 2;

@@ -54,6 +54,19 @@ pub const EXCEPTIONS_PER_JOB: usize = 16;
 pub const ENDED_JOBS_MAX: usize = 1000;
 /// Finished checkpoints whose statistics are kept per job (Flink: `web.checkpoints.history` = 10).
 pub const CHECKPOINT_HISTORY: usize = 10;
+
+/// Events of the failover timeline that the log keeps of one job, of the cluster itself, and in all: a job that fails again and
+/// again pushes out only its own.
+pub const TIMELINE_JOB_EVENTS_MAX: usize = 32;
+/// See [`TIMELINE_JOB_EVENTS_MAX`].
+pub const TIMELINE_CLUSTER_EVENTS_MAX: usize = 128;
+/// See [`TIMELINE_JOB_EVENTS_MAX`].
+pub const TIMELINE_EVENTS_MAX: usize = 1024;
+/// One of them: a cause of a few lines, and what a leader change has meant to a hundred jobs.
+pub const TIMELINE_RECORD_BYTES_MAX: usize = 8 << 10;
+
+/// The end of a worker's log that the leader has for REST: some hundred lines.
+pub const WORKER_LOG_BYTES_MAX: usize = 32 << 10;
 /// Checkpoint numbers that a leader reserves at once, so that a trigger needs no log entry.
 pub const CHECKPOINT_ID_BLOCK: u64 = 1000;
 /// Deadline of a control call between processes on a healthy network.

@@ -5,9 +5,10 @@ use crate::features::{Admitted, WorkerLevels};
 use crate::leader::input::{Hello, Input, SessionId};
 use crate::leader::log::ReplicatedLog;
 use crate::leader::wire;
+use crate::timeline::SharedWitness;
 use futures::Stream;
-use holdfast_common::ClusterId;
 use holdfast_common::limits::{RPC_DEADLINE, RPC_MESSAGE_BYTES_MAX, WORKER_QUEUE_MAX};
+use holdfast_common::{ClusterId, Incarnation};
 use holdfast_proto::control::control_server::{Control, ControlServer};
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::worker_message::Body as WorkerBody;
@@ -65,6 +66,7 @@ pub struct Hub {
     cluster_name: Arc<str>,
     log: Arc<OnceLock<Arc<dyn ReplicatedLog>>>,
     pub(crate) levels: WorkerLevels,
+    witness: Option<SharedWitness>,
 }
 
 impl Hub {
@@ -77,7 +79,14 @@ impl Hub {
             cluster_name: cluster_name.into(),
             log: Arc::new(OnceLock::new()),
             levels: WorkerLevels::default(),
+            witness: None,
         }
+    }
+
+    /// The same, with somebody who hears all that workers say.
+    #[must_use]
+    pub fn witnessed(self, witness: Option<SharedWitness>) -> Self {
+        Self { witness, ..self }
     }
 
     /// From now on the log tells who leads.
@@ -171,8 +180,16 @@ impl Control for ControlService {
                 return Ok(one(Body::Refused(Refused { reason })));
             }
         };
+        if let Some(witness) = &self.hub.witness {
+            witness.tell(|witness, now_ms| witness.registered(now_ms, session, &register));
+        }
         let hello =
             wire::hello(session, register).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let witness = self
+            .hub
+            .witness
+            .clone()
+            .map(|witness| (witness, hello.incarnation));
         let (outgoing, messages) = mpsc::channel(WORKER_QUEUE_MAX);
         let worker = outgoing.downgrade();
         let event = Event::Attached {
@@ -183,7 +200,7 @@ impl Control for ControlService {
             return Ok(one(Body::NotLeader(self.hub.not_leader())));
         }
         tokio::spawn(async move {
-            forward(session, stream, active.events).await;
+            forward(session, stream, active.events, witness).await;
             drop(admitted);
         });
         if let Some(log) = self.hub.log.get() {
@@ -228,11 +245,16 @@ async fn tell_members(log: Arc<dyn ReplicatedLog>, worker: WeakOutgoing) {
 }
 
 /// Hands a worker's messages on until its stream or the services end.
-async fn forward(session: SessionId, mut stream: Streaming<WorkerMessage>, events: mpsc::Sender<Event>) {
+async fn forward(
+    session: SessionId,
+    mut stream: Streaming<WorkerMessage>,
+    events: mpsc::Sender<Event>,
+    witness: Option<(SharedWitness, Incarnation)>,
+) {
     loop {
         let message = tokio::select! {
             message = stream.message() => message,
-            () = events.closed() => return,
+            () = events.closed() => break,
         };
         let message = match message {
             Ok(Some(message)) => message,
@@ -242,6 +264,9 @@ async fn forward(session: SessionId, mut stream: Streaming<WorkerMessage>, event
                 break;
             }
         };
+        if let (Some((witness, worker)), Some(body)) = (&witness, &message.body) {
+            witness.tell(|witness, now_ms| witness.heard(now_ms, *worker, body));
+        }
         match wire::message(message) {
             Ok(message) => {
                 let input = Input::Message {
@@ -249,7 +274,7 @@ async fn forward(session: SessionId, mut stream: Streaming<WorkerMessage>, event
                     message: Box::new(message),
                 };
                 if events.send(Event::Input(input)).await.is_err() {
-                    return;
+                    break;
                 }
             }
             Err(error) => {
@@ -257,6 +282,9 @@ async fn forward(session: SessionId, mut stream: Streaming<WorkerMessage>, event
                 break;
             }
         }
+    }
+    if let Some((witness, worker)) = witness {
+        witness.tell(|witness, now_ms| witness.closed(now_ms, worker, session));
     }
     let _ = events.send(Event::Input(Input::Closed { session })).await;
 }

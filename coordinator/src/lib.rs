@@ -10,5 +10,6 @@ mod notes;
 pub mod results;
 mod run;
 mod storage;
+pub mod timeline;
 
 pub use run::{RunError, run};

@@ -80,6 +80,7 @@ pub fn tasks_to_log(tasks: &LiveTasks) -> Bytes {
         worker: task.worker.clone(),
         report: Some(TaskReport {
             notes: Vec::new(),
+            pace: None,
             ..task.report.clone()
         }),
     });

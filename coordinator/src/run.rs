@@ -10,6 +10,7 @@ use crate::leader::ports::TcpDialer;
 use crate::live::LiveView;
 use crate::results::Relay;
 use crate::storage::LateStorage;
+use crate::timeline::SharedWitness;
 use futures::future::LocalBoxFuture;
 use holdfast_common::Incarnation;
 use holdfast_common::clock::{SharedClock, SharedRandom};
@@ -103,7 +104,8 @@ async fn run_until(
     })?;
     let rest = settings.rest.listen_http()?;
     let rpc = settings.rpc.listen().await?;
-    let hub = Hub::new(&settings.raft.cluster_name);
+    let witness = SharedWitness::new(clock.clone());
+    let hub = Hub::new(&settings.raft.cluster_name).witnessed(rest.is_some().then(|| witness.clone()));
     let workers = hub.levels.clone();
     let relay = Relay::default();
     let routes = tonic::service::Routes::new(hub.service()).add_service(relay.service());
@@ -140,6 +142,7 @@ async fn run_until(
         live: live_reader,
         relay,
         workers,
+        witness,
         registry,
         config: config.clone(),
         clock,

@@ -9,6 +9,7 @@
 mod blocking;
 mod grpc;
 mod http;
+pub mod log_tail;
 mod names;
 mod net;
 pub mod security;

@@ -1,7 +1,7 @@
 //! `jobs`, `job`, `cancel`, `checkpoints`, `exceptions`.
 
 use super::{print, show};
-use crate::args::{JobArgs, Output, Target};
+use crate::args::{JobArgs, Output, ShowJobArgs, Target};
 use crate::client::{Call, Client, Safety, target};
 use crate::exit::{Exit, Failure};
 use crate::follow::notes;
@@ -70,9 +70,18 @@ fn choose<'a>(beginning: &str, ids: impl Iterator<Item = &'a str>) -> Result<Str
 }
 
 /// `job`.
-pub async fn job(args: &JobArgs) -> Result<Exit, Failure> {
+pub async fn job(ShowJobArgs { job: args, timeline }: &ShowJobArgs) -> Result<Exit, Failure> {
     let client = target::connect(&args.target)?;
     let id = resolve(&client, &args.id).await?;
+    if *timeline {
+        return show(
+            &client,
+            &args.target,
+            &format!("/v1/jobs/{id}/timeline"),
+            super::timeline::text,
+        )
+        .await;
+    }
     show(&client, &args.target, &format!("/v1/jobs/{id}"), details).await
 }
 

@@ -6,6 +6,7 @@ mod jobs;
 mod members;
 mod run;
 mod status;
+mod timeline;
 
 pub use explain::{explain, planned_here, planned_there};
 pub use features::features;

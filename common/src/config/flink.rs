@@ -72,11 +72,6 @@ const PROMISES: &[Promise] = &[
         reason: "Holdfast does not log in with Kerberos yet; leave this key out if nothing that the jobs use asks for it",
     },
     Promise {
-        keys: &["web.submit.enable", "web.cancel.enable"],
-        harmless: &["true"],
-        reason: "tokens decide who submits and cancels jobs; set 'security.rest.change-token-file', and leave this key out",
-    },
-    Promise {
         keys: &["execution.state-recovery.path"],
         harmless: &[""],
         reason: "no job can start from a savepoint or from another job's checkpoint yet; without this key it reads its input \

@@ -171,7 +171,6 @@ mod tests {
         for (key, value, harmless) in [
             ("security.ssl.enabled", "true", "false"),
             ("security.keytab", "/k", ""),
-            ("web.submit.enable", "false", "true"),
             ("fs.s3a.server-side-encryption-algorithm", "AES256", ""),
             ("execution.savepoint.path", "s3://b/sp", ""),
         ] {

@@ -80,6 +80,7 @@ impl State {
                 if_revision,
             } => kv::put(self, index, key, value, *if_revision),
             Command::KvDelete { key } => kv::delete(self, key),
+            Command::RecordTimeline { entries, .. } => crate::timeline::record(self, entries),
         }
     }
 }

@@ -229,6 +229,13 @@ pub enum Command {
         /// What workers reported last of its tasks, for people; nothing here looks into it.
         last_reports: Bytes,
     },
+    /// Adds events to the failover timeline, or replaces them. From feature level 2 on.
+    RecordTimeline {
+        /// Current leader's epoch.
+        epoch: LeaderEpoch,
+        /// The events as they stand now.
+        entries: Vec<crate::state::TimelineEntry>,
+    },
     /// Writes a key of the small key-value space that users and drills have.
     KvPut {
         /// The key.

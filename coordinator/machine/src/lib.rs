@@ -12,6 +12,7 @@ mod jobs;
 mod kv;
 mod sessions;
 pub mod state;
+mod timeline;
 mod workers;
 
 pub use codec::{CodecError, Digest};

@@ -35,6 +35,21 @@ pub struct State {
     pub kv: OrdMap<String, KvEntry>,
     /// Bytes of its keys and values.
     pub kv_bytes: usize,
+    /// The last failovers by their ids.
+    pub timeline: OrdMap<String, TimelineEntry>,
+}
+
+/// An event of the failover timeline.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TimelineEntry {
+    /// Names the event: a later entry with the same id replaces this one.
+    pub id: String,
+    /// Whose it is; `None` for the cluster's.
+    pub job: Option<JobId>,
+    /// When it began; the oldest make room.
+    pub at_ms: UnixMillis,
+    /// Its phases and figures, for people; nothing here looks into them.
+    pub record: Bytes,
 }
 
 impl State {

@@ -36,6 +36,8 @@ pub(crate) struct Core {
     pub(crate) changing: tokio::sync::Mutex<()>,
     /// When a leader was last heard of.
     pub(crate) leader_contact: Mutex<Option<Instant>>,
+    /// When and why a leader was last given up.
+    pub(crate) missed: Mutex<Option<(Instant, crate::Missed)>>,
     /// The leader whose process is known to be gone, or that has given its place up, its term, and from when on nothing is to
     /// be waited for.
     pub(crate) gone: Mutex<Option<(u64, u64, Instant)>>,
@@ -72,6 +74,7 @@ impl Core {
             proposals: Semaphore::new(PROPOSALS_PENDING_MAX),
             changing: tokio::sync::Mutex::new(()),
             leader_contact: Mutex::new(None),
+            missed: Mutex::new(None),
             gone: Mutex::new(None),
             forgotten: Mutex::new(None),
             digest_mismatch: Mutex::new(None),

@@ -64,6 +64,7 @@ pub(crate) async fn run(core: Weak<Core>) {
                 let Some(core) = core.upgrade() else { return };
                 if gone {
                     tracing::info!(leader, term, "the leader's process is gone");
+                    core.miss_leader(crate::Missed::Gone);
                     let since = Instant::now();
                     // openraft's own timer knows no ranks, and only steps in if all candidates fail.
                     let late = since + core.config.profile.election_max();

@@ -37,6 +37,7 @@ mod snapshots;
 mod stall_tests;
 mod start;
 mod store;
+mod succession;
 #[doc(hidden)]
 pub mod testing;
 mod types;
@@ -54,6 +55,7 @@ pub use api::{
 pub use handle::RaftHandle;
 pub use identity::was_started;
 pub use start::RaftNode;
+pub use succession::{Missed, Succession};
 
 /// What the log of a process that runs consensus leaves out at level `info`: its libraries' chatter, and their warnings for
 /// every message to a coordinator that is down, which a leader tells once.

@@ -41,6 +41,9 @@ pub(crate) async fn run(core: Weak<Core>) {
             let heard = *core.leader_contact.lock();
             let gone = known_gone(&core, heard);
             let allow = (gone || watch.is_silent(heard, now, &core.random)) && core.may_campaign();
+            if allow && !gone {
+                core.miss_leader(crate::Missed::Silent);
+            }
             if allowed != Some(allow) {
                 core.raft.allow_elections(allow);
                 allowed = Some(allow);

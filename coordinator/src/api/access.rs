@@ -11,8 +11,10 @@ fn needed(method: &Method, path: &str) -> Option<Right> {
     let reads = method == Method::GET || method == Method::HEAD;
     // A query's rows are the tables' data, and fetching them takes them away from the query's own client.
     let takes_rows = path.starts_with("/jobs/") && path.ends_with("/result");
+    // Flink's dashboard cancels with a GET.
+    let cancels = path.starts_with("/jobs/") && path.ends_with("/yarn-cancel");
     match path {
-        _ if !reads || takes_rows => Some(Right::Change),
+        _ if !reads || takes_rows || cancels => Some(Right::Change),
         "/health" => None,
         _ => Some(Right::Look),
     }
@@ -70,6 +72,7 @@ mod tests {
             (Method::GET, "/metrics", Some(Right::Look)),
             (Method::GET, "/jobs/1/result", Some(Right::Change)),
             (Method::HEAD, "/jobs/1/result", Some(Right::Change)),
+            (Method::GET, "/jobs/1/yarn-cancel", Some(Right::Change)),
             (Method::PATCH, "/jobs/1", Some(Right::Change)),
         ] {
             assert_eq!(needed(&method, path), right, "{path}");

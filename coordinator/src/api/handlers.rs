@@ -5,15 +5,16 @@ use super::gate::asks_for_stale;
 use super::view::{
     checkpoints as checkpoint_views, cluster as cluster_views, jobs as job_views, plan as plan_views,
 };
-use super::view::{tasks as task_views, workers as worker_views};
+use super::view::{problems as problem_views, timeline as timeline_views, workers as worker_views};
 use super::{Api, ApiError, Moment, leaders_view};
 use axum::Json;
 use axum::extract::{Path, Query, RawQuery, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use holdfast_common::JobId;
+use holdfast_common::config::options;
 use holdfast_common::limits::EXCEPTIONS_PER_JOB;
-use holdfast_dataflow::graph::JobGraph;
+use holdfast_dataflow::graph::{JobGraph, Vertex};
 use holdfast_machine::state::Job;
 use holdfast_runtime::security::{self, Door};
 use serde::Deserialize;
@@ -47,24 +48,71 @@ pub(crate) async fn cluster(
     headers: HeaderMap,
     RawQuery(query): RawQuery,
 ) -> Json<cluster_views::ClusterInfo> {
-    let own = {
-        let moment = api.moment();
-        let certificate = |(door, expires_ms): (Door, u64)| cluster_views::CertificateInfo {
-            name: door.name().to_owned(),
-            expires_ms,
-            warning: security::expiry_warning(door, expires_ms, moment.now_ms),
-        };
-        cluster_views::ClusterInfo {
-            certificates: security::expiries().map(certificate).collect(),
-            ..cluster_views::cluster(moment.scene(), api.raft_view(), api.deps.version)
-        }
-    };
+    let own = own_cluster(&api, &api.moment());
     let only_own = headers.contains_key(FORWARDED) || asks_for_stale(query.as_deref());
     let leaders = match only_own {
         true => None,
         false => leaders_view::ask(&api, &own).await,
     };
     Json(leaders.unwrap_or(own))
+}
+
+fn own_cluster(api: &Api, moment: &Moment) -> cluster_views::ClusterInfo {
+    let certificate = |(door, expires_ms): (Door, u64)| cluster_views::CertificateInfo {
+        name: door.name().to_owned(),
+        expires_ms,
+        warning: security::expiry_warning(door, expires_ms, moment.now_ms),
+    };
+    cluster_views::ClusterInfo {
+        certificates: security::expiries().map(certificate).collect(),
+        ..cluster_views::cluster(moment.scene(), api.raft_view(), api.deps.version)
+    }
+}
+
+pub(crate) async fn problems(State(api): Shared) -> Json<Value> {
+    let (moment, handle) = (api.moment(), &api.deps.handle);
+    let interval = api
+        .deps
+        .config
+        .get(&options::HEARTBEAT_INTERVAL)
+        .unwrap_or_default();
+    let consensus = problem_views::Consensus {
+        silent: handle.silent_members().into_iter().map(|id| id.0).collect(),
+        digest_mismatch: handle.metrics().digest_mismatch,
+        heartbeat_interval_ms: u64::try_from(interval.as_millis()).unwrap_or(0),
+    };
+    let found = problem_views::problems(moment.scene(), &own_cluster(&api, &moment), &consensus);
+    Json(json!({ "problems": found }))
+}
+
+#[derive(Deserialize)]
+pub(crate) struct TimelineQuery {
+    limit: Option<usize>,
+}
+
+pub(crate) async fn timeline(
+    State(api): Shared,
+    Query(query): Query<TimelineQuery>,
+) -> Json<timeline_views::Timeline> {
+    // These first: an event that leaves them is in the state.
+    let unwritten = api.unwritten.borrow().clone();
+    let mut answer = timeline_views::timeline(api.moment().scene(), &unwritten, None);
+    answer.events.truncate(query.limit.unwrap_or(usize::MAX));
+    Json(answer)
+}
+
+pub(crate) async fn job_timeline(
+    State(api): Shared,
+    Path(id): Path<String>,
+) -> Answer<timeline_views::Timeline> {
+    let unwritten = api.unwritten.borrow().clone();
+    let moment = api.moment();
+    let job = find_job(&moment, &id)?;
+    Ok(Json(timeline_views::timeline(
+        moment.scene(),
+        &unwritten,
+        Some(job),
+    )))
 }
 
 /// 200 while this coordinator works and knows a leader that a majority follows.
@@ -79,26 +127,44 @@ pub(crate) async fn health(State(api): Shared) -> Response {
     } else {
         None
     };
+    // By this a page knows another coordinator of its cluster, before it sends a token there.
+    let cluster_id = api
+        .deps
+        .handle
+        .state()
+        .cluster
+        .as_ref()
+        .map(|cluster| cluster.id.to_string());
     match trouble {
         None => {
             let leader = metrics.leadership.leader.map(|id| id.0);
-            Json(json!({ "status": "ok", "id": metrics.id.0, "leader": leader })).into_response()
+            Json(json!({ "status": "ok", "id": metrics.id.0, "leader": leader, "cluster_id": cluster_id }))
+                .into_response()
         }
         Some(reason) => (
             StatusCode::SERVICE_UNAVAILABLE,
-            Json(json!({ "errors": [reason] })),
+            Json(json!({ "errors": [reason], "cluster_id": cluster_id })),
         )
             .into_response(),
     }
 }
 
-pub(crate) async fn overview(State(api): Shared) -> Json<cluster_views::Overview> {
-    Json(cluster_views::overview(api.moment().scene(), api.deps.version))
+pub(crate) async fn overview(State(api): Shared) -> Json<Value> {
+    let mut answer = json!(cluster_views::overview(api.moment().scene(), api.deps.version));
+    // Each job is one of Flink's applications.
+    for state in ["running", "finished", "cancelled", "failed"] {
+        answer[format!("applications-{state}")] = answer[format!("jobs-{state}")].clone();
+    }
+    Json(answer)
 }
 
 /// What Flink's dashboard asks first.
 pub(crate) async fn dashboard_config(State(api): Shared) -> Json<Value> {
-    Json(cluster_views::dashboard(api.deps.version))
+    let mut answer = cluster_views::dashboard(api.deps.version);
+    // Flink's own `web-submit` offers to upload jars.
+    answer["features"]["web-submit-sql"] = api.browsers.submit.into();
+    answer["features"]["web-cancel"] = api.browsers.cancel.into();
+    Json(answer)
 }
 
 pub(crate) async fn process_config(State(api): Shared) -> Json<Vec<super::config::Setting>> {
@@ -119,11 +185,27 @@ pub(crate) async fn jobs_overview(State(api): Shared) -> Json<job_views::JobsOve
     Json(job_views::JobsOverview { jobs })
 }
 
-pub(crate) async fn job(State(api): Shared, Path(id): Path<String>) -> Answer<job_views::JobDetails> {
+#[derive(Deserialize)]
+pub(crate) struct JobQuery {
+    subtasks: Option<bool>,
+}
+
+pub(crate) async fn job(
+    State(api): Shared,
+    Path(id): Path<String>,
+    Query(query): Query<JobQuery>,
+) -> Answer<job_views::JobDetails> {
     let moment = api.moment();
     let job = find_job(&moment, &id)?;
     let graph = api.graph(job).await;
-    Ok(Json(job_views::details(moment.scene(), job, graph.as_deref())))
+    let mut details = job_views::details(moment.scene(), job, graph.as_deref());
+    if query.subtasks == Some(false) {
+        details
+            .vertices
+            .iter_mut()
+            .for_each(|vertex| vertex.subtasks.clear());
+    }
+    Ok(Json(details))
 }
 
 pub(crate) async fn job_status(
@@ -161,19 +243,12 @@ pub(crate) async fn job_config(State(api): Shared, Path(id): Path<String>) -> An
     Ok(Json(job_views::config(find_job(&moment, &id)?)))
 }
 
-pub(crate) async fn vertex(
-    State(api): Shared,
-    Path((id, vertex)): Path<(String, String)>,
-) -> Answer<task_views::VertexInfo> {
-    let moment = api.moment();
-    let job = find_job(&moment, &id)?;
-    let graph = graph_of(&api, job).await?;
+pub(super) fn find_vertex<'a>(job: &Job, graph: &'a JobGraph, id: &str) -> Result<&'a Vertex, ApiError> {
     let found = graph
         .vertices
         .iter()
-        .find(|v| v.id.to_rest() == vertex || v.id.to_string() == vertex);
-    let found = found.ok_or_else(|| ApiError::not_found(format!("job {id} has no vertex {vertex}")))?;
-    Ok(Json(task_views::vertex(moment.scene(), job, found)))
+        .find(|v| v.id.to_rest() == id || v.id.to_string() == id);
+    found.ok_or_else(|| ApiError::not_found(format!("job {} has no vertex {id}", job.id)))
 }
 
 pub(crate) async fn checkpoints(

@@ -4,14 +4,19 @@
 //! by the others. Handlers do no work of their own: they propose to the log, or show what [`view`] computes.
 
 mod access;
+mod browsers;
 mod config;
 mod error;
+mod flink;
 mod forward;
 mod gate;
 mod handlers;
+mod history;
 mod leaders_view;
 mod levels;
 mod metrics;
+mod page;
+mod recorder;
 mod results;
 mod server;
 mod submit;
@@ -48,6 +53,8 @@ pub struct ApiDeps {
     pub workers: crate::features::WorkerLevels,
     /// Plans scripts.
     pub planner: Planner,
+    /// What workers have said to this leader.
+    pub witness: crate::timeline::SharedWitness,
     /// Tells where sinks write.
     pub registry: Arc<dyn ConnectorRegistry>,
     /// This coordinator's settings; job settings in it are defaults of submitted jobs.
@@ -67,6 +74,10 @@ pub(crate) struct Api {
     rest_peers: config::RestPeers,
     clients: results::Clients,
     forwarder: Forwarder,
+    browsers: browsers::Browsers,
+    history: history::History,
+    /// Events of the timeline that the log does not have yet.
+    unwritten: tokio::sync::watch::Sender<Vec<crate::timeline::Event>>,
 }
 
 /// What one answer is computed from, held together.
@@ -90,6 +101,9 @@ impl Api {
     fn new(deps: ApiDeps) -> Self {
         let rest_peers = config::RestPeers::of(&deps.config);
         Self {
+            browsers: browsers::Browsers::of(&deps.config),
+            history: history::History::default(),
+            unwritten: tokio::sync::watch::Sender::default(),
             deps,
             rest_peers,
             clients: results::Clients::default(),

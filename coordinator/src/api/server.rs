@@ -1,12 +1,14 @@
 //! The listening side: routes, connections and their limits.
 
-use super::{Api, ApiDeps, ApiError, access, gate, handlers, metrics, results, submit};
+use super::{
+    Api, ApiDeps, ApiError, access, flink, gate, handlers, history, metrics, page, recorder, results, submit,
+};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Request};
 use axum::http::{Method, Uri};
 use axum::middleware::from_fn_with_state;
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use holdfast_common::limits;
 use holdfast_runtime::security::Door;
@@ -30,7 +32,9 @@ pub async fn serve(listener: TcpListener, deps: ApiDeps) -> std::io::Result<()> 
     let router = router(api.clone());
     let room = Arc::new(Semaphore::new(limits::REST_CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
-    connections.spawn(results::watch_clients(api));
+    connections.spawn(results::watch_clients(api.clone()));
+    connections.spawn(recorder::record(api.clone()));
+    connections.spawn(history::keep(api.clone()));
     loop {
         let Ok(permit) = room.clone().acquire_owned().await else {
             return Ok(());
@@ -38,32 +42,33 @@ pub async fn serve(listener: TcpListener, deps: ApiDeps) -> std::io::Result<()> 
         let refused =
             |error: &std::io::Error| tracing::warn!(%error, "a REST connection could not be accepted");
         let stream = listener.next(refused).await;
-        let router = router.clone();
+        let (api, router) = (api.clone(), router.clone());
         connections.spawn(async move {
-            connection(stream, router).await;
+            connection(stream, api, router).await;
             drop(permit);
         });
         while connections.try_join_next().is_some() {}
     }
 }
 
-async fn connection(stream: Stream, router: Router) {
+async fn connection(stream: Stream, api: Arc<Api>, router: Router) {
     if let Err(error) = stream.set_nodelay() {
         tracing::debug!(%error, "no TCP_NODELAY on a REST connection");
     }
-    let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
-        let mut router = router.clone();
+    let service = hyper::service::service_fn(move |mut request: hyper::Request<Incoming>| {
+        let (api, router) = (api.clone(), router.clone());
         async move {
-            if let Some(refusal) = access::refusal(&request) {
-                return Ok(refusal);
-            }
-            let answer = router.call(request.map(Body::new));
-            let deadline = limits::REST_MEMBERS_DEADLINE + limits::REST_LEADER_WAIT;
-            Ok::<_, Infallible>(match tokio::time::timeout(deadline, answer).await {
-                Ok(Ok(response)) => response,
-                Ok(Err(never)) => match never {},
-                Err(_) => ApiError::outcome_unknown("the request took too long").into_response(),
-            })
+            let members = || api.members().into_iter().map(|member| member.addr.rest).collect();
+            let sender = api.browsers.sender(request.headers_mut(), members);
+            let at_once = page::file(request.method(), request.uri().path())
+                .or_else(|| api.browsers.answer(&sender, &request))
+                .or_else(|| access::refusal(&request));
+            let mut response = match at_once {
+                Some(response) => response,
+                None => routed(router, request.map(Body::new)).await,
+            };
+            api.browsers.finish(sender, response.headers_mut());
+            Ok::<_, Infallible>(response)
         }
     });
     let served = hyper::server::conn::http1::Builder::new()
@@ -73,6 +78,15 @@ async fn connection(stream: Stream, router: Router) {
         .await;
     if let Err(error) = served {
         tracing::debug!(%error, "a REST connection ended early");
+    }
+}
+
+async fn routed(mut router: Router, request: Request) -> Response {
+    let deadline = limits::REST_MEMBERS_DEADLINE + limits::REST_LEADER_WAIT;
+    match tokio::time::timeout(deadline, router.call(request)).await {
+        Ok(Ok(response)) => response,
+        Ok(Err(never)) => match never {},
+        Err(_) => ApiError::outcome_unknown("the request took too long").into_response(),
     }
 }
 
@@ -102,7 +116,7 @@ async fn wrong_method(request: Request) -> ApiError {
 
 /// Answered by whichever coordinator is asked, at once.
 fn local() -> Router<Arc<Api>> {
-    Router::new()
+    flink::local()
         .route("/cluster", get(handlers::cluster))
         .route("/health", get(handlers::health))
         .route("/metrics", get(metrics::metrics))
@@ -113,7 +127,9 @@ fn local() -> Router<Arc<Api>> {
 
 /// Answered by the leader.
 fn needs_leader() -> Router<Arc<Api>> {
-    Router::new()
+    flink::needs_leader()
+        .route("/problems", get(handlers::problems))
+        .route("/timeline", get(handlers::timeline))
         .route("/overview", get(handlers::overview))
         .route("/jobs", get(handlers::jobs).post(submit::submit))
         .route("/jobs/overview", get(handlers::jobs_overview))
@@ -121,9 +137,10 @@ fn needs_leader() -> Router<Arc<Api>> {
         .route("/jobs/{job}/status", get(handlers::job_status))
         .route("/jobs/{job}/plan", get(handlers::job_plan))
         .route("/jobs/{job}/config", get(handlers::job_config))
-        .route("/jobs/{job}/vertices/{vertex}", get(handlers::vertex))
         .route("/jobs/{job}/checkpoints", get(handlers::checkpoints))
         .route("/jobs/{job}/checkpoints/config", get(handlers::checkpoint_config))
+        .route("/jobs/{job}/checkpoints/history", get(history::history))
+        .route("/jobs/{job}/timeline", get(handlers::job_timeline))
         .route("/jobs/{job}/exceptions", get(handlers::exceptions))
         .route("/jobs/{job}/result", get(results::page))
         .route("/taskmanagers", get(handlers::task_managers))

@@ -219,11 +219,11 @@ pub(crate) async fn submit(
                 .map_err(|error| error.after_jobs(&ids))?,
         };
         let mut job = job_json(id, existing);
-        if let JobKind::Query {
-            limit: Some(rows), ..
-        } = script.kind
-        {
-            job["limit"] = rows.into();
+        if let JobKind::Query { limit, .. } = script.kind {
+            job["query"] = true.into();
+            if let Some(rows) = limit {
+                job["limit"] = rows.into();
+            }
         }
         ids.push(id);
         jobs.push(job);

@@ -10,7 +10,7 @@ pub struct Proposal {
     pub epoch: u64,
     #[prost(
         oneof = "proposal::Command",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40"
     )]
     pub command: ::core::option::Option<proposal::Command>,
 }
@@ -60,6 +60,9 @@ pub mod proposal {
         KvPut(super::KvPut),
         #[prost(message, tag = "30")]
         KvDelete(super::KvDelete),
+        /// From feature level 2 on.
+        #[prost(message, tag = "40")]
+        RecordTimeline(super::RecordTimeline),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -416,7 +419,7 @@ pub mod rejection {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotRecord {
-    #[prost(oneof = "snapshot_record::Body", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "snapshot_record::Body", tags = "1, 2, 3, 4, 5, 6, 7, 10")]
     pub body: ::core::option::Option<snapshot_record::Body>,
 }
 /// Nested message and enum types in `SnapshotRecord`.
@@ -437,6 +440,8 @@ pub mod snapshot_record {
         Submission(super::Submission),
         #[prost(message, tag = "7")]
         End(super::End),
+        #[prost(message, tag = "10")]
+        Timeline(super::TimelineEntry),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -609,6 +614,89 @@ pub struct End {
     #[prost(uint64, tag = "1")]
     pub records: u64,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecordTimeline {
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<TimelineEntry>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimelineEntry {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Empty for an event of the cluster.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub job: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub at_ms: u64,
+    /// A Failover. The state machine does not look into it, so that it can get fields without a feature level.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub record: ::prost::bytes::Bytes,
+}
+/// One event of the failover timeline. Times are milliseconds since the epoch, and absent for a phase that was not reached.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Failover {
+    #[prost(enumeration = "FailoverKind", tag = "1")]
+    pub kind: i32,
+    #[prost(string, tag = "2")]
+    pub cause: ::prost::alloc::string::String,
+    /// The last sign of life of what failed.
+    #[prost(uint64, tag = "3")]
+    pub began_ms: u64,
+    #[prost(uint64, optional, tag = "4")]
+    pub noticed_ms: ::core::option::Option<u64>,
+    /// A leader is elected, or a job's slots are chosen.
+    #[prost(uint64, optional, tag = "5")]
+    pub placed_ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "6")]
+    pub restored_ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "7")]
+    pub running_ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "8")]
+    pub caught_up_ms: ::core::option::Option<u64>,
+    /// Nothing will be added.
+    #[prost(bool, tag = "9")]
+    pub closed: bool,
+    /// Of a leader change.
+    #[prost(uint64, optional, tag = "10")]
+    pub leader: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "11")]
+    pub former_leader: ::core::option::Option<u64>,
+    #[prost(message, repeated, tag = "12")]
+    pub jobs: ::prost::alloc::vec::Vec<LeaderChangeOfJob>,
+    /// The worker that was lost.
+    #[prost(string, optional, tag = "13")]
+    pub worker: ::core::option::Option<::prost::alloc::string::String>,
+    /// Of a restart: the number of the attempt that follows, and what it was restored from.
+    #[prost(uint32, optional, tag = "14")]
+    pub attempt: ::core::option::Option<u32>,
+    #[prost(uint64, optional, tag = "15")]
+    pub checkpoint: ::core::option::Option<u64>,
+    #[prost(uint32, optional, tag = "16")]
+    pub tasks: ::core::option::Option<u32>,
+    #[prost(uint64, optional, tag = "17")]
+    pub rows_repeated: ::core::option::Option<u64>,
+    /// When a sink took its last row before, and its first one after.
+    #[prost(uint64, optional, tag = "18")]
+    pub output_before_ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "19")]
+    pub output_after_ms: ::core::option::Option<u64>,
+    /// When the last checkpoint before was complete, and the first one after.
+    #[prost(uint64, optional, tag = "20")]
+    pub checkpoint_before_ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "21")]
+    pub checkpoint_after_ms: ::core::option::Option<u64>,
+}
+/// What a leader change has meant to a job that was running.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaderChangeOfJob {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub job: ::prost::bytes::Bytes,
+    /// Its tasks did not run on until the next checkpoint.
+    #[prost(bool, tag = "2")]
+    pub restarted: bool,
+    #[prost(uint64, optional, tag = "3")]
+    pub checkpoint_gap_ms: ::core::option::Option<u64>,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum JobStatus {
@@ -649,6 +737,38 @@ impl JobStatus {
             "JOB_STATUS_FINISHED" => Some(Self::Finished),
             "JOB_STATUS_CANCELED" => Some(Self::Canceled),
             "JOB_STATUS_FAILED" => Some(Self::Failed),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FailoverKind {
+    Unspecified = 0,
+    LeaderChange = 1,
+    WorkerLost = 2,
+    Restart = 3,
+}
+impl FailoverKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "FAILOVER_KIND_UNSPECIFIED",
+            Self::LeaderChange => "FAILOVER_KIND_LEADER_CHANGE",
+            Self::WorkerLost => "FAILOVER_KIND_WORKER_LOST",
+            Self::Restart => "FAILOVER_KIND_RESTART",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FAILOVER_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "FAILOVER_KIND_LEADER_CHANGE" => Some(Self::LeaderChange),
+            "FAILOVER_KIND_WORKER_LOST" => Some(Self::WorkerLost),
+            "FAILOVER_KIND_RESTART" => Some(Self::Restart),
             _ => None,
         }
     }

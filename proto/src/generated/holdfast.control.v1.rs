@@ -157,6 +157,32 @@ pub struct TaskReport {
     /// A heartbeat leaves out those that have not changed since the one before, and of others the example if the leader has it.
     #[prost(message, repeated, tag = "14")]
     pub notes: ::prost::alloc::vec::Vec<super::super::snapshot::v1::Note>,
+    #[prost(message, optional, tag = "30")]
+    pub pace: ::core::option::Option<Pace>,
+}
+/// How a subtask has fared of late.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Pace {
+    /// The counters of TaskReport over the last few seconds, and how long those were.
+    #[prost(uint64, tag = "1")]
+    pub span_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub records_in: u64,
+    #[prost(uint64, tag = "3")]
+    pub records_out: u64,
+    #[prost(uint64, tag = "4")]
+    pub bytes_in: u64,
+    #[prost(uint64, tag = "5")]
+    pub bytes_out: u64,
+    #[prost(uint64, tag = "6")]
+    pub busy_ms: u64,
+    #[prost(uint64, tag = "7")]
+    pub backpressured_ms: u64,
+    /// When its first and its newest row went out, by the worker's clock; 0 if none has.
+    #[prost(uint64, tag = "8")]
+    pub first_output_ms: u64,
+    #[prost(uint64, tag = "9")]
+    pub last_output_ms: u64,
 }
 /// A subtask and the worker that reported it.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -189,6 +215,11 @@ pub struct Heartbeat {
     /// Memory that the worker's process takes.
     #[prost(uint64, tag = "5")]
     pub memory_used_bytes: u64,
+    /// What the process has logged since the heartbeat before, and how many bytes it has logged in all.
+    #[prost(bytes = "bytes", tag = "30")]
+    pub log: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "31")]
+    pub log_end: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeartbeatReply {
@@ -264,6 +295,9 @@ pub struct Ack {
     /// All that the part lists.
     #[prost(message, repeated, tag = "14")]
     pub keyed: ::prost::alloc::vec::Vec<super::super::snapshot::v1::KeyedObject>,
+    /// Rows that the task had taken in this attempt at the barrier.
+    #[prost(uint64, optional, tag = "30")]
+    pub records_in: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Declined {

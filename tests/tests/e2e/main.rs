@@ -40,6 +40,7 @@ mod secrets;
 mod security;
 mod sql_client;
 mod storage_outage;
+mod timeline;
 mod up_interrupted;
 mod upgrade;
 mod wire;

@@ -13,6 +13,7 @@ use crate::engine::{Engine, EngineEvent, EngineEvents};
 use crate::snapshots::write::Origin;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::inject::{self, points};
+use holdfast_common::limits::WORKER_LOG_BYTES_MAX;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, VertexId};
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_planner::Planner;
@@ -21,6 +22,7 @@ use holdfast_proto::control::worker_message::Body as Said;
 use holdfast_proto::control::{
     Cancelled, Heartbeat, Leaving, Register, TaskState, TaskStatus, WorkerMessage,
 };
+use holdfast_runtime::log_tail;
 use holdfast_storage::SnapshotStore;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -62,6 +64,8 @@ struct Attached {
     session: Session,
     heard: Instant,
     sequence: u64,
+    /// Bytes of this process's log up to which this leader has it.
+    log_end: u64,
     interval: Duration,
     timeout: Duration,
     next_heartbeat: Instant,
@@ -265,6 +269,7 @@ impl Agent {
             session,
             heard: now,
             sequence: 0,
+            log_end: 0,
             interval,
             timeout,
             next_heartbeat: now + interval,
@@ -318,7 +323,11 @@ impl Agent {
         attached.sequence += 1;
         attached.next_heartbeat = now + attached.interval;
         self.told.leave_out(&mut attempts);
+        let (log, log_end) = log_tail::since(attached.log_end, WORKER_LOG_BYTES_MAX);
+        attached.log_end = log_end;
         let body = Said::Heartbeat(Heartbeat {
+            log: log.into(),
+            log_end,
             incarnation: self.config.incarnation.to_bytes().to_vec().into(),
             attempts,
             sent_ms,

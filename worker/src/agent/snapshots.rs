@@ -48,6 +48,7 @@ pub async fn make_durable(
 ) -> Body {
     let begun = Instant::now();
     let origin = captured.origin;
+    let records_in = Some(captured.state.tally.records_in);
     let mut sinks: BTreeMap<String, Vec<Committable>> = captured.pending.into_iter().collect();
     let prepared = prepare_all(captured.prepares, |uid, committables| {
         engine.prepared(
@@ -118,6 +119,7 @@ pub async fn make_durable(
         sync_us: captured.sync_us,
         async_ms: u32::try_from(begun.elapsed().as_millis()).unwrap_or(u32::MAX),
         alignment_ms: captured.alignment_ms,
+        records_in,
     })
 }
 

@@ -1,6 +1,7 @@
 //! What a task shares with the rest of the engine: its mailbox, its status and its counters. Must not know what the
 //! task does.
 
+use super::pace::Pacer;
 use super::waker::Waker;
 use holdfast_common::limits::TASK_MAIL_MAX;
 use holdfast_common::{AttemptId, CheckpointId, JobId, VertexId};
@@ -98,6 +99,8 @@ pub struct Tally {
     pub late: u64,
     /// Rows that did not parse and were skipped by option.
     pub bad: u64,
+    /// Rows taken in this attempt alone, and no part of the state: a restart reads again what came after them.
+    pub records_in: u64,
 }
 
 impl Counters {
@@ -108,6 +111,7 @@ impl Counters {
             notes: self.notes.list().into_iter().map(wire).collect(),
             late: self.late.load(Ordering::Relaxed),
             bad: self.bad.load(Ordering::Relaxed),
+            records_in: self.records_in.load(Ordering::Relaxed),
         }
     }
 
@@ -131,6 +135,7 @@ pub struct TaskCell {
     /// Rings the task's slot.
     pub waker: Arc<Waker>,
     started_ms: u64,
+    pacer: Pacer,
     status: AtomicI32,
     cancelled: AtomicBool,
     /// The task is gone from its slot.
@@ -150,6 +155,7 @@ impl TaskCell {
             counters,
             waker,
             started_ms: now_ms,
+            pacer: Pacer::new(now_ms),
             status: AtomicI32::new(TaskStatus::Initializing as i32),
             cancelled: AtomicBool::new(false),
             gone: AtomicBool::new(false),
@@ -176,6 +182,9 @@ impl TaskCell {
 
     /// Takes all commands.
     pub fn receive(&self) -> VecDeque<Mail> {
+        // A task looks for mail before every step, so right after each one that has put rows out.
+        self.pacer
+            .see_output(self.counters.records_out.load(Ordering::Relaxed));
         if !self.has_mail.swap(false, Ordering::Acquire) {
             return VecDeque::new();
         }
@@ -233,8 +242,8 @@ impl TaskCell {
     pub fn report(&self) -> TaskReport {
         let c = &self.counters;
         let read = |n: &AtomicU64| n.load(Ordering::Relaxed);
-        let Tally { notes, late, bad } = c.tally();
-        TaskReport {
+        let Tally { notes, late, bad, .. } = c.tally();
+        self.pacer.paced(TaskReport {
             vertex: self.id.vertex.0,
             subtask: self.id.subtask,
             status: self.status.load(Ordering::Acquire),
@@ -249,7 +258,8 @@ impl TaskCell {
             busy_ms: read(&c.busy_us) / 1000,
             backpressured_ms: read(&c.blocked_us) / 1000,
             notes,
-        }
+            pace: None,
+        })
     }
 }
 
@@ -272,7 +282,7 @@ mod tests {
             .notes
             .tell("rows left out", 2, || "a.csv, line 3".to_owned());
         before.late.store(5, Ordering::Relaxed);
-        let Tally { notes, late, bad } = before.tally();
+        let Tally { notes, late, bad, .. } = before.tally();
         let state = SubtaskState {
             notes,
             late_records_dropped: late,

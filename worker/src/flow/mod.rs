@@ -4,4 +4,5 @@
 pub mod cell;
 pub mod channel;
 pub mod event;
+mod pace;
 pub mod waker;

@@ -8,6 +8,7 @@ mod proposal;
 mod response;
 mod snapshot;
 mod state;
+mod timeline;
 
 pub use snapshot::Digest;
 

@@ -3,7 +3,7 @@
 use super::state::{
     checkpoint_from, checkpoint_to, failure_from, failure_to, slot_from, slot_to, worker_from, worker_to,
 };
-use super::{CodecError, Result, malformed, status_from, status_to, unknown, wide, wide_bytes};
+use super::{CodecError, Result, malformed, status_from, status_to, timeline, unknown, wide, wide_bytes};
 use crate::command::{Command, Proposal, SessionSeq};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_proto::command as pb;
@@ -71,6 +71,7 @@ impl Command {
             | Self::RetireCheckpoints { epoch, .. }
             | Self::ForgetCheckpoints { epoch, .. }
             | Self::CheckpointDamaged { epoch, .. }
+            | Self::RecordTimeline { epoch, .. }
             | Self::EndJob { epoch, .. } => Some(*epoch),
         }
     }
@@ -124,6 +125,9 @@ fn command_to(command: &Command) -> (LeaderEpoch, Wire) {
             key: key.clone(),
             value: value.clone(),
             if_revision: *if_revision,
+        }),
+        Command::RecordTimeline { entries, .. } => Wire::RecordTimeline(pb::RecordTimeline {
+            entries: entries.iter().map(timeline::entry_to).collect(),
         }),
         Command::KvDelete { key } => Wire::KvDelete(pb::KvDelete { key: key.clone() }),
         other => job_command_to(other),
@@ -302,6 +306,14 @@ fn command_from(epoch: LeaderEpoch, wire: Wire) -> Result<Command> {
             key: c.key,
             value: c.value,
             if_revision: c.if_revision,
+        },
+        Wire::RecordTimeline(c) => Command::RecordTimeline {
+            epoch,
+            entries: c
+                .entries
+                .into_iter()
+                .map(timeline::entry_from)
+                .collect::<Result<_>>()?,
         },
         Wire::KvDelete(c) => Command::KvDelete { key: c.key },
         Wire::SubmitJob(c) => Command::SubmitJob {

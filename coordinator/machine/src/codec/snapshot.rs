@@ -8,7 +8,7 @@ use super::state::{
     cluster_from, cluster_to, job_from, job_to, leader_from, leader_to, session_from, session_to,
     worker_from, worker_to,
 };
-use super::{CodecError, Result, malformed, unknown, wide, wide_bytes};
+use super::{CodecError, Result, malformed, timeline, unknown, wide, wide_bytes};
 use crate::state::{KvEntry, State};
 use holdfast_common::JobId;
 use holdfast_common::inject::{self, bugs};
@@ -161,6 +161,9 @@ impl State {
                 revision: entry.revision,
             }));
         }
+        for entry in self.timeline.values() {
+            written = put(Body::Timeline(timeline::entry_to(entry)));
+        }
         put(Body::End(pb::End { records: written }));
     }
 }
@@ -258,6 +261,10 @@ fn insert(state: &mut State, body: Body) -> Result<()> {
             };
             state.kv_bytes += kv.key.len() + entry.value.len();
             once(state.kv.insert(kv.key, entry))
+        }
+        Body::Timeline(entry) => {
+            let entry = timeline::entry_from(entry)?;
+            once(state.timeline.insert(entry.id.clone(), entry))
         }
         Body::Header(_) | Body::End(_) => Err(damaged("a header or an end stands in its middle")),
     }

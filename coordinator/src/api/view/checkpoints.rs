@@ -2,7 +2,7 @@
 //!
 //! All of it comes from the log, so it survives every change of the leader; only the checkpoint in flight is live.
 
-use super::Scene;
+use super::{Scene, precise};
 use crate::live::PendingCheckpoint;
 use holdfast_common::config::{ConfigValue, OptionInfo, options};
 use holdfast_machine::state::{Checkpoint, CheckpointOutcome, Job};
@@ -304,7 +304,7 @@ fn summary(job: &Job) -> Summary {
 }
 
 /// Nearest-rank quantiles.
-fn spread(mut values: Vec<u64>) -> Spread {
+pub(crate) fn spread(mut values: Vec<u64>) -> Spread {
     values.sort_unstable();
     let (Some(min), Some(max)) = (values.first().copied(), values.last().copied()) else {
         return Spread::default();
@@ -323,14 +323,6 @@ fn spread(mut values: Vec<u64>) -> Spread {
         p99: quantile(990),
         p999: quantile(999),
     }
-}
-
-#[expect(
-    clippy::cast_precision_loss,
-    reason = "statistics for people; 2^53 bytes are enough"
-)]
-fn precise(value: u64) -> f64 {
-    value as f64
 }
 
 /// Answer of `/v1/jobs/:id/checkpoints/config`.

@@ -11,7 +11,7 @@ use holdfast_machine::state::{
     Attempt, Checkpoint, CheckpointOutcome, CheckpointStats, Cluster, Failure, Job, JobStatus, LeaderClaim,
     SlotAssignment, State, Worker,
 };
-use holdfast_proto::control::{TaskReport, TaskStatus};
+use holdfast_proto::control::{Pace, TaskReport, TaskStatus};
 use holdfast_proto::snapshot::Note;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -69,6 +69,23 @@ pub(crate) fn graph() -> JobGraph {
     }
 }
 
+pub(crate) fn checkpoint() -> Checkpoint {
+    Checkpoint {
+        id: CheckpointId(2),
+        attempt: AttemptId(77),
+        manifest_path: "c/jobs/j/chk/2/a77/manifest".into(),
+        manifest_sha256: [0; 32],
+        state_bytes: 2_000,
+        triggered_ms: 10_200,
+        completed_ms: 10_240,
+        needs_commit: true,
+        committed: true,
+        is_final: false,
+        retired: false,
+        damaged: false,
+    }
+}
+
 fn job() -> Job {
     let place = || SlotAssignment {
         resource_id: "worker-1".into(),
@@ -114,23 +131,7 @@ fn job() -> Job {
             message: "worker-2 is gone: connection refused".into(),
         }]),
         next_checkpoint: CheckpointId(1_000),
-        checkpoints: BTreeMap::from([(
-            CheckpointId(2),
-            Checkpoint {
-                id: CheckpointId(2),
-                attempt: AttemptId(77),
-                manifest_path: "c/jobs/j/chk/2/a77/manifest".into(),
-                manifest_sha256: [0; 32],
-                state_bytes: 2_000,
-                triggered_ms: 10_200,
-                completed_ms: 10_240,
-                needs_commit: true,
-                committed: true,
-                is_final: false,
-                retired: false,
-                damaged: false,
-            },
-        )]),
+        checkpoints: BTreeMap::from([(CheckpointId(2), checkpoint())]),
         checkpoint_stats: CheckpointStats {
             completed: 2,
             failed: 1,
@@ -191,6 +192,13 @@ pub(crate) fn running() -> (State, LiveView) {
             bad_records_skipped: 2,
             busy_ms: 5,
             backpressured_ms: 1,
+            pace: Some(Pace {
+                span_ms: 500,
+                records_in: 100 * (u64::from(subtask) + 1),
+                busy_ms: 100,
+                backpressured_ms: 300 * u64::from(subtask),
+                ..Pace::default()
+            }),
             notes: vec![Note {
                 what: "rows left out since they could not be read".into(),
                 count: 2,
@@ -230,4 +238,15 @@ pub(crate) fn running() -> (State, LiveView) {
         )]),
     };
     (state, live)
+}
+
+/// The job's first vertex at 10,500.
+pub(crate) fn vertex() -> super::tasks::VertexInfo {
+    let (state, live) = running();
+    let scene = super::Scene {
+        state: &state,
+        live: &live,
+        now_ms: 10_500,
+    };
+    super::tasks::vertex(scene, &state.jobs[&JOB], &graph().vertices[0])
 }

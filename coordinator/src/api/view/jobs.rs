@@ -64,13 +64,16 @@ pub struct JobSummary {
 }
 
 /// Answer of `/v1/jobs/:id`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct JobDetails {
     /// 32 hexadecimal digits.
     pub jid: String,
     /// For people.
     pub name: String,
+    /// Flink's field; each job is an application with its own id.
+    #[serde(default)]
+    pub application_id: String,
     /// Flink's field; stop-with-savepoint is not there yet.
     #[serde(rename = "isStoppable")]
     pub is_stoppable: bool,
@@ -228,6 +231,7 @@ pub fn details(scene: Scene<'_>, job: &Job, graph: Option<&JobGraph>) -> JobDeta
         .unwrap_or_default();
     let totals = graph.map(|g| totals(g, &vertices)).unwrap_or_default();
     JobDetails {
+        application_id: jid.clone(),
         jid,
         name: job.name.clone(),
         is_stoppable: false,

@@ -8,8 +8,10 @@ pub mod cluster;
 pub mod jobs;
 pub mod notes;
 pub mod plan;
+pub mod problems;
 pub mod results;
 pub mod tasks;
+pub mod timeline;
 pub mod workers;
 
 #[cfg(test)]
@@ -35,4 +37,12 @@ pub struct Scene<'a> {
 /// Flink writes -1 for a time that has not come.
 pub(crate) fn time_or_minus_one(at: Option<UnixMillis>) -> i64 {
     at.map_or(-1, |ms| i64::try_from(ms).unwrap_or(i64::MAX))
+}
+
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "statistics for people; 2^53 bytes are enough"
+)]
+pub(crate) fn precise(value: u64) -> f64 {
+    value as f64
 }

@@ -48,9 +48,21 @@ pub struct PlanNode {
     pub optimizer_properties: BTreeMap<String, String>,
     /// The operators of its chain.
     pub operators: Vec<String>,
+    /// The same, with where they come from.
+    #[serde(default)]
+    pub chain: Vec<PlanOperator>,
     /// Where its rows come from.
     #[serde(default)]
     pub inputs: Vec<PlanInput>,
+}
+
+/// An operator of a chain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanOperator {
+    /// What people see.
+    pub name: String,
+    /// Lines of the job's script, from 1.
+    pub lines: Vec<u32>,
 }
 
 /// An edge, seen from its consumer.
@@ -86,6 +98,14 @@ fn node(graph: &JobGraph, vertex: &Vertex) -> PlanNode {
         operator_strategy: String::new(),
         optimizer_properties: BTreeMap::new(),
         operators: vertex.chain.iter().map(|o| o.name.clone()).collect(),
+        chain: vertex
+            .chain
+            .iter()
+            .map(|o| PlanOperator {
+                name: o.name.clone(),
+                lines: o.lines.clone(),
+            })
+            .collect(),
         inputs: graph.inputs(vertex.id).map(input).collect(),
     }
 }

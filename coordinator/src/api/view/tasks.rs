@@ -1,10 +1,10 @@
 //! Vertices and subtasks of a job: the log says where they run, the workers' reports say how they fare.
 
-use super::Scene;
+use super::{Scene, precise};
 use crate::live::{LiveTask, LiveTasks, tasks_from_log};
 use holdfast_dataflow::graph::{JobGraph, Vertex};
 use holdfast_machine::state::{Job, JobStatus};
-use holdfast_proto::control::{TaskReport, TaskStatus};
+use holdfast_proto::control::{Pace, TaskReport, TaskStatus};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -76,7 +76,7 @@ impl IoMetrics {
         }
     }
 
-    fn sum<'a>(parts: impl Iterator<Item = &'a Self>) -> Self {
+    pub(crate) fn sum<'a>(parts: impl Iterator<Item = &'a Self>) -> Self {
         let complete = Self {
             read_bytes_complete: true,
             write_bytes_complete: true,
@@ -103,8 +103,61 @@ impl IoMetrics {
     }
 }
 
+/// What a subtask has done per second over the last five; of a vertex the sums of rows and bytes, and the means of times.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Rates {
+    /// Rows that came in.
+    pub read_records: f64,
+    /// Rows that went out.
+    pub write_records: f64,
+    /// Bytes that came in.
+    pub read_bytes: f64,
+    /// Bytes that went out.
+    pub write_bytes: f64,
+    /// Milliseconds of work.
+    pub busy_time: f64,
+    /// Milliseconds of waiting for room downstream.
+    pub backpressured_time: f64,
+    /// Milliseconds of waiting for input, or for the slot's thread.
+    pub idle_time: f64,
+}
+
+impl Rates {
+    fn of(pace: Pace) -> Option<Self> {
+        let per_second = |amount: u64| precise(amount) * 1000.0 / precise(pace.span_ms);
+        // A wait is counted when it ends, and may have begun before these seconds.
+        let busy_time = per_second(pace.busy_ms).min(1000.0);
+        let backpressured_time = per_second(pace.backpressured_ms).min(1000.0 - busy_time);
+        (pace.span_ms > 0).then(|| Self {
+            read_records: per_second(pace.records_in),
+            write_records: per_second(pace.records_out),
+            read_bytes: per_second(pace.bytes_in),
+            write_bytes: per_second(pace.bytes_out),
+            busy_time,
+            backpressured_time,
+            idle_time: 1000.0 - busy_time - backpressured_time,
+        })
+    }
+
+    fn over(subtasks: &[SubtaskInfo]) -> Option<Self> {
+        let known: Vec<Self> = subtasks.iter().filter_map(|subtask| subtask.rates).collect();
+        let sum = |field: fn(&Self) -> f64| known.iter().map(field).sum::<f64>();
+        let count = precise(known.len() as u64);
+        (!known.is_empty()).then(|| Self {
+            read_records: sum(|r| r.read_records),
+            write_records: sum(|r| r.write_records),
+            read_bytes: sum(|r| r.read_bytes),
+            write_bytes: sum(|r| r.write_bytes),
+            busy_time: sum(|r| r.busy_time) / count,
+            backpressured_time: sum(|r| r.backpressured_time) / count,
+            idle_time: sum(|r| r.idle_time) / count,
+        })
+    }
+}
+
 /// A vertex in `/v1/jobs/:id` and `/v1/jobs/:id/vertices/:vid`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct VertexInfo {
     /// 32 hexadecimal digits.
@@ -133,6 +186,9 @@ pub struct VertexInfo {
     pub tasks: BTreeMap<String, u32>,
     /// Sums.
     pub metrics: IoMetrics,
+    /// Null unless it runs.
+    #[serde(default)]
+    pub rates: Option<Rates>,
     /// Least watermark of the subtasks, milliseconds of event time; null if one has none.
     pub current_watermark: Option<i64>,
     /// Every subtask.
@@ -140,7 +196,7 @@ pub struct VertexInfo {
 }
 
 /// A subtask.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct SubtaskInfo {
     /// Its index.
@@ -169,6 +225,9 @@ pub struct SubtaskInfo {
     pub current_watermark: Option<i64>,
     /// All counters.
     pub metrics: IoMetrics,
+    /// Null unless it runs.
+    #[serde(default)]
+    pub rates: Option<Rates>,
 }
 
 /// Flink's word for a task's status.
@@ -259,12 +318,15 @@ fn subtask(scene: Scene<'_>, job: &Job, live: Option<&LiveTask>, index: u32) -> 
         write_records: metrics.write_records,
         current_watermark: report.map(|r| r.watermark_ms).filter(|w| *w != i64::MIN),
         metrics,
+        rates: report
+            .filter(|_| status == "RUNNING")
+            .and_then(|r| Rates::of(r.pace?)),
     }
 }
 
 /// Flink's rule for the state of a vertex: the worst of its subtasks, RUNNING as soon as one runs, FINISHED only when
 /// all have.
-fn aggregate_status(subtasks: &[SubtaskInfo]) -> &'static str {
+pub(crate) fn aggregate_status(subtasks: &[SubtaskInfo]) -> &'static str {
     let any = |word: &str| subtasks.iter().any(|s| s.status == word);
     for word in [
         "FAILED",
@@ -327,6 +389,7 @@ fn summed(scene: Scene<'_>, job: &Job, vertex: &Vertex, reports: &LiveTasks) -> 
         now: super::time_or_minus_one(Some(scene.now_ms)),
         tasks: count_states(subtasks.iter().map(|s| s.status.as_str())),
         metrics: IoMetrics::sum(subtasks.iter().map(|s| &s.metrics)),
+        rates: Rates::over(&subtasks),
         current_watermark: watermarks.and_then(|w| w.into_iter().min()),
         subtasks,
     }
@@ -386,6 +449,9 @@ mod tests {
         assert_eq!(json["subtasks"][1]["start-time"], 10_000);
         assert_eq!(json["metrics"]["read-records"], 300);
         assert_eq!(json["maxParallelism"], 128);
+        assert_eq!(json["rates"]["read-records"], 600.0);
+        assert_eq!(json["rates"]["busy-time"], 200.0);
+        assert_eq!(json["subtasks"][1]["rates"]["idle-time"], 200.0);
     }
 
     #[test]

@@ -1,0 +1,227 @@
+//! What pages in a browser may ask. A page of one coordinator may use every other, since it goes on with them when its own
+//! dies. A page of another site may not read answers, and what it sends to change something is refused: a browser would
+//! deliver a script to a cluster without tokens for any site that its user visits.
+
+use super::ApiError;
+use axum::http::header::{self, HeaderMap, HeaderValue};
+use axum::http::{Method, Request, StatusCode};
+use axum::response::{IntoResponse, Response};
+use holdfast_common::config::{Configuration, options};
+
+/// See the module.
+#[derive(Debug, Clone)]
+pub(super) struct Browsers {
+    /// `web.submit.enable`.
+    pub(super) submit: bool,
+    /// `web.cancel.enable`.
+    pub(super) cancel: bool,
+    sites: Vec<String>,
+}
+
+/// Who sends a request.
+pub(super) enum Sender {
+    /// A program, or a page that only reads from where it came.
+    Unnamed,
+    /// A page that may use REST, with its origin.
+    Known(HeaderValue),
+    /// A page of another site.
+    Foreign,
+}
+
+impl Browsers {
+    pub(super) fn of(config: &Configuration) -> Self {
+        let sites = config
+            .get_optional(&options::WEB_ALLOW_ORIGIN)
+            .ok()
+            .flatten()
+            .unwrap_or_default();
+        Self {
+            submit: config.get(&options::WEB_SUBMIT).unwrap_or(false),
+            cancel: config.get(&options::WEB_CANCEL).unwrap_or(false),
+            sites: sites
+                .split(',')
+                .map(|site| site.trim().trim_end_matches('/').to_owned())
+                .collect(),
+        }
+    }
+
+    /// Takes the origin off a request, so that the leader does not judge one again that is passed on to it. `members` gives the
+    /// coordinators' REST addresses.
+    pub(super) fn sender(&self, headers: &mut HeaderMap, members: impl FnOnce() -> Vec<String>) -> Sender {
+        let Some(origin) = headers.remove(header::ORIGIN) else {
+            return Sender::Unnamed;
+        };
+        let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+        let site = origin.to_str().unwrap_or_default();
+        let is_own = || {
+            let Some((scheme, address)) = site.split_once("://") else {
+                return false;
+            };
+            // Behind a proxy `Host` may be another than the browser's.
+            text("sec-fetch-site") == Some("same-origin")
+                || [text("host"), text("x-forwarded-host")].contains(&Some(address))
+                || members()
+                    .iter()
+                    .any(|member| place(member, scheme) == place(address, scheme))
+        };
+        match self
+            .sites
+            .iter()
+            .any(|known| known == "*" || (known == site && !site.is_empty()))
+            || is_own()
+        {
+            true => Sender::Known(origin),
+            false => Sender::Foreign,
+        }
+    }
+
+    /// The answer to a page's request that is not routed: a refusal, or leave to send what it has announced.
+    pub(super) fn answer<B>(&self, sender: &Sender, request: &Request<B>) -> Option<Response> {
+        let (method, path) = (request.method(), request.uri().path());
+        let path = path.strip_prefix("/v1").unwrap_or(path);
+        let refusal = match sender {
+            Sender::Unnamed => return None,
+            Sender::Known(_) if method == Method::OPTIONS => {
+                let leave = [
+                    (
+                        header::ACCESS_CONTROL_ALLOW_METHODS,
+                        "GET, POST, PATCH, PUT, DELETE",
+                    ),
+                    (
+                        header::ACCESS_CONTROL_ALLOW_HEADERS,
+                        "authorization, content-type, idempotency-key",
+                    ),
+                    (header::ACCESS_CONTROL_MAX_AGE, "600"),
+                ];
+                return Some((StatusCode::NO_CONTENT, leave).into_response());
+            }
+            _ if method.is_safe() => return None,
+            Sender::Foreign => {
+                "a page of another site sent this request; 'web.access-control-allow-origin' names the sites that may"
+            }
+            Sender::Known(_) if path == "/jobs" && !self.submit => {
+                "web pages may not run scripts here: 'web.submit.enable' is false"
+            }
+            Sender::Known(_) if (method == Method::PATCH || path.ends_with("/cancel")) && !self.cancel => {
+                "web pages may not cancel jobs here: 'web.cancel.enable' is false"
+            }
+            Sender::Known(_) => return None,
+        };
+        Some(ApiError::new(StatusCode::FORBIDDEN, refusal).into_response())
+    }
+
+    /// Lets a known page read the answer, and keeps every browser from taking users' text for a page.
+    pub(super) fn finish(&self, sender: Sender, headers: &mut HeaderMap) {
+        headers.insert(
+            header::X_CONTENT_TYPE_OPTIONS,
+            HeaderValue::from_static("nosniff"),
+        );
+        if let Sender::Known(origin) = sender {
+            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+            headers.insert(
+                header::ACCESS_CONTROL_EXPOSE_HEADERS,
+                HeaderValue::from_static("www-authenticate"),
+            );
+            headers.insert(header::VARY, HeaderValue::from_static("origin"));
+            // Client certificates count as credentials. They are not lent to every site.
+            if !self.sites.iter().any(|site| site == "*") {
+                headers.insert(
+                    header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
+                    HeaderValue::from_static("true"),
+                );
+            }
+        }
+    }
+}
+
+/// An address with its port, and with one name for this machine.
+fn place(address: &str, scheme: &str) -> String {
+    let has_port = address
+        .rsplit_once(':')
+        .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let address = match (has_port, scheme) {
+        (true, _) => address.to_lowercase(),
+        (false, "https") => format!("{address}:443"),
+        (false, _) => format!("{address}:80"),
+    };
+    match address.strip_prefix("localhost:") {
+        Some(port) => format!("127.0.0.1:{port}"),
+        None => address,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// The status that is answered without routing, and whether the page may read answers.
+    fn judged(
+        settings: &[(&str, &str)],
+        origin: Option<&str>,
+        method: &str,
+        path: &str,
+    ) -> (Option<u16>, bool) {
+        let browsers = Browsers::of(&Configuration::from_pairs(settings.iter().copied()).unwrap());
+        let mut request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header("host", "holdfast.test:8081");
+        if let Some(origin) = origin {
+            request = request.header("origin", origin);
+        }
+        let mut request = request.body(()).unwrap();
+        let sender = browsers.sender(request.headers_mut(), || {
+            vec!["127.0.0.1:8082".into(), "c3.test:443".into()]
+        });
+        let status = browsers
+            .answer(&sender, &request)
+            .map(|answer| answer.status().as_u16());
+        let mut headers = HeaderMap::new();
+        browsers.finish(sender, &mut headers);
+        (status, headers.contains_key(header::ACCESS_CONTROL_ALLOW_ORIGIN))
+    }
+
+    #[test]
+    fn pages_of_coordinators_and_of_named_sites_may_use_rest_and_others_may_not() {
+        for own in [
+            "http://holdfast.test:8081",
+            "http://localhost:8082",
+            "https://c3.test",
+        ] {
+            assert_eq!(judged(&[], Some(own), "POST", "/v1/jobs"), (None, true), "{own}");
+            assert_eq!(
+                judged(&[], Some(own), "OPTIONS", "/v1/jobs"),
+                (Some(204), true),
+                "{own}"
+            );
+        }
+        for other in ["https://other.test", "http://localhost:9999", "null", ""] {
+            assert_eq!(
+                judged(&[], Some(other), "POST", "/jobs"),
+                (Some(403), false),
+                "{other}"
+            );
+            assert_eq!(judged(&[], Some(other), "GET", "/jobs"), (None, false), "{other}");
+        }
+        let named = [(
+            "web.access-control-allow-origin",
+            "https://a.test, https://other.test/",
+        )];
+        assert_eq!(
+            judged(&named, Some("https://other.test"), "POST", "/jobs"),
+            (None, true)
+        );
+    }
+
+    #[test]
+    fn the_two_switches_hold_for_pages_and_not_for_programs() {
+        let off = [("web.submit.enable", "false"), ("web.cancel.enable", "false")];
+        let page = Some("http://holdfast.test:8081");
+        for (method, path) in [("POST", "/v1/jobs"), ("PATCH", "/jobs/1")] {
+            assert_eq!(judged(&off, page, method, path).0, Some(403));
+            assert_eq!(judged(&off, None, method, path).0, None);
+        }
+        assert_eq!(judged(&off, page, "POST", "/v1/sql/explain").0, None);
+    }
+}

@@ -1,0 +1,257 @@
+//! Flink's routes of metrics, with Flink's names. Without `get` each lists the names; with `get=a,b` it gives the values.
+
+use super::super::handlers::find_job;
+use super::super::view::tasks::{SubtaskInfo, VertexInfo};
+use super::super::view::{Scene, checkpoints, cluster, jobs as job_views, precise, workers as worker_views};
+use super::{Answer, ApiError, Named, Shared};
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use holdfast_machine::state::{Job, JobStatus, Worker};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+type Metrics = BTreeMap<String, Value>;
+
+/// Lists separated by commas.
+#[derive(Default, Deserialize)]
+pub(super) struct Wanted {
+    get: Option<String>,
+    agg: Option<String>,
+    /// Of which to aggregate; all by default.
+    #[serde(alias = "jobs", alias = "taskmanagers")]
+    subtasks: Option<String>,
+}
+
+impl Wanted {
+    fn values(&self, metrics: &Metrics) -> Json<Value> {
+        let value = |id: &str| Some(json!({ "id": id, "value": metrics.get(id)?.to_string() }));
+        Json(match &self.get {
+            None => metrics.keys().map(|id| json!({ "id": id })).collect(),
+            Some(ids) => ids.split(',').filter_map(value).collect(),
+        })
+    }
+
+    fn aggregates(&self, all: impl Iterator<Item = (String, Metrics)>) -> Json<Value> {
+        let listed = |list: &Option<String>, name: &str| {
+            list.as_ref()
+                .is_none_or(|list| list.split(',').any(|item| is_named(item, name)))
+        };
+        let all: Vec<Metrics> = all
+            .filter(|(name, _)| listed(&self.subtasks, name))
+            .map(|(_, metrics)| metrics)
+            .collect();
+        let Some(ids) = &self.get else {
+            let ids: BTreeSet<&String> = all.iter().flat_map(BTreeMap::keys).collect();
+            return Json(ids.into_iter().map(|id| json!({ "id": id })).collect());
+        };
+        let aggregate = |id: &str| {
+            let values: Vec<f64> = all
+                .iter()
+                .filter_map(|metrics| metrics.get(id)?.as_f64())
+                .collect();
+            let (min, max) = (
+                values.iter().copied().reduce(f64::min)?,
+                values.iter().copied().reduce(f64::max)?,
+            );
+            let (sum, count) = (values.iter().sum::<f64>(), precise(values.len() as u64));
+            // Flink's skew: the mean distance from the mean, in percent of the mean.
+            let distance: f64 = values.iter().map(|value| (value - sum / count).abs()).sum();
+            let skew = if sum > 0.0 {
+                (100.0 * distance / sum).min(100.0)
+            } else {
+                0.0
+            };
+            let mut answer = json!({ "id": id });
+            for (name, value) in [
+                ("min", min),
+                ("max", max),
+                ("avg", sum / count),
+                ("sum", sum),
+                ("skew", skew),
+            ] {
+                if listed(&self.agg, name) {
+                    answer[name] = value.into();
+                }
+            }
+            Some(answer)
+        };
+        Json(ids.split(',').filter_map(aggregate).collect())
+    }
+}
+
+/// Whether an item of a list is this name, or a range like `2-5` with this number.
+fn is_named(item: &str, name: &str) -> bool {
+    let in_range = || {
+        let (first, last) = item.split_once('-')?;
+        Some((first.parse::<u32>().ok()?..=last.parse().ok()?).contains(&name.parse().ok()?))
+    };
+    item == name || in_range() == Some(true)
+}
+
+fn named(object: Value) -> Metrics {
+    let Value::Object(metrics) = object else {
+        return Metrics::new();
+    };
+    metrics
+        .into_iter()
+        .filter(|(_, value)| !value.is_null())
+        .collect()
+}
+
+fn of_subtask(subtask: &SubtaskInfo) -> Metrics {
+    let (counters, rates) = (&subtask.metrics, subtask.rates);
+    named(json!({
+        "numRecordsIn": counters.read_records,
+        "numRecordsOut": counters.write_records,
+        "numBytesIn": counters.read_bytes,
+        "numBytesOut": counters.write_bytes,
+        "numLateRecordsDropped": counters.late_records_dropped,
+        "accumulateBusyTimeMs": counters.accumulated_busy_time,
+        "accumulateIdleTimeMs": counters.accumulated_idle_time,
+        "accumulateBackPressuredTimeMs": counters.accumulated_backpressured_time,
+        "currentInputWatermark": subtask.current_watermark.unwrap_or(i64::MIN),
+        "numRecordsInPerSecond": rates.map(|r| r.read_records),
+        "numRecordsOutPerSecond": rates.map(|r| r.write_records),
+        "numBytesInPerSecond": rates.map(|r| r.read_bytes),
+        "numBytesOutPerSecond": rates.map(|r| r.write_bytes),
+        "busyTimeMsPerSecond": rates.map(|r| r.busy_time),
+        "idleTimeMsPerSecond": rates.map(|r| r.idle_time),
+        "backPressuredTimeMsPerSecond": rates.map(|r| r.backpressured_time),
+    }))
+}
+
+fn of_job(scene: Scene<'_>, job: &Job) -> Metrics {
+    let checkpoints = checkpoints::checkpoints(scene, job);
+    let (counts, last) = (checkpoints.counts, checkpoints.latest.completed.as_ref());
+    let since = |status: JobStatus| {
+        if job.status == status {
+            scene.now_ms.saturating_sub(job.status_ms)
+        } else {
+            0
+        }
+    };
+    named(json!({
+        "uptime": since(JobStatus::Running),
+        "downtime": since(JobStatus::Restarting),
+        "numRestarts": job_views::restarts(job),
+        "totalNumberOfCheckpoints": counts.total,
+        "numberOfCompletedCheckpoints": counts.completed,
+        "numberOfFailedCheckpoints": counts.failed,
+        "numberOfInProgressCheckpoints": counts.in_progress,
+        "lastCompletedCheckpointId": last.map(|c| c.id),
+        "lastCheckpointDuration": last.map(|c| c.end_to_end_duration),
+        "lastCheckpointSize": last.map(|c| c.checkpointed_size),
+        "lastCheckpointFullSize": last.map(|c| c.state_size),
+    }))
+}
+
+/// The process's memory stands for the heap; a JVM's other parts take none.
+fn of_worker(scene: Scene<'_>, worker: &Worker) -> Metrics {
+    let memory = worker_views::task_manager(scene, worker).metrics;
+    named(json!({
+        "Status.JVM.Memory.Heap.Used": memory.heap_used,
+        "Status.JVM.Memory.Heap.Committed": memory.heap_committed,
+        "Status.JVM.Memory.Heap.Max": memory.heap_max,
+    }))
+}
+
+pub(super) async fn watermarks(Named(vertex): Named) -> Json<Value> {
+    let watermark = |s: &SubtaskInfo| json!({ "id": format!("{}.currentInputWatermark", s.subtask), "value": s.current_watermark.unwrap_or(i64::MIN).to_string() });
+    Json(vertex.subtasks.iter().map(watermark).collect())
+}
+
+pub(super) async fn vertex(Named(vertex): Named, Query(wanted): Query<Wanted>) -> Json<Value> {
+    let numbered = |(index, metrics): (String, Metrics)| {
+        metrics
+            .into_iter()
+            .map(move |(id, value)| (format!("{index}.{id}"), value))
+    };
+    wanted.values(&by_subtask(&vertex).flat_map(numbered).collect())
+}
+
+fn by_subtask(vertex: &VertexInfo) -> impl Iterator<Item = (String, Metrics)> {
+    vertex
+        .subtasks
+        .iter()
+        .map(|s| (s.subtask.to_string(), of_subtask(s)))
+}
+
+pub(super) async fn subtask(Named(vertex): Named, Query(wanted): Query<Wanted>) -> Json<Value> {
+    wanted.values(&vertex.subtasks.iter().flat_map(of_subtask).collect())
+}
+
+pub(super) async fn subtasks(Named(vertex): Named, Query(wanted): Query<Wanted>) -> Json<Value> {
+    wanted.aggregates(by_subtask(&vertex))
+}
+
+pub(super) async fn job(State(api): Shared, Path(id): Path<String>, Query(wanted): Query<Wanted>) -> Answer {
+    let moment = api.moment();
+    Ok(wanted.values(&of_job(moment.scene(), find_job(&moment, &id)?)))
+}
+
+pub(super) async fn jobs(State(api): Shared, Query(wanted): Query<Wanted>) -> Json<Value> {
+    let moment = api.moment();
+    let active = moment.state.jobs.values().filter(|job| !job.status.is_terminal());
+    wanted.aggregates(active.map(|job| (job.id.to_string(), of_job(moment.scene(), job))))
+}
+
+pub(super) async fn worker(
+    State(api): Shared,
+    Path(id): Path<String>,
+    Query(wanted): Query<Wanted>,
+) -> Answer {
+    let moment = api.moment();
+    let worker = moment.state.workers.get(&id);
+    let worker = worker.ok_or_else(|| ApiError::not_found(format!("no worker '{id}' is registered")))?;
+    Ok(wanted.values(&of_worker(moment.scene(), worker)))
+}
+
+pub(super) async fn workers(State(api): Shared, Query(wanted): Query<Wanted>) -> Json<Value> {
+    let moment = api.moment();
+    let workers = moment.state.workers.iter();
+    wanted.aggregates(workers.map(|(id, worker)| (id.clone(), of_worker(moment.scene(), worker))))
+}
+
+pub(super) async fn coordinator(State(api): Shared, Query(wanted): Query<Wanted>) -> Json<Value> {
+    let overview = cluster::overview(api.moment().scene(), api.deps.version);
+    wanted.values(&named(json!({
+        "numRegisteredTaskManagers": overview.taskmanagers,
+        "numRunningJobs": overview.jobs_running,
+        "taskSlotsAvailable": overview.slots_available,
+        "taskSlotsTotal": overview.slots_total,
+    })))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::super::view::fixture;
+    use super::*;
+
+    #[test]
+    fn metrics_are_listed_chosen_and_aggregated_as_in_flink() {
+        let vertex = fixture::vertex();
+        let wanted = |get: &str, agg: Option<&str>, subtasks: Option<&str>| Wanted {
+            get: Some(get.into()),
+            agg: agg.map(Into::into),
+            subtasks: subtasks.map(Into::into),
+        };
+        let second = of_subtask(&vertex.subtasks[1]);
+        assert_eq!(
+            Wanted::default().values(&second).0[0],
+            json!({ "id": "accumulateBackPressuredTimeMs" })
+        );
+        let values = wanted("numRecordsIn,unknown", None, None).values(&second);
+        assert_eq!(values.0, json!([{ "id": "numRecordsIn", "value": "200" }]));
+        let all = wanted("numRecordsIn", Some("max,sum"), None).aggregates(by_subtask(&vertex));
+        assert_eq!(
+            all.0,
+            json!([{ "id": "numRecordsIn", "max": 200.0, "sum": 300.0 }])
+        );
+        let some = wanted("numRecordsInPerSecond", None, Some("1-3")).aggregates(by_subtask(&vertex));
+        assert_eq!(
+            (&some.0[0]["min"], &some.0[0]["skew"]),
+            (&json!(400.0), &json!(0.0))
+        );
+    }
+}

@@ -1,0 +1,279 @@
+//! `/v1/problems`: what is wrong now, and what to do about it.
+
+use super::Scene;
+use super::cluster::ClusterInfo;
+use holdfast_machine::state::{Job, JobStatus};
+use holdfast_proto::control::TaskReport;
+use serde::Serialize;
+
+/// A job that has failed for good is a problem for this long; the list of jobs has it afterwards.
+const FAILED_MS: u64 = 15 * 60_000;
+/// Entries by which a coordinator that answers may be behind.
+const BEHIND_ENTRIES: u64 = 10_000;
+/// A worker reports several times a second.
+const WORKER_SILENT_MS: u64 = 1000;
+
+/// One thing that is wrong.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct Problem {
+    /// For programs, like `coordinator-unreachable`.
+    pub kind: &'static str,
+    /// `error` if work stands still, else `warning`.
+    pub severity: &'static str,
+    /// What is wrong.
+    pub what: String,
+    /// What to do.
+    pub advice: String,
+    /// The job that it is of.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub jid: Option<String>,
+    /// The coordinator that it is of.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub coordinator: Option<u64>,
+}
+
+fn warning(kind: &'static str, what: String, advice: impl Into<String>) -> Problem {
+    Problem {
+        kind,
+        severity: "warning",
+        what,
+        advice: advice.into(),
+        ..Problem::default()
+    }
+}
+
+fn error(kind: &'static str, what: String, advice: impl Into<String>) -> Problem {
+    Problem {
+        severity: "error",
+        ..warning(kind, what, advice)
+    }
+}
+
+/// What the answering coordinator knows beside the cluster's answer.
+#[derive(Debug, Clone, Default)]
+pub struct Consensus {
+    /// Members that do not answer the leader.
+    pub silent: Vec<u64>,
+    /// Why two coordinators are known to have different states.
+    pub digest_mismatch: Option<String>,
+    /// `heartbeat.interval` in milliseconds.
+    pub heartbeat_interval_ms: u64,
+}
+
+/// All problems, errors first.
+#[must_use]
+pub fn problems(scene: Scene<'_>, cluster: &ClusterInfo, consensus: &Consensus) -> Vec<Problem> {
+    let mut found = of_coordinators(cluster, consensus);
+    let silent_ms = WORKER_SILENT_MS.max(4 * consensus.heartbeat_interval_ms);
+    for worker in &cluster.workers {
+        if worker.attached == Some(false) || worker.heartbeat_age_ms > Some(silent_ms) {
+            let what = format!("worker {} does not report", worker.resource_id);
+            let advice = "look at its process and its network; after heartbeat.timeout its jobs restart on other workers";
+            found.push(warning("worker-silent", what, advice));
+        }
+    }
+    for job in scene.state.jobs.values() {
+        found.extend(of_job(scene, cluster, job).map(|problem| Problem {
+            jid: Some(job.id.to_string()),
+            ..problem
+        }));
+    }
+    found.sort_by_key(|problem| problem.severity != "error");
+    found
+}
+
+fn of_coordinators(cluster: &ClusterInfo, consensus: &Consensus) -> Vec<Problem> {
+    let mut found = Vec::new();
+    if cluster.leader.is_none() {
+        let advice = "start coordinators until a majority is up and they reach each other; running jobs go on meanwhile, but \
+                      commit nothing";
+        found.push(error("no-leader", "no coordinator leads".to_owned(), advice));
+    }
+    if let Some(mismatch) = &consensus.digest_mismatch {
+        let advice = "keep the data directories of all coordinators, and report it as a defect";
+        found.push(error(
+            "states-differ",
+            format!("coordinators disagree: {mismatch}"),
+            advice,
+        ));
+    }
+    let newest = cluster
+        .coordinators
+        .iter()
+        .filter_map(|member| member.last_log)
+        .max();
+    for member in &cluster.coordinators {
+        let behind = newest
+            .zip(member.last_log)
+            .map_or(0, |(newest, its)| newest - its);
+        let problem = if consensus.silent.contains(&member.id) {
+            let what = format!("coordinator {} does not answer", member.id);
+            let advice = format!(
+                "start it again at {}; if its machine or disk is gone, replace it with 'holdfast members replace {}'",
+                member.rpc, member.id
+            );
+            warning("coordinator-unreachable", what, advice)
+        } else if behind > BEHIND_ENTRIES {
+            let what = format!("coordinator {} is {behind} entries behind", member.id);
+            warning(
+                "coordinator-behind",
+                what,
+                "wait if it has just started; otherwise look at its disk and its network",
+            )
+        } else {
+            continue;
+        };
+        found.push(Problem {
+            coordinator: Some(member.id),
+            ..problem
+        });
+    }
+    let expiring = cluster
+        .certificates
+        .iter()
+        .filter_map(|certificate| certificate.warning.clone());
+    found.extend(expiring.map(|what| {
+        warning(
+            "certificate-expires",
+            what,
+            "processes read renewed files without a restart",
+        )
+    }));
+    found
+}
+
+fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<Problem> {
+    let name = &job.name;
+    let failure = job
+        .exceptions
+        .back()
+        .map_or("", |failure| first_line(&failure.message));
+    let free: u32 = cluster.workers.iter().map(|worker| worker.free_slots).sum();
+    let is_placed = job
+        .attempt
+        .as_ref()
+        .is_some_and(|attempt| attempt.running_ms.is_none());
+    let waits = !is_placed && scene.now_ms > job.restart_at_ms.max(job.status_ms) + 1000;
+    let failed = job.checkpoint_stats.failed_in_a_row;
+    Some(match job.status {
+        JobStatus::Created | JobStatus::Restarting if waits && free < job.parallelism => {
+            let what = format!(
+                "job '{name}' waits for slots: it needs {}, and {free} are free",
+                job.parallelism
+            );
+            error(
+                "job-needs-slots",
+                what,
+                "start more workers, or cancel another job",
+            )
+        }
+        JobStatus::Restarting => {
+            let advice =
+                "it goes on from its last checkpoint; if this repeats, mend what its exceptions name";
+            warning(
+                "job-restarts",
+                format!("job '{name}' restarts: {failure}"),
+                advice,
+            )
+        }
+        JobStatus::Failed if scene.now_ms < job.status_ms + FAILED_MS => {
+            let advice = "mend what its exceptions name, and submit it again";
+            error(
+                "job-failed",
+                format!("job '{name}' has failed: {failure}"),
+                advice,
+            )
+        }
+        // One fails with every change of the leader.
+        JobStatus::Running if failed > 1 => {
+            let last = job
+                .checkpoint_stats
+                .history
+                .back()
+                .and_then(|c| c.failure.as_deref());
+            let what = format!(
+                "{failed} checkpoints of job '{name}' have failed in a row: {}",
+                first_line(last.unwrap_or_default())
+            );
+            let advice = "look at snapshot storage and at back pressure; exactly-once sinks show nothing new until one completes";
+            error("checkpoints-fail", what, advice)
+        }
+        JobStatus::Running if is_held_back(scene, job) => {
+            let advice = "the first vertex below the blocked ones is the slow one: give it more parallelism, or a faster sink";
+            warning(
+                "back-pressure",
+                format!("job '{name}' has tasks that mostly wait for the next one"),
+                advice,
+            )
+        }
+        _ => return None,
+    })
+}
+
+/// Flink calls back pressure high from a half on. A job over files is always as fast as its slowest task, so this asks for more.
+fn is_held_back(scene: Scene<'_>, job: &Job) -> bool {
+    let mostly = |report: &TaskReport| {
+        report
+            .pace
+            .is_some_and(|p| p.span_ms >= 5000 && p.backpressured_ms * 10 > p.span_ms * 9)
+    };
+    let live = scene.live.jobs.get(&job.id);
+    live.is_some_and(|live| live.tasks.values().any(|task| mostly(&task.report)))
+}
+
+fn first_line(text: &str) -> &str {
+    let line = text.lines().next().unwrap_or_default();
+    line.char_indices().nth(300).map_or(line, |(end, _)| &line[..end])
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::super::cluster::{RaftView, cluster};
+    use super::super::fixture;
+    use super::*;
+    use std::sync::Arc;
+
+    fn kinds(leader: Option<u64>, now_ms: u64, change: impl FnOnce(&mut Job)) -> Vec<&'static str> {
+        let (mut state, mut live) = fixture::running();
+        change(Arc::make_mut(state.jobs.get_mut(&fixture::JOB).unwrap()));
+        live.workers.get_mut("worker-1").unwrap().heartbeat_ms = now_ms;
+        let scene = Scene {
+            state: &state,
+            live: &live,
+            now_ms,
+        };
+        let raft = RaftView {
+            leader,
+            ..RaftView::default()
+        };
+        let found = problems(scene, &cluster(scene, raft, ""), &Consensus::default());
+        found.iter().map(|problem| problem.kind).collect()
+    }
+
+    #[test]
+    fn a_problem_is_told_while_it_lasts() {
+        assert_eq!(kinds(Some(1), 10_500, |_| {}), [""; 0]);
+        assert_eq!(kinds(None, 10_500, |_| {}), ["no-leader"]);
+        assert_eq!(
+            kinds(Some(1), 10_500, |job| job.checkpoint_stats.failed_in_a_row = 2),
+            ["checkpoints-fail"]
+        );
+        assert_eq!(
+            kinds(Some(1), 10_500, |job| job.status = JobStatus::Restarting),
+            ["job-restarts"]
+        );
+        assert_eq!(
+            kinds(Some(1), 20_000, |job| job.status = JobStatus::Restarting),
+            ["job-needs-slots"]
+        );
+        assert_eq!(
+            kinds(Some(1), 20_000, |job| job.status = JobStatus::Failed),
+            ["job-failed"]
+        );
+        assert_eq!(
+            kinds(Some(1), 20_000 + FAILED_MS, |job| job.status = JobStatus::Failed),
+            [""; 0]
+        );
+    }
+}

@@ -1,0 +1,261 @@
+//! Makes events of what a leader sees: a function of the log's state and the witness, looked at again and again.
+//!
+//! It may miss states in between, so the times come from the state and the witness and not from the moment of a look.
+
+use super::leader_change::{Election, LeaderChange};
+use super::restart::{Restart, replaced};
+use super::witness::Witness;
+use super::{Event, brief};
+use holdfast_common::clock::UnixMillis;
+use holdfast_common::limits::TIMELINE_EVENTS_MAX;
+use holdfast_common::{Incarnation, JobId};
+use holdfast_dataflow::graph::{JobGraph, Vertex};
+use holdfast_machine::state::{Attempt, Job, State};
+use holdfast_proto::command::{Failover, FailoverKind};
+use std::collections::BTreeMap;
+
+/// Lost workers that a restart may still be blamed on.
+const LOSSES_MAX: usize = 1024;
+
+/// Where a job's rows come in and go out: vertices with their parallelism.
+#[derive(Debug, Clone, Default)]
+pub struct Ends {
+    pub(super) sources: Vec<(u32, u32)>,
+    pub(super) sinks: Vec<(u32, u32)>,
+    pub(super) tasks: u32,
+}
+
+impl Ends {
+    /// Of a job's graph.
+    #[must_use]
+    pub fn of(graph: &JobGraph) -> Self {
+        let those = |wanted: &dyn Fn(&Vertex) -> bool| {
+            let vertices = graph.vertices.iter().filter(|vertex| wanted(vertex));
+            vertices.map(|vertex| (vertex.id.0, vertex.parallelism)).collect()
+        };
+        Self {
+            sources: those(&|vertex| graph.inputs(vertex.id).next().is_none()),
+            sinks: those(&|vertex| graph.outputs(vertex.id).next().is_none()),
+            tasks: graph.vertices.iter().map(|vertex| vertex.parallelism).sum(),
+        }
+    }
+}
+
+/// What one look sees.
+#[derive(Clone, Copy)]
+pub struct Sight<'a> {
+    /// The leader's clock.
+    pub now_ms: UnixMillis,
+    /// What the log has decided.
+    pub state: &'a State,
+    /// What workers have said.
+    pub witness: &'a Witness,
+}
+
+/// A worker that this leader has lost.
+#[derive(Debug, Clone)]
+pub(super) struct Loss {
+    pub(super) began_ms: UnixMillis,
+    pub(super) noticed_ms: UnixMillis,
+}
+
+/// The historian of one leader's epoch.
+pub struct Historian {
+    elected_ms: UnixMillis,
+    heartbeat_timeout_ms: u64,
+    change: LeaderChange,
+    workers: BTreeMap<Incarnation, String>,
+    losses: BTreeMap<Incarnation, Loss>,
+    /// Of each job the newest attempt that was seen to run.
+    ran: BTreeMap<JobId, Attempt>,
+    restarts: BTreeMap<JobId, Restart>,
+    /// Events that the log does not have as they are now.
+    unwritten: BTreeMap<String, Event>,
+}
+
+impl Historian {
+    /// Begins with the state that the new leader found, and goes on with the restarts that its predecessor left open.
+    #[must_use]
+    pub fn new(election: &Election, heartbeat_timeout_ms: u64, state: &State) -> Self {
+        let mut historian = Self {
+            elected_ms: election.elected_ms,
+            heartbeat_timeout_ms,
+            change: LeaderChange::new(election, state),
+            workers: names(state),
+            losses: BTreeMap::new(),
+            ran: BTreeMap::new(),
+            restarts: BTreeMap::new(),
+            unwritten: BTreeMap::new(),
+        };
+        let events = state.timeline.values().filter_map(Event::from_entry);
+        for mut event in events.filter(|event| !event.record.closed) {
+            if let Some(job) = event.job {
+                historian.restarts.insert(job, Restart::resume(event));
+            } else {
+                event.record.closed = true;
+                historian.note(event);
+            }
+        }
+        historian.note(historian.change.event.clone());
+        historian
+    }
+
+    /// Jobs whose [`Ends`] are needed: only those that restart are planned for the timeline.
+    #[must_use]
+    pub fn wanted(&self) -> Vec<JobId> {
+        let without = self.restarts.iter().filter(|(_, restart)| restart.ends.is_none());
+        without.map(|(job, _)| *job).collect()
+    }
+
+    /// Answers [`Self::wanted`].
+    pub fn learn(&mut self, job: JobId, ends: Ends) {
+        if let Some(restart) = self.restarts.get_mut(&job) {
+            restart.ends = Some(ends);
+        }
+    }
+
+    /// Brings the events up to date.
+    pub fn look(&mut self, sight: Sight<'_>) {
+        self.look_at_workers(sight);
+        for job in sight.state.jobs.values() {
+            self.look_at_job(sight, job);
+        }
+        self.ran.retain(|job, _| {
+            sight
+                .state
+                .jobs
+                .get(job)
+                .is_some_and(|job| !job.status.is_terminal())
+        });
+        self.restarts.retain(|job, _| sight.state.jobs.contains_key(job));
+        if !self.change.event.record.closed {
+            let before = self.change.event.clone();
+            let last_loss_ms = self.losses.values().map(|loss| loss.noticed_ms).max();
+            self.change.look(sight, last_loss_ms);
+            if self.change.event != before {
+                self.note(self.change.event.clone());
+            }
+        }
+    }
+
+    /// Events that the log does not have as they are now.
+    pub fn unwritten(&self) -> impl Iterator<Item = &Event> {
+        self.unwritten.values()
+    }
+
+    /// The log has these now.
+    pub fn written(&mut self, events: &[Event]) {
+        self.unwritten.retain(|_, event| !events.contains(event));
+    }
+
+    fn note(&mut self, event: Event) {
+        self.unwritten.insert(event.id.clone(), event);
+        if self.unwritten.len() > TIMELINE_EVENTS_MAX {
+            let oldest = self.unwritten.values().min_by_key(|event| event.record.began_ms);
+            if let Some(id) = oldest.map(|event| event.id.clone()) {
+                self.unwritten.remove(&id);
+            }
+        }
+    }
+
+    fn look_at_workers(&mut self, sight: Sight<'_>) {
+        let now = sight.state.workers.values().map(|worker| &worker.incarnation);
+        if now.len() == self.workers.len() && now.into_iter().all(|id| self.workers.contains_key(id)) {
+            return;
+        }
+        let before = std::mem::replace(&mut self.workers, names(sight.state));
+        for (incarnation, name) in before {
+            if !self.workers.contains_key(&incarnation) {
+                self.lose(sight, incarnation, name);
+            }
+        }
+    }
+
+    fn lose(&mut self, sight: Sight<'_>, incarnation: Incarnation, name: String) {
+        let noticed_ms = sight.state.now_ms;
+        let heard = sight.witness.workers.get(&incarnation);
+        let (began_ms, cause) = match heard.filter(|heard| heard.heard_ms >= self.elected_ms) {
+            None => (
+                self.change.event.record.began_ms,
+                "it did not come to the new leader".to_owned(),
+            ),
+            Some(heard) => match (&heard.leaving, heard.closed_ms) {
+                (Some(reason), _) => (heard.heard_ms, format!("it was stopped: {reason}")),
+                // After a long silence it is the leader that has ended the stream.
+                (None, Some(closed_ms)) if closed_ms < heard.heard_ms + self.heartbeat_timeout_ms / 2 => {
+                    (closed_ms, "its connection broke".to_owned())
+                }
+                _ if sight.state.workers.contains_key(&name) => {
+                    (heard.heard_ms, "another process took its name".to_owned())
+                }
+                _ => (heard.heard_ms, "nothing was heard of it".to_owned()),
+            },
+        };
+        let began_ms = began_ms.min(noticed_ms);
+        if self.losses.len() >= LOSSES_MAX {
+            self.losses.pop_first();
+        }
+        self.losses.insert(incarnation, Loss { began_ms, noticed_ms });
+        let record = Failover {
+            kind: FailoverKind::WorkerLost.into(),
+            cause: brief(&cause),
+            began_ms,
+            noticed_ms: Some(noticed_ms),
+            worker: Some(name),
+            closed: true,
+            ..Failover::default()
+        };
+        self.note(Event {
+            id: format!("worker-{incarnation}-{noticed_ms}"),
+            job: None,
+            record,
+        });
+    }
+
+    fn look_at_job(&mut self, sight: Sight<'_>, job: &Job) {
+        let before = self.restarts.get(&job.id).map(|restart| restart.event.clone());
+        let Some(attempt) = &job.attempt else { return };
+        if let Some((number, failed)) = replaced(job, attempt, self.ran.get(&job.id))
+            && !self
+                .restarts
+                .get(&job.id)
+                .is_some_and(|restart| restart.covers(number))
+            && let Some(mut over) = self.restarts.insert(job.id, Restart::new(job, number, failed))
+        {
+            over.event.record.closed = true;
+            self.note(over.event);
+        }
+        let is_new = self.ran.get(&job.id).is_none_or(|ran| ran.id != attempt.id);
+        if is_new && attempt.running_ms.is_some() && !job.status.is_terminal() {
+            self.ran.insert(job.id, attempt.clone());
+        }
+        let Some(restart) = self.restarts.get_mut(&job.id) else {
+            return;
+        };
+        restart.look(sight, job, attempt, &self.losses);
+        let event = restart.event.clone();
+        if event.record.closed {
+            self.restarts.remove(&job.id);
+        }
+        if before.as_ref() != Some(&event) {
+            self.note(event);
+        }
+    }
+}
+
+fn names(state: &State) -> BTreeMap<Incarnation, String> {
+    let workers = state.workers.values();
+    workers
+        .map(|worker| (worker.incarnation, worker.resource_id.clone()))
+        .collect()
+}
+
+/// When the job's completed checkpoints of the log's history were decided, oldest first.
+pub(super) fn completions(job: &Job) -> impl DoubleEndedIterator<Item = UnixMillis> {
+    let completed = job
+        .checkpoint_stats
+        .history
+        .iter()
+        .filter(|c| c.failure.is_none());
+    completed.map(|checkpoint| checkpoint.ended_ms)
+}

@@ -1,0 +1,135 @@
+//! The event of a leader change: from the former leader's last message until every job has a checkpoint under the new one.
+
+use super::historian::{Sight, completions};
+use super::{Event, PATIENCE_MS};
+use holdfast_common::clock::UnixMillis;
+use holdfast_common::{AttemptId, JobId, LeaderEpoch};
+use holdfast_machine::state::{JobStatus, State};
+use holdfast_proto::command::{Failover, FailoverKind, LeaderChangeOfJob};
+
+/// Jobs that the event has figures of: its record has a limit.
+const JOBS_MAX: usize = 100;
+
+/// How this coordinator came to lead.
+#[derive(Debug, Clone)]
+pub struct Election {
+    /// This coordinator.
+    pub leader: u64,
+    /// Its fencing number.
+    pub epoch: LeaderEpoch,
+    /// Whom it followed before.
+    pub former_leader: Option<u64>,
+    /// For people.
+    pub cause: String,
+    /// The last sign of the former leader.
+    pub began_ms: UnixMillis,
+    /// When that one was given up; `None` if it did not have to be.
+    pub noticed_ms: Option<UnixMillis>,
+    /// When a majority followed this one.
+    pub elected_ms: UnixMillis,
+    /// When it had applied the log and claimed its epoch.
+    pub claimed_ms: UnixMillis,
+}
+
+/// A job that ran when the leader changed, until its next checkpoint.
+struct Waiting {
+    job: JobId,
+    attempt: AttemptId,
+    checkpoint_before_ms: UnixMillis,
+}
+
+pub(super) struct LeaderChange {
+    pub(super) event: Event,
+    elected_ms: UnixMillis,
+    claimed_ms: UnixMillis,
+    waiting: Vec<Waiting>,
+    last_checkpoint_ms: Option<UnixMillis>,
+}
+
+impl LeaderChange {
+    pub(super) fn new(election: &Election, state: &State) -> Self {
+        let running = state.jobs.values().filter(|job| job.status == JobStatus::Running);
+        let waiting = running.filter_map(|job| {
+            Some(Waiting {
+                job: job.id,
+                attempt: job.attempt.as_ref()?.id,
+                checkpoint_before_ms: completions(job).rfind(|ms| *ms <= election.claimed_ms)?,
+            })
+        });
+        let record = Failover {
+            kind: FailoverKind::LeaderChange.into(),
+            cause: election.cause.clone(),
+            began_ms: election.began_ms,
+            noticed_ms: election.noticed_ms,
+            placed_ms: Some(election.elected_ms),
+            restored_ms: Some(election.claimed_ms),
+            leader: Some(election.leader),
+            former_leader: election.former_leader,
+            ..Failover::default()
+        };
+        Self {
+            event: Event {
+                id: format!("leader-{}", election.epoch.0),
+                job: None,
+                record,
+            },
+            elected_ms: election.elected_ms,
+            claimed_ms: election.claimed_ms,
+            waiting: waiting.collect(),
+            last_checkpoint_ms: None,
+        }
+    }
+
+    /// `last_loss_ms`: when this leader last gave a worker up.
+    pub(super) fn look(&mut self, sight: Sight<'_>, last_loss_ms: Option<UnixMillis>) {
+        if self.event.record.running_ms.is_none() {
+            let attached = sight.state.workers.values().map(|worker| {
+                let heard = sight.witness.workers.get(&worker.incarnation)?;
+                Some(heard.attached_ms).filter(|ms| *ms >= self.elected_ms)
+            });
+            let all: Option<Vec<UnixMillis>> = attached.collect();
+            let last = |all: Vec<UnixMillis>| {
+                all.into_iter()
+                    .chain(last_loss_ms)
+                    .fold(self.claimed_ms, u64::max)
+            };
+            self.event.record.running_ms = all.map(last);
+        }
+        for waiting in std::mem::take(&mut self.waiting) {
+            let Some(job) = sight.state.jobs.get(&waiting.job) else {
+                continue;
+            };
+            match completions(job).find(|ms| *ms > waiting.checkpoint_before_ms) {
+                Some(after_ms) => {
+                    self.last_checkpoint_ms = self.last_checkpoint_ms.max(Some(after_ms));
+                    self.add_job(LeaderChangeOfJob {
+                        job: job.id.to_bytes().to_vec().into(),
+                        restarted: job
+                            .attempt
+                            .as_ref()
+                            .is_none_or(|attempt| attempt.id != waiting.attempt),
+                        checkpoint_gap_ms: Some(after_ms - waiting.checkpoint_before_ms),
+                    });
+                }
+                None if job.status.is_terminal() => {}
+                None => self.waiting.push(waiting),
+            }
+        }
+        let record = &mut self.event.record;
+        if self.waiting.is_empty() && record.running_ms.is_some() {
+            record.caught_up_ms = self.last_checkpoint_ms;
+            record.closed = true;
+        }
+        record.closed |= sight.now_ms > self.claimed_ms + PATIENCE_MS;
+    }
+
+    /// Of very many jobs, those that were restarted and those that waited longest stay.
+    fn add_job(&mut self, job: LeaderChangeOfJob) {
+        let jobs = &mut self.event.record.jobs;
+        jobs.push(job);
+        if jobs.len() > JOBS_MAX {
+            jobs.sort_by_key(|job| std::cmp::Reverse((job.restarted, job.checkpoint_gap_ms)));
+            jobs.pop();
+        }
+    }
+}

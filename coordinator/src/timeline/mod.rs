@@ -1,0 +1,66 @@
+//! The failover timeline: each leader change, lost worker and restart with its phases and its costs.
+//!
+//! The [`Witness`] listens to the workers' streams, and the [`Historian`] makes events of what it has heard and of the log's
+//! state. Both only watch: no decision of the leader depends on them. `api/recorder.rs` puts the events into the log.
+
+mod historian;
+mod leader_change;
+mod restart;
+#[cfg(test)]
+mod tests;
+mod witness;
+
+pub use historian::{Ends, Historian, Sight};
+pub use leader_change::Election;
+pub use witness::{Acked, SharedWitness, Witness};
+
+use holdfast_common::JobId;
+use holdfast_machine::state::TimelineEntry;
+use holdfast_proto::command::Failover;
+use prost::Message;
+
+/// A phase that has not ended after this time is not waited for: a job may write or checkpoint seldom, or never.
+const PATIENCE_MS: u64 = 600_000;
+
+/// An event with its identity.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Event {
+    /// The same on every leader.
+    pub id: String,
+    /// The job of a restart.
+    pub job: Option<JobId>,
+    /// Its phases and figures.
+    pub record: Failover,
+}
+
+impl Event {
+    /// From the log. Nothing depends on an event, so one that cannot be read is only not shown.
+    #[must_use]
+    pub fn from_entry(entry: &TimelineEntry) -> Option<Self> {
+        Some(Self {
+            id: entry.id.clone(),
+            job: entry.job,
+            record: Failover::decode(entry.record.clone()).ok()?,
+        })
+    }
+
+    /// For the log.
+    #[must_use]
+    pub fn to_entry(&self) -> TimelineEntry {
+        TimelineEntry {
+            id: self.id.clone(),
+            job: self.job,
+            at_ms: self.record.began_ms,
+            record: self.record.encode_to_vec().into(),
+        }
+    }
+}
+
+/// A cause in a few lines; a job's exceptions have the whole text.
+fn brief(cause: &str) -> String {
+    const CHARS_MAX: usize = 400;
+    match cause.char_indices().nth(CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &cause[..end]),
+        None => cause.to_owned(),
+    }
+}

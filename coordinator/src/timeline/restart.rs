@@ -1,0 +1,198 @@
+//! The event of a restart: from a job's failure until its sources have read as far as before.
+//!
+//! Attempts that fail before they run belong to the same event.
+
+use super::historian::{Ends, Loss, Sight, completions};
+use super::witness::{Progress, Seen, Task};
+use super::{Event, PATIENCE_MS, brief};
+use holdfast_common::Incarnation;
+use holdfast_machine::state::{Attempt, Job, JobStatus};
+use holdfast_proto::command::{Failover, FailoverKind};
+use std::collections::BTreeMap;
+
+/// The number of the attempt that the job is leaving or has left since `ran` was seen, and that attempt if it is known.
+pub(super) fn replaced(
+    job: &Job,
+    current: &Attempt,
+    ran: Option<&Attempt>,
+) -> Option<(u32, Option<Attempt>)> {
+    let restarts = job.status == JobStatus::Restarting;
+    match ran {
+        _ if restarts && current.running_ms.is_some() => Some((current.number, Some(current.clone()))),
+        Some(ran) if ran.id != current.id && (restarts || current.running_ms.is_some()) => {
+            Some((ran.number, Some(ran.clone())))
+        }
+        None if restarts => Some((current.number.saturating_sub(1), None)),
+        _ => None,
+    }
+}
+
+pub(super) struct Restart {
+    pub(super) event: Event,
+    pub(super) ends: Option<Ends>,
+    /// The attempt that ran last before the restart, by its number and, if this leader saw it, in full.
+    number: u32,
+    failed: Option<Attempt>,
+}
+
+impl Restart {
+    pub(super) fn new(job: &Job, number: u32, failed: Option<Attempt>) -> Self {
+        // A first attempt that never ran has the number 0 here, and 1 among the exceptions.
+        let failure = job
+            .exceptions
+            .iter()
+            .rfind(|failure| failure.attempt_number == number.max(1));
+        let placed_ms = job
+            .attempt
+            .as_ref()
+            .filter(|a| a.number > number)
+            .map(|a| a.started_ms);
+        let noticed_ms = failure.map_or(job.status_ms, |failure| failure.at_ms);
+        let noticed_ms = placed_ms.map_or(noticed_ms, |placed_ms| placed_ms.min(noticed_ms));
+        let record = Failover {
+            kind: FailoverKind::Restart.into(),
+            cause: brief(failure.map_or("the leader has placed its tasks anew", |failure| &failure.message)),
+            began_ms: noticed_ms,
+            noticed_ms: Some(noticed_ms),
+            ..Failover::default()
+        };
+        Self {
+            event: Event {
+                id: format!("restart-{}-{number}", job.id),
+                job: Some(job.id),
+                record,
+            },
+            ends: None,
+            number,
+            failed,
+        }
+    }
+
+    /// Goes on with a former leader's event.
+    pub(super) fn resume(event: Event) -> Self {
+        let number = event.id.rsplit('-').next().and_then(|number| number.parse().ok());
+        Self {
+            event,
+            ends: None,
+            number: number.unwrap_or(0),
+            failed: None,
+        }
+    }
+
+    /// Whether leaving the attempt with this number is part of this event.
+    pub(super) fn covers(&self, number: u32) -> bool {
+        number == self.number || self.event.record.running_ms.is_none()
+    }
+
+    pub(super) fn look(
+        &mut self,
+        sight: Sight<'_>,
+        job: &Job,
+        current: &Attempt,
+        losses: &BTreeMap<Incarnation, Loss>,
+    ) {
+        if self.event.record.running_ms.is_none() {
+            self.blame(losses);
+        }
+        let before = self
+            .failed
+            .as_ref()
+            .and_then(|failed| sight.witness.seen(job.id, failed.id));
+        if let (Some(before), Some(ends)) = (before, &self.ends) {
+            let outputs = progress(before, &ends.sinks).filter_map(|task| task.last_output_ms);
+            self.event.record.output_before_ms = outputs.max();
+        }
+        if current.number > self.number {
+            self.follow(sight, job, current, before);
+        }
+        self.event.record.closed |= job.status.is_terminal();
+    }
+
+    /// The event began when a worker of the failed attempt was lost, if one was. The log may have the failure first: a task
+    /// on another worker can notice before the leader does.
+    fn blame(&mut self, losses: &BTreeMap<Incarnation, Loss>) {
+        let record = &mut self.event.record;
+        for slot in self.failed.iter().flat_map(|failed| &failed.assignment) {
+            let loss = losses.get(&slot.incarnation);
+            let began_ms = loss.map(|loss| loss.began_ms);
+            // The two clocks are read a moment apart.
+            if let Some(began_ms) =
+                began_ms.filter(|ms| record.worker.is_none() && *ms <= record.began_ms + 100)
+            {
+                record.began_ms = record.began_ms.min(began_ms);
+                record.worker = Some(slot.resource_id.clone());
+            }
+        }
+    }
+
+    /// The phases of the attempt that follows.
+    fn follow(&mut self, sight: Sight<'_>, job: &Job, current: &Attempt, before: Option<&Seen>) {
+        let seen = sight.witness.seen(job.id, current.id);
+        let record = &mut self.event.record;
+        record.attempt = Some(current.number);
+        record.checkpoint = current.restored.map(|checkpoint| checkpoint.0);
+        record.placed_ms = Some(current.started_ms);
+        let checkpoint_before_ms = completions(job).rfind(|ms| *ms <= current.started_ms);
+        record.checkpoint_before_ms = record.checkpoint_before_ms.or(checkpoint_before_ms);
+        let Some(running_ms) = current.running_ms else {
+            return;
+        };
+        record.running_ms = Some(running_ms);
+        let deployed_ms = seen
+            .and_then(|seen| seen.deployed_ms)
+            .filter(|ms| *ms <= running_ms);
+        record.restored_ms = record.restored_ms.or(deployed_ms);
+        let checkpoint_after_ms = completions(job).find(|ms| *ms > current.started_ms);
+        record.checkpoint_after_ms = record.checkpoint_after_ms.or(checkpoint_after_ms);
+        let Some(ends) = &self.ends else { return };
+        record.tasks = Some(ends.tasks);
+        if let (None, Some(before), Some(failed)) = (record.rows_repeated, before, &self.failed) {
+            record.rows_repeated = rows_repeated(before, failed, current, ends);
+        }
+        if let Some(seen) = seen {
+            let outputs = progress(seen, &ends.sinks).filter_map(|task| task.first_output_ms);
+            record.output_after_ms = outputs.chain(record.output_after_ms).min();
+        }
+        let read = |seen: &Seen| {
+            progress(seen, &ends.sources)
+                .map(|task| task.records_in)
+                .sum::<u64>()
+        };
+        record.caught_up_ms = record.caught_up_ms.or(match record.rows_repeated {
+            Some(0) => Some(running_ms),
+            Some(rows) => seen
+                .filter(|seen| read(seen) >= rows)
+                .map(|seen| seen.reported_ms),
+            // Nobody knows how far the job had come; its first checkpoint shows that it goes on.
+            None => record.checkpoint_after_ms,
+        });
+        let is_complete = record.caught_up_ms.is_some()
+            && record.checkpoint_after_ms.is_some()
+            && (record.output_after_ms.is_some() || record.output_before_ms.is_none());
+        let catches_up = record.rows_repeated.is_some() && record.caught_up_ms.is_none();
+        record.closed = is_complete || (!catches_up && sight.now_ms > running_ms + PATIENCE_MS);
+    }
+}
+
+fn tasks(vertices: &[(u32, u32)]) -> impl Iterator<Item = Task> {
+    vertices
+        .iter()
+        .flat_map(|&(vertex, parallelism)| (0..parallelism).map(move |index| (vertex, index)))
+}
+
+fn progress<'a>(seen: &'a Seen, vertices: &'a [(u32, u32)]) -> impl Iterator<Item = &'a Progress> {
+    tasks(vertices).filter_map(|task| seen.tasks.get(&task))
+}
+
+/// Rows that the failed attempt's sources had read beyond the restored checkpoint, as of their last heartbeats. `None` unless
+/// this leader has heard both figures of every source.
+fn rows_repeated(before: &Seen, failed: &Attempt, current: &Attempt, ends: &Ends) -> Option<u64> {
+    let of_task = |task: Task| {
+        let kept = match current.restored {
+            restored if restored == failed.restored => 0,
+            restored => before.checkpoints.get(&restored?)?.get(&task)?.records_in?,
+        };
+        Some(before.tasks.get(&task)?.records_in.saturating_sub(kept))
+    };
+    tasks(&ends.sources).map(of_task).sum()
+}

@@ -1,0 +1,433 @@
+//! Failovers played through the state machine and the witness, and the events that come of them.
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+use holdfast_common::{AttemptId, CheckpointId, Incarnation, LeaderEpoch, NodeId};
+use holdfast_machine::state::{Checkpoint, Failure, SlotAssignment, Worker};
+use holdfast_machine::{Command, Proposal, Response, State};
+use holdfast_proto::command::FailoverKind;
+use holdfast_proto::control::worker_message::Body;
+use holdfast_proto::control::{Ack, AttemptReport, Deployed, Heartbeat, Pace, Register, TaskReport};
+use prost::bytes::Bytes;
+
+const JOB: JobId = JobId(1);
+
+/// A job of one source and one sink in one slot, and two workers.
+struct Play {
+    now_ms: u64,
+    state: State,
+    witness: Witness,
+    historian: Option<Historian>,
+}
+
+impl Play {
+    /// At 1000 the job runs on worker 1; checkpoint 1 is complete at 2000, after 100 rows.
+    fn running() -> Self {
+        let mut play = Self {
+            now_ms: 1000,
+            state: State::default(),
+            witness: Witness::default(),
+            historian: None,
+        };
+        play.elect(1);
+        let epoch = play.epoch();
+        for number in [1, 2] {
+            let worker = Worker {
+                resource_id: format!("worker-{number}"),
+                incarnation: Incarnation(number),
+                data_addr: String::new(),
+                slots: 1,
+                version: String::new(),
+                pid: 0,
+                registered_ms: 0,
+            };
+            play.attach(number);
+            play.log(Command::RegisterWorker { epoch, worker });
+        }
+        play.log(Command::SubmitJob {
+            job: JOB,
+            name: "job".into(),
+            sql: String::new(),
+            settings: [].into(),
+            fingerprint: String::new(),
+            parallelism: 1,
+            max_parallelism: 1,
+            idempotency_key: None,
+        });
+        play.log(Command::ReserveCheckpoints {
+            epoch,
+            job: JOB,
+            count: 9,
+        });
+        play.place(1);
+        play.run();
+        play.at(2000).checkpoint(1, 1, 100);
+        play
+    }
+
+    fn at(&mut self, now_ms: u64) -> &mut Self {
+        self.now_ms = now_ms;
+        self
+    }
+
+    fn epoch(&self) -> LeaderEpoch {
+        self.state.epoch()
+    }
+
+    fn attempt(&self) -> Option<AttemptId> {
+        self.state.jobs[&JOB].attempt.as_ref().map(|attempt| attempt.id)
+    }
+
+    fn apply(&mut self, command: Command) {
+        let proposal = Proposal {
+            proposed_ms: self.now_ms,
+            session: None,
+            command,
+        };
+        let response = self.state.apply(self.state.applied + 1, &proposal);
+        assert!(!matches!(response, Response::Rejected(_)), "{response:?}");
+    }
+
+    fn log(&mut self, command: Command) {
+        self.apply(command);
+        self.look();
+    }
+
+    fn look(&mut self) {
+        let Some(historian) = &mut self.historian else {
+            return;
+        };
+        let sight = Sight {
+            now_ms: self.now_ms,
+            state: &self.state,
+            witness: &self.witness,
+        };
+        historian.look(sight);
+        for job in historian.wanted() {
+            let (sources, sinks) = (vec![(0, 1)], vec![(1, 1)]);
+            historian.learn(
+                job,
+                Ends {
+                    sources,
+                    sinks,
+                    tasks: 2,
+                },
+            );
+        }
+        historian.look(sight);
+        let events: Vec<Event> = historian.unwritten().cloned().collect();
+        historian.written(&events);
+        let entries = events.iter().map(Event::to_entry).collect();
+        self.apply(Command::RecordTimeline {
+            epoch: self.epoch(),
+            entries,
+        });
+    }
+
+    fn elect(&mut self, leader: u64) {
+        self.apply(Command::ClaimLeader {
+            node: NodeId(leader),
+            incarnation: Incarnation(0),
+        });
+        let election = Election {
+            leader,
+            epoch: self.epoch(),
+            former_leader: None,
+            cause: String::new(),
+            began_ms: self.now_ms - 80,
+            noticed_ms: Some(self.now_ms - 70),
+            elected_ms: self.now_ms - 10,
+            claimed_ms: self.now_ms,
+        };
+        self.witness = Witness::default();
+        self.historian = Some(Historian::new(&election, 2000, &self.state));
+        self.look();
+    }
+
+    fn attach(&mut self, worker: u128) {
+        let register = Register {
+            resource_id: format!("worker-{worker}"),
+            incarnation: bytes(worker),
+            ..Register::default()
+        };
+        self.witness.registered(self.now_ms, 0, &register);
+        self.look();
+    }
+
+    fn say(&mut self, worker: u128, body: &Body) {
+        self.witness.heard(self.now_ms, Incarnation(worker), body);
+        self.look();
+    }
+
+    /// The source has read `rows`, and the sink has written between the two times.
+    fn report(&mut self, worker: u128, rows: u64, (first_output_ms, last_output_ms): (u64, u64)) {
+        let source = TaskReport {
+            records_in: rows,
+            ..TaskReport::default()
+        };
+        let pace = Pace {
+            first_output_ms,
+            last_output_ms,
+            ..Pace::default()
+        };
+        let sink = TaskReport {
+            vertex: 1,
+            pace: Some(pace),
+            ..TaskReport::default()
+        };
+        let report = AttemptReport {
+            job_id: bytes(JOB.0),
+            attempt: self.attempt().unwrap().0,
+            tasks: vec![source, sink],
+            ..AttemptReport::default()
+        };
+        let heartbeat = Heartbeat {
+            attempts: vec![report],
+            ..Heartbeat::default()
+        };
+        self.say(worker, &Body::Heartbeat(heartbeat));
+    }
+
+    fn place(&mut self, worker: u128) {
+        let slot = SlotAssignment {
+            resource_id: format!("worker-{worker}"),
+            incarnation: Incarnation(worker),
+            data_addr: String::new(),
+        };
+        self.log(Command::StartAttempt {
+            epoch: self.epoch(),
+            job: JOB,
+            replaces: self.attempt(),
+            assignment: vec![slot],
+            restore: self.state.jobs[&JOB].latest_restorable().map(|c| c.id),
+        });
+    }
+
+    fn run(&mut self) {
+        let (epoch, attempt) = (self.epoch(), self.attempt().unwrap());
+        self.log(Command::AttemptRunning {
+            epoch,
+            job: JOB,
+            attempt,
+        });
+    }
+
+    fn checkpoint(&mut self, worker: u128, id: u64, rows: u64) {
+        let (epoch, attempt) = (self.epoch(), self.attempt().unwrap());
+        let ack = Ack {
+            job_id: bytes(JOB.0),
+            attempt: attempt.0,
+            checkpoint: id,
+            records_in: Some(rows),
+            ..Ack::default()
+        };
+        self.say(worker, &Body::Ack(ack));
+        let checkpoint = Checkpoint {
+            id: CheckpointId(id),
+            attempt,
+            ..crate::api::view::fixture::checkpoint()
+        };
+        self.log(Command::CompleteCheckpoint {
+            epoch,
+            job: JOB,
+            attempt,
+            checkpoint,
+        });
+    }
+
+    fn fail(&mut self, message: &str) {
+        let failure = Failure {
+            at_ms: self.now_ms,
+            attempt_number: self.state.jobs[&JOB].attempts,
+            task: String::new(),
+            worker: String::new(),
+            message: message.into(),
+        };
+        self.log(Command::AttemptFailed {
+            epoch: self.epoch(),
+            job: JOB,
+            attempt: self.attempt(),
+            failure,
+            terminal: false,
+            excused: false,
+            counts_anew: false,
+            restart_at_ms: 0,
+            last_reports: Bytes::new(),
+        });
+    }
+
+    fn remove(&mut self, worker: u128) {
+        self.log(Command::RemoveWorker {
+            epoch: self.epoch(),
+            resource_id: format!("worker-{worker}"),
+            incarnation: Incarnation(worker),
+            reason: String::new(),
+        });
+    }
+
+    /// What the log has, oldest first.
+    fn events(&self, kind: FailoverKind) -> Vec<Failover> {
+        let events = self.state.timeline.values().filter_map(Event::from_entry);
+        let mut records: Vec<_> = events
+            .map(|event| event.record)
+            .filter(|r| r.kind() == kind)
+            .collect();
+        records.sort_by_key(|record| record.began_ms);
+        records
+    }
+}
+
+fn bytes(id: u128) -> Bytes {
+    id.to_be_bytes().to_vec().into()
+}
+
+fn phases(r: &Failover) -> [Option<u64>; 6] {
+    [
+        Some(r.began_ms),
+        r.noticed_ms,
+        r.placed_ms,
+        r.restored_ms,
+        r.running_ms,
+        r.caught_up_ms,
+    ]
+}
+
+#[test]
+fn a_killed_worker_gives_a_restart_with_all_its_phases_and_costs() {
+    let mut play = Play::running();
+    play.at(2400).report(1, 140, (1010, 2390));
+    play.witness.closed(2500, Incarnation(1), 0);
+    play.at(2504).fail("worker-1 is lost");
+    play.at(2505).remove(1);
+    play.at(2520).place(2);
+    let deployed = Deployed {
+        job_id: bytes(JOB.0),
+        attempt: play.attempt().unwrap().0,
+    };
+    play.at(2550).say(2, &Body::Deployed(deployed));
+    play.at(2560).run();
+    play.at(2600).report(2, 39, (2570, 2590));
+    play.at(2800).report(2, 60, (2570, 2790));
+    play.at(3100).checkpoint(2, 2, 90);
+    let [restart] = &play.events(FailoverKind::Restart)[..] else {
+        panic!()
+    };
+    assert_eq!(phases(restart), [2500, 2504, 2520, 2550, 2560, 2800].map(Some));
+    assert_eq!(
+        (restart.rows_repeated, restart.tasks, restart.checkpoint),
+        (Some(40), Some(2), Some(1))
+    );
+    assert_eq!(
+        (restart.output_before_ms, restart.output_after_ms),
+        (Some(2390), Some(2570))
+    );
+    assert_eq!(
+        (restart.checkpoint_before_ms, restart.checkpoint_after_ms),
+        (Some(2000), Some(3100))
+    );
+    assert_eq!(
+        (restart.worker.as_deref(), restart.closed),
+        (Some("worker-1"), true)
+    );
+    let [lost] = &play.events(FailoverKind::WorkerLost)[..] else {
+        panic!()
+    };
+    assert_eq!(
+        (lost.began_ms, lost.noticed_ms, &*lost.cause),
+        (2500, Some(2505), "its connection broke")
+    );
+}
+
+#[test]
+fn a_silent_worker_was_lost_when_it_was_last_heard() {
+    let mut play = Play::running();
+    play.witness.closed(4000, Incarnation(1), 0);
+    play.at(4001).remove(1);
+    let [lost] = &play.events(FailoverKind::WorkerLost)[..] else {
+        panic!()
+    };
+    assert_eq!((lost.began_ms, &*lost.cause), (2000, "nothing was heard of it"));
+}
+
+#[test]
+fn a_leader_change_ends_with_the_next_checkpoint_and_restarts_nothing() {
+    let mut play = Play::running();
+    play.at(2500).elect(2);
+    play.at(2510).attach(1);
+    play.at(2530).attach(2);
+    assert!(!play.events(FailoverKind::LeaderChange)[1].closed);
+    play.at(2600).checkpoint(1, 2, 160);
+    let change = &play.events(FailoverKind::LeaderChange)[1];
+    assert_eq!(phases(change), [2420, 2430, 2490, 2500, 2530, 2600].map(Some));
+    assert_eq!(
+        (change.jobs[0].restarted, change.jobs[0].checkpoint_gap_ms),
+        (false, Some(600))
+    );
+    assert!(change.closed && play.events(FailoverKind::Restart).is_empty());
+}
+
+#[test]
+fn the_next_leader_finishes_a_restart_and_claims_no_figure_that_it_cannot_know() {
+    let mut play = Play::running();
+    play.at(2400).report(1, 140, (1010, 2390));
+    play.at(2500).fail("a task failed");
+    play.at(2600).elect(2);
+    play.at(2610).attach(1);
+    play.at(2700).place(1);
+    play.at(2710).fail("its state cannot be read");
+    play.at(2800).place(1);
+    play.at(2810).run();
+    play.at(3000).report(1, 20, (2820, 2990));
+    play.at(3100).checkpoint(1, 2, 30);
+    let [restart] = &play.events(FailoverKind::Restart)[..] else {
+        panic!()
+    };
+    assert_eq!(
+        phases(restart),
+        [Some(2500), Some(2500), Some(2800), None, Some(2810), Some(3100)]
+    );
+    assert_eq!(
+        (&*restart.cause, restart.attempt, restart.rows_repeated),
+        ("a task failed", Some(3), None)
+    );
+    assert_eq!(
+        (restart.output_before_ms, restart.output_after_ms),
+        (Some(2390), Some(2820))
+    );
+}
+
+#[test]
+fn restarts_between_two_looks_and_restarts_in_a_row_are_each_an_event() {
+    let mut play = Play::running();
+    play.at(2400).report(1, 140, (0, 0));
+    let historian = play.historian.take();
+    play.at(2500).fail("first");
+    play.at(2510).place(1);
+    play.at(2520).run();
+    play.historian = historian;
+    play.at(2600).report(1, 7, (0, 0));
+    play.at(2700).fail("second");
+    play.at(2710).place(1);
+    play.at(2720).run();
+    let restarts = play.events(FailoverKind::Restart);
+    let told: Vec<_> = restarts
+        .iter()
+        .map(|r| (&*r.cause, r.rows_repeated, r.closed))
+        .collect();
+    assert_eq!(told, [("first", Some(40), true), ("second", Some(7), false)]);
+}
+
+#[test]
+fn a_workers_log_has_each_line_once_when_it_comes_again() {
+    let mut play = Play::running();
+    for (log, log_end) in [("a\n", 2), ("b\n", 4), ("a\nb\nc\n", 6)] {
+        let heartbeat = Heartbeat {
+            log: log.into(),
+            log_end,
+            ..Heartbeat::default()
+        };
+        play.attach(1);
+        play.say(1, &Body::Heartbeat(heartbeat));
+    }
+    assert_eq!(play.witness.log("worker-1").unwrap(), b"a\nb\nc\n");
+}

@@ -1,0 +1,154 @@
+// One job: its graph beside its script, its failovers, checkpoints, exceptions and configuration.
+
+import {Checkpoints} from './checkpoints.js';
+import {ask, h, redraw} from './dom.js';
+import {compact, count, lag, moment, percent, plural, sentence, span, watermark} from './format.js';
+import {Graph, shares, timeBar} from './graph.js';
+import {Table, badge, card, empty, hasEnded, notice, numbers, pairs} from './parts.js';
+import {get, request} from './rest.js';
+import {scriptLines, showLine} from './script.js';
+import {Timeline} from './timeline.js';
+
+const TABS = {graph: 'Graph', timeline: 'Failovers', checkpoints: 'Checkpoints', exceptions: 'Exceptions', configuration: 'Configuration'};
+
+/** Cancels a job if the user confirms it. */
+export async function cancel(jid, name) {
+  const confirmed = await ask({
+    title: 'Cancel this job?',
+    body: [h('p.name', name), h('p', 'Its tasks stop, and it cannot be resumed. What it has committed stays.')],
+    confirm: 'Cancel job',
+    dismiss: 'Keep it running',
+    danger: true,
+  });
+  if (!confirmed) return;
+  await request('PATCH', `jobs/${jid}?mode=cancel`).catch(error =>
+    ask({title: 'Cancelling failed', body: h('p', sentence(error.message)), confirm: 'Close'}));
+}
+
+export class JobView {
+  /** The last answers that only one tab needs. */
+  answers = {};
+  checkpoints = new Checkpoints();
+  timeline = new Timeline(false);
+
+  graph = new Graph(lines => {
+    showLine(lines[0]);
+    // A failure shows with the next refresh.
+    this.loadSubtasks().then(redraw, () => {});
+  });
+
+  subtasks = new Table('Subtasks', [
+    {title: 'Subtask', sort: task => task.subtask, cell: task => task.subtask + 1},
+    {title: 'State', sort: task => task.status, cell: task => badge(task.status)},
+    {title: 'Worker', sort: task => task['taskmanager-id'], cell: task => task['taskmanager-id']},
+    numbers('Rows in', task => task['read-records']),
+    numbers('Rows out', task => task['write-records']),
+    numbers('In/s', task => task.rates?.['read-records'], compact),
+    numbers('Out/s', task => task.rates?.['write-records'], compact),
+    {title: 'Time', cell: timeBar},
+    numbers('Busy', task => shares(task).busy, percent),
+    numbers('Blocked', task => shares(task).blocked, percent),
+    numbers('Watermark', task => task['current-watermark'], watermark),
+    numbers('Lag', task => task['current-watermark'], ms => lag(hasEnded(this.job.state) ? null : ms, this.job.now)),
+  ], 16);
+
+  constructor(shared, jid) {
+    this.shared = shared;
+    this.path = `jobs/${encodeURIComponent(jid)}`;
+  }
+
+  get title() {
+    return this.job.name;
+  }
+
+  go([tab]) {
+    this.tab = Object.hasOwn(TABS, tab) ? tab : 'graph';
+  }
+
+  async load() {
+    const {path, answers} = this;
+    this.job = await get(`${path}?subtasks=false`);
+    await {
+      graph: () => this.loadSubtasks(),
+      timeline: async () => (answers.timeline = await get(`${path}/timeline`)),
+      checkpoints: () => this.checkpoints.load(path),
+      exceptions: async () => (answers.exceptions = await get(`${path}/exceptions`)),
+      configuration: async () => (answers.configuration ??= await Promise.all([get(`${path}/config`), get(`${path}/checkpoints/config`)])),
+    }[this.tab]();
+  }
+
+  async loadSubtasks() {
+    const chosen = () => this.graph.chosen?.vertex ?? this.job.vertices[0]?.id;
+    const vertex = chosen() && (await get(`${this.path}/vertices/${chosen()}`));
+    if (vertex?.id === chosen()) this.answers.vertex = vertex;
+  }
+
+  render() {
+    const {job, tab, answers} = this;
+    const mayCancel = this.shared.features['web-cancel'] && !hasEnded(job.state) && job.state !== 'CANCELLING';
+    const problems = this.shared.problems.filter(problem => problem.jid === job.jid);
+    const waiting = empty('Loading…');
+    return [
+      h('div.heading', h('h1', job.name), badge(job.state),
+        mayCancel && h('button.danger', {onclick: () => cancel(job.jid, job.name)}, 'Cancel')),
+      h('ul.facts',
+        h('li', h('code', job.jid)),
+        h('li', 'started ', h('b', moment(job['start-time']))),
+        h('li', hasEnded(job.state) ? 'took ' : 'up for ', h('b', span(job.duration))),
+        h('li', h('b', count(job['records-in'])), ' rows in'),
+        h('li', h('b', count(job['records-out'])), ' out'),
+        h('li', h('b', count(job.restarts)), job.restarts === 1 ? ' restart' : ' restarts')),
+      h('div.problems',
+        problems.map(({severity, what, advice}) => notice(severity === 'error' ? 'bad' : 'warn', sentence(what), `${sentence(advice)}.`)),
+        job.notes.map(note => notice('warn', `${count(note.count)} ${note.what}`, note.first || note.advice))),
+      h('nav.tabs', {'aria-label': 'Job'}, Object.entries(TABS).map(([name, label]) =>
+        h('a', {href: `#/jobs/${job.jid}/${name}`, 'aria-current': name === tab && 'page'}, label))),
+      h('div', {key: tab}, {
+        graph: () => this.renderGraph(),
+        timeline: () => (answers.timeline ? this.timeline.render(answers.timeline, job['start-time'], job['start-time'] + job.duration) : waiting),
+        checkpoints: () => this.checkpoints.render(job),
+        exceptions: () => (answers.exceptions ? exceptions(answers.exceptions.exceptionHistory) : waiting),
+        configuration: () => (answers.configuration ? configuration(job, ...answers.configuration) : waiting),
+      }[tab]()),
+    ];
+  }
+
+  renderGraph() {
+    const {job, graph, answers: {vertex}} = this;
+    const vertices = new Map(job.vertices.map(one => [one.id, one]));
+    const tasks = job.vertices.reduce((sum, one) => sum + one.parallelism, 0);
+    return [
+      h('div.columns.beside.graph-first',
+        card('Graph', plural(tasks, 'task'),
+          vertices.size ? graph.render(job.plan, vertices) : empty('This coordinator cannot plan the script; its log says why.')),
+        card('SQL', 'an operator marks its lines',
+          h('div.script', {tabindex: 0, role: 'region', 'aria-label': 'SQL'}, scriptLines(job.sql.trimEnd(), graph.lines(job.plan))))),
+      vertex && card(`Subtasks of vertex ${[...vertices.keys()].indexOf(vertex.id)}`, vertex.name, this.subtasks.render(vertex.subtasks)),
+    ];
+  }
+}
+
+function exceptions({entries, truncated}) {
+  const item = entry => h('li',
+    h('div.remark', [moment(entry.timestamp), `attempt ${entry.attempt}`, entry.taskName, entry.taskManagerId].filter(Boolean).join(' · ')),
+    h('pre', entry.stacktrace));
+  return card('Exceptions', truncated ? 'newest first; older ones are gone' : 'newest first',
+    entries.length ? h('ol.exceptions', entries.map(item)) : empty('Nothing has gone wrong.'));
+}
+
+function configuration(job, {'execution-config': execution}, checkpoints) {
+  const settings = Object.entries(execution['user-config']);
+  return h('div.columns',
+    card('Settings', 'those that are not defaults', settings.length ? pairs(settings) : empty('All settings are defaults.')),
+    card('In force', null, pairs([
+      ['Parallelism', `${job.parallelism}, at most ${job.maxParallelism}`],
+      ['Restart strategy', execution['restart-strategy']],
+      ['State backend', checkpoints.state_backend],
+      ['Checkpoint mode', checkpoints.mode.replaceAll('_', ' ')],
+      ['Checkpoint interval', checkpoints.interval ? span(checkpoints.interval) : 'none'],
+      ['Checkpoint timeout', span(checkpoints.timeout)],
+      ['Pause between checkpoints', span(checkpoints.min_pause)],
+      ['Checkpoints retained', checkpoints.num_retained],
+      ['Failed checkpoints borne', count(checkpoints.tolerable_failed_checkpoints)],
+    ])));
+}

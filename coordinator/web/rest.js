@@ -1,0 +1,116 @@
+// The REST API: which coordinator is asked, with which token, and what happens when it does not answer.
+
+import {ask, h} from './dom.js';
+
+const READ_DEADLINE_MS = 5000;
+const WRITE_DEADLINE_MS = 20_000;
+const PROBE_DEADLINE_MS = 1500;
+const TOKEN = 'holdfast-token';
+
+/** The address that the page came from. It may be a proxy or a service in front of all coordinators. */
+const home = new URL('.', location.href).href;
+let base = home;
+let cluster = null;
+let moving = null;
+let asking = null;
+
+/** An answer that is no success. `line` and `column` point into a script. */
+export class Refusal extends Error {
+  constructor(status, body) {
+    super(body?.errors?.join('; ') ?? `the coordinator answered ${status}`);
+    Object.assign(this, {status, line: body?.line, column: body?.column});
+  }
+}
+
+/** Whether the page has left the address that it came from. */
+export const hasMoved = () => base !== home;
+
+/** Reads `/cluster`, and remembers whom else to ask. */
+export async function readCluster() {
+  cluster = await request('GET', 'cluster');
+  return cluster;
+}
+
+/** Reads from the leader; while there is none, what the asked coordinator has. */
+export async function get(path) {
+  if (cluster?.leader !== null) {
+    try {
+      return await request('GET', path);
+    } catch (error) {
+      if (error.status !== 503) throw error;
+      // A follower names a dead leader for a while.
+      cluster.leader = null;
+    }
+  }
+  return request('GET', `${path}${path.includes('?') ? '&' : '?'}stale=true`);
+}
+
+/** The same, with `otherwise` if the route is unknown: during an upgrade the leader may be of the release before. */
+export const getNewer = (path, otherwise) => get(path).catch(error => (error.status === 404 ? otherwise : Promise.reject(error)));
+
+/** Sends a request. It may be sent twice, so a submission needs an `Idempotency-Key`. */
+export async function request(method, path, {body, headers} = {}) {
+  for (let moves = 0; ; ) {
+    const [asked, token] = [base, sessionStorage.getItem(TOKEN)];
+    let answer, text;
+    try {
+      answer = await fetch(`${asked}v1/${path}`, {
+        method,
+        body,
+        headers: {...headers, ...(token && {Authorization: `Bearer ${token}`})},
+        cache: 'no-store',
+        credentials: 'include',
+        signal: AbortSignal.timeout(method === 'GET' ? READ_DEADLINE_MS : WRITE_DEADLINE_MS),
+      });
+      text = await answer.text();
+    } catch {
+      if (moves++ < 2 && (await leave(asked))) continue;
+      throw new Error('no coordinator answers');
+    }
+    if (answer.status === 401 && (await logIn(token, token && 'The cluster does not know this token.'))) continue;
+    const json = answer.headers.get('Content-Type')?.includes('json') ? JSON.parse(text) : text;
+    if (answer.ok) return json;
+    const mayOnlyLook = answer.status === 403 && answer.headers.has('WWW-Authenticate') && path !== 'sql/explain';
+    if (mayOnlyLook && (await logIn(token, 'This token may only look. Enter one that may change the cluster.'))) continue;
+    throw new Refusal(answer.status, json);
+  }
+}
+
+/** Goes on with another coordinator. False if none answers. */
+async function leave(failed) {
+  if (base !== failed) return true;
+  const members = (cluster?.coordinators ?? []).filter(member => member.rest);
+  const candidates = new Set([home, ...members.map(member => `${location.protocol}//${member.rest}/`)]);
+  moving ??= Promise.any([...candidates].map(probe))
+    .then(found => Boolean((base = found)), () => false)
+    .finally(() => (moving = null));
+  return moving;
+}
+
+// A member's address may lead somewhere else from the reader's machine. The token goes only to the same cluster.
+async function probe(candidate) {
+  const signal = AbortSignal.timeout(PROBE_DEADLINE_MS);
+  const answer = await fetch(`${candidate}v1/health`, {cache: 'no-store', credentials: 'include', signal});
+  const health = await answer.json();
+  if (candidate !== home && health.cluster_id !== cluster.cluster_id) throw new Error('another cluster');
+  return candidate;
+}
+
+/** Asks for a token, once for all requests that wait for it. False if none is given. */
+async function logIn(refused, reason) {
+  if (sessionStorage.getItem(TOKEN) !== refused) return true;
+  asking ??= ask({
+    title: 'This cluster needs a token',
+    body: [
+      h('p', reason || 'Its operator has one. This tab keeps the token until it is closed.'),
+      h('input', {name: 'token', type: 'password', 'aria-label': 'Token', required: true, pattern: '\\s*[!-~]+\\s*'}),
+    ],
+    confirm: 'Log in',
+    dismiss: reason && 'Not now',
+  }).then(form => {
+    asking = null;
+    if (form) sessionStorage.setItem(TOKEN, form.get('token').trim());
+    return Boolean(form);
+  });
+  return asking;
+}

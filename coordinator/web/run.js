@@ -1,0 +1,162 @@
+// Running a script: typed or dropped in, explained as a graph while it is written, then submitted.
+
+import {changing, h, redraw} from './dom.js';
+import {bytes, plural, sentence} from './format.js';
+import {Graph} from './graph.js';
+import {cancel} from './job.js';
+import {card, empty, hasEnded, notice} from './parts.js';
+import {Query} from './query.js';
+import {request} from './rest.js';
+import {scriptLines, showLine} from './script.js';
+
+const EXPLAIN_PAUSE_MS = 500;
+/** The most that REST takes. */
+const FILE_BYTES_MAX = 1 << 20;
+const TEXT = {'Content-Type': 'text/plain; charset=utf-8'};
+
+const EXAMPLE = `CREATE TABLE orders (
+  shop  INT,
+  cents INT,
+  ts    TIMESTAMP(3),
+  WATERMARK FOR ts AS ts
+) WITH (
+  'connector' = 'datagen',
+  'rows-per-second' = '1000',
+  'fields.shop.min' = '1',
+  'fields.shop.max' = '5'
+);
+
+SELECT window_start, shop, COUNT(*) AS orders
+FROM TABLE(TUMBLE(TABLE orders, DESCRIPTOR(ts), INTERVAL '2' SECOND))
+GROUP BY window_start, window_end, shop;
+`;
+
+const randomKey = () => crypto.getRandomValues(new Uint32Array(4)).join('-');
+
+export class RunView {
+  title = 'Run SQL';
+  text = '';
+  /** What the script's jobs would be, each with its graph. */
+  explained = [];
+  queries = [];
+
+  constructor(shared) {
+    this.shared = shared;
+  }
+
+  async load() {}
+
+  edit(text) {
+    // One key for one text: a second click after an unanswered one starts no second job.
+    Object.assign(this, {text: text.replaceAll('\r\n', '\n'), key: randomKey(), isPlanned: false, error: null});
+    clearTimeout(this.timer);
+    if (text.trim()) this.timer = setTimeout(() => this.explain(), EXPLAIN_PAUSE_MS);
+    else this.explained = [];
+    redraw();
+  }
+
+  async explain() {
+    const {text} = this;
+    const outcome = await request('POST', 'sql/explain', {body: text, headers: TEXT}).then(
+      answer => ({isPlanned: true, explained: (answer.jobs ?? [answer]).map(job => ({job, graph: new Graph(lines => showLine(lines[0]))}))}),
+      error => ({error, explained: []}));
+    if (text !== this.text) return;
+    Object.assign(this, outcome);
+    redraw();
+  }
+
+  async submit() {
+    if (this.isSubmitting || !this.text.trim()) return;
+    Object.assign(this, {isSubmitting: true, error: null});
+    redraw();
+    try {
+      const {jobs} = await request('POST', 'jobs', {body: this.text, headers: {...TEXT, 'Idempotency-Key': this.key}});
+      this.key = randomKey();
+      const queries = jobs.filter(job => job.query);
+      this.queries = [...queries.map(job => new Query(job)), ...this.queries.filter(query => !hasEnded(query.status))];
+      if (!queries.length) location.hash = jobs.length === 1 ? `#/jobs/${jobs[0].jobid}` : '#/jobs';
+    } catch (error) {
+      this.error = error;
+    }
+    this.isSubmitting = false;
+    redraw();
+  }
+
+  async open(file) {
+    if (!file) return;
+    if (file.size <= FILE_BYTES_MAX) return this.edit(await file.text());
+    this.error = new Error(`${file.name} has ${bytes(file.size)}; a script has at most ${bytes(FILE_BYTES_MAX)}`);
+    redraw();
+  }
+
+  goToError() {
+    const {line, column} = this.error;
+    const editor = document.querySelector('.script textarea');
+    const at = this.text.split('\n').slice(0, line - 1).reduce((sum, before) => sum + before.length + 1, column - 1);
+    editor.focus({preventScroll: true});
+    editor.setSelectionRange(at, at);
+    showLine(line);
+  }
+
+  render() {
+    const {features} = this.shared;
+    if (!features['web-submit-sql']) return notice('warn', 'Scripts cannot be run from this page', "The coordinator has 'web.submit.enable: false'.");
+    const cancelButton = query => features['web-cancel'] && !hasEnded(query.status) &&
+      h('button.danger', {onclick: () => cancel(query.jid, 'The query')}, 'Cancel');
+    return [
+      h('div.heading', h('h1', 'Run SQL'),
+        h('button.primary', {disabled: !this.text.trim() || this.isSubmitting, title: 'Ctrl+Enter', onclick: () => this.submit()}, 'Run')),
+      h('div', this.queries.map(query => query.render(cancelButton(query)))),
+      h('div.columns.beside', this.editor(), h('div', this.plans())),
+    ];
+  }
+
+  editor() {
+    const marked = this.explained.flatMap(({job, graph}) => graph.lines(job.plan));
+    const picker = h('input', {type: 'file', hidden: true, onchange: ({target}) => this.open(target.files[0]).then(() => (target.value = ''))});
+    return card('Script',
+      [
+        !this.text && h('button', {onclick: () => this.edit(EXAMPLE)}, 'Example'),
+        h('button', {onclick: ({target}) => target.nextSibling.click()}, 'Open a file'),
+        picker,
+      ],
+      h('div.script.editor', {
+        class: this.isDragging && 'dragging',
+        ondragover: changing(event => {
+          this.isDragging = event.dataTransfer.types.includes('Files');
+          if (this.isDragging) event.preventDefault();
+        }),
+        ondragleave: changing(() => (this.isDragging = false)),
+        ondrop: changing(event => {
+          if (event.dataTransfer.files.length) event.preventDefault();
+          this.isDragging = false;
+          this.open(event.dataTransfer.files[0]);
+        }),
+      }, h('div.sheet',
+        h('div', {'aria-hidden': 'true'}, scriptLines(this.text, marked, this.error?.line)),
+        h('textarea', {
+          value: this.text,
+          'aria-label': 'SQL script',
+          placeholder: 'Type SQL, or drop a file.',
+          spellcheck: 'false',
+          autocapitalize: 'off',
+          wrap: 'off',
+          oninput: ({target}) => this.edit(target.value),
+          onkeydown: event => {
+            if (event.key === 'Enter' && (event.ctrlKey || event.metaKey)) this.submit();
+          },
+        }))));
+  }
+
+  plans() {
+    const {error, explained} = this;
+    const place = error?.line && h('button', {onclick: () => this.goToError()}, `Go to line ${error.line}`);
+    return [
+      h('div', {role: 'status'}, error && notice('bad', sentence(error.message), place)),
+      !explained.length && !error && card('Plan', null, empty('The plan shows here before anything starts.')),
+      h('div', {class: !this.isPlanned && 'outdated'}, explained.map(({job, graph}) =>
+        card(job.name, `${plural(job.parallelism, 'slot')} · ${job.bounded ? 'ends with its input' : 'runs until it is cancelled'}`,
+          graph.render(job.plan), h('details', h('summary', 'As text'), h('pre', job.text))))),
+    ];
+  }
+}

@@ -1,0 +1,112 @@
+#!/usr/bin/env python3
+"""Opens every page of Flink's own dashboard over Holdfast's REST, and lists and cancels jobs with Flink's command line.
+
+    flink.py BINARY PICTURES FLINK_LIB DASHBOARD_PY
+
+FLINK_LIB is the folder with flink-dist-*.jar. DASHBOARD_PY serves that jar's pages in front of another REST API.
+"""
+import json
+import pathlib
+import re
+import socket
+import subprocess
+import sys
+import urllib.request
+
+from harness import SALES, Cluster, chromium, expect, new_page, until
+
+
+def look_at_dashboard(page, url, pictures):
+    """Works on a Flink as well that runs the same script."""
+    read = lambda path: json.load(urllib.request.urlopen(url + path))
+    job = read("/jobs/overview")["jobs"][0]["jid"]
+    details = read(f"/jobs/{job}")
+    vertex = f"job/running/{job}/overview/{details['vertices'][-1]['id']}"
+    worker = "task-manager/" + read("/taskmanagers")["taskmanagers"][0]["id"]
+    application = f"application/running/{details['application-id']}"
+    # Each page with a text that only a whole answer gives it, and what to click for that.
+    pages = {
+        "overview": ("overview", "sales.*RUNNING"),
+        "application": (f"{application}/overview", "Job Name.*sales"),
+        "application-exceptions": (f"{application}/exceptions", "sales"),
+        "job": (f"job/running/{job}/overview", r"Busy \(max\):\s*\d+%.*Low Watermark:\s*\d{13}"),
+        "vertex": (f"{vertex}/detail", "WindowAggregate.*Records Received"),
+        "subtasks": (f"{vertex}/subtasks", r"127\.0\.0\.1:\d+|localhost:\d+"),
+        "vertex-workers": (f"{vertex}/taskmanagers", r"127\.0\.0\.1:\d+|localhost:\d+"),
+        "watermarks": (f"{vertex}/watermarks", r"Datetime of Watermark.*\d{13}"),
+        "accumulators": (f"{vertex}/accumulators", r"Name\s*Type\s*Value"),
+        "back-pressure": (f"{vertex}/backpressure", r"Back Pressure Status:\s*OK.*\d+%"),
+        "vertex-metrics": (f"{vertex}/metrics", "Add Metric"),
+        "flame-graph": (f"{vertex}/flamegraph", "disabled"),
+        "exceptions": (f"job/running/{job}/exceptions", "Root Exception"),
+        "data-skew": (f"job/running/{job}/dataskew", r"WindowAggregate.*\d%"),
+        "timeline": (f"job/running/{job}/timeline", "TimeLine"),
+        "checkpoint": (f"job/running/{job}/checkpoints", r"Operators:.*WindowAggregate.*2/2", "role=tab[name='History']", ".ant-table-row-expand-icon:visible >> nth=1"),
+        "checkpoint-subtasks": (None, r"Sync Duration.*\d+ms", "flink-job-checkpoints-detail .ant-table-row-expand-icon:visible >> nth=1"),
+        "configuration": (f"job/running/{job}/configuration", "Job parallelism"),
+        "workers": ("task-manager", "Free Slots"),
+        "worker": (f"{worker}/metrics", r"\d [MG]B / \d"),
+        "worker-log": (f"{worker}/logs", "INFO"),
+        "worker-logs": (f"{worker}/log-list", r"Size \(KB\)"),
+        "worker-stdout": (f"{worker}/stdout", "Stdout"),
+        "worker-threads": (f"{worker}/thread-dump", "Thread Dump"),
+        "coordinator": ("job-manager/metrics", "JVM Heap"),
+        "coordinator-configuration": ("job-manager/config", r"rest\.port"),
+        "coordinator-log": ("job-manager/logs", "INFO"),
+        "coordinator-logs": ("job-manager/log", r"Size \(KB\)"),
+    }
+    troubles = []
+    page.on("response", lambda answer: answer.status >= 400 and troubles.append(f"{answer.status} {answer.url}"))
+    for name, (path, text, *clicks) in pages.items():
+        if path:
+            page.goto(f"{url}/#/{path}")
+        try:
+            for click in clicks:
+                page.click(click)
+            expect(page.locator("body")).to_contain_text(re.compile(text, re.S))
+            assert "undefined" not in page.locator("body").inner_text()
+        except Exception as error:
+            troubles.append(f"{name}: {str(error)[:200]}")
+        page.screenshot(path=pictures / f"flink-{name}.png", animations="disabled")
+    return troubles
+
+
+def main(binary, pictures, lib, dashboard):
+    pictures.mkdir(parents=True, exist_ok=True)
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    with Cluster(binary, "--coordinators", "1", "--workers", "2") as cluster, chromium() as browser:
+        rest, url = cluster.leader()["rest"], f"http://127.0.0.1:{port}"
+        state = lambda job: cluster.ask("job", job)["state"]
+
+        def flink(*words):
+            java = ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", f"{lib}/*", "org.apache.flink.client.cli.CliFrontend"]
+            command = ["env", f"FLINK_CONF_DIR={cluster.dir}", *java, words[0], "-m", rest, *words[1:]]
+            return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, timeout=180).stdout
+
+        job = cluster.submit(SALES.format(name="sales"))
+        server = subprocess.Popen([sys.executable, dashboard, next(lib.glob("flink-dist-*.jar")), f"http://{rest}", str(port)], stdout=subprocess.DEVNULL)
+        try:
+            cluster.await_checkpoint(job)
+            until("the dashboard is served", lambda: socket.socket().connect_ex(("127.0.0.1", port)) == 0)
+            page = new_page(browser, viewport={"width": 1500, "height": 950})
+            troubles = look_at_dashboard(page, url, pictures)
+            page.goto(f"{url}/#/job/running/{job}/overview")
+            page.get_by_text("Cancel Job").click()
+            page.get_by_role("button", name="Yes").click()
+            until("the dashboard cancels the job", lambda: state(job) == "CANCELED")
+        finally:
+            server.kill()
+
+        job = cluster.submit(SALES.format(name="listed"))
+        cluster.await_checkpoint(job)
+        listed = flink("list", "--all")
+        assert f"{job} : listed (RUNNING)" in listed and "sales (CANCELED)" in listed, listed
+        assert f"Cancelled job {job}" in flink("cancel", job)
+        until("the command line cancels the job", lambda: state(job) == "CANCELED")
+        assert not troubles, "\n".join(troubles)
+    print("ok; the pictures are in", pictures)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1], *map(pathlib.Path, sys.argv[2:5]))

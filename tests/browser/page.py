@@ -1,0 +1,261 @@
+#!/usr/bin/env python3
+"""Clicks through every view of Holdfast's page on real clusters, and kills their leader and workers meanwhile.
+
+    page.py BINARY PICTURES [STORY…]
+
+Needs Debian's chromium and Python's playwright. Leaves a picture of each view in the folder PICTURES.
+"""
+import contextlib
+import pathlib
+import re
+import sys
+import time
+
+from harness import SALES, Cluster, chromium, expect, new_page, until
+
+binary, pictures = sys.argv[1], pathlib.Path(sys.argv[2])
+MARKUP = "<img src=x id=markup> & <b>so on</b>"
+
+
+@contextlib.contextmanager
+def visit(browser, url, **options):
+    """A page that must throw nothing, keep its content security policy, and ask only this machine."""
+    page, troubles = new_page(browser, **options), []
+    page.on("pageerror", lambda error: troubles.append(error.stack))
+    page.on("console", lambda message: "Content Security Policy" in message.text and troubles.append(message.text))
+    page.on("request", lambda request: "://127.0.0.1:" in request.url or troubles.append(request.url))
+    page.goto(url)
+    try:
+        yield page
+    except Exception:
+        page.screenshot(path=pictures / "failed.png", full_page=True)
+        raise
+    finally:
+        page.context.close()
+        assert not troubles, troubles
+
+
+def picture(page, name):
+    """Every view that is pictured fits its window and shows no value that went wrong."""
+    expect(page.locator("main")).not_to_contain_text(re.compile(r"undefined|NaN|\[object|Loading…"))
+    page.screenshot(path=pictures / f"{name}.png", full_page=True)
+    assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), f"{name} is wider than its window"
+    assert not page.locator("#markup").count(), f"{name} takes a name for markup"
+
+
+def link(page, name, within="main"):
+    page.locator(within).get_by_role("link", name=name, exact=True).first.click()
+
+
+def button(page, name):
+    page.get_by_role("button", name=name, exact=True).click()
+
+
+def shows(page, text, within="main"):
+    expect(page.locator(within).first).to_contain_text(text)
+
+
+def run_script(page, cluster):
+    """A wrong script shows its line; a dropped one is explained, and started."""
+    link(page, "Run SQL", "#bar")
+    script = SALES.format(name="sales per shop")
+    page.get_by_label("SQL script").fill(script.replace("cents > 100", "price > 100"))
+    shows(page, "price > 100", ".line.wrong")
+    shows(page, "price", ".notice.bad")
+    picture(page, "run-error")
+    dropped = page.evaluate_handle("text => { const data = new DataTransfer(); data.items.add(new File([text], 'job.sql')); return data }", script)
+    page.locator(".editor").dispatch_event("drop", {"dataTransfer": dropped})
+    expect(page.locator(".vertex")).to_have_count(2)
+    picture(page, "run")
+    assert not cluster.ask("jobs")["jobs"], "explaining has started a job"
+    button(page, "Run")
+    shows(page, "running", ".heading .badge")
+    return cluster.ask("jobs")["jobs"][0]["jid"]
+
+
+def look_at_job(page):
+    shows(page, re.compile(r"in [1-9][\d.]*K rows/s"), ".vertex")
+    shows(page, re.compile(r"watermark\d{4}-.*lag\d"), ".vertex")
+    page.locator(".operator", has_text="WindowAggregate").press("Enter")
+    shows(page, "Subtasks of vertex 1")
+    expect(page.locator(".line.marked", has_text="GROUP BY")).to_be_visible()
+    picture(page, "job")
+    # A refresh takes neither the focus nor the choice.
+    facts = page.locator(".facts").inner_text()
+    until("the job is refreshed", lambda: page.locator(".facts").inner_text() != facts)
+    expect(page.locator(".operator[aria-pressed=true]")).to_be_focused()
+    link(page, "Configuration")
+    shows(page, "execution.checkpointing.interval")
+    picture(page, "job-configuration")
+
+
+def run_query(page):
+    link(page, "Run SQL", "#bar")
+    page.get_by_label("SQL script").fill(f"CREATE TABLE t (n INT) WITH ('connector' = 'datagen');\nSELECT '{MARKUP}' AS `{MARKUP}`, n FROM t LIMIT 3;")
+    page.keyboard.press("Control+Enter")
+    expect(page.get_by_role("cell", name=MARKUP)).to_have_count(3)
+    shows(page, "canceled", ".card .badge")
+    picture(page, "run-query")
+
+
+def failovers(browser):
+    with Cluster(binary) as cluster, visit(browser, f"http://{cluster.leader()['rest']}/") as page:
+        shows(page, "Nothing is wrong")
+        shows(page, re.compile(r"Coordinator \dsince \d\d:"), ".figures")
+        job = run_script(page, cluster)
+        look_at_job(page)
+
+        link(page, "Failovers")
+        cluster.await_checkpoint(job)
+        worker = cluster.worker_of(job)
+        cluster.kill(worker)
+        shows(page, re.compile("noticed.*placed.*restored.*running.*caught up.*Output silent.*Rows worked again"), ".event.restart")
+        cluster.await_checkpoint(job)
+
+        # The page came from the leader, and goes on without it. The next leader tells of the restart before its time.
+        leader = cluster.leader()
+        cluster.kill(leader)
+        shows(page, re.compile(f"coordinator {leader['id']} was gone.*noticed.*elected.*Tasks restarted0"), ".event.leader-change")
+        shows(page, "Rows worked again", ".event.restart")
+        cluster.kill(cluster.worker_of(job))
+        expect(page.locator(".event.restart", has_text="caught up")).to_have_count(2)
+        cluster.await_checkpoint(job)
+        picture(page, "job-failovers")
+        assert "rows worked again" in cluster.command("job", job, "--timeline")
+
+        link(page, "Checkpoints")
+        shows(page, "completed", "tbody")
+        picture(page, "job-checkpoints")
+        link(page, "Exceptions")
+        shows(page, "worker-", ".exceptions")
+        picture(page, "job-exceptions")
+        link(page, "Failovers", "#bar")
+        shows(page, f"Lost worker {worker['resource_id']}")
+        picture(page, "failovers")
+
+        cluster.submit(SALES.format(name=MARKUP))
+        link(page, "Cluster", "#bar")
+        shows(page, f"Coordinator {leader['id']} does not answer")
+        shows(page, f"Job '{MARKUP}' waits for slots")
+        picture(page, "cluster")
+        page.get_by_role("link", name=re.compile("^worker-")).click()
+        shows(page, "INFO", ".log")
+        picture(page, "log")
+        small_and_dark(browser, cluster, job)
+
+        link(page, "Jobs", "#bar")
+        picture(page, "jobs")
+        for name in (MARKUP, "sales per shop"):
+            link(page, "Jobs", "#bar")
+            link(page, name)
+            button(page, "Cancel")
+            shows(page, name, "dialog")
+            # The harmless answer is the one that Enter gives.
+            page.keyboard.press("Enter")
+            expect(page.locator("dialog")).to_have_count(0)
+            assert not any(job["name"] == name and job["state"].startswith("CANCEL") for job in cluster.ask("jobs")["jobs"])
+            button(page, "Cancel")
+            picture(page, "cancel")
+            button(page, "Cancel job")
+            shows(page, "canceled", ".heading .badge")
+        run_query(page)
+
+        link(page, "Cluster", "#bar")
+        cluster.kill(cluster.leader())
+        shows(page, "No coordinator leads")
+        shows(page, "LeaderNone", ".figures")
+        shows(page, "sales per shop")
+        picture(page, "no-leader")
+        cluster.kill(cluster.coordinators()[0])
+        shows(page, "No coordinator answers", "#banner")
+
+
+def small_and_dark(browser, cluster, job):
+    url = f"http://{cluster.leader()['rest']}/"
+    phone = {"viewport": {"width": 375, "height": 740}, "is_mobile": True, "has_touch": True}
+    views = {"cluster": ("", ".figures"), "job": (f"jobs/{job}", ".vertex"), "checkpoints": (f"jobs/{job}/checkpoints", ".chart"),
+             "failovers": ("timeline", ".event"), "run": ("run", ".editor")}
+    for kind, options in (("phone", phone), ("dark", {"color_scheme": "dark"})):
+        with visit(browser, url, **options) as page:
+            for name, (path, part) in views.items():
+                page.goto(f"{url}#/{path}")
+                expect(page.locator(part).first).to_be_visible()
+                picture(page, f"{kind}-{name}")
+            button(page, "Light theme" if kind == "dark" else "Dark theme")
+            page.reload()
+            expect(page.locator("html")).to_have_attribute("data-theme", "light" if kind == "dark" else "dark")
+
+
+def large(browser):
+    """A real job of 1,000 tasks. Its 10,000 checkpoints are made up: they would take minutes."""
+    tables = "".join(f"CREATE TABLE s{n} (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '{n + 100}');\n"
+                     f"CREATE TABLE t{n} (n INT) WITH ('connector' = 'blackhole');\n" for n in range(10))
+    inserts = "".join(f"INSERT INTO t{n} SELECT n FROM s{n};\n" for n in range(10))
+    script = f"SET 'parallelism.default' = '100';\nSET 'execution.checkpointing.interval' = '1 min';\n{tables}EXECUTE STATEMENT SET BEGIN\n{inserts}END;"
+    now = int(time.time() * 1000)
+    history = [{"id": n, "trigger_timestamp": now - (10_000 - n) * 1000, "end_to_end_duration": 20 + n * 7919 % 61 + (n % 2500 == 0) * 300,
+                "state_size": 4096 * n, "failure_message": "storage is full" if n % 3000 == 0 else None} for n in range(1, 10_001)]
+
+    def stays_small(page, name):
+        draw = "() => { const start = performance.now(); dispatchEvent(new Event('redraw')); document.body.offsetHeight; return performance.now() - start }"
+        elements = page.locator("*").count()
+        print(f"  {name}: {elements} elements, drawn again in {sorted(page.evaluate(draw) for _ in range(9))[4]:.1f} ms (median of 9)")
+        assert elements < 2000
+        picture(page, name)
+
+    with Cluster(binary, "--coordinators", "1", "--workers", "1", "--slots", "100") as cluster:
+        job = cluster.submit(script)
+        with visit(browser, f"http://{cluster.leader()['rest']}/#/jobs/{job}") as page:
+            shows(page, "1,000 tasks")
+            shows(page, "running", ".heading .badge")
+            button(page, "Next")
+            shows(page, "17–32 of 100")
+            stays_small(page, "large-job")
+            page.route("**/checkpoints/history?after=0", lambda route: route.fulfill(json={"history": history}))
+            link(page, "Checkpoints")
+            shows(page, "of 10,000")
+            button(page, "Duration")
+            shows(page, "ms", "tbody tr")
+            assert int(page.locator("tbody td").first.inner_text().replace(",", "")) % 2500 == 0
+            stays_small(page, "large-checkpoints")
+
+
+def locked(browser):
+    """The token is asked for once, and a stronger one only when it is needed."""
+    with Cluster(binary, "--secure", "--coordinators", "1", "--workers", "1", settings="web.cancel.enable: false\n") as cluster:
+        token = lambda name: (cluster.dir / f"holdfast-data/conf/certificates/{name}.token").read_text().strip()
+
+        def log_in(token):
+            page.get_by_label("Token", exact=True).fill(token)
+            page.keyboard.press("Enter")
+
+        address = cluster.leader()["rest"].removeprefix("https://")
+        # The cluster has made its own authority.
+        with visit(browser, f"https://{address}/", ignore_https_errors=True) as page:
+            log_in("wrong")
+            shows(page, "does not know this token", "dialog")
+            page.screenshot(path=pictures / "token.png")
+            log_in(token("look"))
+            shows(page, "Nothing is wrong")
+            page.reload()
+            link(page, "Run SQL", "#bar")
+            page.get_by_label("SQL script").fill(SALES.format(name="locked"))
+            button(page, "Run")
+            shows(page, "may only look", "dialog")
+            log_in(token("change"))
+            shows(page, "running", ".heading .badge")
+            expect(page.get_by_role("button", name="Cancel")).to_have_count(0)
+
+    with Cluster(binary, "--coordinators", "1", "--workers", "0", settings="web.submit.enable: false\n") as cluster:
+        with visit(browser, f"http://{cluster.leader()['rest']}/#/run") as page:
+            shows(page, "web.submit.enable: false")
+            expect(page.get_by_role("link", name="Run SQL")).to_have_count(0)
+
+
+pictures.mkdir(parents=True, exist_ok=True)
+with chromium() as browser:
+    for story in (failovers, large, locked):
+        if story.__name__ in sys.argv[3:] or not sys.argv[3:]:
+            print(story.__name__, flush=True)
+            story(browser)
+print("ok; the pictures are in", pictures)
