@@ -52,7 +52,12 @@ pub(super) fn detach(
         .take(plan.schema().fields().len() - pulled.compared().len());
     let outputs =
         outputs.map(|(table, field)| Typed::new(Expr::from((table, field)), field.data_type().clone(), pos));
-    let inside = |condition| replaced(condition, |column| Expr::Column(column.clone()));
+    // Columns of queries that lie further out are left to their turn.
+    let inside = |condition| {
+        replaced(condition, |column| {
+            outer.schema().has_column(column).then(|| column.clone())
+        })
+    };
     Ok(Detached {
         outputs: outputs.collect(),
         conditions: pulled.conditions.into_iter().map(inside).collect(),
@@ -77,11 +82,13 @@ fn is_correlated(plan: &LogicalPlan) -> bool {
     plan.exists(|node| Ok(reads_outer(node))).unwrap_or(false)
 }
 
-/// An expression with something else for each outer column.
-fn replaced(expr: Expr, mut with: impl FnMut(&Column) -> Expr) -> Expr {
+/// An expression with other columns for some outer ones.
+fn replaced(expr: Expr, mut with: impl FnMut(&Column) -> Option<Column>) -> Expr {
     let replaced = expr.clone().transform_up(|e| {
         Ok(match &e {
-            Expr::OuterReferenceColumn(_, column) => Transformed::yes(with(column)),
+            Expr::OuterReferenceColumn(_, column) if let Some(other) = with(column) => {
+                Transformed::yes(Expr::Column(other))
+            }
             _ => Transformed::no(e),
         })
     });
@@ -156,7 +163,8 @@ impl Puller<'_> {
                 self.projected(self.pull(&alias.input, false)?, renamed.collect())
             }
             _ => match Operation::of(plan) {
-                Some(operation) if !reads_outer(plan) => self.operation(operation.clone(), may_lack_empty),
+                Some(join) if let Action::Join(joining) = join.action => self.join(join.clone(), joining),
+                Some(operation) => self.operation(operation.clone(), may_lack_empty),
                 _ => Err(self.refusal()),
             },
         }
@@ -165,7 +173,7 @@ impl Puller<'_> {
     fn refusal(&self) -> PlanError {
         PlanError::unsupported(
             self.pos,
-            "a subquery that reads the outer query below a window, a UNION or an outer join",
+            "a subquery that reads the outer query below a window, a UNION or a FULL JOIN, or from two levels inside,",
             "compare with the outer columns in the subquery's outermost WHERE",
         )
     }
@@ -203,35 +211,47 @@ impl Puller<'_> {
         Ok(input)
     }
 
+    fn join(&self, mut join: Operation, joining: Joining) -> Result<Pulled> {
+        let (mut sides, mut emitted) = (Vec::new(), None);
+        for (side, input) in join.inputs.iter().enumerate() {
+            let mut pulled = self.pull(input, false)?;
+            // Conditions on a side whose rows may be missing cannot go beyond the join.
+            if joining.pads(side) || (side == 1 && !joining.pairs()) {
+                join.exprs.append(&mut pulled.conditions);
+            } else {
+                emitted.get_or_insert(side);
+            }
+            sides.push(pulled);
+        }
+        if join.exprs.iter().any(Expr::contains_outer) {
+            let side = emitted.ok_or_else(|| self.refusal())?;
+            let with_domain = self.with_domain(sides.remove(side), &mut join.exprs, JoinKind::Inner)?;
+            sides.insert(side, with_domain);
+        }
+        let conditions = sides.iter().flat_map(|side| side.conditions.clone()).collect();
+        join.inputs = sides.into_iter().map(|side| side.plan).collect();
+        let plan = join.plan().map_err(error::at(self.pos))?;
+        Ok(Pulled { plan, conditions })
+    }
+
+    /// A group, a rank or an UNNEST.
     fn operation(&self, mut operation: Operation, may_lack_empty: bool) -> Result<Pulled> {
         let is_global = matches!(operation.action, Action::Group { keys: 0, .. });
-        let mut conditions = Vec::new();
-        for side in 0..operation.inputs.len() {
-            let mut input = self.pull(&operation.inputs[side], false)?;
-            let mut keys = Vec::new();
-            match &mut operation.action {
-                Action::Join(joining) => {
-                    let is_optional =
-                        joining.pads(side) || (side == 1 && (joining.looks_up || !joining.pairs()));
-                    if is_optional && !input.conditions.is_empty() {
-                        return Err(self.refusal());
-                    }
-                }
-                Action::Unnest { .. } => {}
-                Action::Group { .. } | Action::Rank(_) => {
-                    if !input.is_by_keys() {
-                        input = self.with_domain(input, &mut [], JoinKind::Inner)?;
-                    }
-                    keys = input.compared();
-                }
+        let mut input = self.pull(&operation.inputs[0], false)?;
+        if !matches!(operation.action, Action::Unnest { .. }) {
+            if !input.is_by_keys() {
+                input = self.with_domain(input, &mut [], JoinKind::Inner)?;
             }
-            if let Action::Group { keys: count, .. } = &mut operation.action {
-                *count += keys.len();
+            if let Action::Group { keys, .. } = &mut operation.action {
+                *keys += input.compared().len();
             }
-            operation.exprs.splice(0..0, keys);
-            operation.inputs[side] = input.plan;
-            conditions.extend(input.conditions);
+            operation.exprs.splice(0..0, input.compared());
         }
+        let Pulled {
+            plan: below,
+            conditions,
+        } = input;
+        operation.inputs = vec![below];
         let plan = operation.clone().plan().map_err(error::at(self.pos))?;
         let pulled = Pulled { plan, conditions };
         if !is_global || may_lack_empty {
@@ -257,12 +277,13 @@ impl Puller<'_> {
     fn with_domain(&self, input: Pulled, exprs: &mut [Expr], kind: JoinKind) -> Result<Pulled> {
         let is_outer = |part: &Expr| matches!(part, Expr::OuterReferenceColumn(..));
         let read = parts(input.conditions.iter().chain(&*exprs), is_outer);
-        if is_correlated(self.outer) {
-            return Err(self.refusal());
-        }
+        let is_near = |column: &Column| self.outer.schema().has_column(column);
         let values = read
             .iter()
-            .map(|column| replaced(column.clone(), |column| Expr::Column(column.clone())));
+            .map(|column| replaced(column.clone(), |column| is_near(column).then(|| column.clone())));
+        if is_correlated(self.outer) || values.clone().any(|value| value.contains_outer()) {
+            return Err(self.refusal());
+        }
         let values: Vec<(Expr, String)> = values.map(|value| (value, self.binder.fresh_name())).collect();
         let named = values.iter().map(|(value, name)| value.clone().alias(name));
         let domain = nodes::projection(named.collect(), self.outer.clone()).map_err(error::at(self.pos))?;
@@ -272,7 +293,7 @@ impl Puller<'_> {
                 let name = values
                     .iter()
                     .find(|(value, _)| value.try_as_col() == Some(column));
-                Expr::Column(Column::new_unqualified(name.map_or("", |(_, name)| name)))
+                name.map(|(_, name)| Column::new_unqualified(name))
             })
         };
         exprs.iter_mut().for_each(|expr| *expr = in_domain(expr.clone()));

@@ -277,7 +277,7 @@ impl Scope<'_> {
         }
     }
 
-    /// `[[[catalog.]database.]table.]column[.field …]`, of this query or of the one around it.
+    /// `[[[catalog.]database.]table.]column[.field …]`, of this query or of one around it.
     pub(super) fn compound(&self, parts: &[Ident]) -> Result<Typed> {
         self.own(parts)
             .or_else(|error| self.outer(parts).unwrap_or(Err(error)))
@@ -285,28 +285,10 @@ impl Scope<'_> {
 
     /// What a name is in the queries around a subquery, if they have it.
     fn outer(&self, parts: &[Ident]) -> Option<Result<Typed>> {
-        let mut around = self.pending?.binder.outer.iter().rev().enumerate();
-        let (distance, plan, value) = around.find_map(|(distance, plan)| {
-            let columns = Columns::new(plan.schema());
-            Some((
-                distance,
-                plan,
-                Scope {
-                    columns: &columns,
-                    ..*self
-                }
-                .own(parts)
-                .ok()?,
-            ))
+        let (plan, value) = self.pending?.binder.outer.iter().rev().find_map(|plan| {
+            let columns = &Columns::new(plan.schema());
+            Some((plan, Scope { columns, ..*self }.own(parts).ok()?))
         })?;
-        if distance > 0 {
-            let feature = "a subquery that reads a column of a query two levels around it";
-            return Some(Err(PlanError::unsupported(
-                value.pos,
-                feature,
-                "join the tables of the query between",
-            )));
-        }
         let expr = value.expr.transform_up(|part| match part {
             Expr::Column(column) => {
                 let field = plan.schema().field(plan.schema().index_of_column(&column)?);

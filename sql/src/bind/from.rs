@@ -2,9 +2,10 @@
 
 use super::expr::{Place, Scope};
 use super::query::{Binder, UNNAMED, aliased};
-use super::{Typed, correlation, operator, window};
+use super::{Typed, correlation, operator, size, window};
 use crate::error::{self, PlanError, Pos, Result, hint};
 use crate::functions::drawn::Draw;
+use crate::functions::{Native, listed};
 use crate::lookup::Columns;
 use crate::nodes;
 use crate::operation::{self, Action, Joining, Operation, filters};
@@ -162,6 +163,8 @@ impl Binder<'_> {
 
     fn linked(&self, left: LogicalPlan, factor: &TableFactor, link: Link<'_>) -> Result<LogicalPlan> {
         let (pos, mut joining) = (link.pos, Joining::of(link.kind));
+        // A subquery may repeat all that stands to its left.
+        size::check_query(&left, pos)?;
         if let Some(call) = unnest_call(factor) {
             return self.unnest(left, &call, link);
         }
@@ -211,11 +214,7 @@ impl Binder<'_> {
             JoinConstraint::On(on) if link.kind == JoinKind::Inner => {
                 self.restricted(join(joining, inputs, Vec::new(), pos)?, on, Place::On, pos)
             }
-            JoinConstraint::On(on) => {
-                let pairs = join(joining, inputs.clone(), Vec::new(), pos)?;
-                let on = operator::boolean(self.over(&pairs, on, Place::On, pos)?, "ON")?;
-                join(joining, inputs, vec![on.expr], pos)
-            }
+            JoinConstraint::On(on) => self.outer_join(joining, inputs, on, pos),
             JoinConstraint::Using(names) => {
                 let names: Vec<Ident> = names.iter().flat_map(name::parts).collect();
                 using(joining, inputs, &names, pos)
@@ -264,7 +263,7 @@ impl Binder<'_> {
             |alias| TableReference::bare(alias.name.value.clone()),
         );
         check_names(&left, std::iter::once(name.table()), pos)?;
-        let plan = aliased(self.inside_of(&left).query(query, pos)?, alias, pos)?;
+        let plan = aliased(self.inside_of(&left).table(query, pos)?, alias, pos)?;
         let names: Vec<String> = plan
             .schema()
             .fields()
@@ -307,12 +306,19 @@ impl Binder<'_> {
         let [FunctionArg::Unnamed(FunctionArgExpr::Expr(array))] = call.args else {
             return Err(PlanError::new(pos, "UNNEST takes one ARRAY or MAP"));
         };
-        let array = self.over(&left, array, Place::On, pos)?;
+        let mut array = self.over(&left, array, Place::On, pos)?;
+        let names = call.alias.map_or(&[][..], |alias| &alias.columns);
+        // A MULTISET is a map to numbers. It has one column, where a map has two.
+        if let Some((element, DataType::Int32)) = nested::map_types(&array.ty)
+            && names.len() == 1 + usize::from(call.ordinality)
+        {
+            let elements = Native::new("ELEMENTS", nested::array(element.clone()), listed::elements);
+            array = Typed::call(elements, vec![array], pos);
+        }
         let mut columns = element_columns(&array)?;
         if call.ordinality {
             columns.push(("ORDINALITY".to_owned(), DataType::Int32));
         }
-        let names = call.alias.map_or(&[][..], |alias| &alias.columns);
         if !names.is_empty() && names.len() != columns.len() {
             let text = format!(
                 "{} column names are given, UNNEST has {} columns",

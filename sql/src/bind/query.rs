@@ -81,7 +81,7 @@ impl<'a> Binder<'a> {
             }
             for cte in &with.cte_tables {
                 let pos = pos.ident(&cte.alias.name);
-                let plan = inner.query(&cte.query, pos)?;
+                let plan = inner.table(&cte.query, pos)?;
                 let columns: Vec<Ident> = cte.alias.columns.iter().map(|c| c.name.clone()).collect();
                 let plan = rename(plan, &columns, pos)?;
                 inner.ctes.push((cte.alias.name.value.clone(), plan));
@@ -96,10 +96,24 @@ impl<'a> Binder<'a> {
         Ok(plan)
     }
 
+    /// Binds a query that stands for a table. A table has no order, so ORDER BY counts only beside a limit.
+    pub(crate) fn table(&self, query: &Query, pos: Pos) -> Result<LogicalPlan> {
+        if query.order_by.is_none() || query.limit_clause.is_some() || query.fetch.is_some() {
+            return self.query(query, pos);
+        }
+        self.query(
+            &Query {
+                order_by: None,
+                ..query.clone()
+            },
+            pos,
+        )
+    }
+
     /// Binds a query that stands for a table and has no name.
     pub(super) fn subquery(&self, query: &Query, pos: Pos) -> Result<LogicalPlan> {
         // Without a name the optimizer drops one of two equal projections, although each computes something.
-        alias(self.query(query, pos)?, TableReference::bare(UNNAMED), pos)
+        alias(self.table(query, pos)?, TableReference::bare(UNNAMED), pos)
     }
 
     fn set_expr(&self, body: &SetExpr, pos: Pos) -> Result<LogicalPlan> {
@@ -318,7 +332,7 @@ impl<'a> Binder<'a> {
                 sample: None,
                 ..
             } => match alias {
-                Some(_) => aliased(self.query(subquery, pos)?, alias.as_ref(), pos),
+                Some(_) => aliased(self.table(subquery, pos)?, alias.as_ref(), pos),
                 None => self.subquery(subquery, pos),
             },
             TableFactor::TableFunction { expr, alias } => {

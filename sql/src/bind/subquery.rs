@@ -73,7 +73,7 @@ impl<'a> Pending<'a> {
     }
 
     fn query(&self, query: &ast::Query, pos: Pos) -> Result<LogicalPlan> {
-        self.binder.inside_of(self.plan).query(query, pos)
+        self.binder.inside_of(self.plan).table(query, pos)
     }
 
     fn detach(&self, plan: LogicalPlan, may_lack_empty: bool, pos: Pos) -> Result<Detached> {
@@ -381,9 +381,11 @@ fn scalar(scope: &Scope<'_>, pending: &Pending<'_>, query: &ast::Query) -> Resul
         over_nothing = Some(ScalarValue::Null);
     }
     let detached = pending.detach(plan, over_nothing.is_some(), pos)?;
+    // As in Flink, a count of no rows has no value at all unless it is one for each outer row.
+    let is_correlated = !detached.conditions.is_empty();
     let value = pending.join(scope, detached)?.remove(0);
     match over_nothing {
-        Some(ScalarValue::Int64(_)) => correlation::zero_for_null(value.expr, pos),
+        Some(ScalarValue::Int64(_)) if is_correlated => correlation::zero_for_null(value.expr, pos),
         _ => Ok(value),
     }
 }
@@ -454,6 +456,51 @@ fn conditions_of(condition: &ast::Expr) -> Vec<&ast::Expr> {
 }
 
 impl Binder<'_> {
+    /// An outer join by its ON. A subquery there is joined with the side that it reads.
+    pub(super) fn outer_join(
+        &self,
+        joining: Joining,
+        mut inputs: [LogicalPlan; 2],
+        on: &ast::Expr,
+        pos: Pos,
+    ) -> Result<LogicalPlan> {
+        let pairs = from::join(joining, inputs.clone(), Vec::new(), pos)?;
+        let (columns, pending) = (Columns::new(pairs.schema()), Pending::new(self, &pairs, &[]));
+        let scope = Scope {
+            columns: &columns,
+            place: Place::On,
+            pos,
+            pending: Some(&pending),
+        };
+        let on = operator::boolean(scope.bind(on)?, "ON")?;
+        let joins = pending.joins.take();
+        if joins.is_empty() {
+            return from::join(joining, inputs, vec![on.expr], pos);
+        }
+        for join in joins {
+            let read = join.condition.expr.column_refs();
+            let is_within = |side: &usize| {
+                !read
+                    .iter()
+                    .any(|column| inputs[1 - side].schema().has_column(column))
+            };
+            let Some(side) = [1, 0].into_iter().find(is_within) else {
+                let feature = "a subquery that reads both sides of an outer join";
+                return Err(PlanError::unsupported(
+                    join.condition.pos,
+                    feature,
+                    "move it to WHERE",
+                ));
+            };
+            inputs[side] = attach(inputs[side].clone(), vec![join])?;
+        }
+        nodes::projection(
+            operation::columns(&pairs),
+            from::join(joining, inputs, vec![on.expr], pos)?,
+        )
+        .map_err(error::at(pos))
+    }
+
     /// The rows of `plan` that meet the condition of WHERE or of an inner join.
     pub(super) fn restricted(
         &self,

@@ -2,7 +2,7 @@
 
 use super::json::write::{braces, brackets};
 use super::nested::{self, Lists};
-use super::{Call, Evaluated, collect_text, string_at};
+use super::{Call, Evaluated, collect_text, int_at, string_at};
 use arrow::array::{Array, AsArray, Float64Array, Int32Array};
 use arrow::datatypes::Float64Type;
 use std::collections::BTreeMap;
@@ -30,6 +30,17 @@ pub(crate) fn multiset(call: &Call<'_>) -> Evaluated {
     }
     let values = Lists::new(&lengths, nested::pick(&lists.values, places.into_iter())?);
     values.maps(&(Arc::new(Int32Array::from(counts)) as _), call.result)
+}
+
+/// The reverse: each value of a multiset as often as it is there.
+pub(crate) fn elements(call: &Call<'_>) -> Evaluated {
+    let multisets = Lists::of(&call.args[0])?;
+    let (values, counts) = multisets.entries();
+    let copies = |place| std::iter::repeat_n((0, place), int_at(counts, place).unwrap_or(0).max(0) as usize);
+    let rows = multisets
+        .ranges()
+        .map(|range| Some(range?.flat_map(copies).collect()));
+    Lists::gather(&[values], rows)?.arrays(call.result)
 }
 
 /// `JSON_ARRAYAGG` of values that are JSON already. `params[0]` = 1 is NULL ON NULL.

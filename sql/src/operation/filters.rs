@@ -5,6 +5,7 @@ use super::join::{Sides, conjuncts};
 use super::{Action, Joining, Operation, Planned, Ranking};
 use crate::functions::Native;
 use crate::lookup::Columns;
+use arrow::datatypes::DataType;
 use datafusion_common::{Column, ScalarValue};
 use datafusion_expr::expr::BinaryExpr;
 use datafusion_expr::logical_plan::Filter;
@@ -198,10 +199,10 @@ struct Places {
 
 impl Places {
     fn of(condition: &Expr, place: &str) -> Option<Places> {
-        let is_place =
-            |expr: &Expr| matches!(expr, Expr::Column(c) if c.relation.is_none() && c.name == place);
+        let is_place = |expr: &Expr| is_place(expr, place);
         let number = |expr: &Expr| match expr {
             Expr::Literal(ScalarValue::Int64(Some(number)), _) => Some(i128::from(*number)),
+            Expr::Literal(ScalarValue::Int32(Some(number)), _) => Some(i128::from(*number)),
             _ => None,
         };
         let between = |first: i128, last: i128, are_all| Places {
@@ -227,9 +228,14 @@ impl Places {
             }
             Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
                 let (op, limit) = match (is_place(left), is_place(right)) {
-                    (true, _) => (*op, number(right)?),
-                    (_, true) => (op.swap()?, number(left)?),
+                    (true, _) => (*op, right),
+                    (_, true) => (op.swap()?, left),
                     _ => return None,
+                };
+                let Some(limit) = number(limit) else {
+                    // A column may allow any place, so all rows are numbered.
+                    let is_upper = matches!(op, Operator::Eq | Operator::LtEq | Operator::Lt);
+                    return is_upper.then(|| between(1, i32::MAX.into(), false));
                 };
                 match op {
                     Operator::Eq => Some(between(limit, limit, true)),
@@ -242,5 +248,18 @@ impl Places {
             }
             _ => None,
         }
+    }
+}
+
+/// Whether an expression is the column `place`, perhaps as an INT.
+fn is_place(expr: &Expr, place: &str) -> bool {
+    match (expr, Native::of(expr)) {
+        (Expr::Column(column), _) => column.relation.is_none() && column.name == place,
+        (Expr::ScalarFunction(call), Some(cast)) => {
+            cast.name == "CAST"
+                && matches!(cast.result, DataType::Int32 | DataType::Int64)
+                && is_place(&call.args[0], place)
+        }
+        _ => false,
     }
 }

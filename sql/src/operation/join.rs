@@ -18,12 +18,13 @@ impl<'a> Sides<'a> {
         Sides([0, 1].map(|side| Columns::new(inputs[side].schema())))
     }
 
-    /// Whether an expression reads no column of the other side.
+    /// Whether an expression reads no column of the other side, and none of a query around the join.
     pub(crate) fn is_within(&self, expr: &Expr, side: usize) -> bool {
         let columns = expr.column_refs();
-        columns
-            .iter()
-            .all(|column| self.0[side].index_of(column).is_some())
+        !expr.contains_outer()
+            && columns
+                .iter()
+                .all(|column| self.0[side].index_of(column).is_some())
     }
 
     /// The only side that an expression reads.

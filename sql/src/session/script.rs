@@ -198,7 +198,7 @@ impl Script {
                 self.catalog.add_table(*table, pos)?;
             }
             Definition::CreateView(view) => {
-                let plan = Binder::new(catalog).query(&view.query, pos)?;
+                let plan = Binder::new(catalog).table(&view.query, pos)?;
                 let plan = rename(plan, &view.columns, pos)?;
                 catalog.add_view(*view, plan)?;
             }
