@@ -37,24 +37,46 @@ pub(crate) fn scanned(source: &Arc<dyn TableSource>) -> Option<&Arc<Table>> {
 /// Window kinds with the traits that plans need; milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Windows {
-    /// Distance of two windows' starts; equal to the size for tumbling windows.
+    pub shape: Shape,
+    /// Distance of two windows' ends: the size for tumbling windows, and 1 for sessions.
     pub slide_ms: i64,
-    /// Length.
+    /// Length: of the longest where they cumulate, and of the shortest session, which is the gap.
     pub size_ms: i64,
     /// Shift of the boundaries.
     pub offset_ms: i64,
-    /// Whether event time is a `TIMESTAMP_LTZ`; [`WindowTvf`] finds that out.
+    /// Whether the time is a `TIMESTAMP_LTZ`; [`WindowTvf`] finds that out.
     pub over_instants: bool,
+    /// Whether the time is `PROCTIME()`. No watermark says when such windows end.
+    pub processing_time: bool,
+}
+
+/// Where windows begin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Shape {
+    /// Their size before their end: `TUMBLE` and `HOP`.
+    Sliding,
+    /// At a multiple of their size: `CUMULATE`.
+    Cumulating,
+    /// With a row, among those of the keys of `PARTITION BY`.
+    Sessions,
+    /// With a row, among those of the other keys of `GROUP BY SESSION(…)`.
+    GroupSessions,
 }
 
 impl Windows {
-    pub(crate) fn new(slide_ms: i64, size_ms: i64, offset_ms: i64) -> Self {
+    pub(crate) fn new(shape: Shape, slide_ms: i64, size_ms: i64, offset_ms: i64) -> Self {
         Windows {
+            shape,
             slide_ms,
             size_ms,
             offset_ms,
             over_instants: false,
+            processing_time: false,
         }
+    }
+
+    pub(crate) fn are_sessions(self) -> bool {
+        matches!(self.shape, Shape::Sessions | Shape::GroupSessions)
     }
 
     /// The clocks that the windows go by, in a job of this zone.
@@ -62,35 +84,40 @@ impl Windows {
         if self.over_instants { of_job } else { Zone::UTC }
     }
 
-    /// Whether every instant lies in one window.
-    pub(crate) fn tumbles(self) -> bool {
-        self.slide_ms == self.size_ms
-    }
-
     /// The form of the job graph.
     pub(crate) fn kind(self) -> WindowKind {
-        if self.tumbles() {
-            WindowKind::Tumble {
-                size_ms: self.size_ms,
-                offset_ms: self.offset_ms,
-            }
-        } else {
-            WindowKind::Hop {
-                slide_ms: self.slide_ms,
-                size_ms: self.size_ms,
-                offset_ms: self.offset_ms,
-            }
+        let Windows {
+            slide_ms,
+            size_ms,
+            offset_ms,
+            ..
+        } = self;
+        match self.shape {
+            Shape::Sessions | Shape::GroupSessions => WindowKind::Session { gap_ms: size_ms },
+            _ if slide_ms == size_ms => WindowKind::Tumble { size_ms, offset_ms },
+            Shape::Sliding => WindowKind::Hop {
+                slide_ms,
+                size_ms,
+                offset_ms,
+            },
+            Shape::Cumulating => WindowKind::Cumulate {
+                step_ms: slide_ms,
+                size_ms,
+                offset_ms,
+            },
         }
     }
 }
 
-/// `TABLE(TUMBLE(...))` or `TABLE(HOP(...))`: the input's columns and the window's three.
+/// `TABLE(TUMBLE(...))` and its like: the input's columns and the window's three.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct WindowTvf {
     /// The rows.
     pub input: LogicalPlan,
     /// Their time attribute.
     pub time: Column,
+    /// `PARTITION BY`, of sessions.
+    pub keys: Vec<Column>,
     /// The windows.
     pub windows: Windows,
     /// Of start, end and time.
@@ -103,16 +130,18 @@ impl WindowTvf {
     pub(crate) fn plan(
         input: LogicalPlan,
         time: Column,
+        keys: Vec<Column>,
         windows: Windows,
         names: [String; 3],
     ) -> Result<LogicalPlan, DataFusionError> {
-        let node = Self::new(input, time, windows, names)?;
+        let node = Self::new(input, time, keys, windows, names)?;
         Ok(LogicalPlan::Extension(Extension { node: Arc::new(node) }))
     }
 
     fn new(
         input: LogicalPlan,
         time: Column,
+        keys: Vec<Column>,
         mut windows: Windows,
         names: [String; 3],
     ) -> Result<Self, DataFusionError> {
@@ -130,6 +159,7 @@ impl WindowTvf {
         Ok(WindowTvf {
             input,
             time,
+            keys,
             windows,
             names,
             schema: Arc::new(schema),
@@ -171,10 +201,23 @@ impl UserDefinedLogicalNodeCore for WindowTvf {
     }
 
     fn expressions(&self) -> Vec<Expr> {
-        vec![Expr::Column(self.time.clone())]
+        std::iter::once(&self.time)
+            .chain(&self.keys)
+            .cloned()
+            .map(Expr::Column)
+            .collect()
     }
 
     fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
+        if self.windows.are_sessions() {
+            // A row that is left out may have joined two sessions.
+            return self
+                .schema
+                .fields()
+                .iter()
+                .map(|field| field.name().clone())
+                .collect();
+        }
         self.names.iter().cloned().collect()
     }
 
@@ -187,25 +230,33 @@ impl UserDefinedLogicalNodeCore for WindowTvf {
         exprs: Vec<Expr>,
         inputs: Vec<LogicalPlan>,
     ) -> Result<Self, DataFusionError> {
-        let time = match exprs.into_iter().next() {
-            Some(Expr::Column(column)) => column,
-            _ => self.time.clone(),
-        };
+        let column =
+            |at: usize, former: &Column| exprs.get(at).and_then(Expr::try_as_col).unwrap_or(former).clone();
+        let keys = (1..).zip(&self.keys).map(|(at, key)| column(at, key)).collect();
         let input = inputs
             .into_iter()
             .next()
             .ok_or_else(|| DataFusionError::Internal("a window table function has one input".into()))?;
-        Self::new(input, time, self.windows, self.names.clone())
+        Self::new(
+            input,
+            column(0, &self.time),
+            keys,
+            self.windows,
+            self.names.clone(),
+        )
     }
 
     fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
         let width = self.input.schema().fields().len();
-        let time = self.input.schema().maybe_index_of_column(&self.time)?;
+        let own = std::iter::once(&self.time).chain(&self.keys);
+        let own: Option<Vec<usize>> = own
+            .map(|column| self.input.schema().maybe_index_of_column(column))
+            .collect();
         let mut needed: Vec<usize> = output_columns
             .iter()
             .copied()
             .filter(|i| *i < width)
-            .chain([time])
+            .chain(own?)
             .collect();
         needed.sort_unstable();
         needed.dedup();
@@ -266,6 +317,13 @@ impl Props {
         }
     }
 
+    /// Whether rows have a window that a watermark ends.
+    pub(crate) fn ends_by_watermark(&self) -> bool {
+        self.window
+            .as_ref()
+            .is_some_and(|window| !window.windows.processing_time)
+    }
+
     /// The role of a column: 0 window_start, 1 window_end, 2 window_time.
     pub(crate) fn role(&self, column: usize) -> Option<usize> {
         self.window
@@ -285,7 +343,8 @@ pub(crate) fn props(plan: &LogicalPlan) -> Props {
         LogicalPlan::Aggregate(a) => {
             let mut out = carried(&props(&a.input), a.input.schema(), &a.group_expr);
             let extra = width - a.group_expr.len();
-            out.rowtime = (0..a.group_expr.len()).map(|i| out.role(i) == Some(2)).collect();
+            let is_rowtime = |i| out.role(i) == Some(2) && out.ends_by_watermark();
+            out.rowtime = (0..a.group_expr.len()).map(is_rowtime).collect();
             out.rowtime.extend(std::iter::repeat_n(false, extra));
             if let Some(window) = &mut out.window {
                 window.roles.extend(std::iter::repeat_n(None, extra));
@@ -301,7 +360,7 @@ pub(crate) fn props(plan: &LogicalPlan) -> Props {
         LogicalPlan::Extension(extension) => match window_tvf(extension) {
             Some(tvf) => {
                 let mut out = Props::nothing(width);
-                out.rowtime[width - 1] = true;
+                out.rowtime[width - 1] = !tvf.windows.processing_time;
                 let mut roles = vec![None; width - 3];
                 roles.extend([Some(0), Some(1), Some(2)]);
                 out.window = Some(Attached {

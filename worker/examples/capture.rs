@@ -58,6 +58,8 @@ fn run(keys: i64) -> Result<(), OperatorError> {
         },
         zone: holdfast_dataflow::zone::Zone::UTC,
         time_column: 2,
+        processing_time: false,
+        retracts: false,
         keys: vec![0],
         aggregates: vec![
             aggregate(AggregateFunction::Count, None),

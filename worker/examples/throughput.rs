@@ -63,6 +63,8 @@ fn run(name: &str, kind: WindowKind, keys: i64, text: bool) -> Result<(), Operat
         kind,
         zone: holdfast_dataflow::zone::Zone::UTC,
         time_column: 2,
+        processing_time: false,
+        retracts: false,
         keys: vec![0],
         aggregates: vec![
             aggregate(AggregateFunction::Count, None),

@@ -398,6 +398,8 @@ pub fn window_spec(slide_ms: i64, size_ms: i64) -> WindowAggregateSpec {
         },
         zone: holdfast_dataflow::zone::Zone::UTC,
         time_column: 3,
+        processing_time: false,
+        retracts: false,
         keys: vec![0],
         aggregates: aggregates(),
         output,

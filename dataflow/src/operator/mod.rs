@@ -6,6 +6,7 @@ mod group_aggregate;
 mod join;
 mod lookup_join;
 mod rank;
+mod session_assign;
 mod sink;
 mod source;
 mod unnest;
@@ -20,6 +21,7 @@ pub use group_aggregate::{GroupAggregateSpec, MiniBatch};
 pub use join::{JoinKind, JoinSide, JoinSpec, JoinTime};
 pub use lookup_join::LookupJoinSpec;
 pub use rank::{RankEmit, RankSpec, SortKey};
+pub use session_assign::SessionAssignSpec;
 pub use source::{SourceSpec, WatermarkSpec};
 pub use unnest::UnnestSpec;
 pub use upsert::{MaterializeSpec, NormalizeSpec, RecallSpec};
@@ -40,6 +42,8 @@ pub enum OperatorSpec {
     Calc(CalcSpec),
     /// Appends `window_start`, `window_end` and `window_time` to every row, once per window that holds it.
     WindowAssign(WindowAssignSpec),
+    /// Appends them for sessions, when those have ended.
+    SessionAssign(SessionAssignSpec),
     /// Aggregates per key and window, emits when the watermark passes the window's end.
     WindowAggregate(WindowAggregateSpec),
     /// Aggregates per key without end, and emits how the results change.
@@ -70,6 +74,7 @@ impl OperatorSpec {
             Self::Source(spec) => spec,
             Self::Calc(spec) => spec,
             Self::WindowAssign(spec) => spec,
+            Self::SessionAssign(spec) => spec,
             Self::WindowAggregate(spec) => spec,
             Self::GroupAggregate(spec) => spec,
             Self::Join(spec) => spec,

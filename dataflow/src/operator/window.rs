@@ -1,9 +1,9 @@
 //! The kinds of windows, for the operators that have some.
 
-use super::length;
+use super::{length, when};
 use crate::zone::Zone;
 
-/// Window kinds, all in milliseconds of event time since the epoch.
+/// Window kinds, all in milliseconds since the epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WindowKind {
     /// `TUMBLE(size, offset)`.
@@ -22,6 +22,20 @@ pub enum WindowKind {
         /// Shift of the boundaries.
         offset_ms: i64,
     },
+    /// `CUMULATE(step, size, offset)`: windows with one start that grow by a step until they have the size, a multiple of it.
+    Cumulate {
+        /// Distance of two windows' ends.
+        step_ms: i64,
+        /// Length of the longest.
+        size_ms: i64,
+        /// Shift of the boundaries.
+        offset_ms: i64,
+    },
+    /// `SESSION(gap)`: a key's rows that follow each other within the gap.
+    Session {
+        /// How long a session goes on behind its last row.
+        gap_ms: i64,
+    },
 }
 
 /// Windows in an operator's text.
@@ -35,12 +49,25 @@ pub(super) fn text(kind: WindowKind, zone: Zone) -> String {
             size_ms,
             offset_ms,
         } => format!("Hop {{ slide_ms: {slide_ms}, size_ms: {size_ms}, offset_ms: {offset_ms} }}"),
+        WindowKind::Cumulate {
+            step_ms,
+            size_ms,
+            offset_ms,
+        } => {
+            format!("Cumulate {{ step_ms: {step_ms}, size_ms: {size_ms}, offset_ms: {offset_ms} }}")
+        }
+        WindowKind::Session { gap_ms } => format!("Session {{ gap_ms: {gap_ms} }}"),
     };
     if zone.is_utc() {
         text
     } else {
         format!("{text} in {zone}")
     }
+}
+
+/// What follows windows in an operator's text and in `EXPLAIN` if they go by the worker's clock.
+pub(super) fn clock(processing_time: bool) -> &'static str {
+    when(processing_time, " processing time")
 }
 
 /// Windows over the column `time`, for people.
@@ -71,5 +98,18 @@ pub(super) fn explain(kind: WindowKind, zone: Zone, time: &str) -> String {
             length(size_ms),
             shift(offset_ms)
         ),
+        WindowKind::Cumulate {
+            step_ms,
+            size_ms,
+            offset_ms,
+        } => {
+            format!(
+                "CUMULATE({time}, step {}, size {}{})",
+                length(step_ms),
+                length(size_ms),
+                shift(offset_ms)
+            )
+        }
+        WindowKind::Session { gap_ms } => format!("SESSION({time}, gap {})", length(gap_ms)),
     }
 }

@@ -1,6 +1,6 @@
 //! Aggregation per key and window. Each result is emitted once.
 
-use super::{AggregateSpec, Around, Facts, WindowKind, aggregate, list, name, names, numbers, window};
+use super::{AggregateSpec, Around, Facts, WindowKind, aggregate, list, name, names, numbers, when, window};
 use crate::zone::Zone;
 use arrow::datatypes::SchemaRef;
 
@@ -11,8 +11,12 @@ pub struct WindowAggregateSpec {
     pub kind: WindowKind,
     /// The clocks that the windows go by: UTC unless event time is a `TIMESTAMP_LTZ`.
     pub zone: Zone,
-    /// The event-time column of the input.
+    /// The time attribute of the input.
     pub time_column: usize,
+    /// Whether a row's time is the moment at which it reaches the operator, and the clock ends windows.
+    pub processing_time: bool,
+    /// Whether the input takes rows back.
+    pub retracts: bool,
     /// Grouping columns of the input, without the window's own columns. The in-edge is hashed by the same columns; with
     /// none, the vertex has parallelism 1.
     pub keys: Vec<usize>,
@@ -47,6 +51,17 @@ fn output_text(output: WindowOutput) -> String {
     }
 }
 
+impl WindowAggregateSpec {
+    /// What sets it apart from an aggregation of inserts by event time.
+    fn manner(&self) -> String {
+        [
+            window::clock(self.processing_time),
+            when(self.retracts, " retracting"),
+        ]
+        .concat()
+    }
+}
+
 impl Facts for WindowAggregateSpec {
     fn kind(&self) -> &'static str {
         "window-aggregate"
@@ -58,8 +73,9 @@ impl Facts for WindowAggregateSpec {
 
     fn text(&self) -> String {
         format!(
-            "WindowAggregate {} on {} keys [{}] [{}] output [{}]",
+            "WindowAggregate {}{} on {} keys [{}] [{}] output [{}]",
             window::text(self.kind, self.zone),
+            self.manner(),
             self.time_column,
             numbers(&self.keys),
             list(&self.aggregates, AggregateSpec::text),
@@ -81,8 +97,9 @@ impl Facts for WindowAggregateSpec {
             .map(|(at, output)| around.named(text(output).unwrap_or_default(), at))
             .collect();
         format!(
-            "WindowAggregate {} by({}) select({})",
+            "WindowAggregate {}{} by({}) select({})",
             window::explain(self.kind, self.zone, &name(inputs, self.time_column)),
+            self.manner(),
             names(inputs, &self.keys),
             outputs.join(", ")
         )
@@ -91,7 +108,11 @@ impl Facts for WindowAggregateSpec {
     fn meaning(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
         let (state, about) = aggregate::meaning(inputs, &self.keys, &self.aggregates);
         Some((
-            format!("windows {} {state}", window::text(self.kind, self.zone)),
+            format!(
+                "windows {}{} {state}",
+                window::text(self.kind, self.zone),
+                self.manner()
+            ),
             about,
         ))
     }

@@ -83,14 +83,9 @@ fn again(data: &[u8], plans: &[Plan]) -> Option<Vec<u8>> {
         data: data.to_vec().into(),
     };
     let mut panes = BTreeMap::new();
-    pane::decode(&state, &mut panes, plans, &(0..1), 1).ok()?;
-    Some(
-        pane::capture(&panes, plans, 1)
-            .serialize()
-            .first()?
-            .data
-            .to_vec(),
-    )
+    pane::decode(&state, &mut panes, plans, 1).ok()?;
+    let sorted = panes.into_iter().map(|(start, one)| (start, pane::ByGroup::new(one, 1)));
+    Some(pane::encode(&sorted.collect::<Vec<_>>(), 0, plans)?.data.to_vec())
 }
 
 fn plans(choice: u8) -> Vec<Plan> {

@@ -118,13 +118,3 @@ fn below(call: &Call<'_>) -> Evaluated {
     let values: std::result::Result<Int32Array, _> = (0..call.rows).map(|i| row(i).transpose()).collect();
     Ok(Arc::new(values?))
 }
-
-/// The refusal of a window over such a column.
-pub(super) fn proctime_window(name: &str, pos: Pos) -> PlanError {
-    PlanError::unsupported(
-        pos,
-        &format!("{name} over processing time (PROCTIME)"),
-        "give a time in the rows a WATERMARK; rows without one get their time of arrival by \
-         ts AS LOCALTIMESTAMP, WATERMARK FOR ts AS ts, and then a window ends when a later row comes",
-    )
-}

@@ -6,7 +6,7 @@ use super::expr::{Place, Scope};
 use super::{Typed, aggregate, window};
 use crate::error::{self, PlanError, Result};
 use crate::functions::{Call, Evaluated, Native};
-use crate::nodes::{WindowTvf, Windows};
+use crate::nodes::{Shape, WindowTvf, Windows};
 use arrow::array::{AsArray, BooleanArray};
 use arrow::datatypes::{DataType, TimestampMillisecondType};
 use datafusion_common::Column;
@@ -15,10 +15,10 @@ use datafusion_expr::{Expr, LogicalPlan};
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident};
 use std::sync::Arc;
 
-/// What follows `TUMBLE_` and `HOP_`, in the order of a window's columns.
+/// What follows `TUMBLE_`, `HOP_` and `SESSION_`, in the order of a window's columns.
 const BOUNDS: [&str; 3] = ["START", "END", "ROWTIME"];
 
-/// `TUMBLE(ts, size)` or `HOP(ts, slide, size)`.
+/// `TUMBLE(ts, size)`, `HOP(ts, slide, size)` or `SESSION(ts, gap)`, whose size is the gap.
 struct GroupWindow<'a> {
     kind: &'a str,
     time: &'a Ident,
@@ -31,13 +31,6 @@ impl<'a> GroupWindow<'a> {
     fn new(scope: &Scope<'_>, name: &'a str, call: &'a ast::Function) -> Result<Self> {
         let pos = scope.pos;
         let kind = name.split('_').next().unwrap_or(name);
-        if kind == "SESSION" {
-            return Err(PlanError::unsupported(
-                pos,
-                "the group window SESSION",
-                "use TUMBLE or HOP",
-            ));
-        }
         let usage = || {
             let slide = if kind == "HOP" {
                 "INTERVAL '5' MINUTE, "
@@ -59,7 +52,7 @@ impl<'a> GroupWindow<'a> {
             _ => Err(usage()),
         });
         let (time, slide, size) = match (kind, args.collect::<Result<Vec<_>>>()?.as_slice()) {
-            ("TUMBLE", &[time, size]) => (time, size, size),
+            ("TUMBLE" | "SESSION", &[time, size]) => (time, size, size),
             ("HOP", &[time, slide, size]) => (time, slide, size),
             _ => return Err(usage()),
         };
@@ -72,7 +65,7 @@ impl<'a> GroupWindow<'a> {
         Ok(GroupWindow {
             kind,
             time,
-            size_ms: window::length(size, name, "SIZE", pos)?.0,
+            size_ms: window::length(size, name, if kind == "SESSION" { "GAP" } else { "SIZE" }, pos)?.0,
             slide_ms: window::length(slide, name, "SLIDE", pos)?.0,
         })
     }
@@ -130,14 +123,17 @@ pub(crate) fn assign(scope: &Scope<'_>, input: LogicalPlan, group_by: &GroupByEx
         ));
     }
     let group = GroupWindow::new(&Scope { pos, ..*scope }, &name, call)?;
-    let time = window::time_column(&input, group.time, &name, pos)?;
     // Here the size need not be a multiple of the slide. Windows then slide by a divisor of both, and those between the
     // wanted ones are left out.
     let step_ms = greatest_divisor(group.slide_ms, group.size_ms);
-    let windows = Windows::new(step_ms, group.size_ms, 0);
+    let windows = match group.kind {
+        "SESSION" => Windows::new(Shape::GroupSessions, 1, group.size_ms, 0),
+        _ => Windows::new(Shape::Sliding, step_ms, group.size_ms, 0),
+    };
+    let (time, windows) = window::over(windows, &input, group.time, &name, pos)?;
     let names = BOUNDS.map(|bound| group.column_name(bound));
     let start = Expr::Column(Column::new_unqualified(&names[0]));
-    let plan = WindowTvf::plan(input, time, windows, names).map_err(error::at(pos))?;
+    let plan = WindowTvf::plan(input, time, Vec::new(), windows, names).map_err(error::at(pos))?;
     if step_ms == group.slide_ms {
         return Ok(plan);
     }
@@ -176,7 +172,10 @@ pub(crate) fn bound(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Resu
             pos,
             format!("{name} stands in GROUP BY alone: select {name}_START or {name}_END"),
         )),
-        Some((kind, "PROCTIME")) => Err(PlanError::unsupported(pos, name, &format!("use {kind}_ROWTIME"))),
+        // A result's processing time is the moment at which it comes out.
+        Some((_, "PROCTIME")) if group.column(scope, "END").is_some() => {
+            super::drawn::bind("PROCTIME", Vec::new(), pos)
+        }
         Some((kind, bound)) => group.column(scope, bound).ok_or_else(|| {
             PlanError::new(
                 pos,

@@ -1,22 +1,38 @@
-//! Window table functions: `TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' HOUR))` and HOP, with positional and
-//! named arguments.
+//! Window table functions: `TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' HOUR))`, HOP, CUMULATE and SESSION, with
+//! positional and named arguments.
 
 use super::literal;
 use super::query::Binder;
 use crate::error::{self, PlanError, Pos, Result, did_you_mean, hint};
-use crate::nodes::{self, WINDOW_COLUMNS, WindowTvf, Windows};
-use crate::parse::dialect::TABLE_ARGUMENT;
+use crate::nodes::{self, Shape, WINDOW_COLUMNS, WindowTvf, Windows};
+use crate::parse::dialect::{PARTITIONED_ARGUMENT, TABLE_ARGUMENT};
 use crate::types;
 use datafusion_common::{Column, ScalarValue};
 use datafusion_expr::LogicalPlan;
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArguments, Ident};
+
+/// The functions with their arguments.
+const FUNCTIONS: [(&str, Shape, &[&str]); 4] = [
+    ("TUMBLE", Shape::Sliding, &["DATA", "TIMECOL", "SIZE", "OFFSET"]),
+    (
+        "HOP",
+        Shape::Sliding,
+        &["DATA", "TIMECOL", "SLIDE", "SIZE", "OFFSET"],
+    ),
+    (
+        "CUMULATE",
+        Shape::Cumulating,
+        &["DATA", "TIMECOL", "STEP", "SIZE", "OFFSET"],
+    ),
+    ("SESSION", Shape::Sessions, &["DATA", "TIMECOL", "GAP"]),
+];
 
 /// The expression inside of `TABLE(...)`.
 pub(crate) fn table_expression(binder: &Binder<'_>, expr: &ast::Expr, pos: Pos) -> Result<LogicalPlan> {
     let ast::Expr::Function(function) = expr else {
         return Err(PlanError::new(
             pos,
-            "TABLE(...) takes a table function: TUMBLE or HOP",
+            "TABLE(...) takes a table function: TUMBLE, HOP, CUMULATE or SESSION",
         ));
     };
     let args = match &function.args {
@@ -33,38 +49,16 @@ pub(crate) fn table_function(
     args: &[FunctionArg],
     pos: Pos,
 ) -> Result<LogicalPlan> {
-    match name.to_uppercase().as_str() {
-        "TUMBLE" => bind(
-            binder,
-            "TUMBLE",
-            args,
-            &["DATA", "TIMECOL", "SIZE", "OFFSET"],
-            pos,
-        ),
-        "HOP" => bind(
-            binder,
-            "HOP",
-            args,
-            &["DATA", "TIMECOL", "SLIDE", "SIZE", "OFFSET"],
-            pos,
-        ),
-        "CUMULATE" => Err(PlanError::unsupported(
-            pos,
-            "the window table function CUMULATE",
-            "use TUMBLE or HOP",
-        )),
-        "SESSION" => Err(PlanError::unsupported(
-            pos,
-            "the window table function SESSION",
-            "use TUMBLE or HOP",
-        )),
-        other => Err(PlanError::new(
-            pos,
-            format!(
-                "unknown table function {other}{}",
-                did_you_mean(other, ["TUMBLE", "HOP"].into_iter())
-            ),
-        )),
+    let name = name.to_uppercase();
+    match FUNCTIONS.iter().find(|(known, ..)| *known == name) {
+        Some((name, shape, names)) => bind(binder, (name, *shape), args, names, pos),
+        None => {
+            let hint = did_you_mean(&name, FUNCTIONS.iter().map(|(known, ..)| *known));
+            Err(PlanError::new(
+                pos,
+                format!("unknown table function {name}{hint}"),
+            ))
+        }
     }
 }
 
@@ -141,7 +135,7 @@ fn usage(names: &[&str]) -> String {
         .map(|name| match *name {
             "DATA" => "TABLE t",
             "TIMECOL" => "DESCRIPTOR(ts)",
-            "SLIDE" => "INTERVAL '5' MINUTE",
+            "SLIDE" | "STEP" | "GAP" => "INTERVAL '5' MINUTE",
             "SIZE" => "INTERVAL '1' HOUR",
             _ => "[INTERVAL '0' MINUTE]",
         })
@@ -151,7 +145,7 @@ fn usage(names: &[&str]) -> String {
 
 fn bind(
     binder: &Binder<'_>,
-    name: &str,
+    (name, shape): (&str, Shape),
     args: &[FunctionArg],
     names: &[&str],
     pos: Pos,
@@ -164,13 +158,26 @@ fn bind(
             .and_then(|i| values.get(i).copied().flatten())
     };
     let missing = || PlanError::new(pos, format!("{name}({})", usage(names)));
-    let input = match argument("DATA").ok_or_else(missing)? {
+    let (table, keys) = partitioned(argument("DATA").ok_or_else(missing)?);
+    if let Some(key) = keys.first().filter(|_| shape != Shape::Sessions) {
+        let text = format!(
+            "{name} takes no PARTITION BY, since all rows have the same windows: GROUP BY the columns"
+        );
+        return Err(PlanError::new(pos.ident(key), text));
+    }
+    let input = match table {
         ast::Expr::Subquery(query) => binder.subquery(query, pos)?,
         table => binder.named(&data(table, name, pos)?, pos)?,
     };
     let time = descriptor(argument("TIMECOL").ok_or_else(missing)?, name, pos)?;
-    let windows = windows(name, &argument, pos)?;
-    let column = time_column(&input, time, name, pos)?;
+    let windows = windows((name, shape), &argument, pos)?;
+    let (column, windows) = over(windows, &input, time, name, pos)?;
+    let keys = keys.iter().map(|key| {
+        Ok(Column::from(
+            input.schema().qualified_field(place(&input, key, pos)?),
+        ))
+    });
+    let keys = keys.collect::<Result<_>>()?;
     for added in WINDOW_COLUMNS {
         if input.schema().fields().iter().any(|f| f.name() == added) {
             return Err(PlanError::new(
@@ -181,7 +188,23 @@ fn bind(
             ));
         }
     }
-    WindowTvf::plan(input, column, windows, WINDOW_COLUMNS.map(str::to_owned)).map_err(error::at(pos))
+    WindowTvf::plan(input, column, keys, windows, WINDOW_COLUMNS.map(str::to_owned)).map_err(error::at(pos))
+}
+
+/// The first argument without its `PARTITION BY`, and the keys of that.
+fn partitioned(expr: &ast::Expr) -> (&ast::Expr, Vec<&Ident>) {
+    if let ast::Expr::Prefixed { prefix, value } = expr
+        && prefix.value == PARTITIONED_ARGUMENT
+        && let ast::Expr::Tuple(parts) = value.as_ref()
+        && let Some((table, keys)) = parts.split_first()
+    {
+        let names = keys.iter().filter_map(|key| match key {
+            ast::Expr::Identifier(name) => Some(name),
+            _ => None,
+        });
+        return (table, names.collect());
+    }
+    (expr, Vec::new())
 }
 
 fn data(expr: &ast::Expr, name: &str, pos: Pos) -> Result<Vec<Ident>> {
@@ -216,11 +239,23 @@ fn descriptor<'a>(expr: &'a ast::Expr, name: &str, pos: Pos) -> Result<&'a Ident
     ))
 }
 
-fn windows<'a>(name: &str, argument: &dyn Fn(&str) -> Option<&'a ast::Expr>, pos: Pos) -> Result<Windows> {
+fn windows<'a>(
+    (name, shape): (&str, Shape),
+    argument: &dyn Fn(&str) -> Option<&'a ast::Expr>,
+    pos: Pos,
+) -> Result<Windows> {
     let length = |key: &str| argument(key).map(|e| length(e, name, key, pos)).transpose();
+    if let Some((gap_ms, _)) = length("GAP")? {
+        return Ok(Windows::new(shape, 1, gap_ms, 0));
+    }
+    let slide = if shape == Shape::Cumulating {
+        "STEP"
+    } else {
+        "SLIDE"
+    };
     let missing = || PlanError::new(pos, format!("{name} needs a SIZE"));
     let (size_ms, size_pos) = length("SIZE")?.ok_or_else(missing)?;
-    let slide_ms = length("SLIDE")?.map_or(size_ms, |(slide, _)| slide);
+    let slide_ms = length(slide)?.map_or(size_ms, |(slide, _)| slide);
     let offset_ms = match argument("OFFSET") {
         Some(expr) => millis(expr, name, "OFFSET", pos)?.0,
         None => 0,
@@ -228,10 +263,10 @@ fn windows<'a>(name: &str, argument: &dyn Fn(&str) -> Option<&'a ast::Expr>, pos
     if size_ms % slide_ms != 0 {
         return Err(PlanError::new(
             size_pos,
-            format!("the SIZE of {name} ({size_ms} ms) must be a multiple of its SLIDE ({slide_ms} ms)"),
+            format!("the SIZE of {name} ({size_ms} ms) must be a multiple of its {slide} ({slide_ms} ms)"),
         ));
     }
-    Ok(Windows::new(slide_ms, size_ms, offset_ms))
+    Ok(Windows::new(shape, slide_ms, size_ms, offset_ms))
 }
 
 /// A size or a slide in milliseconds, and its place.
@@ -278,36 +313,39 @@ fn not_an_interval(name: &str, key: &str, pos: Pos) -> PlanError {
     )
 }
 
-/// The time attribute that DESCRIPTOR names.
-pub(super) fn time_column(input: &LogicalPlan, time: &Ident, name: &str, pos: Pos) -> Result<Column> {
-    let pos = pos.ident(time);
-    let schema = input.schema();
-    let Some(index) = schema.fields().iter().position(|f| f.name() == &time.value) else {
-        let names = schema.fields().iter().map(|f| f.name().as_str());
+/// Where the input has the column of this name.
+fn place(input: &LogicalPlan, column: &Ident, pos: Pos) -> Result<usize> {
+    let names = || input.schema().fields().iter().map(|f| f.name().as_str());
+    names().position(|name| name == column.value).ok_or_else(|| {
+        let hint = hint(&column.value, "columns", names());
+        PlanError::new(
+            pos.ident(column),
+            format!("unknown column '{}'{hint}", column.value),
+        )
+    })
+}
+
+/// The time attribute that DESCRIPTOR names, and the windows over it.
+pub(super) fn over(
+    mut windows: Windows,
+    input: &LogicalPlan,
+    time: &Ident,
+    name: &str,
+    pos: Pos,
+) -> Result<(Column, Windows)> {
+    let index = place(input, time, pos)?;
+    let (relation, field) = input.schema().qualified_field(index);
+    windows.processing_time = crate::operation::is_proctime(input, index);
+    if !windows.processing_time && !nodes::props(input).rowtime.get(index).copied().unwrap_or(false) {
         return Err(PlanError::new(
-            pos,
+            pos.ident(time),
             format!(
-                "unknown column '{}'{}",
-                time.value,
-                hint(&time.value, "columns", names)
-            ),
-        ));
-    };
-    let (relation, field) = schema.qualified_field(index);
-    if crate::operation::is_proctime(input, index) {
-        return Err(super::drawn::proctime_window(name, pos));
-    }
-    if !nodes::props(input).rowtime.get(index).copied().unwrap_or(false) {
-        let ty = field.data_type();
-        return Err(PlanError::new(
-            pos,
-            format!(
-                "{name} needs a time attribute, and '{}' is a plain {}: only the column of a table's WATERMARK, \
+                "{name} needs a time attribute, and '{}' is a plain {}: only the column of a table's WATERMARK or PROCTIME(), \
                  selected unchanged through views and subqueries, or window_time is one",
                 time.value,
-                types::name(ty)
+                types::name(field.data_type())
             ),
         ));
     }
-    Ok(Column::new(relation.cloned(), field.name()))
+    Ok((Column::new(relation.cloned(), field.name()), windows))
 }

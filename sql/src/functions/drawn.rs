@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Draw {
     Now,
-    /// The time as well, under the name by which windows refuse it.
+    /// The time as well, under the name that makes it a time attribute.
     Proctime,
     Uuid,
     /// A DOUBLE from 0 to below 1; with a seed, the next one of Java's sequence.

@@ -6,12 +6,13 @@ use super::flow::{Base, Branch, Lowering, column, distinct_names, plain_index, p
 use crate::error::{self, PlanError, Pos, Result};
 use crate::functions::{Native, time};
 use crate::lookup::Columns;
-use crate::nodes::{self, Windows};
+use crate::nodes::{self, Shape, Windows};
+use crate::operation::{Action, Operation};
 use arrow::datatypes::Schema;
 use datafusion_common::DFSchema;
 use datafusion_common::tree_node::{Transformed, TreeNode};
-use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::Aggregate;
+use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_dataflow::operator::{AggregateSpec, OperatorSpec, WindowAggregateSpec, WindowOutput};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,21 +26,43 @@ impl Lowering<'_> {
             .ok_or_else(|| PlanError::new(pos, "an aggregation without a window"))?;
         let input_schema = aggregate.input.schema();
         let input = Columns::new(input_schema);
-        let mut flow = self.flow(&aggregate.input, pos)?;
+        self.drops_before = false;
+        let flow = self.flow(&aggregate.input, pos)?;
         let mut roles = Vec::with_capacity(aggregate.group_expr.len());
         for key in &aggregate.group_expr {
             let index = plain_index(key, &input, pos)?;
             roles.push((index, props.role(index)));
         }
         let call = Call::new(aggregate, &input, pos)?;
-        let direct = flow.len() == 1 && flow.iter_mut().all(|branch| split_filters(branch, &call, &roles));
-        let (branch, kind, time) = if let Some(branch) = if direct { flow.pop() } else { None } {
+        let keys: Vec<usize> = roles
+            .iter()
+            .filter(|(_, role)| role.is_none())
+            .map(|(key, _)| *key)
+            .collect();
+        let mut only = match &flow[..] {
+            [branch] if window.windows.are_sessions() => self.before_sessions(branch, window.windows, &keys),
+            [branch] => Some(branch.clone()),
+            _ => None,
+        };
+        let only = only.take_if(|branch| split_filters(branch, &call, &roles));
+        let slides = window.windows.shape == Shape::Sliding;
+        let knows_last_slide = only.is_none() && slides && window.windows.slide_ms != window.windows.size_ms;
+        let (branch, kind, time) = if let Some(branch) = only {
             (branch, window.windows, None)
+        } else if window.windows.shape == Shape::GroupSessions && !has_aggregation(&aggregate.input) {
+            return Err(PlanError::unsupported(
+                pos,
+                "GROUP BY SESSION with grouping sets, the clock, random values or its own bounds in an aggregate",
+                "read FROM TABLE(SESSION(TABLE t PARTITION BY k, DESCRIPTOR(ts), INTERVAL '5' MINUTE))",
+            ));
+        } else if window.windows.processing_time {
+            return self.updating(aggregate, output, pos);
         } else {
             let branch = self.settle(flow, input_schema, pos)?;
             // Rows carry their window: a tumbling window of one slide around window_time holds exactly the rows of
             // one window, because the ends of two windows lie one slide apart.
             let attached = Windows {
+                shape: Shape::Sliding,
                 size_ms: window.windows.slide_ms,
                 ..window.windows
             };
@@ -50,6 +73,12 @@ impl Lowering<'_> {
                 &[]
             };
             let time = attached_time(&branch, carried, &roles)?;
+            if !slides {
+                // The end does not tell the start, so that is one more key.
+                roles
+                    .iter_mut()
+                    .for_each(|(_, role)| _ = role.take_if(|role| *role == 0));
+            }
             (branch, attached, Some(time))
         };
         let post = call.post.take();
@@ -63,7 +92,7 @@ impl Lowering<'_> {
         let mut columns: Vec<Expr> = (0..base.schema.fields().len())
             .map(|i| column(&base.schema, i))
             .collect();
-        if !direct && !window.windows.tumbles() {
+        if knows_last_slide {
             restore_starts(&mut columns, &roles, window.windows);
         }
         let filters = post
@@ -75,6 +104,22 @@ impl Lowering<'_> {
             columns,
             filters,
         })
+    }
+
+    /// Nothing says when all rows have come that carry a window of processing time. Their results are updated, as those of any
+    /// other keys are.
+    fn updating(&mut self, aggregate: &Aggregate, output: &DFSchema, pos: Pos) -> Result<Branch> {
+        let keys = aggregate.group_expr.len();
+        let exprs = aggregate.group_expr.iter().chain(&aggregate.aggr_expr);
+        let exprs = exprs.cloned().map(Expr::unalias).collect();
+        let results = output.fields()[keys..]
+            .iter()
+            .map(|field| (None, Arc::clone(field)));
+        let input = vec![aggregate.input.as_ref().clone()];
+        let group = Operation::new(Action::Group { keys, ttl_ms: None }, input, exprs, pos);
+        let plan = group.adding(results.collect()).plan().map_err(error::at(pos))?;
+        let flow = self.flow(&plan, pos)?;
+        self.settle(flow, output, pos)
     }
 
     fn window_aggregate(
@@ -123,17 +168,25 @@ impl Lowering<'_> {
             filters: branch.filters,
         };
         let below = self.materialize(vec![below], &Arc::new(Schema::new(fields)), pos)?;
-        let exchange = if keys.is_empty() {
-            Exchange::Single
-        } else {
-            Exchange::Hash(keys.clone())
-        };
+        let cause = self.dag.changes(&below.inputs);
+        if let Some(cause) = cause.filter(|_| build.windows.processing_time) {
+            return Err(PlanError::new(
+                pos,
+                format!(
+                    "windows over processing time take new rows only, but {cause} also updates or deletes rows, whose windows \
+                     may have ended by then: use a column with a WATERMARK"
+                ),
+            ));
+        }
+        let (retracts, exchange) = (cause.is_some(), Exchange::by(&keys));
         let schema = plain_schema(output);
         let id = self.dag.add(Node {
             spec: OperatorSpec::WindowAggregate(WindowAggregateSpec {
                 kind: build.windows.kind(),
                 zone: build.windows.zone(self.zone),
                 time_column,
+                processing_time: build.windows.processing_time,
+                retracts,
                 keys,
                 aggregates,
                 output: outputs(build),
@@ -147,6 +200,15 @@ impl Lowering<'_> {
             schema,
             window: None,
         })
+    }
+}
+
+/// Whether the window of a plan's rows has been aggregated already.
+fn has_aggregation(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Aggregate(_) => true,
+        LogicalPlan::Extension(extension) if nodes::window_tvf(extension).is_some() => false,
+        _ => plan.inputs().into_iter().any(has_aggregation),
     }
 }
 

@@ -184,10 +184,8 @@ impl<'a> Lowering<'a> {
                 Ok(vec![self.operation(operation)?])
             }
             LogicalPlan::Extension(extension) => match nodes::window_tvf(extension) {
-                Some(tvf) => {
-                    let windows = self.window(tvf, pos)?;
-                    Ok(vec![self.check_appends(windows, pos)?])
-                }
+                Some(tvf) if tvf.windows.are_sessions() => Ok(vec![self.sessions(tvf, pos)?]),
+                Some(tvf) => Ok(vec![self.window(tvf, pos)?]),
                 None => Err(unexpected(plan, pos)),
             },
             other => Err(unexpected(other, pos)),
@@ -202,20 +200,6 @@ impl<'a> Lowering<'a> {
             Action::Join(joining) => self.join(operation, *joining),
             Action::Rank(ranking) => self.rank(operation, ranking),
             Action::Unnest { ordinality, outer } => self.unnest(operation, *ordinality, *outer),
-        }
-    }
-
-    /// Refuses windows over rows that change.
-    fn check_appends(&self, windows: Branch, pos: Pos) -> Result<Branch> {
-        match self.dag.changes(&windows.base.inputs) {
-            None => Ok(windows),
-            Some(cause) => Err(PlanError::new(
-                pos,
-                format!(
-                    "a window takes new rows only, but {cause} also updates or deletes rows: GROUP BY a time like \
-                     FLOOR(ts TO HOUR) instead, whose results are updated, too"
-                ),
-            )),
         }
     }
 
@@ -374,7 +358,7 @@ fn project(schema: &Schema, indexes: impl IntoIterator<Item = usize>) -> Schema 
 }
 
 /// The columns with the window's three behind them.
-fn with_window(schema: &Schema, time: usize) -> SchemaRef {
+pub(super) fn with_window(schema: &Schema, time: usize) -> SchemaRef {
     let types = nodes::window_types(schema.field(time).data_type());
     let mut fields: Vec<Arc<Field>> = schema.fields().iter().cloned().collect();
     let names = fields.iter().map(|f| f.name().clone());

@@ -14,6 +14,7 @@ mod lookup_join;
 mod optimize;
 mod rank;
 mod reads;
+mod session;
 mod sink;
 mod source;
 mod tuning;
@@ -72,6 +73,7 @@ pub(crate) fn lower(
     }
     let mut dag = lowering.finish();
     dag.absorb_projections();
+    session::check_inserts(&dag)?;
     let settings = settings::job_settings(config);
     graph::build(&dag, name, parallelism, max_parallelism, settings)
 }

@@ -176,7 +176,9 @@ fn window(keys: &[Key], sides: &Sides<'_>, props: &[Props]) -> Option<Bound> {
                 .then_some(places)
         })
     };
-    let ends = bounds(0).and(bounds(1))?;
+    let ends = bounds(0)
+        .and(bounds(1))
+        .filter(|_| props[0].ends_by_watermark())?;
     (props[1].window.as_ref()?.windows == windows).then_some(Bound::Window { ends, windows })
 }
 

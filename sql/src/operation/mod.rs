@@ -175,11 +175,11 @@ impl Operation {
         columns.iter().map(place).collect()
     }
 
-    /// The `window_end` among the keys of a rank, if `window_start` is there too.
+    /// The `window_end` among the keys of a rank, if `window_start` is there too and a watermark ends the window.
     pub(crate) fn window_end(&self, input: &Props) -> Option<usize> {
         let keys = self.places(self.keys()).ok()?;
         let bound = |role| keys.iter().copied().find(|key| input.role(*key) == Some(role));
-        bound(0).and(bound(1))
+        bound(0).and(bound(1)).filter(|_| input.ends_by_watermark())
     }
 
     /// Whether a rank goes by event time and nothing else.
@@ -237,7 +237,7 @@ pub(crate) fn columns(plan: &LogicalPlan) -> Vec<Expr> {
     plan.schema().iter().map(Expr::from).collect()
 }
 
-/// Whether a plan's column is `PROCTIME()`, passed on unchanged.
+/// Whether a plan's column is `PROCTIME()` or the `window_time` of windows over it, passed on unchanged.
 pub(crate) fn is_proctime(plan: &LogicalPlan, column: usize) -> bool {
     let is = |expr: &Expr| Draw::of(&expr.clone().unalias()) == Some(Draw::Proctime);
     match plan {
@@ -262,6 +262,13 @@ pub(crate) fn is_proctime(plan: &LogicalPlan, column: usize) -> bool {
                 Some(drawn) => is(&drawing.draws[drawn]),
                 None => is_proctime(&drawing.input, column),
             }
+        }
+        LogicalPlan::Extension(extension) if let Some(tvf) = nodes::window_tvf(extension) => {
+            tvf.windows.processing_time && column + 1 == plan.schema().fields().len()
+        }
+        LogicalPlan::Aggregate(_) => {
+            let props = nodes::props(plan);
+            props.role(column) == Some(2) && !props.ends_by_watermark()
         }
         _ => Operation::of(plan).is_some_and(|operation| {
             let from = operation

@@ -13,6 +13,8 @@ use std::cell::Cell;
 
 /// Marks `TABLE name` in an argument list: the parsed form is `Expr::Prefixed` with this prefix.
 pub(crate) const TABLE_ARGUMENT: &str = "TABLE";
+/// Marks `table PARTITION BY keys` likewise: the value is a tuple of the table and the keys.
+pub(crate) const PARTITIONED_ARGUMENT: &str = "PARTITION BY";
 
 /// Identifiers are quoted with backticks, strings with single quotes, without escapes but the doubled quote.
 #[derive(Debug, Default)]
@@ -59,6 +61,9 @@ impl Dialect for FlinkDialect {
     /// `BETWEEN SYMMETRIC`.
     fn parse_infix(&self, parser: &mut Parser, left: &Expr, _: u8) -> Option<Result<Expr, ParserError>> {
         use Keyword::{DISTINCT, FROM, IS, NOT};
+        if take_word(parser, PARTITIONED_ARGUMENT) {
+            return Some(partitioned(parser, left));
+        }
         if let Some(between) = between_symmetric(self, parser, left) {
             return Some(between);
         }
@@ -77,6 +82,11 @@ impl Dialect for FlinkDialect {
                 false => Expr::IsDistinctFrom(left, right),
             }
         }))
+    }
+
+    fn get_next_precedence(&self, parser: &Parser) -> Option<Result<u8, ParserError>> {
+        let is = |n, keyword| matches!(&parser.peek_nth_token_ref(n).token, Token::Word(word) if word.keyword == keyword);
+        (is(0, Keyword::PARTITION) && is(1, Keyword::BY)).then_some(Ok(1))
     }
 
     fn supports_window_function_null_treatment_arg(&self) -> bool {
@@ -255,6 +265,21 @@ fn between_symmetric(
     }))))
 }
 
+/// What follows `PARTITION BY` behind a table or a subquery: one column, or several in brackets.
+fn partitioned(parser: &mut Parser, table: &Expr) -> Result<Expr, ParserError> {
+    let span = parser.get_current_token().span;
+    let keys = if parser.peek_token_ref().token == Token::LParen {
+        parser.parse_parenthesized_column_list(sqlparser::parser::IsOptional::Mandatory, true)?
+    } else {
+        vec![parser.parse_identifier()?]
+    };
+    let parts = std::iter::once(table.clone()).chain(keys.into_iter().map(Expr::Identifier));
+    Ok(Expr::Prefixed {
+        prefix: Ident::with_span(span, PARTITIONED_ARGUMENT),
+        value: Box::new(Expr::Tuple(parts.collect())),
+    })
+}
+
 fn table_argument(parser: &mut Parser) -> Result<Expr, ParserError> {
     let keyword = parser.next_token();
     let name = parser.parse_object_name(false)?;
@@ -264,12 +289,6 @@ fn table_argument(parser: &mut Parser) -> Result<Expr, ParserError> {
             Some(ident) => parts.push(ident.clone()),
             None => return parser.expected("a table's name", parser.peek_token()),
         }
-    }
-    if parser.peek_keyword(Keyword::PARTITION) {
-        return parser.expected(
-            "',' or ')' (PARTITION BY in a window table function is not supported yet)",
-            parser.peek_token(),
-        );
     }
     Ok(Expr::Prefixed {
         prefix: Ident::with_span(keyword.span, TABLE_ARGUMENT),

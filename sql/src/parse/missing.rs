@@ -7,11 +7,6 @@ use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 /// Words by which a feature is known, its name, and what to do instead.
 const FEATURES: &[(&[&str], &str, &str)] = &[
     (&["MATCH_RECOGNIZE"], "MATCH_RECOGNIZE", ""),
-    (
-        &["SESSION", "("],
-        "the window table function SESSION",
-        "use TUMBLE or HOP",
-    ),
     (&["WITHIN", "GROUP"], "WITHIN GROUP", ""),
 ];
 

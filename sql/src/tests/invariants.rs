@@ -70,6 +70,7 @@ fn check_edge(graph: &JobGraph, edge: &Edge) {
         }
     }
     let keys = match &to.chain[0].spec {
+        OperatorSpec::SessionAssign(spec) => &spec.keys,
         OperatorSpec::WindowAggregate(spec) => &spec.keys,
         OperatorSpec::GroupAggregate(spec) => &spec.keys,
         OperatorSpec::Join(spec) => &spec.sides[edge.input as usize].keys,
@@ -90,7 +91,8 @@ fn check_changes(node: &OperatorNode, takes_changes: bool) -> bool {
     match &node.spec {
         OperatorSpec::GroupAggregate(spec) => assert_eq!(spec.retracts, takes_changes),
         OperatorSpec::Rank(spec) => assert_eq!(spec.retracts, takes_changes),
-        OperatorSpec::Join(JoinSpec { time: Some(_), .. }) | OperatorSpec::WindowAggregate(_) => {
+        OperatorSpec::WindowAggregate(spec) => assert_eq!(spec.retracts, takes_changes),
+        OperatorSpec::Join(JoinSpec { time: Some(_), .. }) | OperatorSpec::SessionAssign(_) => {
             assert!(!takes_changes)
         }
         _ => {}
@@ -155,6 +157,7 @@ fn check_node(node: &OperatorNode, input: Option<&Schema>, place: usize) {
         OperatorSpec::GroupAggregate(_)
         | OperatorSpec::Join(_)
         | OperatorSpec::LookupJoin(_)
+        | OperatorSpec::SessionAssign(_)
         | OperatorSpec::Rank(_)
         | OperatorSpec::Unnest(_)
         | OperatorSpec::Normalize(_)

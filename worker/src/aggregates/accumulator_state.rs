@@ -36,6 +36,29 @@ impl Accumulator {
         }
     }
 
+    /// About how much memory it takes. Of strings it measures a few.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        fn of<T>(column: &Vec<T>) -> usize {
+            column.capacity() * size_of::<T>()
+        }
+        match self {
+            Self::Count(n) => of(n),
+            Self::SumExact(sum, n) => of(sum) + of(n),
+            Self::SumFloat(sum, n) => of(sum) + of(n),
+            Self::I64(v, seen) => of(v) + of(seen),
+            Self::F64(v, seen) => of(v) + of(seen),
+            Self::I128(v, seen) => of(v) + of(seen),
+            Self::Bytes(v) => {
+                let step = v.len() / 16 + 1;
+                let some = v.iter().step_by(step).flatten();
+                of(v) + step * some.map(|value| 16 + value.len()).sum::<usize>()
+            }
+            Self::Distinct(values) | Self::List(values) => values.bytes(),
+            Self::Moments(all) => of(all),
+        }
+    }
+
     /// Appends the state of one key.
     pub fn encode(&self, key: usize, out: &mut Writer) {
         match self {

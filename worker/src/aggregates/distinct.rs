@@ -44,6 +44,12 @@ impl DistinctValues {
         }
     }
 
+    /// How much memory it takes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.entries.bytes() + 4 * self.before.capacity() + 8 * self.newest.capacity()
+    }
+
     /// How many values a key has.
     #[must_use]
     pub fn count(&self, key: usize) -> u32 {

@@ -3,7 +3,7 @@
 use super::accumulator::{Argument, Plan};
 use super::exact::add_exact;
 use super::moments::Moments;
-use crate::keys::canonical::put_value;
+use crate::keys::canonical::{Value, put_value, take_value};
 use crate::keys::column::{Column, Kind, Lane};
 use crate::state::StateError;
 use crate::state::bytes::{Reader, Writer};
@@ -73,6 +73,25 @@ impl Bag {
             None => return false,
         }
         true
+    }
+
+    /// Adds the values of another one. `first` gets those that are the first of their kind.
+    fn merge(
+        &mut self,
+        other: &Self,
+        mut first: impl FnMut(&[u8]) -> Result<(), StateError>,
+    ) -> Result<(), StateError> {
+        for (value, more) in other.values.iter() {
+            let place = self.values.find(|(known, _)| known < value);
+            if let Some((_, count)) = self.values.get_mut(place).filter(|(known, _)| known == value) {
+                *count += more;
+                continue;
+            }
+            self.values.insert(place, (value.clone(), *more));
+            self.bytes += value.len();
+            first(value)?;
+        }
+        Ok(())
     }
 
     fn heap_bytes(&self) -> usize {
@@ -209,6 +228,62 @@ impl Running {
                 }
             }
             _ => return Err(misfit(plan)),
+        }
+        Ok(())
+    }
+
+    /// Adds the rows of another group, as if they came now.
+    ///
+    /// # Errors
+    /// If the two are of different kinds.
+    pub fn merge(&mut self, plan: &Plan, later: Self) -> Result<(), StateError> {
+        let function = plan.spec.function;
+        match (self, later) {
+            (Self::Count(count), Self::Count(more)) => *count += more,
+            (Self::Exact(sum, count), Self::Exact(value, more)) => add_exact((sum, count), value, more),
+            (Self::Float(sum, count), Self::Float(value, more)) => {
+                (*sum, *count) = (*sum + value, *count + more)
+            }
+            (Self::Moments(moments), Self::Moments(more)) => moments.merge(more),
+            (Self::Number(kept), Self::Number(value)) => {
+                if value.is_some() && (kept.is_none() || takes(function, value < *kept)) {
+                    *kept = value;
+                }
+            }
+            (Self::One(kept), Self::One(value)) => {
+                if !value.is_empty() && (kept.is_empty() || takes(function, value < *kept)) {
+                    *kept = value;
+                }
+            }
+            (Self::Ordered(bag), Self::Ordered(more)) => bag.merge(&more, |_| Ok(()))?,
+            (Self::Arrivals(all), Self::Arrivals(more)) => {
+                more.values.iter().for_each(|value| all.change(value, true))
+            }
+            (Self::Distinct(both), Self::Distinct(more)) => {
+                let (bag, plain) = &mut **both;
+                bag.merge(&more.0, |value| plain.add_value(plan, value))?;
+            }
+            _ => return Err(misfit(plan)),
+        }
+        Ok(())
+    }
+
+    /// Adds a canonical value to what follows `DISTINCT`.
+    fn add_value(&mut self, plan: &Plan, mut value: &[u8]) -> Result<(), StateError> {
+        match self {
+            Self::Count(count) => *count += 1,
+            Self::Arrivals(all) => all.change(value, true),
+            sums => match (sums, take_value(&mut value, plan.kind.unwrap_or(Kind::I64))?) {
+                (Self::Exact(sum, count), Some(Value::I64(value))) => {
+                    add_exact((sum, count), value.into(), 1)
+                }
+                (Self::Exact(sum, count), Some(Value::I128(value))) => add_exact((sum, count), value, 1),
+                (Self::Float(sum, count), Some(Value::F64(value))) => {
+                    (*sum, *count) = (*sum + value, *count + 1)
+                }
+                (Self::Moments(moments), Some(Value::F64(value))) => moments.add(value),
+                _ => return Err(misfit(plan)),
+            },
         }
         Ok(())
     }

@@ -17,8 +17,9 @@
 //! - **Credit** bounds every channel by bytes. A sender takes it, and the receiving task returns it when it has consumed the
 //!   rows. A batch larger than the window passes when the window is full-sized. Barriers, watermarks and ends need none: they
 //!   follow rows in order, and a task without room does not run, so they are bounded too.
-//! - **Watermarks** wait in the chain until every operator has emitted what they make due. No input is read meanwhile, so no
-//!   barrier passes between the batches of a firing.
+//! - **Watermarks** wait in the chain until every operator has emitted what they make due. No input is read meanwhile, unless
+//!   a checkpoint is under way and the first operator can pause, as between two windows. Then the task reads on to the barrier,
+//!   and the checkpoint records the time up to which all is emitted.
 //! - **Checkpoints.** `aligner.rs` decides, `task.rs` captures between two events, `capture.rs` writes elsewhere. An ended
 //!   input counts as aligned; a task whose inputs have all ended captures when the leader asks. A barrier carries the newest
 //!   checkpoint known to be complete, so that a sink whose worker hears of it later does not carry committables twice.

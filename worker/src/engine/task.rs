@@ -20,6 +20,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+/// Bytes of rows that a task takes on its way to barriers while the same results are due. Each checkpoint lets in what the
+/// channels hold, so a job that cannot keep up would take all its input into state.
+const AHEAD_BYTES_MAX: usize = 256 << 20;
+
 /// What a step came to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
@@ -72,6 +76,8 @@ pub struct Task {
     fall_idle: bool,
     /// A barrier, with the time of its alignment, that waits for rows which operators had collected.
     flushing: Option<(Barrier, u32)>,
+    /// Bytes of rows that were taken since nothing was due last.
+    ahead_bytes: usize,
 }
 
 /// What a task is made of.
@@ -112,6 +118,7 @@ impl Task {
             watermark_ms: parts.watermark_ms,
             fall_idle: false,
             flushing: None,
+            ahead_bytes: 0,
         }
     }
 
@@ -257,12 +264,13 @@ impl Task {
     /// One piece of work; `Some` if there was none, with the time until there may be.
     fn turn(&mut self, now_ms: u64) -> Result<Option<Option<Duration>>, OperatorError> {
         if self.chain.is_busy() {
-            self.chain.resume(&mut self.output)?;
+            if !self.overtake(now_ms)? {
+                self.chain.resume(&mut self.output)?;
+            }
             return Ok(None);
         }
-        if let Some((barrier, alignment_ms)) = self.flushing.take() {
-            self.capture(barrier, alignment_ms)?;
-            self.after_verdict();
+        self.ahead_bytes = 0;
+        if self.capture_flushed()? {
             return Ok(None);
         }
         if std::mem::take(&mut self.fall_idle) {
@@ -288,6 +296,36 @@ impl Task {
             },
             Phase::Failed => Ok(Some(None)),
         }
+    }
+
+    /// Brings a checkpoint that is under way one step further although results are due, if they may wait. The answer is
+    /// whether it did.
+    fn overtake(&mut self, now_ms: u64) -> Result<bool, OperatorError> {
+        let asked = self.due_trigger();
+        let is_under_way = asked.is_some() || self.flushing.is_some();
+        if !is_under_way || !matches!(self.head, Head::Inputs(_)) || !self.chain.can_pause() {
+            return Ok(false);
+        }
+        if self.capture_flushed()? {
+            return Ok(true);
+        }
+        match (self.phase, asked) {
+            (Phase::Ending, Some(checkpoint)) => self.on_trigger(checkpoint).map(|()| true),
+            (Phase::Running, _) if self.ahead_bytes < AHEAD_BYTES_MAX => {
+                Ok(self.input_turn(now_ms)?.is_none())
+            }
+            _ => Ok(false),
+        }
+    }
+
+    /// Goes on with a barrier that has waited for rows which operators had collected. The answer is whether there was one.
+    fn capture_flushed(&mut self) -> Result<bool, OperatorError> {
+        let Some((barrier, alignment_ms)) = self.flushing.take() else {
+            return Ok(false);
+        };
+        self.capture(barrier, alignment_ms)?;
+        self.after_verdict();
+        Ok(true)
     }
 
     /// A checkpoint that was asked for and is not over.
@@ -358,6 +396,8 @@ impl Task {
     }
 
     fn advance(&mut self, watermark_ms: i64) {
+        // Silence that was read ahead is over.
+        self.fall_idle = false;
         self.watermark_ms = self.watermark_ms.max(watermark_ms);
         self.chain.advance(watermark_ms);
     }
@@ -383,6 +423,7 @@ impl Task {
                 charge,
             } => {
                 self.count_in(rows.len(), bytes);
+                self.ahead_bytes += bytes;
                 let done = self.chain.process(input, rows, &mut self.output);
                 if let Head::Inputs(gate) = &self.head {
                     gate.release(channel, charge);
@@ -434,7 +475,7 @@ impl Task {
     /// Captures the state, reports it, and passes the barrier on.
     fn capture(&mut self, barrier: Barrier, alignment_ms: u32) -> Result<(), OperatorError> {
         self.chain.flush();
-        if self.chain.is_busy() {
+        if self.chain.is_busy() && !self.chain.can_pause() {
             self.flushing = Some((barrier, alignment_ms));
             return Ok(());
         }
@@ -500,7 +541,7 @@ impl Task {
         }
         let state = CapturedState {
             operators,
-            watermark_ms: (self.watermark_ms != NO_WATERMARK).then_some(self.watermark_ms),
+            watermark_ms: Some(self.chain.time_reached(self.watermark_ms)).filter(|at| *at != NO_WATERMARK),
             ended: self.phase == Phase::Ended,
             tally: self.cell.counters.tally(),
         };

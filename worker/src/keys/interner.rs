@@ -30,6 +30,14 @@ impl Interner {
         self.hashes.is_empty()
     }
 
+    /// How much memory it takes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        4 * self.table.capacity()
+            + 8 * (self.hashes.capacity() + self.ends.capacity())
+            + self.arena.capacity()
+    }
+
     /// The string of a number.
     #[must_use]
     pub fn get(&self, number: u32) -> &[u8] {

@@ -6,13 +6,14 @@ use super::lookup_join::LookupJoin;
 use super::rank::Rank;
 use super::unnest::Unnest;
 use super::upsert::ByKey;
+use super::window::KeyedWindows;
 use super::{Calc, Operator, OperatorError, SinkOperator, WindowAggregate, WindowAssign};
 use crate::state::Home;
 use arrow::datatypes::SchemaRef;
 use holdfast_dataflow::connector::{ConnectorError, ConnectorRegistry, LookupContext, SinkContext};
 use holdfast_dataflow::expr::World;
 use holdfast_dataflow::notes::Notes;
-use holdfast_dataflow::operator::OperatorSpec;
+use holdfast_dataflow::operator::{OperatorSpec, WindowKind};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -63,8 +64,17 @@ pub fn build(spec: &OperatorSpec, setting: Setting<'_>) -> Result<Box<dyn Operat
         }
         OperatorSpec::Calc(spec) => Box::new(Calc::new(spec.clone()).in_world(&setting.world)),
         OperatorSpec::WindowAssign(spec) => Box::new(WindowAssign::new(spec, output)?),
+        OperatorSpec::SessionAssign(spec) => {
+            Box::new(KeyedWindows::assigning(spec, input(0)?, output, home)?)
+        }
+        OperatorSpec::WindowAggregate(spec)
+            if spec.retracts || matches!(spec.kind, WindowKind::Session { .. }) =>
+        {
+            Box::new(KeyedWindows::aggregating(spec, input(0)?, output, home)?)
+        }
         OperatorSpec::WindowAggregate(spec) => {
-            Box::new(WindowAggregate::new(spec, input(0)?, output, home.groups)?)
+            let disk = home.disk().map_err(OperatorError::from)?;
+            Box::new(WindowAggregate::new(spec, input(0)?, output, home.groups)?.on(disk))
         }
         OperatorSpec::GroupAggregate(spec) => Box::new(GroupAggregate::new(spec, input(0)?, output, home)?),
         OperatorSpec::Join(spec) => Box::new(Join::new(

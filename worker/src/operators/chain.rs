@@ -1,5 +1,6 @@
 //! The operators of one task, one after the other. Rows go down by plain calls; watermarks wait until what they make
-//! due is emitted, so that a large window firing is spread over many steps. Must not know channels.
+//! due is emitted, so that a large window firing is spread over many steps. The first operator may pause between its pieces,
+//! so that a barrier passes. Must not know channels.
 
 use super::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError};
 use holdfast_common::CheckpointId;
@@ -83,6 +84,25 @@ impl Chain {
         self.advancing.is_some() || self.nodes.iter().any(|n| n.operator.has_more())
     }
 
+    /// Whether nothing is due but the output of the first operator, and that may wait: input may be given all the same.
+    #[must_use]
+    pub fn can_pause(&self) -> bool {
+        let Some((first, rest)) = self.nodes.split_first() else {
+            return false;
+        };
+        let is_due = |node: &ChainNode| node.operator.has_more();
+        let has_watermark = matches!(self.advancing, None | Some((1, _)));
+        has_watermark && is_due(first) && !rest.iter().any(is_due) && first.operator.can_pause()
+    }
+
+    /// The time that a restore goes on from, given the inputs' watermark.
+    #[must_use]
+    pub fn time_reached(&self, input_ms: i64) -> i64 {
+        self.nodes
+            .first()
+            .map_or(input_ms, |first| first.operator.time_reached(input_ms))
+    }
+
     /// Takes rows of one of the first operator's inputs.
     ///
     /// # Errors
@@ -107,7 +127,7 @@ impl Chain {
 
     /// Event time has advanced; [`Self::resume`] does the rest.
     pub fn advance(&mut self, watermark_ms: i64) {
-        debug_assert!(!self.is_busy());
+        debug_assert!(!self.is_busy() || self.can_pause());
         self.advancing = Some((0, watermark_ms));
     }
 
@@ -116,7 +136,15 @@ impl Chain {
     /// # Errors
     /// The attempt fails.
     pub fn resume(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
-        if let Some(at) = self.nodes.iter().rposition(|n| n.operator.has_more()) {
+        // An operator that has paused hears of a new watermark before it goes on.
+        let is_news = matches!(self.advancing, Some((0, _)))
+            && self.nodes.first().is_some_and(|n| n.operator.can_pause());
+        if let Some(at) = self
+            .nodes
+            .iter()
+            .rposition(|n| n.operator.has_more())
+            .filter(|_| !is_news)
+        {
             let (head, rest) = self.nodes.split_at_mut(at + 1);
             let node = &mut head[at];
             let mut downstream = Downstream { rest, last: out };

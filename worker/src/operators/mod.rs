@@ -142,7 +142,7 @@ pub trait Operator: Send {
         Ok(SinkTurn::Ready(None))
     }
 
-    /// Whether output is due. Until it is drained the operator gets no input, and no barrier passes.
+    /// Whether output is due. Until it is drained or pauses, the operator gets no input and no barrier passes.
     fn has_more(&self) -> bool {
         false
     }
@@ -150,6 +150,16 @@ pub trait Operator: Send {
     /// Emits one batch of what is due.
     fn drain(&mut self, _out: &mut dyn Collector) -> Result<(), OperatorError> {
         Ok(())
+    }
+
+    /// Whether what is due may wait, so that the first operator of a chain takes input up to a barrier and is captured.
+    fn can_pause(&self) -> bool {
+        false
+    }
+
+    /// The time that a restore goes on from, given the inputs' watermark: all is emitted that was due by it.
+    fn time_reached(&self, input_ms: i64) -> i64 {
+        input_ms
     }
 
     /// A barrier comes: rows that wait for company become due.

@@ -230,6 +230,8 @@ fn one_window(
         },
         zone: holdfast_dataflow::zone::Zone::UTC,
         time_column: 0,
+        processing_time: false,
+        retracts: false,
         keys: vec![],
         output: (0..aggregates.len())
             .map(WindowOutput::Aggregate)

@@ -212,6 +212,12 @@ impl Rehearsal {
         Ok(())
     }
 
+    /// What sinks wrote before the barrier of the last complete checkpoint.
+    #[must_use]
+    pub fn committed(&self) -> &[String] {
+        &self.committed
+    }
+
     fn until(&mut self, what: &str, is_there: impl Fn(&Self) -> bool) -> Result<(), Failure> {
         for _ in 0..5_000_000 {
             if is_there(self) {

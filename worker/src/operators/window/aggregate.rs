@@ -1,53 +1,72 @@
-//! Aggregation per key and window. Rows go into panes as long as the slide; when the watermark closes a window, its
-//! panes are merged and the result is emitted in the order of window end and key, one bounded piece at a time. Must not
-//! know channels or checkpoints' course.
+//! Aggregation of inserts per key and window, for `TUMBLE`, `HOP` and `CUMULATE`. Rows go into panes as long as the slide.
+//! When time closes a window, its panes are merged and the result is emitted, one bounded piece at a time. A barrier may pass
+//! between two windows.
+//!
+//! ```
+//! # use holdfast_worker::rehearsal::Example;
+//! let mut sums = Example::of(
+//!     "SELECT k, window_end, SUM(v) FROM TABLE(TUMBLE(TABLE timed, DESCRIPTOR(ts), INTERVAL '10' SECOND))
+//!      GROUP BY k, window_start, window_end",
+//! );
+//! assert_eq!(sums.rows("1 5 3, 1 2 8"), "");
+//! assert_eq!(sums.rows("1 9 10"), "+I 1 10 7");
+//! ```
 
 use super::assign::clock_times;
-use super::blocks::Blocks;
 use super::bounds::Windows;
 use super::firing::{Firing, FiringStep};
-use super::group_times::GroupTimes;
-use super::pane::{self, Pane};
+use super::pane::Pane;
+use super::panes::{Gathered, Gathering, Panes};
+use super::progress::Progress;
 use crate::aggregates::accumulator::Plan;
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::operators::time::from_millis;
-use crate::operators::{Collector, NO_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError};
+use crate::operators::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
 use crate::state::Restored;
+use crate::state::disk::Disk;
 use arrow::array::ArrayRef;
+use arrow::compute::concat_batches;
 use arrow::datatypes::{Schema, SchemaRef};
-use arrow::record_batch::{RecordBatch, RecordBatchOptions};
+use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
-use holdfast_common::keygroup::key_group;
+use holdfast_common::limits::{BATCH_ROWS, FIRING_KEYS_PER_STEP};
+use holdfast_dataflow::connector::SinkTurn;
 use holdfast_dataflow::operator::{WindowAggregateSpec, WindowOutput};
 use holdfast_dataflow::rows::Rows;
 use holdfast_proto::snapshot::KeyGroupState;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 
-/// The operator of a [`WindowAggregateSpec`].
+/// What a window costs beside its keys, counted in keys.
+const WINDOW_KEYS: u32 = 64;
+/// Panes of a batch among which a row looks for its own. Beyond them a pane stands in the batch twice.
+const PANES_SEARCHED: usize = 32;
+
+/// The operator of a [`WindowAggregateSpec`] that has panes.
 pub struct WindowAggregate {
     spec: WindowAggregateSpec,
     windows: Windows,
-    plans: Vec<Plan>,
+    plans: Arc<[Plan]>,
     decoder: KeyDecoder,
     schema: SchemaRef,
-    max_parallelism: u32,
-    watermark_ms: i64,
-    panes: BTreeMap<i64, Pane>,
-    /// Of hopping windows with many panes.
-    blocks: Option<Blocks>,
+    time: Progress,
+    panes: Panes,
     /// Window ends up to here are done.
     closed: Option<i64>,
-    /// Key groups that have closed more than that.
-    ahead: GroupTimes,
+    /// The watermark at which nothing was due last.
+    settled_ms: i64,
+    /// End of the next window that is due.
+    due: Option<i64>,
+    /// That window, once it is begun, and the keys of it that are coming out.
+    gathering: Option<Gathering>,
     firing: Option<Firing>,
+    /// A batch that came between two windows and has a row of one that is due: too late for that, in time for a later one.
+    held: Option<RecordBatch>,
     late_rows: u64,
     scratch: Scratch,
 }
-
-/// Panes in a window from which on blocks of them pay.
-const PANES_FOR_BLOCKS: i64 = 8;
 
 /// Reused from batch to batch.
 #[derive(Default)]
@@ -56,6 +75,14 @@ struct Scratch {
     /// By pane of the batch: its start and its rows.
     panes: Vec<(i64, Vec<u32>)>,
     numbers: Vec<u32>,
+}
+
+/// One batch of results in the making.
+struct Piece {
+    batches: Vec<RecordBatch>,
+    rows: usize,
+    /// Keys that may still be merged or sorted for it.
+    room: u32,
 }
 
 impl WindowAggregate {
@@ -69,11 +96,8 @@ impl WindowAggregate {
         schema: SchemaRef,
         max_parallelism: u32,
     ) -> Result<Self, OperatorError> {
-        let plans = spec
-            .aggregates
-            .iter()
-            .map(|a| Plan::new(a, input))
-            .collect::<Result<Vec<_>, _>>()?;
+        let plans = spec.aggregates.iter().map(|a| Plan::new(a, input));
+        let plans: Arc<[Plan]> = plans.collect::<Result<_, _>>()?;
         if schema.fields().len() != spec.output.len() {
             return Err(OperatorError(format!(
                 "a window aggregation emits {} columns, its schema has {}",
@@ -82,26 +106,34 @@ impl WindowAggregate {
             )));
         }
         let windows = Windows::new(spec.kind).map_err(OperatorError)?.in_zone(spec.zone);
+        let time = Progress::new(spec.processing_time, max_parallelism);
         Ok(Self {
-            blocks: (windows.per_row() >= PANES_FOR_BLOCKS).then(|| Blocks::new(&windows)),
+            panes: Panes::new(windows, plans.clone(), max_parallelism),
             windows,
             plans,
             decoder: KeyDecoder::new(spec.keys.iter().map(|k| input.field(*k).data_type().clone()))?,
             schema,
-            max_parallelism,
-            watermark_ms: NO_WATERMARK,
-            panes: BTreeMap::new(),
+            settled_ms: time.watermark_ms,
+            time,
             closed: None,
-            ahead: GroupTimes::default(),
+            due: None,
+            gathering: None,
             firing: None,
+            held: None,
             late_rows: 0,
             scratch: Scratch::default(),
             spec: spec.clone(),
         })
     }
 
-    /// Takes the state of key groups in `range`, the watermark that the subtask goes on from, and what single key groups
-    /// had reached beyond it.
+    /// The same with a disk for what memory does not hold, if the backend has one.
+    #[must_use]
+    pub fn on(mut self, disk: Option<Box<dyn Disk>>) -> Self {
+        disk.into_iter().for_each(|disk| self.panes.use_disk(disk));
+        self
+    }
+
+    /// [`Operator::restore`] from pieces in memory, of which those in `range` count.
     ///
     /// # Errors
     /// If the state is damaged or of another operator.
@@ -112,76 +144,83 @@ impl WindowAggregate {
         watermark_ms: i64,
         reached: &BTreeMap<u32, i64>,
     ) -> Result<(), OperatorError> {
-        let mine = keyed.filter(|state| range.contains(&state.key_group));
-        for state in mine.skip(usize::from(inject::bug(bugs::STATE_LOST_ON_RESTORE))) {
-            pane::decode(state, &mut self.panes, &self.plans, range, self.max_parallelism)?;
-        }
-        self.watermark_ms = watermark_ms;
-        self.closed = self.windows.closed_end(watermark_ms);
-        self.ahead = GroupTimes::new(reached, watermark_ms);
-        if inject::bug(bugs::TIMER_LOST_ON_RESTORE)
-            && let Some((last, _)) = self.panes.last_key_value()
-        {
-            self.closed = Some(last.saturating_add(self.windows.size_ms));
+        self.restore(Restored {
+            keyed: &mut keyed
+                .filter(|piece| range.contains(&piece.key_group))
+                .cloned()
+                .map(Ok),
+            groups: range.clone(),
+            watermark_ms,
+            reached: reached.clone(),
+        })
+    }
+
+    /// Finds the next window that time has closed and that has rows. Panes without further windows are dropped.
+    fn find_due(&mut self) -> Result<(), OperatorError> {
+        let (windows, watermark_ms) = (self.windows, self.time.watermark_ms);
+        let next = loop {
+            let Some(start_ms) = self.panes.starts().next() else {
+                break None;
+            };
+            match windows.next_end(start_ms, self.closed) {
+                None => self.panes.forget_first()?,
+                next => break next,
+            }
+        };
+        self.due = next.filter(|end_ms| end_ms.saturating_sub(1) <= windows.passed(watermark_ms));
+        if self.due.is_none() {
+            // Windows without rows are done too. A key group ahead counts until now: it may have fired some of them.
+            self.closed = self.closed.max(windows.closed_end(watermark_ms));
+            self.time.ahead.advance(watermark_ms);
+            self.settled_ms = watermark_ms;
         }
         Ok(())
     }
 
-    /// The next window that the watermark has closed and that has rows; panes without further windows are dropped.
-    fn due(&mut self) -> Option<i64> {
-        while let Some((&start, _)) = self.panes.first_key_value() {
-            match self.windows.next_end(start, self.closed) {
-                Some(end) => {
-                    return (end.saturating_sub(1) <= self.windows.passed(self.watermark_ms)).then_some(end);
+    /// Time has advanced, or rows have come.
+    fn look_for_due(&mut self) -> Result<(), OperatorError> {
+        if self.due.is_some() || self.panes.is_spilling() {
+            Ok(())
+        } else {
+            self.find_due()
+        }
+    }
+
+    /// Goes on with the window that ends at `end_ms`, until it is done or the piece is full. The answer is whether it is done.
+    fn fire(&mut self, end_ms: i64, piece: &mut Piece) -> Result<bool, OperatorError> {
+        let mut window = self.gathering.take().unwrap_or_else(|| self.panes.open(end_ms));
+        while piece.room > 0 && piece.rows < BATCH_ROWS {
+            let Some(mut firing) = self.firing.take() else {
+                match self.panes.gather(&mut window, &mut piece.room)? {
+                    Gathered::Working => {}
+                    Gathered::Parts(parts) => self.firing = Some(Firing::of(parts)),
+                    Gathered::Done => return Ok(true),
                 }
-                None => {
-                    if let Some(blocks) = &mut self.blocks {
-                        blocks.forget(start);
-                    }
-                    self.panes.pop_first();
+                continue;
+            };
+            let has_fired = |hash| self.windows.closed_end(self.time.ahead_of(hash)) >= Some(end_ms);
+            let wanted = |hash| self.time.ahead.is_empty() || !has_fired(hash);
+            match firing.step(&self.plans, wanted, &mut piece.room, BATCH_ROWS - piece.rows)? {
+                FiringStep::Working => {}
+                FiringStep::Keys(keys) => {
+                    piece.rows += keys.len();
+                    piece
+                        .batches
+                        .push(self.results(end_ms, &firing.merging.pane, &keys)?);
+                }
+                FiringStep::Done => {
+                    self.panes.emitted(&window, firing.merging.pane)?;
+                    continue;
                 }
             }
+            self.firing = Some(firing);
         }
-        None
+        self.gathering = Some(window);
+        Ok(false)
     }
 
-    fn fire(&mut self, end_ms: i64) -> Result<Firing, OperatorError> {
-        let from = end_ms.saturating_sub(self.windows.size_ms);
-        if let Some(blocks) = &mut self.blocks {
-            let parts = blocks.cover(&self.panes, from, end_ms, &self.plans)?;
-            blocks.forget(from);
-            self.panes.remove(&from);
-            self.closed = Some(end_ms);
-            return Ok(Firing::new(end_ms, Pane::new(&self.plans), parts.into()));
-        }
-        // The window's first pane has no further window: it is taken. The others are shared until they are merged.
-        let first = self.panes.remove(&from);
-        let mut parts: VecDeque<Pane> = self.panes.range(from..end_ms).map(|(_, p)| p.clone()).collect();
-        let pane = first.or_else(|| parts.pop_front()).unwrap_or_default();
-        self.closed = Some(end_ms);
-        Ok(Firing::new(end_ms, pane, parts))
-    }
-
-    /// One step of the window that is being emitted; the rows that it brought, if any.
-    fn step_firing(&mut self, firing: &mut Firing) -> Result<Option<RecordBatch>, OperatorError> {
-        let (windows, ahead, groups) = (self.windows, &self.ahead, self.max_parallelism);
-        let end_ms = firing.end_ms;
-        let fired = |hash: u64| {
-            let reached = ahead.of(key_group(hash, groups));
-            windows.closed_end(reached).is_some_and(|closed| end_ms <= closed)
-        };
-        let wanted = |hash: u64| ahead.is_empty() || !fired(hash);
-        match firing.step(&self.plans, wanted)? {
-            FiringStep::Working => Ok(Some(RecordBatch::new_empty(self.schema.clone()))),
-            FiringStep::Keys(keys) => self.emit_chunk(firing, &keys).map(Some),
-            FiringStep::Done => Ok(None),
-        }
-    }
-
-    fn emit_chunk(&self, firing: &Firing, keys: &[u32]) -> Result<RecordBatch, OperatorError> {
-        let key_columns = self
-            .decoder
-            .decode(keys.iter().map(|k| firing.pane.keys().get(*k)))?;
+    fn results(&self, end_ms: i64, pane: &Pane, keys: &[u32]) -> Result<RecordBatch, OperatorError> {
+        let key_columns = self.decoder.decode(keys.iter().map(|k| pane.keys().get(*k)))?;
         let repeated = |at_ms: i64, column: usize| -> Result<ArrayRef, OperatorError> {
             from_millis(&vec![at_ms; keys.len()], self.schema.field(column).data_type())
         };
@@ -195,152 +234,185 @@ impl WindowAggregate {
                     .get(k)
                     .cloned()
                     .ok_or_else(|| OperatorError(format!("there is no grouping column {k}"))),
-                WindowOutput::Start => repeated(firing.end_ms - self.windows.size_ms, i),
-                WindowOutput::End => repeated(firing.end_ms, i),
-                WindowOutput::Time => repeated(self.windows.rowtime(firing.end_ms), i),
-                WindowOutput::Aggregate(a) => match (self.plans.get(a), firing.pane.accumulators().get(a)) {
+                WindowOutput::Start => repeated(self.windows.start_of(end_ms), i),
+                WindowOutput::End => repeated(end_ms, i),
+                WindowOutput::Time => repeated(self.windows.rowtime(end_ms), i),
+                WindowOutput::Aggregate(a) => match (self.plans.get(a), pane.accumulators().get(a)) {
                     (Some(plan), Some(accumulator)) => Ok(plan.finish(accumulator, keys)?),
                     _ => Err(OperatorError(format!("there is no aggregate {a}"))),
                 },
-            })
-            .collect::<Result<Vec<_>, _>>()?;
-        let options = RecordBatchOptions::new().with_row_count(Some(keys.len()));
-        Ok(RecordBatch::try_new_with_options(
-            self.schema.clone(),
-            columns,
-            &options,
-        )?)
+            });
+        batch_of(&self.schema, columns.collect::<Result<_, _>>()?, keys.len())
     }
 
-    /// Sorts a batch's rows by pane; counts those that are too late.
-    fn split(&mut self, times: &[i64]) {
+    /// Sorts a batch's rows by pane. The answer is how many are too late.
+    fn split(&mut self, times: &[i64]) -> usize {
         let panes = &mut self.scratch.panes;
         panes.iter_mut().for_each(|(_, rows)| rows.clear());
-        let mut used = 0;
+        let mut used: usize = 0;
         let mut current = usize::MAX;
         let mut span = 0..0;
         for (row, &at) in times.iter().enumerate() {
             if !span.contains(&at) {
                 let start = self.windows.pane_of(at);
                 span = start..start.saturating_add(self.windows.slide_ms);
-                current = match panes[..used].iter().position(|(s, _)| *s == start) {
-                    Some(found) => found,
-                    None => {
-                        if used == panes.len() {
-                            panes.push((start, Vec::new()));
-                        } else {
-                            panes[used].0 = start;
-                        }
-                        used += 1;
-                        used - 1
+                let mut searched = used.saturating_sub(PANES_SEARCHED)..used;
+                current = searched.rfind(|known| panes[*known].0 == start).unwrap_or(used);
+                if current == used {
+                    if used == panes.len() {
+                        panes.push((start, Vec::new()));
                     }
-                };
+                    panes[used].0 = start;
+                    used += 1;
+                }
             }
             panes[current].1.push(row as u32);
         }
+        let mut late = 0;
         for (start, rows) in &mut panes[..used] {
-            if self.windows.pane_closed(*start, self.watermark_ms) {
-                self.late_rows += rows.len() as u64;
+            let before = rows.len();
+            if self.windows.pane_closed(*start, self.time.watermark_ms) {
                 rows.clear();
-            } else if !self.ahead.is_empty() {
-                let before = rows.len();
-                rows.retain(|row| {
-                    let group = key_group(self.scratch.keys.hashes[*row as usize], self.max_parallelism);
-                    !self.windows.pane_closed(*start, self.ahead.of(group))
-                });
-                self.late_rows += (before - rows.len()) as u64;
+            } else if !self.time.ahead.is_empty() {
+                let ahead = |row: u32| self.time.ahead_of(self.scratch.keys.hashes[row as usize]);
+                rows.retain(|row| !self.windows.pane_closed(*start, ahead(*row)));
             }
+            late += before - rows.len();
         }
+        late
+    }
+
+    fn add(&mut self, batch: RecordBatch) -> Result<(), OperatorError> {
+        let times = match self.time.clock_ms {
+            Some(clock_ms) => vec![self.spec.zone.to_local_ms(clock_ms); batch.num_rows()].into(),
+            None => clock_times(&batch, self.spec.time_column, self.spec.zone)?,
+        };
+        self.scratch.keys.fill(&batch, &self.spec.keys)?;
+        let late = self.split(&times);
+        let Scratch { keys, panes, numbers } = &mut self.scratch;
+        let filled = || panes.iter().filter(|(_, rows)| !rows.is_empty());
+        let closed = self.windows.closed_end(self.time.watermark_ms);
+        if self.due.is_some() && filled().any(|(start, _)| Some(*start) < closed) {
+            self.held = Some(batch);
+            return Ok(());
+        }
+        self.late_rows += late as u64;
+        let arguments = self.plans.iter().map(|plan| plan.argument(&batch));
+        let arguments = arguments.collect::<Result<Vec<_>, _>>()?;
+        for (start, rows) in filled() {
+            self.panes.change(*start, Some(*start) < self.closed, |pane| {
+                pane.intern_rows(keys, rows, numbers);
+                let mut all = self.plans.iter().zip(pane.accumulators_mut()).zip(&arguments);
+                all.try_for_each(|((plan, column), argument)| plan.update(column, argument, rows, numbers))
+            })?;
+        }
+        self.panes.settle();
+        Ok(())
+    }
+
+    /// Between two windows that are due: a watermark that closes the first and not the second. There is none where clocks
+    /// skip an hour, whose windows all end at one instant.
+    fn between_windows_ms(&self) -> Option<i64> {
+        let done_ms = self.closed.map(|closed| self.windows.rowtime(closed));
+        let done_ms = done_ms.map_or(self.settled_ms, |done_ms| done_ms.max(self.settled_ms));
+        let closes = self.windows.closed_end(done_ms);
+        (self.closed <= closes && closes < self.due).then_some(done_ms.min(self.time.watermark_ms))
     }
 }
 
 impl Operator for WindowAggregate {
-    fn on_rows(
-        &mut self,
-        _input: usize,
-        Rows { batch, .. }: Rows,
-        _out: &mut dyn Collector,
-    ) -> Result<(), OperatorError> {
-        let times = clock_times(&batch, self.spec.time_column, self.spec.zone)?;
-        self.scratch.keys.fill(&batch, &self.spec.keys)?;
-        self.split(&times);
-        let arguments = self
-            .plans
-            .iter()
-            .map(|p| p.argument(&batch))
-            .collect::<Result<Vec<_>, _>>()?;
-        let Scratch { keys, panes, numbers } = &mut self.scratch;
-        for (start, rows) in panes.iter().filter(|(_, rows)| !rows.is_empty()) {
-            if let Some(blocks) = &mut self.blocks
-                && self.closed.is_some_and(|closed| *start < closed)
-            {
-                blocks.forget(*start);
-            }
-            let pane = self.panes.entry(*start).or_insert_with(|| Pane::new(&self.plans));
-            pane.intern_rows(keys, rows, numbers);
-            for ((plan, accumulator), argument) in
-                self.plans.iter().zip(pane.accumulators_mut()).zip(&arguments)
-            {
-                plan.update(accumulator, argument, rows, numbers)?;
-            }
-        }
-        Ok(())
+    fn on_rows(&mut self, _input: usize, rows: Rows, _out: &mut dyn Collector) -> Result<(), OperatorError> {
+        self.add(rows.batch)
     }
 
     fn on_watermark(&mut self, watermark_ms: i64) -> Result<(), OperatorError> {
-        if watermark_ms <= self.watermark_ms {
-            return Ok(());
-        }
-        // Windows that the former watermark closed are done, also those that had no rows then.
-        self.closed = self.closed.max(self.windows.closed_end(self.watermark_ms));
-        self.watermark_ms = watermark_ms;
-        if let Some(end) = self.due() {
-            self.firing = Some(self.fire(end)?);
-        } else {
-            self.ahead.advance(watermark_ms);
+        if self.time.on_watermark(watermark_ms) {
+            self.look_for_due()?;
         }
         Ok(())
+    }
+
+    fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+        if self.time.on_clock(now_ms) {
+            self.look_for_due()?;
+        }
+        let next_end = || self.windows.next_end(self.panes.starts().next()?, self.closed);
+        Ok(SinkTurn::Ready(
+            self.time
+                .wait(|| next_end().map(|end_ms| self.windows.rowtime(end_ms))),
+        ))
     }
 
     fn has_more(&self) -> bool {
-        self.firing.is_some()
+        self.due.is_some() || self.panes.is_spilling()
     }
 
     fn drain(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
-        let Some(mut firing) = self.firing.take() else {
-            return Ok(());
-        };
-        match self.step_firing(&mut firing)? {
-            Some(rows) => {
-                self.firing = Some(firing);
-                if rows.num_rows() > 0 {
-                    out.emit(rows.into())?;
-                }
-            }
-            None => match self.due() {
-                Some(end) => self.firing = Some(self.fire(end)?),
-                // Not before: a window that this watermark closes may have been fired for a key group ahead of it.
-                None => self.ahead.advance(self.watermark_ms),
-            },
+        if self.panes.is_spilling() {
+            self.panes.spill()?;
+            return self.look_for_due();
         }
-        Ok(())
+        let mut piece = Piece {
+            batches: Vec::new(),
+            rows: 0,
+            room: FIRING_KEYS_PER_STEP,
+        };
+        // Small windows share a batch. It ends with a window where it can, since a barrier passes only there.
+        let mut is_last = self.gathering.is_some();
+        while let Some(end_ms) = self.due
+            && self.fire(end_ms, &mut piece)?
+        {
+            self.closed = Some(end_ms);
+            self.find_due()?;
+            piece.room = piece.room.saturating_sub(WINDOW_KEYS);
+            is_last |= piece.room < FIRING_KEYS_PER_STEP / 2 || piece.rows > BATCH_ROWS / 4;
+            if is_last {
+                break;
+            }
+        }
+        if let Some(batch) = self.held.take_if(|_| self.due.is_none()) {
+            self.add(batch)?;
+        }
+        match piece.batches.len() {
+            0 => Ok(()),
+            1 => out.emit(piece.batches.remove(0).into()),
+            _ => out.emit(concat_batches(&self.schema, &piece.batches)?.into()),
+        }
+    }
+
+    fn can_pause(&self) -> bool {
+        let is_between = self.gathering.is_none() && self.held.is_none() && !self.panes.is_spilling();
+        is_between && self.between_windows_ms().is_some()
+    }
+
+    fn time_reached(&self, _input_ms: i64) -> i64 {
+        self.between_windows_ms().unwrap_or(self.time.watermark_ms)
     }
 
     fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
-        debug_assert!(self.firing.is_none());
-        let captured = pane::capture(&self.panes, &self.plans, self.max_parallelism);
+        debug_assert!(!self.has_more() || self.can_pause());
         Ok(OperatorSnapshot {
-            keyed: Some(Box::new(move |write| {
-                captured.serialize().into_iter().try_for_each(write)
-            })),
-            operator: self.ahead.encode(),
-            ..OperatorSnapshot::default()
+            operator: self.time.ahead.encode(),
+            ..OperatorSnapshot::of(self.panes.capture())?
         })
     }
 
     fn restore(&mut self, state: Restored<'_>) -> Result<(), OperatorError> {
-        let keyed = state.keyed.collect::<Result<Vec<_>, _>>()?;
-        self.restore_panes(keyed.iter(), &state.groups, state.watermark_ms, &state.reached)
+        for piece in state
+            .keyed
+            .skip(usize::from(inject::bug(bugs::STATE_LOST_ON_RESTORE)))
+        {
+            self.panes.restore(&piece?)?;
+        }
+        self.time.restore(state.watermark_ms, &state.reached);
+        self.settled_ms = state.watermark_ms;
+        self.closed = self.windows.closed_end(state.watermark_ms);
+        if inject::bug(bugs::TIMER_LOST_ON_RESTORE)
+            && let Some(last) = self.panes.starts().next_back()
+        {
+            self.closed = Some(self.windows.last_end(last));
+        }
+        Ok(())
     }
 
     fn take_late_rows(&mut self) -> u64 {

@@ -1,4 +1,12 @@
 //! Appends the bounds of a row's windows to the row, once per window. Must not know state: nothing is kept.
+//!
+//! ```
+//! # use holdfast_worker::rehearsal::Example;
+//! let mut hops = Example::of(
+//!     "SELECT v, window_start, window_end FROM TABLE(HOP(TABLE timed, DESCRIPTOR(ts), INTERVAL '5' SECOND, INTERVAL '10' SECOND))",
+//! );
+//! assert_eq!(hops.rows("1 7 12"), "+I 7 5 15, +I 7 10 20");
+//! ```
 
 use super::bounds::Windows;
 use crate::operators::time::{from_millis, to_millis};
@@ -57,24 +65,39 @@ impl Operator for WindowAssign {
         let Some((rows, panes, done)) = self.open.take() else {
             return Ok(());
         };
-        let earlier_ms = (self.windows.per_row() - 1 - done) * self.windows.slide_ms;
-        let starts: Vec<i64> = panes.iter().map(|p| p.saturating_sub(earlier_ms)).collect();
-        let ends: Vec<i64> = starts
-            .iter()
-            .map(|s| s.saturating_add(self.windows.size_ms))
-            .collect();
+        let windows = &self.windows;
+        let later_ms = (done + 1) * windows.slide_ms;
+        let mut ends: Vec<i64> = panes.iter().map(|p| p.saturating_add(later_ms)).collect();
+        let (mut copy, mut is_last) = (rows.clone(), done + 1 == windows.per_row());
+        let starts: Vec<i64> = if windows.cumulates {
+            // The later a row comes, the fewer windows hold it.
+            let holds: Vec<bool> = panes
+                .iter()
+                .map(|p| later_ms <= windows.last_end(*p) - p)
+                .collect();
+            let mut each = holds.iter();
+            ends.retain(|_| each.next() == Some(&true));
+            copy = copy.filter(&holds.into())?;
+            is_last |= copy.is_empty();
+            ends.iter().map(|end| windows.start_of(*end)).collect()
+        } else {
+            panes
+                .iter()
+                .map(|p| p.saturating_sub(windows.size_ms - later_ms))
+                .collect()
+        };
         let times: Vec<i64> = ends.iter().map(|e| self.windows.rowtime(*e)).collect();
         let input_columns = self.schema.fields().len() - 3;
-        let mut columns = rows.batch.columns().to_vec();
+        let mut columns = copy.batch.columns().to_vec();
         for (i, values) in [starts, ends, times].iter().enumerate() {
             let data_type = self.schema.field(input_columns + i).data_type();
             columns.push(from_millis(values, data_type)?);
         }
         let assigned = Rows {
             batch: RecordBatch::try_new(self.schema.clone(), columns)?,
-            kinds: rows.kinds.clone(),
+            kinds: copy.kinds,
         };
-        if done + 1 < self.windows.per_row() {
+        if !is_last {
             self.open = Some((rows, panes, done + 1));
         }
         out.emit(assigned)

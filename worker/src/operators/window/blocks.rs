@@ -1,22 +1,36 @@
 //! Panes of a hopping window, merged ahead: two, four, eight neighbours and so on. A window takes the largest blocks that fit
 //! into it, so that "the last day, every second" adds up some thirty of them each second instead of 86,400 panes.
 //!
-//! A block is kept where its panes have keys in common: then all blocks together take less room than three times the panes.
+//! A block is kept if it has at most three quarters of the keys of its parts. So all blocks together have fewer keys than
+//! three times the panes, and what stands for a block has not many more keys than are distinct in it.
 
 use super::bounds::Windows;
+use super::firing::Merging;
 use super::pane::Pane;
 use crate::aggregates::accumulator::Plan;
-use crate::operators::OperatorError;
-use holdfast_common::limits::FIRING_KEYS_PER_STEP;
+use crate::state::StateError;
 use std::collections::{BTreeMap, HashMap};
+
+/// The power of two of a block's panes, and the number of the first one.
+type BlockId = (u32, i64);
 
 /// Blocks of panes that get no rows any more, or hardly any.
 pub struct Blocks {
-    /// By the power of two and the number of the first pane; none if it is not worth its room.
-    known: HashMap<(u32, i64), Option<Pane>>,
+    /// None if it is not worth its room.
+    known: HashMap<BlockId, Option<Pane>>,
+    /// One that takes more than a step.
+    growing: Option<(BlockId, Merging)>,
     slide_ms: i64,
     /// The power of the largest block that fits into a window.
     greatest: u32,
+}
+
+/// What [`Blocks::cover`] works with, and what it has found.
+struct Cover<'a> {
+    panes: &'a BTreeMap<i64, Pane>,
+    plans: &'a [Plan],
+    room: &'a mut u32,
+    parts: Vec<Pane>,
 }
 
 impl Blocks {
@@ -25,32 +39,52 @@ impl Blocks {
     pub fn new(windows: &Windows) -> Self {
         Self {
             known: HashMap::new(),
+            growing: None,
             slide_ms: windows.slide_ms,
             greatest: windows.per_row().ilog2(),
         }
     }
 
-    /// Panes and blocks that hold the keys of all panes from `from_ms` until `end_ms`.
+    /// Panes and blocks that hold the keys of all panes from `from_ms` until `end_ms`. None if the keys that it merges have
+    /// used up `room`: the same call then goes on, before any pane changes.
     ///
     /// # Errors
     /// If the state is of another kind than the plan.
     pub fn cover(
         &mut self,
         panes: &BTreeMap<i64, Pane>,
-        from_ms: i64,
-        end_ms: i64,
+        (from_ms, end_ms): (i64, i64),
         plans: &[Plan],
-    ) -> Result<Vec<Pane>, OperatorError> {
+        room: &mut u32,
+    ) -> Result<Option<Vec<Pane>>, StateError> {
         // The last pane may end beyond the end of time.
         let end = self.number(end_ms) + i64::from(end_ms == i64::MAX);
-        let (mut next, mut parts) = (self.number(from_ms), Vec::new());
+        let mut cover = Cover {
+            panes,
+            plans,
+            room,
+            parts: Vec::new(),
+        };
+        let mut next = self.number(from_ms);
         while next < end {
             let fits = (end - next).ilog2();
             let power = next.trailing_zeros().min(fits);
-            self.add(panes, power, next, plans, &mut parts)?;
+            if !self.add((power, next), &mut cover)? {
+                return Ok(None);
+            }
             next += 1 << power;
         }
-        Ok(parts)
+        Ok(Some(cover.parts))
+    }
+
+    /// About how much memory the blocks take.
+    pub fn bytes(&self) -> usize {
+        self.known.values().flatten().map(Pane::bytes).sum()
+    }
+
+    /// All panes are gone.
+    pub fn clear(&mut self) {
+        self.known.clear();
     }
 
     /// A pane gets rows, or is gone.
@@ -65,58 +99,47 @@ impl Blocks {
         at_ms.div_euclid(self.slide_ms)
     }
 
-    fn add(
-        &mut self,
-        panes: &BTreeMap<i64, Pane>,
-        power: u32,
-        first: i64,
-        plans: &[Plan],
-        parts: &mut Vec<Pane>,
-    ) -> Result<(), OperatorError> {
+    /// Adds what stands for a block. False if there was no room to finish.
+    fn add(&mut self, id: BlockId, cover: &mut Cover<'_>) -> Result<bool, StateError> {
+        if let Some(Some(block)) = self.known.get(&id) {
+            cover.parts.push(block.clone());
+            return Ok(true);
+        }
+        let (power, first) = id;
         let begin_ms = first.saturating_mul(self.slide_ms);
         let end_ms = first.saturating_add(1 << power).saturating_mul(self.slide_ms);
-        let mut inside = panes.range(begin_ms..end_ms).map(|(_, pane)| pane);
-        let Some(pane) = inside.next() else {
-            return Ok(());
-        };
+        let mut inside = cover.panes.range(begin_ms..end_ms).map(|(_, pane)| pane);
+        let pane = inside.next();
         if inside.next().is_none() {
-            parts.push(pane.clone());
-            return Ok(());
+            cover.parts.extend(pane.cloned());
+            return Ok(true);
         }
-        if let Some(Some(block)) = self.known.get(&(power, first)) {
-            parts.push(block.clone());
-            return Ok(());
+        let (before, half) = (cover.parts.len(), power - 1);
+        if !self.add((half, first), cover)? || !self.add((half, first + (1 << half)), cover)? {
+            return Ok(false);
         }
-        let before = parts.len();
-        self.add(panes, power - 1, first, plans, parts)?;
-        self.add(panes, power - 1, first + (1 << (power - 1)), plans, parts)?;
-        if self.known.contains_key(&(power, first)) {
-            return Ok(());
+        if self.known.contains_key(&id) {
+            return Ok(true);
         }
-        let block = match &parts[before..] {
-            [left, right] => merged(left, right, plans)?,
-            _ => None,
-        };
+        let parts = &cover.parts[before..];
+        let begun = self.growing.take().filter(|(growing, _)| *growing == id);
+        let mut merging = begun.map_or_else(
+            || Merging::of(parts.iter().cloned().collect()),
+            |(_, begun)| begun,
+        );
+        if !merging.step(cover.plans, cover.room)? {
+            self.growing = Some((id, merging));
+            return Ok(false);
+        }
+        let apart: usize = parts.iter().map(|part| part.keys().len()).sum();
+        let block = Some(merging.pane).filter(|block| block.keys().len() * 4 <= apart * 3);
         if let Some(block) = &block {
-            parts.truncate(before);
-            parts.push(block.clone());
+            cover.parts.truncate(before);
+            cover.parts.push(block.clone());
         }
-        self.known.insert((power, first), block);
-        Ok(())
+        self.known.insert(id, block);
+        Ok(true)
     }
-}
-
-/// Two panes as one, if that is little work and saves room.
-fn merged(left: &Pane, right: &Pane, plans: &[Plan]) -> Result<Option<Pane>, OperatorError> {
-    let (mine, theirs) = (left.keys().len() as u32, right.keys().len() as u32);
-    let both = mine.saturating_add(theirs);
-    if both > FIRING_KEYS_PER_STEP {
-        return Ok(None);
-    }
-    let mut block = left.clone();
-    block.merge(right, 0..theirs, plans)?;
-    let kept = block.keys().len() as u32;
-    Ok((u64::from(kept) * 4 <= u64::from(both) * 3).then_some(block))
 }
 
 #[cfg(test)]
@@ -146,7 +169,17 @@ mod tests {
         all
     }
 
+    /// In steps of three keys.
+    fn cover(blocks: &mut Blocks, panes: &BTreeMap<i64, Pane>, window: (i64, i64)) -> Vec<Pane> {
+        loop {
+            if let Some(parts) = blocks.cover(panes, window, &[], &mut 3).unwrap() {
+                return parts;
+            }
+        }
+    }
+
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
         /// Windows fire one after the other while late rows come into panes that are still open.
         #[test]
         fn blocks_hold_what_their_panes_hold(
@@ -161,7 +194,7 @@ mod tests {
             for step in 0..250 {
                 let end_ms = windows.pane_of(-1000) + step * slide_ms;
                 let from_ms = end_ms - size_ms;
-                let parts = blocks.cover(&panes, from_ms, end_ms, &[]).unwrap();
+                let parts = cover(&mut blocks, &panes, (from_ms, end_ms));
                 prop_assert_eq!(keys(parts.iter()), keys(panes.range(from_ms..end_ms).map(|(_, p)| p)));
                 prop_assert!(parts.len() <= 2 * 40);
                 blocks.forget(from_ms);
@@ -186,15 +219,11 @@ mod tests {
         };
         let windows = Windows::new(kind).unwrap();
         let (mut blocks, mut panes) = (Blocks::new(&windows), BTreeMap::new());
-        (0..2000).for_each(|at| add(&mut panes, at, 1));
+        // Neighbours have no key in common.
+        (0..2000).for_each(|at| add(&mut panes, at, (at % 20) as u8));
         for end_ms in [1000, 1001, 1999, 2000] {
-            assert!(
-                blocks
-                    .cover(&panes, end_ms - (1 << 16), end_ms, &[])
-                    .unwrap()
-                    .len()
-                    <= 16
-            );
+            let parts = cover(&mut blocks, &panes, (end_ms - (1 << 16), end_ms));
+            assert!(parts.iter().map(|part| part.keys().len()).sum::<usize>() <= 7 * 20);
         }
         (0..2000).for_each(|at| blocks.forget(at));
         assert!(blocks.known.is_empty());

@@ -9,14 +9,16 @@ use holdfast_dataflow::zone::Zone;
 /// Clocks are not turned back by more than this.
 const TURN_BACK_MS_MAX: i64 = 3 * 3_600_000;
 
-/// Windows of one length at regular distance. A tumbling window slides by its length.
+/// Windows that end at regular distance. A tumbling window slides by its length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Windows {
-    /// Length.
+    /// Length; of the longest, where they cumulate.
     pub size_ms: i64,
     /// Distance; the length is a multiple of it.
     pub slide_ms: i64,
     offset_ms: i64,
+    /// Whether a window begins where the one before it does, until that has the full length.
+    pub cumulates: bool,
     /// The clocks that the bounds are read on.
     pub zone: Zone,
 }
@@ -34,6 +36,12 @@ impl Windows {
                 size_ms,
                 offset_ms,
             } => (slide_ms, size_ms, offset_ms),
+            WindowKind::Cumulate {
+                step_ms,
+                size_ms,
+                offset_ms,
+            } => (step_ms, size_ms, offset_ms),
+            WindowKind::Session { .. } => return Err("sessions have no bounds before their rows".to_owned()),
         };
         if slide_ms <= 0 || size_ms < slide_ms || size_ms % slide_ms != 0 {
             return Err(format!(
@@ -43,7 +51,8 @@ impl Windows {
         Ok(Self {
             size_ms,
             slide_ms,
-            offset_ms: offset_ms.rem_euclid(slide_ms),
+            offset_ms: offset_ms.rem_euclid(size_ms),
+            cumulates: matches!(kind, WindowKind::Cumulate { .. }),
             zone: Zone::UTC,
         })
     }
@@ -88,16 +97,23 @@ impl Windows {
     /// Whether both have windows that end at the same moments, whatever their length.
     #[must_use]
     pub fn same_ends(&self, other: &Self) -> bool {
-        (self.slide_ms, self.offset_ms, self.zone) == (other.slide_ms, other.offset_ms, other.zone)
+        let ends = |windows: &Self| {
+            (
+                windows.slide_ms,
+                windows.offset_ms % windows.slide_ms,
+                windows.zone,
+            )
+        };
+        ends(self) == ends(other)
     }
 
-    /// Windows that hold one instant.
+    /// Windows that hold one instant, at most.
     #[must_use]
     pub fn per_row(&self) -> i64 {
         self.size_ms / self.slide_ms
     }
 
-    /// Start of the pane that holds an instant: the start of the last window that holds it.
+    /// Start of the pane that holds an instant.
     #[inline]
     #[must_use]
     pub fn pane_of(&self, at_ms: i64) -> i64 {
@@ -105,10 +121,31 @@ impl Windows {
         at_ms.saturating_sub(shifted.rem_euclid(self.slide_ms))
     }
 
+    /// Start of the window with this end.
+    #[must_use]
+    pub fn start_of(&self, end_ms: i64) -> i64 {
+        if !self.cumulates {
+            return end_ms.saturating_sub(self.size_ms);
+        }
+        let last_ms = end_ms.saturating_sub(1);
+        last_ms.saturating_sub(last_ms.saturating_sub(self.offset_ms).rem_euclid(self.size_ms))
+    }
+
+    /// End of the last window that holds a pane.
+    #[must_use]
+    pub fn last_end(&self, pane_ms: i64) -> i64 {
+        let start_ms = if self.cumulates {
+            self.start_of(pane_ms.saturating_add(1))
+        } else {
+            pane_ms
+        };
+        start_ms.saturating_add(self.size_ms)
+    }
+
     /// Whether every window that holds a pane has been closed by the watermark.
     #[must_use]
     pub fn pane_closed(&self, pane_ms: i64, watermark_ms: i64) -> bool {
-        pane_ms.saturating_add(self.size_ms).saturating_sub(1) <= self.passed(watermark_ms)
+        self.last_end(pane_ms).saturating_sub(1) <= self.passed(watermark_ms)
     }
 
     /// The greatest window end that a watermark closes: a window `[s, e)` closes when the watermark reaches `e - 1`.
@@ -122,7 +159,7 @@ impl Windows {
     #[must_use]
     pub fn next_end(&self, pane_ms: i64, closed: Option<i64>) -> Option<i64> {
         let first = pane_ms.saturating_add(self.slide_ms);
-        let last = pane_ms.saturating_add(self.size_ms);
+        let last = self.last_end(pane_ms);
         let next = closed.map_or(first, |c| first.max(c.saturating_add(self.slide_ms)));
         // At the end of time the next one may be the same.
         (next <= last && closed.is_none_or(|c| next > c)).then_some(next)
@@ -172,6 +209,20 @@ mod tests {
                 closed = Some(end);
             }
             prop_assert_eq!(found, naive(at, slide, size, offset));
+        }
+
+        #[test]
+        fn cumulating_windows_share_their_start(
+            at in -100_000i64..100_000, step_ms in 1i64..500, times in 1i64..6, offset_ms in -3000i64..3000,
+        ) {
+            let size_ms = step_ms * times;
+            let windows = Windows::new(WindowKind::Cumulate { step_ms, size_ms, offset_ms }).unwrap();
+            let next = |closed| windows.next_end(windows.pane_of(at), closed);
+            let ends = std::iter::successors(next(None), |end| next(Some(*end)));
+            let found: Vec<_> = ends.map(|end| (windows.start_of(end), end)).collect();
+            let start = naive(at, size_ms, size_ms, offset_ms)[0].0;
+            let all = (1..=times).map(|steps| (start, start + steps * step_ms));
+            prop_assert_eq!(found, all.filter(|(_, end)| at < *end).collect::<Vec<_>>());
         }
 
         #[test]

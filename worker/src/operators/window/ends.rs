@@ -3,15 +3,20 @@
 //!
 //! A source works out the watermark of a whole batch at once and announces it now and then. Nobody can tell the difference
 //! unless a row comes after its window has ended: it would slip into a window that is still to fire. Right before such a
-//! row the watermark is announced, which happens at most once for each end of a window.
+//! row the watermark is announced, which happens at most once for each end of a window. A session may end at any moment, so
+//! in a job with sessions it happens before each row that is out of order and behind the watermark.
 
 use super::bounds::Windows;
 use holdfast_dataflow::graph::JobGraph;
-use holdfast_dataflow::operator::OperatorSpec;
+use holdfast_dataflow::operator::{JoinTime, OperatorSpec, RankEmit, WindowKind};
 
 /// The moments at which windows of a job end.
 #[derive(Debug, Clone, Default)]
-pub struct WindowEnds(Vec<Windows>);
+pub struct WindowEnds {
+    regular: Vec<Windows>,
+    /// Sessions end at any moment.
+    has_sessions: bool,
+}
 
 /// A row before which the watermark must be announced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,31 +31,66 @@ impl WindowEnds {
     /// Of all windows of a job that drop late rows, whichever source they read: an announcement too many costs little.
     #[must_use]
     pub fn of(graph: &JobGraph) -> Self {
-        let nodes = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
-        let mut all: Vec<Windows> = Vec::new();
-        for node in nodes {
+        let specs = || {
+            graph
+                .vertices
+                .iter()
+                .flat_map(|vertex| &vertex.chain)
+                .map(|node| &node.spec)
+        };
+        // These get rows that carry their windows.
+        let drops_assigned = specs().any(|spec| match spec {
+            OperatorSpec::Join(join) => matches!(join.time, Some(JoinTime::Window { .. })),
+            OperatorSpec::Rank(rank) => matches!(rank.emit, RankEmit::AtWindowEnd { .. }),
+            _ => false,
+        });
+        let mut ends = Self::default();
+        for spec in specs() {
+            let (kind, zone) = match spec {
+                OperatorSpec::WindowAggregate(spec) if !spec.processing_time => (spec.kind, spec.zone),
+                OperatorSpec::WindowAssign(spec) if drops_assigned => (spec.kind, spec.zone),
+                OperatorSpec::SessionAssign(spec) if !spec.processing_time => {
+                    (WindowKind::Session { gap_ms: spec.gap_ms }, spec.zone)
+                }
+                _ => continue,
+            };
+            ends.has_sessions |= matches!(kind, WindowKind::Session { .. });
             // Windows that cannot be made are refused where their operator is built.
-            if let OperatorSpec::WindowAggregate(spec) = &node.spec
-                && let Ok(windows) = Windows::new(spec.kind).map(|windows| windows.in_zone(spec.zone))
-                && !all.iter().any(|known| known.same_ends(&windows))
+            if let Ok(windows) = Windows::new(kind).map(|windows| windows.in_zone(zone))
+                && !ends.regular.iter().any(|known| known.same_ends(&windows))
             {
-                all.push(windows);
+                ends.regular.push(windows);
             }
         }
-        Self(all)
+        if ends.has_sessions {
+            // Windows of a millisecond group what sessions have emitted, which is never late.
+            ends.regular.retain(|windows| windows.size_ms > 1);
+        }
+        ends
     }
 
     /// The last end that a watermark reaches, of each kind of window.
     fn reached(&self, watermark_ms: i64) -> impl Iterator<Item = i64> {
-        let ends = self.0.iter();
+        let ends = self.regular.iter();
         ends.map(move |windows| windows.closed_end(watermark_ms).unwrap_or(i64::MIN))
     }
 
-    /// Whether a window that a row of this time belongs to ends by `watermark_ms`, but not yet by `announced_ms`.
+    /// Whether a window that a row of this time belongs to may end by `watermark_ms`, but not yet by `announced_ms`.
     #[must_use]
     pub fn lie_between(&self, time_ms: i64, announced_ms: i64, watermark_ms: i64) -> bool {
+        watermark_ms > announced_ms
+            && (self.may_touch_session(time_ms, watermark_ms)
+                || self.regular_between(time_ms, announced_ms, watermark_ms))
+    }
+
+    /// A row joins a session that ends at its own time, and the watermark closes that one a millisecond before.
+    fn may_touch_session(&self, time_ms: i64, watermark_ms: i64) -> bool {
+        self.has_sessions && time_ms <= watermark_ms.saturating_add(1)
+    }
+
+    fn regular_between(&self, time_ms: i64, announced_ms: i64, watermark_ms: i64) -> bool {
         let announced = self.reached(announced_ms);
-        let mut ends = self.reached(watermark_ms).zip(announced).zip(&self.0);
+        let mut ends = self.reached(watermark_ms).zip(announced).zip(&self.regular);
         ends.any(|((end, announced), windows)| end > windows.zone.to_local_ms(time_ms).max(announced))
     }
 
@@ -67,9 +107,11 @@ impl WindowEnds {
         let mut greatest_ms = before_ms;
         let mut watermark_ms = watermark(greatest_ms);
         for (row, (time_ms, mark_ms)) in rows.enumerate() {
-            if time_ms <= watermark_ms
-                && watermark_ms > announced_ms
-                && self.lie_between(time_ms, announced_ms, watermark_ms)
+            // Without a delay, rows in order touch the watermark all the time: each would become a batch of its own.
+            let is_for_session = mark_ms < greatest_ms && self.may_touch_session(time_ms, watermark_ms);
+            if watermark_ms > announced_ms
+                && (is_for_session
+                    || time_ms <= watermark_ms && self.regular_between(time_ms, announced_ms, watermark_ms))
             {
                 cuts.push(Cut { row, watermark_ms });
                 announced_ms = watermark_ms;
@@ -96,7 +138,10 @@ mod tests {
             size_ms,
             offset_ms: 0,
         };
-        WindowEnds(vec![Windows::new(kind).unwrap()])
+        WindowEnds {
+            regular: vec![Windows::new(kind).unwrap()],
+            has_sessions: false,
+        }
     }
 
     fn cuts(times: &[i64], delay_ms: i64) -> Vec<(usize, i64)> {
@@ -117,6 +162,21 @@ mod tests {
             [(2, 9)],
             "a window closes with its last millisecond"
         );
+    }
+
+    #[test]
+    fn sessions_need_one_before_each_row_that_is_out_of_order_and_behind() {
+        let ends = WindowEnds {
+            has_sessions: true,
+            ..WindowEnds::default()
+        };
+        let rows_of = |times: &[i64], delay_ms: i64| {
+            let rows = times.iter().map(|t| (*t, t - delay_ms));
+            let cuts = ends.cuts(rows, NO_WATERMARK, NO_WATERMARK, |mark| mark);
+            cuts.iter().map(|cut| cut.row).collect::<Vec<_>>()
+        };
+        assert!(rows_of(&[1, 2, 2, 3, 4, 4], 0).is_empty());
+        assert_eq!(rows_of(&[20, 17, 16, 3, 21, 3], 5), [2, 5]);
     }
 
     proptest! {

@@ -4,19 +4,55 @@
 use super::pane::Pane;
 use crate::aggregates::accumulator::Plan;
 use crate::keys::interner::prefix;
-use crate::operators::OperatorError;
-use holdfast_common::limits::{BATCH_ROWS, FIRING_KEYS_PER_STEP};
+use crate::state::StateError;
+use holdfast_common::limits::FIRING_KEYS_PER_STEP;
 use std::collections::VecDeque;
 
-/// A window that is being emitted, in the order of its keys.
-pub struct Firing {
-    /// The window's end.
-    pub end_ms: i64,
-    /// The window's keys; complete once keys come out of [`Self::step`].
+/// Panes that become one.
+pub struct Merging {
+    /// Complete once [`Self::step`] says so.
     pub pane: Pane,
     /// Panes that are yet to be merged, and how many keys of the first one have been.
     parts: VecDeque<Pane>,
     merged: u32,
+}
+
+impl Merging {
+    /// Of these, in the order of their times. The first one is copied if somebody else has it too.
+    pub fn of(mut parts: VecDeque<Pane>) -> Self {
+        Self {
+            pane: parts.pop_front().unwrap_or_default(),
+            parts,
+            merged: 0,
+        }
+    }
+
+    /// Merges as many keys as there is `room` for, and takes them off it. The answer is whether all are merged.
+    ///
+    /// # Errors
+    /// If the state is of another kind than the plan.
+    pub fn step(&mut self, plans: &[Plan], room: &mut u32) -> Result<bool, StateError> {
+        while let Some(part) = self.parts.front()
+            && *room > 0
+        {
+            let count = part.keys().len() as u32;
+            let until = self.merged.saturating_add(*room).min(count);
+            self.pane.merge(part, self.merged..until, plans)?;
+            *room -= until - self.merged;
+            self.merged = until;
+            if until == count {
+                self.parts.pop_front();
+                self.merged = 0;
+            }
+        }
+        Ok(self.parts.is_empty())
+    }
+}
+
+/// Keys of a window that are being emitted, in their order.
+pub struct Firing {
+    /// The keys; complete once some come out of [`Self::step`].
+    pub merging: Merging,
     /// How many keys have been put into runs.
     listed: u32,
     /// Sorted runs of keys with the beginnings that decide nearly every comparison, and how far each is emitted.
@@ -37,21 +73,18 @@ pub enum FiringStep {
 }
 
 impl Firing {
-    /// A window made of `parts`, of which `pane` is none.
-    #[must_use]
-    pub fn new(end_ms: i64, pane: Pane, parts: VecDeque<Pane>) -> Self {
+    /// Of the keys of these panes.
+    pub fn of(parts: VecDeque<Pane>) -> Self {
         Self {
-            end_ms,
-            pane,
-            parts,
-            merged: 0,
+            merging: Merging::of(parts),
             listed: 0,
             runs: Vec::new(),
             heap: Vec::new(),
         }
     }
 
-    /// Does at most [`FIRING_KEYS_PER_STEP`] keys' worth of work. Only keys that are `wanted` are emitted.
+    /// Does at most [`FIRING_KEYS_PER_STEP`] keys' worth of work, and takes it off `room`. Only keys that are `wanted` are
+    /// emitted, and `keys_max` of them at most.
     ///
     /// # Errors
     /// If the state is of another kind than the plan.
@@ -59,19 +92,22 @@ impl Firing {
         &mut self,
         plans: &[Plan],
         wanted: impl Fn(u64) -> bool,
-    ) -> Result<FiringStep, OperatorError> {
-        if !self.parts.is_empty() {
-            self.merge(plans)?;
+        room: &mut u32,
+        keys_max: usize,
+    ) -> Result<FiringStep, StateError> {
+        if !self.merging.parts.is_empty() {
+            self.merging.step(plans, room)?;
             return Ok(FiringStep::Working);
         }
-        let count = self.pane.keys().len() as u32;
+        let count = self.merging.pane.keys().len() as u32;
         if self.listed < count {
+            *room = room.saturating_sub(count - self.listed);
             self.list(count, wanted);
             if self.listed < count {
                 return Ok(FiringStep::Working);
             }
         }
-        let keys = self.next_keys();
+        let keys = self.next_keys(keys_max);
         Ok(if keys.is_empty() {
             FiringStep::Done
         } else {
@@ -79,27 +115,9 @@ impl Firing {
         })
     }
 
-    fn merge(&mut self, plans: &[Plan]) -> Result<(), OperatorError> {
-        let mut room = FIRING_KEYS_PER_STEP;
-        while let Some(part) = self.parts.front()
-            && room > 0
-        {
-            let count = part.keys().len() as u32;
-            let until = self.merged.saturating_add(room).min(count);
-            self.pane.merge(part, self.merged..until, plans)?;
-            room -= until - self.merged;
-            self.merged = until;
-            if until == count {
-                self.parts.pop_front();
-                self.merged = 0;
-            }
-        }
-        Ok(())
-    }
-
     /// Sorts one more run.
     fn list(&mut self, count: u32, wanted: impl Fn(u64) -> bool) {
-        let keys = self.pane.keys();
+        let keys = self.merging.pane.keys();
         let until = self.listed.saturating_add(FIRING_KEYS_PER_STEP).min(count);
         let mut run: Vec<(u128, u32)> = (self.listed..until)
             .filter(|n| wanted(keys.hash(*n)))
@@ -114,10 +132,10 @@ impl Firing {
         }
     }
 
-    fn next_keys(&mut self) -> Vec<u32> {
+    fn next_keys(&mut self, keys_max: usize) -> Vec<u32> {
         if let [only] = self.heap[..] {
             let (run, at) = &mut self.runs[only as usize];
-            let until = (*at + BATCH_ROWS).min(run.len());
+            let until = (*at + keys_max).min(run.len());
             let keys = run[*at..until].iter().map(|(_, n)| *n).collect();
             *at = until;
             if until == run.len() {
@@ -126,7 +144,7 @@ impl Firing {
             return keys;
         }
         let mut keys = Vec::new();
-        while keys.len() < BATCH_ROWS
+        while keys.len() < keys_max
             && let Some(&first) = self.heap.first()
         {
             let (run, at) = &mut self.runs[first as usize];
@@ -148,7 +166,7 @@ impl Firing {
             run[*at]
         };
         let (a, b) = (next(a), next(b));
-        let keys = self.pane.keys();
+        let keys = self.merging.pane.keys();
         a.0.cmp(&b.0)
             .then_with(|| keys.get(a.1).cmp(keys.get(b.1)))
             .is_lt()
@@ -188,6 +206,7 @@ mod tests {
     use crate::keys::canonical::KeyBatch;
     use arrow::array::{Int64Array, RecordBatch};
     use arrow::datatypes::{DataType, Field, Schema};
+    use holdfast_common::limits::BATCH_ROWS;
     use std::sync::Arc;
 
     fn pane(values: impl Iterator<Item = i64>) -> Pane {
@@ -210,21 +229,25 @@ mod tests {
         let step = i64::from(FIRING_KEYS_PER_STEP);
         let spread = |n: i64| (n * 7_919) % (2 * step + 5);
         let first = pane((0..step).map(spread));
-        let parts = VecDeque::from([pane((step - 10..2 * step + 5).map(spread)), pane(0..3)]);
-        let mut firing = Firing::new(9, first, parts);
+        let parts = VecDeque::from([first, pane((step - 10..2 * step + 5).map(spread)), pane(0..3)]);
+        let mut firing = Firing::of(parts);
         let (mut found, mut steps) = (Vec::new(), 0);
         loop {
             steps += 1;
-            match firing.step(&[], |hash| !hash.is_multiple_of(4)).unwrap() {
+            let mut room = FIRING_KEYS_PER_STEP;
+            match firing
+                .step(&[], |hash| !hash.is_multiple_of(4), &mut room, BATCH_ROWS)
+                .unwrap()
+            {
                 FiringStep::Working => {}
                 FiringStep::Keys(keys) => {
                     assert!(keys.len() <= BATCH_ROWS);
-                    found.extend(keys.iter().map(|k| firing.pane.keys().get(*k).to_vec()));
+                    found.extend(keys.iter().map(|k| firing.merging.pane.keys().get(*k).to_vec()));
                 }
                 FiringStep::Done => break,
             }
         }
-        let keys = firing.pane.keys();
+        let keys = firing.merging.pane.keys();
         let mut expected: Vec<Vec<u8>> = (0..keys.len() as u32)
             .filter(|n| !keys.hash(*n).is_multiple_of(4))
             .map(|n| keys.get(n).to_vec())

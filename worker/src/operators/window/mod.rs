@@ -1,4 +1,12 @@
 //! Windows: which ones a row belongs to, what is kept of them, and when they come out.
+//!
+//! | operator | keeps |
+//! |---|---|
+//! | `assign` | nothing |
+//! | `aggregate` | `panes`: a `pane` of columns for each slide, `blocks` of them, and what is `spilled`; `firing` emits them |
+//! | `keyed` | `key_windows` in a table |
+//!
+//! `bounds` is their arithmetic. `progress` and `group_times` say what time it is, and `ends` when a source must tell it.
 
 mod aggregate;
 mod assign;
@@ -7,10 +15,19 @@ mod bounds;
 mod ends;
 mod firing;
 mod group_times;
+mod key_windows;
+mod keyed;
 mod pane;
+mod panes;
+mod progress;
+mod spilled;
 
 pub use aggregate::WindowAggregate;
 pub use assign::WindowAssign;
 pub(super) use bounds::last_instant_ms;
 pub use ends::WindowEnds;
 pub use group_times::GroupTimes;
+pub(super) use keyed::KeyedWindows;
+
+#[cfg(test)]
+mod tests;

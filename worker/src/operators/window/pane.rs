@@ -1,5 +1,5 @@
-//! Panes: the state of a window aggregation. A pane holds the keys that had rows in one slice of event time, with
-//! their accumulators. Must not know when windows fire.
+//! A pane and its bytes. It holds the keys that had rows in one slice of time, with their accumulators.
+//! Must not know when windows fire.
 //!
 //! Capturing shares the panes' columns instead of copying or writing them: whoever makes them durable writes the bytes
 //! on a thread of its own, and a pane that gets rows meanwhile copies its columns first (one plain copy of memory, and
@@ -81,10 +81,6 @@ impl Pane {
         }
     }
 
-    fn intern(&mut self, hash: u64, key: &[u8]) -> (u32, bool) {
-        Arc::make_mut(&mut self.keys).intern(hash, key)
-    }
-
     /// Adds the keys `part` of another pane.
     ///
     /// # Errors
@@ -101,34 +97,77 @@ impl Pane {
         }
         Ok(())
     }
-}
 
-/// Panes at one moment, shared with the operator they belong to.
-#[derive(Debug)]
-pub struct CapturedPanes {
-    panes: Vec<(i64, Pane)>,
-    codes: Vec<u8>,
-    max_parallelism: u32,
-}
+    /// About how much memory it takes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.keys.bytes() + self.accumulators.iter().map(Accumulator::bytes).sum::<usize>()
+    }
 
-/// Captures all panes, in a time that depends on the number of panes alone.
-#[must_use]
-pub fn capture(panes: &BTreeMap<i64, Pane>, plans: &[Plan], max_parallelism: u32) -> CapturedPanes {
-    CapturedPanes {
-        panes: panes.iter().map(|(start, pane)| (*start, pane.clone())).collect(),
-        codes: plans.iter().map(Plan::code).collect(),
-        max_parallelism,
+    /// Appends some keys as a run: how many they are, the keys, then accumulator by accumulator.
+    fn put(&self, numbers: impl ExactSizeIterator<Item = u32> + Clone, out: &mut Writer) {
+        out.u32(numbers.len() as u32);
+        numbers.clone().for_each(|n| out.bytes(self.keys.get(n)));
+        for accumulator in self.accumulators() {
+            numbers.clone().for_each(|n| accumulator.encode(n as usize, out));
+        }
+    }
+
+    /// Appends all keys as a run.
+    pub fn put_all(&self, out: &mut Writer) {
+        self.put(0..self.keys.len() as u32, out);
+    }
+
+    /// Adds a run of keys that it does not have yet, and whose hashes must `belong`.
+    fn read(&mut self, from: &mut Reader<'_>, belongs: impl Fn(u64) -> bool) -> Result<(), StateError> {
+        let first = self.keys.len();
+        let interner = Arc::make_mut(&mut self.keys);
+        for _ in 0..from.u32()? {
+            let key = from.bytes()?;
+            let hash = key_hash(key);
+            if !belongs(hash) {
+                return Err(StateError("a key belongs to another key group".to_owned()));
+            }
+            if !interner.intern(hash, key).1 {
+                return Err(StateError("a key stands there twice".to_owned()));
+            }
+        }
+        let numbers = first..interner.len();
+        for accumulator in self.accumulators_mut() {
+            numbers
+                .clone()
+                .try_for_each(|number| accumulator.decode(number, from))?;
+        }
+        Ok(())
+    }
+
+    /// Merges a run of later rows.
+    ///
+    /// # Errors
+    /// If the bytes are damaged.
+    pub fn merge_run(&mut self, run: &[u8], plans: &[Plan]) -> Result<(), StateError> {
+        let (mut later, mut from) = (Self::new(plans), Reader::new(run));
+        later.read(&mut from, |_| true)?;
+        if self.keys.is_empty() {
+            *self = later;
+        } else {
+            self.merge(&later, 0..later.keys.len() as u32, plans)?;
+        }
+        from.finish()
     }
 }
 
-/// The key numbers of a pane, sorted by key group, and where each group begins.
-struct ByGroup {
+/// A pane whose keys are sorted by key group.
+pub struct ByGroup {
+    pane: Pane,
     numbers: Vec<u32>,
+    /// Where each group begins in the numbers.
     begins: Vec<u32>,
 }
 
 impl ByGroup {
-    fn new(pane: &Pane, groups: u32) -> Self {
+    /// In a job of so many key groups.
+    pub fn new(pane: Pane, groups: u32) -> Self {
         let count = pane.keys.len() as u32;
         let group_of = |n: u32| key_group(pane.keys.hash(n), groups) as usize;
         let mut begins = vec![0u32; groups as usize + 1];
@@ -143,57 +182,60 @@ impl ByGroup {
             numbers[*place as usize] = n;
             *place += 1;
         }
-        Self { numbers, begins }
+        Self {
+            pane,
+            numbers,
+            begins,
+        }
     }
 
-    fn group(&self, group: u32) -> &[u32] {
+    /// The numbers of one group's keys.
+    pub fn group(&self, group: u32) -> &[u32] {
         let group = group as usize;
         &self.numbers[self.begins[group] as usize..self.begins[group + 1] as usize]
     }
-}
 
-impl CapturedPanes {
-    /// All panes as bytes, one entry per key group that has keys: equal state has equal bytes up to the order in which
-    /// keys came. Takes time in proportion to the state: not for a slot thread.
-    #[must_use]
-    pub fn serialize(self) -> Vec<KeyGroupState> {
-        let groups = self.max_parallelism;
-        let by_group: Vec<ByGroup> = self.panes.iter().map(|(_, p)| ByGroup::new(p, groups)).collect();
-        let states = (0..groups).filter_map(|group| {
-            let present: Vec<(&(i64, Pane), &[u32])> = self
-                .panes
-                .iter()
-                .zip(by_group.iter().map(|b| b.group(group)))
-                .filter(|(_, numbers)| !numbers.is_empty())
-                .collect();
-            if present.is_empty() {
-                return None;
-            }
+    /// One group's keys as a run, if it has any.
+    pub fn run(&self, group: u32) -> Option<Vec<u8>> {
+        let numbers = self.group(group);
+        (!numbers.is_empty()).then(|| {
             let mut out = Writer::default();
-            out.u8(VERSION);
-            out.bytes(&self.codes);
-            out.u32(present.len() as u32);
-            for ((start, pane), numbers) in present {
-                out.i64(*start);
-                out.u32(numbers.len() as u32);
-                numbers.iter().for_each(|n| out.bytes(pane.keys.get(*n)));
-                for accumulator in pane.accumulators() {
-                    numbers
-                        .iter()
-                        .for_each(|n| accumulator.encode(*n as usize, &mut out));
-                }
-            }
-            Some(KeyGroupState {
-                table: TABLE.to_owned(),
-                key_group: group,
-                data: out.out.into(),
-            })
-        });
-        states.collect()
+            self.pane.put(numbers.iter().copied(), &mut out);
+            out.out
+        })
     }
 }
 
-/// Reads one key group into the panes, if it lies in `range`.
+/// A piece of a checkpoint: `count` panes of one key group, of which `put` writes the start and the run.
+pub fn piece(group: u32, plans: &[Plan], count: usize, put: impl FnOnce(&mut Writer)) -> KeyGroupState {
+    let mut out = Writer::default();
+    out.u8(VERSION);
+    out.bytes(&plans.iter().map(Plan::code).collect::<Vec<_>>());
+    out.u32(count as u32);
+    put(&mut out);
+    KeyGroupState {
+        table: TABLE.to_owned(),
+        key_group: group,
+        data: out.out.into(),
+    }
+}
+
+/// One key group of these panes, if it has keys. Equal state has equal bytes up to the order in which keys came.
+pub fn encode(panes: &[(i64, ByGroup)], group: u32, plans: &[Plan]) -> Option<KeyGroupState> {
+    let present: Vec<_> = panes
+        .iter()
+        .filter(|(_, pane)| !pane.group(group).is_empty())
+        .collect();
+    let put = |out: &mut Writer| {
+        for (start, sorted) in &present {
+            out.i64(*start);
+            sorted.pane.put(sorted.group(group).iter().copied(), out);
+        }
+    };
+    (!present.is_empty()).then(|| piece(group, plans, present.len(), put))
+}
+
+/// Reads a piece into the panes.
 ///
 /// # Errors
 /// If the bytes are damaged, of another version or of other aggregates.
@@ -201,35 +243,28 @@ pub fn decode(
     state: &KeyGroupState,
     panes: &mut BTreeMap<i64, Pane>,
     plans: &[Plan],
-    range: &Range<u32>,
-    max_parallelism: u32,
+    groups: u32,
 ) -> Result<(), StateError> {
-    let at = |e: StateError| {
+    read_piece(state, panes, plans, groups).map_err(|e| {
         StateError(format!(
             "key group {} of table '{}': {e}",
             state.key_group, state.table
         ))
-    };
-    if state.table != TABLE {
-        return Err(at(StateError("this operator has no such table".to_owned())));
-    }
-    if state.key_group >= max_parallelism {
-        return Err(at(StateError(format!(
-            "the job has only {max_parallelism} key groups"
-        ))));
-    }
-    if !range.contains(&state.key_group) {
-        return Ok(());
-    }
-    read_group(state, panes, plans, max_parallelism).map_err(at)
+    })
 }
 
-fn read_group(
+fn read_piece(
     state: &KeyGroupState,
     panes: &mut BTreeMap<i64, Pane>,
     plans: &[Plan],
-    max_parallelism: u32,
+    groups: u32,
 ) -> Result<(), StateError> {
+    if state.table != TABLE {
+        return Err(StateError("this operator has no such table".to_owned()));
+    }
+    if state.key_group >= groups {
+        return Err(StateError(format!("the job has only {groups} key groups")));
+    }
     let mut from = Reader::new(&state.data);
     let version = from.u8()?;
     if version != VERSION {
@@ -242,27 +277,8 @@ fn read_group(
         return Err(StateError("the state belongs to other aggregates".to_owned()));
     }
     for _ in 0..from.u32()? {
-        let start = from.i64()?;
-        let pane = panes.entry(start).or_insert_with(|| Pane::new(plans));
-        let count = from.u32()?;
-        let mut numbers = Vec::new();
-        for _ in 0..count {
-            let key = from.bytes()?;
-            let hash = key_hash(key);
-            if key_group(hash, max_parallelism) != state.key_group {
-                return Err(StateError("a key belongs to another key group".to_owned()));
-            }
-            let (number, new) = pane.intern(hash, key);
-            if !new {
-                return Err(StateError("a key stands there twice".to_owned()));
-            }
-            numbers.push(number as usize);
-        }
-        for accumulator in pane.accumulators_mut() {
-            for &number in &numbers {
-                accumulator.decode(number, &mut from)?;
-            }
-        }
+        let pane = panes.entry(from.i64()?).or_insert_with(|| Pane::new(plans));
+        pane.read(&mut from, |hash| key_group(hash, groups) == state.key_group)?;
     }
     from.finish()
 }

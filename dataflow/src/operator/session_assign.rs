@@ -1,0 +1,75 @@
+//! The window table function `SESSION` by itself. It keeps each row until its session has ended.
+
+use super::{Around, Facts, WindowKind, all, name, names, numbers, types, window};
+use crate::zone::Zone;
+use arrow::datatypes::SchemaRef;
+
+/// `SESSION` without aggregation. The input only inserts.
+#[derive(Debug, Clone)]
+pub struct SessionAssignSpec {
+    /// How long a session goes on behind its last row.
+    pub gap_ms: i64,
+    /// The clocks that the bounds are read on: UTC unless the time is a `TIMESTAMP_LTZ`.
+    pub zone: Zone,
+    /// The time attribute of the input.
+    pub time_column: usize,
+    /// Whether a row's time is the moment at which it reaches the operator, and the clock ends sessions.
+    pub processing_time: bool,
+    /// `PARTITION BY`. The in-edge is hashed by them; with none, the vertex has parallelism 1.
+    pub keys: Vec<usize>,
+}
+
+impl SessionAssignSpec {
+    fn sessions(&self) -> WindowKind {
+        WindowKind::Session { gap_ms: self.gap_ms }
+    }
+
+    fn sessions_text(&self) -> String {
+        window::text(self.sessions(), self.zone) + window::clock(self.processing_time)
+    }
+}
+
+impl Facts for SessionAssignSpec {
+    fn kind(&self) -> &'static str {
+        "session-assign"
+    }
+
+    fn name(&self) -> String {
+        "SessionAssign".to_owned()
+    }
+
+    fn text(&self) -> String {
+        format!(
+            "SessionAssign {} on {} keys [{}]",
+            self.sessions_text(),
+            self.time_column,
+            numbers(&self.keys)
+        )
+    }
+
+    fn explain(&self, around: &Around<'_>) -> String {
+        format!(
+            "SessionAssign {}{} by({})",
+            window::explain(self.sessions(), self.zone, &name(around.inputs, self.time_column)),
+            window::clock(self.processing_time),
+            names(around.inputs, &self.keys)
+        )
+    }
+
+    fn meaning(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+        let (keys, all) = (&self.keys, all(inputs));
+        Some((
+            format!(
+                "rows in {} by [{}] of [{}]",
+                self.sessions_text(),
+                types(inputs, keys),
+                types(inputs, &all)
+            ),
+            format!("by [{}] of [{}]", names(inputs, keys), names(inputs, &all)),
+        ))
+    }
+
+    fn changes(&self, _input_changes: bool) -> bool {
+        false
+    }
+}

@@ -1,0 +1,123 @@
+//! The open windows of one key, as a table of state keeps them. Must not know what time it is.
+
+use crate::aggregates::accumulator::Plan;
+use crate::aggregates::running::Running;
+use crate::state::StateError;
+use crate::state::bytes::{Reader, Writer};
+use crate::state::table::Stored;
+use std::collections::VecDeque;
+use std::ops::Range;
+
+/// One window of one key.
+#[derive(Clone, Default)]
+pub struct Open {
+    pub start_ms: i64,
+    pub end_ms: i64,
+    /// How many rows it has.
+    pub count: i64,
+    /// One for each aggregate.
+    pub running: Box<[Running]>,
+    /// Its rows, where nothing is aggregated: the length and the bytes of each.
+    pub rows: Vec<u8>,
+}
+
+/// See the module.
+#[derive(Clone, Default)]
+pub struct KeyWindows {
+    /// In the order of their ends.
+    pub open: VecDeque<Open>,
+    /// Not after the first one is due. It stays when a session grows, or every batch would set a timer.
+    pub due_ms: i64,
+}
+
+impl KeyWindows {
+    /// The sessions that a span overlaps or touches, as Flink's `TimeWindow.intersects` has it.
+    pub fn touched(&self, start_ms: i64, end_ms: i64) -> Range<usize> {
+        let first = self.open.partition_point(|open| open.end_ms < start_ms);
+        first
+            ..self
+                .open
+                .partition_point(|open| open.start_ms <= end_ms)
+                .max(first)
+    }
+
+    /// Makes one session of several, in the place of the first.
+    ///
+    /// # Errors
+    /// If the state is of another kind than the plans.
+    pub fn merge(&mut self, sessions: Range<usize>, plans: &[Plan]) -> Result<(), StateError> {
+        for _ in 1..sessions.len() {
+            let Some(later) = self.open.remove(sessions.start + 1) else {
+                break;
+            };
+            let first = &mut self.open[sessions.start];
+            (first.end_ms, first.count) = (later.end_ms, first.count + later.count);
+            first.rows.extend_from_slice(&later.rows);
+            for ((mine, theirs), plan) in first.running.iter_mut().zip(later.running).zip(plans) {
+                mine.merge(plan, theirs)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Puts in a window that is due at `due_ms`.
+    pub fn insert(&mut self, at: usize, window: Open, due_ms: i64) {
+        self.due_ms = if self.open.is_empty() {
+            due_ms
+        } else {
+            self.due_ms.min(due_ms)
+        };
+        // Most keys have one window, and a queue begins with room for four.
+        if self.open.is_empty() {
+            self.open.reserve_exact(1);
+        }
+        self.open.insert(at, window);
+    }
+}
+
+impl Stored for KeyWindows {
+    fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    fn heap_bytes(&self) -> usize {
+        let running = self.open.iter().flat_map(|open| &open.running);
+        self.open.capacity() * size_of::<Open>()
+            + self.open.iter().map(|open| open.rows.capacity()).sum::<usize>()
+            + running
+                .map(|running| size_of::<Running>() + running.heap_bytes())
+                .sum::<usize>()
+    }
+
+    fn due_ms(&self) -> Option<i64> {
+        (!self.open.is_empty()).then_some(self.due_ms)
+    }
+
+    fn encode(&self, out: &mut Writer) {
+        out.i64(self.due_ms);
+        for open in &self.open {
+            [open.start_ms, open.end_ms, open.count]
+                .into_iter()
+                .for_each(|number| out.i64(number));
+            out.u32(open.running.len() as u32);
+            open.running.iter().for_each(|running| running.encode(out));
+            out.bytes(&open.rows);
+        }
+    }
+
+    fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+        let (due_ms, mut open) = (from.i64()?, VecDeque::with_capacity(1));
+        while from.remaining() > 0 {
+            open.push_back(Open {
+                start_ms: from.i64()?,
+                end_ms: from.i64()?,
+                count: from.i64()?,
+                running: (0..from.u32()?)
+                    .map(|_| Running::decode(from))
+                    .collect::<Result<_, _>>()?,
+                rows: from.bytes()?.to_vec(),
+            });
+        }
+        Ok(Self { open, due_ms })
+    }
+}

@@ -1,0 +1,386 @@
+//! Windows that are kept key by key, in a table: sessions, whose bounds follow from a key's rows, and all windows over an input
+//! that takes rows back, which panes cannot do. A window comes out as its aggregates, or as its rows.
+//!
+//! As in Flink, a row is late for sessions if its own would have ended and it touches none that is open. A row that is taken
+//! back leaves its session's bounds as they are.
+//!
+//! ```
+//! # use holdfast_worker::rehearsal::Example;
+//! let mut visits = Example::of(
+//!     "SELECT k, window_start, window_end, SUM(v)
+//!      FROM TABLE(SESSION(TABLE timed PARTITION BY k, DESCRIPTOR(ts), INTERVAL '10' SECOND)) GROUP BY k, window_start, window_end",
+//! );
+//! assert_eq!(visits.rows("1 5 3, 2 1 4, 1 2 8"), "");
+//! assert_eq!(visits.rows("2 1 19"), "+I 1 3 18 7, +I 2 4 14 1");
+//! ```
+
+use super::assign::clock_times;
+use super::bounds::Windows;
+use super::key_windows::{KeyWindows, Open};
+use super::progress::Progress;
+use crate::aggregates::accumulator::{Argument, Plan};
+use crate::aggregates::results::Results;
+use crate::aggregates::running::Running;
+use crate::keys::canonical::{KeyBatch, KeyDecoder};
+use crate::keys::row::{RowDecoder, RowEncoder};
+use crate::operators::time::from_millis;
+use crate::operators::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
+use crate::state::bytes::{Reader, Writer};
+use crate::state::table::{Short, Slot, Table};
+use crate::state::{Home, Restored, StateError};
+use arrow::array::ArrayRef;
+use arrow::datatypes::{Schema, SchemaRef};
+use arrow::record_batch::RecordBatch;
+use holdfast_common::CheckpointId;
+use holdfast_common::limits::BATCH_ROWS;
+use holdfast_dataflow::connector::SinkTurn;
+use holdfast_dataflow::operator::{SessionAssignSpec, WindowAggregateSpec, WindowKind, WindowOutput};
+use holdfast_dataflow::rows::Rows;
+use holdfast_dataflow::zone::Zone;
+use std::collections::VecDeque;
+
+/// The operator of a [`SessionAssignSpec`], and of a [`WindowAggregateSpec`] that has no panes.
+pub struct KeyedWindows {
+    spec: WindowAggregateSpec,
+    shape: Shape,
+    plans: Vec<Plan>,
+    key_decoder: KeyDecoder,
+    /// Where windows come out as their rows, which stand before the spec's output.
+    row_decoder: Option<RowDecoder>,
+    schema: SchemaRef,
+    table: Table<KeyWindows>,
+    time: Progress,
+    keys: KeyBatch,
+    /// Windows that have ended, with their keys, and how many bytes of the first one's rows have come out.
+    ended: VecDeque<(Short, Open)>,
+    emitted_bytes: usize,
+    late_rows: u64,
+}
+
+#[derive(Clone, Copy)]
+enum Shape {
+    /// With this gap. Bounds are instants, so that a gap is as long where clocks are turned.
+    Sessions(i64),
+    /// Bounds are on the clocks of the zone.
+    Fixed(Windows),
+}
+
+impl Shape {
+    /// The watermark that closes a window, which is the time of its result.
+    fn due_ms(self, end_ms: i64) -> i64 {
+        match self {
+            Self::Sessions(_) => end_ms.saturating_sub(1),
+            Self::Fixed(windows) => windows.rowtime(end_ms),
+        }
+    }
+}
+
+/// A batch on its way into windows.
+struct Arriving<'a> {
+    rows: &'a Rows,
+    arguments: Vec<Argument>,
+    encoder: Option<RowEncoder>,
+    scratch: Vec<u8>,
+}
+
+impl Arriving<'_> {
+    /// Adds a row to a window, or takes it back.
+    fn apply(&mut self, row: usize, window: &mut Open, plans: &[Plan]) -> Result<(), StateError> {
+        let adds = self.rows.kind(row).adds();
+        if window.count == 0 && !adds {
+            return Ok(());
+        }
+        window.count += if adds { 1 } else { -1 };
+        for ((running, plan), argument) in window.running.iter_mut().zip(plans).zip(&self.arguments) {
+            running.change(plan, argument, (row, adds), &mut self.scratch)?;
+        }
+        if let Some(encoder) = &self.encoder {
+            self.scratch.clear();
+            encoder.put(row, &mut self.scratch);
+            let mut out = Writer {
+                out: std::mem::take(&mut window.rows),
+            };
+            out.bytes(&self.scratch);
+            window.rows = out.out;
+        }
+        Ok(())
+    }
+}
+
+impl KeyedWindows {
+    /// Emits the aggregates of each window.
+    pub(in crate::operators) fn aggregating(
+        spec: &WindowAggregateSpec,
+        input: &Schema,
+        schema: SchemaRef,
+        home: &Home,
+    ) -> Result<Self, OperatorError> {
+        let plans = spec.aggregates.iter().map(|call| Plan::new(call, input));
+        Ok(Self {
+            shape: match spec.kind {
+                WindowKind::Session { gap_ms } => Shape::Sessions(gap_ms),
+                kind => Shape::Fixed(Windows::new(kind).map_err(OperatorError)?.in_zone(spec.zone)),
+            },
+            plans: plans.collect::<Result<_, _>>()?,
+            key_decoder: KeyDecoder::new(spec.keys.iter().map(|key| input.field(*key).data_type().clone()))?,
+            row_decoder: None,
+            schema,
+            table: Table::new("key windows", home, None)?,
+            time: Progress::new(spec.processing_time, home.groups),
+            keys: KeyBatch::default(),
+            ended: VecDeque::new(),
+            emitted_bytes: 0,
+            late_rows: 0,
+            spec: spec.clone(),
+        })
+    }
+
+    /// Emits the rows of each session with its bounds.
+    pub(in crate::operators) fn assigning(
+        spec: &SessionAssignSpec,
+        input: &Schema,
+        schema: SchemaRef,
+        home: &Home,
+    ) -> Result<Self, OperatorError> {
+        let bounds = WindowAggregateSpec {
+            kind: WindowKind::Session { gap_ms: spec.gap_ms },
+            zone: spec.zone,
+            time_column: spec.time_column,
+            processing_time: spec.processing_time,
+            retracts: false,
+            keys: spec.keys.clone(),
+            aggregates: Vec::new(),
+            output: vec![WindowOutput::Start, WindowOutput::End, WindowOutput::Time],
+        };
+        Ok(Self {
+            row_decoder: Some(RowDecoder::new(input.fields())?),
+            ..Self::aggregating(&bounds, input, schema, home)?
+        })
+    }
+
+    /// Puts a row into its windows that are open at `watermark_ms`. The answer is whether there are any.
+    fn place(
+        &mut self,
+        slot: Slot,
+        (row, time_ms): (usize, i64),
+        watermark_ms: i64,
+        batch: &mut Arriving<'_>,
+    ) -> Result<bool, StateError> {
+        let (plans, retracts) = (&self.plans, self.spec.retracts);
+        let new = |start_ms, end_ms| Open {
+            start_ms,
+            end_ms,
+            running: plans.iter().map(|plan| Running::new(plan, retracts)).collect(),
+            ..Open::default()
+        };
+        let key = self.table.get_mut(slot);
+        match self.shape {
+            Shape::Sessions(gap_ms) => {
+                let end_ms = time_ms.saturating_add(gap_ms);
+                let (touched, due_ms) = (key.touched(time_ms, end_ms), self.shape.due_ms(end_ms));
+                if touched.is_empty() {
+                    if due_ms <= watermark_ms {
+                        return Ok(false);
+                    }
+                    key.insert(touched.start, new(time_ms, end_ms), due_ms);
+                }
+                key.merge(touched.clone(), plans)?;
+                let session = &mut key.open[touched.start];
+                (session.start_ms, session.end_ms) =
+                    (session.start_ms.min(time_ms), session.end_ms.max(end_ms));
+                batch.apply(row, session, plans).map(|()| true)
+            }
+            Shape::Fixed(windows) => {
+                let next = |closed| windows.next_end(windows.pane_of(time_ms), closed);
+                let first = next(windows.closed_end(watermark_ms));
+                for end_ms in std::iter::successors(first, |end_ms| next(Some(*end_ms))) {
+                    let at = key.open.partition_point(|open| open.end_ms < end_ms);
+                    if key.open.get(at).is_none_or(|open| open.end_ms != end_ms) {
+                        key.insert(
+                            at,
+                            new(windows.start_of(end_ms), end_ms),
+                            self.shape.due_ms(end_ms),
+                        );
+                    }
+                    batch.apply(row, &mut key.open[at], plans)?;
+                }
+                Ok(first.is_some())
+            }
+        }
+    }
+
+    /// Takes the windows that have ended out of some keys.
+    fn take_ended(&mut self) -> Result<(), StateError> {
+        let (shape, watermark_ms) = (self.shape, self.time.watermark_ms);
+        for slot in self.table.load_due(watermark_ms)? {
+            let name = Short::from_slice(self.table.key(slot));
+            let key = self.table.get_mut(slot);
+            let count = key
+                .open
+                .partition_point(|open| shape.due_ms(open.end_ms) <= watermark_ms);
+            let filled = key.open.drain(..count).filter(|open| open.count > 0);
+            self.ended.extend(filled.map(|open| (name.clone(), open)));
+            key.due_ms = key.open.front().map_or(0, |open| shape.due_ms(open.end_ms));
+        }
+        self.table.settle()
+    }
+
+    /// A batch of the rows of ended windows.
+    fn next_rows(&mut self, decoder: &mut RowDecoder) -> Result<RecordBatch, OperatorError> {
+        let mut bounds = Vec::new();
+        while let Some((_, window)) = self.ended.front().filter(|_| !decoder.is_full()) {
+            let mut from = Reader::new(&window.rows[self.emitted_bytes..]);
+            decoder.push(from.bytes()?)?;
+            bounds.push((window.start_ms, window.end_ms));
+            self.emitted_bytes = window.rows.len() - from.remaining();
+            if from.remaining() == 0 {
+                self.ended.pop_front();
+                self.emitted_bytes = 0;
+            }
+        }
+        self.batch(decoder.finish()?, &bounds, &[], &[])
+    }
+
+    /// A batch of the results of ended windows.
+    fn next_results(&mut self) -> Result<RecordBatch, OperatorError> {
+        let ended: Vec<_> = self.ended.drain(..self.ended.len().min(BATCH_ROWS)).collect();
+        let mut results: Vec<_> = self.plans.iter().map(Results::new).collect();
+        for (_, window) in &ended {
+            if window.running.len() != results.len() {
+                return Err(OperatorError(
+                    "a window has the state of other aggregates".to_owned(),
+                ));
+            }
+            let mut pairs = results.iter_mut().zip(&window.running);
+            pairs.try_for_each(|(column, running)| column.push(running))?;
+        }
+        let results = results
+            .into_iter()
+            .map(Results::finish)
+            .collect::<Result<Vec<_>, _>>()?;
+        let keys = self.key_decoder.decode(ended.iter().map(|(key, _)| &key[..]))?;
+        let bounds: Vec<_> = ended
+            .iter()
+            .map(|(_, open)| (open.start_ms, open.end_ms))
+            .collect();
+        self.batch(Vec::new(), &bounds, &keys, &results)
+    }
+
+    /// `columns`, then the spec's output.
+    fn batch(
+        &self,
+        mut columns: Vec<ArrayRef>,
+        bounds: &[(i64, i64)],
+        keys: &[ArrayRef],
+        results: &[ArrayRef],
+    ) -> Result<RecordBatch, OperatorError> {
+        let shown = |bound_ms| match self.shape {
+            Shape::Sessions(_) => self.spec.zone.to_local_ms(bound_ms),
+            Shape::Fixed(_) => bound_ms,
+        };
+        for (output, field) in self
+            .spec
+            .output
+            .iter()
+            .zip(self.schema.fields().iter().skip(columns.len()))
+        {
+            let times = |of: &dyn Fn(&(i64, i64)) -> i64| {
+                from_millis(&bounds.iter().map(of).collect::<Vec<_>>(), field.data_type())
+            };
+            let missing = || OperatorError(format!("there is no column for '{}'", field.name()));
+            columns.push(match *output {
+                WindowOutput::Key(key) => keys.get(key).cloned().ok_or_else(missing)?,
+                WindowOutput::Start => times(&|(start_ms, _)| shown(*start_ms))?,
+                WindowOutput::End => times(&|(_, end_ms)| shown(*end_ms))?,
+                WindowOutput::Time => times(&|(_, end_ms)| self.shape.due_ms(*end_ms))?,
+                WindowOutput::Aggregate(call) => results.get(call).cloned().ok_or_else(missing)?,
+            });
+        }
+        batch_of(&self.schema, columns, bounds.len())
+    }
+}
+
+impl Operator for KeyedWindows {
+    fn on_rows(&mut self, _input: usize, rows: Rows, _out: &mut dyn Collector) -> Result<(), OperatorError> {
+        let zone = match self.shape {
+            Shape::Sessions(_) => Zone::UTC,
+            Shape::Fixed(windows) => windows.zone,
+        };
+        let times = match self.time.clock_ms {
+            Some(clock_ms) => vec![zone.to_local_ms(clock_ms); rows.len()].into(),
+            None => clock_times(&rows.batch, self.spec.time_column, zone)?,
+        };
+        let arguments = self.plans.iter().map(|plan| plan.argument(&rows.batch));
+        let encoder = self
+            .row_decoder
+            .as_ref()
+            .map(|_| RowEncoder::new(rows.batch.columns()));
+        let mut batch = Arriving {
+            rows: &rows,
+            arguments: arguments.collect::<Result<_, _>>()?,
+            encoder: encoder.transpose()?,
+            scratch: Vec::new(),
+        };
+        // Key groups ahead matter to rows alone: their windows that had ended are no longer in the table.
+        self.time.ahead.advance(self.time.watermark_ms);
+        self.keys.fill(&rows.batch, &self.spec.keys)?;
+        for (row, slot) in self.table.load(&self.keys)?.into_iter().enumerate() {
+            let mut watermark_ms = self.time.watermark_ms;
+            if !self.time.ahead.is_empty() {
+                watermark_ms = watermark_ms.max(self.time.ahead_of(self.keys.hashes[row]));
+            }
+            let is_placed = self.place(slot, (row, times[row]), watermark_ms, &mut batch)?;
+            self.late_rows += u64::from(!is_placed);
+        }
+        Ok(self.table.settle()?)
+    }
+
+    fn on_watermark(&mut self, watermark_ms: i64) -> Result<(), OperatorError> {
+        self.time.on_watermark(watermark_ms);
+        Ok(())
+    }
+
+    fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+        self.time.on_clock(now_ms);
+        Ok(SinkTurn::Ready(self.time.wait(|| self.table.next_due_ms())))
+    }
+
+    fn has_more(&self) -> bool {
+        !self.ended.is_empty() || self.table.is_due(self.time.watermark_ms)
+    }
+
+    fn drain(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
+        if self.ended.is_empty() {
+            self.take_ended()?;
+        }
+        if self.ended.is_empty() {
+            return Ok(());
+        }
+        let Some(mut decoder) = self.row_decoder.take() else {
+            return out.emit(self.next_results()?.into());
+        };
+        let batch = self.next_rows(&mut decoder);
+        self.row_decoder = Some(decoder);
+        out.emit(batch?.into())
+    }
+
+    fn time_reached(&self, _input_ms: i64) -> i64 {
+        self.time.watermark_ms
+    }
+
+    fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
+        Ok(OperatorSnapshot {
+            operator: self.time.ahead.encode(),
+            ..OperatorSnapshot::of(self.table.capture())?
+        })
+    }
+
+    fn restore(&mut self, state: Restored<'_>) -> Result<(), OperatorError> {
+        self.time.restore(state.watermark_ms, &state.reached);
+        Ok(self.table.restore(state)?)
+    }
+
+    fn take_late_rows(&mut self) -> u64 {
+        std::mem::take(&mut self.late_rows)
+    }
+}
