@@ -28,6 +28,7 @@ mod results;
 mod sql;
 mod up;
 mod whereabouts;
+mod yarn;
 
 use args::{Cli, Command, ConfigCommand};
 use clap::Parser;

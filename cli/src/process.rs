@@ -5,9 +5,10 @@ use crate::args::ProcessArgs;
 use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::random::SystemRandom;
+use crate::yarn::{refuse_second_cluster, with_container};
 use holdfast_common::clock::SystemClock;
 use holdfast_common::config::kubernetes::{self, Pod};
-use holdfast_common::config::{ConfigError, Configuration, options};
+use holdfast_common::config::{ConfigError, Configuration, options, yarn};
 use holdfast_coordinator::RunError as CoordinatorError;
 use holdfast_raft::StartError;
 use holdfast_runtime::security::Security;
@@ -33,7 +34,10 @@ pub enum Role {
 /// See [`crate::exit`].
 pub fn run(role: Role, args: &ProcessArgs) -> Result<Exit, Failure> {
     let loaded = config_file::load(args.config.as_deref(), &args.define)?;
-    let config = &with_pod(role, &loaded.config)?;
+    let config = &match yarn::applies(&loaded.config) {
+        true => with_container(role, &loaded.config)?,
+        false => with_pod(role, &loaded.config)?,
+    };
     init_log(config)?;
     if let Some(news) = loaded.news() {
         tracing::warn!("{news}");
@@ -105,6 +109,7 @@ fn raise_open_files() {
 
 async fn serve(role: Role, config: &Configuration) -> Result<Exit, Failure> {
     let shutdown = stop_signal().map_err(|e| Failure::error(format!("cannot listen for signals: {e}")))?;
+    refuse_second_cluster(config).await?;
     let own_address = || {
         own_pod()
             .ok()

@@ -12,6 +12,7 @@ use holdfast_common::config::load::{
     Entry, LoadError, Loaded, assemble, from_environment, from_flag, in_order,
 };
 use holdfast_common::config::{ConfigError, Configuration, options, sound};
+use holdfast_common::secrets;
 use holdfast_raft::LogStoreKind;
 use std::path::Path;
 
@@ -50,6 +51,9 @@ pub fn check(file: Option<&Path>, flags: &[String]) -> Result<Exit, Failure> {
     let loaded = load(file, flags)?;
     for (key, value) in loaded.config.shown() {
         print(&format!("{key}: {value}\n"));
+    }
+    for (key, value) in &loaded.for_launcher {
+        print(&format!("{key}: {}\n", secrets::shown(key, value)));
     }
     if let Some(news) = loaded.news() {
         say!("{news}");

@@ -2,7 +2,7 @@
 //! and errors that say where the refused text stands. Reads nothing itself.
 
 use super::allowed::most_like;
-use super::{ConfigError, Configuration, Ruling, flink, options, rule};
+use super::{ConfigError, Configuration, Ruling, flink, options, rule, yarn};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -28,6 +28,7 @@ const OTHER_VARIABLES: &[&str] = &[
     "HOLDFAST_MATRIX_TELL",
     "HOLDFAST_OTHER_BIN",
     "HOLDFAST_PYTHON",
+    "HOLDFAST_QUERY",
     "HOLDFAST_REST",
     "HOLDFAST_S3_SERVER",
     "HOLDFAST_SHIM",
@@ -37,6 +38,7 @@ const OTHER_VARIABLES: &[&str] = &[
     "HOLDFAST_TOKEN",
     "HOLDFAST_TOKEN_FILE",
     "HOLDFAST_UPDATE_GOLDEN",
+    "HOLDFAST_YARN_STANDING",
 ];
 
 /// Where a setting was written.
@@ -168,6 +170,8 @@ pub struct Loaded {
     pub config: Configuration,
     /// Settings of Flink's that change nothing here, as they are to be shown.
     pub unused: Vec<String>,
+    /// On YARN, the settings of [`yarn::LAUNCHER_KEYS`].
+    pub for_launcher: BTreeMap<String, String>,
     origins: BTreeMap<&'static str, Origin>,
 }
 
@@ -284,12 +288,12 @@ pub fn from_flag(text: &str) -> Result<Entry, LoadError> {
 /// present name counts more than an old one, as in Flink.
 /// What is refused comes with its place and is not set.
 pub fn assemble<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> (Loaded, Vec<LoadError>) {
-    let (mut kept, mut refused) = (Vec::new(), Vec::new());
+    let (mut kept, mut passed_over, mut refused) = (Vec::new(), Vec::new(), Vec::new());
     let mut loaded = Loaded::default();
     for entry in entries {
         match rule(&entry.key, &entry.value) {
             Ok(Ruling::Kept { key, value }) => kept.push((entry, key, value)),
-            Ok(Ruling::NoEffect) => loaded.unused.push(unused(entry)),
+            Ok(Ruling::NoEffect) => passed_over.push(entry),
             Err(error) => refused.push(LoadError {
                 origin: entry.origin.clone(),
                 problem: error.into(),
@@ -300,6 +304,13 @@ pub fn assemble<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> (Loaded, Ve
     for (entry, key, value) in kept {
         loaded.origins.insert(key, entry.origin.clone());
         loaded.config.apply(Ruling::Kept { key, value });
+    }
+    for entry in passed_over {
+        if yarn::applies(&loaded.config) && yarn::LAUNCHER_KEYS.contains(&entry.key.as_str()) {
+            loaded.for_launcher.insert(entry.key.clone(), entry.value.clone());
+        } else {
+            loaded.unused.push(unused(entry));
+        }
     }
     (loaded, refused)
 }

@@ -15,6 +15,7 @@ pub mod load;
 pub mod options;
 pub mod peers;
 pub mod sound;
+pub mod yarn;
 
 pub use allowed::Allowed;
 pub use flink::present_name;

@@ -57,7 +57,7 @@ macro_rules! options {
 
 options! {
     // Cluster and coordinators
-    HA_TYPE: String = "high-availability.type", Some("standalone"), Process, "Where the cluster runs. `standalone` (also `raft`): numbers and addresses are configured. `kubernetes`: they follow from the pod and `high-availability.kubernetes.*`, unless `high-availability.raft.peers` is set. Flink's `NONE` and `zookeeper` have no effect: the built-in log does their work.", Words(&["standalone", "kubernetes", "raft"], "coordinators agree through their built-in log, and YARN is not supported yet");
+    HA_TYPE: String = "high-availability.type", Some("standalone"), Process, "Where the cluster runs. `standalone` (also `raft`): numbers and addresses are configured. `kubernetes`: they follow from the pod and `high-availability.kubernetes.*`, unless `high-availability.raft.peers` is set. `yarn`: they follow from the container that `holdfast-yarn` starts. Flink's `NONE` and `zookeeper` have no effect: the built-in log does their work.", Words(&["standalone", "kubernetes", "yarn", "raft"], "coordinators agree through their built-in log");
     KUBERNETES_SERVICE: String = "high-availability.kubernetes.service", Some("holdfast-coordinator"), Process, "DNS name of the coordinators' headless Service, with or without its namespace. Their StatefulSet has the same name as the Service.";
     KUBERNETES_IDS: String = "high-availability.kubernetes.ids", Some("1,2,3"), Process, "The numbers of the coordinators in pods 0, 1, 2 and so on. A pod that lost its volume needs a number that was never used: `1,4,3`.";
     CLUSTER_NAME: String = "high-availability.cluster-id", Some("holdfast"), Process, "Name of the cluster. Coordinators and workers of different names refuse each other.";
@@ -81,6 +81,12 @@ options! {
     WEB_ALLOW_ORIGIN: String = "web.access-control-allow-origin", None, Process, "Sites whose pages may use REST beside the coordinators' own, like `https://ops.example.com`, separated by commas; `*` for all, which is Flink's default.";
     HEARTBEAT_INTERVAL: Duration = "heartbeat.interval", Some("200 ms"), Process, "How often workers report to the leader. Flink: 10 s.";
     HEARTBEAT_TIMEOUT: Duration = "heartbeat.timeout", Some("2 s"), Process, "Silence after which the leader counts a worker as lost. Workers use it for their connections to each other, too: set the same value everywhere. A broken connection whose worker refuses a new one is noticed at once. Flink: 50 s.";
+
+    // YARN; `holdfast-yarn` reads them
+    YARN_COORDINATORS: u32 = "yarn.coordinators", Some("3"), Process, "Coordinators that `holdfast-yarn` starts, each on a node of its own; fixed at the first start. With `high-availability.raft.peers` it starts none.", Words(&["1", "3", "5", "7"], "");
+    YARN_WORKERS: u32 = "yarn.workers", Some("3"), Process, "Workers with which `holdfast-yarn` starts.";
+    YARN_DATA_DIR: String = "yarn.coordinator.data-dir", None, Process, "Required for coordinators on YARN. A directory on every node, outside of YARN's own, in which containers may write. Logs lie in `CLUSTER/coordinator-ID` below it.", Directory;
+    YARN_REPLACE_AFTER: Duration = "yarn.coordinator.replace-after", Some("10 min"), Process, "How long a coordinator that YARN cannot start is waited for, before one with a new number takes its place. `0 ms`: until `holdfast members remove`.";
 
     // Workers
     TM_RESOURCE_ID: String = "taskmanager.resource-id", None, Process, "The worker's name. Unless it is set, each start draws a new one.";

@@ -3,7 +3,7 @@
 
 use super::address::check_advertised;
 use super::peers::{host_of, parse_peers};
-use super::{ConfigError, ConfigOption, Configuration, format_duration, kubernetes, options};
+use super::{ConfigError, ConfigOption, Configuration, format_duration, kubernetes, options, yarn};
 use crate::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -52,7 +52,7 @@ fn tls(config: &Configuration) -> Result<(), ConfigError> {
 #[must_use]
 pub fn missing(config: &Configuration) -> Vec<&'static str> {
     let mut required = Vec::new();
-    if !kubernetes::applies(config) {
+    if !kubernetes::applies(config) && !yarn::applies(config) {
         required.extend([options::RAFT_ID.info.key, options::RAFT_PEERS.info.key]);
     }
     required.push(options::CHECKPOINT_DIR.info.key);
