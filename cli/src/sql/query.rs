@@ -82,7 +82,10 @@ impl Queries {
             let page = query.fetch(client, wait_ms).await?;
             query.tell_news(&page);
             let text = query.text(&page, output, &mut self.on_screen);
-            let has_enough = query.rows == query.limit && !page.changes;
+            let has_enough = query
+                .screen
+                .as_ref()
+                .map_or(query.rows >= query.limit, Screen::is_full);
             self.write(client, text).await;
             if !has_enough && !page.done {
                 turn += 1;
@@ -141,8 +144,9 @@ impl Query {
         }
         let call = Call::get(path).deadline(SILENCE_MAX).retry_for(SILENCE_MAX);
         let mut page: ResultPage = client.read(&call).await?;
-        if !page.changes {
-            page.rows.truncate(self.limit - self.rows);
+        // A table counts its rows, and not the changes that lead to them.
+        if !(self.as_table && page.changes) {
+            page.rows.truncate(self.limit.saturating_sub(self.rows));
         }
         self.rows += page.rows.len();
         self.cursor = Some(page.cursor.clone());

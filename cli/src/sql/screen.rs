@@ -78,6 +78,11 @@ impl Screen {
         format!("\x1b[H{}\x1b[J", lines.join("\n"))
     }
 
+    /// Whether the table has as many rows as the `LIMIT` asks for.
+    pub fn is_full(&self) -> bool {
+        self.count() == self.limit
+    }
+
     fn count(&self) -> usize {
         self.table.rows().len().min(self.limit)
     }

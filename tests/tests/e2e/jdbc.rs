@@ -109,7 +109,7 @@ fn jdbc_carries_all_types_both_ways() -> Result<()> {
         let values = each(|_, case| format!(", {}", case[2]));
         server.sql(&format!(
             "CREATE TABLE given (id int {stored}); CREATE TABLE copied (id int PRIMARY KEY {stored}, misread text);
-             INSERT INTO given VALUES (1 {values}); INSERT INTO given (id) VALUES (2); INSERT INTO copied (id) VALUES (1)"
+             INSERT INTO given VALUES (1 {values}); INSERT INTO given (id) VALUES (2)"
         ))?;
         let declared = each(|name, case| format!(", {name} {}", case[0]));
         let names = each(|name, _| format!(", {name}"));
@@ -119,26 +119,30 @@ fn jdbc_carries_all_types_both_ways() -> Result<()> {
                 case[3].replace('#', &name)
             )
         });
-        // The database has no column `unread`, so fetching it would fail.
-        let job = cluster.submit(&format!(
-            "SET 'restart-strategy.type' = 'none'; {} {} INSERT INTO copied SELECT id {names}, CONCAT('' {misread}) FROM given;",
+        let asked = "(SELECT id AS k, PROCTIME() AS p FROM given) AS s JOIN given FOR SYSTEM_TIME AS OF s.p ON k = id";
+        for from in ["given", asked] {
+            server.sql("DELETE FROM copied; INSERT INTO copied (id) VALUES (1)")?;
+            // The database has no column `unread`, so fetching it would fail.
+            let job = cluster.submit(&format!(
+            "SET 'restart-strategy.type' = 'none'; {} {} INSERT INTO copied SELECT id {names}, CONCAT('' {misread}) FROM {from};",
             table(server, "given", &format!("id INT NOT NULL, unread INT {declared}"), ""),
             table(server, "copied", &format!("id INT {declared}, misread STRING, PRIMARY KEY (id) NOT ENFORCED"), ""),
         ))?;
-        cluster.wait_state(&job, "FINISHED", LATER)?;
-        assert_eq!(
-            server.sql("SELECT misread FROM copied WHERE id = 1")?,
-            "",
-            "{:?}",
-            server.product
-        );
-        let same = format!("SELECT id {names} FROM given INTERSECT SELECT id {names} FROM copied");
-        assert_eq!(
-            server.sql(&format!("SELECT COUNT(*) FROM ({same}) AS same"))?,
-            "2",
-            "{:?}",
-            server.product
-        );
+            cluster.wait_state(&job, "FINISHED", LATER)?;
+            assert_eq!(
+                server.sql("SELECT misread FROM copied WHERE id = 1")?,
+                "",
+                "{:?}",
+                server.product
+            );
+            let same = format!("SELECT id {names} FROM given INTERSECT SELECT id {names} FROM copied");
+            assert_eq!(
+                server.sql(&format!("SELECT COUNT(*) FROM ({same}) AS same"))?,
+                "2",
+                "{:?}",
+                server.product
+            );
+        }
     }
     cluster.down()
 }
