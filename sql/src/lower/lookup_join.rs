@@ -4,6 +4,7 @@ use super::dag::{Exchange, Node};
 use super::flow::{Branch, Lowering, column, substitute};
 use super::input::beside;
 use super::join::{compiled, over_pair};
+use super::reads::unread;
 use crate::bind::{Typed, operator};
 use crate::catalog::Table;
 use crate::error::{self, PlanError, Pos, Result};
@@ -65,8 +66,23 @@ impl Lowering<'_> {
         for expr in &asked.columns {
             columns.push(of_found(expr)?);
         }
-        // The keys are compared again: a database may call texts equal that SQL does not, and a cast may have lost digits.
-        let mut conditions = over_pair(join, &join.exprs, &columns)?;
+        // As in Flink the database alone says which texts equal a key. A key that was cast is compared again.
+        let compared: Vec<_> = over_pair(join, &values, &columns)?
+            .into_iter()
+            .zip(&table_keys)
+            .collect();
+        let was_asked = |condition: &Expr| {
+            let is_key = |a: &Expr, b: &Expr| {
+                compared
+                    .iter()
+                    .any(|(value, key)| value == a && found[**key] == *b)
+            };
+            matches!(equality(condition), Some((a, b, false)) if is_key(a, b) || is_key(b, a))
+        };
+        let conditions = over_pair(join, &join.exprs, &columns)?
+            .into_iter()
+            .flat_map(conjuncts);
+        let mut conditions: Vec<Expr> = conditions.filter(|condition| !was_asked(condition)).collect();
         for filter in &asked.filters {
             conditions.push(of_found(filter)?);
         }
@@ -80,9 +96,13 @@ impl Lowering<'_> {
                 .end()
                 .map_err(error::at(pos))?;
         }
+        let mut spec = table.spec.clone();
+        if let Some(read) = self.read.get(&table.name) {
+            spec.unread = unread(table, read);
+        }
         let node = Node {
             spec: OperatorSpec::LookupJoin(LookupJoinSpec {
-                table: table.spec.clone(),
+                table: spec,
                 keys: left.places,
                 table_keys,
                 condition: compiled(conditions, &pair, pos)?,

@@ -2,6 +2,15 @@
 //!
 //! The table is asked for one batch at a time, and rows keep their order and their kinds. While an answer is awaited the
 //! task stands still without holding its slot's thread.
+//!
+//! ```
+//! # use holdfast_worker::rehearsal::Example;
+//! let mut asked = Example::of("SELECT x.k, b.v FROM (SELECT k, PROCTIME() AS now FROM a) x
+//!     LEFT JOIN b FOR SYSTEM_TIME AS OF x.now ON x.k = b.k");
+//! assert_eq!(asked.rows("+I 1 0"), "+I 1 null");
+//! assert_eq!(asked.right("+I 1 7"), "");
+//! assert_eq!(asked.rows("+I 1 0"), "+I 1 7");
+//! ```
 
 use super::calc::condition;
 use super::{Collector, Operator, OperatorError, batch_of};

@@ -243,6 +243,54 @@ impl Source for Table {
             ..self.clone()
         }))
     }
+
+    fn has_lookup(&self) -> Result<bool, ConnectorError> {
+        Ok(true)
+    }
+
+    fn lookup(&self, keys: &[usize], _: LookupContext) -> Result<Box<dyn Lookup>, ConnectorError> {
+        Ok(Box::new(Asked {
+            table: self.clone(),
+            keys: keys.to_vec(),
+            found: None,
+        }))
+    }
+}
+
+/// A table that is looked up. It has all its rows, whatever their kinds.
+struct Asked {
+    table: Table,
+    keys: Vec<usize>,
+    found: Option<Found>,
+}
+
+impl Lookup for Asked {
+    fn ask(&mut self, keys: &[ArrayRef]) -> Result<(), ConnectorError> {
+        let Table {
+            spec, shared, rows, ..
+        } = &self.table;
+        let all = shared.fed.lock().get(&spec.name).unwrap_or(rows).clone();
+        let table = parse(&all, &spec.schema).map_err(bad)?;
+        let (mut rows, mut ranges) = (Vec::new(), Vec::new());
+        for key in 0..keys[0].len() {
+            let has_key = |row: &usize| {
+                let mut columns = keys
+                    .iter()
+                    .zip(self.keys.iter().map(|place| table.column(*place)));
+                columns.all(|(asked, own)| asked.is_valid(key) && *asked.slice(key, 1) == *own.slice(*row, 1))
+            };
+            let first = rows.len();
+            rows.extend((0..all.len()).filter(has_key).map(|row| all[row].clone()));
+            ranges.push(first..rows.len());
+        }
+        let rows = parse(&rows, &spec.schema).map_err(bad)?;
+        self.found = Some(Found { rows, ranges });
+        Ok(())
+    }
+
+    fn answer(&mut self) -> Result<Option<Found>, ConnectorError> {
+        Ok(self.found.take())
+    }
 }
 
 /// The first subtask reads all rows, which keeps their order.
