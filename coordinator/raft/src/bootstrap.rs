@@ -15,6 +15,7 @@ use holdfast_common::inject::{self, points};
 use holdfast_proto::raft as pb;
 use openraft::errors::{InitializeError, RaftError};
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tonic::Code;
@@ -183,12 +184,26 @@ pub(crate) async fn round(core: &Arc<Core>) -> Decision {
     let others = core.config.peers.iter().filter(|(id, _)| **id != core.config.id);
     let probes = others.map(|(NodeId(id), addr)| async move { (*id, ask(core, *id, &addr.rpc).await) });
     let replies: BTreeMap<u64, Reply> = futures::future::join_all(probes).await.into_iter().collect();
-    decide(
+    let decision = decide(
         core.id(),
         core.identity.dir(),
         peers_hash(&core.config.peers),
         &replies,
-    )
+    );
+    core.is_successor
+        .fetch_or(decision == Decision::WaitToReplace, Ordering::Relaxed);
+    decision
+}
+
+/// What an operator is told for as long as this coordinator waits to take a member's place.
+pub(crate) fn replacement_wanted(core: &Core) -> Option<String> {
+    let id = core.id();
+    (core.is_successor.load(Ordering::Relaxed) && !core.identity.joined()).then(|| {
+        format!(
+            "the cluster knows coordinator {id} with another data directory: the disk was wiped, is not mounted, or the \
+             number is used twice. If the old data are lost, run `holdfast members replace {id}`"
+        )
+    })
 }
 
 /// Goes on until this coordinator is part of a cluster. A refusal stops the coordinator.
@@ -221,12 +236,7 @@ pub(crate) async fn run(core: Weak<Core>) {
                 SLOW_ROUND
             }
             Decision::WaitToReplace => {
-                let id = core.id();
-                let text = format!(
-                    "the cluster knows coordinator {id} with another data directory: the disk was wiped, is not mounted, or \
-                     the number is used twice. If the old data are lost, run `holdfast members replace {id}`"
-                );
-                if said != text {
+                if let Some(text) = replacement_wanted(&core).filter(|text| *text != said) {
                     tracing::error!("{text}");
                     said = text;
                 }

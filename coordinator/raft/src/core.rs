@@ -46,6 +46,8 @@ pub(crate) struct Core {
     pub(crate) digest_mismatch: Mutex<Option<String>>,
     /// It is being stopped on purpose.
     pub(crate) stopping: AtomicBool,
+    /// It has found its number in the cluster with another directory.
+    pub(crate) is_successor: AtomicBool,
     /// See [`Self::may_campaign`].
     is_named: AtomicBool,
     fatal: OnceLock<String>,
@@ -79,6 +81,7 @@ impl Core {
             forgotten: Mutex::new(None),
             digest_mismatch: Mutex::new(None),
             stopping: AtomicBool::new(false),
+            is_successor: AtomicBool::new(false),
             is_named: AtomicBool::new(false),
             fatal: OnceLock::new(),
         }

@@ -133,6 +133,12 @@ impl RaftHandle {
         Box::pin(self.core.replace_member(id, addr))
     }
 
+    /// What to tell an operator, while this coordinator waits with an empty disk for [`Self::replace_member`].
+    #[must_use]
+    pub fn replacement_wanted(&self) -> Option<String> {
+        crate::bootstrap::replacement_wanted(&self.core)
+    }
+
     /// Removes a coordinator, which may be down.
     ///
     /// # Errors

@@ -57,6 +57,17 @@ pub(crate) async fn gate(State(api): State<Arc<Api>>, request: Request, next: Ne
     }
 }
 
+/// The middleware around all routes. A coordinator that waits to be replaced knows nothing of its cluster, so it sends clients
+/// on to the next one at once. Its metrics stay, for the alert.
+pub(crate) async fn unless_waiting(State(api): State<Arc<Api>>, request: Request, next: Next) -> Response {
+    match api.deps.handle.replacement_wanted() {
+        Some(reason) if !request.uri().path().ends_with("/metrics") => {
+            ApiError::unavailable(reason).into_response()
+        }
+        _ => next.run(request).await,
+    }
+}
+
 /// Reads, HEAD among them, are answered after ReadIndex and may be sent again; everything else may have an effect.
 fn reads(method: &Method) -> bool {
     method.is_safe()

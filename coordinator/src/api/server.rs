@@ -99,6 +99,7 @@ fn router(api: Arc<Api>) -> Router {
         .merge(routes)
         .fallback(unknown_path)
         .method_not_allowed_fallback(wrong_method)
+        .layer(from_fn_with_state(api.clone(), gate::unless_waiting))
         .layer(DefaultBodyLimit::max(limits::REST_BODY_BYTES_MAX))
         .with_state(api)
 }

@@ -241,6 +241,9 @@ fn wiped_coordinator_waits_and_one_command_replaces_it() {
         );
         let status = cluster.rest().call_at(&rest, &health, SOON)?.status;
         ensure!(status == 503, "an empty disk is ready: {status}");
+        // The command line is sent on to a coordinator that knows the cluster.
+        let status = cluster.cli(&["status"])?.expect_code(0)?;
+        status.expect_text("worker-1")?;
         let rpc = victim.rpc.clone().context("it has no RPC")?;
         let added = cluster.cli(&["members", "add", &id, &rpc])?;
         added.expect_code(1)?.expect_text("members replace")?;
