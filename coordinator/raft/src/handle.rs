@@ -196,6 +196,14 @@ impl RaftHandle {
     }
 }
 
+/// Whether a leader has refused an entry only because no quorum has acknowledged it lately.
+pub(crate) fn lacks_lease(error: &WriteError) -> bool {
+    matches!(
+        error,
+        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) if forward.reason == ForwardReason::LeaseExpired
+    )
+}
+
 impl Core {
     pub(crate) async fn propose(&self, proposal: Proposal) -> Result<Applied, ProposeError> {
         if let Some(reason) = self.fatal() {
@@ -228,11 +236,7 @@ impl Core {
         let started = Instant::now();
         loop {
             let written = self.raft.ask(|raft| raft.client_write(command.clone())).await;
-            let too_early = matches!(
-                &written,
-                Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))
-                    if forward.reason == ForwardReason::LeaseExpired
-            );
+            let too_early = written.as_ref().is_err_and(lacks_lease);
             if !too_early || started.elapsed() > self.config.profile.patience() {
                 return written;
             }

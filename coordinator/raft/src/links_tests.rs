@@ -46,6 +46,41 @@ async fn a_leader_that_nobody_hears_for_less_than_the_patience_stays() {
     cluster.stop().await;
 }
 
+/// A change of members was given up at the first moment without a lease, and on a busy machine never came to its end.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_of_members_waits_for_the_lease() {
+    let cluster = Cluster::start(3).await;
+    let mut borne = false;
+    // A busy machine may depose the leader meanwhile.
+    for _ in 0..5 {
+        let leader = cluster.leader().await;
+        let others = cluster.others(leader);
+        others.iter().for_each(|to| cut(&cluster, leader, *to, true));
+        for other in &others {
+            cluster
+                .node(leader)
+                .core
+                .peers
+                .late
+                .send_if_modified(|late| late.insert(other.0));
+        }
+        tokio::time::sleep(PROFILE.election_max() + PROFILE.heartbeat() * 2).await;
+        let core = &cluster.node(leader).core;
+        let mend = async {
+            tokio::time::sleep(PROFILE.heartbeat()).await;
+            core.peers.late.send_modify(std::collections::BTreeSet::clear);
+            others.iter().for_each(|to| cut(&cluster, leader, *to, false));
+        };
+        let nothing = openraft::ChangeMembers::AddNodes(std::collections::BTreeMap::new());
+        borne = tokio::join!(core.change(nothing), mend).0.is_ok();
+        if borne {
+            break;
+        }
+    }
+    assert!(borne);
+    cluster.stop().await;
+}
+
 /// Answers to heartbeats that came after the next one was due counted for nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_reads_although_answers_take_longer_than_the_next_heartbeat() {

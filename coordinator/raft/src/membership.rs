@@ -3,6 +3,7 @@
 
 use crate::api::MembershipError;
 use crate::core::{Core, describe};
+use crate::handle::lacks_lease;
 use crate::types::{LogId, Metrics, NodeInfo, TypeConfig};
 use holdfast_common::NodeId;
 use holdfast_common::inject::{self, points};
@@ -127,7 +128,23 @@ impl Core {
         change: ChangeMembers<u64, NodeInfo>,
     ) -> Result<LogId, MembershipError> {
         inject::point(points::RAFT_MEMBERSHIP).map_err(|error| MembershipError::Later(error.to_string()))?;
-        let change = self.raft.ask(|raft| raft.change_membership(change, false));
+        // On a busy machine the lease runs out for moments, also between a change's two entries. It is waited for as for any
+        // write: the same change once more goes on where the first has stopped.
+        let change = async {
+            let started = Instant::now();
+            loop {
+                let done = self
+                    .raft
+                    .ask(|raft| raft.change_membership(change.clone(), false))
+                    .await;
+                if !done.as_ref().is_err_and(lacks_lease)
+                    || started.elapsed() > self.config.profile.patience()
+                {
+                    return done;
+                }
+                tokio::time::sleep(POLL).await;
+            }
+        };
         match tokio::time::timeout(CHANGE_DEADLINE, change).await {
             Ok(Ok(written)) => Ok(written.log_id),
             Ok(Err(error)) => Err(membership_error(error)),
