@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tests::cluster::{Options, with_cluster};
+use tests::cluster::{Cluster, Options, with_cluster};
 use tests::output::check_numbers_job;
 use tests::script::Numbers;
 use tests::wait::{self, LATER, SOON};
@@ -45,7 +45,9 @@ fn damage(storage: &Path, checkpoint: u64, extension: &str) -> Result<usize> {
 
 #[test]
 fn corrupt_snapshot_falls_back_and_is_reported() {
-    falls_back(Options::default(), "part", 20);
+    with_cluster("corrupt-snapshot", Options::default(), |cluster| {
+        falls_back(cluster, "part")
+    });
 }
 
 /// `HOLDFAST_BACKEND=rocksdb` tries a binary that has it.
@@ -60,44 +62,45 @@ fn a_damaged_object_of_large_state_falls_back_too() {
             "state.backend.rocksdb.localdir",
             &local.path().display().to_string(),
         );
-    falls_back(options, "keyed", 15);
-    let left: Vec<_> = std::fs::read_dir(local.path()).expect("a directory").collect();
-    assert!(left.is_empty(), "of killed and of ended tasks: {left:?}");
+    with_cluster("corrupt-object", options, |cluster| {
+        falls_back(cluster, "keyed")?;
+        wait::until_true("the directories of killed and of ended tasks to go", SOON, || {
+            Ok(std::fs::read_dir(local.path())?.next().is_none())
+        })
+    });
 }
 
-fn falls_back(options: Options, extension: &str, seconds: u64) {
-    with_cluster("corrupt-snapshot", options, |cluster| {
-        let mut spec = Numbers::lasting(seconds, &cluster.home().join("out"));
-        // Long enough that no checkpoint completes between the look and the kill.
-        spec.checkpoint = Duration::from_secs(3);
-        let id = cluster.submit_running(&spec.sql())?;
-        cluster.wait_checkpoints(&id, 2)?;
-        let newest = cluster.wait_checkpoints(&id, 1)?.latest;
-        cluster.kill_all()?;
-        let damaged = damage(&cluster.dir().join("checkpoints"), newest, extension)?;
-        ensure!(
-            damaged > 0,
-            "checkpoint {newest} has no state file below {}",
-            cluster.dir().display()
-        );
-        println!("    damaged {damaged} files of checkpoint {newest}");
-        cluster.up()?;
-        cluster.wait_running(&id)?;
-        let told = wait::until("the damaged checkpoint among the exceptions", SOON, || {
-            let exceptions = cluster.exceptions(&id)?.to_string();
-            Ok(exceptions.contains("checkpoint").then_some(exceptions))
-        })?;
-        ensure!(
-            told.contains(&format!("checkpoint {newest} cannot be restored")),
-            "the exceptions do not name checkpoint {newest}: {told}"
-        );
-        wait::until_true("a restore of an older checkpoint", SOON, || {
-            let checkpoints = cluster.checkpoints_json(&id)?;
-            let restored = checkpoints["latest"]["restored"]["id"].as_u64();
-            Ok(restored.is_some_and(|restored| restored < newest))
-        })?;
-        cluster.wait_state(&id, "FINISHED", LATER)?;
-        check_numbers_job(&spec)?;
-        Ok(())
-    });
+fn falls_back(cluster: &mut Cluster, extension: &str) -> Result<()> {
+    let mut spec = Numbers::lasting(20, &cluster.home().join("out"));
+    // Long enough that no checkpoint completes between the look and the kill.
+    spec.checkpoint = Duration::from_secs(3);
+    let id = cluster.submit_running(&spec.sql())?;
+    cluster.wait_checkpoints(&id, 2)?;
+    let newest = cluster.wait_checkpoints(&id, 1)?.latest;
+    cluster.kill_all()?;
+    let damaged = damage(&cluster.dir().join("checkpoints"), newest, extension)?;
+    ensure!(
+        damaged > 0,
+        "checkpoint {newest} has no state file below {}",
+        cluster.dir().display()
+    );
+    println!("    damaged {damaged} files of checkpoint {newest}");
+    cluster.up()?;
+    cluster.wait_running(&id)?;
+    let told = wait::until("the damaged checkpoint among the exceptions", SOON, || {
+        let exceptions = cluster.exceptions(&id)?.to_string();
+        Ok(exceptions.contains("checkpoint").then_some(exceptions))
+    })?;
+    ensure!(
+        told.contains(&format!("checkpoint {newest} cannot be restored")),
+        "the exceptions do not name checkpoint {newest}: {told}"
+    );
+    wait::until_true("a restore of an older checkpoint", SOON, || {
+        let checkpoints = cluster.checkpoints_json(&id)?;
+        let restored = checkpoints["latest"]["restored"]["id"].as_u64();
+        Ok(restored.is_some_and(|restored| restored < newest))
+    })?;
+    cluster.wait_state(&id, "FINISHED", LATER)?;
+    check_numbers_job(&spec)?;
+    Ok(())
 }
