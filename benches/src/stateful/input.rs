@@ -121,7 +121,7 @@ struct Letters(u64, u64);
 impl Display for Letters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self(row, len) = *self;
-        (0..len).try_for_each(|at| f.write_char(char::from(b'a' + roll(row, len << 8 | at, 26) as u8)))
+        (0..len).try_for_each(|at| f.write_char(char::from(b'a' + roll(row, len * 256 + at, 26) as u8)))
     }
 }
 

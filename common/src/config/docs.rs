@@ -45,7 +45,8 @@ execution.checkpointing.dir: s3://bucket/dir  # unless the file has state.checkp
 | a key that promises protection, or other results, which Holdfast does not have: Kerberos, encryption in S3, RocksDB in a binary without it, a savepoint to start from | refused, with what to do |
 | a key that neither has | refused, with the one that is nearly the same |
 
-The same holds for variables and flags. In a `SET`, a state backend that the binary lacks and the keys of processes are listed as without effect.
+The same holds for variables and flags. In a `SET`, a state backend that the binary lacks and the keys of processes
+are listed as without effect.
 ";
 
 /// The whole document.

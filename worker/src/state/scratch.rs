@@ -63,8 +63,10 @@ impl Scratch {
             Err(TryLockError::Error(error)) => return Err(error),
         }
         let locked = lock.metadata()?.ino();
-        let is_there = std::fs::symlink_metadata(&path).is_ok_and(|found| found.ino() == locked);
-        Ok(is_there.then(|| Self { path, _lock: lock }))
+        match std::fs::symlink_metadata(&path) {
+            Ok(found) if found.ino() == locked => Ok(Some(Self { path, _lock: lock })),
+            _ => Ok(None),
+        }
     }
 
     /// Where it is.
