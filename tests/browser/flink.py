@@ -41,7 +41,8 @@ def look_at_dashboard(page, url, pictures):
         "exceptions": (f"job/running/{job}/exceptions", "Root Exception"),
         "data-skew": (f"job/running/{job}/dataskew", r"WindowAggregate.*\d%"),
         "timeline": (f"job/running/{job}/timeline", "TimeLine"),
-        "checkpoint": (f"job/running/{job}/checkpoints", r"Operators:.*WindowAggregate.*2/2", "role=tab[name='History']", ".ant-table-row-expand-icon:visible >> nth=1"),
+        "checkpoint": (f"job/running/{job}/checkpoints", r"Operators:.*WindowAggregate.*2/2", "role=tab[name='History']",
+                       "tr:has-text('COMPLETED') .ant-table-row-expand-icon:visible >> nth=0"),
         "checkpoint-subtasks": (None, r"Sync Duration.*\d+ms", "flink-job-checkpoints-detail .ant-table-row-expand-icon:visible >> nth=1"),
         "configuration": (f"job/running/{job}/configuration", "Job parallelism"),
         "workers": ("task-manager", "Free Slots"),
@@ -84,7 +85,8 @@ def main(binary, pictures, lib, dashboard):
             command = ["env", f"FLINK_CONF_DIR={cluster.dir}", *java, words[0], "-m", rest, *words[1:]]
             return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, timeout=180).stdout
 
-        job = cluster.submit(SALES.format(name="sales"))
+        # Only the last ten checkpoints have details, as in Flink: the one that is clicked must stay among them.
+        job = cluster.submit(SALES.format(name="sales").replace("'1 s'", "'15 s'"))
         server = subprocess.Popen([sys.executable, dashboard, next(lib.glob("flink-dist-*.jar")), f"http://{rest}", str(port)], stdout=subprocess.DEVNULL)
         try:
             cluster.await_checkpoint(job)

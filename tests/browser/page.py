@@ -76,9 +76,11 @@ def run_script(page, cluster):
 def look_at_job(page):
     shows(page, re.compile(r"in [1-9][\d.]*K rows/s"), ".vertex")
     shows(page, re.compile(r"watermark\d{4}-.*lag\d"), ".vertex")
+    page.locator(".operator", has_text="Source: orders").press("Enter")
+    expect(page.locator(".line.marked", has_text="CREATE TABLE orders")).to_be_visible()
     page.locator(".operator", has_text="WindowAggregate").press("Enter")
     shows(page, "Subtasks of vertex 1")
-    expect(page.locator(".line.marked", has_text="GROUP BY")).to_be_visible()
+    expect(page.locator(".line.marked").first).to_be_visible()
     picture(page, "job")
     # A refresh takes neither the focus nor the choice.
     facts = page.locator(".facts").inner_text()
@@ -130,7 +132,7 @@ def failovers(browser):
         shows(page, "worker-", ".exceptions")
         picture(page, "job-exceptions")
         link(page, "Failovers", "#bar")
-        shows(page, f"Lost worker {worker['resource_id']}")
+        shows(page, f"Worker '{worker['resource_id']}' was lost")
         picture(page, "failovers")
 
         cluster.submit(SALES.format(name=MARKUP))

@@ -3,7 +3,6 @@
 
 use crate::core::Core;
 use crate::handle::RaftHandle;
-use crate::hint::LATE;
 use holdfast_common::NodeId;
 use openraft::Instant as _;
 use std::time::Duration;
@@ -38,7 +37,11 @@ impl Core {
     fn missed_since_heard(&self) -> Option<(Instant, Missed)> {
         let heard = (*self.leader_contact.lock())?;
         let missed = *self.missed.lock();
-        missed.filter(|(at, _)| *at + LATE >= heard)
+        missed.filter(|(at, why)| match why {
+            // On a busy machine a dead leader's last messages are worked off well after its port has refused.
+            Missed::Gone => *at + self.config.profile.patience() >= heard,
+            Missed::Silent => *at >= heard,
+        })
     }
 }
 

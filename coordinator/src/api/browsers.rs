@@ -48,8 +48,14 @@ impl Browsers {
     /// Takes the origin off a request, so that the leader does not judge one again that is passed on to it. `members` gives the
     /// coordinators' REST addresses.
     pub(super) fn sender(&self, headers: &mut HeaderMap, members: impl FnOnce() -> Vec<String>) -> Sender {
+        let from = headers.remove("sec-fetch-site");
+        let is_from = |site: &str| from.as_ref().is_some_and(|from| from == site);
         let Some(origin) = headers.remove(header::ORIGIN) else {
-            return Sender::Unnamed;
+            // Links and images name no origin.
+            return match is_from("cross-site") || is_from("same-site") {
+                true => Sender::Foreign,
+                false => Sender::Unnamed,
+            };
         };
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let site = origin.to_str().unwrap_or_default();
@@ -58,7 +64,7 @@ impl Browsers {
                 return false;
             };
             // Behind a proxy `Host` may be another than the browser's.
-            text("sec-fetch-site") == Some("same-origin")
+            is_from("same-origin")
                 || [text("host"), text("x-forwarded-host")].contains(&Some(address))
                 || members()
                     .iter()
@@ -95,14 +101,14 @@ impl Browsers {
                 ];
                 return Some((StatusCode::NO_CONTENT, leave).into_response());
             }
-            _ if method.is_safe() => return None,
+            _ if method.is_safe() && !path.ends_with("/yarn-cancel") => return None,
             Sender::Foreign => {
                 "a page of another site sent this request; 'web.access-control-allow-origin' names the sites that may"
             }
             Sender::Known(_) if path == "/jobs" && !self.submit => {
                 "web pages may not run scripts here: 'web.submit.enable' is false"
             }
-            Sender::Known(_) if (method == Method::PATCH || path.ends_with("/cancel")) && !self.cancel => {
+            Sender::Known(_) if (method == Method::PATCH || path.ends_with("cancel")) && !self.cancel => {
                 "web pages may not cancel jobs here: 'web.cancel.enable' is false"
             }
             Sender::Known(_) => return None,
@@ -204,6 +210,8 @@ mod tests {
             );
             assert_eq!(judged(&[], Some(other), "GET", "/jobs"), (None, false), "{other}");
         }
+        let cancel = judged(&[], Some("https://other.test"), "GET", "/jobs/1/yarn-cancel");
+        assert_eq!(cancel, (Some(403), false));
         let named = [(
             "web.access-control-allow-origin",
             "https://a.test, https://other.test/",

@@ -159,8 +159,8 @@ impl Historian {
     }
 
     fn look_at_workers(&mut self, sight: Sight<'_>) {
-        let now = sight.state.workers.values().map(|worker| &worker.incarnation);
-        if now.len() == self.workers.len() && now.into_iter().all(|id| self.workers.contains_key(id)) {
+        let mut now = sight.state.workers.values().map(|worker| &worker.incarnation);
+        if now.len() == self.workers.len() && now.all(|id| self.workers.contains_key(id)) {
             return;
         }
         let before = std::mem::replace(&mut self.workers, names(sight.state));

@@ -40,7 +40,6 @@ struct Waiting {
 
 pub(super) struct LeaderChange {
     pub(super) event: Event,
-    elected_ms: UnixMillis,
     claimed_ms: UnixMillis,
     waiting: Vec<Waiting>,
     last_checkpoint_ms: Option<UnixMillis>,
@@ -73,7 +72,6 @@ impl LeaderChange {
                 job: None,
                 record,
             },
-            elected_ms: election.elected_ms,
             claimed_ms: election.claimed_ms,
             waiting: waiting.collect(),
             last_checkpoint_ms: None,
@@ -85,7 +83,8 @@ impl LeaderChange {
         if self.event.record.running_ms.is_none() {
             let attached = sight.state.workers.values().map(|worker| {
                 let heard = sight.witness.workers.get(&worker.incarnation)?;
-                Some(heard.attached_ms).filter(|ms| *ms >= self.elected_ms)
+                // The streams of an earlier epoch have ended with it.
+                heard.closed_ms.is_none().then_some(heard.attached_ms)
             });
             let all: Option<Vec<UnixMillis>> = attached.collect();
             let last = |all: Vec<UnixMillis>| {

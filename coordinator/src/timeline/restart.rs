@@ -115,9 +115,9 @@ impl Restart {
         for slot in self.failed.iter().flat_map(|failed| &failed.assignment) {
             let loss = losses.get(&slot.incarnation);
             let began_ms = loss.map(|loss| loss.began_ms);
-            // The two clocks are read a moment apart.
+            // A worker that is lost later, while the job waits, is not the cause.
             if let Some(began_ms) =
-                began_ms.filter(|ms| record.worker.is_none() && *ms <= record.began_ms + 100)
+                began_ms.filter(|ms| record.worker.is_none() && *ms <= record.began_ms + 1000)
             {
                 record.began_ms = record.began_ms.min(began_ms);
                 record.worker = Some(slot.resource_id.clone());
@@ -134,7 +134,7 @@ impl Restart {
         record.placed_ms = Some(current.started_ms);
         let checkpoint_before_ms = completions(job).rfind(|ms| *ms <= current.started_ms);
         record.checkpoint_before_ms = record.checkpoint_before_ms.or(checkpoint_before_ms);
-        let Some(running_ms) = current.running_ms else {
+        let Some(running_ms) = ran_since(job, current) else {
             return;
         };
         record.running_ms = Some(running_ms);
@@ -172,6 +172,17 @@ impl Restart {
         let catches_up = record.rows_repeated.is_some() && record.caught_up_ms.is_none();
         record.closed = is_complete || (!catches_up && sight.now_ms > running_ms + PATIENCE_MS);
     }
+}
+
+/// When all tasks of the attempt ran. The state also gives that time to an attempt that fails while it is deployed.
+fn ran_since(job: &Job, attempt: &Attempt) -> Option<u64> {
+    let running_ms = attempt.running_ms?;
+    let failure = job
+        .exceptions
+        .back()
+        .filter(|_| job.status == JobStatus::Restarting);
+    let failed_first = failure.is_some_and(|f| f.attempt_number == attempt.number && f.at_ms <= running_ms);
+    (!failed_first).then_some(running_ms)
 }
 
 fn tasks(vertices: &[(u32, u32)]) -> impl Iterator<Item = Task> {

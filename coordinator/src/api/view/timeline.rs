@@ -165,7 +165,7 @@ fn words(record: &Failover) -> (&'static str, String) {
             "leader-change",
             format!("coordinator {} became leader", record.leader()),
         ),
-        FailoverKind::WorkerLost => ("worker-lost", format!("lost worker {}", record.worker())),
+        FailoverKind::WorkerLost => ("worker-lost", format!("worker '{}' was lost", record.worker())),
         FailoverKind::Restart => {
             let title = match (record.attempt, record.checkpoint) {
                 (None, _) => "restart".to_owned(),
