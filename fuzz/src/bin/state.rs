@@ -38,7 +38,7 @@ mod state {
     #[path = "../../../worker/src/state/bytes.rs"]
     pub mod bytes;
 
-    #[derive(Debug, thiserror::Error)]
+    #[derive(Debug, PartialEq, thiserror::Error)]
     #[error("{0}")]
     pub struct StateError(pub String);
     impl From<arrow::error::ArrowError> for StateError {
@@ -84,7 +84,9 @@ fn again(data: &[u8], plans: &[Plan]) -> Option<Vec<u8>> {
     };
     let mut panes = BTreeMap::new();
     pane::decode(&state, &mut panes, plans, 1).ok()?;
-    let sorted = panes.into_iter().map(|(start, one)| (start, pane::ByGroup::new(one, 1)));
+    let sorted = panes
+        .into_iter()
+        .map(|(start, one)| (start, pane::ByGroup::new(one, 1)));
     Some(pane::encode(&sorted.collect::<Vec<_>>(), 0, plans)?.data.to_vec())
 }
 

@@ -3,7 +3,8 @@
 //! ```
 //! # use holdfast_worker::rehearsal::Example;
 //! let mut hops = Example::of(
-//!     "SELECT v, window_start, window_end FROM TABLE(HOP(TABLE timed, DESCRIPTOR(ts), INTERVAL '5' SECOND, INTERVAL '10' SECOND))",
+//!     "SELECT v, window_start, window_end
+//!      FROM TABLE(HOP(TABLE timed, DESCRIPTOR(ts), INTERVAL '5' SECOND, INTERVAL '10' SECOND))",
 //! );
 //! assert_eq!(hops.rows("1 7 12"), "+I 7 5 15, +I 7 10 20");
 //! ```

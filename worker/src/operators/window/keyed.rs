@@ -8,7 +8,8 @@
 //! # use holdfast_worker::rehearsal::Example;
 //! let mut visits = Example::of(
 //!     "SELECT k, window_start, window_end, SUM(v)
-//!      FROM TABLE(SESSION(TABLE timed PARTITION BY k, DESCRIPTOR(ts), INTERVAL '10' SECOND)) GROUP BY k, window_start, window_end",
+//!      FROM TABLE(SESSION(TABLE timed PARTITION BY k, DESCRIPTOR(ts), INTERVAL '10' SECOND))
+//!      GROUP BY k, window_start, window_end",
 //! );
 //! assert_eq!(visits.rows("1 5 3, 2 1 4, 1 2 8"), "");
 //! assert_eq!(visits.rows("2 1 19"), "+I 1 3 18 7, +I 2 4 14 1");

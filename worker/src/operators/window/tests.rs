@@ -195,7 +195,8 @@ fn windows_of_processing_time_end_by_the_clock_and_outlast_a_restore() {
     let arrivals = "(SELECT k, v, PROCTIME() AS pt FROM timed)";
     let function = |name: &str, keys: &str, more: &str| {
         format!(
-            "SELECT window_start, window_end, SUM(v) FROM TABLE({name}({arrivals}{keys}, DESCRIPTOR(pt), INTERVAL '10' SECOND{more}))
+            "SELECT window_start, window_end, SUM(v)
+             FROM TABLE({name}({arrivals}{keys}, DESCRIPTOR(pt), INTERVAL '10' SECOND{more}))
              GROUP BY k, window_start, window_end"
         )
     };
