@@ -101,6 +101,8 @@ setup_one() {
         cat <<-END
 	restart-strategy.type: none
 	execution.target: remote
+	pekko.ask.timeout: 2 min
+	pekko.startup-timeout: 2 min
 	pipeline.object-reuse: true
 	rest.port: $PORT
 	jobmanager.rpc.port: $((PORT + 1))
