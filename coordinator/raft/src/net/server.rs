@@ -58,7 +58,7 @@ fn raft_fatal(error: RaftError<TypeConfig>) -> Status {
 }
 
 impl Server {
-    /// Refuses requests from another cluster or an outdated build, for another coordinator, or for another data directory than this one.
+    /// Refuses requests from another cluster or an outdated build, for another coordinator, or for another directory.
     ///
     /// The caller's directory is not looked at. A coordinator that has missed a replacement knows only the old one, and has
     /// to follow the new one all the same; Raft itself turns away a member that was removed.
