@@ -92,6 +92,7 @@ options! {
     TM_RESOURCE_ID: String = "taskmanager.resource-id", None, Process, "The worker's name. Unless it is set, each start draws a new one.";
     TM_HOST: String = "taskmanager.host", Some("127.0.0.1"), Process, "Address at which other workers reach a worker for data. It is bound, too, unless `taskmanager.bind-host` names another.";
     TM_HEALTH_PORT: u16 = "taskmanager.health.port", None, Process, "Port at which a worker answers `GET /health` in plain HTTP, on the address that it binds for data: 200 while it is attached to a leader, otherwise 503. Off unless it is set.", Numbers(1, 65_535);
+    TM_STOP_TIMEOUT: Duration = "taskmanager.stop-timeout", Some("20 s"), Process, "How long a worker waits after SIGTERM for its jobs to take a checkpoint and move. Keep it below the time after which the process is killed. With `0 s` it goes at once, and its jobs go back to their last checkpoints.";
     TM_DATA_PORT: u16 = "taskmanager.data.port", Some("0"), Process, "Port for data between workers; 0 picks a free one.";
     TM_BIND_HOST: String = "taskmanager.bind-host", None, Process, "Address that a worker binds for data if it is not `taskmanager.host`: `0.0.0.0` for all of the machine's. Flink: all of them by default.";
     TM_DATA_BIND_PORT: u16 = "taskmanager.data.bind-port", None, Process, "Port that a worker binds for data if it is not `taskmanager.data.port`.";

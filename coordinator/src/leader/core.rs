@@ -4,14 +4,14 @@
 //! every rule of the leader is tested without any.
 
 use super::input::{Effect, FromWorker, Hello, Input, Level, Now, SessionId};
-use super::registry::{Change, LostWorker, Registry};
+use super::registry::{Change, Entry, LostWorker, Registry};
 use super::supervisor::{Ctx, Slots, Supervisor, Tickets};
 use crate::live::{LiveView, LiveWorker};
 use holdfast_common::{ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_machine::command::{Rejection, Response};
 use holdfast_machine::state::State;
 use holdfast_proto::control::coordinator_message::Body;
-use holdfast_proto::control::{HeartbeatReply, Refused, TaskReport};
+use holdfast_proto::control::{HeartbeatReply, Refused, Released, TaskReport};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Every so many heartbeats a worker's attempts are compared with the log.
@@ -95,6 +95,7 @@ impl Core {
                 let changes = self.registry.redialed(incarnation, refused);
                 self.carry_out(now, state, changes, &mut out);
             }
+            Input::Listens { incarnation } => self.registry.listens(incarnation),
             Input::Answered { ticket, response } => self.answered(now, state, ticket, &response, &mut out),
             Input::Planned { job, planned } => {
                 self.with_job(now, state, job, &mut out, |s, ctx| s.planned(ctx, planned));
@@ -124,7 +125,25 @@ impl Core {
                 self.reconcile_all(now, state, &mut out);
             }
         }
+        self.release_leaving(now, state, &mut out);
         out
+    }
+
+    /// Lets workers go that wait to leave, once no job has slots or tasks on them.
+    fn release_leaving(&mut self, now: Now, state: &State, out: &mut Vec<Effect>) {
+        let is_free = |e: &&Entry| e.leaving && e.reports.is_empty() && self.slots.used(e.incarnation) == 0;
+        let free = self.registry.iter().filter(is_free);
+        let sessions: Vec<SessionId> = free
+            .filter_map(|e| self.registry.session(e.incarnation))
+            .collect();
+        for session in sessions {
+            out.push(Effect::Send {
+                session,
+                body: Box::new(Body::Released(Released {})),
+            });
+            let changes = self.registry.leaving(session, "no job needs it any more");
+            self.carry_out(now, state, changes, out);
+        }
     }
 
     /// Another leader has claimed its role since: nothing here counts any more.
@@ -214,6 +233,10 @@ impl Core {
                     incarnation,
                     data_addr,
                 }),
+                Change::Probe(incarnation, data_addr) => out.push(Effect::Probe {
+                    incarnation,
+                    data_addr,
+                }),
                 Change::Close(session) => out.push(Effect::Close { session }),
                 Change::Refuse(session, reason) => {
                     out.push(Effect::Send {
@@ -270,6 +293,10 @@ impl Core {
                     self.wake_waiting(now, state, out);
                 }
                 return;
+            }
+            FromWorker::WaitsToLeave => {
+                self.registry.waits_to_leave(worker);
+                return self.reconcile_all(now, state, out);
             }
             FromWorker::Leaving { reason } => {
                 let changes = self.registry.leaving(session, &reason);

@@ -50,6 +50,11 @@ pub enum Input {
         /// Nobody listens there any more.
         refused: bool,
     },
+    /// Somebody listens at the address of a worker that was probed.
+    Listens {
+        /// Which.
+        incarnation: Incarnation,
+    },
     /// The log has answered a proposal, and the state shows it.
     Answered {
         /// The proposal.
@@ -123,6 +128,10 @@ pub struct Hello {
     pub pid: u32,
     /// What it runs on.
     pub machine: Machine,
+    /// For how long its process has run; 0 if it does not say.
+    pub age_ms: u64,
+    /// It waits to leave.
+    pub leaving: bool,
     /// What it runs.
     pub reports: Vec<Report>,
 }
@@ -252,7 +261,9 @@ pub enum FromWorker {
         /// The attempt.
         attempt: AttemptId,
     },
-    /// It is being stopped in order.
+    /// It is being stopped, and waits until its jobs have moved.
+    WaitsToLeave,
+    /// It is being stopped in order, and goes now.
     Leaving {
         /// Why.
         reason: String,
@@ -300,6 +311,13 @@ pub enum Effect {
     },
     /// Find out whether a worker's process still listens.
     Redial {
+        /// Which.
+        incarnation: Incarnation,
+        /// Where.
+        data_addr: String,
+    },
+    /// Find out whether anybody takes a connection at a worker's address. Only success is answered.
+    Probe {
         /// Which.
         incarnation: Incarnation,
         /// Where.

@@ -304,6 +304,12 @@ impl Io {
         }
     }
 
+    /// Dials a worker's data address once.
+    pub async fn probe(self, incarnation: Incarnation, data_addr: String) -> Option<Input> {
+        let listens = self.dialer.is_taken(&data_addr).await;
+        listens.then_some(Input::Listens { incarnation })
+    }
+
     /// Dials a worker's data address until it is refused, or for half a second.
     pub async fn redial(self, incarnation: Incarnation, data_addr: String) -> Option<Input> {
         for wait_ms in REDIAL_AFTER_MS {

@@ -2,13 +2,16 @@
 //!
 //! Given `n` slots to place and workers with free slots, minimise, in this order:
 //! 1. the sum of squares of the job's slots per worker (an even spread);
-//! 2. the number of slots that move away from the worker that held them in the previous attempt;
+//! 2. the number of slots that move away from the worker that held them in the previous attempt; or, when workers are
+//!    being replaced, the number of slots on old workers;
 //! 3. names, so that equal inputs give equal answers.
 //!
 //! Knows nothing of tasks, the log or connections.
 
 use holdfast_common::Incarnation;
+use holdfast_common::clock::UnixMillis;
 use holdfast_machine::state::SlotAssignment;
+use std::cmp::Reverse;
 
 /// A worker that may take slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,8 +22,19 @@ pub struct Candidate {
     pub incarnation: Incarnation,
     /// Where other workers reach it.
     pub data_addr: String,
+    /// When its process started; 0 if nobody knows.
+    pub started_ms: UnixMillis,
     /// Slots that no other job holds.
     pub free_slots: u32,
+}
+
+/// Who gets a slot where the spread leaves a choice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Prefer {
+    /// Workers of the previous attempt.
+    Previous,
+    /// Workers that started after this time; among equals the youngest.
+    StartedAfter(UnixMillis),
 }
 
 /// There is not enough room.
@@ -45,6 +59,7 @@ pub fn place(
     needed: u32,
     candidates: &[Candidate],
     previous: &[SlotAssignment],
+    prefer: Prefer,
 ) -> Result<Vec<SlotAssignment>, Shortage> {
     let previous = &previous[..previous.len().min(needed as usize)];
     let mut workers: Vec<Worker<'_>> = candidates.iter().map(|c| Worker::new(c, previous)).collect();
@@ -63,7 +78,7 @@ pub fn place(
         });
     }
     for _ in 0..needed {
-        if let Some(worker) = least_loaded(&mut workers) {
+        if let Some(worker) = least_loaded(&mut workers, prefer) {
             worker.quota += 1;
         }
     }
@@ -98,17 +113,21 @@ impl<'a> Worker<'a> {
     }
 }
 
-/// Water-filling: the next slot raises the lowest level; ties go to a worker that could keep one more slot, then to the
-/// one with more room.
-fn least_loaded<'w, 'a>(workers: &'w mut [Worker<'a>]) -> Option<&'w mut Worker<'a>> {
+/// Water-filling: the next slot raises the lowest level; ties go to a worker that is preferred, then to the one with more
+/// room.
+fn least_loaded<'w, 'a>(workers: &'w mut [Worker<'a>], prefer: Prefer) -> Option<&'w mut Worker<'a>> {
     workers
         .iter_mut()
         .filter(|w| w.quota < w.candidate.free_slots)
         .min_by_key(|w| {
+            let started_ms = w.candidate.started_ms;
+            let (is_preferred, youth) = match prefer {
+                Prefer::Previous => (w.held > w.quota, 0),
+                Prefer::StartedAfter(ms) => (started_ms > ms, started_ms),
+            };
             (
                 w.quota,
-                w.held <= w.quota,
-                u32::MAX - (w.candidate.free_slots - w.quota),
+                Reverse((is_preferred, w.candidate.free_slots - w.quota, youth)),
             )
         })
 }
@@ -151,8 +170,17 @@ mod tests {
             resource_id: format!("w{name}"),
             incarnation: Incarnation(name as u128 + 1),
             data_addr: format!("127.0.0.1:{name}"),
+            started_ms: 1000 * name as u64,
             free_slots,
         }
+    }
+
+    fn place(
+        needed: u32,
+        candidates: &[Candidate],
+        previous: &[SlotAssignment],
+    ) -> Result<Vec<SlotAssignment>, Shortage> {
+        super::place(needed, candidates, previous, Prefer::Previous)
     }
 
     fn slot(name: usize) -> SlotAssignment {
@@ -243,6 +271,26 @@ mod tests {
                 workers: 2
             }
         );
+    }
+
+    #[test]
+    fn a_move_goes_to_the_next_generation_and_there_to_where_most_is_free() {
+        let workers = [
+            candidate(1, 9),
+            candidate(2, 9),
+            candidate(7, 3),
+            candidate(8, 2),
+            candidate(9, 2),
+        ];
+        let placed = |needed| {
+            let got = super::place(needed, &workers, &[slot(1), slot(2)], Prefer::StartedAfter(5000));
+            let mut names: Vec<String> = got.unwrap().into_iter().map(|slot| slot.resource_id).collect();
+            names.sort();
+            names.join(" ")
+        };
+        assert_eq!(placed(1), "w7");
+        assert_eq!(placed(2), "w7 w9");
+        assert_eq!(placed(4), "w2 w7 w8 w9", "the spread stays even");
     }
 
     #[test]

@@ -86,6 +86,8 @@ impl Shapes for holdfast_planner::Planner {
 pub trait Dialer: Send + Sync + 'static {
     /// True if the machine answers that nobody does.
     async fn is_refused(&self, addr: &str) -> bool;
+    /// True if somebody takes a connection.
+    async fn is_taken(&self, addr: &str) -> bool;
 }
 
 /// Over TCP.
@@ -100,5 +102,10 @@ impl Dialer for TcpDialer {
             Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
             Ok(Ok(_)) | Err(_) => false,
         }
+    }
+
+    async fn is_taken(&self, addr: &str) -> bool {
+        let dial = holdfast_runtime::connect(addr);
+        matches!(tokio::time::timeout(CONNECT_DEADLINE, dial).await, Ok(Ok(_)))
     }
 }

@@ -53,6 +53,10 @@ pub struct Entry {
     pub pid: u32,
     /// What it runs on.
     pub machine: Machine,
+    /// When its process started, by this leader's wall clock; 0 if it does not say.
+    pub started_ms: UnixMillis,
+    /// It is being stopped, and waits until its jobs have moved.
+    pub leaving: bool,
     /// Connection.
     pub link: Link,
     /// When anything was last heard of it.
@@ -72,6 +76,8 @@ pub enum Change {
     Lost(Box<LostWorker>),
     /// Find out whether it still listens.
     Redial(Incarnation, String),
+    /// Find out whether anybody takes a connection at its address.
+    Probe(Incarnation, String),
     /// End this stream.
     Close(SessionId),
     /// Tell it not to come back, then end the stream.
@@ -101,6 +107,10 @@ pub struct Registry {
     given_up: BTreeMap<String, Incarnation>,
     /// Expected workers whose address refuses this leader, and until when they are waited for.
     refusing: BTreeMap<Incarnation, u64>,
+    /// Expected workers at whose address somebody takes connections.
+    listening: BTreeSet<Incarnation>,
+    /// Workers of new names that have come while others were expected: they may be their replacements.
+    newcomers: BTreeSet<Incarnation>,
     looked_ms: u64,
     /// When [`Self::tick`] was last called. Other steps must not put the next one off: it looks after the jobs that no
     /// worker speaks of.
@@ -142,14 +152,18 @@ impl Registry {
             version: worker.version.clone(),
             pid: worker.pid,
             machine: Machine::default(),
+            started_ms: 0,
+            leaving: false,
             link: Link::Expected,
             heard_ms: now_ms,
             heard_wall_ms: 0,
             reports: BTreeMap::new(),
         };
-        let change = Change::Redial(entry.incarnation, entry.data_addr.clone());
         self.workers.insert(entry.incarnation, entry);
-        vec![change]
+        vec![
+            Change::Redial(worker.incarnation, worker.data_addr.clone()),
+            Change::Probe(worker.incarnation, worker.data_addr.clone()),
+        ]
     }
 
     /// A worker has registered on a new stream.
@@ -163,6 +177,10 @@ impl Registry {
             return vec![Change::Refuse(hello.session, reason)];
         }
         let given_up = self.given_up.remove(&hello.resource_id);
+        let is_known = given_up.is_some() || self.iter().any(|e| e.resource_id == hello.resource_id);
+        if !is_known && self.awaits_any() {
+            self.newcomers.insert(hello.incarnation);
+        }
         if let Some(old) = given_up.filter(|old| *old != hello.incarnation) {
             self.supersede(old);
         }
@@ -188,6 +206,11 @@ impl Registry {
             version: hello.version,
             pid: hello.pid,
             machine: hello.machine,
+            started_ms: match hello.age_ms {
+                0 => 0,
+                age_ms => wall_ms.saturating_sub(age_ms),
+            },
+            leaving: hello.leaving,
             link: Link::Attached(hello.session),
             heard_ms: now_ms,
             heard_wall_ms: wall_ms,
@@ -296,6 +319,24 @@ impl Registry {
         }
     }
 
+    /// The answer to a probe.
+    pub fn listens(&mut self, incarnation: Incarnation) {
+        self.listening.insert(incarnation);
+    }
+
+    /// A worker is being stopped, and waits until its jobs have moved.
+    pub fn waits_to_leave(&mut self, incarnation: Incarnation) {
+        if let Some(entry) = self.workers.get_mut(&incarnation) {
+            entry.leaving = true;
+        }
+    }
+
+    /// Whether a worker waits to leave.
+    #[must_use]
+    pub fn is_leaving(&self, incarnation: Incarnation) -> bool {
+        self.get(incarnation).is_some_and(|entry| entry.leaving)
+    }
+
     /// A worker leaves in order.
     pub fn leaving(&mut self, session: SessionId, reason: &str) -> Vec<Change> {
         let Some(incarnation) = self.sessions.get(&session).copied() else {
@@ -320,8 +361,31 @@ impl Registry {
         }
     }
 
-    fn lost_at(&self, entry: &Entry) -> u64 {
-        let silent_ms = entry.heard_ms.saturating_add(self.patience_ms(entry.link));
+    /// Expected workers that others have replaced. The address of a deleted container refuses nothing: it is silent, as
+    /// that of a worker that is cut off for a moment, or a new worker has it. So silence counts only when workers of new
+    /// names have brought as many slots as all silent ones had.
+    fn replaced(&self) -> BTreeSet<Incarnation> {
+        if self.newcomers.is_empty() || !self.awaits_any() {
+            return BTreeSet::new();
+        }
+        let newcomers = || self.newcomers.iter().filter_map(|worker| self.get(*worker));
+        let taken: BTreeSet<&str> = newcomers().map(|e| e.data_addr.as_str()).collect();
+        let answers =
+            |e: &Entry| self.listening.contains(&e.incarnation) && !taken.contains(e.data_addr.as_str());
+        let silent = || self.iter().filter(|e| e.link == Link::Expected && !answers(e));
+        let slots = |e: &Entry| u64::from(e.slots);
+        if newcomers().map(slots).sum::<u64>() < silent().map(slots).sum() {
+            return BTreeSet::new();
+        }
+        silent().map(|e| e.incarnation).collect()
+    }
+
+    fn lost_at(&self, entry: &Entry, replaced: &BTreeSet<Incarnation>) -> u64 {
+        let mut patience_ms = self.patience_ms(entry.link);
+        if replaced.contains(&entry.incarnation) {
+            patience_ms = patience_ms.min(RETURN_WAIT_MS);
+        }
+        let silent_ms = entry.heard_ms.saturating_add(patience_ms);
         let refusing_ms = self.refusing.get(&entry.incarnation).copied();
         refusing_ms.map_or(silent_ms, |until_ms| until_ms.min(silent_ms))
     }
@@ -329,10 +393,11 @@ impl Registry {
     /// Whoever was silent for too long is lost.
     pub fn tick(&mut self, now_ms: u64) -> Vec<Change> {
         self.ticked_ms = now_ms;
+        let replaced = self.replaced();
         let silent: Vec<(Incarnation, Link)> = self
             .workers
             .values()
-            .filter(|e| now_ms >= self.lost_at(e))
+            .filter(|e| now_ms >= self.lost_at(e, &replaced))
             .map(|e| (e.incarnation, e.link))
             .collect();
         let mut changes = Vec::new();
@@ -340,6 +405,9 @@ impl Registry {
             let reason = match link {
                 Link::Expected if self.refusing.contains_key(&incarnation) => {
                     "it was gone when the new leader came: its address refuses connections".to_owned()
+                }
+                Link::Expected if replaced.contains(&incarnation) => {
+                    "it was gone when the new leader came: it does not answer, and other workers have taken its place".to_owned()
                 }
                 Link::Expected => format!(
                     "it did not come to the new leader within {} ms",
@@ -372,6 +440,7 @@ impl Registry {
         }
         self.given_up.insert(entry.resource_id.clone(), incarnation);
         self.refusing.remove(&incarnation);
+        self.newcomers.remove(&incarnation);
         if let Link::Attached(session) = entry.link {
             self.sessions.remove(&session);
         }
@@ -379,7 +448,7 @@ impl Registry {
             resource_id: entry.resource_id,
             incarnation,
             reason: reason.to_owned(),
-            excused: entry.link == Link::Expected,
+            excused: entry.leaving || entry.link == Link::Expected,
         }))]
     }
 
@@ -394,7 +463,8 @@ impl Registry {
     pub fn next_deadline(&self) -> Option<u64> {
         // At least one look per interval, so that a longer pause shows that this process stood still.
         let look = (!self.workers.is_empty()).then_some(self.ticked_ms.saturating_add(self.interval_ms));
-        let silent = self.workers.values().map(|e| self.lost_at(e));
+        let replaced = self.replaced();
+        let silent = self.workers.values().map(|e| self.lost_at(e, &replaced));
         silent.chain(look).min()
     }
 

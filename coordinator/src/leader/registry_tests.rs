@@ -244,7 +244,7 @@ proptest! {
                 }
             }
             prop_assert_eq!(present.len(), registry.workers.len());
-            prop_assert!(registry.tick(now).is_empty() || registry.workers.values().all(|e| registry.lost_at(e) > now));
+            prop_assert!(registry.tick(now).is_empty() || registry.workers.values().all(|e| registry.lost_at(e, &registry.replaced()) > now));
             present = registry.workers.keys().copied().collect();
         }
     }
@@ -273,4 +273,23 @@ fn a_worker_that_was_given_up_and_replaced_may_not_come_back() {
             .contains(&Change::Attached(Incarnation(1), 30))
     );
     assert!(is_lost(&alone.attach(hello("w1", 3, 40), 2500, 0), 1));
+}
+
+#[test]
+fn a_new_worker_at_the_address_of_an_expected_one_has_replaced_it() {
+    let mut registry = Registry::new(200, 2000);
+    let old = Worker {
+        resource_id: "old".to_owned(),
+        incarnation: Incarnation(1),
+        data_addr: "127.0.0.1:1".to_owned(),
+        slots: 2,
+        version: String::new(),
+        pid: 0,
+        registered_ms: 0,
+    };
+    registry.expect(&old, 0);
+    registry.listens(old.incarnation);
+    registry.attach(hello("new", 2, 10), 10, 10);
+    assert!(registry.tick(RETURN_WAIT_MS - 1).is_empty());
+    assert!(is_lost(&registry.tick(RETURN_WAIT_MS), 1));
 }

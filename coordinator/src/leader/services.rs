@@ -218,6 +218,12 @@ impl Services {
                 } => {
                     self.tasks.spawn(io.redial(incarnation, data_addr));
                 }
+                Effect::Probe {
+                    incarnation,
+                    data_addr,
+                } => {
+                    self.tasks.spawn(io.probe(incarnation, data_addr));
+                }
                 Effect::Propose { ticket, command } => {
                     self.tasks.spawn(io.propose(ticket, *command));
                 }

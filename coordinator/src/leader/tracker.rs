@@ -4,7 +4,8 @@
 //! steps that it returns. Named rules, each tested:
 //! - *one at a time*: a checkpoint is triggered only when none is in flight;
 //! - *abort before proposing only*: from Proposing on, only the log decides;
-//! - *all of one attempt*: a checkpoint is written only when every expected task of its attempt has acknowledged it.
+//! - *all of one attempt*: a checkpoint is written only when every expected task of its attempt has acknowledged it;
+//! - *a stop has its own checkpoint*: only one that held the sources counts for it, not one that was in flight before.
 
 use super::input::{TaskAck, TaskKey};
 use holdfast_common::clock::UnixMillis;
@@ -19,6 +20,10 @@ const FINAL_RETRY_MS: (u64, u64) = (200, 10_000);
 const BUSY_PAUSE_MS: (u64, u64) = (50, 600_000);
 /// The longest once all tasks have ended: there is less to prepare each time.
 const FINAL_BUSY_PAUSE_MS: u64 = 15_000;
+/// So many checkpoints are tried for a stop, with a pause that doubles from this one. The first is often declined after a
+/// change of leader: sinks still prepare the one that it has aborted.
+const STOP_TRIES: u32 = 5;
+const STOP_RETRY_MS: u64 = 50;
 
 /// A job's settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,6 +73,8 @@ pub struct InFlight {
     pub phase: Phase,
     /// Every task had ended when it was triggered.
     pub is_final: bool,
+    /// It is taken for a stop: sources read nothing after its barrier.
+    pub holds_sources: bool,
     /// When it was triggered, for people.
     pub triggered_ms: UnixMillis,
     /// Tasks that must acknowledge.
@@ -109,6 +116,22 @@ pub enum Step {
     },
 }
 
+/// Where the checkpoint for a planned stop of the attempt stands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stop {
+    /// It is in flight, or is triggered at this time.
+    Due {
+        /// When.
+        at_ms: u64,
+        /// How many have failed.
+        failures: u32,
+    },
+    /// It is complete and committed.
+    Taken(CheckpointId),
+    /// None could be taken.
+    GivenUp,
+}
+
 /// The tracker of one attempt under one leader.
 #[derive(Debug, Clone)]
 pub struct Tracker {
@@ -126,6 +149,7 @@ pub struct Tracker {
     preparing: BTreeSet<TaskKey>,
     rested_ms: (u64, u64),
     last_failed: Option<CheckpointId>,
+    stop: Option<Stop>,
 }
 
 impl Tracker {
@@ -145,6 +169,7 @@ impl Tracker {
             preparing: BTreeSet::new(),
             rested_ms: (now_ms, now_ms),
             last_failed: None,
+            stop: None,
         }
     }
 
@@ -158,6 +183,15 @@ impl Tracker {
         self.busy_in_a_row = 0;
         self.preparing.clear();
         self.last_failed = None;
+        self.stop = None;
+    }
+
+    /// The attempt is to stop at a checkpoint, which is taken as soon as none is in flight. Says how far that has come.
+    pub fn stop(&mut self, now_ms: u64) -> Stop {
+        *self.stop.get_or_insert(Stop::Due {
+            at_ms: now_ms,
+            failures: 0,
+        })
     }
 
     /// An earlier leader's checkpoint will never be.
@@ -271,6 +305,7 @@ impl Tracker {
             attempt,
             phase: Phase::Triggered,
             is_final: all_finished,
+            holds_sources: self.stop.is_some(),
             triggered_ms: wall_ms,
             expected: tasks.clone(),
             acks: BTreeMap::new(),
@@ -284,6 +319,9 @@ impl Tracker {
     }
 
     fn is_due(&self, now_ms: u64, all_finished: bool) -> bool {
+        if let Some(Stop::Due { at_ms, .. }) = self.stop {
+            return now_ms >= at_ms;
+        }
         if all_finished {
             return now_ms >= self.final_earliest_ms;
         }
@@ -430,7 +468,9 @@ impl Tracker {
         if !concerned {
             return Vec::new();
         }
-        self.in_flight = None;
+        if self.in_flight.take().is_some_and(|c| c.holds_sources) {
+            self.stop = Some(Stop::Taken(checkpoint));
+        }
         self.earliest_ms = now_ms.saturating_add(self.settings.min_pause_ms);
         vec![Step::Settled { checkpoint }]
     }
@@ -443,6 +483,7 @@ impl Tracker {
                 attempt,
                 phase: Phase::Committing,
                 is_final: false,
+                holds_sources: false,
                 triggered_ms,
                 expected: BTreeSet::new(),
                 acks: BTreeMap::new(),
@@ -457,6 +498,15 @@ impl Tracker {
         };
         self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
         self.last_failed = Some(c.id);
+        if let Some(Stop::Due { failures, .. }) = self.stop.filter(|_| c.holds_sources) {
+            self.stop = Some(match failures + 1 {
+                STOP_TRIES.. => Stop::GivenUp,
+                failures => Stop::Due {
+                    at_ms: now_ms.saturating_add(STOP_RETRY_MS << failures),
+                    failures,
+                },
+            });
+        }
         self.earliest_ms = now_ms.saturating_add(self.settings.min_pause_ms);
         let (least, most) = FINAL_RETRY_MS;
         self.final_earliest_ms = now_ms.saturating_add(self.settings.interval_ms.clamp(least, most));
@@ -470,13 +520,15 @@ impl Tracker {
     /// When [`Self::tick`] has something to do next.
     #[must_use]
     pub fn next_deadline(&self, all_finished: bool) -> Option<u64> {
-        match &self.in_flight {
-            Some(c) if c.phase <= Phase::Writing => Some(c.deadline_ms),
-            Some(_) => None,
-            None if self.ids.0 >= self.ids.1 => None,
-            None if all_finished => Some(self.final_earliest_ms),
-            None if self.settings.interval_ms > 0 => Some(self.grid_ms.max(self.earliest_ms)),
-            None => None,
+        if let Some(c) = &self.in_flight {
+            return (c.phase <= Phase::Writing).then_some(c.deadline_ms);
+        }
+        match self.stop {
+            _ if self.ids.0 >= self.ids.1 => None,
+            Some(Stop::Due { at_ms, .. }) => Some(at_ms),
+            _ if all_finished => Some(self.final_earliest_ms),
+            _ if self.settings.interval_ms > 0 => Some(self.grid_ms.max(self.earliest_ms)),
+            _ => None,
         }
     }
 }

@@ -35,6 +35,8 @@ pub fn hello(session: SessionId, register: Register) -> Result<Hello, WireError>
             memory_bytes: register.memory_bytes,
             memory_used_bytes: 0,
         },
+        age_ms: register.age_ms,
+        leaving: register.leaving,
         reports: reports(register.attempts)?,
     })
 }
@@ -119,6 +121,7 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WireError> {
             job: job(&m.job_id)?,
             attempt: AttemptId(m.attempt),
         },
+        Body::Leaving(m) if m.waits => FromWorker::WaitsToLeave,
         Body::Leaving(m) => FromWorker::Leaving { reason: m.reason },
     })
 }

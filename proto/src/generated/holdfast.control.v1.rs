@@ -36,7 +36,7 @@ pub mod worker_message {
 pub struct CoordinatorMessage {
     #[prost(
         oneof = "coordinator_message::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
     )]
     pub body: ::core::option::Option<coordinator_message::Body>,
 }
@@ -68,6 +68,8 @@ pub mod coordinator_message {
         HeartbeatReply(super::HeartbeatReply),
         #[prost(message, tag = "12")]
         Members(super::Members),
+        #[prost(message, tag = "13")]
+        Released(super::Released),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -100,6 +102,12 @@ pub struct Register {
     pub cpu_cores: u32,
     #[prost(uint64, tag = "12")]
     pub memory_bytes: u64,
+    /// For how long the process has run; 0 if it does not say.
+    #[prost(uint64, tag = "13")]
+    pub age_ms: u64,
+    /// It is being stopped, and waits for Released.
+    #[prost(bool, tag = "14")]
+    pub leaving: bool,
     /// Of the worker's build; absent in the first release.
     #[prost(uint32, tag = "15")]
     pub feature_level: u32,
@@ -369,7 +377,13 @@ pub struct Cancelled {
 pub struct Leaving {
     #[prost(string, tag = "1")]
     pub reason: ::prost::alloc::string::String,
+    /// Its tasks run on until the leader has moved them and answers Released. Only to a leader that moves jobs.
+    #[prost(bool, tag = "2")]
+    pub waits: bool,
 }
+/// A worker that waits to leave may go: no job needs it any more.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Released {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Welcome {
     #[prost(uint64, tag = "1")]
@@ -382,6 +396,9 @@ pub struct Welcome {
     pub heartbeat_interval_ms: u64,
     #[prost(uint64, tag = "5")]
     pub heartbeat_timeout_ms: u64,
+    /// The leader moves the jobs of a worker that waits to leave.
+    #[prost(bool, tag = "6")]
+    pub moves_jobs: bool,
 }
 /// Where to try next; 0 and empty when no leader is known.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -482,6 +499,9 @@ pub struct Trigger {
     /// Every task has ended; sinks prepare everything they hold.
     #[prost(bool, tag = "5")]
     pub r#final: bool,
+    /// The attempt ends after this checkpoint: sources read nothing more.
+    #[prost(bool, tag = "6")]
+    pub hold_sources: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AbortCheckpoint {

@@ -46,3 +46,4 @@ mod upgrade;
 mod wire;
 mod worker_kill;
 mod worker_sigstop;
+mod worker_sigterm;

@@ -3,6 +3,8 @@
 
 use super::alone::Alone;
 use super::commands::arrived;
+use super::departure::{Departure, overdue};
+use super::holds::Holds;
 use super::ledger::Ledger;
 use super::link::{Found, MakeRegister, Session, seek};
 use super::snapshots::{Captured, declined, make_durable};
@@ -76,6 +78,7 @@ struct Attached {
 struct Identity {
     cluster: Option<ClusterId>,
     epoch: LeaderEpoch,
+    leaving: bool,
 }
 
 /// What an agent is made of.
@@ -90,6 +93,10 @@ pub struct AgentConfig {
     pub incarnation: Incarnation,
     /// Slots.
     pub slots: u32,
+    /// How long a stop waits for the worker's jobs to move.
+    pub stop_timeout: Duration,
+    /// Holds the readers that the engine's connectors make.
+    pub holds: Holds,
     /// The worker's own settings; a job's lie on top.
     pub settings: holdfast_common::config::Configuration,
     /// Is told the RPC address of each leader that the agent attaches to, and `None` while it has none.
@@ -116,6 +123,8 @@ pub struct Agent {
     pub(super) triggered: BTreeMap<(JobId, AttemptId), CheckpointId>,
     pub(super) uploads: Uploads,
     alone: Alone,
+    started: Instant,
+    departure: Option<Departure>,
     /// What this leader knows of the tasks' notes.
     told: Told,
 }
@@ -151,13 +160,15 @@ impl Agent {
             triggered: BTreeMap::new(),
             uploads: Uploads::default(),
             alone: Alone::default(),
+            started: Instant::now(),
+            departure: None,
             told: Told::default(),
         };
         agent.seek();
         agent
     }
 
-    /// Runs until told to stop or refused.
+    /// Runs until it is refused, or told to stop and released.
     ///
     /// # Errors
     /// If the cluster does not want this worker, or the engine has stopped.
@@ -166,15 +177,33 @@ impl Agent {
         loop {
             tokio::select! {
                 biased;
-                () = &mut shutdown => {
-                    self.leave().await;
+                () = &mut shutdown, if self.departure.is_none() => {
+                    if !self.wait_to_leave() {
+                        self.leave("the process was told to stop").await;
+                        return Ok(());
+                    }
+                }
+                reason = overdue(self.departure.as_ref()) => {
+                    tracing::warn!(reason, "the worker waits no longer; its jobs go back to their last checkpoints");
+                    self.leave(reason).await;
                     return Ok(());
                 }
                 heard = next_message(&mut self.link) => match heard {
-                    Heard::Found(Found::Leader(session)) => self.attach(*session),
+                    Heard::Found(Found::Leader(session)) => {
+                        self.attach(*session);
+                        if self.departure.is_some() && !self.wait_to_leave() {
+                            self.leave("the process was told to stop").await;
+                            return Ok(());
+                        }
+                    }
                     Heard::Found(Found::Refused(reason)) => {
                         self.stop_all().await;
                         return Err(RunError::Refused(reason));
+                    }
+                    Heard::Message(body) if matches!(*body, Body::Released(_)) => {
+                        tracing::info!("worker is leaving: no job needs it any more");
+                        self.stop_all().await;
+                        return Ok(());
                     }
                     Heard::Message(body) => {
                         if let Some(reason) = self.obey(*body) {
@@ -205,6 +234,7 @@ impl Agent {
 
     fn seek(&mut self) {
         self.alone.begin();
+        self.departure.iter_mut().for_each(|d| d.note_leader(false));
         self.config.leader.send_replace(None);
         let register = self.make_register();
         let seen = self.ledger.epoch();
@@ -214,13 +244,13 @@ impl Agent {
 
     fn make_register(&self) -> MakeRegister {
         let (config, engine) = (Arc::clone(&self.config), self.engine.clone());
-        let identity = Arc::clone(&self.identity);
+        let (identity, started) = (Arc::clone(&self.identity), self.started);
         Arc::new(move || {
             let mut attempts = engine.report();
             Told::default().leave_out(&mut attempts);
-            let (cluster, epoch) = {
+            let (cluster, epoch, leaving) = {
                 let identity = identity.lock().unwrap_or_else(PoisonError::into_inner);
-                (identity.cluster, identity.epoch)
+                (identity.cluster, identity.epoch, identity.leaving)
             };
             Register {
                 cluster_name: config.cluster_name.clone(),
@@ -235,6 +265,10 @@ impl Agent {
                 leader_epoch_seen: epoch.0,
                 cpu_cores: machine::cpu_cores(),
                 memory_bytes: machine::memory_bytes(),
+                age_ms: u64::try_from(started.elapsed().as_millis())
+                    .unwrap_or(u64::MAX)
+                    .max(1),
+                leaving,
                 feature_level: holdfast_common::features::FEATURE_LEVEL,
             }
         })
@@ -263,6 +297,7 @@ impl Agent {
         let timeout = Duration::from_millis(welcome.heartbeat_timeout_ms.clamp(20, 600_000));
         let now = Instant::now();
         self.alone.end();
+        self.departure.iter_mut().for_each(|d| d.note_leader(true));
         self.config.leader.send_replace(Some(session.addr.clone()));
         self.told = Told::default();
         self.link = Link::Attached(Box::new(Attached {
@@ -471,16 +506,46 @@ impl Agent {
                 if let Err(error) = &result {
                     tracing::warn!(%job, %attempt, reason = error.reason, "deployment has failed");
                 }
+                if attempt.0 < self.ledger.epoch().0 {
+                    // An earlier leader began it: this one goes by reports.
+                    self.heartbeat();
+                }
                 self.say(deploy::answer(job, attempt, result));
             }
         }
     }
 
-    /// Stops in order: the leader learns at once that the tasks are gone.
-    async fn leave(&mut self) {
+    /// Asks the leader, or the next one, to move this worker's jobs. False if there is nothing to wait for.
+    fn wait_to_leave(&mut self) -> bool {
+        let (has_leader, is_worth_it) = match &self.link {
+            // The leader may have given it slots that it has not heard of yet.
+            Link::Attached(attached) => (true, attached.session.welcome.moves_jobs),
+            Link::Seeking(_) => (false, !self.ledger.running().is_empty()),
+        };
+        if !is_worth_it || self.config.stop_timeout.is_zero() {
+            return false;
+        }
+        if self.departure.is_none() {
+            tracing::info!("worker is told to stop, and waits for its jobs to move");
+            self.departure = Some(Departure::new(self.config.stop_timeout, has_leader));
+            self.identity
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .leaving = true;
+        }
+        self.send(Said::Leaving(Leaving {
+            reason: String::new(),
+            waits: true,
+        }));
+        true
+    }
+
+    /// Stops now: the leader learns at once that the tasks are gone.
+    async fn leave(&mut self, reason: &str) {
         tracing::info!("worker is leaving");
         self.send(Said::Leaving(Leaving {
-            reason: "the process was told to stop".to_owned(),
+            reason: reason.to_owned(),
+            waits: false,
         }));
         if let Link::Attached(attached) = &mut self.link {
             let closed = async { while let Ok(Some(_)) = attached.session.incoming.message().await {} };

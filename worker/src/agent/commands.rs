@@ -33,6 +33,8 @@ impl Agent {
     pub(super) fn obey(&mut self, body: Body) -> Option<String> {
         let outcome = match body {
             Body::Welcome(_) | Body::HeartbeatReply(_) | Body::NotLeader(_) => Ok(()),
+            // It has ended the loop.
+            Body::Released(_) => Ok(()),
             Body::Members(m) => {
                 let members = m.members.into_iter().map(|member| (member.id, member.rpc));
                 self.ledger.note_members(members.collect());
@@ -59,6 +61,9 @@ impl Agent {
                         return;
                     }
                     agent.ledger.checkpoints_decided(job, attempt, checkpoint);
+                    if m.hold_sources {
+                        agent.config.holds.hold(job);
+                    }
                     agent.engine.trigger(job, attempt, checkpoint, m.r#final);
                 })
             }

@@ -3,6 +3,7 @@
 //! A checkpoint waits until the client has the rows before its barrier. So a restart loses no row, and a bounded query, which
 //! ends with a checkpoint, finishes only after its last row has arrived.
 
+use super::holds::Holds;
 use super::link;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::limits::{
@@ -32,17 +33,19 @@ const CHECKPOINT_WAIT: Duration = Duration::from_secs(super::snapshots::PREPARE_
 /// The RPC address of the leader that this worker last attached to.
 type Leader = watch::Receiver<Option<String>>;
 
-/// A worker's connectors: those of the build, with a [`COLLECT`] sink that reaches the leader.
+/// A worker's connectors: those of the build, with a [`COLLECT`] sink that reaches the leader, and sources
+/// that can be held.
 #[derive(Clone)]
 pub(super) struct Collecting {
     pub(super) connectors: Arc<dyn ConnectorRegistry>,
     pub(super) leader: Leader,
+    pub(super) holds: Holds,
     pub(super) runtime: Handle,
 }
 
 impl ConnectorRegistry for Collecting {
     fn source(&self, table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
-        self.connectors.source(table)
+        Ok(self.holds.around(self.connectors.source(table)?))
     }
 
     fn sink(&self, table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError> {

@@ -2,6 +2,7 @@
 
 use super::actor::{Agent, AgentConfig};
 use super::health;
+use super::holds::Holds;
 use super::results::Collecting;
 use crate::engine::{Engine, EngineConfig, EngineError};
 use futures::future::LocalBoxFuture;
@@ -78,7 +79,7 @@ impl RunError {
     }
 }
 
-/// Runs a worker until `shutdown` completes.
+/// Runs a worker until `shutdown` has completed and its jobs have moved.
 ///
 /// # Errors
 /// Why it does not start, is refused, or had to stop.
@@ -151,7 +152,9 @@ async fn run_until(
             .map_err(|error| RunError::Health(address, error))?;
         probes.spawn(health::serve(listener.into(), leader.subscribe()));
     }
+    let holds = Holds::default();
     let registry: Arc<dyn ConnectorRegistry> = Arc::new(Collecting {
+        holds: holds.clone(),
         connectors: registry,
         leader: leader.subscribe(),
         runtime: runtime.clone(),
@@ -177,6 +180,8 @@ async fn run_until(
         resource_id,
         incarnation,
         slots,
+        stop_timeout: config.get(&options::TM_STOP_TIMEOUT)?,
+        holds,
         settings: config.clone(),
         leader,
     };

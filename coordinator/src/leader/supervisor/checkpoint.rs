@@ -85,6 +85,7 @@ impl Supervisor {
                     attempt: job.attempt.as_ref().map_or(0, |a| a.id.0),
                     checkpoint: checkpoint.0,
                     r#final: is_final,
+                    hold_sources: self.tracker.in_flight().is_some_and(|c| c.holds_sources),
                 });
                 ctx.broadcast(job, &body);
             }
@@ -295,6 +296,7 @@ impl Supervisor {
                 attempt: c.attempt.0,
                 checkpoint: c.id.0,
                 r#final: c.is_final,
+                hold_sources: c.holds_sources,
             });
             ctx.send(worker, body);
         }

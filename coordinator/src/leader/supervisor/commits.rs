@@ -355,7 +355,7 @@ pub(super) fn cancelled_want(job: &Job, attempt: &Attempt) -> Want {
     }
 }
 
-/// Workers that can be asked to commit: those of the attempt first.
+/// Workers that can be asked to commit: those of the attempt first, and last those that are about to go.
 fn commit_workers(ctx: &Ctx<'_>, job: &Job) -> Vec<Incarnation> {
     let assigned: BTreeSet<Incarnation> = job
         .attempt
@@ -369,6 +369,7 @@ fn commit_workers(ctx: &Ctx<'_>, job: &Job) -> Vec<Incarnation> {
         .map(|entry| entry.incarnation)
         .partition(|worker| assigned.contains(worker));
     first.extend(rest);
+    first.sort_by_key(|worker| ctx.registry.is_leaving(*worker));
     first
 }
 

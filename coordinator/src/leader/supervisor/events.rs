@@ -23,14 +23,16 @@ impl Supervisor {
         };
         let now_ms = ctx.now.mono_ms;
         match message {
-            FromWorker::Deployed { attempt, .. } if self.is_active(job, attempt) => self.deployed(worker),
+            FromWorker::Deployed { attempt, .. } if self.is_active(job, attempt) => {
+                self.deployed(ctx, attempt, worker)
+            }
             FromWorker::DeployFailed {
                 attempt,
                 reason,
                 damaged,
                 other_plan,
                 ..
-            } if self.is_active(job, attempt) => {
+            } if self.is_active(job, attempt) || self.is_being_adopted(job, attempt) => {
                 self.deploy_failed(job, worker, &reason, (damaged, other_plan))
             }
             FromWorker::TaskState {
@@ -100,6 +102,10 @@ impl Supervisor {
             }
             _ => {}
         }
+    }
+
+    fn is_being_adopted(&self, job: &Job, attempt: AttemptId) -> bool {
+        matches!(self.phase, Phase::Adopting) && job.attempt.as_ref().is_some_and(|a| a.id == attempt)
     }
 
     fn is_active(&self, job: &Job, attempt: AttemptId) -> bool {

@@ -1,10 +1,11 @@
 //! Tasks of an attempt that is over: their workers are told to stop them, and are waited for a while.
 
 use super::phase::Phase;
-use super::{Ctx, Supervisor, workers_of};
+use super::{Ctx, Supervisor, millis, workers_of};
 use crate::leader::registry::Registry;
 use holdfast_common::inject::{self, bugs};
-use holdfast_common::{AttemptId, Incarnation};
+use holdfast_common::limits::CANCEL_WAIT;
+use holdfast_common::{AttemptId, Incarnation, JobId};
 use holdfast_machine::state::Attempt;
 use holdfast_proto::control::Cancel;
 use holdfast_proto::control::coordinator_message::Body;
@@ -24,6 +25,16 @@ impl Leftovers {
 
     pub(super) fn are_on(&self, worker: Incarnation) -> bool {
         self.workers.contains_key(&worker)
+    }
+
+    /// Waits for the workers that report an attempt before this one. They were told to stop it when they attached.
+    pub(super) fn find(&mut self, ctx: &Ctx<'_>, job: JobId, current: AttemptId) {
+        for entry in ctx.registry.iter() {
+            let older = entry.reports.get(&job).filter(|report| report.attempt < current);
+            self.workers
+                .extend(older.map(|report| (entry.incarnation, report.attempt)));
+        }
+        self.until_ms = ctx.now.mono_ms.saturating_add(millis(CANCEL_WAIT));
     }
 
     pub(super) fn stopped(&mut self, worker: Incarnation, attempt: AttemptId) {

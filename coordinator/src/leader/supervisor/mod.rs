@@ -25,7 +25,7 @@ use commits::Commits;
 pub use context::{Ctx, Purpose, Tickets};
 use holdfast_common::{Incarnation, JobId};
 use holdfast_machine::command::Command;
-use holdfast_machine::state::{Checkpoint, Job, JobStatus, SlotAssignment};
+use holdfast_machine::state::{Attempt, Checkpoint, Job, JobStatus, SlotAssignment};
 use leftovers::Leftovers;
 use phase::Phase;
 use plans::Plans;
@@ -177,6 +177,14 @@ fn final_checkpoint(job: &Job) -> Option<&Checkpoint> {
         .values()
         .rev()
         .find(|c| c.is_final && !c.damaged && !c.retired)
+}
+
+/// A slot of an attempt whose worker waits to leave.
+fn leaving_slot<'a>(ctx: &Ctx<'_>, attempt: &'a Attempt) -> Option<&'a SlotAssignment> {
+    attempt
+        .assignment
+        .iter()
+        .find(|slot| ctx.registry.is_leaving(slot.incarnation))
 }
 
 /// Every worker of an assignment, once.

@@ -1,7 +1,7 @@
 //! Failures and damaged checkpoints: noted when they are seen, and put into the log once nothing is undecided.
 
 use super::phase::{Phase, Waiting};
-use super::{Ctx, Purpose, Supervisor, millis};
+use super::{Ctx, Purpose, Supervisor, leaving_slot, millis};
 use crate::leader::commit::CommitTask;
 use crate::leader::input::Level;
 use crate::leader::restart::Decision;
@@ -26,6 +26,21 @@ pub(super) struct FailureNote {
     pub(super) worker_lost: bool,
     /// When it may be recorded: a task's failure is often the first sign of a lost worker, which is the better reason.
     pub(super) not_before_ms: u64,
+}
+
+impl FailureNote {
+    /// The attempt ends because a slot's worker waits to leave.
+    pub(super) fn moved(slot: &SlotAssignment, how: &str) -> Self {
+        Self {
+            worker: slot.resource_id.clone(),
+            message: format!(
+                "worker '{}' was stopped, and the job moves: {how}",
+                slot.resource_id
+            ),
+            immediate: true,
+            ..Self::default()
+        }
+    }
 }
 
 /// What has gone wrong and is not in the log yet.
@@ -62,6 +77,18 @@ impl Supervisor {
             });
         }
         lost.is_none()
+    }
+
+    /// The same for an attempt that does not run yet, which is not worth starting on a worker that waits to leave.
+    pub(super) fn check_workers_stay(&mut self, ctx: &Ctx<'_>, attempt: &Attempt) -> bool {
+        if !self.check_workers(ctx, attempt) {
+            return false;
+        }
+        let leaving = leaving_slot(ctx, attempt);
+        if let Some(slot) = leaving {
+            self.fail(FailureNote::moved(slot, "the attempt had not started yet"));
+        }
+        leaving.is_none()
     }
 
     /// Nothing of the attempt has run yet: its end cannot be the job's doing. What runs first are its sinks, which make the

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 enum Fault {
     Advance(u64),
     Kill(usize),
+    Stop(usize),
     Start(usize),
     Freeze(usize),
     Thaw(usize),
@@ -26,6 +27,7 @@ fn fault() -> impl Strategy<Value = Fault> {
     prop_oneof![
         8 => (0u64..400).prop_map(Fault::Advance),
         2 => (0usize..3).prop_map(Fault::Kill),
+        2 => (0usize..3).prop_map(Fault::Stop),
         3 => (0usize..3).prop_map(Fault::Start),
         1 => (0usize..3).prop_map(Fault::Freeze),
         2 => (0usize..3).prop_map(Fault::Thaw),
@@ -43,6 +45,7 @@ fn inflict(world: &mut World, fault: &Fault) {
     match *fault {
         Fault::Advance(ms) => world.advance(ms),
         Fault::Kill(i) => world.kill(i),
+        Fault::Stop(i) => world.stop(i),
         Fault::Start(i) => {
             if !world.workers[i].alive {
                 world.start_worker(i);
@@ -69,7 +72,7 @@ fn heal(world: &mut World) {
     world.hold_commits = false;
     world.quorum_is_back();
     for i in 0..world.workers.len() {
-        if world.workers[i].alive {
+        if world.workers[i].alive && !world.workers[i].leaving {
             // Its stream may have died with it: it finds out and comes back.
             world.workers[i].frozen = false;
             world.break_stream(i);

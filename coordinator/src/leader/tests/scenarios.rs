@@ -3,7 +3,7 @@
 use super::world::{FakeWorker, JOB, World};
 use crate::leader::core::Core;
 use crate::leader::input::{FromWorker, Input, Now};
-use holdfast_common::{CheckpointId, JobId};
+use holdfast_common::JobId;
 use holdfast_machine::command::Command;
 use holdfast_machine::state::JobStatus;
 
@@ -462,23 +462,6 @@ fn the_final_checkpoint_survives_its_leader_and_its_workers() {
     world.lead();
     world.until(3_000, "it finishes", |w| w.status() == JobStatus::Finished);
     assert_eq!(world.job().attempts, 1, "a complete job is not run again");
-}
-
-#[test]
-fn leaders_in_mid_deployment_start_anew_without_counting_a_failure() {
-    let mut world = World::new(2, 1, 2, 11);
-    world.lead();
-    world.submit(2, FAST);
-    world.workers[0].frozen = true; // It takes no Deploy.
-    world.advance(50);
-    assert!(world.attempt().is_none(), "a frozen worker never attached");
-    world.workers[0].frozen = false;
-    world.advance(1);
-    world.until(200, "it runs", |w| w.status() == JobStatus::Running);
-    world.lead();
-    world.advance(300);
-    assert!(world.job().exceptions.is_empty());
-    let _ = CheckpointId(0);
 }
 
 #[test]

@@ -35,6 +35,13 @@ pub struct FakeWorker {
     pub alive: bool,
     /// Stopped, but not dead: says and does nothing.
     pub frozen: bool,
+    /// It waits for its jobs to move.
+    pub leaving: bool,
+    /// Its address answers nothing, not even that nobody listens.
+    pub unreachable: bool,
+    /// It never gets done with a deployment.
+    pub is_slow: bool,
+    pub started_ms: u64,
     pub session: Option<SessionId>,
     pub attempts: BTreeMap<(JobId, AttemptId), FakeAttempt>,
     pub inbox: VecDeque<Body>,
@@ -49,6 +56,8 @@ pub struct FakeAttempt {
     pub started: bool,
     pub finished: bool,
     pub seen: u64,
+    /// The first checkpoint at which its sources were held.
+    pub held: Option<u64>,
     pub plan: String,
 }
 
@@ -75,6 +84,8 @@ pub struct World {
     pub committed: BTreeSet<u64>,
     pub recovered: BTreeSet<u64>,
     pub deployed: Vec<u64>,
+    /// Where the sources of each cancelled share were held.
+    pub held_at: Vec<Option<u64>>,
     pub notes: Vec<String>,
     /// Proposals wait here while the log has no quorum.
     pub quorum: bool,
@@ -135,6 +146,7 @@ impl World {
             committed: BTreeSet::new(),
             recovered: BTreeSet::new(),
             deployed: Vec::new(),
+            held_at: Vec::new(),
             notes: Vec::new(),
             quorum: true,
             stalled: Vec::new(),
@@ -266,6 +278,8 @@ impl World {
         worker.incarnation = Incarnation(self.next_incarnation);
         worker.alive = true;
         worker.frozen = false;
+        worker.leaving = false;
+        worker.started_ms = self.now_ms;
         worker.session = None;
         worker.attempts.clear();
         worker.inbox.clear();
@@ -278,6 +292,23 @@ impl World {
         self.break_stream(i);
         // Tasks that talked to it fail.
         self.fail_peers(i);
+    }
+
+    /// A planned stop.
+    pub fn stop(&mut self, i: usize) {
+        self.workers[i].leaving = true;
+        self.workers[i].outbox.push_back(FromWorker::WaitsToLeave);
+    }
+
+    /// One more worker.
+    pub fn add_worker(&mut self, slots: u32) {
+        let i = self.workers.len();
+        self.workers.push(FakeWorker {
+            name: format!("w{i}"),
+            slots,
+            ..FakeWorker::default()
+        });
+        self.start_worker(i);
     }
 
     /// Tasks that talk to a worker fail.
@@ -386,6 +417,8 @@ impl World {
                 slots: worker.slots,
                 version: "test".into(),
                 pid: 1,
+                age_ms: self.now_ms - worker.started_ms + 1,
+                leaving: worker.leaving,
                 reports: worker.reports(),
                 ..Hello::default()
             };
@@ -410,6 +443,8 @@ impl World {
                 Effect::Close { session } => {
                     for worker in &mut self.workers {
                         if worker.session == Some(session) {
+                            // What was sent before the end arrives.
+                            worker.alive &= !matches!(worker.inbox.back(), Some(Body::Released(_)));
                             worker.session = None;
                             worker.inbox.clear();
                         }
@@ -420,11 +455,17 @@ impl World {
                     let listens = self
                         .workers
                         .iter()
-                        .any(|w| w.incarnation == incarnation && w.alive);
+                        .any(|w| w.incarnation == incarnation && (w.alive || w.unreachable));
                     self.inputs.push_back(Input::Redialed {
                         incarnation,
                         refused: !listens,
                     });
+                }
+                Effect::Probe { incarnation, .. } => {
+                    let answers = |w: &FakeWorker| w.incarnation == incarnation && w.alive && !w.unreachable;
+                    if self.workers.iter().any(answers) {
+                        self.inputs.push_back(Input::Listens { incarnation });
+                    }
                 }
                 Effect::Propose { ticket, command } => {
                     if self.quorum {
@@ -625,6 +666,7 @@ impl World {
         let storage_up = self.storage_up;
         let worker = &mut self.workers[i];
         match body {
+            Body::Deploy(_) if worker.is_slow => {}
             Body::Deploy(m) => {
                 let (job, attempt) = (JOB, AttemptId(m.attempt));
                 if self.unmounted == Some(i) {
@@ -694,6 +736,7 @@ impl World {
                     return;
                 }
                 a.seen = m.checkpoint;
+                a.held = a.held.or(m.hold_sources.then_some(m.checkpoint));
                 let said: Vec<FromWorker> = a
                     .tasks
                     .iter()
@@ -706,6 +749,8 @@ impl World {
             }
             Body::Cancel(m) => {
                 let attempt = AttemptId(m.attempt);
+                self.held_at
+                    .extend(worker.attempts.get(&(JOB, attempt)).map(|a| a.held));
                 worker.attempts.retain(|(_, a), _| *a > attempt);
                 worker
                     .outbox

@@ -42,7 +42,15 @@ pub const INVARIANTS: &[(&str, &str)] = &[
     ),
     (
         "leader-change-restarts-nothing",
-        "while only coordinators suffer, an attempt that runs is never replaced",
+        "while only coordinators suffer, no attempt is replaced, not even one that is being deployed",
+    ),
+    (
+        "stops-read-no-row-twice",
+        "while workers are only stopped in order and leaders change, no row is read twice",
+    ),
+    (
+        "leaving-workers-are-released",
+        "while workers are only stopped in order and leaders change, none waits in vain",
     ),
     ("smooth-without-faults", "without faults no attempt is replaced"),
     (
@@ -155,7 +163,8 @@ pub(super) struct Record {
     pub(super) completed: BTreeMap<u64, Completed>,
     pub(super) aborted: BTreeSet<u64>,
     pub(super) attempt: u64,
-    pub(super) ran: bool,
+    /// The row after the furthest one that was read, by split.
+    pub(super) read: BTreeMap<u32, u64>,
     pub(super) cancelled: bool,
     /// Visible rows were taken back and are not all there again.
     pub(super) undoing: bool,

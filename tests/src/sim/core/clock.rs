@@ -65,6 +65,10 @@ impl Dialer for Absent {
     async fn is_refused(&self, _: &str) -> bool {
         false
     }
+
+    async fn is_taken(&self, _: &str) -> bool {
+        false
+    }
 }
 
 /// The leader's real IO over simulated storage.

@@ -321,6 +321,16 @@ impl World {
                         },
                     );
                 }
+                Effect::Probe { incarnation, .. } => {
+                    let reached = self.worker_of(incarnation).is_some_and(|w| {
+                        let is_there = self.workers[w].alive && self.workers[w].incarnation == incarnation;
+                        is_there && !self.is_cut(Proc::Node(node), Proc::Worker(w))
+                    });
+                    if reached {
+                        let input = Box::new(Input::Listens { incarnation });
+                        self.after(150, owner, Event::Input { node, run, input });
+                    }
+                }
                 Effect::Propose { ticket, command } => {
                     if let Some(r) = self.run_mut(node, run) {
                         r.open.insert(ticket, (*command, 0));
@@ -468,5 +478,6 @@ fn input_kind(input: &Input) -> u64 {
         Input::Collected { .. } => 8,
         Input::Applied => 9,
         Input::Tick => 10,
+        Input::Listens { .. } => 11,
     }
 }

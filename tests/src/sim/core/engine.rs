@@ -462,6 +462,7 @@ async fn build(
     let mut local = Local {
         plan,
         started: false,
+        held: false,
         seen: restored,
         slots,
         tasks: BTreeMap::new(),

@@ -132,6 +132,8 @@ pub(super) enum Event {
     Start(Proc),
     /// A worker that said that it leaves ends.
     Exit(usize),
+    /// A worker has waited to leave for as long as it may.
+    Overdue(usize),
     Heal,
     Storage,
 }

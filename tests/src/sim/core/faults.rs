@@ -59,12 +59,17 @@ impl World {
                 let worker = self.any_worker();
                 let leaving = Said::Leaving(Leaving {
                     reason: "told to stop".to_owned(),
+                    waits: false,
                 });
                 self.tell(worker, leaving);
                 let wait = self.rng.below(500_000);
                 self.after(wait, Some(Proc::Worker(worker)), Event::Exit(worker));
                 let wait = self.rng.range((600_000, 2_000_000));
                 self.after(wait, None, Event::Start(Proc::Worker(worker)));
+            }
+            Fault::RetireWorker => {
+                let worker = self.any_worker();
+                self.wait_to_leave(worker);
             }
             Fault::SplitNodes | Fault::CutWorker => self.cut(kind),
             Fault::NewLeader => {

@@ -79,9 +79,6 @@ impl World {
             Command::StartAttempt { job, restore, .. } if !refused => {
                 self.judge_attempt(*job, index, *restore)
             }
-            Command::AttemptRunning { job, .. } if !refused => {
-                self.checks.jobs.entry(*job).or_default().ran = true;
-            }
             Command::CompleteCheckpoint { job, checkpoint, .. } if !refused => {
                 let known = before
                     .jobs
@@ -186,9 +183,8 @@ impl World {
         let newest = self.checks.newest(job);
         let profile = self.checks.profile;
         let record = self.checks.jobs.entry(job).or_default();
-        let (earlier, ran, cancelled) = (record.attempt, record.ran, record.cancelled);
+        let (earlier, cancelled) = (record.attempt, record.cancelled);
         record.attempt = index;
-        record.ran = false;
         if index <= earlier {
             self.violation(
                 "one-attempt-at-a-time",
@@ -206,13 +202,32 @@ impl World {
                 format!("job {job}: attempt {index} starts from {restore:?}, the newest is {newest:?}");
             self.violation("newest-checkpoint-is-restored", detail);
         }
-        if ran && profile != Profile::All {
-            let detail = format!("job {job}: attempt {index} replaces {earlier}, which ran");
+        if earlier > 0 && profile == Profile::Coordinators {
+            let detail = format!("job {job}: attempt {index} replaces {earlier}");
             self.violation("leader-change-restarts-nothing", detail);
         }
         if earlier > 0 && profile == Profile::Control {
             let detail = format!("job {job}: attempt {index} replaces {earlier}");
             self.violation("smooth-without-faults", detail);
+        }
+    }
+
+    /// A source has read rows.
+    pub(super) fn check_read(&mut self, job: JobId, rows: super::ops::Rows) {
+        let furthest = self
+            .checks
+            .jobs
+            .entry(job)
+            .or_default()
+            .read
+            .entry(rows.split)
+            .or_default();
+        let before = std::mem::replace(furthest, rows.to);
+        if rows.from < before && self.checks.profile == Profile::Stops {
+            self.violation(
+                "stops-read-no-row-twice",
+                format!("job {job} reads {rows:?} after {before}"),
+            );
         }
     }
 

@@ -16,6 +16,7 @@ pub(super) enum Fault {
     KillWorker,
     FreezeWorker,
     StopWorker,
+    RetireWorker,
     BreakStream,
     CutWorker,
     StorageDown,
@@ -38,6 +39,7 @@ const OTHERS: &[Fault] = &[
     Fault::KillWorker,
     Fault::FreezeWorker,
     Fault::StopWorker,
+    Fault::RetireWorker,
     Fault::BreakStream,
     Fault::CutWorker,
     Fault::StorageDown,
@@ -54,6 +56,8 @@ pub(super) enum Profile {
     Control,
     /// Coordinators only: no task may restart.
     Coordinators,
+    /// Planned stops of workers, and changes of the leader: no row may be read twice.
+    Stops,
     /// Anybody.
     All,
 }
@@ -100,6 +104,7 @@ impl Plan {
         let profile = match rng.below(10) {
             0 => Profile::Control,
             1 | 2 => Profile::Coordinators,
+            9 => Profile::Stops,
             _ => Profile::All,
         };
         let nodes = [1, 3, 3, 3, 5][rng.index(5)];
@@ -181,6 +186,7 @@ fn menu(rng: &mut Rng, profile: Profile) -> Vec<Fault> {
     match profile {
         Profile::Control => {}
         Profile::Coordinators => take(rng, COORDINATORS),
+        Profile::Stops => menu.extend([Fault::RetireWorker, Fault::NewLeader]),
         Profile::All => {
             take(rng, COORDINATORS);
             take(rng, OTHERS);

@@ -37,6 +37,8 @@ pub(super) struct Local {
     /// Of the plan.
     pub(super) plan: usize,
     pub(super) started: bool,
+    /// Sources read no more.
+    pub(super) held: bool,
     pub(super) seen: CheckpointId,
     /// Slot i runs subtask i.
     pub(super) slots: Vec<Incarnation>,
@@ -342,7 +344,7 @@ pub(super) async fn prepare(outside: &Outside, job: Option<PrepareJob>) -> Resul
 impl World {
     /// A source sends on.
     pub(super) fn emit(&mut self, worker: usize, id: TaskId) {
-        let Some(local) = self.workers[worker].engine.get(&id.0) else {
+        let Some(local) = self.workers[worker].engine.get(&id.0).filter(|local| !local.held) else {
             return;
         };
         let plan = local.plan;
@@ -364,6 +366,7 @@ impl World {
         *next = to;
         self.furthest[plan] = self.furthest[plan].max(to);
         if to > from {
+            self.check_read(id.0.0, Rows { split, from, to });
             self.send_item(worker, id, Item::Rows(Rows { split, from, to }));
         }
         if limit.is_some_and(|limit| to >= limit) {

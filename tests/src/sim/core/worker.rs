@@ -4,6 +4,7 @@
 //! It mirrors the agent by hand: a change of the agent has to be made here, too.
 
 use super::coordinator::{HEARTBEAT_MS, TIMEOUT_MS};
+use super::plan::Profile;
 use super::streams::Link;
 use super::tasks::Local;
 use super::world::{Event, Proc, Queued, World};
@@ -11,8 +12,8 @@ use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, Le
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::worker_message;
 use holdfast_proto::control::{
-    AttemptReport, Cancelled, Commit, Deploy, DeployFailed, Deployed, Heartbeat, Register, TaskReport,
-    Welcome,
+    AttemptReport, Cancelled, Commit, Deploy, DeployFailed, Deployed, Heartbeat, Leaving, Register,
+    TaskReport, Welcome,
 };
 use holdfast_worker::agent::ledger::Ledger;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,8 @@ pub(super) type CommitKey = (JobId, AttemptId, CheckpointId, (u32, u32, bool));
 const SEEK_US: (u64, u64) = (20_000, 50_000);
 /// A coordinator that does not answer is asked anew.
 const ASK_US: u64 = 5_000_000;
+/// `taskmanager.stop-timeout`.
+const STOP_TIMEOUT_US: u64 = 20_000_000;
 
 /// What a side task brings back.
 pub(super) enum WorkerDone {
@@ -49,6 +52,8 @@ pub(super) struct Worker {
     pub(super) slots: u32,
     pub(super) alive: bool,
     pub(super) frozen: bool,
+    /// It waits for its jobs to move.
+    leaving: bool,
     pub(super) held: Vec<Queued>,
     pub(super) link: Link,
     asks: BTreeMap<usize, (u64, u64)>,
@@ -72,6 +77,7 @@ impl Worker {
             slots,
             alive: false,
             frozen: false,
+            leaving: false,
             held: Vec::new(),
             link: Link::Seeking,
             asks: BTreeMap::new(),
@@ -153,6 +159,7 @@ impl World {
             pid: w.generation,
             attempts: self.reports(worker),
             leader_epoch_seen: w.ledger.epoch().0,
+            leaving: w.leaving,
             feature_level: holdfast_common::features::FEATURE_LEVEL,
             ..Register::default()
         }
@@ -202,8 +209,7 @@ impl World {
             }
             Body::Refused(_) if asked => {
                 self.count("refused workers");
-                self.kill(Proc::Worker(worker));
-                self.after(300_000, None, Event::Start(Proc::Worker(worker)));
+                self.replace(worker);
             }
             _ => self.close_up(stream),
         }
@@ -243,6 +249,47 @@ impl World {
         for said in again {
             self.send_up(stream, said);
         }
+        self.say_leaving(worker);
+    }
+
+    /// A planned stop.
+    pub(super) fn wait_to_leave(&mut self, worker: usize) {
+        let w = &mut self.workers[worker];
+        if !w.alive || w.frozen || std::mem::replace(&mut w.leaving, true) {
+            return;
+        }
+        self.after(
+            STOP_TIMEOUT_US,
+            Some(Proc::Worker(worker)),
+            Event::Overdue(worker),
+        );
+        self.say_leaving(worker);
+    }
+
+    fn say_leaving(&mut self, worker: usize) {
+        if self.workers[worker].leaving {
+            let leaving = Leaving {
+                reason: String::new(),
+                waits: true,
+            };
+            self.send(worker, Said::Leaving(leaving));
+        }
+    }
+
+    pub(super) fn overdue(&mut self, worker: usize) {
+        if self.checks.profile == Profile::Stops {
+            self.violation(
+                "leaving-workers-are-released",
+                format!("w{worker} has waited in vain"),
+            );
+        }
+        self.replace(worker);
+    }
+
+    /// The process ends, and another one is started.
+    fn replace(&mut self, worker: usize) {
+        self.kill(Proc::Worker(worker));
+        self.after(300_000, None, Event::Start(Proc::Worker(worker)));
     }
 
     pub(super) fn detach(&mut self, worker: usize) {
@@ -331,9 +378,10 @@ impl World {
         }
         match body {
             Body::Welcome(_) | Body::HeartbeatReply(_) | Body::NotLeader(_) | Body::Members(_) => {}
-            Body::Refused(_) => {
-                self.kill(Proc::Worker(worker));
-                self.after(300_000, None, Event::Start(Proc::Worker(worker)));
+            Body::Refused(_) => self.replace(worker),
+            Body::Released(_) => {
+                self.count("released workers");
+                self.replace(worker);
             }
             Body::Deploy(m) => self.deploy(worker, m),
             Body::Commit(m) => self.commit_sinks(worker, m),
@@ -352,6 +400,9 @@ impl World {
                     }
                     w.triggered.insert(key, checkpoint);
                     w.ledger.checkpoints_decided(key.0, key.1, checkpoint);
+                    if let Some(local) = w.engine.get_mut(&key) {
+                        local.held |= m.hold_sources;
+                    }
                     self.trigger(worker, key, checkpoint);
                 }
             }

@@ -285,6 +285,7 @@ impl World {
             Event::Thaw(p) => self.thaw(p),
             Event::Start(p) => self.start(p),
             Event::Exit(worker) => self.kill(Proc::Worker(worker)),
+            Event::Overdue(worker) => self.overdue(worker),
             Event::Heal => self.heal_links(),
             Event::Storage => self.store.health = super::ops::StoreHealth::default(),
         }

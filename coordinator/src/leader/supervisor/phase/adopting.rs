@@ -1,4 +1,5 @@
-//! Adopting: the log has an attempt that an earlier leader started. If its tasks are healthy they run on.
+//! Adopting: the log has an attempt that an earlier leader started. If its tasks are healthy they run on. If it was
+//! still being deployed, this leader goes on with that.
 
 use super::{Phase, Running, Waiting};
 use crate::leader::input::{Level, Report, TaskKey};
@@ -6,6 +7,7 @@ use crate::leader::supervisor::plans::{Plan, UNKNOWN_PLAN};
 use crate::leader::supervisor::trouble::FailureNote;
 use crate::leader::supervisor::{Ctx, Purpose, Supervisor, worker_name, workers_of};
 use crate::leader::wire::is_live;
+use holdfast_common::Incarnation;
 use holdfast_common::inject::{self, bugs};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Attempt, Job, JobStatus};
@@ -15,8 +17,13 @@ use std::collections::BTreeSet;
 /// Whether an attempt can be adopted.
 enum Verdict {
     Healthy,
+    /// It does not run yet, and nothing is wrong with it.
+    Unfinished,
     NotYet,
-    Broken { worker: String, message: String },
+    Broken {
+        worker: String,
+        message: String,
+    },
 }
 
 impl Supervisor {
@@ -36,7 +43,8 @@ impl Supervisor {
                 self.record_trouble(ctx, job);
             }
             Verdict::Healthy => self.adopt(ctx, job, attempt),
-            Verdict::Broken { worker, message } if job.status == JobStatus::Running => {
+            Verdict::Unfinished => self.finish_deployment(ctx, job, attempt),
+            Verdict::Broken { worker, message } => {
                 self.fail(FailureNote {
                     task: String::new(),
                     worker,
@@ -47,18 +55,6 @@ impl Supervisor {
                 });
                 self.record_trouble(ctx, job);
             }
-            Verdict::Broken { worker, message } => {
-                ctx.note(
-                    Level::Info,
-                    job.id,
-                    format!(
-                        "attempt {} was being deployed and is replaced: worker '{worker}': {message}",
-                        attempt.id
-                    ),
-                );
-                self.attempt_failed(ctx, job);
-                self.drive_waiting(ctx, job);
-            }
         }
     }
 
@@ -68,6 +64,12 @@ impl Supervisor {
         }
         // The log says that the attempt was started.
         let runs = job.status == JobStatus::Running;
+        let started = |worker: &Incarnation| {
+            let report = ctx.registry.report(*worker, self.job, attempt.id);
+            report.is_some_and(|report| report.started)
+        };
+        // Start is sent only when all have built their tasks.
+        let is_built = runs || workers_of(&attempt.assignment).iter().any(started);
         let mut waits = false;
         for worker in workers_of(&attempt.assignment) {
             let name = || worker_name(&attempt.assignment, worker);
@@ -82,6 +84,9 @@ impl Supervisor {
                 continue;
             }
             let report = ctx.registry.report(worker, self.job, attempt.id);
+            if !is_built && report.is_none_or(|report| report.tasks.values().all(|t| will_run(t.status()))) {
+                continue;
+            }
             let shape = self.plans.reported(report.map_or("", |r| &r.plan), job);
             if shape.is_none() && matches!(self.plans.own, Plan::Known(_)) {
                 return Verdict::Broken {
@@ -90,14 +95,45 @@ impl Supervisor {
                 };
             }
             let expected = shape.map(|s| s.tasks_on(&attempt.assignment, worker));
-            if let Err(message) = is_healthy(report, expected.as_ref(), runs) {
+            if let Err(message) = is_healthy(report, expected.as_ref()) {
                 return Verdict::Broken {
                     worker: name(),
                     message,
                 };
             }
         }
-        if waits { Verdict::NotYet } else { Verdict::Healthy }
+        if waits {
+            return Verdict::NotYet;
+        }
+        if is_built {
+            return Verdict::Healthy;
+        }
+        let why = if !matches!(self.plans.own, Plan::Known(_)) {
+            "this leader cannot plan its script"
+        } else if attempt.restored != job.latest_restorable().map(|c| c.id) {
+            "the checkpoint that it restores is damaged"
+        } else {
+            return Verdict::Unfinished;
+        };
+        Verdict::Broken {
+            worker: String::new(),
+            message: format!("an earlier leader began to deploy the attempt, and {why}"),
+        }
+    }
+
+    /// Goes on where the earlier leader may have stopped. Each step bears being done twice.
+    fn finish_deployment(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt) {
+        let text = format!("attempt {} was being deployed, which goes on", attempt.id);
+        ctx.note(Level::Info, job.id, text);
+        self.tracker.restart(ctx.now.mono_ms);
+        let has_it = |worker: &Incarnation| ctx.registry.report(*worker, job.id, attempt.id).is_some();
+        // Deploy is sent only when sinks have recovered.
+        if workers_of(&attempt.assignment).iter().any(has_it) {
+            return self.begin_deploy(ctx, job, attempt);
+        }
+        self.leftovers.find(ctx, job.id, attempt.id);
+        self.phase = Phase::Stopping;
+        self.drive_stopping(ctx, job);
     }
 
     /// The tasks run on as if nothing had happened.
@@ -156,20 +192,12 @@ impl Supervisor {
     }
 }
 
-/// A worker's share of an attempt runs, or, if the attempt `runs`, will as soon as it is told so: the earlier leader may
+/// A worker's share of an attempt runs, or will as soon as it is told so: the earlier leader may
 /// have died between its word to the workers and their tasks' first step.
-fn is_healthy(
-    report: Option<&Report>,
-    expected: Option<&BTreeSet<TaskKey>>,
-    runs: bool,
-) -> Result<(), String> {
+fn is_healthy(report: Option<&Report>, expected: Option<&BTreeSet<TaskKey>>) -> Result<(), String> {
     let Some(report) = report else {
         return Err("it does not run the attempt".to_owned());
     };
-    if !report.started && !runs {
-        return Err("its tasks were not started yet".to_owned());
-    }
-    let will_run = |status| is_live(status) || status == TaskStatus::Initializing;
     if let Some((task, found)) = report.tasks.iter().find(|(_, t)| !will_run(t.status())) {
         return Err(format!(
             "vertex {} subtask {} is {}",
@@ -183,4 +211,8 @@ fn is_healthy(
         Some(task) => Err(format!("vertex {} subtask {} is missing", task.0, task.1)),
         None => Ok(()),
     }
+}
+
+fn will_run(status: TaskStatus) -> bool {
+    is_live(status) || status == TaskStatus::Initializing
 }

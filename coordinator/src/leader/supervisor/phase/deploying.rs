@@ -1,4 +1,7 @@
 //! Deploying: workers build their tasks. When all have, they are told to start.
+//!
+//! An attempt that an earlier leader began is *inherited*. That leader may have been of another version, so a worker's word
+//! that it has deployed is not enough: its report must show the tasks of this leader's plan.
 
 use super::{Phase, Running};
 use crate::leader::supervisor::trouble::FailureNote;
@@ -14,6 +17,10 @@ use std::collections::BTreeSet;
 
 /// Wait after a worker's version has planned the script differently, doubling from the first to the second.
 const OTHER_PLAN_MS: (u64, u64) = (100, 5_000);
+
+/// How long an inherited deployment may take before it is replaced. Leaders of the first release stop an attempt without
+/// saying so in the log, and its workers then never answer.
+const INHERITED_DEADLINE_MS: u64 = 30_000;
 
 /// See the module.
 #[derive(Debug)]
@@ -33,12 +40,24 @@ impl Supervisor {
     pub(super) fn begin_deploy(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt) {
         let waiting = workers_of(&attempt.assignment);
         for worker in &waiting {
-            self.send_deploy(ctx, job, attempt, *worker);
+            if ctx.registry.report(*worker, job.id, attempt.id).is_none() {
+                self.send_deploy(ctx, job, attempt, *worker);
+            }
         }
+        let inherited = is_inherited(ctx, attempt.id);
+        let patience_ms = if inherited {
+            INHERITED_DEADLINE_MS
+        } else {
+            millis(DEPLOY_DEADLINE)
+        };
         self.phase = Phase::Deploying(Deploying {
             waiting,
-            until_ms: ctx.now.mono_ms.saturating_add(millis(DEPLOY_DEADLINE)),
+            until_ms: ctx.now.mono_ms.saturating_add(patience_ms),
         });
+        if inherited {
+            // All may have built their tasks, and have nothing more to say.
+            self.drive_deploying(ctx, job);
+        }
     }
 
     pub(crate) fn send_deploy(&self, ctx: &mut Ctx<'_>, job: &Job, attempt: &Attempt, worker: Incarnation) {
@@ -81,10 +100,42 @@ impl Supervisor {
     }
 
     /// A worker's share could run.
-    pub(crate) fn deployed(&mut self, worker: Incarnation) {
-        if let Phase::Deploying(deploying) = &mut self.phase {
+    pub(crate) fn deployed(&mut self, ctx: &Ctx<'_>, attempt: AttemptId, worker: Incarnation) {
+        if let Phase::Deploying(deploying) = &mut self.phase
+            && !is_inherited(ctx, attempt)
+        {
             deploying.waiting.remove(&worker);
         }
+    }
+
+    /// Learns from reports who has built its share of an inherited attempt. False if the attempt has to be replaced.
+    fn check_inherited(&mut self, ctx: &Ctx<'_>, job: &Job, attempt: &Attempt) -> bool {
+        let (Phase::Deploying(deploying), Some(own)) = (&mut self.phase, self.plans.shape()) else {
+            return true;
+        };
+        let mut other_plan = false;
+        deploying.waiting.retain(|worker| {
+            let Some(report) = ctx.registry.report(*worker, job.id, attempt.id) else {
+                return true;
+            };
+            let is_own = self.plans.reported(&report.plan, job) == Some(own);
+            other_plan |= !is_own && !report.tasks.is_empty();
+            let tasks = own.tasks_on(&attempt.assignment, *worker);
+            !tasks.iter().all(|task| report.tasks.contains_key(task))
+        });
+        let why = if other_plan {
+            "by another version's plan"
+        } else if !deploying.waiting.is_empty() && ctx.now.mono_ms >= deploying.until_ms {
+            "and not all workers have answered since"
+        } else {
+            return true;
+        };
+        self.fail(FailureNote {
+            message: format!("an earlier leader began to deploy the attempt, {why}"),
+            immediate: true,
+            ..FailureNote::default()
+        });
+        false
     }
 
     pub(crate) fn deploy_failed(
@@ -130,15 +181,17 @@ impl Supervisor {
         let Some(attempt) = job.attempt.as_ref() else {
             return;
         };
+        let goes_on = self.check_workers_stay(ctx, attempt)
+            && (!is_inherited(ctx, attempt.id) || self.check_inherited(ctx, job, attempt));
+        if !goes_on {
+            self.record_trouble(ctx, job);
+            return;
+        }
         let Phase::Deploying(Deploying { waiting, until_ms }) = &self.phase else {
             return;
         };
         let name = |worker: &Incarnation| worker_name(&attempt.assignment, *worker);
         let (missing, until_ms): (Vec<String>, u64) = (waiting.iter().map(name).collect(), *until_ms);
-        if !self.check_workers(ctx, attempt) {
-            self.record_trouble(ctx, job);
-            return;
-        }
         if !missing.is_empty() {
             if ctx.now.mono_ms >= until_ms {
                 self.fail(FailureNote {
@@ -183,6 +236,11 @@ impl Supervisor {
         };
         self.propose(ctx, Purpose::AttemptRunning, command);
     }
+}
+
+/// Attempts and epochs are both indexes of the log.
+fn is_inherited(ctx: &Ctx<'_>, attempt: AttemptId) -> bool {
+    attempt.0 < ctx.epoch.0
 }
 
 /// The restorable checkpoint before another, or that one; for the seeded bug `wrong-checkpoint`.

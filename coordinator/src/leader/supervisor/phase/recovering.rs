@@ -12,7 +12,7 @@ impl Supervisor {
         let Some(attempt) = job.attempt.as_ref() else {
             return;
         };
-        if !self.check_workers(ctx, attempt) {
+        if !self.check_workers_stay(ctx, attempt) {
             self.record_trouble(ctx, job);
             return;
         }
@@ -32,7 +32,7 @@ impl Supervisor {
         let Some(attempt) = job.attempt.as_ref() else {
             return;
         };
-        if !self.check_workers(ctx, attempt) {
+        if !self.check_workers_stay(ctx, attempt) {
             self.record_trouble(ctx, job);
             return;
         }

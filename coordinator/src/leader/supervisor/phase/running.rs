@@ -1,11 +1,12 @@
-//! Running: the attempt's tasks are watched, and checkpoints are taken.
+//! Running: the attempt's tasks are watched, and checkpoints are taken. If a worker waits to leave, the attempt ends at a
+//! checkpoint that is taken for it, so that the next attempt works no row twice.
 
 use super::Phase;
 use crate::leader::input::TaskKey;
 use crate::leader::shape::Shape;
 use crate::leader::supervisor::trouble::FailureNote;
-use crate::leader::supervisor::{Ctx, Supervisor, worker_name, workers_of};
-use crate::leader::tracker::Tracker;
+use crate::leader::supervisor::{Ctx, Supervisor, leaving_slot, worker_name, workers_of};
+use crate::leader::tracker::{Stop, Tracker};
 use holdfast_common::Incarnation;
 use holdfast_machine::state::{Attempt, Job, JobStatus};
 use holdfast_proto::control::TaskStatus;
@@ -48,8 +49,25 @@ impl Supervisor {
             self.record_running(ctx, job, attempt.id);
             return;
         }
+        if let Some(note) = self.move_note(ctx, attempt) {
+            self.fail(note);
+            self.record_trouble(ctx, job);
+            return;
+        }
         let all_finished = matches!(&self.phase, Phase::Running(running) if running.all_finished);
         self.drive_tracker(ctx, job, attempt, all_finished);
+    }
+
+    /// Has a checkpoint taken if a worker waits to leave. Says why the attempt ends, once there is no more to wait for.
+    fn move_note(&mut self, ctx: &Ctx<'_>, attempt: &Attempt) -> Option<FailureNote> {
+        let slot = leaving_slot(ctx, attempt)?;
+        let is_tolerable = self.tracker.failures_in_a_row() <= self.settings.tolerable;
+        let how = match self.tracker.stop(ctx.now.mono_ms) {
+            Stop::Due { .. } if is_tolerable => return None,
+            Stop::Taken(checkpoint) => format!("checkpoint {checkpoint} was taken for it"),
+            Stop::Due { .. } | Stop::GivenUp => "no checkpoint could be taken for it".to_owned(),
+        };
+        Some(FailureNote::moved(slot, &how))
     }
 
     /// Every attached worker of the attempt reports its tasks, and none has failed.

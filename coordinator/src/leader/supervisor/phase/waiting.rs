@@ -2,10 +2,10 @@
 
 use super::Phase;
 use crate::leader::input::{Level, Now};
-use crate::leader::placement::{Candidate, place};
+use crate::leader::placement::{Candidate, Prefer, place};
 use crate::leader::registry::Entry;
 use crate::leader::supervisor::plans::Plan;
-use crate::leader::supervisor::{Ctx, Purpose, RETRY_MS, Supervisor};
+use crate::leader::supervisor::{Ctx, Purpose, RETRY_MS, Supervisor, leaving_slot};
 use holdfast_common::AttemptId;
 use holdfast_machine::command::{Command, Response};
 use holdfast_machine::state::{Job, SlotAssignment};
@@ -119,7 +119,8 @@ impl Supervisor {
             return;
         }
         let kept = if job.attempt.is_none() {
-            ctx.slots.owed(|worker| ctx.registry.get(worker).is_none())
+            ctx.slots
+                .owed(|worker| ctx.registry.get(worker).is_none_or(|entry| entry.leaving))
         } else {
             0
         };
@@ -140,8 +141,9 @@ impl Supervisor {
             failed.is_none_or(|failed| *failed < UNFIT_AFTER)
         };
         let others: Vec<Candidate> = candidates.iter().filter(is_fit).cloned().collect();
-        let placed = place(job.parallelism, &others, previous);
-        match placed.or_else(|_| place(job.parallelism, &candidates, previous)) {
+        let prefer = preference(ctx, job);
+        let placed = place(job.parallelism, &others, previous, prefer);
+        match placed.or_else(|_| place(job.parallelism, &candidates, previous, prefer)) {
             Err(shortage) => {
                 let text = match kept {
                     0 => shortage.to_string(),
@@ -215,11 +217,25 @@ impl Supervisor {
     }
 }
 
+/// A worker that is stopped is often the first of its generation to go, so its jobs move to the next generation: to workers
+/// that are less than half its age.
+fn preference(ctx: &Ctx<'_>, job: &Job) -> Prefer {
+    let slot = job
+        .attempt
+        .as_ref()
+        .and_then(|attempt| leaving_slot(ctx, attempt));
+    match slot.and_then(|slot| ctx.registry.get(slot.incarnation)) {
+        Some(leaving) => Prefer::StartedAfter(leaving.started_ms.midpoint(ctx.now.wall_ms)),
+        None => Prefer::Previous,
+    }
+}
+
 /// Workers that may take slots of a job, each with those that no other job holds.
 fn fit<'c>(ctx: &'c Ctx<'_>, job: &'c Job) -> impl Iterator<Item = (&'c Entry, u32)> {
     let entries = ctx.registry.iter().filter(|entry| {
         let logged = ctx.state.workers.get(&entry.resource_id);
         ctx.registry.is_fit(entry, ctx.now.mono_ms)
+            && !entry.leaving
             && logged.is_some_and(|w| w.incarnation == entry.incarnation)
     });
     entries.map(|entry| {
@@ -237,6 +253,7 @@ fn candidates(ctx: &Ctx<'_>, job: &Job) -> Vec<Candidate> {
         resource_id: entry.resource_id.clone(),
         incarnation: entry.incarnation,
         data_addr: entry.data_addr.clone(),
+        started_ms: entry.started_ms,
         free_slots,
     };
     fit(ctx, job).map(candidate).collect()

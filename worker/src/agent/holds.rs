@@ -1,0 +1,145 @@
+//! Holds a job's sources at the checkpoint that is taken for a move. What they read after its barrier would be worked twice.
+//!
+//! Nothing lets them go on: the attempt ends with that checkpoint, or with the worker that waits for it.
+
+// A method that a source gets must be passed on here.
+#![deny(clippy::missing_trait_methods)]
+
+use holdfast_common::{CheckpointId, JobId};
+use holdfast_dataflow::connector::{
+    Changelog, ConnectorError, Lookup, LookupContext, Source, SourceContext, SourcePoll, SourceReader,
+    SplitState,
+};
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// Without a time to wait it does not count as silence, which would move watermarks on.
+const HELD: SourcePoll = SourcePoll::Pending(Duration::ZERO);
+
+/// A reader's job, and whether it is held.
+type Flag = (JobId, Weak<AtomicBool>);
+
+/// The readers of a worker.
+#[derive(Clone, Default)]
+pub struct Holds {
+    readers: Arc<Mutex<Vec<Flag>>>,
+}
+
+impl Holds {
+    /// The same source, whose readers can be held.
+    pub(super) fn around(&self, source: Arc<dyn Source>) -> Arc<dyn Source> {
+        Arc::new(HeldSource {
+            source,
+            holds: self.clone(),
+        })
+    }
+
+    /// Holds the readers that a job has now, and none of a later attempt.
+    pub(super) fn hold(&self, job: JobId) {
+        let readers = self.readers.lock();
+        let of_job = readers.iter().filter(|(of, _)| *of == job);
+        for held in of_job.filter_map(|(_, held)| held.upgrade()) {
+            held.store(true, Ordering::SeqCst);
+        }
+    }
+
+    fn add(&self, job: JobId) -> Arc<AtomicBool> {
+        let held = Arc::default();
+        let mut readers = self.readers.lock();
+        readers.retain(|(_, held)| held.strong_count() > 0);
+        readers.push((job, Arc::downgrade(&held)));
+        held
+    }
+}
+
+struct HeldSource {
+    source: Arc<dyn Source>,
+    holds: Holds,
+}
+
+impl Source for HeldSource {
+    fn bounded(&self) -> bool {
+        self.source.bounded()
+    }
+
+    fn changelog(&self) -> Changelog {
+        self.source.changelog()
+    }
+
+    fn idle_timeout(&self) -> Option<Duration> {
+        self.source.idle_timeout()
+    }
+
+    fn watermark_interval(&self) -> Option<Duration> {
+        self.source.watermark_interval()
+    }
+
+    fn reader(
+        &self,
+        context: SourceContext,
+        restored: Vec<SplitState>,
+    ) -> Result<Box<dyn SourceReader>, ConnectorError> {
+        let held = self.holds.add(context.job);
+        let reader = self.source.reader(context, restored)?;
+        Ok(Box::new(HeldReader { reader, held }))
+    }
+
+    fn has_lookup(&self) -> Result<bool, ConnectorError> {
+        self.source.has_lookup()
+    }
+
+    fn lookup(&self, keys: &[usize], context: LookupContext) -> Result<Box<dyn Lookup>, ConnectorError> {
+        self.source.lookup(keys, context)
+    }
+}
+
+struct HeldReader {
+    reader: Box<dyn SourceReader>,
+    held: Arc<AtomicBool>,
+}
+
+impl SourceReader for HeldReader {
+    fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
+        if self.held.load(Ordering::SeqCst) {
+            return Ok(HELD);
+        }
+        self.reader.poll(max_rows)
+    }
+
+    fn poll_least(
+        &mut self,
+        max_rows: usize,
+        event_time_ms: &dyn Fn(usize) -> i64,
+    ) -> Result<SourcePoll, ConnectorError> {
+        if self.held.load(Ordering::SeqCst) {
+            return Ok(HELD);
+        }
+        self.reader.poll_least(max_rows, event_time_ms)
+    }
+
+    fn splits(&self) -> Vec<String> {
+        self.reader.splits()
+    }
+
+    fn splits_from(&self, first: usize) -> Vec<String> {
+        self.reader.splits_from(first)
+    }
+
+    fn is_spare(&self) -> bool {
+        self.reader.is_spare()
+    }
+
+    fn silence(&self, split: usize) -> Option<Duration> {
+        self.reader.silence(split)
+    }
+
+    fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
+        self.reader.snapshot()
+    }
+
+    fn settled(&mut self, checkpoint: CheckpointId) {
+        self.reader.settled(checkpoint);
+    }
+}
