@@ -35,19 +35,21 @@ spec:
             - secretRef: {name: holdfast-environment, optional: true}
           # For commands that `kubectl exec` runs.
           env:
-            - {name: HOLDFAST_REST, value: "http://localhost:8081"}
+            - {name: HOLDFAST_REST, value: "https://localhost:8081"}
+            - {name: HOLDFAST_CLIENT_CONFIG, value: /etc/holdfast/holdfast.yaml}
           ports:
             - {name: rpc, containerPort: 6123}
             - {name: rest, containerPort: 8081}
           readinessProbe:
-            httpGet: {path: /health, port: rest}
-            periodSeconds: 2
+            httpGet: {path: /health, port: rest, scheme: HTTPS}
+            periodSeconds: 1
           # Not /health: a coordinator without a majority must run on.
           livenessProbe:
             tcpSocket: {port: rest}
             failureThreshold: 6
           volumeMounts:
             - {name: config, mountPath: /etc/holdfast}
+            - {name: security, mountPath: /etc/holdfast-security}
             - {name: data, mountPath: /var/lib/holdfast}
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -56,6 +58,7 @@ spec:
             capabilities: {drop: [ALL]}
       volumes:
         - {name: config, configMap: {name: holdfast}}
+        - {name: security, secret: {secretName: holdfast-security, defaultMode: 0440}}
   volumeClaimTemplates:
     - metadata:
         name: data

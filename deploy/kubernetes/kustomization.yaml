@@ -14,7 +14,7 @@ replicas:
 
 configMapGenerator:
   - name: holdfast
-    # A change restarts nothing by itself: a new number for one coordinator must not take the other two down.
+    # A change restarts nothing by itself: coordinators and workers restart in turn.
     options: {disableNameSuffixHash: true}
     literals:
       - |
@@ -29,6 +29,18 @@ configMapGenerator:
         high-availability.storageDir: /var/lib/holdfast/coordinator
         taskmanager.data.port: 6121
         taskmanager.health.port: 8082
+
+        # The files come from the Secret holdfast-security.
+        security.ssl.internal.enabled: true
+        security.ssl.internal.keystore: /etc/holdfast-security/internal.pem
+        security.ssl.internal.truststore: /etc/holdfast-security/internal-ca.pem
+        security.ssl.rest.enabled: true
+        security.ssl.rest.keystore: /etc/holdfast-security/rest.pem
+        security.ssl.rest.truststore: /etc/holdfast-security/rest-ca.pem
+        # That authority signs for this cluster alone.
+        security.ssl.rest.verify-hostname: false
+        security.rest.look-token-file: /etc/holdfast-security/look.token
+        security.rest.change-token-file: /etc/holdfast-security/change.token
 
 patches:
   - target: {kind: StatefulSet, name: holdfast-coordinator}

@@ -1,4 +1,4 @@
-# These manifests set no TLS and no tokens, so this policy is all that keeps other pods out.
+# Beside TLS and tokens: other pods reach only REST, and only from namespaces that carry the label.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -14,6 +14,8 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
+      # Longer than taskmanager.stop-timeout, in which jobs take a checkpoint and move.
+      terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
         runAsUser: 9999
@@ -48,6 +50,7 @@ spec:
             failureThreshold: 6
           volumeMounts:
             - {name: config, mountPath: /etc/holdfast}
+            - {name: security, mountPath: /etc/holdfast-security}
             - {name: tmp, mountPath: /tmp}
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -56,6 +59,14 @@ spec:
             capabilities: {drop: [ALL]}
       volumes:
         - {name: config, configMap: {name: holdfast}}
+        # Neither the tokens nor the key of REST: a job can read a worker's files.
+        - name: security
+          secret:
+            secretName: holdfast-security
+            defaultMode: 0440
+            items:
+              - {key: internal.pem, path: internal.pem}
+              - {key: internal-ca.pem, path: internal-ca.pem}
         - {name: tmp, emptyDir: {}}
 ---
 apiVersion: policy/v1
