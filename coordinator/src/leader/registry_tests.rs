@@ -244,7 +244,9 @@ proptest! {
                 }
             }
             prop_assert_eq!(present.len(), registry.workers.len());
-            prop_assert!(registry.tick(now).is_empty() || registry.workers.values().all(|e| registry.lost_at(e, &registry.replaced()) > now));
+            let is_quiet = registry.tick(now).is_empty();
+            let replaced = registry.replaced();
+            prop_assert!(is_quiet || registry.workers.values().all(|e| registry.lost_at(e, &replaced) > now));
             present = registry.workers.keys().copied().collect();
         }
     }
