@@ -129,7 +129,14 @@ impl JsonEncoder {
             Inner::Map(_, keys, values) => {
                 out.push(b'{');
                 for entry in inner.places(row) {
+                    let quote: &[u8] = if keys.kind(entry) == Kind::Bare {
+                        b"\""
+                    } else {
+                        b""
+                    };
+                    out.extend_from_slice(quote);
                     self.value(out, keys, entry);
+                    out.extend_from_slice(quote);
                     out.push(b':');
                     self.value(out, values, entry);
                     out.push(b',');

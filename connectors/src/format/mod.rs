@@ -153,7 +153,7 @@ impl Format {
         let mut fields = schema.fields().iter();
         let checked = match self {
             Self::Csv(_) => fields.try_for_each(|field| nested::check_for_csv(field)),
-            Self::Json(_) => fields.try_for_each(|field| nested::check_text_keys(field, "JSON")),
+            Self::Json(_) => fields.try_for_each(|field| nested::check_for_json(field)),
             Self::Raw(raw) => raw.check(schema),
         };
         checked.map_err(|reason| ConnectorError::Definition(format!("table '{table}': {reason}")))

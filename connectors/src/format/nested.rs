@@ -40,6 +40,14 @@ pub(super) fn check_text_keys(field: &Field, format: &str) -> Result<(), String>
     inner_paths(field).try_for_each(|inner| check_text_keys(&inner, format))
 }
 
+/// The same for JSON, which also holds a MULTISET of integers: each stands as a text before its number.
+pub(super) fn check_for_json(field: &Field) -> Result<(), String> {
+    match map_types(field.data_type()) {
+        Some((key, DataType::Int32)) if key.is_integer() => Ok(()),
+        _ => check_text_keys(field, "JSON"),
+    }
+}
+
 /// Refuses maps, and more than one level of nesting.
 pub(super) fn check_for_csv(field: &Field) -> Result<(), String> {
     let is_deep = inner_paths(field).any(|inner| inner.data_type().is_nested());

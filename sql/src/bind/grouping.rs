@@ -153,7 +153,8 @@ impl Grouping {
         unnest.adding(vec![number]).plan().map_err(error::at(pos))
     }
 
-    /// An output as a set has it: over the keys that are `grouped` by, and with the values of GROUPING. Aggregates keep their arguments.
+    /// An output as a set has it: over the keys that are `grouped` by, and with the values of GROUPING. Aggregates keep their
+    /// arguments.
     fn of_set(&self, output: &Typed, grouped: &[Typed]) -> Result<Expr> {
         let place = |expr: &Expr| self.keys.iter().position(|key| key.expr == *expr);
         let mut has_stray = false;

@@ -53,7 +53,7 @@ pub(crate) fn above(plan: LogicalPlan, conditions: Vec<Expr>) -> Planned<Logical
     }
 }
 
-/// Deals conditions on a join's result, and its `own` ones, out to the join and to what is `below`. Returns those that stay above.
+/// Deals conditions on a join's result, and its `own` ones, out to the join and to what is `below`. Returns those that stay.
 fn into_join(
     joining: &mut Joining,
     own: &mut Vec<Expr>,
