@@ -88,6 +88,8 @@ pub(super) fn join(
     conditions: Vec<Expr>,
     pos: Pos,
 ) -> Result<LogicalPlan> {
+    // One SELECT may have any number of subqueries, each of which is a level.
+    size::check_levels(&inputs[0], pos)?;
     let plan = Operation::new(Action::Join(joining), inputs.into(), conditions, pos).plan();
     plan.and_then(|plan| filters::filtered(plan, Vec::new()))
         .map_err(error::at(pos))

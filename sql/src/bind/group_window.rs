@@ -22,6 +22,8 @@ const BOUNDS: [&str; 3] = ["START", "END", "ROWTIME"];
 struct GroupWindow<'a> {
     kind: &'a str,
     time: &'a Ident,
+    /// The place of that column. Two tables of a join may have one of its name.
+    column: usize,
     slide_ms: i64,
     size_ms: i64,
 }
@@ -56,7 +58,10 @@ impl<'a> GroupWindow<'a> {
             ("HOP", &[time, slide, size]) => (time, slide, size),
             _ => return Err(usage()),
         };
-        scope.at(Place::GroupBy).bind(time)?;
+        let bound = scope.at(Place::GroupBy).bind(time)?.expr;
+        let column = bound
+            .try_as_col()
+            .and_then(|column| scope.columns.index_of(column));
         let time = match time {
             ast::Expr::Identifier(column) => column,
             ast::Expr::CompoundIdentifier(parts) => parts.last().ok_or_else(usage)?,
@@ -65,6 +70,7 @@ impl<'a> GroupWindow<'a> {
         Ok(GroupWindow {
             kind,
             time,
+            column: column.ok_or_else(usage)?,
             size_ms: window::length(size, name, if kind == "SESSION" { "GAP" } else { "SIZE" }, pos)?.0,
             slide_ms: window::length(slide, name, "SLIDE", pos)?.0,
         })
@@ -130,7 +136,7 @@ pub(crate) fn assign(scope: &Scope<'_>, input: LogicalPlan, group_by: &GroupByEx
         "SESSION" => Windows::new(Shape::GroupSessions, 1, group.size_ms, 0),
         _ => Windows::new(Shape::Sliding, step_ms, group.size_ms, 0),
     };
-    let (time, windows) = window::over(windows, &input, group.time, &name, pos)?;
+    let (time, windows) = window::over(windows, &input, group.column, &name, pos.ident(group.time))?;
     let names = BOUNDS.map(|bound| group.column_name(bound));
     let start = Expr::Column(Column::new_unqualified(&names[0]));
     let plan = WindowTvf::plan(input, time, Vec::new(), windows, names).map_err(error::at(pos))?;

@@ -137,6 +137,9 @@ impl<'a> Binder<'a> {
                 };
                 let name = format!("{op}{}", if is_all { " ALL" } else { "" });
                 let (left, right) = (self.set_expr(left, pos)?, self.set_expr(right, at)?);
+                if *op != SetOperator::Union || !is_all {
+                    size::check_levels(&left, at)?;
+                }
                 if *op == SetOperator::Union {
                     let all = union(left, right, &name, at)?;
                     return if is_all {

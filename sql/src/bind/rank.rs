@@ -3,7 +3,7 @@
 
 use super::aggregate::Prepared;
 use super::expr::{Place, Scope};
-use super::{Typed, from, nested};
+use super::{Typed, from, nested, size};
 use crate::error::{self, PlanError, Pos, Result};
 use crate::operation::{Action, Operation, Ranking, filters};
 use arrow::datatypes::{DataType, Field};
@@ -140,6 +140,7 @@ impl Numbering {
 
     /// `plan` with the column of the numbers.
     pub(super) fn attach(self, plan: LogicalPlan) -> Result<LogicalPlan> {
+        size::check_levels(&plan, self.pos)?;
         let number = (None, Arc::new(Field::new(self.column, DataType::Int64, false)));
         let rank = rank(plan, &self.keys, self.order, (1, None), self.pos)?;
         rank.adding(vec![number]).plan().map_err(error::at(self.pos))

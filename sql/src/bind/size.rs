@@ -217,6 +217,15 @@ pub(crate) fn check_query(plan: &LogicalPlan, pos: Pos) -> Result<usize> {
     Ok(query.parts)
 }
 
+/// Refuses a plan that is still growing, one level at a time, as soon as it has too many. Asking is cheap until then.
+pub(crate) fn check_levels(plan: &LogicalPlan, pos: Pos) -> Result<()> {
+    let mut levels = std::iter::successors(Some(plan), |plan| plan.inputs().first().copied());
+    match levels.nth(SQL_LEVELS_MAX) {
+        Some(_) => check_query(plan, pos).map(drop),
+        None => Ok(()),
+    }
+}
+
 /// Refuses queries that have too many parts together.
 pub(crate) fn check_parts(parts: usize, pos: Pos) -> Result<()> {
     if parts > SQL_PARTS_MAX {

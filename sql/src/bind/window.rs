@@ -171,7 +171,7 @@ fn bind(
     };
     let time = descriptor(argument("TIMECOL").ok_or_else(missing)?, name, pos)?;
     let windows = windows((name, shape), &argument, pos)?;
-    let (column, windows) = over(windows, &input, time, name, pos)?;
+    let (column, windows) = over(windows, &input, place(&input, time, pos)?, name, pos.ident(time))?;
     let keys = keys.iter().map(|key| {
         Ok(Column::from(
             input.schema().qualified_field(place(&input, key, pos)?),
@@ -325,24 +325,23 @@ fn place(input: &LogicalPlan, column: &Ident, pos: Pos) -> Result<usize> {
     })
 }
 
-/// The time attribute that DESCRIPTOR names, and the windows over it.
+/// The time attribute at `index`, which is named at `pos`, and the windows over it.
 pub(super) fn over(
     mut windows: Windows,
     input: &LogicalPlan,
-    time: &Ident,
+    index: usize,
     name: &str,
     pos: Pos,
 ) -> Result<(Column, Windows)> {
-    let index = place(input, time, pos)?;
     let (relation, field) = input.schema().qualified_field(index);
     windows.processing_time = crate::operation::is_proctime(input, index);
     if !windows.processing_time && !nodes::props(input).rowtime.get(index).copied().unwrap_or(false) {
         return Err(PlanError::new(
-            pos.ident(time),
+            pos,
             format!(
                 "{name} needs a time attribute, and '{}' is a plain {}: only the column of a table's WATERMARK or PROCTIME(), \
                  selected unchanged through views and subqueries, or window_time is one",
-                time.value,
+                field.name(),
                 types::name(field.data_type())
             ),
         ));

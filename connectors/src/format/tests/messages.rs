@@ -75,6 +75,15 @@ fn json_columns() -> [(&'static str, D); 3] {
 }
 
 #[test]
+fn a_multiset_of_integers_has_texts_as_keys() {
+    let (columns, json) = ([("m", map(D::Int64, D::Int32))], r#"{"m":{"-1":2,"7":1}}"#);
+    assert_eq!(
+        written(&format("json", &[], &columns), &rows(&columns, json)),
+        json
+    );
+}
+
+#[test]
 fn only_the_innermost_bad_value_is_null_as_in_flink() {
     let lenient = format(
         "json",
