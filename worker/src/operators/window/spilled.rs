@@ -13,6 +13,8 @@ use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+/// A key group, and the start of a pane.
+type Place = (u32, i64);
 /// Key group, start of the pane, number of the run: the disk sorts them so.
 type RunKey = [u8; 11];
 
@@ -24,7 +26,7 @@ fn run_key(group: u32, start_ms: i64, run: usize) -> RunKey {
 }
 
 /// The key group and the start of a [`RunKey`].
-fn place_of(key: &[u8]) -> Result<(u32, i64), StateError> {
+fn place_of(key: &[u8]) -> Result<Place, StateError> {
     match *key {
         [high, low, a, b, c, d, e, f, g, h, _] => Ok((
             u32::from(u16::from_be_bytes([high, low])),
@@ -38,7 +40,7 @@ fn place_of(key: &[u8]) -> Result<(u32, i64), StateError> {
 pub struct Spilled {
     disk: Box<dyn Disk>,
     /// By key group and start of the pane: the bytes of each run, the oldest first.
-    runs: BTreeMap<(u32, i64), SmallVec<[usize; 2]>>,
+    runs: BTreeMap<Place, SmallVec<[usize; 2]>>,
     /// Starts of the panes that have runs.
     starts: BTreeSet<i64>,
     /// What [`Self::flush`] has yet to write.
@@ -208,13 +210,13 @@ pub fn capture(
 
 /// Makes one piece of the runs of a key group and pane, which come together: a checkpoint has each key once.
 struct Joining<'a, 'w> {
-    open: Option<((u32, i64), Vec<Vec<u8>>)>,
+    open: Option<(Place, Vec<Vec<u8>>)>,
     plans: &'a [Plan],
     write: WritePiece<'w>,
 }
 
 impl Joining<'_, '_> {
-    fn add(&mut self, place: (u32, i64), run: Vec<u8>) -> Result<(), StateError> {
+    fn add(&mut self, place: Place, run: Vec<u8>) -> Result<(), StateError> {
         if self.open.as_ref().is_some_and(|(open, _)| *open != place) {
             self.end()?;
         }
