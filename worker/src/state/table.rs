@@ -205,7 +205,8 @@ impl<V: Stored> Table<V> {
             slots.push(self.find(*hash, key).unwrap_or_else(|| self.add(*hash, key)));
         }
         if self.disk.is_some() {
-            self.read(&self.open[known..].to_owned())?;
+            let missing = self.open[known..].to_vec();
+            self.read(&missing)?;
         }
         if self.ttl_ms.is_some() {
             slots.iter().for_each(|slot| self.expire(*slot));
