@@ -50,10 +50,10 @@ fn corrupt_snapshot_falls_back_and_is_reported() {
     });
 }
 
-/// `HOLDFAST_BACKEND=rocksdb` tries a binary that has it.
+/// `STATE_BACKEND=rocksdb` tries a binary that has it.
 #[test]
 fn a_damaged_object_of_large_state_falls_back_too() {
-    let backend = std::env::var("HOLDFAST_BACKEND").unwrap_or_else(|_| "hashmap".to_owned());
+    let backend = std::env::var("STATE_BACKEND").unwrap_or_else(|_| "hashmap".to_owned());
     let local = tempfile::tempdir().expect("a directory");
     let options = Options::default()
         .set("execution.checkpointing.data-inline-threshold", "0")
