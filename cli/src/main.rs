@@ -38,6 +38,7 @@ use process::Role;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    holdfast_worker::state::admit_backends();
     let cli = Cli::parse();
     let outcome = match &cli.command {
         Command::Coordinator(args) => process::run(Role::Coordinator, args),

@@ -15,12 +15,14 @@ const SEED: u64 = 0x486f_6c64_6661_7374;
 
 /// The hash of a key's canonical bytes.
 #[must_use]
+#[inline]
 pub fn key_hash(canonical: &[u8]) -> u64 {
     xxh3_64_with_seed(canonical, SEED)
 }
 
 /// The key group of a hashed key, in `0..max_parallelism`.
 #[must_use]
+#[inline]
 pub fn key_group(hash: u64, max_parallelism: u32) -> u32 {
     debug_assert!(max_parallelism > 0);
     (hash % u64::from(max_parallelism.max(1))) as u32

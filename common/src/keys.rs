@@ -13,6 +13,7 @@ pub fn put_null(out: &mut Vec<u8>) {
 }
 
 /// Appends a signed integer of any width (also dates, times and timestamps in their own unit).
+#[inline]
 pub fn put_i64(out: &mut Vec<u8>, value: i64) {
     out.push(1);
     out.extend_from_slice(&((value as u64) ^ (1 << 63)).to_be_bytes());

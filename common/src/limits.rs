@@ -175,7 +175,8 @@ pub const SOURCE_POLL_BYTES_MAX: usize = 4 << 20;
 pub const RECORD_BYTES_MAX: usize = 8 << 20;
 /// Tasks of one job, all its vertices together: whoever looks at the job is shown each of them.
 pub const JOB_TASKS_MAX: u64 = 100_000;
-/// Submitted scripts, and also jobs, that a process plans at the same time. Each may take hundreds of megabytes, and consensus needs a processor.
+/// Submitted scripts, and also jobs, that a process plans at the same time. Each may take hundreds of megabytes, and
+/// consensus needs a processor.
 pub const PLANS_AT_ONCE: usize = 2;
 /// Files of one source table; every one has an entry in every checkpoint.
 pub const SOURCE_FILES_MAX: usize = 100_000;

@@ -1,6 +1,6 @@
 //! Which values of its type a key takes, and names that are like one that was not understood.
 
-use super::ConfigError;
+use super::{ConfigError, backends};
 
 /// Which values of its type a key takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,6 +13,8 @@ pub enum Allowed {
     Numbers(u64, u64),
     /// One directory of this machine, also as a `file://` URL.
     Directory,
+    /// The state backends of this binary.
+    Backends,
 }
 
 impl Allowed {
@@ -23,6 +25,7 @@ impl Allowed {
     pub(super) fn check(&'static self, key: &'static str, value: &str) -> Result<String, ConfigError> {
         let kept = match self {
             Self::Any => Some(value),
+            Self::Backends => return backends::allowed().check(key, value),
             Self::Words(words, _) => words
                 .iter()
                 .copied()
@@ -43,6 +46,7 @@ impl Allowed {
     /// What is allowed instead of a value, with the nearest word or the reason, as it goes on after "'key' is".
     pub(super) fn instead_of(&self, value: &str) -> String {
         match self {
+            Self::Backends => backends::allowed().instead_of(value),
             Self::Any => format!("any value, not '{value}'"),
             Self::Words(words, reason) => {
                 let hint = match most_like(value, words.iter().copied(), 0.6) {

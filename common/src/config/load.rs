@@ -12,7 +12,6 @@ pub const ENV_PREFIX: &str = "HOLDFAST_";
 /// Variables with the prefix that set no key: of clients, crash points, tests and harnesses. Processes inherit them from
 /// whoever starts them, so each must know all of them.
 const OTHER_VARIABLES: &[&str] = &[
-    "HOLDFAST_BACKEND",
     "HOLDFAST_BIN",
     "HOLDFAST_BUG",
     "HOLDFAST_CI_SUITES",

@@ -4,6 +4,7 @@
 //! meaning are written; docs/configuration.md is generated from it.
 
 mod allowed;
+pub mod backends;
 mod flink;
 mod ruling;
 mod value;

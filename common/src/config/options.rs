@@ -2,7 +2,7 @@
 //!
 //! Defaults that differ from Flink's say why.
 
-use super::allowed::Allowed::{self, Directory, Numbers, Words};
+use super::allowed::Allowed::{self, Backends, Directory, Numbers, Words};
 use super::{ConfigOption, ConfigValue, MemorySize, OptionInfo, Scope, ValueError};
 use crate::limits::{FAILURE_TIMES_PER_JOB, MAX_PARALLELISM_MAX};
 use std::marker::PhantomData;
@@ -11,18 +11,6 @@ use std::time::Duration;
 fn check<T: ConfigValue>(text: &str) -> Result<(), ValueError> {
     T::parse(text).map(|_| ())
 }
-
-/// Whether this build has the state backend `rocksdb`.
-pub const HAS_ROCKSDB: bool = cfg!(feature = "rocksdb");
-
-const STATE_BACKENDS: Allowed = match HAS_ROCKSDB {
-    true => Words(&["hashmap", "rocksdb"], "rocksdb holds more state than memory"),
-    false => Words(
-        &["hashmap"],
-        "this binary was built without RocksDB; build it with `cargo build --release --features rocksdb`, or set hashmap if \
-         the state fits the workers' memory",
-    ),
-};
 
 macro_rules! allowed {
     () => {
@@ -107,7 +95,7 @@ options! {
     JOB_NAME: String = "pipeline.name", None, Job, "The job's name; by default made from its sinks.";
     PARALLELISM: u32 = "parallelism.default", Some("1"), Job, "Parallelism of a job: the slots that it takes.", Numbers(1, MAX_PARALLELISM_MAX as u64);
     MAX_PARALLELISM: u32 = "pipeline.max-parallelism", None, Job, "Number of key groups, fixed for the life of the job's state. By default 128, or more for a parallelism above 85, as in Flink.", Numbers(1, MAX_PARALLELISM_MAX as u64);
-    STATE_BACKEND: String = "state.backend.type", Some("hashmap"), Job, "Where working state lies: `hashmap` (memory), or `rocksdb` (a local disk) in a binary that was built with that feature.", STATE_BACKENDS;
+    STATE_BACKEND: String = "state.backend.type", Some("hashmap"), Job, "Where working state lies: `hashmap` (memory), or `rocksdb` (a local disk) in a binary that was built with that feature.", Backends;
     RUNTIME_MODE: String = "execution.runtime-mode", Some("STREAMING"), Job, "BATCH takes only sources that end, and closes windows at that end, so that no row is late. AUTOMATIC is BATCH if all sources end.", Words(&["STREAMING", "BATCH", "AUTOMATIC"], "");
     CHECKPOINT_INTERVAL: Duration = "execution.checkpointing.interval", Some("1 s"), Job, "Time between the starts of two checkpoints; `0 ms` turns periodic checkpoints off. Flink has no default.";
     CHECKPOINT_MODE: String = "execution.checkpointing.mode", Some("EXACTLY_ONCE"), Job, "Always EXACTLY_ONCE; AT_LEAST_ONCE has no effect.", Words(&["EXACTLY_ONCE"], "weaker guarantees are not offered");

@@ -182,10 +182,8 @@ mod tests {
 
     #[test]
     fn a_build_without_rocksdb_says_how_to_get_it() {
-        match rule_for_job("state.backend", "RocksDB") {
-            Ok(ruling) if options::HAS_ROCKSDB => assert_eq!(ruling, kept("state.backend.type", "rocksdb")),
-            other => assert!(other.unwrap_err().to_string().contains("--features rocksdb")),
-        }
+        let refusal = rule_for_job("state.backend", "RocksDB").unwrap_err();
+        assert!(refusal.to_string().contains("--features rocksdb"));
         let dirs = "state.backend.rocksdb.localdir";
         assert_eq!(rule(dirs, "/a,/b"), Ok(kept(dirs, "/a")));
         assert_eq!(rule_for_job(dirs, "/a"), Ok(Ruling::NoEffect));

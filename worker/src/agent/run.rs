@@ -124,7 +124,7 @@ async fn run_until(
         path: tmp_dir.clone(),
         reason: error.to_string(),
     })?;
-    if options::HAS_ROCKSDB {
+    if cfg!(feature = "rocksdb") {
         crate::state::scratch::sweep(&crate::state::scratch::root(config)?);
     }
     let url = config.get(&options::CHECKPOINT_DIR)?;

@@ -58,11 +58,11 @@ impl KeyBatch {
             // The usual key: no decision per row.
             self.bytes.reserve(rows * 9);
             for value in values.iter() {
-                let start = self.bytes.len();
                 put_i64(&mut self.bytes, *value);
                 self.ends.push(self.bytes.len());
-                self.hashes.push(key_hash(&self.bytes[start..]));
             }
+            // In a pass of its own: a read of bytes that were just written in smaller parts stalls the processor.
+            self.hashes.extend(self.bytes.chunks_exact(9).map(key_hash));
             return Ok(());
         }
         let mut start = 0;

@@ -147,6 +147,13 @@ impl GroupAggregate {
                 done = row;
                 break;
             }
+            self.groups.fetch_ahead(&slots, row, |group| {
+                group
+                    .running
+                    .iter()
+                    .filter(|running| matches!(running, Running::Count(_)))
+                    .count()
+            });
             let (group, adds) = (self.groups.get_mut(*slot), rows.kind(row).adds());
             // As in Flink: the group of a row that goes may have expired.
             if group.rows == 0 && !adds {

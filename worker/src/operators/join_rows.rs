@@ -169,6 +169,15 @@ impl SideRows {
     }
 }
 
+impl KeyRows {
+    /// Reads where a row of `side` will: at the end of its own side, and at the beginning of the other.
+    #[inline]
+    pub fn peek(&self, side: usize) -> usize {
+        let (own, other) = (self.sides[side].bytes.last(), self.sides[1 - side].bytes.first());
+        usize::from(own.unwrap_or(&0) ^ other.unwrap_or(&0))
+    }
+}
+
 impl Stored for KeyRows {
     fn is_empty(&self) -> bool {
         self.sides.iter().all(|side| side.bytes.is_empty())

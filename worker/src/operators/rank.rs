@@ -2,7 +2,7 @@
 //!
 //! ```
 //! # use holdfast_worker::rehearsal::Example;
-//! let mut best = Example::of("SELECT k, v FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC) n FROM a) WHERE n <= 2");
+//! let mut best = Example::of("SELECT * FROM a QUALIFY ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC) <= 2");
 //! assert_eq!(best.rows("+I 1 5, +I 1 3, +I 1 1, +I 1 4"), "+I 1 5, +I 1 3, -D 1 3, +I 1 4");
 //! ```
 

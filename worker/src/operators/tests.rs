@@ -102,8 +102,8 @@ proptest! {
             at = until;
             if at > rescale_at && !rescaled {
                 rescaled = true;
-                let states: Vec<KeyGroupState> =
-                    parts.iter_mut().flat_map(|part| part.snapshot(CheckpointId(1)).unwrap_or_default().write_keyed().unwrap()).collect();
+                let snapshots = parts.iter_mut().map(|part| part.snapshot(CheckpointId(1)).unwrap());
+                let states: Vec<KeyGroupState> = snapshots.flat_map(|part| part.write_keyed().unwrap()).collect();
                 width = to;
                 parts = (0..to)
                     .map(|i| {

@@ -72,6 +72,7 @@ impl Rehearsal {
     /// A job that has not started.
     #[must_use]
     pub fn new(script: &str, seed: u64) -> Self {
+        crate::state::admit_backends();
         Self {
             script: tables::expand(script),
             tables: Arc::default(),

@@ -43,6 +43,13 @@ pub struct Home {
     pub disks: Option<Arc<dyn Disks>>,
 }
 
+/// Lets this process's configuration take the backends that this build has. Comes before any is read.
+pub fn admit_backends() {
+    if cfg!(feature = "rocksdb") {
+        holdfast_common::config::backends::admit_rocksdb();
+    }
+}
+
 impl Home {
     /// The backend that `state.backend.type` names.
     ///

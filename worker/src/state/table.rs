@@ -28,6 +28,8 @@ const VERSION: u8 = 1;
 const PIECE_BYTES: usize = 1 << 20;
 /// How often a table without input looks for expired values.
 const SWEEP_EVERY: Duration = Duration::from_millis(200);
+/// Values that are fetched together; they fit the first cache.
+const FETCHED_AHEAD: usize = 64;
 /// No timer.
 const NEVER: i64 = i64::MAX;
 
@@ -175,7 +177,8 @@ impl<V: Stored> Table<V> {
             .map_or(i64::MIN, |ttl_ms| self.clock_ms.saturating_sub(ttl_ms))
     }
 
-    /// Moves the clock on, which stands still in a table whose values never expire. The answer is when the table wants its next tick.
+    /// Moves the clock on, which stands still in a table whose values never expire. The answer is when the table
+    /// wants its next tick.
     pub fn tick(&mut self, now_ms: u64) -> Option<Duration> {
         self.ttl_ms?;
         let before_ms = self.ticked_ms.replace(now_ms).unwrap_or(now_ms);
@@ -280,6 +283,16 @@ impl<V: Stored> Table<V> {
     #[inline]
     pub fn get(&self, slot: Slot) -> &V {
         &self.entries.get(slot).value
+    }
+
+    /// Has the processor fetch what the next few values point to, if `row` begins such a stretch of `slots`. `peek` reads a
+    /// little of it. These reads overlap; in an operator's loop each would be waited for.
+    #[inline]
+    pub fn fetch_ahead(&self, slots: &[Slot], row: usize, peek: impl Fn(&V) -> usize) {
+        if row.is_multiple_of(FETCHED_AHEAD) {
+            let next = slots[row..].iter().take(FETCHED_AHEAD);
+            std::hint::black_box(next.fold(0, |all, slot| all ^ peek(self.get(*slot))));
+        }
     }
 
     /// The canonical key of a loaded value.
