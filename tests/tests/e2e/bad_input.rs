@@ -73,10 +73,10 @@ fn cases() -> Vec<Refused> {
             &[],
         ),
         refused(
-            "not yet: join",
-            "INSERT INTO b SELECT a.n FROM a JOIN a AS x ON a.n = x.n;",
+            "not yet: OVER",
+            "INSERT INTO b SELECT SUM(n) OVER (ORDER BY n) FROM a;",
             None,
-            &["JOIN"],
+            &["OVER"],
         ),
         refused("not yet: DELETE", "DELETE FROM a;", None, &["DELETE"]),
         refused(
