@@ -184,6 +184,10 @@ impl Tracker {
         self.preparing.clear();
         self.last_failed = None;
         self.stop = None;
+        // A stop's checkpoint that is committed only now was the old attempt's: it must not make this one hold its sources.
+        if let Some(old) = &mut self.in_flight {
+            old.holds_sources = false;
+        }
     }
 
     /// The attempt is to stop at a checkpoint, which is taken as soon as none is in flight. Says how far that has come.

@@ -40,6 +40,10 @@ pub const CORE: &[(u64, &str)] = &[
         9493,
         "a leader that was replaced and elected again before it noticed went on under its old epoch, which no worker obeys",
     ),
+    (
+        1324,
+        "the checkpoint of a stop was committed after the next attempt had begun, whose sources then held for ever",
+    ),
 ];
 
 /// A seed of the full stack, and what it found.
