@@ -9,7 +9,7 @@ use crate::notes;
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::limits::LAST_REPORTS_BYTES_MAX;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, LeaderEpoch, VertexId};
-use holdfast_proto::control::{LastReport, LastReports, TaskReport};
+use holdfast_proto::control::{LastReport, LastReports, OperatorReport, TaskReport};
 use holdfast_proto::snapshot::Note;
 use prost::Message;
 use prost::bytes::Bytes;
@@ -73,7 +73,8 @@ pub fn notes_of(tasks: &LiveTasks) -> Vec<Note> {
 }
 
 /// As the log keeps them once the job has ended: the counters of all of them, or none if they are more than
-/// [`LAST_REPORTS_BYTES_MAX`], since an entry of the log has its limit. Notes take what room is left.
+/// [`LAST_REPORTS_BYTES_MAX`], since an entry of the log has its limit. Notes take what room is left, and the counters of
+/// operators are kept if they fit beside all that.
 #[must_use]
 pub fn tasks_to_log(tasks: &LiveTasks) -> Bytes {
     let counters = tasks.values().map(|task| LastReport {
@@ -81,6 +82,7 @@ pub fn tasks_to_log(tasks: &LiveTasks) -> Bytes {
         report: Some(TaskReport {
             notes: Vec::new(),
             pace: None,
+            operators: Vec::new(),
             ..task.report.clone()
         }),
     });
@@ -93,7 +95,17 @@ pub fn tasks_to_log(tasks: &LiveTasks) -> Bytes {
     }
     let room = LAST_REPORTS_BYTES_MAX - reports.encoded_len();
     reports.notes = notes::fitting(notes_of(tasks), room);
-    reports.encode_to_vec().into()
+    let mut whole = reports.clone();
+    for (kept, task) in whole.tasks.iter_mut().zip(tasks.values()) {
+        let operators = task.report.operators.iter();
+        let counters = operators.map(|operator| OperatorReport {
+            pace: None,
+            ..*operator
+        });
+        kept.report.get_or_insert_default().operators = counters.collect();
+    }
+    let fits = whole.encoded_len() <= LAST_REPORTS_BYTES_MAX;
+    if fits { whole } else { reports }.encode_to_vec().into()
 }
 
 /// The notes that the log has kept.
@@ -196,6 +208,13 @@ mod tests {
                 subtask,
                 records_in: 7 * u64::from(vertex) + u64::from(subtask),
                 watermark_ms: i64::MIN,
+                operators: vec![
+                    OperatorReport {
+                        records_in: 3,
+                        ..OperatorReport::default()
+                    };
+                    4
+                ],
                 ..TaskReport::default()
             };
             let worker = format!("worker-{subtask}");
@@ -203,6 +222,13 @@ mod tests {
         };
         let tasks: LiveTasks = [task(0, 0), task(0, 1), task(3, 0)].into();
         assert_eq!(tasks_from_log(&tasks_to_log(&tasks)), tasks);
+        // Operators give way to their subtasks.
+        let more: LiveTasks = (0..1_800).map(|subtask| task(0, subtask)).collect();
+        let kept = tasks_from_log(&tasks_to_log(&more));
+        assert_eq!(
+            (kept.len(), kept[&(VertexId(0), 0)].report.operators.len()),
+            (1_800, 0)
+        );
         let mut many: LiveTasks = (0..20_000).map(|subtask| task(0, subtask)).collect();
         assert_eq!(tasks_to_log(&many), Bytes::new());
         // Counters that are too many do not take the notes with them.

@@ -6,9 +6,9 @@ import {layOut} from './layout.js';
 import {badge, hasEnded} from './parts.js';
 
 // Heights as in style.css.
-const BOX = {width: 268, head: 40, operator: 28, padding: 10, measures: 122};
+const BOX = {width: 300, head: 40, operator: 28, figures: 48, padding: 10, measures: 44};
 
-/** Shares of the last seconds in which a vertex or subtask worked, waited for room downstream, and waited for input. */
+/** Shares of the last seconds in which a vertex, subtask or operator worked, waited for room downstream, and waited for input. */
 export function shares({rates}) {
   const share = name => (rates ? rates[name] / 1000 : null);
   return {busy: share('busy-time'), blocked: share('backpressured-time'), idle: share('idle-time')};
@@ -16,26 +16,36 @@ export function shares({rates}) {
 
 export function timeBar(task) {
   const {busy, blocked} = shares(task);
-  return h('div.time-bar', {'aria-hidden': 'true'},
+  return h('span.time-bar', {'aria-hidden': 'true'},
     h('i.busy', {style: `width: ${percent(busy ?? 0)}`}), h('i.blocked', {style: `width: ${percent(blocked ?? 0)}`}));
 }
 
+const BLOCKED = 'Waiting for room downstream, or for a database or broker: back pressure';
+
+/** The time of a vertex: that of its operators together. */
 function measures(vertex) {
   const {busy, blocked, idle} = shares(vertex);
-  const isOver = hasEnded(vertex.status);
-  const flow = side => (isOver
-    ? [h('b', compact(vertex.metrics[`${side}-records`])), ' rows']
-    : [h('b', compact(vertex.rates?.[`${side}-records`])), ' rows/s']);
-  const mark = vertex['current-watermark'];
   return h('div.measures',
-    h('div.flow', h('span', 'in ', flow('read')), h('span', 'out ', flow('write'))),
     timeBar(vertex),
     h('div.shares',
       h('span.busy', `busy ${percent(busy)}`),
-      h('span.blocked', {title: 'Waiting for room downstream: back pressure'}, `blocked ${percent(blocked)}`),
-      h('span.idle', {title: 'Waiting for input'}, `idle ${percent(idle)}`)),
-    h('div', h('span', 'watermark'), h('span.value', watermark(mark))),
-    h('div', h('span', 'lag'), h('span.value', lag(isOver ? null : mark, vertex.now))));
+      h('span.blocked', {title: BLOCKED}, `blocked ${percent(blocked)}`),
+      h('span.idle', {title: 'Waiting for input'}, `idle ${percent(idle)}`)));
+}
+
+/** How one operator fares. It is unknown until all subtasks have told. */
+function operatorFigures(vertex, operator = {}) {
+  const {busy, blocked} = shares(operator);
+  const isOver = hasEnded(vertex.status);
+  const flow = side => h('b', compact((isOver ? operator : operator.rates)?.[`${side}-records`]));
+  const mark = operator['current-watermark'];
+  return [
+    h('span.row',
+      h('span.flow', flow('read'), ' → ', flow('write'), isOver ? ' rows' : ' rows/s'),
+      h('span', {title: BLOCKED}, `busy ${percent(busy)} · blocked ${percent(blocked)}`)),
+    timeBar(operator),
+    h('span.row', h('span', `watermark ${watermark(mark)}`), h('span', `lag ${lag(isOver ? null : mark, vertex.now)}`)),
+  ];
 }
 
 function edgePath(points) {
@@ -78,7 +88,8 @@ export class Graph {
 
   /** `vertices` has a job's vertices by their ids; a script that is only explained has none. */
   render(plan, vertices) {
-    const heightOf = node => BOX.head + BOX.padding + BOX.operator * chainOf(node).length + (vertices ? BOX.measures : 0);
+    const [figures, footer] = vertices ? [BOX.figures, BOX.measures] : [0, 0];
+    const heightOf = node => BOX.head + BOX.padding + (BOX.operator + figures) * chainOf(node).length + footer;
     const {width, height, boxes, edges} = layOut(plan.nodes, BOX.width, heightOf);
     return h('div.graph', {role: 'group', 'aria-label': 'Job graph'},
       h('div.canvas', {class: width > 2.5 * BOX.width && 'wide', style: `width: ${width}px; height: ${height}px`},
@@ -90,11 +101,11 @@ export class Graph {
     const style = `left: ${x}px; top: ${y}px; width: ${width}px; height: ${height}px`;
     return h('div.vertex', {style, class: this.chosen?.vertex === node.id && 'chosen'},
       h('header', h('b', `Vertex ${index}`), h('span.remark', `× ${node.parallelism}`), vertex && badge(vertex.status)),
-      h('div.chain', chainOf(node).map((operator, at) => this.operator(operator, {vertex: node.id, index: at}))),
+      h('div.chain', chainOf(node).map((operator, at) => this.operator(operator, {vertex: node.id, index: at}, vertex))),
       vertex && measures(vertex));
   }
 
-  operator({name, lines}, place) {
+  operator({name, lines}, place, vertex) {
     const isChosen = this.chosen?.vertex === place.vertex && this.chosen.index === place.index;
     return h('button.operator', {
       title: name,
@@ -105,6 +116,8 @@ export class Graph {
       },
       onpointerenter: changing(() => (this.pointed = place)),
       onpointerleave: changing(() => (this.pointed = null)),
-    }, h('span', name), lines.length > 0 && h('small', `line ${lines[0]}`));
+    },
+    h('span.title', h('span', name), lines.length > 0 && h('small', `line ${lines[0]}`)),
+    vertex && operatorFigures(vertex, vertex.chain?.[place.index]));
   }
 }

@@ -123,8 +123,16 @@ export class JobView {
           vertices.size ? graph.render(job.plan, vertices) : empty('This coordinator cannot plan the script; its log says why.')),
         card('SQL', 'an operator marks its lines',
           h('div.script', {tabindex: 0, role: 'region', 'aria-label': 'SQL'}, scriptLines(job.sql.trimEnd(), graph.lines(job.plan))))),
-      vertex && card(`Subtasks of vertex ${[...vertices.keys()].indexOf(vertex.id)}`, vertex.name, this.subtasks.render(vertex.subtasks)),
+      vertex && this.renderSubtasks(vertex, [...vertices.keys()].indexOf(vertex.id)),
     ];
+  }
+
+  /** With the figures of the chosen operator, or else of the whole vertex. */
+  renderSubtasks(vertex, number) {
+    const index = this.graph.chosen?.vertex === vertex.id ? this.graph.chosen.index : -1;
+    const name = vertex.chain?.[index]?.name;
+    const rows = name ? vertex.subtasks.map(task => ({...task, ...task.chain[index]})) : vertex.subtasks;
+    return card(`Subtasks of vertex ${number}`, name ? `only ${name}` : vertex.name, this.subtasks.render(rows));
   }
 }
 

@@ -40,7 +40,7 @@ function phases(event) {
 function costs(event) {
   const all = [
     ['Between checkpoints', event['checkpoint-gap'], span, 'Exactly-once sinks show nothing new for this long'],
-    ['Output silent', event['output-silent'], span, 'From the last row that a sink took to the first one after the restart'],
+    ['Output silent', event['output-silent'], span, 'The longest time in which no sink took a row, the usual pauses included'],
     ['Rows worked again', event['rows-repeated'], count, 'Read after the restored checkpoint and before the failure'],
     ['Tasks restarted', event['tasks-restarted'], count],
   ];

@@ -74,12 +74,14 @@ def run_script(page, cluster):
 
 
 def look_at_job(page):
-    shows(page, re.compile(r"in [1-9][\d.]*K rows/s"), ".vertex")
-    shows(page, re.compile(r"watermark\d{4}-.*lag\d"), ".vertex")
+    expect(page.locator(".operator").nth(3)).to_be_visible()
+    figures = r"rows/sbusy \d+% · blocked \d+%watermark \d{4}-.*lag \d"
+    for operator in page.locator(".operator").all():
+        expect(operator).to_contain_text(re.compile(r"[1-9][\d.]*K → [1-9][\d.]*K " + figures))
     page.locator(".operator", has_text="Source: orders").press("Enter")
     expect(page.locator(".line.marked", has_text="CREATE TABLE orders")).to_be_visible()
     page.locator(".operator", has_text="WindowAggregate").press("Enter")
-    shows(page, "Subtasks of vertex 1")
+    shows(page, "Subtasks of vertex 1only WindowAggregate")
     expect(page.locator(".line.marked").first).to_be_visible()
     picture(page, "job")
     # A refresh takes neither the focus nor the choice.
@@ -117,7 +119,7 @@ def failovers(browser):
         # The page came from the leader, and goes on without it. The next leader tells of the restart before its time.
         leader = cluster.leader()
         cluster.kill(leader)
-        shows(page, re.compile(f"coordinator {leader['id']} was gone.*noticed.*elected.*Tasks restarted0"), ".event.leader-change")
+        shows(page, re.compile(f"coordinator {leader['id']} was gone.*noticed.*elected.*Output silent.*Tasks restarted0"), ".event.leader-change")
         shows(page, "Rows worked again", ".event.restart")
         cluster.kill(cluster.worker_of(job))
         expect(page.locator(".event.restart", has_text="caught up")).to_have_count(2)

@@ -76,6 +76,10 @@ metrics! {
     BusyTime = "counter" "holdfast_accumulatedBusyTimeMs" "Milliseconds of work of a vertex's subtasks.";
     BackpressuredTime = "counter" "holdfast_accumulatedBackPressuredTimeMs" "Milliseconds that a vertex's subtasks waited for room downstream.";
     Watermark = "gauge" "holdfast_currentInputWatermark" "Least watermark of a vertex, milliseconds of event time.";
+    OperatorRecordsIn = "counter" "holdfast_operator_numRecordsIn" "Rows into an operator since its attempt started.";
+    OperatorRecordsOut = "counter" "holdfast_operator_numRecordsOut" "Rows out of an operator since its attempt started.";
+    OperatorBusyTime = "counter" "holdfast_operator_accumulatedBusyTimeMs" "Milliseconds of an operator's own work in all subtasks.";
+    OperatorWatermark = "gauge" "holdfast_operator_currentOutputWatermark" "Least watermark that an operator has passed on, milliseconds of event time.";
 }
 
 /// Samples by metric: Prometheus wants those of one metric together.
@@ -249,6 +253,20 @@ fn vertex(page: &mut Page, job: &Job, vertex: &VertexInfo) {
         &labels,
         counts.accumulated_backpressured_time,
     );
+    for (place, operator) in vertex.chain.iter().enumerate() {
+        let id = format!("{}-{place}", vertex.id);
+        let own = [
+            ("operator_id", id.as_str()),
+            ("operator_name", operator.name.as_str()),
+        ];
+        let labels = [&labels[..3], &own].concat();
+        page.add(Metric::OperatorRecordsIn, &labels, operator.read_records);
+        page.add(Metric::OperatorRecordsOut, &labels, operator.write_records);
+        page.add(Metric::OperatorBusyTime, &labels, operator.accumulated_busy_time);
+        if let Some(watermark) = operator.current_watermark {
+            page.add(Metric::OperatorWatermark, &labels, watermark);
+        }
+    }
 }
 
 /// The handler.
@@ -341,6 +359,12 @@ mod tests {
             .filter(|l| l.starts_with("holdfast_numRecordsIn{"))
             .count();
         assert_eq!(records, 2);
+        let is_operator = |l: &&str| l.starts_with("holdfast_operator_numRecordsIn{");
+        let operator = text.lines().find(is_operator).unwrap();
+        assert!(
+            operator.ends_with("-0\",operator_name=\"Source: flights\"} 300"),
+            "{operator}"
+        );
         assert_eq!(text.matches("# TYPE holdfast_numRecordsIn counter").count(), 1);
     }
 

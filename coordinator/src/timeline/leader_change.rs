@@ -4,7 +4,7 @@ use super::historian::{Sight, completions};
 use super::{Event, PATIENCE_MS};
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::{AttemptId, JobId, LeaderEpoch};
-use holdfast_machine::state::{JobStatus, State};
+use holdfast_machine::state::{Job, JobStatus, State};
 use holdfast_proto::command::{Failover, FailoverKind, LeaderChangeOfJob};
 
 /// Jobs that the event has figures of: its record has a limit.
@@ -31,17 +31,21 @@ pub struct Election {
     pub claimed_ms: UnixMillis,
 }
 
-/// A job that ran when the leader changed, until its next checkpoint.
+/// A job that ran when the leader changed, until its next checkpoint and its next rows.
 struct Waiting {
     job: JobId,
     attempt: AttemptId,
-    checkpoint_before_ms: UnixMillis,
+    /// `None` once the next one is complete, or if the job has had none.
+    checkpoint_before_ms: Option<UnixMillis>,
+    /// Its tasks run on, and no sink has had a row since.
+    is_silent: bool,
 }
 
 pub(super) struct LeaderChange {
     pub(super) event: Event,
     claimed_ms: UnixMillis,
     waiting: Vec<Waiting>,
+    had_jobs: bool,
     last_checkpoint_ms: Option<UnixMillis>,
 }
 
@@ -52,9 +56,11 @@ impl LeaderChange {
             Some(Waiting {
                 job: job.id,
                 attempt: job.attempt.as_ref()?.id,
-                checkpoint_before_ms: completions(job).rfind(|ms| *ms <= election.claimed_ms)?,
+                checkpoint_before_ms: completions(job).rfind(|ms| *ms <= election.claimed_ms),
+                is_silent: true,
             })
         });
+        let waiting: Vec<Waiting> = waiting.collect();
         let record = Failover {
             kind: FailoverKind::LeaderChange.into(),
             cause: election.cause.clone(),
@@ -73,7 +79,8 @@ impl LeaderChange {
                 record,
             },
             claimed_ms: election.claimed_ms,
-            waiting: waiting.collect(),
+            had_jobs: !waiting.is_empty(),
+            waiting,
             last_checkpoint_ms: None,
         }
     }
@@ -94,38 +101,62 @@ impl LeaderChange {
             };
             self.event.record.running_ms = all.map(last);
         }
-        for waiting in std::mem::take(&mut self.waiting) {
+        for mut waiting in std::mem::take(&mut self.waiting) {
             let Some(job) = sight.state.jobs.get(&waiting.job) else {
                 continue;
             };
-            match completions(job).find(|ms| *ms > waiting.checkpoint_before_ms) {
-                Some(after_ms) => {
-                    self.last_checkpoint_ms = self.last_checkpoint_ms.max(Some(after_ms));
-                    self.add_job(LeaderChangeOfJob {
-                        job: job.id.to_bytes().to_vec().into(),
-                        restarted: job
-                            .attempt
-                            .as_ref()
-                            .is_none_or(|attempt| attempt.id != waiting.attempt),
-                        checkpoint_gap_ms: Some(after_ms - waiting.checkpoint_before_ms),
-                    });
-                }
-                None if job.status.is_terminal() => {}
-                None => self.waiting.push(waiting),
+            self.look_at_job(sight, job, &mut waiting);
+            if !job.status.is_terminal() && (waiting.is_silent || waiting.checkpoint_before_ms.is_some()) {
+                self.waiting.push(waiting);
             }
         }
         let record = &mut self.event.record;
-        if self.waiting.is_empty() && record.running_ms.is_some() {
-            record.caught_up_ms = self.last_checkpoint_ms;
-            record.closed = true;
+        if record.running_ms.is_some() && self.waiting.iter().all(|job| job.checkpoint_before_ms.is_none()) {
+            record.caught_up_ms = self
+                .last_checkpoint_ms
+                .or(record.running_ms.filter(|_| self.had_jobs));
+            record.closed = self.waiting.is_empty();
         }
         record.closed |= sight.now_ms > self.claimed_ms + PATIENCE_MS;
     }
 
-    /// Of very many jobs, those that were restarted and those that waited longest stay.
-    fn add_job(&mut self, job: LeaderChangeOfJob) {
+    fn look_at_job(&mut self, sight: Sight<'_>, job: &Job, waiting: &mut Waiting) {
+        let restarted = job.attempt.as_ref().is_none_or(|now| now.id != waiting.attempt);
+        if let Some(before_ms) = waiting.checkpoint_before_ms
+            && let Some(after_ms) = completions(job).find(|ms| *ms > before_ms)
+        {
+            waiting.checkpoint_before_ms = None;
+            self.last_checkpoint_ms = self.last_checkpoint_ms.max(Some(after_ms));
+            self.tell(job.id, |told| {
+                (told.restarted, told.checkpoint_gap_ms) = (restarted, Some(after_ms - before_ms));
+            });
+        }
+        if !waiting.is_silent {
+            return;
+        }
+        // The job was silent only while all its sinks were, so for no longer than any one of them.
+        let seen = sight.witness.seen(job.id, waiting.attempt);
+        let tasks = seen.into_iter().flat_map(|seen| seen.tasks.values());
+        let silent_ms = tasks.filter_map(|task| task.leaderless_pause_ms).min();
+        if silent_ms.is_some() {
+            self.tell(job.id, |told| told.output_silent_ms = silent_ms);
+        }
+        // A restart has an event of its own.
+        waiting.is_silent = silent_ms.is_none() && !restarted;
+    }
+
+    /// Adds to a job's figures. Of very many jobs, those that were restarted and those that waited longest stay.
+    fn tell(&mut self, job: JobId, news: impl FnOnce(&mut LeaderChangeOfJob)) {
         let jobs = &mut self.event.record.jobs;
-        jobs.push(job);
+        if let Some(told) = jobs.iter_mut().find(|told| told.job[..] == job.to_bytes()) {
+            return news(told);
+        }
+        let mut told = LeaderChangeOfJob {
+            job: job.to_bytes().to_vec().into(),
+            ..LeaderChangeOfJob::default()
+        };
+        news(&mut told);
+        jobs.push(told);
         if jobs.len() > JOBS_MAX {
             jobs.sort_by_key(|job| std::cmp::Reverse((job.restarted, job.checkpoint_gap_ms)));
             jobs.pop();

@@ -161,14 +161,18 @@ impl Play {
 
     /// The source has read `rows`, and the sink has written between the two times.
     fn report(&mut self, worker: u128, rows: u64, (first_output_ms, last_output_ms): (u64, u64)) {
-        let source = TaskReport {
-            records_in: rows,
-            ..TaskReport::default()
-        };
         let pace = Pace {
             first_output_ms,
             last_output_ms,
             ..Pace::default()
+        };
+        self.report_pace(worker, rows, pace);
+    }
+
+    fn report_pace(&mut self, worker: u128, rows: u64, pace: Pace) {
+        let source = TaskReport {
+            records_in: rows,
+            ..TaskReport::default()
         };
         let sink = TaskReport {
             vertex: 1,
@@ -362,6 +366,25 @@ fn a_leader_change_ends_with_the_next_checkpoint_and_restarts_nothing() {
     assert_eq!(
         (change.jobs[0].restarted, change.jobs[0].checkpoint_gap_ms),
         (false, Some(600))
+    );
+    // The job has caught up, and its next rows end the pause.
+    assert_eq!((change.closed, change.jobs[0].output_silent_ms), (false, None));
+    play.at(2700).report_pace(
+        1,
+        170,
+        Pace {
+            leaderless_pause_ms: Some(35),
+            ..Pace::default()
+        },
+    );
+    let change = &play.events(FailoverKind::LeaderChange)[1];
+    assert_eq!(
+        (
+            change.caught_up_ms,
+            change.jobs.len(),
+            change.jobs[0].output_silent_ms
+        ),
+        (Some(2600), 1, Some(35))
     );
     assert!(change.closed && play.events(FailoverKind::Restart).is_empty());
 }

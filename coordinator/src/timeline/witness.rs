@@ -59,6 +59,8 @@ pub(super) struct Progress {
     pub(super) records_in: u64,
     pub(super) first_output_ms: Option<UnixMillis>,
     pub(super) last_output_ms: Option<UnixMillis>,
+    /// Of a sink: its longest pause while its worker had no leader.
+    pub(super) leaderless_pause_ms: Option<u64>,
 }
 
 /// A task's part in a checkpoint.
@@ -148,6 +150,7 @@ impl Witness {
                     records_in: task.records_in,
                     first_output_ms: Some(pace.first_output_ms).filter(|ms| *ms > 0),
                     last_output_ms: Some(pace.last_output_ms).filter(|ms| *ms > 0),
+                    leaderless_pause_ms: pace.leaderless_pause_ms,
                 };
                 seen.tasks.insert((task.vertex, task.subtask), progress);
             }

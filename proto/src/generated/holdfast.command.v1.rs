@@ -696,6 +696,9 @@ pub struct LeaderChangeOfJob {
     pub restarted: bool,
     #[prost(uint64, optional, tag = "3")]
     pub checkpoint_gap_ms: ::core::option::Option<u64>,
+    /// No sink took a row for at most this long.
+    #[prost(uint64, optional, tag = "4")]
+    pub output_silent_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -167,6 +167,26 @@ pub struct TaskReport {
     pub notes: ::prost::alloc::vec::Vec<super::super::snapshot::v1::Note>,
     #[prost(message, optional, tag = "30")]
     pub pace: ::core::option::Option<Pace>,
+    /// Those of its vertex, in their order.
+    #[prost(message, repeated, tag = "31")]
+    pub operators: ::prost::alloc::vec::Vec<OperatorReport>,
+}
+/// One operator of a subtask, with counters since its start. What it has emitted is what the next one was given, and of the last
+/// one what the subtask has emitted.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OperatorReport {
+    #[prost(uint64, tag = "1")]
+    pub records_in: u64,
+    #[prost(int64, optional, tag = "2")]
+    pub input_watermark_ms: ::core::option::Option<i64>,
+    /// Its part of the subtask's times.
+    #[prost(uint64, tag = "3")]
+    pub busy_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub backpressured_ms: u64,
+    /// These counters alone, over the span of the subtask's.
+    #[prost(message, optional, tag = "5")]
+    pub pace: ::core::option::Option<Pace>,
 }
 /// How a subtask has fared of late.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -191,6 +211,9 @@ pub struct Pace {
     pub first_output_ms: u64,
     #[prost(uint64, tag = "9")]
     pub last_output_ms: u64,
+    /// Of a sink: the longest pause between its rows, from the last message of the former leader to the first row under this one.
+    #[prost(uint64, optional, tag = "10")]
+    pub leaderless_pause_ms: ::core::option::Option<u64>,
 }
 /// A subtask and the worker that reported it.
 #[derive(Clone, PartialEq, ::prost::Message)]

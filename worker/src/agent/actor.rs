@@ -12,6 +12,7 @@ use super::told::Told;
 use super::uploads::Uploads;
 use super::{deploy, machine, run::RunError};
 use crate::engine::{Engine, EngineEvent, EngineEvents};
+use crate::flow::cell::LeaderNews;
 use crate::snapshots::write::Origin;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::inject::{self, points};
@@ -297,6 +298,7 @@ impl Agent {
         let timeout = Duration::from_millis(welcome.heartbeat_timeout_ms.clamp(20, 600_000));
         let now = Instant::now();
         self.alone.end();
+        self.engine.note_leader(LeaderNews::Found);
         self.departure.iter_mut().for_each(|d| d.note_leader(true));
         self.config.leader.send_replace(Some(session.addr.clone()));
         self.told = Told::default();
@@ -318,6 +320,8 @@ impl Agent {
     fn detach(&mut self, reason: &str) {
         if let Link::Attached(attached) = &self.link {
             inject::pass(points::WORKER_REATTACH);
+            let heard = attached.heard;
+            self.engine.note_leader(LeaderNews::Lost { heard });
             tracing::warn!(
                 addr = attached.session.addr,
                 reason,

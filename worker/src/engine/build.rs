@@ -192,7 +192,8 @@ impl Builder<'_> {
                     vertex: vertex.id,
                     subtask,
                 };
-                let cell = TaskCell::new(id, self.waker(subtask), now_ms);
+                let is_sink = self.d.graph.outputs(vertex.id).next().is_none();
+                let cell = TaskCell::new(id, vertex.chain.len(), is_sink, self.waker(subtask), now_ms);
                 self.cells.insert((vertex.id, subtask), Arc::new(cell));
             }
         }
@@ -264,9 +265,9 @@ impl Builder<'_> {
             });
         }
         Ok(Task::new(TaskParts {
+            chain: Chain::new(nodes, cell.meters.clone()),
             cell,
             head,
-            chain: Chain::new(nodes),
             output,
             events: self.site.events.clone(),
             clock: self.site.clock.clone(),

@@ -58,7 +58,7 @@ pub use capture::{CapturedOperator, CapturedState, STATE_VERSION};
 pub(crate) use restore::VertexState;
 
 use crate::exchange::{Hub, Peer};
-use crate::flow::cell::{Mail, TaskCell};
+use crate::flow::cell::{LeaderNews, Mail, TaskCell};
 use build::{Built, Site, build};
 use events::EventQueue;
 use holdfast_common::clock::{SharedClock, SharedRandom};
@@ -316,6 +316,13 @@ impl Engine {
         let attempts = self.inner.attempts.lock();
         let cells = attempts.values().flat_map(|attempt| &attempt.cells);
         cells.for_each(|cell| cell.send(Mail::ReleaseAlignment));
+    }
+
+    /// Sinks measure how long their rows pause while there is no leader.
+    pub(crate) fn note_leader(&self, news: LeaderNews) {
+        let attempts = self.inner.attempts.lock();
+        let cells = attempts.values().flat_map(|attempt| &attempt.cells);
+        cells.for_each(|cell| cell.note_leader(news));
     }
 
     /// The checkpoint is complete in the log.

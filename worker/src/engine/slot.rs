@@ -8,7 +8,7 @@ use holdfast_proto::control::TaskStatus;
 use parking_lot::Mutex;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -143,6 +143,12 @@ impl Running {
     fn step(&mut self) -> Progress {
         let began = Instant::now();
         let task = &mut self.task;
+        if let Some(since) = self.blocked_since.take() {
+            let waited = began.duration_since(since);
+            add(&task.cell().counters.blocked_us, waited);
+            task.watch().blocked(waited);
+        }
+        task.watch().start(began);
         let progress = match catch_unwind(AssertUnwindSafe(|| task.step(TASK_TURNS_PER_STEP))) {
             Ok(progress) => progress,
             Err(panic) => {
@@ -150,29 +156,22 @@ impl Running {
                 Progress::Failed
             }
         };
-        self.count(began, progress);
-        progress
-    }
-
-    fn count(&mut self, began: Instant, progress: Progress) {
-        let counters = &self.task.cell().counters;
-        let micros = |d: Duration| u64::try_from(d.as_micros()).unwrap_or(u64::MAX);
-        let ended = Instant::now();
         // Before it had to wait for its receivers it may have worked for long.
         if matches!(progress, Progress::Busy | Progress::Blocked) {
-            counters
-                .busy_us
-                .fetch_add(micros(ended.duration_since(began)), Ordering::Relaxed);
+            let ended = Instant::now();
+            add(&task.cell().counters.busy_us, ended.duration_since(began));
+            task.watch().worked(ended);
+            self.blocked_since = (progress == Progress::Blocked).then_some(ended);
         }
-        if let Some(since) = self.blocked_since.take() {
-            counters
-                .blocked_us
-                .fetch_add(micros(began.duration_since(since)), Ordering::Relaxed);
-        }
-        if progress == Progress::Blocked {
-            self.blocked_since = Some(ended);
-        }
+        progress
     }
+}
+
+fn add(micros: &AtomicU64, time: Duration) {
+    micros.fetch_add(
+        u64::try_from(time.as_micros()).unwrap_or(u64::MAX),
+        Ordering::Relaxed,
+    );
 }
 
 /// What a panic said.

@@ -8,6 +8,7 @@ use super::input::{InputGate, InputTurn};
 use super::output::Output;
 use crate::flow::cell::{Mail, TaskCell};
 use crate::flow::event::Barrier;
+use crate::flow::meter::Stopwatch;
 use crate::operators::{
     Chain, END_WATERMARK, NO_WATERMARK, OperatorError, SnapshotError, SourceHead, SourceTurn,
 };
@@ -128,6 +129,11 @@ impl Task {
         &self.cell
     }
 
+    /// For whoever times the steps.
+    pub fn watch(&mut self) -> &mut Stopwatch {
+        self.chain.watch()
+    }
+
     /// Does at most `turns` pieces of work.
     pub fn step(&mut self, turns: usize) -> Progress {
         if self.phase == Phase::Failed {
@@ -164,6 +170,8 @@ impl Task {
         let now_ms = self.clock.now_ms();
         self.read_mail()?;
         for turn in 0..turns {
+            let watch = self.chain.watch();
+            watch.switch(watch.last());
             if !self.output.flush(now_ms)? {
                 return Ok(Progress::Blocked);
             }
@@ -369,11 +377,13 @@ impl Task {
         let Head::Source(_, head) = &mut self.head else {
             return Ok(Some(None));
         };
+        self.chain.watch().switch(0);
         match head.turn(now_ms)? {
             SourceTurn::Rows(rows) => {
                 if !rows.is_empty() {
                     let bytes = crate::flow::event::batch_bytes(&rows.batch);
                     self.count_in(rows.len(), bytes);
+                    self.chain.watch().rows(0, rows.len());
                     self.chain.process(0, rows, &mut self.output)?;
                 }
             }
@@ -414,6 +424,7 @@ impl Task {
         let Head::Inputs(gate) = &mut self.head else {
             return Ok(Some(None));
         };
+        self.chain.watch().switch(0);
         match gate.turn(now_ms)? {
             InputTurn::Rows {
                 rows,

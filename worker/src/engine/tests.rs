@@ -348,6 +348,19 @@ fn an_undisturbed_run_is_exact() {
         .map(|t| t.cell().report().records_out)
         .sum();
     assert_eq!(read, 900);
+    for task in &sim.tasks {
+        let report = task.cell().report();
+        let (first, last) = (&report.operators[0], report.operators.last().unwrap());
+        assert_eq!(first.records_in, report.records_in);
+        if report.vertex == 1 {
+            // The windows have made fewer rows of them, which the sink was given, with the watermark of the end.
+            assert!(last.records_in <= first.records_in);
+            assert_eq!(
+                (last.records_in, last.input_watermark_ms),
+                (report.records_out, Some(i64::MAX))
+            );
+        }
+    }
 }
 
 proptest! {

@@ -32,7 +32,7 @@ fn cell(subtask: u32) -> Arc<TaskCell> {
         vertex: VertexId(1),
         subtask,
     };
-    Arc::new(TaskCell::new(id, Arc::default(), 0))
+    Arc::new(TaskCell::new(id, 1, false, Arc::default(), 0))
 }
 
 async fn hub(incarnation: u128) -> (Arc<Hub>, Peer) {

@@ -1,6 +1,8 @@
 //! What a task shares with the rest of the engine: its mailbox, its status and its counters. Must not know what the
 //! task does.
 
+use super::meter::{Meter, Meters, meters};
+pub use super::pace::LeaderNews;
 use super::pace::Pacer;
 use super::waker::Waker;
 use holdfast_common::limits::TASK_MAIL_MAX;
@@ -132,6 +134,8 @@ pub struct TaskCell {
     pub id: TaskId,
     /// Counters.
     pub counters: Counters,
+    /// Those of each operator.
+    pub meters: Meters,
     /// Rings the task's slot.
     pub waker: Arc<Waker>,
     started_ms: u64,
@@ -145,17 +149,18 @@ pub struct TaskCell {
 }
 
 impl TaskCell {
-    /// A task that is being built.
+    /// A task that is being built, of so many operators. The last one of a sink writes the job's output.
     #[must_use]
-    pub fn new(id: TaskId, waker: Arc<Waker>, now_ms: u64) -> Self {
+    pub fn new(id: TaskId, operators: usize, is_sink: bool, waker: Arc<Waker>, now_ms: u64) -> Self {
         let counters = Counters::default();
         counters.watermark_ms.store(i64::MIN, Ordering::Relaxed);
         Self {
             id,
             counters,
+            meters: meters(operators),
             waker,
             started_ms: now_ms,
-            pacer: Pacer::new(now_ms),
+            pacer: Pacer::new(now_ms, is_sink),
             status: AtomicI32::new(TaskStatus::Initializing as i32),
             cancelled: AtomicBool::new(false),
             gone: AtomicBool::new(false),
@@ -259,7 +264,13 @@ impl TaskCell {
             backpressured_ms: read(&c.blocked_us) / 1000,
             notes,
             pace: None,
+            operators: self.meters.iter().map(Meter::report).collect(),
         })
+    }
+
+    /// For the figure of how a leader change has held the output up.
+    pub fn note_leader(&self, news: LeaderNews) {
+        self.pacer.note_leader(news);
     }
 }
 

@@ -4,5 +4,7 @@
 pub mod cell;
 pub mod channel;
 pub mod event;
+pub mod meter;
 mod pace;
+mod pauses;
 pub mod waker;

@@ -3,6 +3,7 @@
 //! so that a barrier passes. Must not know channels.
 
 use super::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError};
+use crate::flow::meter::{Meters, Stopwatch};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{Committable, SinkTurn};
 use holdfast_dataflow::rows::Rows;
@@ -22,11 +23,17 @@ pub struct Chain {
     nodes: Vec<ChainNode>,
     /// A watermark on its way: the next node that gets it.
     advancing: Option<(usize, i64)>,
+    /// The place of the first node among the vertex's operators: a source stands before it.
+    first: usize,
+    watch: Stopwatch,
 }
 
 /// The rest of a chain as a collector.
 struct Downstream<'a> {
     rest: &'a mut [ChainNode],
+    /// The place of its first node.
+    place: usize,
+    watch: &'a mut Stopwatch,
     last: &'a mut dyn Collector,
 }
 
@@ -48,13 +55,17 @@ impl Downstream<'_> {
         match self.rest.split_first_mut() {
             None => self.last.emit(rows),
             Some((node, rest)) => {
+                self.watch.rows(self.place, rows.len());
+                let caller = self.watch.switch(self.place);
                 let mut out = Downstream {
                     rest,
+                    place: self.place + 1,
+                    watch: &mut *self.watch,
                     last: &mut *self.last,
                 };
-                node.operator
-                    .on_rows(input, rows, &mut out)
-                    .map_err(|e| named(&node.name, e))
+                let done = node.operator.on_rows(input, rows, &mut out);
+                self.watch.switch(caller);
+                done.map_err(|e| named(&node.name, e))
             }
         }
     }
@@ -69,13 +80,20 @@ fn named(name: &str, error: OperatorError) -> OperatorError {
 }
 
 impl Chain {
-    /// From first to last.
+    /// From first to last. `meters` are those of all operators of the vertex.
     #[must_use]
-    pub fn new(nodes: Vec<ChainNode>) -> Self {
+    pub fn new(nodes: Vec<ChainNode>, meters: Meters) -> Self {
         Self {
+            first: meters.len() - nodes.len(),
             nodes,
             advancing: None,
+            watch: Stopwatch::new(meters),
         }
+    }
+
+    /// For what the task does before the first node and behind the last.
+    pub fn watch(&mut self) -> &mut Stopwatch {
+        &mut self.watch
     }
 
     /// Whether output is due or a watermark on its way: no input may be given.
@@ -115,6 +133,8 @@ impl Chain {
     ) -> Result<(), OperatorError> {
         Downstream {
             rest: &mut self.nodes,
+            place: self.first,
+            watch: &mut self.watch,
             last: out,
         }
         .give(input, rows)
@@ -147,7 +167,13 @@ impl Chain {
         {
             let (head, rest) = self.nodes.split_at_mut(at + 1);
             let node = &mut head[at];
-            let mut downstream = Downstream { rest, last: out };
+            self.watch.switch(self.first + at);
+            let mut downstream = Downstream {
+                rest,
+                place: self.first + at + 1,
+                watch: &mut self.watch,
+                last: out,
+            };
             return node
                 .operator
                 .drain(&mut downstream)
@@ -158,6 +184,8 @@ impl Chain {
             let watermark_ms = before.map_or(watermark_ms, |before| before.output_watermark(watermark_ms));
             self.advancing = match self.nodes.get_mut(at) {
                 Some(node) => {
+                    self.watch.switch(self.first + at);
+                    self.watch.watermark(self.first + at, watermark_ms);
                     node.operator
                         .on_watermark(watermark_ms)
                         .map_err(|e| named(&node.name, e))?;
@@ -178,7 +206,8 @@ impl Chain {
     /// The attempt fails.
     pub fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
         let mut soonest = None;
-        for node in &mut self.nodes {
+        for (place, node) in (self.first..).zip(&mut self.nodes) {
+            self.watch.switch(place);
             let turn = node.operator.turn(now_ms).map_err(|e| named(&node.name, e))?;
             let SinkTurn::Ready(again) = turn else {
                 return Ok(SinkTurn::Full);
@@ -200,7 +229,8 @@ impl Chain {
         checkpoint: CheckpointId,
     ) -> Result<Vec<(String, OperatorSnapshot)>, SnapshotError> {
         let mut all = Vec::with_capacity(self.nodes.len());
-        for node in &mut self.nodes {
+        for (place, node) in (self.first..).zip(&mut self.nodes) {
+            self.watch.switch(place);
             let snapshot = node.operator.snapshot(checkpoint).map_err(|e| match e {
                 SnapshotError::Declined(reason) => {
                     SnapshotError::Declined(format!("operator '{}': {reason}", node.name))

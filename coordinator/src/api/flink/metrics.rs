@@ -1,6 +1,7 @@
 //! Flink's routes of metrics, with Flink's names. Without `get` each lists the names; with `get=a,b` it gives the values.
 
 use super::super::handlers::find_job;
+use super::super::view::operators::OperatorInfo;
 use super::super::view::tasks::{SubtaskInfo, VertexInfo};
 use super::super::view::{Scene, checkpoints, cluster, jobs as job_views, precise, workers as worker_views};
 use super::{Answer, ApiError, Named, Shared};
@@ -101,7 +102,7 @@ fn named(object: Value) -> Metrics {
 
 fn of_subtask(subtask: &SubtaskInfo) -> Metrics {
     let (counters, rates) = (&subtask.metrics, subtask.rates);
-    named(json!({
+    let mut metrics = named(json!({
         "numRecordsIn": counters.read_records,
         "numRecordsOut": counters.write_records,
         "numBytesIn": counters.read_bytes,
@@ -118,6 +119,32 @@ fn of_subtask(subtask: &SubtaskInfo) -> Metrics {
         "busyTimeMsPerSecond": rates.map(|r| r.busy_time),
         "idleTimeMsPerSecond": rates.map(|r| r.idle_time),
         "backPressuredTimeMsPerSecond": rates.map(|r| r.backpressured_time),
+    }));
+    for (place, operator) in subtask.chain.iter().enumerate() {
+        let scope = scope(operator, place);
+        let own = of_operator(operator).into_iter();
+        metrics.extend(own.map(|(id, value)| (format!("{scope}.{id}"), value)));
+    }
+    metrics
+}
+
+/// As in Flink: the start of the name, without what separates names, and a number, since a chain may have two alike.
+fn scope(operator: &OperatorInfo, place: usize) -> String {
+    const CHARS_MAX: usize = 80;
+    let name: String = operator.name.chars().take(CHARS_MAX).collect();
+    format!("{}[{}]", name.replace([' ', '.', ':', ','], "_"), place + 1)
+}
+
+fn of_operator(operator: &OperatorInfo) -> Metrics {
+    named(json!({
+        "numRecordsIn": operator.read_records,
+        "numRecordsOut": operator.write_records,
+        "numRecordsInPerSecond": operator.rates.map(|r| r.read_records),
+        "numRecordsOutPerSecond": operator.rates.map(|r| r.write_records),
+        "busyTimeMsPerSecond": operator.rates.map(|r| r.busy_time),
+        "backPressuredTimeMsPerSecond": operator.rates.map(|r| r.backpressured_time),
+        "currentInputWatermark": operator.input_watermark.unwrap_or(i64::MIN),
+        "currentOutputWatermark": operator.current_watermark.unwrap_or(i64::MIN),
     }))
 }
 
@@ -239,7 +266,7 @@ mod tests {
         let second = of_subtask(&vertex.subtasks[1]);
         assert_eq!(
             Wanted::default().values(&second).0[0],
-            json!({ "id": "accumulateBackPressuredTimeMs" })
+            json!({ "id": "Source__flights[1].backPressuredTimeMsPerSecond" })
         );
         let values = wanted("numRecordsIn,unknown", None, None).values(&second);
         assert_eq!(values.0, json!([{ "id": "numRecordsIn", "value": "200" }]));

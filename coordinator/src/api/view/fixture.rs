@@ -11,7 +11,7 @@ use holdfast_machine::state::{
     Attempt, Checkpoint, CheckpointOutcome, CheckpointStats, Cluster, Failure, Job, JobStatus, LeaderClaim,
     SlotAssignment, State, Worker,
 };
-use holdfast_proto::control::{Pace, TaskReport, TaskStatus};
+use holdfast_proto::control::{OperatorReport, Pace, TaskReport, TaskStatus};
 use holdfast_proto::snapshot::Note;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -178,6 +178,13 @@ pub(crate) fn running() -> (State, LiveView) {
         ..State::default()
     };
     let task = |vertex: u32, subtask: u32| {
+        let pace = Pace {
+            span_ms: 500,
+            records_in: 100 * (u64::from(subtask) + 1),
+            busy_ms: 100,
+            backpressured_ms: 300 * u64::from(subtask),
+            ..Pace::default()
+        };
         let report = TaskReport {
             vertex,
             subtask,
@@ -192,13 +199,14 @@ pub(crate) fn running() -> (State, LiveView) {
             bad_records_skipped: 2,
             busy_ms: 5,
             backpressured_ms: 1,
-            pace: Some(Pace {
-                span_ms: 500,
-                records_in: 100 * (u64::from(subtask) + 1),
-                busy_ms: 100,
-                backpressured_ms: 300 * u64::from(subtask),
-                ..Pace::default()
-            }),
+            pace: Some(pace),
+            operators: vec![OperatorReport {
+                records_in: pace.records_in,
+                input_watermark_ms: Some(6_000),
+                busy_ms: 5,
+                backpressured_ms: 1,
+                pace: Some(pace),
+            }],
             notes: vec![Note {
                 what: "rows left out since they could not be read".into(),
                 count: 2,

@@ -7,6 +7,7 @@ pub mod checkpoints;
 pub mod cluster;
 pub mod jobs;
 pub mod notes;
+pub mod operators;
 pub mod plan;
 pub mod problems;
 pub mod results;

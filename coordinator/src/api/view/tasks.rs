@@ -1,5 +1,6 @@
 //! Vertices and subtasks of a job: the log says where they run, the workers' reports say how they fare.
 
+use super::operators::{self, OperatorInfo};
 use super::{Scene, precise};
 use crate::live::{LiveTask, LiveTasks, tasks_from_log};
 use holdfast_dataflow::graph::{JobGraph, Vertex};
@@ -124,7 +125,7 @@ pub struct Rates {
 }
 
 impl Rates {
-    fn of(pace: Pace) -> Option<Self> {
+    pub(super) fn of(pace: Pace) -> Option<Self> {
         let per_second = |amount: u64| precise(amount) * 1000.0 / precise(pace.span_ms);
         // A wait is counted when it ends, and may have begun before these seconds.
         let busy_time = per_second(pace.busy_ms).min(1000.0);
@@ -191,6 +192,9 @@ pub struct VertexInfo {
     pub rates: Option<Rates>,
     /// Least watermark of the subtasks, milliseconds of event time; null if one has none.
     pub current_watermark: Option<i64>,
+    /// Its operators, as in the plan; empty until every subtask has told of them.
+    #[serde(default)]
+    pub chain: Vec<OperatorInfo>,
     /// Every subtask.
     pub subtasks: Vec<SubtaskInfo>,
 }
@@ -228,6 +232,9 @@ pub struct SubtaskInfo {
     /// Null unless it runs.
     #[serde(default)]
     pub rates: Option<Rates>,
+    /// Its operators; only in answers about one vertex.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub chain: Vec<OperatorInfo>,
 }
 
 /// Flink's word for a task's status.
@@ -280,7 +287,7 @@ fn reports<'a>(scene: Scene<'a>, job: &Job) -> Cow<'a, LiveTasks> {
     live.map_or_else(|| Cow::Owned(LiveTasks::new()), |l| Cow::Borrowed(&l.tasks))
 }
 
-fn subtask(scene: Scene<'_>, job: &Job, live: Option<&LiveTask>, index: u32) -> SubtaskInfo {
+fn subtask(scene: Scene<'_>, job: &Job, vertex: &Vertex, live: Option<&LiveTask>, index: u32) -> SubtaskInfo {
     let attempt = job.attempt.as_ref();
     let place = attempt.and_then(|a| a.assignment.get(index as usize));
     let report = live.map(|l| &l.report);
@@ -321,6 +328,9 @@ fn subtask(scene: Scene<'_>, job: &Job, live: Option<&LiveTask>, index: u32) -> 
         rates: report
             .filter(|_| status == "RUNNING")
             .and_then(|r| Rates::of(r.pace?)),
+        chain: report.map_or_else(Vec::new, |r| {
+            operators::of_subtask(vertex, r, status == "RUNNING")
+        }),
     }
 }
 
@@ -356,7 +366,7 @@ pub fn vertex(scene: Scene<'_>, job: &Job, vertex: &Vertex) -> VertexInfo {
 
 fn summed(scene: Scene<'_>, job: &Job, vertex: &Vertex, reports: &LiveTasks) -> VertexInfo {
     let subtasks: Vec<SubtaskInfo> = (0..vertex.parallelism)
-        .map(|index| subtask(scene, job, reports.get(&(vertex.id, index)), index))
+        .map(|index| subtask(scene, job, vertex, reports.get(&(vertex.id, index)), index))
         .collect();
     let start = subtasks
         .iter()
@@ -391,6 +401,7 @@ fn summed(scene: Scene<'_>, job: &Job, vertex: &Vertex, reports: &LiveTasks) -> 
         metrics: IoMetrics::sum(subtasks.iter().map(|s| &s.metrics)),
         rates: Rates::over(&subtasks),
         current_watermark: watermarks.and_then(|w| w.into_iter().min()),
+        chain: operators::of_vertex(vertex, &subtasks),
         subtasks,
     }
 }
@@ -399,8 +410,12 @@ fn summed(scene: Scene<'_>, job: &Job, vertex: &Vertex, reports: &LiveTasks) -> 
 #[must_use]
 pub fn vertices(scene: Scene<'_>, job: &Job, graph: &JobGraph) -> Vec<VertexInfo> {
     let reports = reports(scene, job);
-    let vertices = graph.vertices.iter();
-    vertices.map(|v| summed(scene, job, v, &reports)).collect()
+    let brief = |vertex: &Vertex| {
+        let mut info = summed(scene, job, vertex, &reports);
+        info.subtasks.iter_mut().for_each(|subtask| subtask.chain.clear());
+        info
+    };
+    graph.vertices.iter().map(brief).collect()
 }
 
 /// How many of each state, all of Flink's states listed.

@@ -56,7 +56,8 @@ pub struct EventInfo {
     pub attempt: Option<u32>,
     /// What that was restored from.
     pub restored_checkpoint: Option<u64>,
-    /// From the last row that a sink took before a restart to the first one after it.
+    /// From the last row that a sink took before a restart to the first one after it. Of a leader change the longest pause
+    /// between rows meanwhile, and of several jobs the longest.
     pub output_silent: Option<u64>,
     /// From the last completed checkpoint before the event to the first one after it; of several jobs the longest.
     pub checkpoint_gap: Option<u64>,
@@ -149,6 +150,8 @@ fn info(scene: Scene<'_>, event: &Event, of: Option<&Job>) -> EventInfo {
             .iter()
             .filter(|one| of.is_none_or(|job| one.job[..] == job.id.to_bytes()))
     };
+    let silent = jobs().filter_map(|job| job.output_silent_ms).max();
+    info.output_silent = info.output_silent.or(silent);
     if let Some(gap) = jobs().filter_map(|job| job.checkpoint_gap_ms).max() {
         info.checkpoint_gap = Some(gap);
         // A job that lost a worker meanwhile has an event of its own.
