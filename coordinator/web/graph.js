@@ -92,7 +92,7 @@ export class Graph {
     const heightOf = node => BOX.head + BOX.padding + (BOX.operator + figures) * chainOf(node).length + footer;
     const {width, height, boxes, edges} = layOut(plan.nodes, BOX.width, heightOf);
     return h('div.graph', {role: 'group', 'aria-label': 'Job graph'},
-      h('div.canvas', {class: width > 2.5 * BOX.width && 'wide', style: `width: ${width}px; height: ${height}px`},
+      h('div.canvas', {class: width > 2.5 * BOX.width ? 'wide' : width > BOX.width && 'broad', style: `width: ${width}px; height: ${height}px`},
         h('svg', {width, height, 'aria-hidden': 'true'}, edges.map(one => edge(one, vertices))),
         boxes.map((box, index) => this.box(box, index, vertices?.get(box.node.id)))));
   }

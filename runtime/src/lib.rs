@@ -8,6 +8,7 @@
 
 mod blocking;
 mod grpc;
+pub mod host;
 mod http;
 pub mod log_tail;
 mod names;

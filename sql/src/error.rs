@@ -18,6 +18,13 @@ pub struct Pos {
 }
 
 impl Pos {
+    /// As a column keeps it.
+    pub(crate) fn spans(self) -> datafusion_common::Spans {
+        let (line, column) = (self.line.into(), self.column.into());
+        let place = datafusion_common::Location { line, column };
+        datafusion_common::Spans(vec![datafusion_common::Span::new(place, place)])
+    }
+
     /// The place of an AST node, or `self` if the parser kept none for it.
     pub(crate) fn at(self, node: &impl Spanned) -> Pos {
         self.or_span(node.span())

@@ -126,6 +126,12 @@ pub(crate) struct WindowTvf {
 }
 
 impl WindowTvf {
+    /// Where the script names the time attribute.
+    pub(crate) fn line(&self) -> u32 {
+        let span = self.time.spans.first();
+        span.and_then(|span| span.start.line.try_into().ok()).unwrap_or(0)
+    }
+
     /// A plan that appends the window columns.
     pub(crate) fn plan(
         input: LogicalPlan,

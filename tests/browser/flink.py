@@ -17,11 +17,11 @@ from harness import SALES, Cluster, chromium, expect, new_page, until
 
 
 def look_at_dashboard(page, url, pictures):
-    """Works on a Flink as well that runs the same script."""
+    """Works on a Flink as well that runs the same script and has lost a worker."""
     read = lambda path: json.load(urllib.request.urlopen(url + path))
     job = read("/jobs/overview")["jobs"][0]["jid"]
     details = read(f"/jobs/{job}")
-    vertex = f"job/running/{job}/overview/{details['vertices'][-1]['id']}"
+    vertex = f"job/running/{job}/overview/{details['vertices'][1]['id']}"
     worker = "task-manager/" + read("/taskmanagers")["taskmanagers"][0]["id"]
     application = f"application/running/{details['application-id']}"
     # Each page with a text that only a whole answer gives it, and what to click for that.
@@ -32,16 +32,21 @@ def look_at_dashboard(page, url, pictures):
         "job": (f"job/running/{job}/overview", r"Busy \(max\):\s*\d+%.*Low Watermark:\s*\d{13}"),
         "vertex": (f"{vertex}/detail", "WindowAggregate.*Records Received"),
         "subtasks": (f"{vertex}/subtasks", r"127\.0\.0\.1:\d+|localhost:\d+"),
+        "subtasks-aggregated": (None, r"Median.*Read Records.*\d", "role=tab[name='Aggregated Metrics']"),
         "vertex-workers": (f"{vertex}/taskmanagers", r"127\.0\.0\.1:\d+|localhost:\d+"),
         "watermarks": (f"{vertex}/watermarks", r"Datetime of Watermark.*\d{13}"),
         "accumulators": (f"{vertex}/accumulators", r"Name\s*Type\s*Value"),
         "back-pressure": (f"{vertex}/backpressure", r"Back Pressure Status:\s*OK.*\d+%"),
-        "vertex-metrics": (f"{vertex}/metrics", "Add Metric"),
+        "vertex-metrics": (f"{vertex}/metrics", r"Add Metric.*Big", "flink-job-overview-drawer-chart nz-select", "nz-option-item >> nth=0"),
         "flame-graph": (f"{vertex}/flamegraph", "disabled"),
-        "exceptions": (f"job/running/{job}/exceptions", "Root Exception"),
+        "exceptions": (f"job/running/{job}/exceptions", r"Root Exception.*\d\d:\d\d:\d\d"),
+        "exception-history": (None, r"Task Name\s*Location.*\d\d:\d\d:\d\d", "role=tab[name='Exception History']"),
         "data-skew": (f"job/running/{job}/dataskew", r"WindowAggregate.*\d%"),
         "timeline": (f"job/running/{job}/timeline", "TimeLine"),
-        "checkpoint": (f"job/running/{job}/checkpoints", r"Operators:.*WindowAggregate.*2/2", "role=tab[name='History']",
+        "checkpoints": (f"job/running/{job}/checkpoints", r"Latest Completed Checkpoint\s*ID:\s*\d.*Latest Restore\s*ID:\s*\d"),
+        "checkpoints-summary": (None, r"99.9% percentile\s*\d+ms", "role=tab[name='Summary']"),
+        "checkpoints-configuration": (None, r"Exactly Once.*15s", "role=tab[name='Configuration'] >> nth=-1"),
+        "checkpoint": (None, r"Operators:.*WindowAggregate.*2/2", "role=tab[name='History']",
                        "tr:has-text('COMPLETED') .ant-table-row-expand-icon:visible >> nth=0"),
         "checkpoint-subtasks": (None, r"Sync Duration.*\d+ms", "flink-job-checkpoints-detail .ant-table-row-expand-icon:visible >> nth=1"),
         "configuration": (f"job/running/{job}/configuration", "Job parallelism"),
@@ -51,7 +56,7 @@ def look_at_dashboard(page, url, pictures):
         "worker-logs": (f"{worker}/log-list", r"Size \(KB\)"),
         "worker-stdout": (f"{worker}/stdout", "Stdout"),
         "worker-threads": (f"{worker}/thread-dump", "Thread Dump"),
-        "coordinator": ("job-manager/metrics", "JVM Heap"),
+        "coordinator": ("job-manager/metrics", r"JVM Heap.*\d [MG]B / \d"),
         "coordinator-configuration": ("job-manager/config", r"rest\.port"),
         "coordinator-log": ("job-manager/logs", "INFO"),
         "coordinator-logs": ("job-manager/log", r"Size \(KB\)"),
@@ -68,6 +73,8 @@ def look_at_dashboard(page, url, pictures):
             assert "undefined" not in page.locator("body").inner_text()
         except Exception as error:
             troubles.append(f"{name}: {str(error)[:200]}")
+        # Graphs and charts are drawn a moment after their text is there.
+        page.wait_for_timeout(700)
         page.screenshot(path=pictures / f"flink-{name}.png", animations="disabled")
     return troubles
 
@@ -90,6 +97,8 @@ def main(binary, pictures, lib, dashboard):
         server = subprocess.Popen([sys.executable, dashboard, next(lib.glob("flink-dist-*.jar")), f"http://{rest}", str(port)], stdout=subprocess.DEVNULL)
         try:
             cluster.await_checkpoint(job)
+            cluster.kill(cluster.worker_of(job))
+            cluster.await_checkpoint(job)
             until("the dashboard is served", lambda: socket.socket().connect_ex(("127.0.0.1", port)) == 0)
             page = new_page(browser, viewport={"width": 1500, "height": 950})
             troubles = look_at_dashboard(page, url, pictures)
@@ -97,6 +106,9 @@ def main(binary, pictures, lib, dashboard):
             page.get_by_text("Cancel Job").click()
             page.get_by_role("button", name="Yes").click()
             until("the dashboard cancels the job", lambda: state(job) == "CANCELED")
+            page.goto(f"{url}/#/job/completed/{job}/overview")
+            expect(page.locator("body")).to_contain_text(re.compile(r"WindowAggregate.*CANCELED.*\d [KM]B", re.S))
+            page.screenshot(path=pictures / "flink-completed.png")
         finally:
             server.kill()
 

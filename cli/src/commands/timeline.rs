@@ -1,6 +1,6 @@
 //! `job --timeline`: a job's failovers as text, oldest first.
 
-use crate::output::{count, for_terminal, moment, span};
+use crate::output::{count, moment, span};
 use holdfast_coordinator::api::view::timeline::{EventInfo, Timeline};
 use std::fmt::Write;
 
@@ -19,13 +19,13 @@ fn event(event: &EventInfo) -> String {
     } else {
         span(event.duration)
     };
-    let mut text = format!("{at}  {} ({length})\n", for_terminal(&event.title));
+    let mut text = format!("{at}  {} ({length})\n", event.title);
     let phases = event.phases.iter();
     let phases: Vec<String> = phases
         .map(|p| format!("{} +{}", p.name.replace('-', " "), span(p.duration)))
         .collect();
     let lines = [
-        ("cause", Some(for_terminal(&event.cause.replace('\n', " ")))),
+        ("cause", Some(event.cause.replace('\n', " "))),
         ("phases", Some(phases.join(", "))),
         ("output silent", event.output_silent.map(span)),
         ("between checkpoints", event.checkpoint_gap.map(span)),
@@ -41,4 +41,30 @@ fn event(event: &EventInfo) -> String {
         }
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_event_has_one_line_for_its_title_and_one_for_each_figure() {
+        let restart = EventInfo {
+            title: "restart".to_owned(),
+            cause: "a task\nfailed".to_owned(),
+            duration: 32,
+            output_silent: Some(71),
+            ..EventInfo::default()
+        };
+        let text = event(&restart);
+        let lines: Vec<&str> = text.lines().collect();
+        assert!(lines[0].ends_with("  restart (32 ms)"), "{text}");
+        assert_eq!(
+            (lines[1], lines[3]),
+            (
+                "  cause                a task failed",
+                "  output silent        71 ms"
+            )
+        );
+    }
 }

@@ -180,6 +180,10 @@ impl Historian {
                 "it did not come to the new leader".to_owned(),
             ),
             Some(heard) => match (&heard.leaving, heard.closed_ms) {
+                (Some(reason), _) if reason.is_empty() => (
+                    heard.heard_ms,
+                    "it was stopped, and waited for its jobs to move".to_owned(),
+                ),
                 (Some(reason), _) => (heard.heard_ms, format!("it was stopped: {reason}")),
                 // After a long silence it is the leader that has ended the stream.
                 (None, Some(closed_ms)) if closed_ms < heard.heard_ms + self.heartbeat_timeout_ms / 2 => {

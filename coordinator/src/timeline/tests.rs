@@ -7,7 +7,7 @@ use holdfast_machine::state::{Checkpoint, Failure, SlotAssignment, Worker};
 use holdfast_machine::{Command, Proposal, Response, State};
 use holdfast_proto::command::FailoverKind;
 use holdfast_proto::control::worker_message::Body;
-use holdfast_proto::control::{Ack, AttemptReport, Deployed, Heartbeat, Pace, Register, TaskReport};
+use holdfast_proto::control::{Ack, AttemptReport, Deployed, Heartbeat, Leaving, Pace, Register, TaskReport};
 use prost::bytes::Bytes;
 
 const JOB: JobId = JobId(1);
@@ -351,6 +351,23 @@ fn a_silent_worker_was_lost_when_it_was_last_heard() {
         panic!()
     };
     assert_eq!((lost.began_ms, &*lost.cause), (2000, "nothing was heard of it"));
+}
+
+#[test]
+fn a_worker_that_leaves_in_order_says_so() {
+    let mut play = Play::running();
+    let leaving = Leaving {
+        reason: String::new(),
+        waits: true,
+    };
+    play.at(2100).say(2, &Body::Leaving(leaving));
+    play.at(2110).remove(2);
+    let causes: Vec<_> = play
+        .events(FailoverKind::WorkerLost)
+        .into_iter()
+        .map(|lost| lost.cause)
+        .collect();
+    assert_eq!(causes, ["it was stopped, and waited for its jobs to move"]);
 }
 
 #[test]

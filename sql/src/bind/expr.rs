@@ -9,8 +9,8 @@ use crate::functions::{Native, math, pattern, time};
 use crate::lookup::Columns;
 use crate::types;
 use arrow::datatypes::DataType;
+use datafusion_common::Column;
 use datafusion_common::tree_node::{Transformed, TreeNode};
-use datafusion_common::{Column, Spans};
 use datafusion_expr::{Expr, Operator};
 use sqlparser::ast::{
     self, BinaryOperator, CaseWhen, CastKind, CeilFloorKind, Ident, TrimWhereField, UnaryOperator, Value,
@@ -378,18 +378,7 @@ impl Scope<'_> {
         let Some((relation, field)) = found else {
             return Err(self.unknown_column(table, name, pos));
         };
-        let location = |column: u64| datafusion_common::Location {
-            line: u64::from(pos.line),
-            column,
-        };
-        let column = u64::from(pos.column);
-        let mut spans = Spans::new();
-        spans.add_span(datafusion_common::Span::new(location(column), location(column)));
-        let column = Column {
-            relation: relation.cloned(),
-            name: field.name().clone(),
-            spans,
-        };
+        let column = Column::new(relation.cloned(), field.name()).with_spans(pos.spans());
         Ok(Typed::new(Expr::Column(column), field.data_type().clone(), pos))
     }
 

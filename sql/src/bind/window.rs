@@ -346,5 +346,8 @@ pub(super) fn over(
             ),
         ));
     }
-    Ok((Column::new(relation.cloned(), field.name()), windows))
+    Ok((
+        Column::new(relation.cloned(), field.name()).with_spans(pos.spans()),
+        windows,
+    ))
 }

@@ -152,10 +152,11 @@ impl Lowering<'_> {
         let aggregates = build.call.specs(|index| send(&branch.columns[index], "argument"));
         let time = match (&build.time, branch.base.window) {
             (Some(expr), _) => expr.clone(),
-            (None, Some((_, time))) => column(&branch.base.schema, time),
+            (None, Some((_, time, _))) => column(&branch.base.schema, time),
             (None, None) => return Err(PlanError::new(pos, "the window has no time column")),
         };
         let time_column = send(&time, "window_time");
+        let window_line = branch.base.window.map_or(0, |(.., line)| line);
         let base = Base {
             window: None,
             ..branch.base
@@ -180,6 +181,7 @@ impl Lowering<'_> {
         }
         let (retracts, exchange) = (cause.is_some(), Exchange::by(&keys));
         let schema = plain_schema(output);
+        self.dag.note(window_line);
         let id = self.dag.add(Node {
             spec: OperatorSpec::WindowAggregate(WindowAggregateSpec {
                 kind: build.windows.kind(),

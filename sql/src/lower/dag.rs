@@ -76,14 +76,16 @@ pub(super) struct Dag {
 #[derive(Debug, Clone, Default)]
 struct Origin {
     lines: BTreeSet<u32>,
+    /// Where the first INSERT that needs it begins.
+    statement_line: u32,
     /// If it takes rows back: the part of the script that makes it do so, for people.
     changes: Option<String>,
 }
 
 impl Dag {
-    /// Notes a line of the script for the next operator.
+    /// Notes a line of the script for the next operator; 0 is none.
     pub(super) fn note(&mut self, line: u32) {
-        self.lines.insert(line);
+        self.lines.extend(Some(line).filter(|line| *line > 0));
     }
 
     /// Notes the lines in which the columns of expressions are named.
@@ -92,8 +94,7 @@ impl Dag {
             .into_iter()
             .flat_map(Expr::column_refs)
             .flat_map(|column| column.spans.iter());
-        self.lines
-            .extend(spans.filter_map(|span| u32::try_from(span.start.line).ok()));
+        spans.for_each(|span| self.note(span.start.line.try_into().unwrap_or(0)));
     }
 
     /// Gives the lines that were noted to operators that are there already.
@@ -102,14 +103,17 @@ impl Dag {
         ids.iter().for_each(|id| self.origins[*id].lines.extend(&lines));
     }
 
-    /// The lines of the script that an operator comes from.
+    /// The lines of the script that an operator comes from. One that the script does not name, as that which only leaves
+    /// columns out, belongs to the operator before it.
     pub(super) fn lines(&self, id: usize) -> Vec<u32> {
-        self.origins[id]
-            .lines
-            .iter()
-            .copied()
-            .filter(|line| *line > 0)
-            .collect()
+        let mut upstream = std::iter::successors(Some(id), |id| self.nodes[*id].inputs.first().copied());
+        match upstream.find(|id| !self.origins[*id].lines.is_empty()) {
+            Some(named) if named == id || !self.nodes[named].inputs.is_empty() => {
+                self.origins[named].lines.iter().copied().collect()
+            }
+            // The operator before it is a table, whose lines are its declaration.
+            _ => vec![self.origins[id].statement_line],
+        }
     }
 
     /// Why any of these operators takes rows back, if one does.
@@ -124,11 +128,8 @@ impl Dag {
         }
     }
 
-    /// Adds an operator that comes from the lines that were noted, or else from the statement.
+    /// Adds an operator that comes from the lines that were noted.
     pub(super) fn add(&mut self, node: Node) -> usize {
-        if self.lines.is_empty() {
-            self.note(self.statement_line);
-        }
         let lines = std::mem::take(&mut self.lines);
         self.add_from(node, lines)
     }
@@ -151,7 +152,11 @@ impl Dag {
         let changes = facts
             .changes(cause.is_some())
             .then(|| cause.map_or_else(|| facts.name(), str::to_owned));
-        self.origins.push(Origin { lines, changes });
+        self.origins.push(Origin {
+            lines,
+            statement_line: self.statement_line,
+            changes,
+        });
         let id = self.nodes.len();
         self.nodes.push(node);
         self.known.insert(key, id);

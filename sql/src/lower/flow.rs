@@ -27,8 +27,8 @@ pub(super) struct Base {
     pub inputs: Vec<usize>,
     /// Columns with distinct names, including the window's three at the end if there is one.
     pub schema: SchemaRef,
-    /// The windows and the time column.
-    pub window: Option<(Windows, usize)>,
+    /// The windows, the time column, and their line in the script.
+    pub window: Option<(Windows, usize, u32)>,
 }
 
 /// A base with what is still to be computed from it.
@@ -194,13 +194,16 @@ impl<'a> Lowering<'a> {
 
     fn operation(&mut self, operation: &Operation) -> Result<Branch> {
         self.drops_before &= matches!(operation.action, Action::Join(joining) if joining.looks_up);
-        match &operation.action {
+        let branch = match &operation.action {
             Action::Group { ttl_ms, .. } => self.group_aggregate(operation, *ttl_ms),
             Action::Join(joining) if joining.looks_up => self.lookup_join(operation, *joining),
             Action::Join(joining) => self.join(operation, *joining),
             Action::Rank(ranking) => self.rank(operation, ranking),
             Action::Unnest { ordinality, outer } => self.unnest(operation, *ordinality, *outer),
-        }
+        }?;
+        self.dag.note_columns(&operation.exprs);
+        self.dag.credit(&branch.base.inputs);
+        Ok(branch)
     }
 
     fn window(&mut self, tvf: &nodes::WindowTvf, pos: Pos) -> Result<Branch> {
@@ -231,7 +234,7 @@ impl<'a> Lowering<'a> {
             base: Base {
                 inputs: branch.base.inputs,
                 schema,
-                window: Some((tvf.windows, time)),
+                window: Some((tvf.windows, time, tvf.line())),
             },
             columns,
             filters: branch.filters,
@@ -302,7 +305,7 @@ impl<'a> Lowering<'a> {
     /// Appends the window's columns by an operator of its own, if they are still to come. Filters that do not need them
     /// stay before it, and only columns that are read go through it.
     fn assign_window(&mut self, branch: Branch, pos: Pos) -> Result<Branch> {
-        let Some((windows, time)) = branch.base.window else {
+        let Some((windows, time, line)) = branch.base.window else {
             return Ok(branch);
         };
         let (late, early): (Vec<Expr>, Vec<Expr>) = branch
@@ -332,6 +335,7 @@ impl<'a> Lowering<'a> {
             &branch.base.schema,
             kept.into_iter().chain(width..width + 3),
         ));
+        self.dag.note(line);
         let spec = OperatorSpec::WindowAssign(WindowAssignSpec {
             kind: windows.kind(),
             zone: windows.zone(self.zone),

@@ -18,6 +18,7 @@ impl Lowering<'_> {
         let keys = tvf.keys.iter().map(place).collect::<Result<Vec<_>>>()?;
         let time_column = place(&tvf.time)?;
         let schema = with_window(&input.schema, time_column);
+        self.dag.note(tvf.line());
         let id = self.dag.add(Node {
             exchange: Exchange::by(&keys),
             spec: OperatorSpec::SessionAssign(SessionAssignSpec {
@@ -59,7 +60,7 @@ impl Lowering<'_> {
             base: Base {
                 inputs: node.inputs.clone(),
                 schema: Arc::clone(&node.schema),
-                window: Some((windows, spec.time_column)),
+                window: Some((windows, spec.time_column, self.dag.lines(*id)[0])),
             },
             ..branch.clone()
         })

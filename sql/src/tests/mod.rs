@@ -8,6 +8,7 @@ mod examples;
 mod fuzz;
 mod golden;
 mod invariants;
+mod lines;
 mod reference;
 mod sessions;
 mod stable;

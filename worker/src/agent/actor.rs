@@ -10,7 +10,7 @@ use super::link::{Found, MakeRegister, Session, seek};
 use super::snapshots::{Captured, declined, make_durable};
 use super::told::Told;
 use super::uploads::Uploads;
-use super::{deploy, machine, run::RunError};
+use super::{deploy, run::RunError};
 use crate::engine::{Engine, EngineEvent, EngineEvents};
 use crate::flow::cell::LeaderNews;
 use crate::snapshots::write::Origin;
@@ -25,7 +25,7 @@ use holdfast_proto::control::worker_message::Body as Said;
 use holdfast_proto::control::{
     Cancelled, Heartbeat, Leaving, Register, TaskState, TaskStatus, WorkerMessage,
 };
-use holdfast_runtime::log_tail;
+use holdfast_runtime::{host, log_tail};
 use holdfast_storage::SnapshotStore;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -264,8 +264,8 @@ impl Agent {
                 pid: std::process::id(),
                 attempts,
                 leader_epoch_seen: epoch.0,
-                cpu_cores: machine::cpu_cores(),
-                memory_bytes: machine::memory_bytes(),
+                cpu_cores: host::cpu_cores(),
+                memory_bytes: host::memory_bytes(),
                 age_ms: u64::try_from(started.elapsed().as_millis())
                     .unwrap_or(u64::MAX)
                     .max(1),
@@ -371,7 +371,7 @@ impl Agent {
             attempts,
             sent_ms,
             sequence: attached.sequence,
-            memory_used_bytes: machine::memory_used_bytes(),
+            memory_used_bytes: host::memory_used_bytes(),
         });
         self.send(body);
     }

@@ -14,7 +14,6 @@ mod health;
 pub mod holds;
 pub mod ledger;
 pub mod link;
-mod machine;
 pub mod plans;
 mod results;
 pub mod run;

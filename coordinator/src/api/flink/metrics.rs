@@ -8,6 +8,7 @@ use super::{Answer, ApiError, Named, Shared};
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use holdfast_machine::state::{Job, JobStatus, Worker};
+use holdfast_runtime::host;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -242,11 +243,15 @@ pub(super) async fn workers(State(api): Shared, Query(wanted): Query<Wanted>) ->
 
 pub(super) async fn coordinator(State(api): Shared, Query(wanted): Query<Wanted>) -> Json<Value> {
     let overview = cluster::overview(api.moment().scene(), api.deps.version);
+    let used = host::memory_used_bytes();
     wanted.values(&named(json!({
         "numRegisteredTaskManagers": overview.taskmanagers,
         "numRunningJobs": overview.jobs_running,
         "taskSlotsAvailable": overview.slots_available,
         "taskSlotsTotal": overview.slots_total,
+        "Status.JVM.Memory.Heap.Used": used,
+        "Status.JVM.Memory.Heap.Committed": used,
+        "Status.JVM.Memory.Heap.Max": host::memory_bytes(),
     })))
 }
 

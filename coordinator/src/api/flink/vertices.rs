@@ -1,7 +1,9 @@
 //! The routes below a vertex: its subtasks summed up, by worker, over time and under back pressure.
 
 use super::super::handlers::find_job;
-use super::super::view::tasks::{IoMetrics, STATES, SubtaskInfo, VertexInfo, aggregate_status, count_states};
+use super::super::view::tasks::{
+    IoMetrics, STATES, SubtaskInfo, VertexInfo, aggregate_status, count_states, entered,
+};
 use super::{Answer, Named, Shared};
 use axum::Json;
 use axum::extract::{Path, State};
@@ -98,28 +100,13 @@ pub(super) async fn times(
 ) -> Answer {
     let moment = api.moment();
     let job = find_job(&moment, &job)?;
-    let attempt = job.attempt.as_ref();
     let subtask = |s: &SubtaskInfo| {
         let mut times = json!(Map::from_iter(STATES.map(|state| (state.to_owned(), 0.into()))));
-        // A later attempt is created by the failure of the one before.
-        let failed_ms = job
-            .exceptions
-            .iter()
-            .rfind(|failure| failure.attempt_number == s.attempt)
-            .map(|failure| failure.at_ms);
-        let placed_ms = attempt.map_or(0, |attempt| attempt.started_ms);
-        times["CREATED"] = failed_ms
-            .unwrap_or(if s.attempt == 0 {
-                job.submitted_ms
-            } else {
-                placed_ms
-            })
-            .into();
-        times["DEPLOYING"] = placed_ms.into();
-        times["INITIALIZING"] = s.start_time.max(0).into();
-        times["RUNNING"] = attempt.and_then(|attempt| attempt.running_ms).unwrap_or(0).into();
-        if s.end_time > 0 {
-            times[&s.status] = s.end_time.into();
+        let known = |ms: i64| u64::try_from(ms).ok();
+        for (state, at_ms) in entered(job, known(s.start_time), known(s.end_time)) {
+            if let Some(at_ms) = at_ms {
+                times[state] = at_ms.into();
+            }
         }
         json!({ "subtask": s.subtask, "endpoint": s.endpoint, "duration": s.duration, "timestamps": times })
     };

@@ -287,6 +287,32 @@ fn reports<'a>(scene: Scene<'a>, job: &Job) -> Cow<'a, LiveTasks> {
     live.map_or_else(|| Cow::Owned(LiveTasks::new()), |l| Cow::Borrowed(&l.tasks))
 }
 
+/// When a subtask of the current attempt entered each state on its way, and last when it ended.
+pub(crate) fn entered(
+    job: &Job,
+    started_ms: Option<u64>,
+    ended_ms: Option<u64>,
+) -> [(&'static str, Option<u64>); 6] {
+    let attempt = job.attempt.as_ref();
+    let placed_ms = attempt.map(|attempt| attempt.started_ms);
+    // A later attempt is created by the failure of the one before, or by a move.
+    let created_ms = match attempt.map_or(0, |attempt| attempt.number.saturating_sub(1)) {
+        0 => Some(job.submitted_ms),
+        before => {
+            let failure = job.exceptions.iter().rfind(|f| f.attempt_number == before);
+            failure.map(|failure| failure.at_ms).or(placed_ms)
+        }
+    };
+    [
+        ("CREATED", created_ms),
+        ("SCHEDULED", created_ms),
+        ("DEPLOYING", placed_ms),
+        ("INITIALIZING", started_ms),
+        ("RUNNING", attempt.and_then(|attempt| attempt.running_ms)),
+        (implied_status(job), ended_ms),
+    ]
+}
+
 fn subtask(scene: Scene<'_>, job: &Job, vertex: &Vertex, live: Option<&LiveTask>, index: u32) -> SubtaskInfo {
     let attempt = job.attempt.as_ref();
     let place = attempt.and_then(|a| a.assignment.get(index as usize));
@@ -302,6 +328,7 @@ fn subtask(scene: Scene<'_>, job: &Job, vertex: &Vertex, live: Option<&LiveTask>
     let metrics = report
         .map(|r| IoMetrics::of(r, duration.unwrap_or(0)))
         .unwrap_or_default();
+    let entered = entered(job, started, ended);
     SubtaskInfo {
         subtask: index,
         status: status.to_owned(),
@@ -317,7 +344,9 @@ fn subtask(scene: Scene<'_>, job: &Job, vertex: &Vertex, live: Option<&LiveTask>
         status_duration: STATES
             .iter()
             .map(|state| {
-                let known = duration.filter(|_| *state == status);
+                let passed = entered.windows(2).find(|pair| pair[0].0 == *state);
+                let passed = passed.and_then(|pair| Some(pair[1].1?.saturating_sub(pair[0].1?)));
+                let known = if *state == status { duration } else { passed };
                 ((*state).to_owned(), super::time_or_minus_one(known))
             })
             .collect(),
@@ -462,6 +491,9 @@ mod tests {
         assert_eq!(json["subtasks"][1]["taskmanager-id"], "worker-1");
         assert_eq!(json["subtasks"][1]["read-records"], 200);
         assert_eq!(json["subtasks"][1]["start-time"], 10_000);
+        let lasted =
+            ["INITIALIZING", "RUNNING", "FINISHED"].map(|state| source.subtasks[1].status_duration[state]);
+        assert_eq!(lasted, [100, 500, -1]);
         assert_eq!(json["metrics"]["read-records"], 300);
         assert_eq!(json["maxParallelism"], 128);
         assert_eq!(json["rates"]["read-records"], 600.0);

@@ -1,6 +1,6 @@
 //! A job as its workers report it: for people while it runs, and for the log when it ends.
 
-use super::{Ctx, Supervisor, worker_name, workers_of};
+use super::{Ctx, Phase, Supervisor, worker_name, workers_of};
 use crate::leader::registry::Registry;
 use crate::live::{LiveJob, LiveTask, PendingCheckpoint, tasks_to_log};
 use holdfast_machine::state::Job;
@@ -10,6 +10,9 @@ use std::collections::BTreeMap;
 impl Supervisor {
     /// What the job's tasks have counted so far, for the log to keep.
     pub(super) fn last_reports(&self, ctx: &Ctx<'_>) -> Bytes {
+        if let Phase::Cancelling(cancelling) = &self.phase {
+            return cancelling.last_reports.clone();
+        }
         let job = ctx.state.jobs.get(&self.job);
         let view = job.and_then(|job| self.live(ctx.registry, job));
         view.map(|view| tasks_to_log(&view.tasks)).unwrap_or_default()

@@ -9,7 +9,7 @@ use crate::leader::lifecycle::{LeaderDeps, lead};
 use crate::leader::log::ReplicatedLog;
 use crate::leader::ports::TcpDialer;
 use crate::leader::services::Services;
-use crate::live::{LiveReceiver, LiveView, tasks_from_log};
+use crate::live::{LiveReceiver, LiveTasks, LiveView, tasks_from_log};
 use holdfast_common::clock::{Random, SystemClock};
 use holdfast_common::{ClusterId, Incarnation, JobId, NodeId};
 use holdfast_machine::command::{Command, Proposal, Response};
@@ -192,6 +192,26 @@ async fn submit_run_checkpoint_finish() {
             .iter()
             .any(|w| !w.running.lock().unwrap().commits.is_empty())
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancelled_job_keeps_its_counters() {
+    let cluster = Cluster::start().await;
+    let _workers = [cluster.worker(1).await, cluster.worker(2).await];
+    cluster.workers_attached(2).await;
+    cluster.submit(2).await;
+    let counted = |tasks: &LiveTasks| tasks.values().map(|t| t.report.records_in).sum::<u64>();
+    let mut live = cluster.live.clone();
+    let seen = live.wait_for(|view| view.jobs.get(&JOB).is_some_and(|j| counted(&j.tasks) == 3));
+    tokio::time::timeout(Duration::from_secs(30), seen)
+        .await
+        .unwrap()
+        .unwrap();
+    cluster.propose(Command::CancelJob { job: JOB }).await;
+    let job = cluster
+        .until("it ends", |j| j.status == JobStatus::Canceled)
+        .await;
+    assert_eq!(counted(&tasks_from_log(&job.last_reports)), 3);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

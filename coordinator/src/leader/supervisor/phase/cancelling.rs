@@ -10,6 +10,7 @@ use crate::leader::supervisor::trouble::Trouble;
 use crate::leader::supervisor::{Ctx, Supervisor, millis};
 use holdfast_common::limits::{CANCEL_COMMIT_WAIT, END_WAIT};
 use holdfast_machine::state::{Job, JobStatus};
+use prost::bytes::Bytes;
 
 /// How often the sinks' patience is looked at.
 const LOOK_MS: u64 = 500;
@@ -19,6 +20,8 @@ const LOOK_MS: u64 = 500;
 pub(crate) struct Cancelling {
     /// When it began, or last got on.
     pub(crate) since_ms: u64,
+    /// What the tasks had counted when they were told to stop: workers forget them then.
+    pub(crate) last_reports: Bytes,
 }
 
 impl Cancelling {
@@ -33,7 +36,7 @@ impl Supervisor {
         if self.tracker.is_undecided() {
             return;
         }
-        let Phase::Cancelling(Cancelling { since_ms }) = self.phase else {
+        let Phase::Cancelling(Cancelling { since_ms, .. }) = self.phase else {
             // Workers that have yet to come to this leader must hear of it too.
             if ctx.registry.awaits_any() {
                 return;
@@ -44,6 +47,7 @@ impl Supervisor {
             self.trouble = Trouble::default();
             self.phase = Phase::Cancelling(Cancelling {
                 since_ms: ctx.now.mono_ms,
+                last_reports: self.last_reports(ctx),
             });
             if let Some(attempt) = &job.attempt {
                 self.cancel_attempt(ctx, attempt, millis(END_WAIT));

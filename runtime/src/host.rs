@@ -1,7 +1,7 @@
-//! What a worker says of its machine: for people who look at the cluster. What cannot be read is 0. A simulated worker has no
+//! What a process says of its machine: for people who look at the cluster. What cannot be read is 0. A simulated process has no
 //! machine: what it said of the real one would differ from run to run.
 
-use holdfast_runtime::is_simulated;
+use crate::is_simulated;
 use std::fs::read_to_string;
 
 /// Processors that this process may use.
