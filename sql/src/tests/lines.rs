@@ -32,6 +32,7 @@ GROUP BY s.name;";
         "Join [14, 15]",
         "Calc [14, 15]",
         "GroupAggregate [12, 16]",
+        "Calc [12, 16]",
         "Sink: best [3, 10]",
     ];
     assert_eq!(told, expected);
