@@ -33,6 +33,18 @@ GROUP BY window_start, window_end, shop;
 
 const randomKey = () => crypto.getRandomValues(new Uint32Array(4)).join('-');
 
+/** As the command line reads a script. A guess at another encoding would change the texts in it unnoticed. */
+async function readScript(file) {
+  if (file.size > FILE_BYTES_MAX) throw new Error(`the file ${file.name} has ${bytes(file.size)}; a script has at most ${bytes(FILE_BYTES_MAX)}`);
+  const content = new Uint8Array(await file.arrayBuffer());
+  const encoding = {'255,254': 'utf-16le', '254,255': 'utf-16be'}[content.slice(0, 2)] ?? 'utf-8';
+  try {
+    return new TextDecoder(encoding, {fatal: true}).decode(content);
+  } catch {
+    throw new Error(`the file ${file.name} is neither UTF-8 nor UTF-16 with a byte order mark; save it as UTF-8`);
+  }
+}
+
 export class RunView {
   title = 'Run SQL';
   text = '';
@@ -48,7 +60,7 @@ export class RunView {
 
   edit(text) {
     // One key for one text: a second click after an unanswered one starts no second job.
-    Object.assign(this, {text: text.replaceAll('\r\n', '\n'), key: randomKey(), isPlanned: false, error: null});
+    Object.assign(this, {text: text.replace(/\r\n?/g, '\n'), key: randomKey(), isPlanned: false, error: null});
     clearTimeout(this.timer);
     if (text.trim()) this.timer = setTimeout(() => this.explain(), EXPLAIN_PAUSE_MS);
     else this.explained = [];
@@ -84,9 +96,12 @@ export class RunView {
 
   async open(file) {
     if (!file) return;
-    if (file.size <= FILE_BYTES_MAX) return this.edit(await file.text());
-    this.error = new Error(`${file.name} has ${bytes(file.size)}; a script has at most ${bytes(FILE_BYTES_MAX)}`);
-    redraw();
+    try {
+      this.edit(await readScript(file));
+    } catch (error) {
+      this.error = error;
+      redraw();
+    }
   }
 
   goToError() {

@@ -55,6 +55,11 @@ def shows(page, text, within="main"):
     expect(page.locator(within).first).to_contain_text(text)
 
 
+def drop(page, content):
+    carry = "bytes => { const data = new DataTransfer(); data.items.add(new File([new Uint8Array(bytes)], 'job.sql')); return data }"
+    page.locator(".editor").dispatch_event("drop", {"dataTransfer": page.evaluate_handle(carry, list(content))})
+
+
 def run_script(page, cluster):
     """A wrong script shows its line; a dropped one is explained, and started."""
     link(page, "Run SQL", "#bar")
@@ -63,8 +68,13 @@ def run_script(page, cluster):
     shows(page, "price > 100", ".line.wrong")
     shows(page, "price", ".notice.bad")
     picture(page, "run-error")
-    dropped = page.evaluate_handle("text => { const data = new DataTransfer(); data.items.add(new File([text], 'job.sql')); return data }", script)
-    page.locator(".editor").dispatch_event("drop", {"dataTransfer": dropped})
+    saved = "-- Umsätze\r\n" + script.replace("\n", "\r\n")
+    drop(page, saved.encode("cp1252"))
+    shows(page, "job.sql is neither UTF-8 nor UTF-16", ".notice.bad")
+    drop(page, saved.encode("utf-16"))
+    expect(page.get_by_label("SQL script")).to_have_value("-- Umsätze\n" + script)
+    drop(page, script.encode("utf-8-sig"))
+    expect(page.get_by_label("SQL script")).to_have_value(script)
     expect(page.locator(".vertex")).to_have_count(2)
     picture(page, "run")
     assert not cluster.ask("jobs")["jobs"], "explaining has started a job"
