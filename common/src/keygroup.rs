@@ -25,6 +25,10 @@ pub fn key_hash(canonical: &[u8]) -> u64 {
 #[inline]
 pub fn key_group(hash: u64, max_parallelism: u32) -> u32 {
     debug_assert!(max_parallelism > 0);
+    // The same without a division, for the default and its like.
+    if max_parallelism.is_power_of_two() {
+        return hash as u32 & (max_parallelism - 1);
+    }
     (hash % u64::from(max_parallelism.max(1))) as u32
 }
 
@@ -71,6 +75,12 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_key_group_is_the_rest_of_the_hash(hash: u64, bits in 0..16_u32, more in 0..2_u32) {
+            let groups = (1 << bits) + more;
+            prop_assert_eq!(u64::from(key_group(hash, groups)), hash % u64::from(groups));
+        }
+
         #[test]
         fn ranges_partition_all_groups(max in 1u32..=32_768, p in 1u32..=256) {
             prop_assume!(p <= max);

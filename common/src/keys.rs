@@ -15,8 +15,16 @@ pub fn put_null(out: &mut Vec<u8>) {
 /// Appends a signed integer of any width (also dates, times and timestamps in their own unit).
 #[inline]
 pub fn put_i64(out: &mut Vec<u8>, value: i64) {
-    out.push(1);
-    out.extend_from_slice(&((value as u64) ^ (1 << 63)).to_be_bytes());
+    out.extend_from_slice(&i64_field(value));
+}
+
+/// What [`put_i64`] appends.
+#[must_use]
+#[inline]
+pub fn i64_field(value: i64) -> [u8; 9] {
+    let mut field = [1; 9];
+    field[1..].copy_from_slice(&((value as u64) ^ (1 << 63)).to_be_bytes());
+    field
 }
 
 /// Appends a boolean.
@@ -48,11 +56,15 @@ pub fn put_f64(out: &mut Vec<u8>, value: f64) {
 /// Appends a string or byte string.
 pub fn put_bytes(out: &mut Vec<u8>, value: &[u8]) {
     out.push(1);
-    for &byte in value {
-        out.push(byte);
-        if byte == 0 {
-            out.push(0xff);
+    if value.contains(&0) {
+        for &byte in value {
+            out.push(byte);
+            if byte == 0 {
+                out.push(0xff);
+            }
         }
+    } else {
+        out.extend_from_slice(value);
     }
     out.extend_from_slice(&[0, 0]);
 }

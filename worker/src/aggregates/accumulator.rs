@@ -363,6 +363,10 @@ impl Plan {
                     let values = index().map(|k| sum[k] as f64 / unit / per(k)).collect();
                     return Ok((Values::F64(values), some(n)));
                 }
+                // The usual sum: nothing to divide, and it wraps around.
+                if !avg && self.scale == 0 && *result == DataType::Int64 {
+                    return Ok((Values::I64(index().map(|k| sum[k] as i64).collect()), some(n)));
+                }
                 let (wanted, round) = match result {
                     DataType::Decimal128(_, s) | DataType::Decimal64(_, s) | DataType::Decimal32(_, s) => {
                         (*s, true)

@@ -38,6 +38,26 @@ impl<'a> Results<'a> {
         }
     }
 
+    /// Makes room for so many more numbers.
+    pub fn reserve(&mut self, more: usize) {
+        match &mut self.numbers {
+            Accumulator::Count(counts) => counts.reserve(more),
+            Accumulator::SumExact(sums, counts) => {
+                sums.reserve(more);
+                counts.reserve(more);
+            }
+            Accumulator::SumFloat(sums, counts) => {
+                sums.reserve(more);
+                counts.reserve(more);
+            }
+            Accumulator::I64(values, seen) => {
+                values.reserve(more);
+                seen.reserve(more);
+            }
+            _ => {}
+        }
+    }
+
     /// Bytes of the values so far, without numbers.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -48,7 +68,7 @@ impl<'a> Results<'a> {
     ///
     /// # Errors
     /// If the state is of another kind than the plan.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, running: &Running) -> Result<(), StateError> {
         self.len += 1;
         let running = match running {

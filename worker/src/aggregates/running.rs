@@ -154,7 +154,7 @@ impl Running {
     ///
     /// # Errors
     /// If the state is of another kind than the argument.
-    #[inline]
+    #[inline(always)]
     pub fn change(
         &mut self,
         plan: &Plan,

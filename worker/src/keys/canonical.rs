@@ -7,7 +7,7 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::keygroup::key_hash;
-use holdfast_common::keys::{put_bool, put_bytes, put_f64, put_i64, put_i128, put_null};
+use holdfast_common::keys::{i64_field, put_bool, put_bytes, put_f64, put_i64, put_i128, put_null};
 
 /// The keys of a batch's rows. Reused from batch to batch.
 #[derive(Debug, Default)]
@@ -28,6 +28,7 @@ impl KeyBatch {
 
     /// The canonical key of a row.
     #[must_use]
+    #[inline]
     pub fn key(&self, row: usize) -> &[u8] {
         let start = if row == 0 { 0 } else { self.ends[row - 1] };
         &self.bytes[start..self.ends[row]]
@@ -56,11 +57,11 @@ impl KeyBatch {
         ] = &columns[..]
         {
             // The usual key: no decision per row.
-            self.bytes.reserve(rows * 9);
-            for value in values.iter() {
-                put_i64(&mut self.bytes, *value);
-                self.ends.push(self.bytes.len());
+            self.bytes.resize(rows * 9, 0);
+            for (field, value) in self.bytes.as_chunks_mut().0.iter_mut().zip(values.iter()) {
+                *field = i64_field(*value);
             }
+            self.ends.extend((1..rows + 1).map(|row| row * 9));
             // In a pass of its own: a read of bytes that were just written in smaller parts stalls the processor.
             self.hashes.extend(self.bytes.chunks_exact(9).map(key_hash));
             return Ok(());
@@ -147,11 +148,10 @@ pub fn take_value(rest: &mut &[u8], kind: Kind) -> Result<Option<Value>, StateEr
 fn take_string(rest: &mut &[u8]) -> Result<Vec<u8>, StateError> {
     let mut out = Vec::new();
     loop {
-        let byte = head::<1>(rest)?[0];
-        if byte != 0 {
-            out.push(byte);
-            continue;
-        }
+        let (plain, escaped) = rest.split_at(memchr::memchr(0, rest).unwrap_or(rest.len()));
+        out.extend_from_slice(plain);
+        *rest = escaped;
+        head::<1>(rest)?;
         match head::<1>(rest)?[0] {
             0 => return Ok(out),
             0xff => out.push(0),

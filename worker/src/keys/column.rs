@@ -240,8 +240,8 @@ impl Values {
     /// # Errors
     /// If a value does not fit the type: the text says which.
     pub fn into_array(self, valid: Vec<bool>, data_type: &DataType) -> Result<ArrayRef, StateError> {
-        let nulls = NullBuffer::from(valid);
-        let nulls = (nulls.null_count() > 0).then_some(nulls);
+        let is_whole = valid.iter().fold(true, |all, is_valid| all & is_valid);
+        let nulls = (!is_whole).then(|| NullBuffer::from(valid));
         match self {
             Self::I64(values) => from_i64(values, nulls, data_type),
             Self::F64(values) => from_f64(values, nulls, data_type),

@@ -22,12 +22,15 @@ use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::SinkTurn;
 use holdfast_dataflow::operator::GroupAggregateSpec;
 use holdfast_dataflow::rows::{RowKind, Rows};
+use prefetch_index::prefetch_index;
 use std::time::Duration;
 
 /// Bytes of results after which a batch goes on in another step: each row of a growing list repeats the whole list.
 const RESULT_BYTES_MAX: usize = 16 << 20;
 /// Rows of a mini-batch at most, whatever its size is set to: they are worked in one step.
 const HELD_ROWS_MAX: usize = 1 << 18;
+/// A group is asked for so many rows before its turn: working them takes as long as memory does to answer.
+const ROWS_AHEAD: usize = 12;
 
 /// The operator of a [`GroupAggregateSpec`].
 pub struct GroupAggregate {
@@ -54,6 +57,14 @@ struct Group {
     running: Box<[Running]>,
 }
 
+impl Group {
+    /// Asks the processor for the aggregates, up to their end.
+    #[inline]
+    fn prefetch(&self) {
+        (0..=self.running.len()).for_each(|at| prefetch_index(&self.running, at));
+    }
+}
+
 /// What some rows did to a group: one of the rows, and the places of the results before and after.
 struct Change {
     row: u32,
@@ -69,7 +80,7 @@ struct Log<'a> {
 
 impl Log<'_> {
     /// The place of a group's results as they are now; none if it has no rows.
-    #[inline]
+    #[inline(always)]
     fn note(&mut self, group: &Group) -> Result<Option<u32>, StateError> {
         if group.rows == 0 {
             return Ok(None);
@@ -131,35 +142,35 @@ impl GroupAggregate {
     /// Applies rows to their groups: the changes, the results that they name, and how many of the rows are done.
     fn apply(&mut self, rows: &Rows) -> Result<(Vec<Change>, Vec<ArrayRef>, usize), StateError> {
         self.keys.fill(&rows.batch, &self.spec.keys)?;
-        let slots = self.groups.load(&self.keys)?;
         let arguments = self.plans.iter().map(|plan| plan.argument(&rows.batch));
         let arguments = arguments.collect::<Result<Vec<_>, _>>()?;
-        let columns = self.plans.iter().map(Results::new).collect();
-        let (mut log, mut changes) = (Log { columns, len: 0 }, Vec::with_capacity(slots.len()));
-        let (mut scratch, mut done) = (Vec::new(), slots.len());
+        let mut columns: Vec<_> = self.plans.iter().map(Results::new).collect();
+        columns
+            .iter_mut()
+            .for_each(|column| column.reserve(2 * rows.len()));
+        let (mut log, mut changes) = (Log { columns, len: 0 }, Vec::with_capacity(rows.len()));
+        let (mut slots, mut scratch, mut done) = (Vec::with_capacity(rows.len()), Vec::new(), rows.len());
         let row_by_row = self.spec.mini_batch.is_none();
-        if !row_by_row {
-            let slots_used = slots.iter().max().map_or(0, |slot| *slot as usize + 1);
-            self.met.resize(self.met.len().max(slots_used), false);
-        }
-        for (row, slot) in slots.iter().enumerate() {
+        for row in 0..rows.len() {
             if row % 16 == 15 && log.is_full() {
                 done = row;
                 break;
             }
-            self.groups.fetch_ahead(&slots, row, |group| {
-                group
-                    .running
-                    .iter()
-                    .filter(|running| matches!(running, Running::Count(_)))
-                    .count()
-            });
-            let (group, adds) = (self.groups.get_mut(*slot), rows.kind(row).adds());
+            self.groups
+                .load_ahead(&self.keys, row + ROWS_AHEAD + 1, &mut slots)?;
+            if let Some(later) = slots.get(row + ROWS_AHEAD) {
+                self.groups.get(*later).prefetch();
+            }
+            let slot = slots[row];
+            let (group, adds) = (self.groups.get_mut(slot), rows.kind(row).adds());
             // As in Flink: the group of a row that goes may have expired.
             if group.rows == 0 && !adds {
                 continue;
             }
-            let is_news = row_by_row || !std::mem::replace(&mut self.met[*slot as usize], true);
+            let is_news = row_by_row || {
+                self.met.resize(self.met.len().max(slot as usize + 1), false);
+                !std::mem::replace(&mut self.met[slot as usize], true)
+            };
             let before = if is_news { log.note(group)? } else { None };
             if group.rows == 0 {
                 group.running = self
@@ -182,10 +193,11 @@ impl GroupAggregate {
             }
         }
         if !row_by_row {
-            for change in &mut changes {
-                let slot = slots[change.row as usize];
-                self.met[slot as usize] = false;
-                change.after = log.note(self.groups.get(slot))?;
+            let met: Vec<_> = changes.iter().map(|change| slots[change.row as usize]).collect();
+            for (at, change) in changes.iter_mut().enumerate() {
+                self.groups.fetch_ahead(&met, at, Group::prefetch);
+                self.met[met[at] as usize] = false;
+                change.after = log.note(self.groups.get(met[at]))?;
             }
         }
         self.groups.settle()?;
@@ -235,7 +247,12 @@ impl GroupAggregate {
             .keys
             .iter()
             .map(|key| take(input.batch.column(*key), &rows, None));
-        let results = results.iter().map(|column| take(column, &places, None));
+        // Row by row the results were noted in their order.
+        let are_all = |column: &ArrayRef| self.spec.mini_batch.is_none() && column.len() == places.len();
+        let results = results.iter().map(|column| match are_all(column) {
+            true => Ok(column.clone()),
+            false => take(column, &places, None),
+        });
         let columns = keys.chain(results).collect::<Result<_, _>>()?;
         Ok(Rows::new(batch_of(&self.schema, columns, kinds.len())?, kinds))
     }

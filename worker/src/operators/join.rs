@@ -245,7 +245,7 @@ impl Join {
         let (decoder, mut found) = (&mut self.decoders[1 - probe.side], Candidates::default());
         while probe.row < probe.slots.len() {
             self.table
-                .fetch_ahead(&probe.slots, probe.row, |rows| rows.peek(probe.side));
+                .fetch_ahead(&probe.slots, probe.row, |rows| rows.prefetch_for(probe.side));
             let theirs = &self.table.get(probe.slots[probe.row]).sides[1 - probe.side];
             // A key that equals nothing has no rows, since none is kept for it.
             while let Some(kept) = theirs.at(probe.offset) {

@@ -5,6 +5,7 @@ use crate::state::bytes::{Reader, Writer};
 use crate::state::table::Stored;
 use hashbrown::HashTable;
 use holdfast_common::keygroup::key_hash;
+use prefetch_index::prefetch_index;
 use smallvec::SmallVec;
 
 /// Bytes before each row: its length (4), its pairs (4) and its time (8), all in little endian.
@@ -170,11 +171,12 @@ impl SideRows {
 }
 
 impl KeyRows {
-    /// Reads where a row of `side` will: at the end of its own side, and at the beginning of the other.
+    /// Asks the processor for what a row of `side` will touch: the end of its own side, and the beginning of the other.
     #[inline]
-    pub fn peek(&self, side: usize) -> usize {
-        let (own, other) = (self.sides[side].bytes.last(), self.sides[1 - side].bytes.first());
-        usize::from(own.unwrap_or(&0) ^ other.unwrap_or(&0))
+    pub fn prefetch_for(&self, side: usize) {
+        let (own, other) = (&self.sides[side].bytes, &self.sides[1 - side].bytes);
+        prefetch_index(own, own.len());
+        prefetch_index(other, 0);
     }
 }
 

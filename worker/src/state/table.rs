@@ -16,9 +16,12 @@ use hashbrown::HashTable;
 use holdfast_common::keygroup::{key_group, key_hash};
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_proto::snapshot::KeyGroupState;
+use prefetch_index::prefetch_index;
 use smallvec::SmallVec;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::ops::Range;
+use std::slice::from_ref;
 use std::time::Duration;
 
 /// Version of a piece: the clock, then for each key its bytes and those of its record. A record is the time of the last
@@ -32,6 +35,7 @@ const SWEEP_EVERY: Duration = Duration::from_millis(200);
 const FETCHED_AHEAD: usize = 64;
 /// No timer.
 const NEVER: i64 = i64::MAX;
+const NO_SLOT: Slot = Slot::MAX;
 
 /// Short byte strings need no allocation.
 pub type Short = SmallVec<[u8; 24]>;
@@ -41,7 +45,7 @@ pub trait Stored: Default + Clone + Send + Sync + 'static {
     /// Whether the key can be forgotten.
     fn is_empty(&self) -> bool;
 
-    /// About how much memory it takes beside its own size. Asked after each batch that changes it.
+    /// About how much memory it takes beside its own size. Over a disk it is asked after each batch that changes it.
     fn heap_bytes(&self) -> usize;
 
     /// When [`Table::load_due`] is to bring it.
@@ -59,11 +63,13 @@ pub trait Stored: Default + Clone + Send + Sync + 'static {
 /// Where a key's value lies, from its loading until the table is settled.
 pub type Slot = u32;
 
+/// The order of the fields is for [`Entry::prefetch`].
 #[derive(Clone, Default)]
+#[repr(C)]
 struct Entry<V> {
     key: Short,
-    hash: u64,
     value: V,
+    hash: u64,
     changed_ms: i64,
     /// The one of its timers that counts.
     timer_ms: i64,
@@ -84,6 +90,7 @@ pub struct Table<V> {
     index: HashTable<Slot>,
     free: Vec<Slot>,
     open: Vec<Slot>,
+    /// Counted only over a disk.
     bytes: usize,
     disk: Option<Box<dyn Disk>>,
     /// Keys by the times at which they are due, also those on the disk.
@@ -109,6 +116,17 @@ fn spread(hash: u64) -> u64 {
     hash.rotate_right(16)
 }
 
+/// The usual keys are compared without a call.
+#[inline]
+fn same(a: &[u8], b: &[u8]) -> bool {
+    match a.len() {
+        8..=16 if a.len() == b.len() => {
+            a.first_chunk::<8>() == b.first_chunk() && a.last_chunk::<8>() == b.last_chunk()
+        }
+        _ => a == b,
+    }
+}
+
 fn disk_key(group: u32, key: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&(group as u16).to_be_bytes());
     out.extend_from_slice(key);
@@ -119,6 +137,15 @@ fn changed_ms(record: &[u8]) -> Result<i64, StateError> {
 }
 
 impl<V: Stored> Entry<V> {
+    /// Asks for each of its cache lines, if the value is no larger than one.
+    #[inline]
+    fn prefetch(&self) {
+        prefetch_index(from_ref(&self.key), 0);
+        prefetch_index(from_ref(&self.value), 0);
+        prefetch_index(from_ref(&self.hash), 0);
+        prefetch_index(from_ref(&self.is_on_disk), 0);
+    }
+
     /// What is due at the end of time is due when the input ends.
     fn due_ms(&self) -> i64 {
         self.value.due_ms().map_or(NEVER, |due_ms| due_ms.min(NEVER - 1))
@@ -201,25 +228,72 @@ impl<V: Stored> Table<V> {
 
     /// The slot of each key. Keys that the table does not have get the default value.
     pub fn load(&mut self, keys: &KeyBatch) -> Result<Vec<Slot>, StateError> {
-        let known = self.open.len();
         let mut slots = Vec::with_capacity(keys.hashes.len());
-        for (row, hash) in keys.hashes.iter().enumerate() {
-            let key = keys.key(row);
-            slots.push(self.find(*hash, key).unwrap_or_else(|| self.add(*hash, key)));
+        self.load_rows(keys, 0..keys.hashes.len(), &mut slots)?;
+        Ok(slots)
+    }
+
+    /// As [`Self::load`], bit by bit: `slots` has those of the first keys, and afterwards at least `wanted` or all. Entries that
+    /// are used right after their loading are still in the processor's cache; a disk is asked for all keys at once.
+    #[inline]
+    pub fn load_ahead(
+        &mut self,
+        keys: &KeyBatch,
+        wanted: usize,
+        slots: &mut Vec<Slot>,
+    ) -> Result<(), StateError> {
+        let (loaded, all) = (slots.len(), keys.hashes.len());
+        if loaded >= wanted.min(all) {
+            return Ok(());
+        }
+        let end = if self.disk.is_some() {
+            all
+        } else {
+            all.min(wanted.max(loaded + FETCHED_AHEAD))
+        };
+        self.load_rows(keys, loaded..end, slots)
+    }
+
+    fn load_rows(
+        &mut self,
+        keys: &KeyBatch,
+        rows: Range<usize>,
+        slots: &mut Vec<Slot>,
+    ) -> Result<(), StateError> {
+        let (known, first_slot) = (self.open.len(), slots.len());
+        for first in rows.clone().step_by(FETCHED_AHEAD) {
+            let (hashes, at) = (
+                &keys.hashes[first..rows.end.min(first + FETCHED_AHEAD)],
+                slots.len(),
+            );
+            // The first slot with the hash's tag is nearly always the key's. Its entry arrives while the next ones are looked up.
+            let likely = |hash: &u64| {
+                let slot = self.index.find(spread(*hash), |_| true);
+                slot.map_or(NO_SLOT, |slot| {
+                    self.entries.get(*slot).prefetch();
+                    *slot
+                })
+            };
+            slots.extend(hashes.iter().map(likely));
+            for ((row, hash), slot) in (first..).zip(hashes).zip(&mut slots[at..]) {
+                let key = keys.key(row);
+                if *slot == NO_SLOT || !same(&self.entries.get(*slot).key, key) {
+                    *slot = self.find(*hash, key).unwrap_or_else(|| self.add(*hash, key));
+                }
+            }
         }
         if self.disk.is_some() {
             let missing = self.open[known..].to_vec();
             self.read(&missing)?;
         }
         if self.ttl_ms.is_some() {
-            slots.iter().for_each(|slot| self.expire(*slot));
+            slots[first_slot..].iter().for_each(|slot| self.expire(*slot));
         }
-        Ok(slots)
+        Ok(())
     }
 
-    #[inline]
     fn find(&self, hash: u64, key: &[u8]) -> Option<Slot> {
-        let is_it = |slot: &Slot| self.entries.get(*slot).key[..] == *key;
+        let is_it = |slot: &Slot| same(&self.entries.get(*slot).key, key);
         self.index.find(spread(hash), is_it).copied()
     }
 
@@ -246,7 +320,7 @@ impl<V: Stored> Table<V> {
     }
 
     /// The keys of some slots as the disk has them, sorted: their bytes, and where each lies in them.
-    fn disk_keys(&self, slots: &[Slot]) -> (Vec<u8>, Vec<(Slot, std::ops::Range<usize>)>) {
+    fn disk_keys(&self, slots: &[Slot]) -> (Vec<u8>, Vec<(Slot, Range<usize>)>) {
         let (mut bytes, mut keys) = (Vec::new(), Vec::with_capacity(slots.len()));
         for slot in slots {
             let (entry, first) = (self.entries.get(*slot), bytes.len());
@@ -285,13 +359,19 @@ impl<V: Stored> Table<V> {
         &self.entries.get(slot).value
     }
 
-    /// Has the processor fetch what the next few values point to, if `row` begins such a stretch of `slots`. `peek` reads a
-    /// little of it. These reads overlap; in an operator's loop each would be waited for.
+    /// Has the processor fetch the next few values, if `row` begins such a stretch of `slots`, and lets `prefetch` ask for what
+    /// they point to. These waits overlap; in an operator's loop they would follow each other.
     #[inline]
-    pub fn fetch_ahead(&self, slots: &[Slot], row: usize, peek: impl Fn(&V) -> usize) {
+    pub fn fetch_ahead(&self, slots: &[Slot], row: usize, prefetch: impl Fn(&V)) {
         if row.is_multiple_of(FETCHED_AHEAD) {
-            let next = slots[row..].iter().take(FETCHED_AHEAD);
-            std::hint::black_box(next.fold(0, |all, slot| all ^ peek(self.get(*slot))));
+            let next = || {
+                slots[row..]
+                    .iter()
+                    .take(FETCHED_AHEAD)
+                    .map(|slot| self.entries.get(*slot))
+            };
+            next().for_each(Entry::prefetch);
+            next().for_each(|entry| prefetch(&entry.value));
         }
     }
 
@@ -347,10 +427,13 @@ impl<V: Stored> Table<V> {
                 self.free.push(slot);
                 continue;
             }
-            let key_bytes = if entry.key.spilled() { entry.key.len() } else { 0 };
-            let bytes = size_of::<Entry<V>>() + 2 * size_of::<Slot>() + key_bytes + entry.value.heap_bytes();
-            entry.bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-            self.bytes += entry.bytes as usize;
+            if self.disk.is_some() {
+                let key_bytes = if entry.key.spilled() { entry.key.len() } else { 0 };
+                let bytes =
+                    size_of::<Entry<V>>() + 2 * size_of::<Slot>() + key_bytes + entry.value.heap_bytes();
+                entry.bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+                self.bytes += entry.bytes as usize;
+            }
             let due_ms = entry.due_ms();
             if std::mem::replace(&mut entry.timer_ms, due_ms) != due_ms && due_ms != NEVER {
                 self.timers.push(Reverse((due_ms, entry.key.clone())));
