@@ -30,7 +30,7 @@ function measures(vertex) {
     h('div.shares',
       h('span.busy', `busy ${percent(busy)}`),
       h('span.blocked', {title: BLOCKED}, `blocked ${percent(blocked)}`),
-      h('span.idle', {title: 'Waiting for input'}, `idle ${percent(idle)}`)));
+      h('span.idle', {title: 'Waiting for input, or while another vertex works in the same slot'}, `idle ${percent(idle)}`)));
 }
 
 /** How one operator fares. It is unknown until all subtasks have told. */

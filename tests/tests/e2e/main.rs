@@ -30,6 +30,7 @@ mod leader_kill;
 mod leader_sigterm;
 mod members;
 mod moved;
+mod operators;
 mod partitions;
 mod queries;
 mod query_rows;

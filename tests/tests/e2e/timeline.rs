@@ -51,7 +51,9 @@ fn the_timeline_outlives_the_leader_that_wrote_it() {
         let leader = cluster.leader()?;
         let former = leader.number()?;
         cluster.kill_9(&leader)?;
-        let is_change = |event: &Value| event["former-leader"] == former && event["open"] == false;
+        let is_change = |event: &Value| {
+            event["former-leader"] == former && event["open"] == false && event["output-silent"].is_u64()
+        };
         let change = event(cluster, &addresses[0], "the leader change is over", is_change)?;
         ensure!(
             phases(&change) == ["noticed", "elected", "restored", "running", "caught-up"],

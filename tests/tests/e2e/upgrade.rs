@@ -10,6 +10,7 @@ use tests::cluster::{Cluster, Options, with_cluster};
 use tests::job::JobId;
 use tests::output::{Watcher, visible_lines};
 use tests::process::Process;
+use tests::rest::Call;
 use tests::scenario::Running;
 use tests::script::{Numbers, csv_table};
 use tests::wait::{self, LATER, SOON};
@@ -185,7 +186,20 @@ fn there_and_back(cluster: &mut Cluster, load: &mut Load, old: &Path) -> Result<
     roll_workers(cluster, load, old)?;
     roll_workers(cluster, load, new)?;
     roll_coordinators(cluster, load, new)?;
+    let timeline = cluster.rest().get("/v1/timeline", SOON)?;
+    ensure!(
+        timeline["replicated"] == false && timeline["events"][0].is_object(),
+        "{timeline}"
+    );
     cluster.cli(&enable)?.expect_code(0)?;
+    for address in cluster.rest().addresses() {
+        wait::until_true("every coordinator has the leader's events", SOON, || {
+            let own = cluster
+                .rest()
+                .call_at(&address, &Call::get("/v1/timeline?stale=true"), SOON)?;
+            Ok(own.ok()?.json()?["events"][0].is_object())
+        })?;
+    }
     ensure!(level(cluster)? > 1, "new features are not on");
 
     // The jobs leave the old worker, and go on at the new level from what they stored at the old one.
