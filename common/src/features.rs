@@ -1,6 +1,6 @@
 //! Feature levels: what the processes of a cluster may write and ask of each other.
 //!
-//! A build understands its own level and the one before. A cluster is founded at the level of its build, and stays there
+//! A build opens data of every level up to its own, and runs beside builds of the level before. A cluster is founded at the level of its build, and stays there
 //! until an operator runs `holdfast features enable`. Until then newer builds write nothing that the older one cannot read.
 //!
 //! | level | adds |
@@ -8,9 +8,10 @@
 //! | 1 | the first release, commit 01c8cf5 |
 //! | 2 | files are read in pieces ([`FILE_PIECES`]); large state lies in several objects ([`KEYED_OBJECTS`]) |
 //! | 2 | the log has the failover timeline ([`TIMELINE`]) |
+//! | 3 | the log says that a job stands still at a permanent error ([`STANDSTILL`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
-pub const FEATURE_LEVEL: u32 = 2;
+pub const FEATURE_LEVEL: u32 = 3;
 
 /// The level of the first release, whose messages name none.
 pub const FIRST_LEVEL: u32 = 1;
@@ -20,6 +21,9 @@ pub const FILE_PIECES: u32 = 2;
 
 /// From this level on large keyed state lies in objects beside a subtask's part, which checkpoints share.
 pub const KEYED_OBJECTS: u32 = 2;
+
+/// From this level on the log knows permanent errors, and a job stands still at one that repeats.
+pub const STANDSTILL: u32 = 3;
 
 /// From this level on the leader puts the events of the failover timeline into the log.
 pub const TIMELINE: u32 = 2;

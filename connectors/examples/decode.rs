@@ -71,6 +71,7 @@ fn main() {
             notes: Arc::default(),
             wake: Wake::default(),
             feature_level: holdfast_common::features::FEATURE_LEVEL,
+            rejections: Arc::default(),
         };
         let mut reader = source.reader(context, Vec::new()).unwrap();
         let (mut rows, begin) = (0, cpu_seconds());

@@ -59,6 +59,7 @@ fn every_flight_is_read() {
         notes: Arc::default(),
         wake: Wake::default(),
         feature_level: holdfast_common::features::FEATURE_LEVEL,
+        rejections: Arc::default(),
     };
     let bad = context.bad_records.clone();
     let mut reader = source.reader(context, Vec::new()).unwrap();

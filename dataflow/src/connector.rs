@@ -6,6 +6,7 @@
 
 use crate::graph::TableSpec;
 use crate::notes::Notes;
+use crate::rejection::{Origins, Rejections};
 pub use crate::rows::{Changelog, RowKind};
 use arrow::array::ArrayRef;
 use arrow::record_batch::RecordBatch;
@@ -24,7 +25,8 @@ pub enum ConnectorError {
     /// text names the table, the option and what is possible.
     #[error("{0}")]
     Definition(String),
-    /// The input is wrong: the text names file, line or offset, column.
+    /// A permanent error: the same input fails in the same way. The text names the position (file and line, or topic,
+    /// partition and offset) and the remedy, and has nothing that varies between attempts.
     #[error("{0}")]
     Data(String),
     /// IO failed; trying again may help. The text names the object.
@@ -200,6 +202,8 @@ pub struct SourceContext {
     pub wake: Wake,
     /// Other subtasks, and the next reader of the positions, may run a build of this level ([`holdfast_common::features`]).
     pub feature_level: u32,
+    /// Decides about records that cannot be read.
+    pub rejections: Arc<Rejections>,
 }
 
 /// Where one split goes on.
@@ -259,6 +263,11 @@ pub trait SourceReader: Send {
         self.poll(max_rows)
     }
 
+    /// Where the rows of the batch came from that the last poll returned. Asked after every batch, so it must be cheap.
+    fn origins(&self) -> Option<Origins> {
+        None
+    }
+
     /// Names of this reader's splits, in the order of their indexes. Grows when files appear.
     fn splits(&self) -> Vec<String>;
 
@@ -305,6 +314,11 @@ pub trait Sink: Send + Sync {
     /// Whether writers return committables that must be committed. `print` and `blackhole` do not.
     fn commits(&self) -> bool;
 
+    /// Whether no reader can see what a writer was given before it is committed.
+    fn stages_output(&self) -> bool {
+        false
+    }
+
     /// Makes committables visible. Idempotent; runs on any worker, from the committables alone, after the checkpoint's
     /// log entry. May block (it runs on a thread for blocking work).
     ///
@@ -350,6 +364,12 @@ pub struct SinkContext {
     pub tmp_dir: PathBuf,
     /// For when there is room again.
     pub wake: Wake,
+    /// Warnings for the people who run the job.
+    pub notes: Arc<Notes>,
+    /// The committables may be read by a build of this level ([`holdfast_common::features`]).
+    pub feature_level: u32,
+    /// Decides about rows that cannot be written.
+    pub rejections: Arc<Rejections>,
 }
 
 /// Something prepared and not yet visible.

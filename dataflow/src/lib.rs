@@ -9,6 +9,7 @@ pub mod identity;
 pub mod nested;
 pub mod notes;
 pub mod operator;
+pub mod rejection;
 pub mod rows;
 pub mod zone;
 

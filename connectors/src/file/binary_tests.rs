@@ -119,6 +119,7 @@ fn every_type_reads_back() {
         notes: Arc::default(),
         wake: Default::default(),
         feature_level: holdfast_common::features::FEATURE_LEVEL,
+        rejections: Arc::default(),
     };
     let generated = crate::generate::datagen(&test_table("datagen", &options, &columns)).unwrap();
     let generated = batches(&mut *generated.reader(context, Vec::new()).unwrap()).unwrap();

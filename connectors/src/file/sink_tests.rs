@@ -64,6 +64,9 @@ impl World {
             clock: Arc::new(SystemClock),
             tmp_dir: self.dir.path().join("tmp"),
             wake: Wake::default(),
+            notes: Arc::default(),
+            feature_level: holdfast_common::features::FEATURE_LEVEL,
+            rejections: Arc::default(),
         };
         self.sink.writer(context).unwrap()
     }
@@ -443,6 +446,9 @@ fn a_failed_sync_of_the_directory_is_no_error_to_be_tried_again() {
         clock: Arc::new(SystemClock),
         tmp_dir: world.dir.path().join("tmp"),
         wake: Wake::default(),
+        notes: Arc::default(),
+        feature_level: holdfast_common::features::FEATURE_LEVEL,
+        rejections: Arc::default(),
     };
     let mut writer = broken.writer(context).unwrap();
     writer.write(&rows(1..2)).unwrap();

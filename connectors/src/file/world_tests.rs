@@ -69,6 +69,7 @@ impl World {
             notes: Arc::default(),
             wake: Wake::default(),
             feature_level: self.feature_level,
+            rejections: Arc::default(),
         };
         source.reader(context, restored.to_vec())
     }

@@ -42,6 +42,7 @@ fn readers(
             notes: Arc::default(),
             wake: Wake::default(),
             feature_level: holdfast_common::features::FEATURE_LEVEL,
+            rejections: Arc::default(),
         };
         source.reader(context, restored.to_vec()).unwrap()
     };
@@ -334,6 +335,7 @@ fn a_changed_number_of_splits_is_refused() {
         notes: Arc::default(),
         wake: Wake::default(),
         feature_level: holdfast_common::features::FEATURE_LEVEL,
+        rejections: Arc::default(),
     };
     let error = other.reader(context, states).err().unwrap();
     assert!(

@@ -93,6 +93,9 @@ fn writer_of(table: &TableSpec, job: JobId, attempt: u64) -> Result<Box<dyn Sink
         clock: Arc::new(SystemClock),
         tmp_dir: std::env::temp_dir(),
         wake: Wake::default(),
+        notes: Arc::default(),
+        feature_level: holdfast_common::features::FEATURE_LEVEL,
+        rejections: Arc::default(),
     })?)
 }
 
@@ -315,6 +318,7 @@ fn reader(
         notes: notes.clone(),
         wake: Wake::default(),
         feature_level: holdfast_common::features::FEATURE_LEVEL,
+        rejections: Arc::default(),
     };
     Ok(holdfast_connectors::registry()
         .source(table)?

@@ -297,6 +297,7 @@ impl Builder<'_> {
             notes: counters.notes.clone(),
             wake: cell.wake(),
             feature_level: self.d.feature_level,
+            rejections: Arc::default(),
         };
         let restored = splits
             .iter()
@@ -350,6 +351,9 @@ impl Builder<'_> {
                 clock: self.site.clock.clone(),
                 tmp_dir: self.site.tmp_dir.clone(),
                 wake: cell.wake(),
+                notes: cell.counters.notes.clone(),
+                feature_level: self.d.feature_level,
+                rejections: Arc::default(),
             },
             written: cell.counters.records_out.clone(),
             notes: cell.counters.notes.clone(),

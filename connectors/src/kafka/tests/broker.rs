@@ -76,6 +76,9 @@ impl World {
             clock: Arc::new(SystemClock),
             tmp_dir: std::env::temp_dir(),
             wake: Wake::default(),
+            notes: Arc::default(),
+            feature_level: holdfast_common::features::FEATURE_LEVEL,
+            rejections: Arc::default(),
         };
         sink.writer(context).unwrap()
     }
@@ -90,6 +93,7 @@ impl World {
             notes: Arc::default(),
             wake: Wake::default(),
             feature_level: holdfast_common::features::FEATURE_LEVEL,
+            rejections: Arc::default(),
         };
         KafkaSource::new(table)
             .unwrap()

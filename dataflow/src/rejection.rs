@@ -1,0 +1,165 @@
+//! Records that a connector can never read or write, and what becomes of them.
+//!
+//! A connector calls [`Rejections::reject`] and obeys the [`Verdict`]. The worker sets the policy, writes the dead letters
+//! and reports a sink that holds a row.
+//!
+//! ```
+//! use holdfast_dataflow::rejection::{Origin, Policy, Rejected, Rejections, Verdict};
+//!
+//! let bad = Rejected {
+//!     reason: "'x' is not an INT".to_owned(),
+//!     origin: Origin::Position("in/a.csv, line 3".to_owned()),
+//!     key: None,
+//!     value: Some(b"x,1".to_vec()),
+//! };
+//! assert_eq!(Rejections::default().reject(bad.clone()), Verdict::Fail);
+//! let rejections = Rejections::new(Policy { dead_letters: true, holds: false });
+//! assert_eq!(rejections.reject(bad.clone()), Verdict::DeadLettered);
+//! assert_eq!(rejections.take_dead_letters(u64::MAX), [bad]);
+//! ```
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// For the index of a row in a source's batch: where it came from, such as `topic 'orders', partition 2, offset 17` or
+/// `in/a.csv, line 3`. Called only after an error, from any thread.
+pub type Origins = Arc<dyn Fn(usize) -> String + Send + Sync>;
+
+/// Where a rejected record is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Origin {
+    /// Of a source: topic, partition and offset, or file and line.
+    Position(String),
+    /// Of a sink: how many rows the writer was given before this one, by `write` and `change` together.
+    Row(u64),
+    /// Of a sink: no single row is at fault, as with a missing table or permission. Never dead-lettered.
+    Table,
+}
+
+/// A record that can never be read or written as things are.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rejected {
+    /// What is wrong and what to do about it.
+    pub reason: String,
+    /// Where the record is.
+    pub origin: Origin,
+    /// The key of a Kafka record.
+    pub key: Option<Vec<u8>>,
+    /// The record as it was read; of a sink, the row as it would be written, or as JSON.
+    pub value: Option<Vec<u8>>,
+}
+
+/// What the connector does with a rejected record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub enum Verdict {
+    /// The dead-letter table takes it: skip the record and go on.
+    DeadLettered,
+    /// Return [`crate::connector::ConnectorError::Data`].
+    Fail,
+    /// Sinks only. Keep the row, write nothing after it and try it again every few seconds. Call [`Rejections::resume`]
+    /// once it is accepted.
+    Hold,
+}
+
+/// Which verdicts a connector gets besides [`Verdict::Fail`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Policy {
+    /// The table names a dead-letter table.
+    pub dead_letters: bool,
+    /// A sink holds a row instead of failing the attempt.
+    pub holds: bool,
+}
+
+/// The rejected records of one reader or writer. The default fails on each.
+#[derive(Debug, Default)]
+pub struct Rejections {
+    policy: Policy,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    dead_letters: Vec<Rejected>,
+    dead_letter_bytes: usize,
+    held: Option<Rejected>,
+    failed: Option<Origin>,
+}
+
+impl Rejected {
+    fn bytes(&self) -> usize {
+        let len = |bytes: &Option<Vec<u8>>| bytes.as_ref().map_or(0, Vec::len);
+        size_of::<Self>() + self.reason.len() + len(&self.key) + len(&self.value)
+    }
+}
+
+impl Rejections {
+    /// With the given policy.
+    #[must_use]
+    pub fn new(policy: Policy) -> Self {
+        Self {
+            policy,
+            state: Mutex::default(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a rejected record is dead-lettered.
+    #[must_use]
+    pub fn has_dead_letter_table(&self) -> bool {
+        self.policy.dead_letters
+    }
+
+    /// Decides about a record. A source calls this within the `poll` that moves its position past the record, and a sink
+    /// before the prepare job of the next checkpoint returns: the dead letter then belongs to the same checkpoint as the
+    /// record.
+    pub fn reject(&self, record: Rejected) -> Verdict {
+        let mut state = self.lock();
+        if self.policy.dead_letters && record.origin != Origin::Table {
+            state.dead_letter_bytes += record.bytes();
+            state.dead_letters.push(record);
+            return Verdict::DeadLettered;
+        }
+        if self.policy.holds && !matches!(record.origin, Origin::Position(_)) {
+            state.held = Some(record);
+            return Verdict::Hold;
+        }
+        state.failed.get_or_insert(record.origin);
+        Verdict::Fail
+    }
+
+    /// The row that was held is written.
+    pub fn resume(&self) {
+        self.lock().held = None;
+    }
+
+    /// The row that the sink holds.
+    #[must_use]
+    pub fn held(&self) -> Option<Rejected> {
+        self.lock().held.clone()
+    }
+
+    /// Where the first record is that got [`Verdict::Fail`].
+    #[must_use]
+    pub fn failed(&self) -> Option<Origin> {
+        self.lock().failed.clone()
+    }
+
+    /// Memory taken by the dead letters that wait to be written.
+    #[must_use]
+    pub fn dead_letter_bytes(&self) -> usize {
+        self.lock().dead_letter_bytes
+    }
+
+    /// Takes the dead letters, except those of a sink's rows from `rows_end` on.
+    #[must_use]
+    pub fn take_dead_letters(&self, rows_end: u64) -> Vec<Rejected> {
+        let mut state = self.lock();
+        let is_due = |record: &mut Rejected| !matches!(record.origin, Origin::Row(row) if row >= rows_end);
+        let due: Vec<Rejected> = state.dead_letters.extract_if(.., is_due).collect();
+        state.dead_letter_bytes -= due.iter().map(Rejected::bytes).sum::<usize>();
+        due
+    }
+}
