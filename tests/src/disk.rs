@@ -12,31 +12,20 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts one of so many MiB at a directory, which is made. `None` with a word to people if this process may not.
+    /// Mounts one of so many MiB at a directory, which is made.
     ///
     /// # Errors
-    /// If the directory cannot be made.
-    pub fn mount(at: &Path, mebibytes: u32) -> Result<Option<Self>> {
+    /// If the directory cannot be made, or this process may not mount.
+    pub fn mount(at: &Path, mebibytes: u32) -> Result<Self> {
         std::fs::create_dir_all(at).with_context(|| at.display().to_string())?;
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "tmpfs"])
             .arg(at)
-            .output();
-        match mounted {
-            Ok(output) if output.status.success() => Ok(Some(Self { at: at.to_owned() })),
-            Ok(output) => {
-                let said = String::from_utf8_lossy(&output.stderr).into_owned();
-                println!(
-                    "    skipped: a small disk cannot be mounted here: {}",
-                    said.trim()
-                );
-                Ok(None)
-            }
-            Err(error) => {
-                println!("    skipped: a small disk cannot be mounted here: {error}");
-                Ok(None)
-            }
-        }
+            .output()
+            .context("cannot run mount")?;
+        let said = String::from_utf8_lossy(&mounted.stderr);
+        anyhow::ensure!(mounted.status.success(), "cannot mount a tmpfs: {}", said.trim());
+        Ok(Self { at: at.to_owned() })
     }
 
     fn ballast(&self) -> PathBuf {

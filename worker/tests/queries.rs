@@ -28,7 +28,7 @@ fn rows(script: &str, seed: u64, backends: &[Backend], key: Option<usize>) -> Re
 #[test]
 fn scripts_leave_their_rows() {
     let wanted = std::env::var("HOLDFAST_QUERY").unwrap_or_default();
-    let mut failures = Vec::new();
+    let (mut failures, mut matched) = (Vec::new(), 0);
     for file in std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/queries")).unwrap() {
         let file = file.unwrap();
         let text = std::fs::read_to_string(file.path()).unwrap();
@@ -42,6 +42,7 @@ fn scripts_leave_their_rows() {
             let key = key.strip_prefix(" by ").map(|columns| columns.parse().unwrap());
             let mut golden: Vec<&str> = golden.lines().filter(|row| !row.is_empty()).collect();
             golden.sort_unstable();
+            matched += usize::from(name.contains(&wanted));
             // Each backend by itself, then all in turns.
             let runs = BACKENDS
                 .chunks(1)
@@ -56,6 +57,10 @@ fn scripts_leave_their_rows() {
             }));
         }
     }
+    assert!(
+        matched > 0,
+        "HOLDFAST_QUERY is '{wanted}', which no case has in its name"
+    );
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 

@@ -17,12 +17,11 @@ use tests::wait::{self, SOON};
 const NO_SPACE: &str = "No space left on device";
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_output_disk_fails_the_attempt_by_name_and_costs_no_row() -> Result<()> {
     let mut cluster = Cluster::prepare(&std::env::temp_dir(), "full-output", Options::default())?;
     let out = cluster.home().join("out");
-    let Some(disk) = SmallDisk::mount(&out, 64)? else {
-        return Ok(());
-    };
+    let disk = SmallDisk::mount(&out, 64)?;
     cluster.up()?;
     let mut spec = Numbers::lasting(20, &out);
     spec = spec.set("restart-strategy.type", "fixed-delay");
@@ -50,13 +49,12 @@ fn a_full_output_disk_fails_the_attempt_by_name_and_costs_no_row() -> Result<()>
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_coordinators_disk_loses_nothing_that_was_acknowledged() -> Result<()> {
     let mut cluster = Cluster::prepare(&std::env::temp_dir(), "full-log", Options::default())?;
     let mut disks = Vec::new();
     for id in 1..=3 {
-        let Some(disk) = SmallDisk::mount(&cluster.dir().join(format!("coordinator-{id}")), 96)? else {
-            return Ok(());
-        };
+        let disk = SmallDisk::mount(&cluster.dir().join(format!("coordinator-{id}")), 96)?;
         disks.push(disk);
     }
     cluster.up()?;

@@ -109,11 +109,10 @@ impl Drop for Server {
 }
 
 #[test]
+#[ignore = "needs an S3 server"]
 fn s3_holds_snapshots_and_output_through_a_workers_death() -> Result<()> {
-    let Some(program) = std::env::var_os(SERVER_VARIABLE).map(PathBuf::from) else {
-        println!("    skipped: {SERVER_VARIABLE} names no S3 server");
-        return Ok(());
-    };
+    let program = std::env::var_os(SERVER_VARIABLE).map(PathBuf::from);
+    let program = program.ok_or_else(|| anyhow::anyhow!("{SERVER_VARIABLE} names no S3 server"))?;
     let log = tempfile::NamedTempFile::new()?;
     let server = Server::start(&program, log.path())?;
     let options = Options::default()

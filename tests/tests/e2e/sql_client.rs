@@ -235,14 +235,11 @@ impl Drop for Terminal {
 #[test]
 fn ctrl_c_ends_a_query_and_neither_the_prompt_nor_an_insert() {
     const PROMPT: &str = "holdfast> ";
-    if !Command::new("script")
-        .arg("--version")
-        .output()
-        .is_ok_and(|said| said.status.success())
-    {
-        eprintln!("skipped: util-linux's `script` is not installed");
-        return;
-    }
+    let script = Command::new("script").arg("--version").output();
+    assert!(
+        script.is_ok_and(|said| said.status.success()),
+        "util-linux's `script` is not installed"
+    );
     with_cluster("sql-prompt", small(), |cluster| {
         std::fs::write(cluster.home().join("init.sql"), TABLES)?;
         let mut prompt = Terminal::open(cluster, "-i init.sql")?;

@@ -236,14 +236,9 @@ async fn rocksdb_loses_nothing_that_it_acknowledged() {
 
 /// What was never synced is gone: the page cache and the file system's journal with it.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_loss_of_power_takes_nothing_that_was_acknowledged() {
-    let disk = match Disk::new() {
-        Ok(disk) => disk,
-        Err(why) => {
-            println!("skipped, no disk can lose its power here: {why}");
-            return;
-        }
-    };
+    let disk = Disk::new().unwrap();
     let model = Model::of(&script());
     let mut wrong = Vec::new();
     for (kind, op) in KINDS
@@ -279,14 +274,9 @@ async fn a_loss_of_power_takes_nothing_that_was_acknowledged() {
 /// next answers for what it finds there, so that must be durable by then. `raft-log` alone: the power is cut at a rename, and
 /// only a new log of `raft-log` renames a file of its own.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_loss_of_power_takes_nothing_that_was_found_at_the_start() {
-    let disk = match Disk::new() {
-        Ok(disk) => disk,
-        Err(why) => {
-            println!("skipped, no disk can lose its power here: {why}");
-            return;
-        }
-    };
+    let disk = Disk::new().unwrap();
     let kind = LogStoreKind::RaftLog;
     let notes = TempDir::new().unwrap();
     let mut compared = 0;
