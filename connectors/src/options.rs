@@ -2,10 +2,11 @@
 
 use holdfast_common::config::ConfigValue;
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::dead_letter::DEAD_LETTER_TABLE;
 use holdfast_dataflow::graph::{SCAN_PARALLELISM, SINK_PARALLELISM, TableSpec};
 
 /// Options that the planner reads.
-const OF_ALL_TABLES: [&str; 3] = ["connector", SCAN_PARALLELISM, SINK_PARALLELISM];
+const OF_ALL_TABLES: [&str; 4] = ["connector", DEAD_LETTER_TABLE, SCAN_PARALLELISM, SINK_PARALLELISM];
 
 /// A table's options.
 pub(crate) struct Options<'a> {

@@ -15,6 +15,7 @@ use holdfast_dataflow::connector::{
     SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::rejection::{Origins, Rejections};
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
@@ -230,11 +231,15 @@ impl Resolved {
         if let Err(Conflict(text) | Data(text) | Definition(text) | Io(text) | Later(text) | Sync(text)) =
             &mut outcome
         {
-            for (value, shown) in &self.0 {
-                *text = secrets::replace(text, value, shown);
-            }
+            self.hide_in(text);
         }
         outcome
+    }
+
+    fn hide_in(&self, text: &mut String) {
+        for (value, shown) in &self.0 {
+            *text = secrets::replace(text, value, shown);
+        }
     }
 }
 
@@ -256,6 +261,15 @@ impl<T> Deferred<T> {
     }
 }
 
+impl<T> Discreet<T> {
+    /// The reasons of rejected records reach people as errors do.
+    fn hiding_in(self, rejections: &Rejections) -> Self {
+        let resolved = Arc::clone(&self.resolved);
+        rejections.redact_with(Box::new(move |text| resolved.hide_in(text)));
+        self
+    }
+}
+
 impl Source for Deferred<Arc<dyn Source>> {
     fn bounded(&self) -> bool {
         self.planned.bounded()
@@ -274,8 +288,9 @@ impl Source for Deferred<Arc<dyn Source>> {
     }
 
     fn reader(&self, context: SourceContext, restored: Vec<SplitState>) -> Outcome<Box<dyn SourceReader>> {
+        let rejections = Arc::clone(&context.rejections);
         let reader = self.run(|table| self.connectors.source(table)?.reader(context, restored))?;
-        Ok(Box::new(reader))
+        Ok(Box::new(reader.hiding_in(&rejections)))
     }
 
     fn has_lookup(&self) -> Outcome<bool> {
@@ -294,12 +309,21 @@ impl Sink for Deferred<Arc<dyn Sink>> {
     }
 
     fn writer(&self, context: SinkContext) -> Outcome<Box<dyn SinkWriter>> {
+        let rejections = Arc::clone(&context.rejections);
         let writer = self.run(|table| self.connectors.sink(table)?.writer(context))?;
-        Ok(Box::new(writer))
+        Ok(Box::new(writer.hiding_in(&rejections)))
     }
 
     fn commits(&self) -> bool {
         self.planned.commits()
+    }
+
+    fn stages_output(&self) -> bool {
+        self.planned.stages_output()
+    }
+
+    fn rejects_rows(&self) -> bool {
+        self.planned.rejects_rows()
     }
 
     fn commit(&self, checkpoint: CheckpointId, committables: &[Committable]) -> Outcome<()> {
@@ -345,6 +369,10 @@ impl SourceReader for Discreet<Box<dyn SourceReader>> {
 
     fn poll_least(&mut self, max_rows: usize, event_time_ms: &dyn Fn(usize) -> i64) -> Outcome<SourcePoll> {
         self.resolved.hide(self.inner.poll_least(max_rows, event_time_ms))
+    }
+
+    fn origins(&self) -> Option<Origins> {
+        self.inner.origins()
     }
 
     fn splits(&self) -> Vec<String> {

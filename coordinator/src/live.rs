@@ -82,6 +82,7 @@ pub fn tasks_to_log(tasks: &LiveTasks) -> Bytes {
         report: Some(TaskReport {
             notes: Vec::new(),
             pace: None,
+            held_row: None,
             operators: Vec::new(),
             ..task.report.clone()
         }),

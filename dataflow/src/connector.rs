@@ -319,6 +319,11 @@ pub trait Sink: Send + Sync {
         false
     }
 
+    /// Whether writers pass rows to [`SinkContext::rejections`]. The task then remembers where its recent rows came from.
+    fn rejects_rows(&self) -> bool {
+        false
+    }
+
     /// Makes committables visible. Idempotent; runs on any worker, from the committables alone, after the checkpoint's
     /// log entry. May block (it runs on a thread for blocking work).
     ///

@@ -10,6 +10,7 @@ use holdfast_common::VertexId;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::sync::Arc;
 
 /// A job, ready to be scheduled.
 #[derive(Debug, Clone)]
@@ -56,6 +57,25 @@ pub struct OperatorNode {
     pub lines: Vec<u32>,
 }
 
+impl OperatorNode {
+    /// The table of a sink or a source.
+    #[must_use]
+    pub fn written_or_scanned(&self) -> Option<&TableSpec> {
+        match &self.spec {
+            OperatorSpec::Source(source) => Some(&source.table),
+            OperatorSpec::Sink(table) => Some(table),
+            _ => None,
+        }
+    }
+
+    /// The dead-letter table of a sink or a source, with the uid that names its committables and files.
+    #[must_use]
+    pub fn dead_letter_sink(&self) -> Option<(String, &TableSpec)> {
+        let table = self.written_or_scanned()?.dead_letter.as_deref()?;
+        Some((format!("{}-rejected", self.uid), table))
+    }
+}
+
 /// A table of the script with its connector.
 #[derive(Debug, Clone)]
 pub struct TableSpec {
@@ -78,6 +98,8 @@ pub struct TableSpec {
     pub metadata: BTreeMap<usize, String>,
     /// The `n` of `CHAR(n)` and `VARCHAR(n)` columns, by their names: Arrow's types have none.
     pub lengths: BTreeMap<String, u64>,
+    /// The table that takes the records which this one rejects ([`crate::dead_letter`]).
+    pub dead_letter: Option<Arc<TableSpec>>,
 }
 
 /// The option of any table that sets how many subtasks read it. The planner reads it, and connectors pass over it.
@@ -98,6 +120,7 @@ impl Default for TableSpec {
             partitioned_by: Vec::new(),
             metadata: BTreeMap::new(),
             lengths: BTreeMap::new(),
+            dead_letter: None,
         }
     }
 }
@@ -180,15 +203,14 @@ impl JobGraph {
         self.edges.iter().filter(move |edge| edge.from == id)
     }
 
-    /// Every sink with the operator's uid.
-    pub fn sinks(&self) -> impl Iterator<Item = (&str, &TableSpec)> {
-        self.vertices
-            .iter()
-            .flat_map(|v| &v.chain)
-            .filter_map(|node| match &node.spec {
-                OperatorSpec::Sink(table) => Some((node.uid.as_str(), table)),
-                _ => None,
-            })
+    /// Every table that is written, with the uid of its committables: the sinks, then the dead-letter tables.
+    pub fn sinks(&self) -> impl Iterator<Item = (String, &TableSpec)> {
+        let nodes = || self.vertices.iter().flat_map(|v| &v.chain);
+        let sinks = nodes().filter_map(|node| match &node.spec {
+            OperatorSpec::Sink(table) => Some((node.uid.clone(), table)),
+            _ => None,
+        });
+        sinks.chain(nodes().filter_map(OperatorNode::dead_letter_sink))
     }
 
     /// One line per operator and edge, stable over processes and builds of one version.

@@ -3,6 +3,7 @@
 
 pub mod adopt;
 pub mod connector;
+pub mod dead_letter;
 pub mod expr;
 pub mod graph;
 pub mod identity;

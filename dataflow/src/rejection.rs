@@ -18,7 +18,8 @@
 //! assert_eq!(rejections.take_dead_letters(u64::MAX), [bad]);
 //! ```
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// For the index of a row in a source's batch: where it came from, such as `topic 'orders', partition 2, offset 17` or
 /// `in/a.csv, line 3`. Called only after an error, from any thread.
@@ -70,10 +71,14 @@ pub struct Policy {
     pub holds: bool,
 }
 
+/// Removes secrets from a text.
+pub type Redact = Box<dyn Fn(&mut String) + Send + Sync>;
+
 /// The rejected records of one reader or writer. The default fails on each.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Rejections {
     policy: Policy,
+    redact: OnceLock<Redact>,
     state: Mutex<State>,
 }
 
@@ -81,8 +86,16 @@ pub struct Rejections {
 struct State {
     dead_letters: Vec<Rejected>,
     dead_letter_bytes: usize,
-    held: Option<Rejected>,
+    held: Option<(Origin, String)>,
     failed: Option<Origin>,
+}
+
+impl fmt::Debug for Rejections {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Rejections")
+            .field("policy", &self.policy)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Rejected {
@@ -98,8 +111,13 @@ impl Rejections {
     pub fn new(policy: Policy) -> Self {
         Self {
             policy,
-            state: Mutex::default(),
+            ..Self::default()
         }
+    }
+
+    /// Has secrets removed from every reason. Only the first call counts.
+    pub fn redact_with(&self, redact: Redact) {
+        self.redact.get_or_init(|| redact);
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -115,7 +133,10 @@ impl Rejections {
     /// Decides about a record. A source calls this within the `poll` that moves its position past the record, and a sink
     /// before the prepare job of the next checkpoint returns: the dead letter then belongs to the same checkpoint as the
     /// record.
-    pub fn reject(&self, record: Rejected) -> Verdict {
+    pub fn reject(&self, mut record: Rejected) -> Verdict {
+        if let Some(redact) = self.redact.get() {
+            redact(&mut record.reason);
+        }
         let mut state = self.lock();
         if self.policy.dead_letters && record.origin != Origin::Table {
             state.dead_letter_bytes += record.bytes();
@@ -123,7 +144,7 @@ impl Rejections {
             return Verdict::DeadLettered;
         }
         if self.policy.holds && !matches!(record.origin, Origin::Position(_)) {
-            state.held = Some(record);
+            state.held = Some((record.origin, record.reason));
             return Verdict::Hold;
         }
         state.failed.get_or_insert(record.origin);
@@ -135,9 +156,9 @@ impl Rejections {
         self.lock().held = None;
     }
 
-    /// The row that the sink holds.
+    /// The row that the sink holds, and why.
     #[must_use]
-    pub fn held(&self) -> Option<Rejected> {
+    pub fn held(&self) -> Option<(Origin, String)> {
         self.lock().held.clone()
     }
 

@@ -6,7 +6,8 @@ use crate::client::{Call, Client, Safety, target};
 use crate::exit::{Exit, Failure};
 use crate::follow::notes;
 use crate::output::{
-    Table, bytes, colours, count, moment, moment_or_dash, or_dash, painted, shortened, span, watermark,
+    Table, bytes, colours, count, for_terminal, moment, moment_or_dash, or_dash, painted, shortened, span,
+    watermark,
 };
 use holdfast_coordinator::api::view::checkpoints::{CheckpointInfo, Checkpoints};
 use holdfast_coordinator::api::view::jobs::{Exceptions, JobDetails, JobIds, JobsOverview};
@@ -111,6 +112,15 @@ fn details(job: &JobDetails) -> String {
         count(job.records_out),
         watermark(job.current_watermark),
     );
+    if let Some(standstill) = &job.standstill {
+        let since = moment_or_dash(i64::try_from(standstill.since).unwrap_or(-1));
+        let error = for_terminal(&standstill.error);
+        let _ = writeln!(
+            text,
+            "stands still at a permanent error since {since}: {error}\n  {}",
+            standstill.advice
+        );
+    }
     text.push_str(&notes::lines(&job.notes, usize::MAX));
     text.push('\n');
     let mut table = Table::new(&[

@@ -185,6 +185,10 @@ impl Sink for LocalSink {
         true
     }
 
+    fn stages_output(&self) -> bool {
+        true
+    }
+
     fn commit(&self, _checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
         let (mut touched, mut conflict) = (BTreeSet::new(), None);
         for (index, committable) in committables.iter().enumerate() {

@@ -126,6 +126,10 @@ impl Sink for ObjectSink {
         true
     }
 
+    fn stages_output(&self) -> bool {
+        true
+    }
+
     fn commit(&self, _checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
         let uploads = committables.iter().map(|c| decode(&c.data));
         complete_all(&self.target, uploads.collect::<Result<_, _>>()?)

@@ -73,6 +73,10 @@ impl Sink for MarkingSink {
         true
     }
 
+    fn stages_output(&self) -> bool {
+        true
+    }
+
     fn commit(&self, checkpoint: CheckpointId, committables: &[Committable]) -> Result<(), ConnectorError> {
         let (mut files, mut sink) = (Vec::new(), None);
         let (mut folders, mut reached) = (BTreeMap::new(), BTreeMap::new());

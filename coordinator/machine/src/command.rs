@@ -140,6 +140,8 @@ pub enum Command {
         excused: bool,
         /// The job was healthy for so long before this failure that the restart strategy forgets those before it.
         counts_anew: bool,
+        /// Whether the failure begins or ends a standstill.
+        cause: FailureCause,
         /// When the restart strategy wants the next attempt, ms since the epoch.
         restart_at_ms: UnixMillis,
         /// As in [`Command::EndJob`], if `terminal`.
@@ -324,4 +326,16 @@ pub enum Rejection {
         /// The state's; 0 if absent.
         current: u64,
     },
+}
+
+/// What a failure means for a job's standstill ([`crate::state::Job::standstill`]).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum FailureCause {
+    /// Nothing.
+    #[default]
+    Other,
+    /// The same input fails in the same way. If the job has had this error before, it stands still.
+    Permanent,
+    /// A dry run has got past the error.
+    Resolved,
 }

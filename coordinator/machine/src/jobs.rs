@@ -6,7 +6,7 @@
 //! ```
 
 use crate::apply::{Outcome, bounded};
-use crate::command::{Command, Rejection, Response};
+use crate::command::{Command, FailureCause, Rejection, Response};
 use crate::state::{Attempt, Failure, Job, JobStatus, SlotAssignment, State};
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::inject::{self, bugs};
@@ -38,6 +38,7 @@ pub(crate) fn dispatch(state: &mut State, index: u64, command: &Command) -> Outc
             terminal,
             excused,
             counts_anew,
+            cause,
             restart_at_ms,
             last_reports,
             ..
@@ -51,7 +52,7 @@ pub(crate) fn dispatch(state: &mut State, index: u64, command: &Command) -> Outc
                 (false, true) => Counts::Anew,
                 (false, false) => Counts::On,
             };
-            attempt_failed(state, *job, *attempt, (failure, counts), next)
+            attempt_failed(state, *job, *attempt, (failure, *cause, counts), next)
         }
         Command::EndJob {
             job,
@@ -164,6 +165,7 @@ fn submit(state: &mut State, command: &Command) -> Outcome {
         restart_at_ms: 0,
         failure_times_ms: VecDeque::new(),
         failures_forgotten: 0,
+        standstill: None,
         exceptions: VecDeque::new(),
         next_checkpoint: CheckpointId(1),
         checkpoints: std::collections::BTreeMap::new(),
@@ -260,7 +262,8 @@ fn start_attempt(
             format!("job {id} must be restored from {newest:?}, its newest checkpoint, not {restore:?}");
         return Err(Rejection::Conflict(text));
     }
-    job.attempts = job.attempts.saturating_add(1);
+    let is_dry_run = job.standstill.is_some();
+    job.attempts = job.attempts.saturating_add(u32::from(!is_dry_run));
     job.attempt = Some(Attempt {
         id: AttemptId(index),
         number: job.attempts,
@@ -269,7 +272,7 @@ fn start_attempt(
         started_ms: now_ms,
         running_ms: None,
     });
-    job.checkpoint_stats.restored += u64::from(restore.is_some());
+    job.checkpoint_stats.restored += u64::from(restore.is_some() && !is_dry_run);
     if job.status == JobStatus::Running {
         set_status(job, JobStatus::Restarting, now_ms);
     }
@@ -342,11 +345,29 @@ fn count_failure(job: &mut Job, counts: Counts, now_ms: UnixMillis) {
     }
 }
 
+/// Begins or ends a standstill. True if the failure only confirms it, which is not worth another exception.
+fn update_standstill(job: &mut Job, failure: &Failure, cause: FailureCause) -> bool {
+    match cause {
+        FailureCause::Other => {}
+        FailureCause::Permanent if job.has_failed_with(&failure.message) => {
+            let since_ms = job.standstill.as_ref().map(|earlier| earlier.at_ms);
+            job.standstill = Some(Failure {
+                at_ms: since_ms.unwrap_or(failure.at_ms),
+                ..failure.clone()
+            });
+            return since_ms.is_some();
+        }
+        // Another error than before: the job may have got past the earlier one.
+        FailureCause::Permanent | FailureCause::Resolved => job.standstill = None,
+    }
+    false
+}
+
 fn attempt_failed(
     state: &mut State,
     id: JobId,
     attempt: Option<AttemptId>,
-    (failure, counts): (&Failure, Counts),
+    (failure, cause, counts): (&Failure, FailureCause, Counts),
     next: Next<'_>,
 ) -> Outcome {
     let now_ms = state.now_ms;
@@ -354,7 +375,7 @@ fn attempt_failed(
     require_current(job, attempt)?;
     let failure = bounded_failure(failure);
     let repeated = job.exceptions.back() == Some(&failure);
-    if !repeated {
+    if !repeated && !update_standstill(job, &failure, cause) {
         push_exception(job, failure);
         count_failure(job, counts, now_ms);
     }
@@ -442,6 +463,7 @@ fn finish(job: &mut Job, status: JobStatus, now_ms: UnixMillis, last_reports: &B
     set_status(job, status, now_ms);
     job.ended_ms = Some(now_ms);
     job.restart_at_ms = 0;
+    job.standstill = None;
 }
 
 /// Drops the oldest ended job beyond the limit; first one of which nothing waits to be collected, since a job's record is what

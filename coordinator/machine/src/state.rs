@@ -23,6 +23,8 @@ pub struct State {
     pub feature_level: u32,
     /// The entry that raised it; 0 if the cluster began with it.
     pub feature_level_since: u64,
+    /// Levels that this entry skipped: 1 if it went from level 1 to level 3.
+    pub feature_levels_skipped: u32,
     /// Workers by resource id.
     pub workers: BTreeMap<String, Worker>,
     /// Jobs, ended ones included.
@@ -56,8 +58,10 @@ impl State {
     /// The feature level when an attempt began. All its tasks go by that, also one that is deployed after the level has risen.
     #[must_use]
     pub fn feature_level_of(&self, attempt: AttemptId) -> u32 {
-        self.feature_level
-            .saturating_sub(u32::from(attempt.0 < self.feature_level_since))
+        match attempt.0 < self.feature_level_since {
+            true => self.feature_level.saturating_sub(1 + self.feature_levels_skipped),
+            false => self.feature_level,
+        }
     }
 }
 
@@ -140,6 +144,9 @@ pub struct Job {
     pub failures_forgotten: u64,
     /// Exceptions, newest last; bounded by [`holdfast_common::limits::EXCEPTIONS_PER_JOB`].
     pub exceptions: VecDeque<Failure>,
+    /// The permanent error at which the job stands still. Its attempts are dry runs until one gets past the error; they
+    /// share the number of the attempt that failed.
+    pub standstill: Option<Failure>,
     /// Next checkpoint number that nobody has reserved.
     pub next_checkpoint: CheckpointId,
     /// Completed checkpoints that are retained or retired but not yet collected.
@@ -321,6 +328,13 @@ impl JobStatus {
 }
 
 impl Job {
+    /// Whether an attempt has failed with this very message, as far as the job remembers.
+    #[must_use]
+    pub fn has_failed_with(&self, message: &str) -> bool {
+        let mut failures = self.standstill.iter().chain(&self.exceptions);
+        failures.any(|failure| failure.message == message)
+    }
+
     /// The checkpoint that the next attempt restores: the newest that is retained and not damaged.
     #[must_use]
     pub fn latest_restorable(&self) -> Option<&Checkpoint> {

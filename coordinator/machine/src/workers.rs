@@ -24,7 +24,9 @@ pub(crate) fn dispatch(state: &mut State, index: u64, command: &Command) -> Outc
         Command::ClaimLeader { node, incarnation } => Ok(claim(state, index, *node, *incarnation)),
         Command::SetFeatureLevel { level, .. } => {
             // The first release applies its own level too, and must come to the same state.
-            if *level > state.feature_level.max(FIRST_LEVEL) {
+            let before = state.feature_level.max(FIRST_LEVEL);
+            if *level > before {
+                state.feature_levels_skipped = level - before - 1;
                 state.feature_level_since = index;
             }
             state.feature_level = state.feature_level.max(*level);

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
+use holdfast_machine::command::FailureCause;
 use holdfast_machine::invariants::{check, check_step};
 use holdfast_machine::state::{Checkpoint, Failure, JobStatus, SlotAssignment, Worker};
 use holdfast_machine::{Command, Proposal, Rejection, Response, SessionSeq, State};
@@ -195,6 +196,11 @@ fn command(state: &State, step: &Step) -> Command {
             terminal,
             excused: at % 3 == 0,
             counts_anew: at % 5 == 0,
+            cause: match at % 7 {
+                0..=2 => FailureCause::Permanent,
+                3 => FailureCause::Resolved,
+                _ => FailureCause::Other,
+            },
             restart_at_ms: at,
             last_reports: prost::bytes::Bytes::new(),
         },

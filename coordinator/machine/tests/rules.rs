@@ -3,6 +3,7 @@
 
 use holdfast_common::limits::{ENDED_JOBS_MAX, FAILURE_TIMES_PER_JOB, SESSION_WINDOW, SESSIONS_MAX};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
+use holdfast_machine::command::FailureCause;
 use holdfast_machine::state::{Checkpoint, Failure, JobStatus, SlotAssignment};
 use holdfast_machine::{Command, Proposal, Rejection, Response, SessionSeq, State};
 
@@ -135,12 +136,16 @@ impl Log {
 
     /// `health`: the job had been well for long enough.
     fn fail_after(&mut self, health: bool, terminal: bool) -> Response {
+        self.fail_with("m", FailureCause::Other, health, terminal)
+    }
+
+    fn fail_with(&mut self, message: &str, cause: FailureCause, health: bool, terminal: bool) -> Response {
         let failure = Failure {
             at_ms: self.state.applied,
             attempt_number: self.state.jobs[&JOB].attempts,
             task: "t".into(),
             worker: "w".into(),
-            message: "m".into(),
+            message: message.into(),
         };
         let (epoch, attempt) = (self.epoch(), Some(self.attempt()));
         self.put(Command::AttemptFailed {
@@ -151,6 +156,7 @@ impl Log {
             terminal,
             excused: false,
             counts_anew: health,
+            cause,
             restart_at_ms: 9,
             last_reports: prost::bytes::Bytes::new(),
         })
@@ -397,6 +403,7 @@ fn a_failure_reported_twice_counts_once() {
         terminal: false,
         excused: false,
         counts_anew: false,
+        cause: FailureCause::Other,
         restart_at_ms: 77,
         last_reports: prost::bytes::Bytes::new(),
     };
@@ -620,4 +627,46 @@ fn an_unknown_command_is_an_error() {
     // Field 99 of a newer version, instead of a command that we know.
     assert!(Proposal::decode(&[0x08, 0x01, 0x9a, 0x06, 0x00]).is_err());
     assert!(Proposal::decode(&[]).is_err());
+}
+
+#[test]
+fn a_job_stands_still_from_a_repeated_permanent_error_until_it_is_resolved() {
+    use FailureCause::{Other, Permanent, Resolved};
+    let mut log = Log::running();
+    // Each failure with what holds once the next attempt has started: the error that it stands at, attempts, exceptions.
+    let steps = [
+        ("bad row", Permanent, None, 2, 1),
+        ("bad row", Permanent, Some("bad row"), 2, 2),
+        ("bad row", Permanent, Some("bad row"), 2, 2),
+        ("a worker is lost", Other, Some("bad row"), 2, 3),
+        ("another bad row", Permanent, None, 3, 4),
+        ("another bad row", Permanent, Some("another bad row"), 3, 5),
+        ("it is gone", Resolved, None, 4, 6),
+    ];
+    for (message, cause, stands_at, attempts, exceptions) in steps {
+        let failed = log.attempt();
+        assert_eq!(log.fail_with(message, cause, false, false), Response::Done);
+        assert!(matches!(log.start(Some(failed), None), Response::Attempt(_)));
+        let job = &log.state.jobs[&JOB];
+        let found = job.standstill.as_ref().map(|failure| failure.message.as_str());
+        assert_eq!(
+            (found, job.attempts, job.exceptions.len()),
+            (stands_at, attempts, exceptions),
+            "{message}"
+        );
+    }
+}
+
+#[test]
+fn an_attempt_keeps_its_level_when_the_cluster_skips_one() {
+    let mut log = Log::running();
+    log.state.feature_level = 1;
+    let (epoch, before) = (log.epoch(), log.attempt());
+    log.put(Command::SetFeatureLevel { epoch, level: 3 });
+    log.fail(false);
+    log.start(Some(before), None);
+    assert_eq!(
+        [before, log.attempt()].map(|attempt| log.state.feature_level_of(attempt)),
+        [1, 3]
+    );
 }

@@ -197,6 +197,8 @@ pub enum FromWorker {
         status: TaskStatus,
         /// Why it failed.
         error: String,
+        /// The same input fails in the same way.
+        permanent: bool,
     },
     /// A task's state is in storage.
     Ack {

@@ -73,6 +73,7 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WireError> {
             task: task(m.vertex, m.subtask),
             status: m.status(),
             error: m.error,
+            permanent: m.permanent,
         },
         Body::Ack(m) => FromWorker::Ack {
             job: job(&m.job_id)?,

@@ -255,6 +255,7 @@ impl Play {
             terminal: false,
             excused: false,
             counts_anew: false,
+            cause: holdfast_machine::command::FailureCause::Other,
             restart_at_ms: 0,
             last_reports: Bytes::new(),
         });

@@ -215,6 +215,9 @@ pub struct AttemptFailed {
     /// The job was healthy for so long before that the restart strategy counts from here.
     #[prost(bool, tag = "8")]
     pub counts_anew: bool,
+    /// From feature level 3 on.
+    #[prost(enumeration = "FailureCause", tag = "9")]
+    pub cause: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReserveCheckpoints {
@@ -459,6 +462,9 @@ pub struct Header {
     /// The entry that raised the level above the first one.
     #[prost(uint64, tag = "6")]
     pub feature_level_since: u64,
+    /// Levels that this entry skipped: 1 if it went from level 1 to level 3.
+    #[prost(uint32, tag = "7")]
+    pub feature_levels_skipped: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterRecord {
@@ -571,6 +577,9 @@ pub struct Job {
     /// Failures that count and whose times are no longer in failure_times_ms.
     #[prost(uint64, tag = "22")]
     pub failures_forgotten: u64,
+    /// The permanent error at which it stands still; from feature level 3 on.
+    #[prost(message, optional, tag = "30")]
+    pub standstill: ::core::option::Option<Failure>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SessionResponse {
@@ -699,6 +708,37 @@ pub struct LeaderChangeOfJob {
     /// No sink took a row for at most this long.
     #[prost(uint64, optional, tag = "4")]
     pub output_silent_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FailureCause {
+    Other = 0,
+    /// The same input fails in the same way. If the job has had this error before, it stands still.
+    Permanent = 1,
+    /// A dry run has got past the error at which the job stood still.
+    Resolved = 2,
+}
+impl FailureCause {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Other => "FAILURE_CAUSE_OTHER",
+            Self::Permanent => "FAILURE_CAUSE_PERMANENT",
+            Self::Resolved => "FAILURE_CAUSE_RESOLVED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FAILURE_CAUSE_OTHER" => Some(Self::Other),
+            "FAILURE_CAUSE_PERMANENT" => Some(Self::Permanent),
+            "FAILURE_CAUSE_RESOLVED" => Some(Self::Resolved),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

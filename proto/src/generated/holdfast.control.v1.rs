@@ -170,6 +170,18 @@ pub struct TaskReport {
     /// Those of its vertex, in their order.
     #[prost(message, repeated, tag = "31")]
     pub operators: ::prost::alloc::vec::Vec<OperatorReport>,
+    /// Of a sink that keeps a rejected row and retries it.
+    #[prost(message, optional, tag = "40")]
+    pub held_row: ::core::option::Option<HeldRow>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeldRow {
+    /// Why the row is rejected, with its origin.
+    #[prost(string, tag = "1")]
+    pub error: ::prost::alloc::string::String,
+    /// By the worker's clock.
+    #[prost(uint64, tag = "2")]
+    pub since_ms: u64,
 }
 /// One operator of a subtask, with counters since its start. What it has emitted is what the next one was given, and of the last
 /// one what the subtask has emitted.
@@ -293,7 +305,7 @@ pub struct TaskState {
     pub status: i32,
     #[prost(string, tag = "6")]
     pub error: ::prost::alloc::string::String,
-    /// The failure cannot be healed by a restart (bad SQL input with mode fail, missing file, ...): still counted by the restart strategy.
+    /// The same input fails in the same way, also in a dry run.
     #[prost(bool, tag = "7")]
     pub permanent: bool,
 }
@@ -479,6 +491,12 @@ pub struct Deploy {
     /// The cluster's when the attempt began: the tasks do and store nothing of a later one.
     #[prost(uint32, tag = "15")]
     pub feature_level: u32,
+    /// The attempt only finds out whether a permanent error is gone: it writes no output and takes no checkpoint.
+    #[prost(bool, tag = "16")]
+    pub dry_run: bool,
+    /// A sink keeps a rejected row and retries it, instead of failing the attempt.
+    #[prost(bool, tag = "17")]
+    pub sinks_hold: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SlotPlace {

@@ -1,6 +1,7 @@
 //! The script's tables and views by their names. Knows nothing of connectors beyond the options' text.
 
 mod databases;
+mod dead_letter;
 mod like;
 mod table;
 
@@ -117,7 +118,7 @@ impl Catalog {
             None => Arc::clone(table),
         };
         table.check_connector()?;
-        Ok(table)
+        self.with_dead_letter_table(table)
     }
 
     /// Whether a table may be right although no connector takes its own options.

@@ -75,7 +75,21 @@ pub(crate) fn lower(
     dag.absorb_projections();
     session::check_inserts(&dag)?;
     let settings = settings::job_settings(config);
-    graph::build(&dag, name, parallelism, max_parallelism, settings)
+    let graph = graph::build(&dag, name, parallelism, max_parallelism, settings)?;
+    check_dead_letter_tables(&graph, registry)?;
+    Ok(graph)
+}
+
+/// Their connectors accept them as sinks.
+fn check_dead_letter_tables(graph: &JobGraph, registry: &dyn ConnectorRegistry) -> Result<()> {
+    for node in graph.vertices.iter().flat_map(|vertex| &vertex.chain) {
+        if let Some((_, table)) = node.dead_letter_sink() {
+            let line = node.lines.first().copied().unwrap_or_default();
+            let refused = |error| PlanError::new(Pos { line, column: 1 }, format!("dead-letter {error}"));
+            registry.sink(table).map_err(refused)?;
+        }
+    }
+    Ok(())
 }
 
 /// As Flink names a job that has no name, cut to what the log takes.

@@ -13,6 +13,7 @@ use super::uploads::Uploads;
 use super::{deploy, run::RunError};
 use crate::engine::{Engine, EngineEvent, EngineEvents};
 use crate::flow::cell::LeaderNews;
+use crate::operators::{ErrorKind, OperatorError};
 use crate::snapshots::write::Origin;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::inject::{self, points};
@@ -387,7 +388,7 @@ impl Agent {
                 subtask,
                 status,
                 error,
-            } => self.task_changed((job, attempt, vertex, subtask), status, error.unwrap_or_default()),
+            } => self.task_changed((job, attempt, vertex, subtask), status, error),
             EngineEvent::Snapshot {
                 job,
                 attempt,
@@ -442,9 +443,13 @@ impl Agent {
         &mut self,
         (job, attempt, vertex, subtask): (JobId, AttemptId, VertexId, u32),
         status: TaskStatus,
-        error: String,
+        error: Option<OperatorError>,
     ) {
         let failed = status == TaskStatus::Failed;
+        let permanent = error
+            .as_ref()
+            .is_some_and(|error| error.kind() == ErrorKind::Permanent);
+        let error = error.map(|error| error.to_string()).unwrap_or_default();
         if failed {
             tracing::warn!(%job, %attempt, %vertex, subtask, error, "task has failed");
         } else {
@@ -456,7 +461,7 @@ impl Agent {
             vertex: vertex.0,
             subtask,
             status: status.into(),
-            permanent: false,
+            permanent,
             error,
         });
         if status == TaskStatus::Finished && self.engine.has_finished(job, attempt) {

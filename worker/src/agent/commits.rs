@@ -60,7 +60,7 @@ fn commit_blocking(
     work: &CommitWork,
 ) -> Result<(), CommitError> {
     crash_point(points::WORKER_COMMIT_BEFORE)?;
-    let mut sinks: BTreeMap<&str, (&str, Arc<dyn Sink>)> = BTreeMap::new();
+    let mut sinks: BTreeMap<String, (&str, Arc<dyn Sink>)> = BTreeMap::new();
     for (uid, table) in graph.sinks() {
         let sink = registry.sink(table).map_err(|e| failed(&table.name, &e))?;
         sinks.insert(uid, (&table.name, sink));

@@ -2,7 +2,7 @@
 
 use super::actor::AgentConfig;
 use super::plans::{self, PlanError};
-use crate::engine::{Deployment, Engine, EngineError, SlotPlace};
+use crate::engine::{Deployment, Engine, EngineError, ErrorHandling, SlotPlace};
 use crate::snapshots::read::{RestoreError, StoredObjects, fetch};
 use holdfast_common::config::{ConfigError, Configuration};
 use holdfast_common::inject::{self, points};
@@ -130,6 +130,10 @@ async fn place(work: DeployWork, job: JobId, attempt: AttemptId) -> Result<(), D
         my_slots,
         restore,
         feature_level: command.feature_level,
+        errors: ErrorHandling {
+            is_dry_run: command.dry_run,
+            sinks_hold: command.sinks_hold,
+        },
     };
     let deployed = work.engine.deploy(deployment).await;
     deployed.map_err(|error| objects.failure().map_or_else(|| error.into(), DeployError::from))

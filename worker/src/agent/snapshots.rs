@@ -50,7 +50,8 @@ pub async fn make_durable(
     let origin = captured.origin;
     let records_in = Some(captured.state.tally.records_in);
     let mut sinks: BTreeMap<String, Vec<Committable>> = captured.pending.into_iter().collect();
-    let prepared = prepare_all(captured.prepares, |uid, committables| {
+    let holds_row = || engine.holds_row(origin.job, origin.attempt, origin.vertex, origin.subtask);
+    let prepared = prepare_all(captured.prepares, holds_row, |uid, committables| {
         engine.prepared(
             origin.job,
             origin.attempt,
@@ -144,11 +145,12 @@ fn injected(error: std::io::Error) -> ConnectorError {
 /// other sinks finish theirs all the same, since what they were to make durable would be lost.
 async fn prepare_all(
     prepares: Vec<(String, PrepareJob)>,
+    holds_row: impl Fn() -> bool,
     mut tell: impl FnMut(String, Vec<Committable>),
 ) -> Result<Option<String>, ConnectorError> {
     let mut waits = None;
     for (uid, prepare) in prepares {
-        match run_prepare(prepare).await {
+        match run_prepare(prepare, &holds_row).await {
             Ok(committables) => tell(uid, committables),
             Err(ConnectorError::Later(reason)) => {
                 tell(uid, Vec::new());
@@ -160,14 +162,25 @@ async fn prepare_all(
     Ok(waits)
 }
 
-async fn run_prepare(prepare: PrepareJob) -> Result<Vec<Committable>, ConnectorError> {
+/// The deadline does not apply while the sink holds a rejected row: a restart would write the rows before it again.
+async fn run_prepare(
+    prepare: PrepareJob,
+    holds_row: &impl Fn() -> bool,
+) -> Result<Vec<Committable>, ConnectorError> {
     let job = move || {
         inject::point(points::WORKER_PREPARE_BEFORE).map_err(injected)?;
         let prepared = prepare()?;
         inject::point(points::WORKER_PREPARE_AFTER).map_err(injected)?;
         Ok::<_, ConnectorError>(prepared)
     };
-    match tokio::time::timeout(PREPARE_DEADLINE, holdfast_runtime::blocking(job)).await {
+    let mut running = std::pin::pin!(holdfast_runtime::blocking(job));
+    let outcome = loop {
+        let outcome = tokio::time::timeout(PREPARE_DEADLINE, &mut running).await;
+        if outcome.is_ok() || !holds_row() {
+            break outcome;
+        }
+    };
+    match outcome {
         Ok(Ok(result)) => result,
         Ok(Err(panic)) => Err(ConnectorError::Io(format!("it has panicked: {panic}"))),
         Err(_) => Err(ConnectorError::Io(format!(
@@ -237,7 +250,12 @@ mod tests {
         let fine: PrepareJob = Box::new(move || Ok(vec![committable]));
         let mut told = Vec::new();
         let prepares = vec![("a".to_owned(), late), ("b".to_owned(), fine)];
-        let waits = prepare_all(prepares, |uid, committables| told.push((uid, committables.len()))).await;
+        let waits = prepare_all(
+            prepares,
+            || false,
+            |uid, committables| told.push((uid, committables.len())),
+        )
+        .await;
         assert!(waits.unwrap().unwrap().contains("no answer"));
         assert_eq!(told, [("a".to_owned(), 0), ("b".to_owned(), 1)]);
     }

@@ -1,6 +1,7 @@
 //! What the agent hands to the engine and what it gets back: plain types. Must not know threads, sockets or operators.
 
 use super::capture::CapturedState;
+use crate::operators::OperatorError;
 use crate::state::StateError;
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
@@ -63,6 +64,17 @@ pub struct Deployment {
     pub restore: Option<RestoreState>,
     /// The tasks do and store nothing of a later level ([`holdfast_common::features`]).
     pub feature_level: u32,
+    /// What the attempt does about permanent errors.
+    pub errors: ErrorHandling,
+}
+
+/// What an attempt does about permanent errors. The default fails on them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ErrorHandling {
+    /// The attempt only finds out whether an error is gone: it writes no output and takes no checkpoint.
+    pub is_dry_run: bool,
+    /// A sink keeps a rejected row and retries it.
+    pub sinks_hold: bool,
 }
 
 /// A checkpoint's state, as far as this worker's vertices need it.
@@ -114,7 +126,7 @@ pub enum EngineEvent {
         /// The new status.
         status: TaskStatus,
         /// Why, for FAILED.
-        error: Option<String>,
+        error: Option<OperatorError>,
     },
     /// A task captured its state at a barrier.
     Snapshot {

@@ -6,6 +6,7 @@ use super::events::EventQueue;
 use super::input::{InputChannel, InputGate};
 use super::output::{OutEdge, Outlet, Output, Target};
 use super::partition::Partitioner;
+use super::rejections::{Discard, TaskRejections, is_discarded};
 use super::restore::VertexState;
 use super::task::{Head, Task, TaskParts};
 use crate::exchange::{InboundChannels, Link, LinkChannel, Peer, RemoteOutlet};
@@ -13,7 +14,8 @@ use crate::flow::cell::{TaskCell, TaskId};
 use crate::flow::channel::{Credit, Inbox};
 use crate::flow::waker::Waker;
 use crate::operators::{
-    self, BuildError, Chain, ChainNode, NO_WATERMARK, Operator, Setting, SourceHead, SourceTiming, WindowEnds,
+    self, BuildError, Chain, ChainNode, NO_WATERMARK, Operator, Setting, SinkOperator, SourceHead,
+    SourceTiming, WindowEnds, operator_label,
 };
 use crate::state::disk::Disks;
 use crate::state::{Home, Restored, StateError};
@@ -26,6 +28,7 @@ use holdfast_dataflow::connector::{ConnectorRegistry, SinkContext, SourceContext
 use holdfast_dataflow::expr::World;
 use holdfast_dataflow::graph::{Edge, OperatorNode, Partitioning, Vertex};
 use holdfast_dataflow::operator::{OperatorSpec, SourceSpec};
+use holdfast_dataflow::rejection::Rejections;
 use holdfast_dataflow::rows::Rows;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -240,27 +243,37 @@ impl Builder<'_> {
         let counted = state.iter().flat_map(|s| s.counted(subtask, vertex.parallelism));
         counted.for_each(|part| cell.counters.go_on(part));
         let output = self.output(vertex, subtask, &cell)?;
+        let context = |uid| self.sink_context(vertex, &cell, uid, Arc::default());
+        let rejections = TaskRejections::new(
+            d,
+            vertex,
+            &*self.site.registry,
+            &self.site.world(),
+            &cell,
+            context,
+        )
+        .map_err(|e| EngineError::Connector(e.to_string()))?;
         let source = vertex.chain.first().and_then(|node| match &node.spec {
-            OperatorSpec::Source(spec) => Some((spec, &node.uid, &node.name)),
+            OperatorSpec::Source(spec) => Some((spec, node)),
             _ => None,
         });
         let head = match source {
-            Some((spec, uid, name)) => {
+            Some((spec, node)) => {
                 let head = self
-                    .source(vertex, spec, uid, subtask, state)
-                    .map_err(|e| e.at_operator(name))?;
-                Head::Source(uid.clone(), Box::new(head))
+                    .source(vertex, spec, &node.uid, subtask, state, &rejections.of_source)
+                    .map_err(|e| e.at_operator(&node.name))?;
+                Head::Source(node.uid.clone(), Box::new(head))
             }
             None => Head::Inputs(InputGate::new(self.inputs(vertex, subtask)?, last, watermark_ms)),
         };
         let mut nodes = Vec::new();
         for (node, inputs) in d.graph.operators(vertex).skip(usize::from(source.is_some())) {
             let operator = self
-                .operator(vertex, node, &inputs, &cell, state)
+                .operator(vertex, node, &inputs, &cell, state, &rejections.of_sink)
                 .map_err(|e| e.at_operator(&node.name))?;
             nodes.push(ChainNode {
                 uid: node.uid.clone(),
-                name: node.name.clone(),
+                label: operator_label(&node.name, &node.lines),
                 operator,
             });
         }
@@ -273,6 +286,11 @@ impl Builder<'_> {
             clock: self.site.clock.clone(),
             last,
             watermark_ms,
+            source_label: source
+                .map(|(_, node)| operator_label(&node.name, &node.lines))
+                .unwrap_or_default(),
+            rejections,
+            is_dry_run: d.errors.is_dry_run,
         }))
     }
 
@@ -283,6 +301,7 @@ impl Builder<'_> {
         uid: &str,
         subtask: u32,
         state: Option<VertexState<'_>>,
+        rejections: &Arc<Rejections>,
     ) -> Result<SourceHead, EngineError> {
         let failed = |e: holdfast_dataflow::connector::ConnectorError| EngineError::Connector(e.to_string());
         let splits = state.map(|s| s.splits(uid)).unwrap_or_default();
@@ -297,7 +316,7 @@ impl Builder<'_> {
             notes: counters.notes.clone(),
             wake: cell.wake(),
             feature_level: self.d.feature_level,
-            rejections: Arc::default(),
+            rejections: Arc::clone(rejections),
         };
         let restored = splits
             .iter()
@@ -324,7 +343,29 @@ impl Builder<'_> {
         };
         SourceHead::new(spec, reader, &splits, timing, self.site.clock.now_ms())
             .map(|head| head.in_world(&self.site.world()))
-            .map_err(|e| EngineError::Connector(e.0))
+            .map_err(|e| EngineError::Connector(e.to_string()))
+    }
+
+    fn sink_context(
+        &self,
+        vertex: &Vertex,
+        cell: &TaskCell,
+        uid: String,
+        rejections: Arc<Rejections>,
+    ) -> SinkContext {
+        SinkContext {
+            job: self.d.job,
+            attempt: self.d.attempt,
+            uid,
+            subtask: cell.id.subtask,
+            parallelism: vertex.parallelism,
+            clock: self.site.clock.clone(),
+            tmp_dir: self.site.tmp_dir.clone(),
+            wake: cell.wake(),
+            notes: cell.counters.notes.clone(),
+            feature_level: self.d.feature_level,
+            rejections,
+        }
     }
 
     fn operator(
@@ -334,7 +375,22 @@ impl Builder<'_> {
         inputs: &[SchemaRef],
         cell: &TaskCell,
         state: Option<VertexState<'_>>,
+        rejections: &Arc<Rejections>,
     ) -> Result<Box<dyn Operator>, EngineError> {
+        if let OperatorSpec::Sink(table) = &node.spec {
+            let sink = self
+                .site
+                .registry
+                .sink(table)
+                .map_err(|e| EngineError::Connector(e.to_string()))?;
+            if is_discarded(self.d, sink.as_ref()) {
+                return Ok(Box::new(SinkOperator::new(
+                    Box::new(Discard),
+                    false,
+                    Arc::default(),
+                )));
+            }
+        }
         let (subtask, groups) = (cell.id.subtask, self.d.graph.max_parallelism);
         let setting = Setting {
             inputs,
@@ -342,25 +398,13 @@ impl Builder<'_> {
             home: &self.home,
             world: self.site.world(),
             registry: &*self.site.registry,
-            subtask: SinkContext {
-                job: self.d.job,
-                attempt: self.d.attempt,
-                uid: node.uid.clone(),
-                subtask,
-                parallelism: vertex.parallelism,
-                clock: self.site.clock.clone(),
-                tmp_dir: self.site.tmp_dir.clone(),
-                wake: cell.wake(),
-                notes: cell.counters.notes.clone(),
-                feature_level: self.d.feature_level,
-                rejections: Arc::default(),
-            },
+            subtask: self.sink_context(vertex, cell, node.uid.clone(), Arc::clone(rejections)),
             written: cell.counters.records_out.clone(),
             notes: cell.counters.notes.clone(),
         };
         let mut operator = operators::build(&node.spec, setting).map_err(|e| match e {
             BuildError::Connector(e) => EngineError::Connector(e.to_string()),
-            BuildError::Operator(e) => EngineError::Invalid(e.0),
+            BuildError::Operator(e) => EngineError::Invalid(e.to_string()),
         })?;
         if let Some(state) = state.filter(|_| node.spec.is_stateful()) {
             let range = range_of(subtask, groups, vertex.parallelism);
@@ -380,7 +424,7 @@ impl Builder<'_> {
             };
             operator
                 .restore(restored)
-                .map_err(|e| EngineError::Restore(e.0))?;
+                .map_err(|e| EngineError::Restore(e.to_string()))?;
         }
         Ok(operator)
     }

@@ -4,6 +4,7 @@
 
 use super::api::{EngineEvent, EngineEvents};
 use crate::flow::cell::TaskId;
+use crate::operators::OperatorError;
 use holdfast_common::CheckpointId;
 use holdfast_common::limits::ENGINE_EVENTS_MAX;
 use holdfast_proto::control::TaskStatus;
@@ -26,7 +27,7 @@ impl EventQueue {
     }
 
     /// Adds a change of status.
-    pub fn status(&self, id: &TaskId, status: TaskStatus, error: Option<String>) {
+    pub fn status(&self, id: &TaskId, status: TaskStatus, error: Option<OperatorError>) {
         self.push(EngineEvent::TaskStatus {
             job: id.job,
             attempt: id.attempt,

@@ -32,11 +32,13 @@ mod aligner;
 mod api;
 mod build;
 mod capture;
+mod dead_letters;
 mod events;
 mod input;
 mod output;
 mod partition;
 mod placing;
+mod rejections;
 mod restore;
 mod slot;
 pub(crate) mod stepped;
@@ -50,8 +52,8 @@ mod threads_tests;
 pub use crate::flow::cell::Tally;
 pub use aligner::{Aligner, Verdict};
 pub use api::{
-    Deployment, EngineConfig, EngineError, EngineEvent, EngineEvents, KeyedObjects, Pieces, RestoreState,
-    SlotPlace, VertexRestore,
+    Deployment, EngineConfig, EngineError, EngineEvent, EngineEvents, ErrorHandling, KeyedObjects, Pieces,
+    RestoreState, SlotPlace, VertexRestore,
 };
 pub use capture::{CapturedOperator, CapturedState, STATE_VERSION};
 #[cfg(test)]
@@ -422,6 +424,15 @@ impl Engine {
         };
         self.inner
             .with_task(job, attempt, vertex, subtask, |c| c.send(mail));
+    }
+
+    /// Whether a task's sink holds a rejected row.
+    #[must_use]
+    pub fn holds_row(&self, job: JobId, attempt: AttemptId, vertex: VertexId, subtask: u32) -> bool {
+        let mut holds = false;
+        self.inner
+            .with_task(job, attempt, vertex, subtask, |cell| holds = cell.holds_row());
+        holds
     }
 
     /// Fails a task from outside, for instance because a prepare job failed: its output would otherwise be lost.

@@ -61,7 +61,9 @@ impl Outlet {
             match &mut self.target {
                 Target::Local(inbox, _) => {
                     if !inbox.push(Payload::Event(event), charge) {
-                        return Err(OperatorError("a channel's credit does not add up".to_owned()));
+                        return Err(OperatorError::retriable(
+                            "a channel's credit does not add up".to_owned(),
+                        ));
                     }
                 }
                 Target::Remote(outlet) => outlet.send(event, charge).map_err(OperatorError)?,
@@ -106,7 +108,7 @@ impl OutEdge {
             (Some(packed), _) => rows.pack(packed)?,
             (None, None) => rows.batch.clone(),
             (None, Some(_)) => {
-                return Err(OperatorError(
+                return Err(OperatorError::retriable(
                     "a row is taken back where the plan has only inserts".to_owned(),
                 ));
             }
@@ -125,7 +127,9 @@ impl OutEdge {
     fn send(&mut self, to: usize, batch: RecordBatch) -> Result<(), OperatorError> {
         match self.outlets.get_mut(to) {
             Some(outlet) => outlet.send(Event::Data(batch)),
-            None => Err(OperatorError(format!("an edge has no destination {to}"))),
+            None => Err(OperatorError::retriable(format!(
+                "an edge has no destination {to}"
+            ))),
         }
     }
 

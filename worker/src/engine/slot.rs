@@ -3,6 +3,7 @@
 
 use super::task::{Progress, Task};
 use crate::flow::waker::Waker;
+use crate::operators::OperatorError;
 use holdfast_common::limits::{SLOT_PARK_MAX, SLOT_STACK_BYTES, TASK_TURNS_PER_STEP};
 use holdfast_proto::control::TaskStatus;
 use parking_lot::Mutex;
@@ -152,7 +153,10 @@ impl Running {
         let progress = match catch_unwind(AssertUnwindSafe(|| task.step(TASK_TURNS_PER_STEP))) {
             Ok(progress) => progress,
             Err(panic) => {
-                task.fail(format!("panic: {}", panic_text(panic.as_ref())));
+                task.fail(OperatorError::retriable(format!(
+                    "panic: {}",
+                    panic_text(panic.as_ref())
+                )));
                 Progress::Failed
             }
         };

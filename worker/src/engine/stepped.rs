@@ -40,6 +40,7 @@ impl Stepped {
             attempt: AttemptId(1),
             plan: String::new(),
             feature_level: holdfast_common::features::FEATURE_LEVEL,
+            errors: super::ErrorHandling::default(),
             settings: Configuration::from_pairs(&graph.settings)
                 .map_err(|e| EngineError::Invalid(e.to_string()))?,
             slots: vec![here; graph.parallelism as usize],

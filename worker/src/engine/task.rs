@@ -6,16 +6,19 @@ use super::capture::{CapturedOperator, CapturedState};
 use super::events::EventQueue;
 use super::input::{InputGate, InputTurn};
 use super::output::Output;
+use super::rejections::TaskRejections;
 use crate::flow::cell::{Mail, TaskCell};
 use crate::flow::event::Barrier;
 use crate::flow::meter::Stopwatch;
 use crate::operators::{
-    Chain, END_WATERMARK, NO_WATERMARK, OperatorError, SnapshotError, SourceHead, SourceTurn,
+    BatchOrigins, Chain, END_WATERMARK, ErrorKind, NO_WATERMARK, OperatorError, SnapshotError, SourceHead,
+    SourceTurn,
 };
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::SharedClock;
 use holdfast_common::inject::{self, points};
 use holdfast_dataflow::connector::{Committable, PrepareJob, SinkTurn};
+use holdfast_dataflow::rows::Rows;
 use holdfast_proto::control::TaskStatus;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -79,6 +82,9 @@ pub struct Task {
     flushing: Option<(Barrier, u32)>,
     /// Bytes of rows that were taken since nothing was due last.
     ahead_bytes: usize,
+    source_label: String,
+    rejections: TaskRejections,
+    is_dry_run: bool,
 }
 
 /// What a task is made of.
@@ -99,6 +105,12 @@ pub struct TaskParts {
     pub last: CheckpointId,
     /// Event time of the restore.
     pub watermark_ms: i64,
+    /// How errors name the source, if there is one.
+    pub source_label: String,
+    /// What the source and the sink reject.
+    pub rejections: TaskRejections,
+    /// Sinks discard their rows, so no checkpoint may cover them.
+    pub is_dry_run: bool,
 }
 
 impl Task {
@@ -120,6 +132,9 @@ impl Task {
             fall_idle: false,
             flushing: None,
             ahead_bytes: 0,
+            source_label: parts.source_label,
+            rejections: parts.rejections,
+            is_dry_run: parts.is_dry_run,
         }
     }
 
@@ -142,17 +157,17 @@ impl Task {
         match self.try_step(turns) {
             Ok(progress) => progress,
             Err(error) => {
-                self.fail(error.0);
+                self.fail(self.rejections.explain(error));
                 Progress::Failed
             }
         }
     }
 
     /// Ends the task with an error.
-    pub fn fail(&mut self, error: String) {
+    pub fn fail(&mut self, error: OperatorError) {
         self.phase = Phase::Failed;
         if self.cell.set_status(TaskStatus::Failed) {
-            tracing::warn!(task = %self.cell.id, error, "task failed");
+            tracing::warn!(task = %self.cell.id, %error, "task failed");
             self.events.status(&self.cell.id, TaskStatus::Failed, Some(error));
         }
     }
@@ -169,6 +184,7 @@ impl Task {
     fn try_step(&mut self, turns: usize) -> Result<Progress, OperatorError> {
         let now_ms = self.clock.now_ms();
         self.read_mail()?;
+        self.rejections.report_held(&self.cell, now_ms);
         for turn in 0..turns {
             let watch = self.chain.watch();
             watch.switch(watch.last());
@@ -178,10 +194,16 @@ impl Task {
             let SinkTurn::Ready(sink_due) = self.chain.turn(now_ms)? else {
                 return Ok(Progress::Blocked);
             };
+            let SinkTurn::Ready(dead_letters_due) = self.rejections.poll(now_ms)? else {
+                return Ok(Progress::Blocked);
+            };
             if let Some(idle) = self.turn(now_ms)? {
                 let linger = self.output.linger_left_ms(now_ms);
                 let linger = linger.map(|l| Duration::from_millis(l.max(1)));
-                let wait = [idle, linger, sink_due].into_iter().flatten().min();
+                let wait = [idle, linger, sink_due, dead_letters_due]
+                    .into_iter()
+                    .flatten()
+                    .min();
                 self.count_late();
                 return Ok(if turn == 0 {
                     Progress::Idle(wait)
@@ -227,9 +249,12 @@ impl Task {
                     sink_uid,
                     committables,
                 } => {
+                    for dead_letters in &mut self.rejections.dead_letters {
+                        dead_letters.prepared(&sink_uid, checkpoint, &committables);
+                    }
                     self.chain.prepared(&sink_uid, checkpoint, committables);
                 }
-                Mail::Fail(reason) => return Err(OperatorError(reason)),
+                Mail::Fail(reason) => return Err(OperatorError::retriable(reason)),
             }
         }
         Ok(())
@@ -264,6 +289,9 @@ impl Task {
         }
         self.settled = checkpoint;
         self.chain.settled(checkpoint);
+        for dead_letters in &mut self.rejections.dead_letters {
+            dead_letters.settled(checkpoint);
+        }
         if let Head::Source(_, head) = &mut self.head {
             head.settled(checkpoint);
         }
@@ -378,13 +406,17 @@ impl Task {
             return Ok(Some(None));
         };
         self.chain.watch().switch(0);
-        match head.turn(now_ms)? {
+        match head
+            .turn(now_ms)
+            .map_err(|error| error.in_operator(&self.source_label))?
+        {
             SourceTurn::Rows(rows) => {
+                let origins = head.take_origins(rows.len());
                 if !rows.is_empty() {
                     let bytes = crate::flow::event::batch_bytes(&rows.batch);
                     self.count_in(rows.len(), bytes);
                     self.chain.watch().rows(0, rows.len());
-                    self.chain.process(0, rows, &mut self.output)?;
+                    self.process_traced(rows, origins)?;
                 }
             }
             SourceTurn::Watermark(watermark_ms) => self.advance(watermark_ms),
@@ -397,6 +429,24 @@ impl Task {
             }
         }
         Ok(None)
+    }
+
+    /// Passes a source's rows down the chain, so that an error can name the record at fault.
+    fn process_traced(&mut self, rows: Rows, origins: Option<BatchOrigins>) -> Result<(), OperatorError> {
+        let Some(tracer) = &self.rejections.tracer else {
+            return self.chain.process(0, rows, &mut self.output);
+        };
+        let written = || self.cell.counters.records_out.load(Ordering::Relaxed);
+        let first_number = written();
+        let outcome = self.chain.process(0, rows.clone(), &mut self.output);
+        let outcome = outcome.map_err(|error| match error.kind() {
+            ErrorKind::Permanent => tracer.first_error(&rows, origins.as_ref()).unwrap_or(error),
+            ErrorKind::Retriable => error,
+        });
+        if let Some(origins) = origins {
+            tracer.written(rows, origins, first_number..written());
+        }
+        outcome
     }
 
     fn count_in(&self, rows: usize, bytes: usize) {
@@ -527,6 +577,13 @@ impl Task {
     }
 
     fn snapshot(&mut self, checkpoint: CheckpointId) -> Result<Captured, SnapshotError> {
+        if self.is_dry_run {
+            return Err(SnapshotError::Declined("the attempt is a dry run".to_owned()));
+        }
+        // An operator's prepare job must run once it is made, so nothing may decline after that.
+        for dead_letters in &self.rejections.dead_letters {
+            dead_letters.check_ready()?;
+        }
         self.count_late();
         let mut operators = Vec::new();
         if let Head::Source(uid, head) = &mut self.head {
@@ -550,6 +607,13 @@ impl Task {
                 splits: Vec::new(),
             });
         }
+        for dead_letters in &mut self.rejections.dead_letters {
+            let (uid, snapshot) = dead_letters.snapshot(checkpoint)?;
+            prepares.extend(snapshot.prepare.map(|job| (uid.clone(), job)));
+            if !snapshot.pending.is_empty() {
+                pending.push((uid, snapshot.pending));
+            }
+        }
         let state = CapturedState {
             operators,
             watermark_ms: Some(self.chain.time_reached(self.watermark_ms)).filter(|at| *at != NO_WATERMARK),
@@ -562,7 +626,7 @@ impl Task {
 
 /// A crash point. An injected error fails the task, as one in its operators does.
 fn fail_at(point: &'static str) -> Result<(), OperatorError> {
-    inject::point(point).map_err(|error| OperatorError(error.to_string()))
+    inject::point(point).map_err(|error| OperatorError::retriable(error.to_string()))
 }
 
 type Captured = (

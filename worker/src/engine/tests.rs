@@ -114,6 +114,7 @@ impl Sim {
             my_slots: (0..self.parallelism).collect(),
             restore: self.completed.clone(),
             feature_level: holdfast_common::features::FEATURE_LEVEL,
+            errors: super::ErrorHandling::default(),
         };
         let site = Site {
             disks: None,

@@ -83,6 +83,7 @@ impl Cluster {
                 my_slots: vec![slot],
                 restore: restore.clone(),
                 feature_level: holdfast_common::features::FEATURE_LEVEL,
+                errors: super::ErrorHandling::default(),
             })
         });
         futures::future::try_join_all(deployments).await.map(|_| ())
@@ -221,7 +222,7 @@ fn a_panic_fails_the_attempt_and_a_restore_goes_on() {
                 },
             ) = cluster.next().await
             {
-                break error.unwrap();
+                break error.unwrap().to_string();
             }
         };
         assert!(error.contains("panic: a bug in the reader"), "{error}");
@@ -269,7 +270,7 @@ fn the_loss_of_a_worker_fails_the_others_and_names_it() {
                 },
             ) = cluster.next().await
             {
-                break error.unwrap();
+                break error.unwrap().to_string();
             }
         };
         assert!(error.contains(&lost.data_addr()), "{error}");
@@ -325,6 +326,7 @@ fn a_deployment_ends_when_it_is_cancelled() {
             my_slots: vec![0],
             restore: None,
             feature_level: holdfast_common::features::FEATURE_LEVEL,
+            errors: super::ErrorHandling::default(),
         };
         let deploying = tokio::spawn({
             let engine = engine.clone();

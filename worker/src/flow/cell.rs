@@ -9,13 +9,16 @@ use holdfast_common::limits::TASK_MAIL_MAX;
 use holdfast_common::{AttemptId, CheckpointId, JobId, VertexId};
 use holdfast_dataflow::connector::{Committable, Wake};
 use holdfast_dataflow::notes::{self, Notes};
-use holdfast_proto::control::{TaskReport, TaskStatus};
+use holdfast_proto::control::{HeldRow, TaskReport, TaskStatus};
 use holdfast_proto::snapshot::{Note, SubtaskState};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicU64, Ordering};
+
+/// Characters of the error about a held row, which every heartbeat carries.
+const HELD_ROW_CHARS_MAX: usize = 2000;
 
 /// Which task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -146,6 +149,7 @@ pub struct TaskCell {
     gone: AtomicBool,
     mail: Mutex<VecDeque<Mail>>,
     has_mail: AtomicBool,
+    held_row: Mutex<Option<HeldRow>>,
 }
 
 impl TaskCell {
@@ -166,6 +170,7 @@ impl TaskCell {
             gone: AtomicBool::new(false),
             mail: Mutex::new(VecDeque::new()),
             has_mail: AtomicBool::new(false),
+            held_row: Mutex::new(None),
         }
     }
 
@@ -235,6 +240,20 @@ impl TaskCell {
         self.gone.load(Ordering::Acquire)
     }
 
+    /// Says why the task's sink holds a row, or that it holds none.
+    pub fn set_held_row(&self, error: Option<String>, now_ms: u64) {
+        *self.held_row.lock() = error.map(|error| HeldRow {
+            error: error.chars().take(HELD_ROW_CHARS_MAX).collect(),
+            since_ms: now_ms,
+        });
+    }
+
+    /// Whether the task's sink holds a rejected row.
+    #[must_use]
+    pub fn holds_row(&self) -> bool {
+        self.held_row.lock().is_some()
+    }
+
     /// What a connector of the task rings.
     #[must_use]
     pub fn wake(&self) -> Wake {
@@ -264,6 +283,7 @@ impl TaskCell {
             backpressured_ms: read(&c.blocked_us) / 1000,
             notes,
             pace: None,
+            held_row: self.held_row.lock().clone(),
             operators: self.meters.iter().map(Meter::report).collect(),
         })
     }

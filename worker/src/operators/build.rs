@@ -98,7 +98,7 @@ pub fn build(spec: &OperatorSpec, setting: Setting<'_>) -> Result<Box<dyn Operat
         OperatorSpec::Sink(table) => {
             let sink = setting.registry.sink(table)?;
             let operator = SinkOperator::new(sink.writer(setting.subtask)?, sink.commits(), setting.written);
-            Box::new(operator.taking(sink.changelog()))
+            Box::new(operator.taking(sink.changelog()).staging(sink.stages_output()))
         }
     })
 }

@@ -9,7 +9,7 @@ use holdfast_dataflow::rows::Rows;
 
 impl From<ExprError> for OperatorError {
     fn from(error: ExprError) -> Self {
-        Self(error.to_string())
+        Self::permanent(error.to_string())
     }
 }
 

@@ -12,8 +12,8 @@ use holdfast_dataflow::rows::Rows;
 pub struct ChainNode {
     /// See [`holdfast_dataflow::graph::OperatorNode::uid`].
     pub uid: String,
-    /// What people see.
-    pub name: String,
+    /// How errors name it: see [`super::operator_label`].
+    pub label: String,
     /// The operator.
     pub operator: Box<dyn Operator>,
 }
@@ -65,18 +65,10 @@ impl Downstream<'_> {
                 };
                 let done = node.operator.on_rows(input, rows, &mut out);
                 self.watch.switch(caller);
-                done.map_err(|e| named(&node.name, e))
+                done.map_err(|e| e.in_operator(&node.label))
             }
         }
     }
-}
-
-fn named(name: &str, error: OperatorError) -> OperatorError {
-    // Nested calls pass through several operators: only the innermost names itself.
-    if error.0.starts_with("operator '") {
-        return error;
-    }
-    OperatorError(format!("operator '{name}': {}", error.0))
 }
 
 impl Chain {
@@ -177,7 +169,7 @@ impl Chain {
             return node
                 .operator
                 .drain(&mut downstream)
-                .map_err(|e| named(&node.name, e));
+                .map_err(|e| e.in_operator(&node.label));
         }
         if let Some((at, watermark_ms)) = self.advancing {
             let before = at.checked_sub(1).map(|before| &self.nodes[before].operator);
@@ -188,7 +180,7 @@ impl Chain {
                     self.watch.watermark(self.first + at, watermark_ms);
                     node.operator
                         .on_watermark(watermark_ms)
-                        .map_err(|e| named(&node.name, e))?;
+                        .map_err(|e| e.in_operator(&node.label))?;
                     Some((at + 1, watermark_ms))
                 }
                 None => {
@@ -208,7 +200,10 @@ impl Chain {
         let mut soonest = None;
         for (place, node) in (self.first..).zip(&mut self.nodes) {
             self.watch.switch(place);
-            let turn = node.operator.turn(now_ms).map_err(|e| named(&node.name, e))?;
+            let turn = node
+                .operator
+                .turn(now_ms)
+                .map_err(|e| e.in_operator(&node.label))?;
             let SinkTurn::Ready(again) = turn else {
                 return Ok(SinkTurn::Full);
             };
@@ -233,12 +228,10 @@ impl Chain {
             self.watch.switch(place);
             let snapshot = node.operator.snapshot(checkpoint).map_err(|e| match e {
                 SnapshotError::Declined(reason) => {
-                    SnapshotError::Declined(format!("operator '{}': {reason}", node.name))
+                    SnapshotError::Declined(format!("{}: {reason}", node.label))
                 }
-                SnapshotError::Busy(reason) => {
-                    SnapshotError::Busy(format!("operator '{}': {reason}", node.name))
-                }
-                SnapshotError::Failed(error) => SnapshotError::Failed(named(&node.name, error)),
+                SnapshotError::Busy(reason) => SnapshotError::Busy(format!("{}: {reason}", node.label)),
+                SnapshotError::Failed(error) => SnapshotError::Failed(error.in_operator(&node.label)),
             })?;
             all.push((node.uid.clone(), snapshot));
         }

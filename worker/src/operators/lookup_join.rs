@@ -43,7 +43,7 @@ pub struct LookupJoin {
 type Pair = (u32, Option<u32>);
 
 fn failed(error: ConnectorError) -> OperatorError {
-    OperatorError(format!("the lookup failed: {error}"))
+    OperatorError::of_connector("the lookup failed", &error)
 }
 
 impl LookupJoin {

@@ -4,10 +4,12 @@
 mod build;
 mod calc;
 mod chain;
+mod error;
 mod group_aggregate;
 mod join;
 mod join_rows;
 mod lookup_join;
+mod origins;
 mod rank;
 mod sink;
 mod source;
@@ -20,6 +22,8 @@ mod window;
 pub use build::{BuildError, Setting, build};
 pub use calc::Calc;
 pub use chain::{Chain, ChainNode};
+pub use error::{ErrorKind, OperatorError, operator_label};
+pub use origins::{BatchOrigins, RowTracer};
 pub use sink::SinkOperator;
 pub use source::{SourceHead, SourceTiming, SourceTurn};
 pub use window::{GroupTimes, WindowAggregate, WindowAssign, WindowEnds};
@@ -38,21 +42,11 @@ pub const NO_WATERMARK: i64 = i64::MIN;
 /// Nothing will ever be late again: the input has ended.
 pub const END_WATERMARK: i64 = i64::MAX;
 
-/// Why an operator fails its attempt.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct OperatorError(pub String);
-
-impl From<StateError> for OperatorError {
-    fn from(error: StateError) -> Self {
-        Self(error.0)
-    }
-}
-
-impl From<arrow::error::ArrowError> for OperatorError {
-    fn from(error: arrow::error::ArrowError) -> Self {
-        Self(error.to_string())
-    }
+/// The former constructor, while other branches still call it.
+#[allow(non_snake_case, missing_docs)]
+#[must_use]
+pub fn OperatorError(reason: String) -> OperatorError {
+    OperatorError::permanent(reason)
 }
 
 /// Takes what an operator emits.

@@ -1,12 +1,12 @@
 //! The end of a chain: hands rows to a writer, and keeps what was prepared until a checkpoint that covers it is
 //! complete in the log. Must not commit anything: that is the leader's decision.
 
-use super::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError};
+use super::{Collector, ErrorKind, Operator, OperatorError, OperatorSnapshot, SnapshotError};
 use arrow::array::BooleanArray;
 use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::COMMITTABLES_UNSETTLED_MAX;
-use holdfast_dataflow::connector::{Committable, SinkTurn, SinkWriter};
+use holdfast_dataflow::connector::{Committable, ConnectorError, SinkTurn, SinkWriter};
 use holdfast_dataflow::rows::{Changelog, RowKind, Rows};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +17,8 @@ pub struct SinkOperator {
     writer: Box<dyn SinkWriter>,
     /// Whether the writer's committables matter.
     commits: bool,
+    /// No reader sees its rows before they are committed.
+    stages_output: bool,
     changelog: Changelog,
     /// Checkpoints that were prepared and are not settled; `None` until the prepare job's result is known.
     unsettled: BTreeMap<CheckpointId, Option<Vec<Committable>>>,
@@ -31,6 +33,7 @@ impl SinkOperator {
         Self {
             writer,
             commits,
+            stages_output: false,
             changelog: Changelog::Append,
             unsettled: BTreeMap::new(),
             rows,
@@ -43,7 +46,27 @@ impl SinkOperator {
         Self { changelog, ..self }
     }
 
-    fn pending(&self) -> Result<Vec<Committable>, SnapshotError> {
+    /// For a writer whose rows no reader sees before they are committed.
+    #[must_use]
+    pub fn staging(self, stages_output: bool) -> Self {
+        Self {
+            stages_output,
+            ..self
+        }
+    }
+
+    /// A permanent error is one that a dry run meets again, and a dry run writes only to sinks that stage their output. The
+    /// others hold a rejected row in the next attempt.
+    fn failed(&self, what: &str, error: &ConnectorError) -> OperatorError {
+        let error = OperatorError::of_connector(what, error);
+        match self.stages_output {
+            true => error,
+            false => error.with_kind(ErrorKind::Retriable),
+        }
+    }
+
+    /// What was prepared for checkpoints that did not complete.
+    pub(crate) fn pending(&self) -> Result<Vec<Committable>, SnapshotError> {
         let mut pending = Vec::new();
         if inject::bug(bugs::PENDING_DROPPED) {
             return Ok(pending);
@@ -58,7 +81,7 @@ impl SinkOperator {
             pending.extend(committables.iter().cloned());
         }
         if pending.len() > COMMITTABLES_UNSETTLED_MAX {
-            return Err(SnapshotError::Failed(OperatorError(format!(
+            return Err(SnapshotError::Failed(OperatorError::retriable(format!(
                 "{} outputs wait for a checkpoint to complete; none has since checkpoint {}",
                 pending.len(),
                 self.unsettled.keys().next().copied().unwrap_or_default()
@@ -80,14 +103,13 @@ impl Operator for SinkOperator {
             let keep: Vec<bool> = kinds.iter().map(|kind| *kind != RowKind::UpdateBefore).collect();
             rows = rows.filter(&BooleanArray::from(keep))?;
         }
+        self.rows.fetch_add(rows.len() as u64, Ordering::Relaxed);
         let written = match &rows.kinds {
             _ if rows.is_empty() => Ok(()),
             None => self.writer.write(&rows.batch),
             Some(kinds) => self.writer.change(&rows.batch, kinds),
         };
-        written.map_err(|e| OperatorError(format!("the sink refused rows: {e}")))?;
-        self.rows.fetch_add(rows.len() as u64, Ordering::Relaxed);
-        Ok(())
+        written.map_err(|e| self.failed("the sink refused rows", &e))
     }
 
     fn on_watermark(&mut self, watermark_ms: i64) -> Result<(), OperatorError> {
@@ -97,7 +119,7 @@ impl Operator for SinkOperator {
 
     fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
         let turn = self.writer.turn(now_ms);
-        turn.map_err(|e| OperatorError(format!("the sink failed: {e}")))
+        turn.map_err(|e| self.failed("the sink failed", &e))
     }
 
     fn snapshot(&mut self, checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
@@ -106,7 +128,7 @@ impl Operator for SinkOperator {
             .writer
             .prepare(checkpoint)
             // Rows that could not be closed are lost to this attempt: only replaying brings them back.
-            .map_err(|e| SnapshotError::Failed(OperatorError(format!("the sink cannot prepare: {e}"))))?;
+            .map_err(|e| SnapshotError::Failed(self.failed("the sink cannot prepare", &e)))?;
         if self.commits {
             self.unsettled.insert(checkpoint, None);
         }
@@ -134,7 +156,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use arrow::record_batch::RecordBatch;
-    use holdfast_dataflow::connector::{ConnectorError, PrepareJob};
+    use holdfast_dataflow::connector::PrepareJob;
 
     struct Nothing;
 
@@ -197,9 +219,10 @@ mod tests {
         // Declining would let the task go on without the rows that were lost.
         let mut sink = SinkOperator::new(Box::new(Broken), true, Arc::default());
         let error = sink.snapshot(CheckpointId(1)).err().unwrap();
-        let SnapshotError::Failed(OperatorError(text)) = error else {
+        let SnapshotError::Failed(error) = error else {
             panic!("{error:?}");
         };
+        let text = error.to_string();
         assert!(text.contains("the disk is full"), "{text}");
     }
 

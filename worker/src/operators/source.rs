@@ -1,6 +1,7 @@
 //! The head of a source task: polls a reader, computes columns, and generates watermarks per split. Must not know what
 //! lies behind the reader, nor when barriers pass.
 
+use super::origins::{BatchOrigins, first_error};
 use super::time::to_millis;
 use super::watermark::SplitWatermarks;
 use super::window::WindowEnds;
@@ -57,6 +58,8 @@ pub struct SourceHead {
     waiting_ms: u64,
     /// What the last batch brought, if it could not go out at once: the rest of its rows, and watermarks between them.
     held: VecDeque<SourceTurn>,
+    /// The origins of the last batch's rows that have not been passed on.
+    origins: Option<BatchOrigins>,
     /// For a seeded bug: what the last checkpoint saved.
     saved: Vec<SplitState>,
 }
@@ -104,6 +107,7 @@ impl SourceHead {
             last_turn_ms: now_ms,
             waiting_ms: 0,
             held: VecDeque::new(),
+            origins: None,
             saved: Vec::new(),
         };
         // A finished split never speaks again: that it no longer counts must be known from the start.
@@ -174,6 +178,7 @@ impl SourceHead {
         if std::mem::take(&mut self.idle) {
             self.held.push_back(SourceTurn::Watermark(self.emitted_ms));
         }
+        self.origins = self.reader.origins().map(BatchOrigins::new);
         self.take(split, rows)?;
         Ok(self.held.pop_front().unwrap_or(SourceTurn::Again))
     }
@@ -217,7 +222,9 @@ impl SourceHead {
     /// Puts a batch's rows into `held`, and watermarks between them where a row would slip into a window that has ended.
     fn take(&mut self, split: usize, rows: Rows) -> Result<(), OperatorError> {
         let rows = match &self.computed {
-            Some(calc) => calc.apply(rows)?,
+            Some(calc) => calc.apply(rows.clone()).map_err(|error| {
+                first_error(&rows, self.origins.as_ref(), |rows| calc.apply(rows)).unwrap_or(error)
+            })?,
             None => rows,
         };
         let mut next = 0;
@@ -346,6 +353,11 @@ impl SourceHead {
             .collect())
     }
 
+    /// The origins of the rows that the last turn brought, of which there were so many.
+    pub fn take_origins(&mut self, rows: usize) -> Option<BatchOrigins> {
+        Some(self.origins.as_mut()?.take(rows))
+    }
+
     /// Whether rows were read that have not been passed on: no barrier may pass before them.
     #[must_use]
     pub fn holds_rows(&self) -> bool {
@@ -359,7 +371,7 @@ impl SourceHead {
 }
 
 fn failed(error: ConnectorError) -> OperatorError {
-    OperatorError(format!("the source failed: {error}"))
+    OperatorError::of_connector("the source failed", &error)
 }
 
 #[cfg(test)]

@@ -155,7 +155,7 @@ impl Rehearsal {
             match event {
                 EngineEvent::TaskStatus {
                     error: Some(error), ..
-                } => return Err(error.into()),
+                } => return Err(error.to_string().into()),
                 EngineEvent::TaskStatus { status, .. } => {
                     self.finished += usize::from(status == TaskStatus::Finished)
                 }

@@ -4,7 +4,7 @@ use super::state::{
     checkpoint_from, checkpoint_to, failure_from, failure_to, slot_from, slot_to, worker_from, worker_to,
 };
 use super::{CodecError, Result, malformed, status_from, status_to, timeline, unknown, wide, wide_bytes};
-use crate::command::{Command, Proposal, SessionSeq};
+use crate::command::{Command, FailureCause, Proposal, SessionSeq};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_proto::command as pb;
 use pb::proposal::Command as Wire;
@@ -181,6 +181,7 @@ fn job_command_to(command: &Command) -> Wire {
             terminal,
             excused,
             counts_anew,
+            cause,
             restart_at_ms,
             last_reports,
             ..
@@ -191,6 +192,12 @@ fn job_command_to(command: &Command) -> Wire {
             terminal: *terminal,
             excused: *excused,
             counts_anew: *counts_anew,
+            cause: match cause {
+                FailureCause::Other => pb::FailureCause::Other,
+                FailureCause::Permanent => pb::FailureCause::Permanent,
+                FailureCause::Resolved => pb::FailureCause::Resolved,
+            }
+            .into(),
             restart_at_ms: *restart_at_ms,
             last_reports: last_reports.clone(),
         }),
@@ -349,6 +356,11 @@ fn command_from(epoch: LeaderEpoch, wire: Wire) -> Result<Command> {
             terminal: c.terminal,
             excused: c.excused,
             counts_anew: c.counts_anew,
+            cause: match pb::FailureCause::try_from(c.cause).map_err(|_| unknown("failure cause"))? {
+                pb::FailureCause::Other => FailureCause::Other,
+                pb::FailureCause::Permanent => FailureCause::Permanent,
+                pb::FailureCause::Resolved => FailureCause::Resolved,
+            },
             restart_at_ms: c.restart_at_ms,
             last_reports: c.last_reports,
         },

@@ -134,6 +134,7 @@ impl State {
             leader: self.leader.as_ref().map(leader_to),
             feature_level: self.feature_level,
             feature_level_since: self.feature_level_since,
+            feature_levels_skipped: self.feature_levels_skipped,
         }));
         for worker in self.workers.values() {
             written = put(Body::Worker(worker_to(worker)));
@@ -229,6 +230,7 @@ fn header_from(header: pb::Header) -> Result<State> {
         leader: header.leader.map(leader_from).transpose()?,
         feature_level: header.feature_level,
         feature_level_since: header.feature_level_since,
+        feature_levels_skipped: header.feature_levels_skipped,
         ..State::default()
     })
 }

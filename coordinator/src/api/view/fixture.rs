@@ -123,6 +123,7 @@ fn job() -> Job {
         restart_at_ms: 0,
         failure_times_ms: VecDeque::from([9_500]),
         failures_forgotten: 0,
+        standstill: None,
         exceptions: VecDeque::from([Failure {
             at_ms: 9_500,
             attempt_number: 1,
@@ -186,6 +187,7 @@ pub(crate) fn running() -> (State, LiveView) {
             ..Pace::default()
         };
         let report = TaskReport {
+            held_row: None,
             vertex,
             subtask,
             status: TaskStatus::Running as i32,

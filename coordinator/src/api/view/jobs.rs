@@ -2,6 +2,7 @@
 
 use super::notes::{self, NoteInfo};
 use super::plan::Plan;
+use super::standstill::{Standstill, standstill};
 use super::tasks::{self, VertexInfo};
 use super::{Scene, time_or_minus_one};
 use holdfast_dataflow::graph::JobGraph;
@@ -123,6 +124,9 @@ pub struct JobDetails {
     /// What else people should know of its rows.
     #[serde(default)]
     pub notes: Vec<NoteInfo>,
+    /// The permanent error at which it stands still, if it does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standstill: Option<Standstill>,
     /// Least watermark of the vertices that feed sinks; null if one has none.
     pub current_watermark: Option<i64>,
     /// Digest of the plan.
@@ -249,6 +253,7 @@ pub fn details(scene: Scene<'_>, job: &Job, graph: Option<&JobGraph>) -> JobDeta
         notes: graph
             .map(|g| notes::notes(scene, job, g, &vertices))
             .unwrap_or_default(),
+        standstill: standstill(scene, job),
         vertices,
         plan,
         pending_operators: 0,

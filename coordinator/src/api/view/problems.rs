@@ -144,6 +144,13 @@ fn of_coordinators(cluster: &ClusterInfo, consensus: &Consensus) -> Vec<Problem>
 
 fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<Problem> {
     let name = &job.name;
+    if let Some(standstill) = super::standstill::standstill(scene, job) {
+        let what = format!(
+            "job '{name}' stands still at a permanent error: {}",
+            standstill.error
+        );
+        return Some(error("job-stands-still", what, standstill.advice));
+    }
     let failure = job
         .exceptions
         .back()

@@ -257,6 +257,7 @@ impl Supervisor {
         };
         if matches!(decided, Decided::Complete { .. }) {
             ctx.note(Level::Debug, job.id, format!("checkpoint {id} is complete"));
+            self.dry_runs.checkpoint_completed();
         }
         let steps = self.tracker.decided(ctx.now.mono_ms, id, decided);
         self.apply_steps(ctx, job, steps);

@@ -8,7 +8,7 @@ use crate::leader::input::{FromWorker, Level};
 use crate::leader::registry::LostWorker;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::{AttemptId, Incarnation};
-use holdfast_machine::command::Response;
+use holdfast_machine::command::{FailureCause, Response};
 use holdfast_machine::state::Job;
 use holdfast_proto::control::TaskStatus;
 
@@ -40,12 +40,18 @@ impl Supervisor {
                 task,
                 status: TaskStatus::Failed,
                 error,
+                permanent,
                 ..
             } if self.is_active(job, attempt) => {
                 let note = FailureNote {
                     task: self.plans.task_name(task),
                     worker: name_in(job, worker),
                     message: error,
+                    cause: if permanent {
+                        FailureCause::Permanent
+                    } else {
+                        FailureCause::Other
+                    },
                     not_before_ms: now_ms.saturating_add(EXPLANATION_WAIT_MS),
                     ..FailureNote::default()
                 };

@@ -15,6 +15,7 @@ mod phase;
 mod plans;
 mod settings;
 mod slots;
+mod standstill;
 mod trouble;
 mod view;
 
@@ -31,6 +32,7 @@ use phase::Phase;
 use plans::Plans;
 use settings::{JobSettings, job_settings};
 pub use slots::{Held, Slots};
+use standstill::DryRuns;
 use std::collections::{BTreeMap, BTreeSet};
 use trouble::Trouble;
 
@@ -50,6 +52,7 @@ pub struct Supervisor {
     tracker: Tracker,
     commits: Commits,
     trouble: Trouble,
+    dry_runs: DryRuns,
     leftovers: Leftovers,
     cleanup: Cleanup,
     /// How often workers could not build their share of an attempt since one ran.
@@ -70,6 +73,7 @@ impl Supervisor {
             tracker: Tracker::new(settings.tracker, now.mono_ms),
             commits: Commits::default(),
             trouble: Trouble::default(),
+            dry_runs: DryRuns::default(),
             leftovers: Leftovers::default(),
             cleanup: Cleanup::default(),
             unfit: BTreeMap::new(),

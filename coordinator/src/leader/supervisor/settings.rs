@@ -14,6 +14,8 @@ pub(super) struct JobSettings {
     pub(super) tolerable: u32,
     pub(super) retention: Retention,
     pub(super) restart: RestartStrategy,
+    /// Neither the job nor the cluster sets a restart strategy or a number of attempts.
+    pub(super) has_default_restarts: bool,
 }
 
 /// Settings were checked when the job was submitted. Should a later build refuse one, its default holds: a running job
@@ -37,6 +39,7 @@ pub(super) fn job_settings(job: &Job) -> JobSettings {
                 keep_on_cancel: false,
             },
             restart: RestartStrategy::None,
+            has_default_restarts: false,
         })
 }
 
@@ -54,5 +57,7 @@ fn read_settings(config: &Configuration) -> Result<JobSettings, ConfigError> {
             keep_on_cancel: keep.eq_ignore_ascii_case("RETAIN_ON_CANCELLATION"),
         },
         restart: RestartStrategy::from_config(config)?,
+        has_default_restarts: !config.is_set(options::RESTART_TYPE.info.key)
+            && !config.is_set(options::RESTART_EXP_ATTEMPTS.info.key),
     })
 }

@@ -7,9 +7,12 @@ use crate::leader::input::Level;
 use crate::leader::restart::Decision;
 use holdfast_common::CheckpointId;
 use holdfast_common::limits::CANCEL_WAIT;
-use holdfast_machine::command::Command;
+use holdfast_machine::command::{Command, FailureCause};
 use holdfast_machine::state::{Attempt, Failure, Job, SlotAssignment};
 use prost::bytes::Bytes;
+
+/// Of a failure's message. The log keeps more, so it compares the very text that the leader has compared.
+const MESSAGE_BYTES_MAX: usize = 8 << 10;
 
 /// A failure that is to be recorded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -17,6 +20,7 @@ pub(super) struct FailureNote {
     pub(super) task: String,
     pub(super) worker: String,
     pub(super) message: String,
+    pub(super) cause: FailureCause,
     /// Not the restart strategy's business: restart at once, or after this.
     pub(super) immediate: bool,
     pub(super) restart_after_ms: u64,
@@ -52,9 +56,12 @@ pub(super) struct Trouble {
 }
 
 impl Supervisor {
-    /// The first reason counts, but a lost worker explains the failure of tasks that talked to it.
+    /// The first reason counts, but a lost worker or a permanent error explains the failure of the tasks around it.
     pub(super) fn fail(&mut self, note: FailureNote) {
-        let explains = |known: &FailureNote| note.worker_lost && !known.worker_lost && !known.terminal;
+        let explains = |known: &FailureNote| {
+            let is_better = note.worker_lost || note.cause == FailureCause::Permanent;
+            is_better && known.cause == FailureCause::Other && !known.worker_lost && !known.terminal
+        };
         if self.trouble.failure.as_ref().is_none_or(explains) {
             self.trouble.failure = Some(note);
         }
@@ -138,7 +145,10 @@ impl Supervisor {
         true
     }
 
-    fn propose_failed(&mut self, ctx: &mut Ctx<'_>, job: &Job, note: FailureNote) {
+    fn propose_failed(&mut self, ctx: &mut Ctx<'_>, job: &Job, mut note: FailureNote) {
+        note.message
+            .truncate(floor_char_boundary(&note.message, MESSAGE_BYTES_MAX));
+        let note = self.with_standstill(ctx, job, note);
         let now_ms = ctx.now.wall_ms;
         let earlier: Vec<u64> = job.failure_times_ms.iter().copied().collect();
         let failures = job.failures_forgotten + earlier.len() as u64 + 1;
@@ -155,14 +165,21 @@ impl Supervisor {
             }
             other => other,
         };
-        let (terminal, restart_at_ms, mut message) = match decision {
+        let confirms_standstill = job
+            .standstill
+            .as_ref()
+            .is_some_and(|known| known.message == note.message);
+        let (terminal, restart_at_ms, message) = match decision {
             _ if note.terminal => (true, 0, note.message),
             Decision::RestartAt(at) => (false, at, note.message),
             Decision::GiveUp(why) => (true, 0, format!("{} (no restart: {why})", note.message)),
         };
-        message.truncate(floor_char_boundary(&message, 8 << 10));
         ctx.note(
-            if terminal { Level::Error } else { Level::Warn },
+            match terminal {
+                true => Level::Error,
+                false if confirms_standstill => Level::Debug,
+                false => Level::Warn,
+            },
             job.id,
             format!(
                 "attempt failed: {message}; task '{}', worker '{}'",
@@ -182,6 +199,7 @@ impl Supervisor {
             },
             terminal,
             excused: note.immediate,
+            cause: note.cause,
             counts_anew: self.settings.restart.counts_anew(&earlier, now_ms),
             restart_at_ms,
             last_reports: match terminal {

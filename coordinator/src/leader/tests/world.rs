@@ -321,6 +321,7 @@ impl World {
             for (job, attempt) in failed {
                 if let Some(task) = worker.attempts[&(job, attempt)].tasks.first().copied() {
                     worker.outbox.push_back(FromWorker::TaskState {
+                        permanent: false,
                         job,
                         attempt,
                         task,
@@ -897,6 +898,7 @@ impl FakeWorker {
                 a.finished = true;
                 for task in &a.tasks {
                     self.outbox.push_back(FromWorker::TaskState {
+                        permanent: false,
                         job: *job,
                         attempt: *attempt,
                         task: *task,

@@ -288,7 +288,7 @@ impl Task {
                     wishes.push(match error {
                         SnapshotError::Declined(reason) => Wish::Declined(checkpoint, reason, false),
                         SnapshotError::Busy(reason) => Wish::Declined(checkpoint, reason, true),
-                        SnapshotError::Failed(error) => Wish::Failed(error.0),
+                        SnapshotError::Failed(error) => Wish::Failed(error.to_string()),
                     });
                     return;
                 }

@@ -144,6 +144,7 @@ impl Supervisor {
             format!("attempt {} is adopted: all its tasks run", attempt.id),
         );
         self.phase = Phase::Running(Running::default());
+        self.dry_runs.started(ctx.now.mono_ms);
         self.compare_running(ctx);
         self.tracker.restart(ctx.now.mono_ms);
         self.cleanup.request_sweep();

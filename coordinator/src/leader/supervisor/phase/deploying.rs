@@ -95,6 +95,8 @@ impl Supervisor {
             restore,
             operator_uids: shape.uids(),
             feature_level: ctx.state.feature_level_of(attempt.id),
+            dry_run: job.standstill.is_some(),
+            sinks_hold: self.sinks_hold(attempt),
         });
         ctx.send(worker, body);
     }
@@ -216,6 +218,7 @@ impl Supervisor {
             self.send_start(ctx, attempt.id, worker);
         }
         self.phase = Phase::Running(Running::default());
+        self.dry_runs.started(ctx.now.mono_ms);
         self.record_running(ctx, job, attempt.id);
     }
 
@@ -229,6 +232,10 @@ impl Supervisor {
     }
 
     pub(super) fn record_running(&mut self, ctx: &mut Ctx<'_>, job: &Job, attempt: AttemptId) {
+        // A job in a dry run stays RESTARTING.
+        if job.standstill.is_some() {
+            return;
+        }
         let command = Command::AttemptRunning {
             epoch: ctx.epoch,
             job: job.id,

@@ -79,7 +79,10 @@ impl Supervisor {
         match &self.phase {
             Phase::Waiting(waiting) => waiting.next_deadline(job, now),
             Phase::Deploying(deploying) => Some(deploying.until_ms),
-            Phase::Running(running) => running.next_deadline(&self.tracker),
+            Phase::Running(running) => {
+                let passes_at_ms = self.dry_runs.passes_at_ms(self.settings.tracker.interval_ms);
+                running.next_deadline(&self.tracker, passes_at_ms.filter(|_| job.standstill.is_some()))
+            }
             Phase::Cancelling(cancelling) => Some(cancelling.next_deadline()),
             Phase::Ended(ended) => ended.tidy_until_ms,
             Phase::Adopting | Phase::Starting(_) | Phase::Stopping | Phase::Recovering => None,

@@ -21,15 +21,18 @@ pub(crate) struct Running {
     failed_task_since_ms: Option<u64>,
     /// Every task has ended: the next checkpoint is the final one.
     all_finished: bool,
+    /// A sink holds a rejected row.
+    holds_row: bool,
 }
 
 impl Running {
-    pub(super) fn next_deadline(&self, tracker: &Tracker) -> Option<u64> {
+    /// `dry_run_ends_ms` is set in a dry run.
+    pub(super) fn next_deadline(&self, tracker: &Tracker, dry_run_ends_ms: Option<u64>) -> Option<u64> {
         let grace = self.failed_task_since_ms.map(|at| at + FAILED_TASK_GRACE_MS);
-        grace
-            .into_iter()
-            .chain(tracker.next_deadline(self.all_finished))
-            .min()
+        let checkpoint = tracker
+            .next_deadline(self.all_finished)
+            .filter(|_| !self.holds_row);
+        grace.into_iter().chain(dry_run_ends_ms.or(checkpoint)).min()
     }
 }
 
@@ -44,6 +47,24 @@ impl Supervisor {
             self.record_trouble(ctx, job);
             return;
         }
+        let holds_row = self.holds_row(ctx, attempt);
+        let Phase::Running(running) = &mut self.phase else {
+            return;
+        };
+        running.holds_row = holds_row;
+        let (all_finished, is_failing) = (running.all_finished, running.failed_task_since_ms.is_some());
+        if holds_row || job.standstill.is_some() {
+            if let Some(slot) = leaving_slot(ctx, attempt) {
+                self.fail(FailureNote::moved(
+                    slot,
+                    "it stands still, so no checkpoint can be taken",
+                ));
+                self.record_trouble(ctx, job);
+            } else if !holds_row && !is_failing {
+                self.drive_dry_run(ctx, job, all_finished);
+            }
+            return;
+        }
         if job.status != JobStatus::Running {
             // Refused or not recorded for another reason; the log decides, so say it again.
             self.record_running(ctx, job, attempt.id);
@@ -54,7 +75,6 @@ impl Supervisor {
             self.record_trouble(ctx, job);
             return;
         }
-        let all_finished = matches!(&self.phase, Phase::Running(running) if running.all_finished);
         self.drive_tracker(ctx, job, attempt, all_finished);
     }
 

@@ -200,7 +200,11 @@ impl Supervisor {
             .restored
             .map_or_else(|| "nothing".to_owned(), |c| format!("checkpoint {c}"));
         ctx.note(
-            Level::Info,
+            if job.standstill.is_some() {
+                Level::Debug
+            } else {
+                Level::Info
+            },
             job.id,
             format!(
                 "attempt {} (number {}) starts from {from} on {}",

@@ -1,0 +1,119 @@
+//! A job with the default restart strategy stands still at a permanent error instead of repeating its output.
+//!
+//! After the same permanent error twice, the log says so ([`Job::standstill`]), and the job's attempts are *dry runs*: they
+//! restore the checkpoint and read on, write to no sink and take no checkpoint. A dry run that gets past the error ends the
+//! standstill. A sink's errors cannot be found that way, so from the second attempt on a sink holds a rejected row and
+//! retries it in place. docs/adr/0011 has the reasons.
+
+use super::trouble::FailureNote;
+use super::{Ctx, Supervisor, workers_of};
+use holdfast_common::features::STANDSTILL;
+use holdfast_machine::command::FailureCause;
+use holdfast_machine::state::{Attempt, Job};
+
+/// The least pause between dry runs: this is how soon a job notices that the cause is gone.
+const PAUSE_MIN_MS: u64 = 5_000;
+/// The longest pause.
+const PAUSE_MAX_MS: u64 = 600_000;
+/// The pause is this many times the time that a dry run takes, which includes restoring the job's state.
+const PAUSE_FACTOR: u64 = 5;
+/// A dry run has got past the error after twice the time that the error took to appear, and this much more.
+const MARGIN_MS: u64 = 2_000;
+
+/// What one leader has measured about a job's permanent errors.
+#[derive(Debug, Default)]
+pub(super) struct DryRuns {
+    /// When the current attempt's tasks were started, or adopted.
+    running_since_ms: Option<u64>,
+    /// For how long the last attempt with a permanent error had run.
+    failed_after_ms: Option<u64>,
+    /// Dry runs that have passed since the last checkpoint. If the error came back, they were too short.
+    passed: u32,
+}
+
+impl DryRuns {
+    /// The current attempt's tasks run.
+    pub(super) fn started(&mut self, now_ms: u64) {
+        self.running_since_ms = Some(now_ms);
+    }
+
+    /// The job has made progress.
+    pub(super) fn checkpoint_completed(&mut self) {
+        self.passed = 0;
+    }
+
+    /// When the current dry run has passed. Without a measurement the checkpoint interval stands in: the input since the last
+    /// checkpoint is read again at least as fast as it came.
+    pub(super) fn passes_at_ms(&self, checkpoint_interval_ms: u64) -> Option<u64> {
+        let error_ms = self.failed_after_ms.unwrap_or(checkpoint_interval_ms);
+        let duration_ms = error_ms.saturating_mul(2).saturating_add(MARGIN_MS);
+        let duration_ms = duration_ms.saturating_mul(1 << self.passed.min(10));
+        Some(self.running_since_ms?.saturating_add(duration_ms))
+    }
+}
+
+impl Supervisor {
+    /// Whether the sinks of an attempt hold a rejected row. The first attempt fails on it, which records the exception.
+    pub(super) fn sinks_hold(&self, attempt: &Attempt) -> bool {
+        self.settings.has_default_restarts && attempt.number > 1
+    }
+
+    /// Whether a sink of the attempt holds a rejected row. No barrier passes it, so checkpoints wait.
+    pub(super) fn holds_row(&self, ctx: &Ctx<'_>, attempt: &Attempt) -> bool {
+        let workers = workers_of(&attempt.assignment).into_iter();
+        let reports = workers.filter_map(|worker| ctx.registry.report(worker, self.job, attempt.id));
+        reports
+            .flat_map(|report| report.tasks.values())
+            .any(|task| task.held_row.is_some())
+    }
+
+    /// Ends a dry run that has got past the error, or to the end of the input.
+    pub(super) fn drive_dry_run(&mut self, ctx: &mut Ctx<'_>, job: &Job, all_finished: bool) {
+        let passes_at_ms = self.dry_runs.passes_at_ms(self.settings.tracker.interval_ms);
+        if !all_finished && passes_at_ms.is_none_or(|at_ms| ctx.now.mono_ms < at_ms) {
+            return;
+        }
+        self.dry_runs.passed += 1;
+        self.fail(FailureNote {
+            message: "the permanent error is gone; the job goes on from its last checkpoint".to_owned(),
+            cause: FailureCause::Resolved,
+            immediate: true,
+            ..FailureNote::default()
+        });
+        self.record_trouble(ctx, job);
+    }
+
+    /// Applies the rules of a standstill to a failure that is about to be recorded.
+    pub(super) fn with_standstill(&mut self, ctx: &Ctx<'_>, job: &Job, note: FailureNote) -> FailureNote {
+        let running_since_ms = self.dry_runs.running_since_ms.take();
+        if !self.settings.has_default_restarts || ctx.state.feature_level < STANDSTILL {
+            return FailureNote {
+                cause: FailureCause::Other,
+                ..note
+            };
+        }
+        if note.cause != FailureCause::Permanent {
+            return note;
+        }
+        self.dry_runs.failed_after_ms =
+            running_since_ms.map(|since_ms| ctx.now.mono_ms.saturating_sub(since_ms));
+        if !job.has_failed_with(&note.message) {
+            return note;
+        }
+        let started_ms = job
+            .attempt
+            .as_ref()
+            .map_or(ctx.now.wall_ms, |attempt| attempt.started_ms);
+        let cost_ms = match job.standstill {
+            Some(_) => ctx.now.wall_ms.saturating_sub(started_ms),
+            None => 0,
+        };
+        FailureNote {
+            immediate: true,
+            restart_after_ms: cost_ms
+                .saturating_mul(PAUSE_FACTOR)
+                .clamp(PAUSE_MIN_MS, PAUSE_MAX_MS),
+            ..note
+        }
+    }
+}

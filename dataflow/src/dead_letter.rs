@@ -1,0 +1,93 @@
+//! The columns of a dead-letter table. A table declares those that it wants, by name and in any order.
+
+use crate::rejection::Rejected;
+use arrow::array::{ArrayRef, BinaryArray, StringArray, TimestampMillisecondArray};
+use arrow::datatypes::{DataType, Field, SchemaRef};
+use arrow::error::ArrowError;
+use arrow::record_batch::RecordBatch;
+use std::sync::Arc;
+
+/// The option of a source or sink table that names its dead-letter table.
+pub const DEAD_LETTER_TABLE: &str = "dead-letter.table";
+
+/// The columns with their types, for messages.
+const COLUMNS: &str = "table_name STRING, origin STRING, reason STRING, record_key STRING or BYTES, record_value STRING or \
+                       BYTES, rejected_at TIMESTAMP_LTZ(3)";
+
+/// A rejected record with what the worker knows about it.
+#[derive(Debug, Clone)]
+pub struct DeadLetter {
+    /// The record.
+    pub record: Rejected,
+    /// The input record's position, if it is known.
+    pub origin: Option<String>,
+}
+
+/// Checks a column of a dead-letter table. The error says what is possible.
+///
+/// # Errors
+/// If its name or its type is not one of a dead letter's.
+pub fn check_column(field: &Field) -> Result<(), ArrowError> {
+    column(field, "", &[], 0).map(drop)
+}
+
+/// Dead letters of the table `table_name` as rows of a dead-letter table.
+///
+/// # Errors
+/// As [`check_column`].
+pub fn rows(
+    schema: &SchemaRef,
+    table_name: &str,
+    letters: &[DeadLetter],
+    now_ms: i64,
+) -> Result<RecordBatch, ArrowError> {
+    let columns = schema.fields().iter();
+    let columns = columns.map(|field| column(field, table_name, letters, now_ms));
+    RecordBatch::try_new(Arc::clone(schema), columns.collect::<Result<_, _>>()?)
+}
+
+fn column(
+    field: &Field,
+    table_name: &str,
+    letters: &[DeadLetter],
+    now_ms: i64,
+) -> Result<ArrayRef, ArrowError> {
+    let letters = letters.iter();
+    Ok(match (field.name().as_str(), field.data_type()) {
+        ("table_name", DataType::Utf8) => texts(letters.map(|_| Some(table_name.as_bytes()))),
+        ("reason", DataType::Utf8) => texts(letters.map(|letter| Some(letter.record.reason.as_bytes()))),
+        ("origin", DataType::Utf8) => texts(letters.map(|letter| {
+            // Never NULL, so that it can be part of a primary key.
+            Some(letter.origin.as_deref().unwrap_or_default().as_bytes())
+        })),
+        (name @ ("record_key" | "record_value"), data_type @ (DataType::Utf8 | DataType::Binary))
+            if field.is_nullable() =>
+        {
+            let values = letters.map(|letter| match name {
+                "record_key" => letter.record.key.as_deref(),
+                _ => letter.record.value.as_deref(),
+            });
+            match data_type {
+                DataType::Utf8 => texts(values),
+                _ => Arc::new(values.collect::<BinaryArray>()),
+            }
+        }
+        ("rejected_at", data_type @ DataType::Timestamp(_, Some(_))) => {
+            let times = TimestampMillisecondArray::from_value(now_ms, letters.len()).with_timezone("+00:00");
+            arrow::compute::cast(&times, data_type)?
+        }
+        (name, _) => {
+            return Err(ArrowError::SchemaError(format!(
+                "column '{name}' is not possible in a dead-letter table; declare any of: {COLUMNS}. record_key and \
+                 record_value may be NULL"
+            )));
+        }
+    })
+}
+
+/// Bytes that are not UTF-8 become U+FFFD, and so does NUL: a dead letter must not be rejected in its turn, and PostgreSQL
+/// takes no NUL in a text.
+fn texts<'a>(values: impl Iterator<Item = Option<&'a [u8]>>) -> ArrayRef {
+    let text = |bytes| String::from_utf8_lossy(bytes).replace('\0', "\u{fffd}");
+    Arc::new(values.map(|value| value.map(text)).collect::<StringArray>())
+}

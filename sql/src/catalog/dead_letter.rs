@@ -1,0 +1,48 @@
+//! Resolves the option `dead-letter.table` of a table that a statement uses.
+
+use super::{Catalog, Table};
+use crate::error::{PlanError, Result};
+use crate::parse::name::Name;
+use arrow::error::ArrowError;
+use holdfast_dataflow::dead_letter::{self, DEAD_LETTER_TABLE};
+use sqlparser::ast::Ident;
+use std::sync::Arc;
+
+impl Catalog {
+    /// The table with its dead-letter table, if it names one.
+    pub(super) fn with_dead_letter_table(&self, table: Arc<Table>) -> Result<Arc<Table>> {
+        let Some(written) = table.spec.options.get(DEAD_LETTER_TABLE) else {
+            return Ok(table);
+        };
+        let pos = table
+            .option_pos
+            .get(DEAD_LETTER_TABLE)
+            .copied()
+            .unwrap_or(table.with_pos);
+        let refuse = |reason: &str| {
+            let text = format!("table '{}': option '{DEAD_LETTER_TABLE}': {reason}", table.name);
+            PlanError::new(pos, text)
+        };
+        let parts = written
+            .split('.')
+            .map(|part| Ident::new(part.trim().trim_matches('`')));
+        let name = Name::of(&parts.collect::<Vec<_>>(), pos)?;
+        let (target, _) = self.table(&name, "it").map_err(|error| refuse(&error.message))?;
+        target.check_connector()?;
+        if target.spec.options.contains_key(DEAD_LETTER_TABLE) {
+            return Err(refuse(&format!(
+                "'{name}' has this option itself; a dead-letter table cannot have one of its own"
+            )));
+        }
+        let target = target.written().spec;
+        for field in target.schema.fields() {
+            dead_letter::check_column(field).map_err(|error| match error {
+                ArrowError::SchemaError(reason) => refuse(&format!("'{name}': {reason}")),
+                other => refuse(&other.to_string()),
+            })?;
+        }
+        let mut table = Table::clone(&table);
+        table.spec.dead_letter = Some(Arc::new(target));
+        Ok(Arc::new(table))
+    }
+}

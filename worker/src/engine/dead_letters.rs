@@ -1,0 +1,213 @@
+//! Writes what a task's source or sink rejects to its dead-letter table.
+//!
+//! A dead letter belongs to the same checkpoint as its record, so it is committed exactly once with the job's output. A source
+//! rejects a record before the barrier passes. A sink may reject a row from before the barrier until its prepare job returns,
+//! so the dead letters are prepared by a job that runs after the sink's, and those of later rows wait for the next checkpoint.
+
+use crate::operators::{
+    ErrorKind, Operator, OperatorError, OperatorSnapshot, RowTracer, SinkOperator, SnapshotError,
+};
+use arrow::datatypes::SchemaRef;
+use arrow::record_batch::RecordBatch;
+use holdfast_common::CheckpointId;
+use holdfast_common::clock::SharedClock;
+use holdfast_dataflow::connector::{Committable, ConnectorError, PrepareJob, SinkTurn, SinkWriter, Wake};
+use holdfast_dataflow::dead_letter::{self, DeadLetter};
+use holdfast_dataflow::notes::Notes;
+use holdfast_dataflow::rejection::{Origin, Rejections};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Dead letters that may wait for the writer. Beyond it the task takes no input.
+const WAITING_BYTES_MAX: usize = 16 << 20;
+
+/// Turns rejected records into rows of the dead-letter table.
+pub(super) struct DeadLetterRows {
+    /// The table that rejects them.
+    pub table_name: String,
+    /// The dead-letter table.
+    pub dead_letter_table: String,
+    /// Its columns.
+    pub schema: SchemaRef,
+    pub rejections: Arc<Rejections>,
+    /// Of a task that has a source.
+    pub tracer: Option<Arc<RowTracer>>,
+    pub notes: Arc<Notes>,
+    pub clock: SharedClock,
+}
+
+impl DeadLetterRows {
+    /// The waiting ones, except those of a sink's rows from `rows_end` on.
+    fn take(&self, rows_end: u64) -> Result<Option<RecordBatch>, ConnectorError> {
+        let records = self.rejections.take_dead_letters(rows_end).into_iter();
+        let letters: Vec<DeadLetter> = records
+            .map(|record| DeadLetter {
+                origin: match &record.origin {
+                    Origin::Position(position) => Some(position.clone()),
+                    Origin::Row(number) => self.tracer.as_ref().and_then(|tracer| tracer.origin_of(*number)),
+                    Origin::Table => None,
+                },
+                record,
+            })
+            .collect();
+        let Some(first) = letters.first() else {
+            return Ok(None);
+        };
+        let what = format!(
+            "records of '{}' written to the dead-letter table '{}'",
+            self.table_name, self.dead_letter_table
+        );
+        self.notes
+            .tell(&what, letters.len() as u64, || match &first.origin {
+                Some(origin) => format!("{origin}: {}", first.record.reason),
+                None => first.record.reason.clone(),
+            });
+        let now_ms = i64::try_from(self.clock.now_ms()).unwrap_or(i64::MAX);
+        let rows = dead_letter::rows(&self.schema, &self.table_name, &letters, now_ms);
+        rows.map(Some)
+            .map_err(|error| ConnectorError::Data(error.to_string()))
+    }
+}
+
+struct Shared {
+    rows: DeadLetterRows,
+    /// `None` while a prepare job has it.
+    writer: Mutex<Option<Box<dyn SinkWriter>>>,
+    /// Rows that the task's sink was given.
+    sink_rows: Arc<AtomicU64>,
+    wake: Wake,
+}
+
+/// The dead-letter table's writer, fed from the rejections in place of an input.
+struct Feeder(Arc<Shared>);
+
+impl SinkWriter for Feeder {
+    fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, ConnectorError> {
+        let Shared { rows, writer, .. } = &*self.0;
+        let mut due = None;
+        if let Some(writer) = writer.lock().as_mut()
+            && let SinkTurn::Ready(writer_due) = writer.turn(now_ms)?
+        {
+            due = writer_due;
+            if let Some(batch) = rows.take(u64::MAX)? {
+                writer.write(&batch)?;
+            }
+        }
+        Ok(match rows.rejections.dead_letter_bytes() > WAITING_BYTES_MAX {
+            true => SinkTurn::Full,
+            false => SinkTurn::Ready(due),
+        })
+    }
+
+    fn write(&mut self, _rows: &RecordBatch) -> Result<(), ConnectorError> {
+        Err(ConnectorError::Definition(
+            "a dead-letter writer has no input".to_owned(),
+        ))
+    }
+
+    fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {
+        let shared = Arc::clone(&self.0);
+        let busy = || ConnectorError::Io("the dead-letter table is still preparing a checkpoint".to_owned());
+        let mut writer = shared.writer.lock().take().ok_or_else(busy)?;
+        // A source's dead letters are taken now: those that come later belong to the next checkpoint.
+        if let Some(batch) = shared.rows.take(0)? {
+            writer.write(&batch)?;
+        }
+        let rows_end = shared.sink_rows.load(Ordering::Relaxed);
+        Ok(Box::new(move || {
+            if rows_end > 0
+                && let Some(batch) = shared.rows.take(rows_end)?
+            {
+                writer.write(&batch)?;
+            }
+            let job = writer.prepare(checkpoint)?;
+            *shared.writer.lock() = Some(writer);
+            shared.wake.wake();
+            job()
+        }))
+    }
+
+    fn settled(&mut self, checkpoint: CheckpointId) {
+        // A writer that is away hears of a later checkpoint, which covers this one.
+        if let Some(writer) = self.0.writer.lock().as_mut() {
+            writer.settled(checkpoint);
+        }
+    }
+}
+
+/// One dead-letter table of a task.
+pub struct DeadLetters {
+    uid: String,
+    label: String,
+    shared: Arc<Shared>,
+    sink: SinkOperator,
+}
+
+/// What [`DeadLetters`] writes to.
+pub(super) struct DeadLetterSink {
+    /// Names its committables.
+    pub uid: String,
+    pub writer: Box<dyn SinkWriter>,
+    pub commits: bool,
+    /// Counts the rows of the sink that rejects; stays 0 for a source.
+    pub sink_rows: Arc<AtomicU64>,
+    pub wake: Wake,
+}
+
+impl DeadLetters {
+    pub(super) fn new(rows: DeadLetterRows, sink: DeadLetterSink) -> Self {
+        let label = format!("dead-letter table '{}'", rows.dead_letter_table);
+        let shared = Arc::new(Shared {
+            rows,
+            writer: Mutex::new(Some(sink.writer)),
+            sink_rows: sink.sink_rows,
+            wake: sink.wake,
+        });
+        Self {
+            uid: sink.uid,
+            label,
+            sink: SinkOperator::new(
+                Box::new(Feeder(Arc::clone(&shared))),
+                sink.commits,
+                Arc::default(),
+            ),
+            shared,
+        }
+    }
+
+    /// Writes what waits. The answer is whether the task may take input.
+    pub(super) fn poll(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+        let polled = self.sink.turn(now_ms);
+        polled.map_err(|error| error.with_kind(ErrorKind::Retriable).in_operator(&self.label))
+    }
+
+    /// Whether [`Self::snapshot`] would be declined. Asked before any operator prepares its output.
+    pub(super) fn check_ready(&self) -> Result<(), SnapshotError> {
+        if self.shared.writer.lock().is_none() {
+            return Err(SnapshotError::Busy(format!(
+                "{} is still preparing a checkpoint",
+                self.label
+            )));
+        }
+        self.sink.pending().map(drop)
+    }
+
+    /// Its uid, and a prepare job that must run after those of the task's operators.
+    pub(super) fn snapshot(
+        &mut self,
+        checkpoint: CheckpointId,
+    ) -> Result<(String, OperatorSnapshot), SnapshotError> {
+        Ok((self.uid.clone(), self.sink.snapshot(checkpoint)?))
+    }
+
+    pub(super) fn settled(&mut self, checkpoint: CheckpointId) {
+        self.sink.settled(checkpoint);
+    }
+
+    pub(super) fn prepared(&mut self, uid: &str, checkpoint: CheckpointId, committables: &[Committable]) {
+        if uid == self.uid {
+            self.sink.prepared(checkpoint, committables.to_vec());
+        }
+    }
+}

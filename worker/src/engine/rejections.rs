@@ -1,0 +1,203 @@
+//! What a task does about records that its source or sink rejects: it writes them to dead-letter tables, names their origin
+//! in errors, and reports a sink that holds a row.
+
+use super::api::Deployment;
+use super::dead_letters::{DeadLetterRows, DeadLetterSink, DeadLetters};
+use crate::flow::cell::TaskCell;
+use crate::operators::{Calc, OperatorError, RowTracer, operator_label};
+use arrow::record_batch::RecordBatch;
+use holdfast_common::CheckpointId;
+use holdfast_dataflow::connector::{
+    ConnectorError, ConnectorRegistry, PrepareJob, Sink, SinkContext, SinkTurn, SinkWriter,
+};
+use holdfast_dataflow::expr::World;
+use holdfast_dataflow::graph::{OperatorNode, TableSpec, Vertex};
+use holdfast_dataflow::operator::OperatorSpec;
+use holdfast_dataflow::rejection::{Origin, Policy, Rejections};
+use std::sync::Arc;
+
+/// The rejections of a task's source and sink.
+#[derive(Default)]
+pub struct TaskRejections {
+    pub(super) of_source: Arc<Rejections>,
+    pub(super) of_sink: Arc<Rejections>,
+    sink_label: String,
+    /// Of a task that has a source.
+    pub(super) tracer: Option<Arc<RowTracer>>,
+    pub(super) dead_letters: Vec<DeadLetters>,
+    /// The row that the task's report names as held.
+    reported: Option<(Origin, String)>,
+}
+
+/// Stands in for a sink's writer in a dry run.
+pub(super) struct Discard;
+
+impl SinkWriter for Discard {
+    fn write(&mut self, _rows: &RecordBatch) -> Result<(), ConnectorError> {
+        Ok(())
+    }
+
+    fn change(
+        &mut self,
+        _rows: &RecordBatch,
+        _kinds: &[holdfast_dataflow::rows::RowKind],
+    ) -> Result<(), ConnectorError> {
+        Ok(())
+    }
+
+    fn prepare(&mut self, _checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {
+        Ok(Box::new(|| Ok(Vec::new())))
+    }
+}
+
+/// Whether a sink's rows are discarded. One that stages its output writes in a dry run too, so that its errors repeat.
+pub(super) fn is_discarded(deployment: &Deployment, sink: &dyn Sink) -> bool {
+    deployment.errors.is_dry_run && !sink.stages_output()
+}
+
+impl TaskRejections {
+    /// For a subtask of a vertex. `context` makes the context of a writer with the given uid.
+    pub(super) fn new(
+        deployment: &Deployment,
+        vertex: &Vertex,
+        registry: &dyn ConnectorRegistry,
+        world: &World,
+        cell: &TaskCell,
+        context: impl Fn(String) -> SinkContext,
+    ) -> Result<Self, ConnectorError> {
+        let mut this = Self {
+            tracer: tracer(vertex, registry, world)?,
+            ..Self::default()
+        };
+        for node in &vertex.chain {
+            let Some(table) = node.written_or_scanned() else {
+                continue;
+            };
+            let is_sink = matches!(node.spec, OperatorSpec::Sink(_));
+            let rejections = Arc::new(Rejections::new(Policy {
+                dead_letters: table.dead_letter.is_some(),
+                holds: is_sink && deployment.errors.sinks_hold,
+            }));
+            if let Some((uid, target)) = node.dead_letter_sink() {
+                let sink = registry.sink(target)?;
+                let context = context(uid.clone());
+                let rows = this.dead_letter_rows(table, target, &rejections, &context);
+                let sink = DeadLetterSink {
+                    uid,
+                    commits: sink.commits(),
+                    sink_rows: match is_sink {
+                        true => Arc::clone(&cell.counters.records_out),
+                        false => Arc::default(),
+                    },
+                    wake: context.wake.clone(),
+                    writer: match deployment.errors.is_dry_run {
+                        true => Box::new(Discard),
+                        false => sink.writer(context)?,
+                    },
+                };
+                this.dead_letters.push(DeadLetters::new(rows, sink));
+            }
+            if is_sink {
+                this.of_sink = rejections;
+                this.sink_label = operator_label(&node.name, &node.lines);
+            } else {
+                this.of_source = rejections;
+            }
+        }
+        Ok(this)
+    }
+
+    fn dead_letter_rows(
+        &self,
+        table: &TableSpec,
+        target: &TableSpec,
+        rejections: &Arc<Rejections>,
+        context: &SinkContext,
+    ) -> DeadLetterRows {
+        DeadLetterRows {
+            table_name: table.name.clone(),
+            dead_letter_table: target.name.clone(),
+            schema: Arc::clone(&target.schema),
+            rejections: Arc::clone(rejections),
+            tracer: self.tracer.clone(),
+            notes: Arc::clone(&context.notes),
+            clock: context.clock.clone(),
+        }
+    }
+
+    /// Writes the dead letters that wait. The answer is whether the task may take input.
+    pub(super) fn poll(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+        let mut soonest = None;
+        for dead_letters in &mut self.dead_letters {
+            let SinkTurn::Ready(due) = dead_letters.poll(now_ms)? else {
+                return Ok(SinkTurn::Full);
+            };
+            soonest = soonest.into_iter().chain(due).min();
+        }
+        Ok(SinkTurn::Ready(soonest))
+    }
+
+    /// Puts the row that the sink holds into the task's report, or takes it out.
+    pub(super) fn report_held(&mut self, cell: &TaskCell, now_ms: u64) {
+        let held = self.of_sink.held();
+        if held == self.reported {
+            return;
+        }
+        let error = held.as_ref().map(|(origin, reason)| {
+            let error = OperatorError::permanent(reason.as_str()).in_operator(&self.sink_label);
+            error.caused_by(self.trace(origin)).to_string()
+        });
+        match &error {
+            Some(error) => tracing::warn!(task = %cell.id, error, "the sink holds a row; retrying it"),
+            None => tracing::info!(task = %cell.id, "the sink has accepted the row that it held"),
+        }
+        cell.set_held_row(error, now_ms);
+        self.reported = held;
+    }
+
+    /// Adds the origin of the row that the sink has failed on, if it has.
+    pub(super) fn explain(&self, error: OperatorError) -> OperatorError {
+        match self.of_sink.failed() {
+            Some(origin) => error.in_operator(&self.sink_label).caused_by(self.trace(&origin)),
+            None => error,
+        }
+    }
+
+    fn trace(&self, origin: &Origin) -> Option<String> {
+        match origin {
+            Origin::Row(number) => self.tracer.as_ref()?.origin_of(*number),
+            Origin::Position(_) | Origin::Table => None,
+        }
+    }
+}
+
+/// The tracer of a vertex that begins with a source.
+fn tracer(
+    vertex: &Vertex,
+    registry: &dyn ConnectorRegistry,
+    world: &World,
+) -> Result<Option<Arc<RowTracer>>, ConnectorError> {
+    let [
+        OperatorNode {
+            spec: OperatorSpec::Source(_),
+            ..
+        },
+        rest @ ..,
+    ] = vertex.chain.as_slice()
+    else {
+        return Ok(None);
+    };
+    let calcs = rest.iter().map_while(|node| match &node.spec {
+        OperatorSpec::Calc(spec) => Some((
+            operator_label(&node.name, &node.lines),
+            Calc::new(spec.clone()).in_world(world),
+        )),
+        _ => None,
+    });
+    let calcs: Vec<_> = calcs.collect();
+    let remembers = match rest.get(calcs.len()).map(|node| &node.spec) {
+        Some(OperatorSpec::Sink(table)) => registry.sink(table)?.rejects_rows(),
+        _ => false,
+    };
+    Ok(Some(Arc::new(RowTracer::new(calcs, remembers))))
+}

@@ -1,0 +1,228 @@
+//! Traces a row that fails in a source's task back to the input record it came from.
+//!
+//! Rows carry no positions. An expression's error is traced by evaluating parts of the batch again. A sink rejects a row
+//! later and knows only its number, so the task remembers the origins of its recent batches.
+
+use super::{Calc, OperatorError};
+use holdfast_dataflow::rejection::Origins;
+use holdfast_dataflow::rows::Rows;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::ops::Range;
+
+/// Batches that are remembered. Sinks buffer a few thousand rows, and a slow source gives one row a batch.
+const BATCHES_MAX: usize = 4096;
+/// Rows of the remembered batches.
+const ROWS_MAX: usize = 1 << 16;
+/// Bytes of the rows that are kept in order to evaluate a filter again.
+const KEPT_BYTES_MAX: usize = 16 << 20;
+
+/// The origins of consecutive rows of a reader's batch.
+#[derive(Clone)]
+pub struct BatchOrigins {
+    origins: Origins,
+    first: usize,
+}
+
+impl BatchOrigins {
+    /// Of a whole batch.
+    #[must_use]
+    pub fn new(origins: Origins) -> Self {
+        Self { origins, first: 0 }
+    }
+
+    /// Those of the next `rows` rows; `self` moves past them.
+    #[must_use]
+    pub fn take(&mut self, rows: usize) -> Self {
+        let taken = self.clone();
+        self.first += rows;
+        taken
+    }
+
+    /// Where a row came from.
+    #[must_use]
+    pub fn of(&self, row: usize) -> String {
+        (self.origins)(self.first + row)
+    }
+}
+
+/// The least `n` in `1..=rows` for which `holds(n)`, given that it holds for `rows` and for everything above the answer.
+fn shortest_prefix(rows: usize, holds: impl Fn(usize) -> bool) -> usize {
+    let (mut low, mut high) = (1, rows);
+    while low < high {
+        let middle = low.midpoint(high);
+        if holds(middle) {
+            high = middle;
+        } else {
+            low = middle + 1;
+        }
+    }
+    high
+}
+
+/// The error of the first row for which `apply` fails, with that row's origin. Unlike the error of the whole batch, it does
+/// not depend on where the batch begins and ends. `None` if no single row fails.
+pub(super) fn first_error(
+    rows: &Rows,
+    origins: Option<&BatchOrigins>,
+    apply: impl Fn(Rows) -> Result<Rows, OperatorError>,
+) -> Option<OperatorError> {
+    let row = shortest_prefix(rows.len(), |end| apply(rows.slice(0, end)).is_err()).checked_sub(1)?;
+    let error = apply(rows.slice(row, 1)).err()?;
+    Some(error.caused_by(origins.map(|origins| origins.of(row))))
+}
+
+/// A batch whose rows have gone to the sink.
+struct Written {
+    /// Their numbers at the sink.
+    numbers: Range<u64>,
+    origins: BatchOrigins,
+    rows: usize,
+    /// No row of it is a change. A sink of upserts drops and merges changes.
+    is_append_only: bool,
+    /// The rows themselves with their size, if a filter has dropped some.
+    filtered: Option<(Rows, usize)>,
+}
+
+#[derive(Default)]
+struct Recent {
+    batches: VecDeque<Written>,
+    rows: usize,
+    kept_bytes: usize,
+}
+
+/// See the module.
+pub struct RowTracer {
+    /// The Calcs at the start of the chain, with their labels.
+    calcs: Vec<(String, Calc)>,
+    /// `None` unless those lead straight to a sink that rejects rows.
+    recent: Option<Mutex<Recent>>,
+}
+
+impl RowTracer {
+    /// For a chain that begins with these Calcs. `remembers` says that a sink follows them which rejects rows.
+    #[must_use]
+    pub fn new(calcs: Vec<(String, Calc)>, remembers: bool) -> Self {
+        Self {
+            calcs,
+            recent: remembers.then(Mutex::default),
+        }
+    }
+
+    fn apply(&self, rows: Rows) -> Result<Rows, OperatorError> {
+        self.calcs.iter().try_fold(rows, |rows, (label, calc)| {
+            calc.apply(rows).map_err(|error| error.in_operator(label))
+        })
+    }
+
+    /// The error of the first of these rows that a Calc fails on, if there is one.
+    #[must_use]
+    pub fn first_error(&self, rows: &Rows, origins: Option<&BatchOrigins>) -> Option<OperatorError> {
+        first_error(rows, origins, |rows| self.apply(rows))
+    }
+
+    /// Remembers that the sink was given these rows, less those that were filtered out, under these numbers.
+    pub fn written(&self, rows: Rows, origins: BatchOrigins, numbers: Range<u64>) {
+        let Some(recent) = self.recent.as_ref().filter(|_| !numbers.is_empty()) else {
+            return;
+        };
+        let (count, is_append_only) = (rows.len(), rows.kinds.is_none());
+        let is_filtered = is_append_only && numbers.end - numbers.start != count as u64;
+        let filtered = is_filtered.then(|| {
+            let bytes = rows.batch.get_array_memory_size();
+            (rows, bytes)
+        });
+        let mut recent = recent.lock();
+        recent.rows += count;
+        recent.kept_bytes += filtered.as_ref().map_or(0, |(_, bytes)| *bytes);
+        recent.batches.push_back(Written {
+            numbers,
+            origins,
+            rows: count,
+            is_append_only,
+            filtered,
+        });
+        while recent.batches.len() > 1
+            && (recent.batches.len() > BATCHES_MAX
+                || recent.rows > ROWS_MAX
+                || recent.kept_bytes > KEPT_BYTES_MAX)
+            && let Some(oldest) = recent.batches.pop_front()
+        {
+            recent.rows -= oldest.rows;
+            recent.kept_bytes -= oldest.filtered.map_or(0, |(_, bytes)| bytes);
+        }
+    }
+
+    /// Where the sink's row of this number came from, if its batch is still remembered.
+    #[must_use]
+    pub fn origin_of(&self, number: u64) -> Option<String> {
+        let recent = self.recent.as_ref()?.lock();
+        let index = recent
+            .batches
+            .partition_point(|batch| batch.numbers.end <= number);
+        let batch = recent.batches.get(index)?;
+        let before = usize::try_from(number.checked_sub(batch.numbers.start)?).ok()?;
+        let last = batch.origins.of(batch.rows - 1);
+        Some(match &batch.filtered {
+            _ if !batch.is_append_only => format!("at or before {last}"),
+            None => batch.origins.of(before),
+            Some((rows, _)) => {
+                let reaches = |end| {
+                    self.apply(rows.slice(0, end))
+                        .is_ok_and(|kept| kept.len() > before)
+                };
+                batch.origins.of(shortest_prefix(rows.len(), reaches) - 1)
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use arrow::array::{ArrayRef, AsArray, Int64Array};
+    use arrow::datatypes::Int64Type;
+    use arrow::record_batch::RecordBatch;
+    use std::sync::Arc;
+
+    fn numbers(values: Range<i64>) -> Rows {
+        let column: ArrayRef = Arc::new(Int64Array::from_iter_values(values));
+        RecordBatch::try_from_iter([("n", column)]).unwrap().into()
+    }
+
+    fn offsets(first: usize) -> BatchOrigins {
+        BatchOrigins::new(Arc::new(move |row| format!("offset {}", first + row)))
+    }
+
+    #[test]
+    fn the_first_failing_row_is_named_wherever_the_batch_begins() {
+        // Like an expression that meets the later of two bad values first.
+        let apply = |rows: Rows| {
+            let values = rows.batch.column(0).as_primitive::<Int64Type>().values();
+            match values.iter().rfind(|value| [41, 77].contains(*value)) {
+                Some(bad) => Err(OperatorError::permanent(format!("{bad} is bad"))),
+                None => Ok(rows),
+            }
+        };
+        for first in [0, 17, 41] {
+            let error = first_error(&numbers(first..100), Some(&offsets(first as usize)), apply).unwrap();
+            assert_eq!(error.to_string(), "41 is bad (input: offset 41)");
+        }
+        assert_eq!(first_error(&numbers(0..41), None, apply), None);
+        assert_eq!(first_error(&numbers(0..0), None, apply), None);
+    }
+
+    #[test]
+    fn a_sinks_row_is_traced_while_its_batch_is_remembered() {
+        let tracer = RowTracer::new(Vec::new(), true);
+        let mut origins = offsets(500);
+        tracer.written(numbers(0..10), origins.take(10), 0..10);
+        tracer.written(numbers(10..30), origins.take(20), 10..30);
+        assert_eq!(tracer.origin_of(9).unwrap(), "offset 509");
+        assert_eq!(tracer.origin_of(10).unwrap(), "offset 510");
+        assert_eq!(tracer.origin_of(30), None);
+        tracer.written(numbers(0..ROWS_MAX as i64), offsets(0), 30..30 + ROWS_MAX as u64);
+        assert_eq!(tracer.origin_of(10), None);
+    }
+}
