@@ -71,6 +71,11 @@ impl<'a> Options<'a> {
         }
     }
 
+    /// The table that has these options.
+    pub(crate) fn table(&self) -> &'a TableSpec {
+        self.table
+    }
+
     /// The `n` of a `CHAR(n)` or `VARCHAR(n)` column.
     pub(crate) fn declared_length(&self, column: &str) -> Option<u64> {
         self.table.lengths.get(column).copied()

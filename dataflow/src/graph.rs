@@ -91,6 +91,9 @@ pub struct TableSpec {
     pub unread: Vec<usize>,
     /// Columns of the PRIMARY KEY in its order, by their places in the schema; empty without one.
     pub primary_key: Vec<usize>,
+    /// For a source of changes: the plan needs nothing but the primary key of a retraction, so a format may pass on a
+    /// `before` image that lacks the other columns.
+    pub retracts_by_key: bool,
     /// Columns of PARTITIONED BY in its order, by their places in the schema.
     pub partitioned_by: Vec<usize>,
     /// METADATA columns: by their places in the schema what Flink calls the metadata, like `timestamp` or `value.source.table`.
@@ -117,6 +120,7 @@ impl Default for TableSpec {
             schema: SchemaRef::new(Schema::empty()),
             unread: Vec::new(),
             primary_key: Vec::new(),
+            retracts_by_key: false,
             partitioned_by: Vec::new(),
             metadata: BTreeMap::new(),
             lengths: BTreeMap::new(),

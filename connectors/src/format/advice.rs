@@ -5,6 +5,19 @@
 use super::column::sql_name;
 use super::plain;
 use arrow::datatypes::DataType;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
+/// The bytes of a text that may be a number as Kafka Connect writes decimals: base64 of the shortest two's complement.
+pub(super) fn base64_number(text: &[u8]) -> Option<Vec<u8>> {
+    let is_word = |word: &&str| text.eq_ignore_ascii_case(word.as_bytes());
+    if !text.len().is_multiple_of(4) || ["null", "none", "true", "infinity"].iter().any(is_word) {
+        return None;
+    }
+    let bytes = STANDARD.decode(text).ok()?;
+    let is_padded = matches!(bytes[..], [] | [0, 0..0x80, ..] | [0xff, 0x80..=0xff, ..]);
+    (!is_padded).then_some(bytes)
+}
 
 /// What reads `text`, which is no value of `column`'s type.
 pub(super) fn of_value(column: &str, data_type: &DataType, text: &[u8]) -> Option<String> {

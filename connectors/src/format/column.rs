@@ -3,6 +3,7 @@
 //! Values lie in plain vectors, so that a format may fill a column in a loop of its own and take back what belongs to a
 //! record that fails half-way.
 
+use super::connect::ColumnEncoding;
 use super::decimal::parse_decimal;
 use super::nested::Nested;
 use super::plain;
@@ -82,6 +83,10 @@ impl Texts {
         self.offsets.len() - 1
     }
 
+    pub(super) fn get(&self, index: usize) -> &[u8] {
+        &self.bytes[self.offsets[index] as usize..self.offsets[index + 1] as usize]
+    }
+
     pub(super) fn truncate(&mut self, len: usize) {
         self.offsets.truncate(len + 1);
         let end = self.offsets.last().copied().unwrap_or(0);
@@ -129,6 +134,9 @@ pub(super) struct Column {
     pub(super) name: String,
     /// Nobody looks at it: it is NULL throughout, and nothing is kept of it.
     pub(super) unread: bool,
+    /// A `NOT NULL` column takes NULL as its type's zero, in a retraction of which only the key counts.
+    pub(super) null_is_zero: bool,
+    pub(super) encoding: ColumnEncoding,
 }
 
 /// Runs one expression over whichever values there are.
@@ -181,6 +189,8 @@ impl Column {
             nullable: field.is_nullable(),
             name: field.name().clone(),
             unread: false,
+            null_is_zero: false,
+            encoding: ColumnEncoding::default(),
         }
     }
 
@@ -211,13 +221,14 @@ impl Column {
         if self.unread {
             return Ok(());
         }
-        if !self.nullable {
+        if self.nullable {
+            self.nulls.push(self.len());
+        } else if !self.null_is_zero {
             return Err(format!(
                 "column '{}' is NOT NULL and the field is empty or NULL",
                 self.name
             ));
         }
-        self.nulls.push(self.len());
         if let Values::Nested(nested) = &mut self.values {
             return nested.end_null();
         }

@@ -3,6 +3,7 @@
 
 use super::Remark;
 use super::column::Column;
+use super::connect;
 use super::nested::{self, Damage};
 use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit};
@@ -191,6 +192,17 @@ impl Columns {
                 example: example(),
             }),
         }
+    }
+
+    /// Reports what was assumed of the current record's values.
+    pub(super) fn report_assumptions(&mut self) {
+        let mut columns = std::mem::take(&mut self.columns);
+        connect::for_each_column(&mut columns, &mut |column| {
+            if let Some(assumption) = column.encoding.assumption.take() {
+                self.remark(assumption.what(), || assumption.explain(&column.name));
+            }
+        });
+        self.columns = columns;
     }
 
     /// The remarks since the last call.

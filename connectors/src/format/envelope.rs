@@ -5,6 +5,8 @@
 //! canal-json      {"data":[{"id":1,"n":3}],"old":[{"n":2}],"type":"UPDATE"}
 //! ```
 
+use super::connect::{Database, Encoding};
+use super::images::ImageOptions;
 use super::json_options;
 use crate::options::Options;
 use arrow::datatypes::{DataType, Field};
@@ -31,6 +33,26 @@ pub(super) enum Body {
     DataArrays,
 }
 
+/// The program whose messages a format reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Dialect {
+    Debezium,
+    Canal,
+    Maxwell,
+    GoldenGate,
+}
+
+impl Dialect {
+    /// How it writes values where the message does not say.
+    pub(super) fn encoding(self) -> Encoding {
+        match self {
+            Self::Debezium => Encoding::Inferred(Database::Other),
+            Self::Canal | Self::Maxwell => Encoding::MySql,
+            Self::GoldenGate => Encoding::Plain,
+        }
+    }
+}
+
 /// The type of metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
@@ -49,6 +71,7 @@ pub(super) type Metadata = (&'static str, &'static str, &'static str, Form);
 #[derive(Debug)]
 pub(super) struct Envelope {
     pub name: &'static str,
+    pub dialect: Dialect,
     pub body: Body,
     /// The field that names the action, and its words. The first word of an action is the one that is written.
     pub action_field: &'static str,
@@ -60,6 +83,7 @@ pub(super) struct Envelope {
 
 pub(super) const DEBEZIUM: Envelope = Envelope {
     name: "debezium-json",
+    dialect: Dialect::Debezium,
     body: Body::BeforeAndAfter,
     action_field: "op",
     actions: &[
@@ -77,11 +101,12 @@ pub(super) const DEBEZIUM: Envelope = Envelope {
         ("source.table", "source", "table", Form::Text),
         ("source.properties", "source", "", Form::TextMap),
     ],
-    own_keys: &["json.schema-include"],
+    own_keys: &["json.schema-include", "json.unavailable-value.mode"],
 };
 
 const CANAL: Envelope = Envelope {
     name: "canal-json",
+    dialect: Dialect::Canal,
     body: Body::DataArrays,
     action_field: "type",
     actions: &[
@@ -107,6 +132,7 @@ const CANAL: Envelope = Envelope {
 
 const MAXWELL: Envelope = Envelope {
     name: "maxwell-json",
+    dialect: Dialect::Maxwell,
     body: Body::Data,
     action_field: "type",
     actions: &[
@@ -116,6 +142,10 @@ const MAXWELL: Envelope = Envelope {
         ("bootstrap-insert", Action::Insert),
         ("bootstrap-start", Action::Nothing),
         ("bootstrap-complete", Action::Nothing),
+        ("database-create", Action::Nothing),
+        ("database-alter", Action::Nothing),
+        ("table-create", Action::Nothing),
+        ("table-alter", Action::Nothing),
     ],
     metadata: &[
         ("database", "database", "", Form::Text),
@@ -128,6 +158,7 @@ const MAXWELL: Envelope = Envelope {
 
 const OGG: Envelope = Envelope {
     name: "ogg-json",
+    dialect: Dialect::GoldenGate,
     body: Body::BeforeAndAfter,
     action_field: "op_type",
     actions: &[
@@ -164,6 +195,12 @@ impl Envelope {
         known.map(|(_, action)| *action).ok_or_else(|| {
             let words: Vec<&str> = self.actions.iter().map(|(word, _)| *word).collect();
             let (field, word) = (self.action_field, String::from_utf8_lossy(word));
+            if matches!(&*word, "t" | "T" | "TRUNCATE") {
+                return format!(
+                    "the message's '{field}' is '{word}': the table was truncated, and the message does not name the rows to retract; \
+                     empty the results, and start the job from a position after this message"
+                );
+            }
             format!(
                 "the message's '{field}' is '{word:.60}', and only {} can be followed",
                 words.join(", ")
@@ -179,10 +216,6 @@ impl Envelope {
     }
 }
 
-/// Why an update or a deletion cannot be followed.
-pub(super) const NO_ROW_BEFORE: &str =
-    "the message changes a row and has no 'before'; with PostgreSQL run ALTER TABLE … REPLICA IDENTITY FULL";
-
 /// A format that carries changes, as a table has set it up.
 #[derive(Debug, Clone)]
 pub(super) struct EnvelopeOptions {
@@ -193,6 +226,7 @@ pub(super) struct EnvelopeOptions {
     pub includes: Vec<(&'static str, Regex)>,
     /// Columns that hold metadata, by their places.
     pub metadata: Vec<(usize, Metadata)>,
+    pub images: ImageOptions,
 }
 
 impl EnvelopeOptions {
@@ -211,6 +245,7 @@ impl EnvelopeOptions {
             includes_schema: options.flag("json.schema-include")?,
             includes,
             metadata: Vec::new(),
+            images: ImageOptions::new(options, (envelope.dialect == Dialect::Debezium).then_some("json"))?,
         })
     }
 

@@ -1,38 +1,63 @@
 //! Opens the envelope of a change, and hands the rows in it to the JSON decoder with their kinds. Pure.
 
 use super::column::Values;
-use super::envelope::{Action, Body, EnvelopeOptions, Form, NO_ROW_BEFORE};
+use super::connect::{self, Database, Encoding, Schemas};
+use super::envelope::{Action, Body, Dialect, EnvelopeOptions, Form};
+use super::images::{self, Image, ImageRules};
 use super::json_object::{Fields, Trouble, Value, members};
 use super::json_read::JsonDecoder;
+use super::nested::inner_fields;
 use super::time::{self, Separator};
-use arrow::datatypes::TimeUnit;
+use arrow::datatypes::{DataType, FieldRef, Schema, TimeUnit};
 use holdfast_dataflow::connector::RowKind;
 
-/// Places among the fields that are looked at. Those of `*.include` and of metadata follow.
+/// Indexes among the fields that are looked at. Those of `*.include` and of metadata follow.
 const ACTION: usize = 0;
 const NEW: usize = 1;
 const OLD: usize = 2;
 const PAYLOAD: usize = 3;
-/// The four above, and the six of Canal's metadata.
-const FIELDS_MAX: usize = 10;
+/// Debezium's `schema`, or Canal's `mysqlType`.
+const TYPES: usize = 4;
+const SOURCE: usize = 5;
+/// The six above, and the six of Canal's metadata.
+const FIELDS_MAX: usize = 12;
 
 /// Reads the envelopes of one table.
 pub(super) struct EnvelopeReader {
     options: EnvelopeOptions,
     names: Vec<&'static str>,
     fields: Fields,
-    /// Room for a row that is put together.
+    rules: ImageRules,
+    schemas: Schemas,
+    /// The table has a column whose encoding depends on the message's writer: `TIME` for Debezium, `BYTES` for Canal.
+    depends_on_writer: bool,
+    /// Buffer for a row that is put together.
     merged: Vec<u8>,
 }
 
-/// The fields of one envelope, by their places in [`EnvelopeReader::names`].
+/// The fields of one envelope, by their indexes in [`EnvelopeReader::names`].
 type Opened<'j> = [Option<Value<'j>>; FIELDS_MAX];
 
 impl EnvelopeReader {
-    pub(super) fn new(options: EnvelopeOptions) -> Self {
-        let mut names = match options.envelope.body {
-            Body::BeforeAndAfter => vec![options.envelope.action_field, "after", "before", "payload"],
-            Body::Data | Body::DataArrays => vec![options.envelope.action_field, "data", "old", "payload"],
+    pub(super) fn new(options: EnvelopeOptions, schema: &Schema, unread: &[usize]) -> Self {
+        let envelope = options.envelope;
+        let mut names = match envelope.body {
+            Body::BeforeAndAfter => vec![
+                envelope.action_field,
+                "after",
+                "before",
+                "payload",
+                "schema",
+                "source",
+            ],
+            Body::Data | Body::DataArrays => vec![
+                envelope.action_field,
+                "data",
+                "old",
+                "payload",
+                "mysqlType",
+                "source",
+            ],
         };
         let included = options.includes.iter().map(|(field, _)| *field);
         for name in included.chain(options.metadata.iter().map(|(_, metadata)| metadata.1)) {
@@ -40,8 +65,19 @@ impl EnvelopeReader {
                 names.push(name);
             }
         }
+        let metadata = options.metadata.iter().map(|(index, _)| *index);
+        let ignored: Vec<usize> = metadata.chain(unread.iter().copied()).collect();
         Self {
             fields: Fields::new(names.iter().map(|name| (*name).to_owned()).zip(0..).collect()),
+            rules: ImageRules::new(options.images.clone(), schema, &ignored),
+            schemas: Schemas::new(schema.fields().clone(), true),
+            depends_on_writer: match envelope.dialect {
+                Dialect::Debezium => has_type(schema.fields(), |ty| {
+                    matches!(ty, DataType::Time32(_) | DataType::Time64(_))
+                }),
+                Dialect::Canal => has_type(schema.fields(), |ty| *ty == DataType::Binary),
+                Dialect::Maxwell | Dialect::GoldenGate => false,
+            },
             options,
             names,
             merged: Vec::new(),
@@ -63,10 +99,17 @@ impl EnvelopeReader {
             Value::Escaped(text) => pattern.is_match(super::json_object::plain(text).as_bytes()),
             _ => false,
         };
-        if self.options.includes.iter().all(is_included) {
-            self.follow(&opened, rows)?;
+        if !self.options.includes.iter().all(is_included) {
+            return Ok(end);
         }
-        Ok(end)
+        if !self.depends_on_writer && opened[TYPES].is_none() {
+            return self.follow(&opened, rows).map(|()| end);
+        }
+        let followed = self
+            .set_encodings(&opened, rows)
+            .and_then(|()| self.follow(&opened, rows));
+        connect::reset(&mut rows.columns.columns);
+        followed.map(|()| end)
     }
 
     fn open<'j>(&mut self, json: &'j [u8], at: usize, opened: &mut Opened<'j>) -> Result<usize, Trouble> {
@@ -81,12 +124,35 @@ impl EnvelopeReader {
         place.and_then(|place| opened[place]).unwrap_or(Value::Null)
     }
 
+    /// Tells the columns what the message says of its values.
+    fn set_encodings(&mut self, opened: &Opened<'_>, rows: &mut JsonDecoder) -> Result<(), Trouble> {
+        let columns = &mut rows.columns.columns;
+        let encoding = match (self.options.envelope.dialect, object(opened[TYPES])) {
+            (Dialect::Debezium, Some(schema)) => {
+                return self.schemas.apply(schema, columns).map_err(Trouble::Refused);
+            }
+            (Dialect::Debezium, None) => Encoding::Inferred(database(opened)),
+            // Flink's and Holdfast's own canal-json has no `mysqlType`, and bytes in base64.
+            (Dialect::Canal, Some(_)) => Encoding::Latin1,
+            _ => return Ok(()),
+        };
+        connect::for_each_column(columns, &mut |column| {
+            if matches!(
+                column.values,
+                Values::Time32(..) | Values::Time64(..) | Values::Bytes(_)
+            ) {
+                column.encoding.current = encoding;
+            }
+        });
+        Ok(())
+    }
+
     fn follow(&mut self, opened: &Opened<'_>, rows: &mut JsonDecoder) -> Result<(), Trouble> {
         let envelope = self.options.envelope;
         let Some(Value::Text(word)) = opened[ACTION] else {
             let (field, name) = (envelope.action_field, envelope.name);
             let reason = format!(
-                "the message has no '{field}', as those of {name} do; the format json reads plain rows"
+                "the message has no '{field}', as those of {name} do; 'format' = 'json' reads plain rows"
             );
             return Err(Trouble::Refused(reason));
         };
@@ -120,52 +186,226 @@ impl EnvelopeReader {
         rows: &mut JsonDecoder,
     ) -> Result<(), Trouble> {
         let lacking = || Trouble::Refused(format!("the message has no row in '{}'", self.names[NEW]));
+        let no_before = || Trouble::Refused(images::incomplete_before("is missing"));
         let new = object(new).ok_or_else(lacking);
-        if action != Action::Insert {
-            let kind = match action {
-                Action::Update => RowKind::UpdateBefore,
-                _ => RowKind::Delete,
-            };
-            let before = match (self.options.envelope.body, object(old)) {
-                (Body::BeforeAndAfter, old) => {
-                    old.ok_or_else(|| Trouble::Refused(NO_ROW_BEFORE.to_owned()))?
-                }
-                (_, Some(old)) if action == Action::Update => {
-                    merge(&mut self.merged, old, new.clone()?);
-                    &self.merged
-                }
-                _ => new.clone()?,
-            };
-            self.row(before, kind, opened, rows)?;
-        }
-        match action {
-            Action::Insert => self.row(new?, RowKind::Insert, opened, rows),
-            Action::Update => self.row(new?, RowKind::UpdateAfter, opened, rows),
-            Action::Delete | Action::Nothing => Ok(()),
+        let has_images = self.options.envelope.body == Body::BeforeAndAfter;
+        // GoldenGate writes an empty `before` where the old values are not logged.
+        let old = object(old).filter(|old| !inner(old).is_empty());
+        match (action, old) {
+            (Action::Nothing, _) => Ok(()),
+            (Action::Insert, _) => self.after(new?, None, opened, rows),
+            (Action::Delete, _) if !has_images => self.before(new?, RowKind::Delete, opened, rows),
+            (Action::Delete, old) => self.before(old.ok_or_else(no_before)?, RowKind::Delete, opened, rows),
+            // Without `before` the key has not changed: Debezium sends that as a delete and an insert.
+            (Action::Update, None) if has_images && !self.rules.retracts_by_key() => Err(no_before()),
+            (Action::Update, None) => {
+                let new = new?;
+                self.update(new, new, opened, rows)
+            }
+            (Action::Update, Some(old)) if self.options.envelope.dialect == Dialect::Debezium => {
+                self.update(old, new?, opened, rows)
+            }
+            (Action::Update, Some(old)) => {
+                let new = new?;
+                let mut merged = std::mem::take(&mut self.merged);
+                let result = self.partial_update(old, new, &mut merged, opened, rows);
+                self.merged = merged;
+                result
+            }
         }
     }
 
-    fn row(
+    /// An update whose images may leave out the columns that it does not change.
+    fn partial_update(
+        &self,
+        old: &[u8],
+        new: &[u8],
+        merged: &mut Vec<u8>,
+        opened: &Opened<'_>,
+        rows: &mut JsonDecoder,
+    ) -> Result<(), Trouble> {
+        merged.clear();
+        if self.options.envelope.dialect != Dialect::GoldenGate {
+            merge(merged, old, new);
+            return self.update(merged, new, opened, rows);
+        }
+        // Either of GoldenGate's images may be the shorter one. Mostly both are complete.
+        let first = rows.columns.rows();
+        let missing = rows.missing_fields;
+        let as_written = self.update(old, new, opened, rows);
+        if as_written.is_ok() && rows.missing_fields == missing {
+            return Ok(());
+        }
+        rows.columns.truncate(first);
+        merge(merged, old, new);
+        let before_length = merged.len();
+        merge(merged, new, old);
+        let (before, after) = merged.split_at(before_length);
+        let missing = rows.missing_fields;
+        self.update(before, after, opened, rows)?;
+        if rows.missing_fields > missing {
+            rows.columns.remark(
+                "updates that lack a column in both images, which is NULL now",
+                || "GoldenGate sends unchanged columns only if the database logs all columns".to_owned(),
+            );
+        }
+        Ok(())
+    }
+
+    fn update(
+        &self,
+        before: &[u8],
+        after: &[u8],
+        opened: &Opened<'_>,
+        rows: &mut JsonDecoder,
+    ) -> Result<(), Trouble> {
+        let row = rows.columns.rows();
+        self.before(before, RowKind::UpdateBefore, opened, rows)?;
+        self.after(after, Some(before), opened, rows)?;
+        if self.rules.changes_key(image(rows, row), image(rows, row + 1)) {
+            rows.columns.kinds[row..].copy_from_slice(&[RowKind::Delete, RowKind::Insert]);
+        }
+        Ok(())
+    }
+
+    /// Appends a retraction.
+    fn before(
         &self,
         object: &[u8],
         kind: RowKind,
         opened: &Opened<'_>,
         rows: &mut JsonDecoder,
     ) -> Result<(), Trouble> {
+        let row = rows.columns.rows();
+        let missing = rows.missing_fields;
+        if let Err(error) = self.fill(object, opened, rows) {
+            self.fill_key_only(object, opened, rows).map_err(|_| error)?;
+            if !self.rules.retracts_by_key() {
+                return Err(Trouble::Refused(images::incomplete_before(
+                    "lacks a NOT NULL column",
+                )));
+            }
+        }
+        self.rules
+            .check_before(image(rows, row))
+            .map_err(Trouble::Refused)?;
+        if self.rules.needs_whole_before() && self.options.envelope.body == Body::BeforeAndAfter {
+            // An update's `before` is mostly complete or absent, and its decoded columns are quicker to look at.
+            let is_blank = |index: &usize| images::is_blank(&rows.columns.columns[*index], row);
+            let missing = usize::try_from(rows.missing_fields - missing).unwrap_or(usize::MAX);
+            let may_be_partial =
+                kind == RowKind::Delete || missing > 0 || self.rules.others.iter().all(is_blank);
+            if may_be_partial && self.looks_partial(object, missing, opened) {
+                rows.columns
+                    .remark(images::PARTIAL_BEFORE, images::partial_before);
+            }
+        }
+        rows.columns.end_change(kind);
+        Ok(())
+    }
+
+    /// As [`Self::fill`], with zero for a NULL in a `NOT NULL` column outside the key.
+    #[cold]
+    fn fill_key_only(
+        &self,
+        object: &[u8],
+        opened: &Opened<'_>,
+        rows: &mut JsonDecoder,
+    ) -> Result<(), Trouble> {
+        let allow_nulls = |rows: &mut JsonDecoder, allowed: bool| {
+            for index in &self.rules.others {
+                rows.columns.columns[*index].null_is_zero = allowed;
+            }
+        };
+        rows.columns.take_back();
+        allow_nulls(rows, true);
+        let result = self.fill(object, opened, rows);
+        allow_nulls(rows, false);
+        result
+    }
+
+    /// Looks at all of the message's fields, also those that the query does not read.
+    fn looks_partial(&self, before: &[u8], missing: usize, opened: &Opened<'_>) -> bool {
+        let (mut blanks, mut fields) = (missing, missing);
+        for (_, value) in members(before).filter(|(name, _)| !self.rules.is_key(name)) {
+            fields += 1;
+            blanks += usize::from(is_blank(value));
+        }
+        self.rules.looks_partial(blanks, fields, false)
+            || (self.rules.looks_partial(blanks, fields, true) && database(opened) == Database::Postgres)
+    }
+
+    /// Appends an inserted row, or the new row of an update whose `before` is the last row.
+    fn after(
+        &self,
+        object: &[u8],
+        before: Option<&[u8]>,
+        opened: &Opened<'_>,
+        rows: &mut JsonDecoder,
+    ) -> Result<(), Trouble> {
+        let row = rows.columns.rows();
+        self.fill(object, opened, rows)?;
+        let old = before.map(|_| image(rows, row - 1));
+        let unchanged = self
+            .rules
+            .columns_to_restore(old, image(rows, row))
+            .map_err(Trouble::Refused)?;
+        if let Some(before) = before.filter(|_| !unchanged.is_empty()) {
+            let names = unchanged
+                .iter()
+                .map(|index| rows.columns.columns[*index].name.as_str());
+            let mut restored = Vec::new();
+            merge(&mut restored, &select(before, &names.collect::<Vec<_>>()), object);
+            rows.columns.take_back();
+            self.fill(&restored, opened, rows)?;
+        }
+        rows.columns
+            .end_change(before.map_or(RowKind::Insert, |_| RowKind::UpdateAfter));
+        Ok(())
+    }
+
+    /// Appends a row's values and metadata, and does not end the row.
+    fn fill(&self, object: &[u8], opened: &Opened<'_>, rows: &mut JsonDecoder) -> Result<(), Trouble> {
         for (place, (_, field, inner, form)) in &self.options.metadata {
             let value = match (self.field(opened, field), inner.as_bytes()) {
                 (value, b"") => value,
-                (Value::Nested(outer), inner) => {
-                    let found = members(outer).find(|(name, _)| **name == *inner);
-                    found.map_or(Value::Null, |(_, value)| value)
-                }
+                (Value::Nested(outer), inner) => member(outer, inner),
                 _ => Value::Null,
             };
             put_metadata(rows, *place, value, *form).map_err(Trouble::Refused)?;
         }
         rows.fill(object, 0)?;
-        rows.columns.end_change(kind);
+        rows.columns.report_assumptions();
         Ok(())
+    }
+}
+
+fn has_type(fields: &[FieldRef], is_wanted: fn(&DataType) -> bool) -> bool {
+    let mut types = fields.iter().map(|field| field.data_type());
+    types.any(|ty| is_wanted(ty) || has_type(inner_fields(ty), is_wanted))
+}
+
+fn image(rows: &JsonDecoder, row: usize) -> Image<'_> {
+    Image {
+        columns: &rows.columns.columns,
+        row,
+    }
+}
+
+fn database(opened: &Opened<'_>) -> Database {
+    match object(opened[SOURCE]).map(|source| member(source, b"connector")) {
+        Some(Value::Text(name)) => Database::of_connector(name),
+        _ => Database::Other,
+    }
+}
+
+/// Whether a value is NULL, or what Debezium writes for a `NOT NULL` column that the database has not logged.
+fn is_blank(value: Value<'_>) -> bool {
+    match value {
+        Value::Null | Value::Boolean(b"false") | Value::Number(b"0" | b"0.0", _) => true,
+        Value::Text(text) => matches!(text, b"" | b"AA==" | b"0" | b"1970-01-01T00:00:00Z"),
+        Value::Nested(nested) => inner(nested).is_empty(),
+        _ => false,
     }
 }
 
@@ -176,11 +416,37 @@ fn object(value: Option<Value<'_>>) -> Option<&[u8]> {
     }
 }
 
-/// One object with the fields of two. Of a field that is there twice the decoder takes the first.
+fn member<'j>(object: &'j [u8], name: &[u8]) -> Value<'j> {
+    let found = members(object).find(|(own, _)| **own == *name);
+    found.map_or(Value::Null, |(_, value)| value)
+}
+
+/// What stands between the braces or brackets.
+fn inner(nested: &[u8]) -> &[u8] {
+    nested[1..nested.len() - 1].trim_ascii()
+}
+
+/// An object with those texts and nested values of `object` that have one of these names.
+#[cold]
+fn select(object: &[u8], names: &[&str]) -> Vec<u8> {
+    let mut out = vec![b'{'];
+    for name in names {
+        // Writing to memory does not fail.
+        let _ = serde_json::to_writer(&mut out, name);
+        out.extend(match member(object, name.as_bytes()) {
+            Value::Text(text) | Value::Escaped(text) => [b":\"", text, b"\","].concat(),
+            Value::Nested(raw) | Value::Number(raw, _) | Value::Boolean(raw) => [b":", raw, b","].concat(),
+            Value::Null => b":null,".to_vec(),
+        });
+    }
+    super::json_write::close(&mut out, b'}');
+    out
+}
+
+/// Appends one object with the fields of two. Of a field that is there twice the decoder takes the first.
 fn merge(out: &mut Vec<u8>, first: &[u8], second: &[u8]) {
-    out.clear();
     out.push(b'{');
-    for fields in [first, second].map(|object| object[1..object.len() - 1].trim_ascii()) {
+    for fields in [first, second].map(inner) {
         if !fields.is_empty() {
             out.extend_from_slice(fields);
             out.push(b',');

@@ -1,9 +1,12 @@
 //! The options `json.*` of a table.
 
+use super::connect::DecimalMode;
 use super::envelope::{Envelope, EnvelopeOptions};
 use super::time::Separator;
 use crate::options::Options;
 use holdfast_dataflow::connector::ConnectorError;
+
+const DECIMAL_MODE: &str = "json.decimal.handling.mode";
 
 pub(super) const KEYS: &[&str] = &[
     "json.ignore-parse-errors",
@@ -14,6 +17,7 @@ pub(super) const KEYS: &[&str] = &[
     "json.encode.ignore-null-fields",
     "json.encode.decimal-as-plain-number",
     "json.decode.json-parser.enabled",
+    DECIMAL_MODE,
 ];
 
 /// How JSON looks.
@@ -23,6 +27,8 @@ pub(crate) struct JsonOptions {
     pub(super) fail_on_missing: bool,
     pub(super) iso_8601: bool,
     pub(super) ignore_nulls: bool,
+    /// `None` unless the table says.
+    pub(super) decimals: Option<DecimalMode>,
     /// What stands around the rows, if they are changes.
     pub(super) changes: Option<EnvelopeOptions>,
 }
@@ -38,6 +44,11 @@ impl JsonOptions {
             fail_on_missing: options.flag("json.fail-on-missing-field")?,
             iso_8601: options.choice("json.timestamp-format.standard", &["SQL", "ISO-8601"])? == "ISO-8601",
             ignore_nulls: options.flag("json.encode.ignore-null-fields")?,
+            decimals: match options.choice(DECIMAL_MODE, &["auto", "precise", "string", "double"])? {
+                "auto" => None,
+                "precise" => Some(DecimalMode::Base64),
+                _ => Some(DecimalMode::Digits),
+            },
             changes: None,
         };
         if json.ignore_errors && json.fail_on_missing {

@@ -6,7 +6,9 @@
 
 use super::column::Column;
 use super::columns::Columns;
+use super::connect::{self, Encoding, Schemas};
 use super::envelope_read::EnvelopeReader;
+use super::images;
 use super::json_layout::{JsonLayout, Next, next};
 use super::json_nested::JsonNested;
 use super::json_object::{Fields, Trouble, Value, names};
@@ -39,6 +41,10 @@ pub(crate) struct JsonDecoder {
     scratch: json_value::Scratch,
     /// Objects are changes, with the rows within them.
     envelopes: Option<Box<EnvelopeReader>>,
+    /// For rows in Kafka Connect's envelope; `None` if the table cannot have any.
+    connect_schemas: Option<Box<Schemas>>,
+    /// How often a column that is read had no field.
+    pub(super) missing_fields: u64,
 }
 
 impl JsonDecoder {
@@ -52,11 +58,19 @@ impl JsonDecoder {
             .filter(|(index, _)| metadata.iter().all(|(place, _)| place != index))
             .map(|(index, field)| (field.name().clone(), index))
             .collect();
+        let mut columns = Columns::new(schema, unread, options.ignore_errors);
+        let changes = options.changes.as_ref();
+        let encoding = changes.map_or(Encoding::Plain, |changes| changes.envelope.dialect.encoding());
+        connect::set_default(&mut columns.columns, encoding, options.decimals);
         Self {
-            columns: Columns::new(schema, unread, options.ignore_errors),
+            columns,
+            connect_schemas: changes
+                .is_none()
+                .then(|| Box::new(Schemas::new(schema.fields().clone(), false))),
+            missing_fields: 0,
             scratch: json_value::Scratch::new(options.separator(), schema.fields().len()),
             nested: JsonNested::of_fields(schema.fields(), &options),
-            envelopes: options.changes.clone().map(EnvelopeReader::new).map(Box::new),
+            envelopes: changes.map(|changes| Box::new(EnvelopeReader::new(changes.clone(), schema, unread))),
             options,
             fields: Fields::new(by_name),
             layout: JsonLayout::default(),
@@ -263,7 +277,7 @@ impl JsonDecoder {
                 .as_ref()
                 .map_or("json", |changes| changes.envelope.name);
             // Advice names the option as `json` has it.
-            let advised = |reason: String| reason.replace("'json.timestamp-", &format!("'{name}.timestamp-"));
+            let advised = |reason: String| reason.replace("'json.", &format!("'{name}."));
             self.leave_out(json, at, trouble).map_err(advised)
         })
     }
@@ -324,6 +338,9 @@ impl JsonDecoder {
             columns.settle(index, result)
         })?;
         if found < self.found_in.len() {
+            if found == 0 && self.fill_from_payload(&json[at..end])? {
+                return Ok(end);
+            }
             self.fill_missing(json, at, found).map_err(Trouble::Refused)?;
         }
         if std::mem::take(&mut self.scratch.halves) > 0 {
@@ -334,6 +351,33 @@ impl JsonDecoder {
         Ok(end)
     }
 
+    /// Appends the values of `payload`, if `object` is Kafka Connect's envelope. A table with a column `schema` or `payload`
+    /// reads the envelope itself, and does not get here.
+    #[inline(never)]
+    fn fill_from_payload(&mut self, object: &[u8]) -> Result<bool, Trouble> {
+        let Some(wrapped) = connect::unwrap(object) else {
+            return Ok(false);
+        };
+        let Some(mut schemas) = self.connect_schemas.take() else {
+            return Ok(false);
+        };
+        let applied = wrapped
+            .schema
+            .map_or(Ok(()), |schema| schemas.apply(schema, &mut self.columns.columns));
+        let filled = applied
+            .map_err(Trouble::Refused)
+            .and_then(|()| self.fill(wrapped.payload, 0));
+        self.connect_schemas = Some(schemas);
+        connect::reset(&mut self.columns.columns);
+        self.columns.report_assumptions();
+        if images::mentions_placeholder(wrapped.payload) {
+            self.columns.remark("rows with Debezium's placeholder for an unchanged TOAST value", || {
+                "__debezium_unavailable_value is passed on; with PostgreSQL run ALTER TABLE … REPLICA IDENTITY FULL".to_owned()
+            });
+        }
+        filled.map(|_| true)
+    }
+
     /// Columns that the object at `at` has no field for.
     fn fill_missing(&mut self, json: &[u8], at: usize, found: usize) -> Result<(), String> {
         let is_read = |column: &Column| !column.unread;
@@ -342,6 +386,7 @@ impl JsonDecoder {
             if self.found_in[index] == self.row || column.unread {
                 continue;
             }
+            self.missing_fields += 1;
             if self.options.fail_on_missing {
                 let reason = format!("field '{}' is missing", column.name);
                 return Err(reason + &present(&self.fields, json, at));

@@ -2,6 +2,7 @@
 
 use super::advice;
 use super::column::{Column, Values};
+use super::connect::{self, Encoding};
 use super::digits::Days;
 use super::json_object::Value;
 use super::json_scan::unescape;
@@ -73,18 +74,27 @@ impl Scratch {
 
     /// Appends a value to a column.
     pub(super) fn put(&mut self, column: &mut Column, value: Value<'_>) -> Result<(), String> {
-        match value {
-            Value::Null => column.null(),
-            Value::Text(text) => text_into(column, text, self.separator),
+        let value = match value {
+            Value::Null => return column.null(),
             Value::Escaped(raw) => {
                 self.text.clear();
                 self.halves += unescape(raw, &mut self.text);
-                text_into(column, &self.text, self.separator)
+                Value::Text(&self.text)
             }
+            value => value,
+        };
+        if (column.encoding.current != Encoding::Plain || matches!(value, Value::Nested(_)))
+            && let Some(result) = connect::put_json(column, value)
+        {
+            return result;
+        }
+        match value {
+            Value::Null => column.null(),
+            Value::Text(text) | Value::Escaped(text) => text_into(column, text, self.separator),
             Value::Number(raw, _) => number_into(column, raw, self.separator),
             Value::Boolean(raw) => column.text(raw, self.separator),
             Value::Nested(raw) if column.is_text() => column.text(compact(raw).as_bytes(), self.separator),
-            Value::Nested(raw) => Err(column.refuse(raw) + "; a STRING takes it"),
+            Value::Nested(raw) => Err(column.refuse(raw) + "; declare the column STRING"),
         }
     }
 }

@@ -7,6 +7,7 @@ use super::avro::debezium::{self, Unwrapping};
 use super::avro::{self, AvroDecoder, AvroEncoder, AvroFormat, AvroMessages};
 use super::columns::Columns;
 use super::envelope::Envelope;
+use super::images::{ImageOptions, PLACEHOLDER_OPTION};
 use super::raw::RawOptions;
 use super::{
     Decoder, Encoder, Format, Remark, TextColumn, check_schema, format_name, no_metadata, text_keys,
@@ -40,6 +41,9 @@ pub(crate) fn keys(table: &TableSpec, prefix: &str) -> Result<Vec<String>, Conne
                 .collect()
         }
     };
+    if name == debezium::NAME {
+        keys.push(format!("{name}.{PLACEHOLDER_OPTION}"));
+    }
     // Only files have a line of names.
     keys.retain(|key| key != "csv.skip-header");
     keys.push("format".to_owned());
@@ -57,8 +61,8 @@ pub(crate) fn carries_changes(table: &TableSpec, prefix: &str) -> bool {
 pub(crate) struct MessageFormat {
     schema: SchemaRef,
     family: Family<Format, Arc<AvroFormat>>,
-    /// Avro's records are Debezium's envelopes.
-    is_wrapped: bool,
+    /// If Avro's records are Debezium's envelopes.
+    images: Option<ImageOptions>,
 }
 
 /// Formats that files have too, and Avro.
@@ -98,7 +102,9 @@ impl MessageFormat {
         Ok(Self {
             schema,
             family,
-            is_wrapped: name == debezium::NAME,
+            images: (name == debezium::NAME)
+                .then(|| ImageOptions::new(&options, Some(name)))
+                .transpose()?,
         })
     }
 
@@ -122,12 +128,15 @@ impl MessageFormat {
     pub(crate) fn decoder(&self, unread: &[usize], wake: Wake) -> MessageDecoder {
         let family = match &self.family {
             Family::Text(format) => Family::Text(format.decoder(&self.schema, unread)),
-            Family::Avro(format) if self.is_wrapped => {
+            Family::Avro(format) if self.images.is_some() => {
                 Family::Avro(AvroDecoder::new(format.clone(), &[], wake))
             }
             Family::Avro(format) => Family::Avro(AvroDecoder::new(format.clone(), unread, wake)),
         };
-        let unwrapping = self.is_wrapped.then(|| Unwrapping::new(self.schema.clone()));
+        let unwrapping = self
+            .images
+            .clone()
+            .map(|images| Unwrapping::new(self.schema.clone(), images, unread));
         MessageDecoder { family, unwrapping }
     }
 
@@ -142,7 +151,7 @@ impl MessageFormat {
         };
         Ok(MessageEncoder {
             family,
-            is_wrapped: self.is_wrapped,
+            is_wrapped: self.images.is_some(),
         })
     }
 }
@@ -175,10 +184,11 @@ impl MessageDecoder {
             (Family::Avro(avro), Some(message)) => avro.message(message),
             (_, None) => Ok(()),
         };
-        if let (Ok(()), Some(unwrapping), Family::Avro(avro)) = (&result, &mut self.unwrapping, &self.family)
+        if let (Ok(()), Some(unwrapping), Family::Avro(avro)) =
+            (&result, &mut self.unwrapping, &mut self.family)
             && avro.columns.rows() > records
         {
-            result = unwrapping.follow(&avro.columns);
+            result = unwrapping.follow(&mut avro.columns);
         }
         if result.is_err() {
             self.columns().truncate(records);

@@ -6,6 +6,7 @@ pub(crate) mod avro;
 mod column;
 mod columns;
 mod conform;
+mod connect;
 mod csv_advice;
 mod csv_cuts;
 mod csv_fill;
@@ -22,6 +23,7 @@ mod envelope_read;
 #[cfg(feature = "fuzz")]
 #[path = "../../../fuzz/src/formats.rs"]
 pub mod fuzz;
+mod images;
 mod json_layout;
 mod json_nested;
 mod json_object;

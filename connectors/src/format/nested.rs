@@ -97,6 +97,11 @@ impl Nested {
         self.offsets.len() - 1
     }
 
+    /// Where a value's members are in the inner columns.
+    pub(super) fn range(&self, row: usize) -> std::ops::Range<usize> {
+        self.offsets[row] as usize..self.offsets[row + 1] as usize
+    }
+
     fn inner_len(&self) -> usize {
         self.offsets[self.len()] as usize
     }

@@ -9,6 +9,7 @@ use holdfast_dataflow::graph::TableSpec;
 use proptest::prelude::*;
 
 mod changes;
+mod debezium;
 mod foreign;
 mod json;
 pub(super) mod messages;

@@ -1,6 +1,7 @@
 //! Messages in the formats `avro`, where both sides derive the schema from the table, and `avro-confluent`, where a zero
 //! byte and the id of a schema in a registry stand before each record.
 
+mod connect;
 pub(super) mod debezium;
 mod input;
 mod json;
@@ -230,10 +231,12 @@ impl AvroDecoder {
     pub(super) fn message(&mut self, message: &[u8]) -> Result<(), String> {
         let mut read = |id, record: &[u8]| {
             let reader = self.readers.get(&id).ok_or("it is not fetched yet")?;
-            reader
-                .as_ref()
-                .map_err(String::clone)?
-                .read(record, &mut self.columns)
+            let reader = reader.as_ref().map_err(String::clone)?;
+            reader.read(record, &mut self.columns)?;
+            if reader.may_assume {
+                self.columns.report_assumptions();
+            }
+            Ok::<(), String>(())
         };
         match &self.format.framing {
             Framing::Confluent { .. } => {
@@ -342,4 +345,4 @@ impl AvroMessages<'_> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

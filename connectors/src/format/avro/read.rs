@@ -4,11 +4,13 @@
 //! arrow-avro's decoder does not serve for messages: it keeps half of a record that fails, it tells of a value that does not
 //! fit only for a whole batch, and it ends a batch whenever the schema changes.
 
+use super::connect::ConnectStep;
 use super::input::Input;
 use super::json::{Unions, to_binary};
 use super::schema::{Logical, RecordField, Type, TypeId, Types};
 use crate::format::column::{Column, Values, sql_name};
 use crate::format::columns::Columns;
+use crate::format::connect::put_tiny_boolean;
 use crate::format::json_object::like;
 use crate::format::nested::inner_fields;
 use crate::format::time::{self, Separator};
@@ -18,10 +20,14 @@ use std::sync::Arc;
 /// Steps for one schema. Unions of records that contain themselves multiply with each level of the table.
 const STEPS_MAX: usize = 1_000_000;
 
+/// The years 0001 to 9999, with a day to spare for time zones. A plain `long` beyond them counts another unit.
+const SQL_MILLIS: std::ops::Range<i64> = -62_135_856_000_000..253_402_387_200_000;
+
 /// How one value gets into its column.
 enum Step {
     /// The type and its name. Avro fails on a type that does not fit only when a value has it.
     Simple(Type, String),
+    Connect(ConnectStep),
     Union(Vec<Step>),
     Record(Vec<FieldStep>),
     /// An array's element, or a map's key and value.
@@ -42,6 +48,8 @@ pub(super) struct RecordReader {
     root: Step,
     /// A column that is NULL for what looks like a mistake in its name.
     misnamed: Option<String>,
+    /// Some value is read by an assumption, which the caller reports.
+    pub may_assume: bool,
 }
 
 impl RecordReader {
@@ -56,6 +64,7 @@ impl RecordReader {
             declared,
             steps: 0,
             misnamed: None,
+            may_assume: false,
         };
         let row = DataType::Struct(table.fields().clone());
         let root = resolver.step(
@@ -68,6 +77,7 @@ impl RecordReader {
         Ok(Self {
             root,
             misnamed: resolver.misnamed,
+            may_assume: resolver.may_assume,
         })
     }
 
@@ -110,6 +120,7 @@ struct Resolver<'d> {
     declared: Option<&'d Arc<Types>>,
     steps: usize,
     misnamed: Option<String>,
+    may_assume: bool,
 }
 
 impl Resolver<'_> {
@@ -134,6 +145,10 @@ impl Resolver<'_> {
             Some(Type::Array(member) | Type::Map(member)) => (&[][..], Some(*member)),
             _ => (&[][..], None),
         };
+        if let Some(step) = ConnectStep::new(writer, id, column) {
+            self.may_assume |= step.may_assume(column);
+            return Ok(Step::Connect(step));
+        }
         Ok(match (&writer[id], column, inner_fields(column)) {
             (Type::Union(branches), ..) => {
                 let steps = branches
@@ -259,6 +274,7 @@ fn value(step: &Step, input: &mut Input<'_>, column: &mut Column) -> Result<(), 
             nested.end_value();
         }
         (Step::Simple(Type::Null, _), _) => column.null()?,
+        (Step::Connect(step), _) => step.read(input, column)?,
         (Step::Simple(Type::String | Type::Bytes(None, Logical::Plain), _), Values::Text(_)) => {
             let text = input.bytes(None).map_err(broken)?;
             column.text(text, Separator::Any)?;
@@ -319,9 +335,13 @@ fn whole(number: i64, logical: Logical, values: &mut Values) -> Option<()> {
             values.push(of_day(*unit)?.try_into().ok()?)
         }
         (Values::Time64(values, unit), Logical::Plain | Logical::Time(_)) => values.push(of_day(*unit)?),
-        (Values::Timestamp(values, unit, _), Logical::Plain | Logical::Timestamp(_)) => {
+        (Values::Timestamp(values, unit, _), Logical::Timestamp(_)) => {
             values.push(time::convert(number, from, *unit)?)
         }
+        (Values::Timestamp(values, unit, _), Logical::Plain) if SQL_MILLIS.contains(&number) => {
+            values.push(time::convert(number, from, *unit)?)
+        }
+        (values, Logical::Plain) => return put_tiny_boolean(values, number),
         _ => return None,
     }
     Some(())
@@ -352,13 +372,16 @@ fn misfit(column: &Column, ty: &Type, name: &str) -> String {
         Type::Array(_) => "ARRAY".to_owned(),
         Type::Map(_) => "MAP".to_owned(),
         Type::Bytes(_, Logical::Plain) => "BYTES".to_owned(),
+        Type::Bytes(_, Logical::Decimal { precision, scale }) => {
+            format!("DECIMAL({}, {})", precision.min(&38), scale.min(&38))
+        }
         simple => sql_name(&super::shape::arrow_type(simple).unwrap_or(DataType::Utf8)),
     };
     let (column, declared) = (&column.name, sql_name(column.data_type()));
     match declared == fitting {
         true => format!("column '{column}': the value is beyond the range of {declared}"),
         false => format!(
-            "column '{column}': a value of Avro's type {name} does not fit {declared}; declare it {fitting}"
+            "column '{column}': a value of Avro's type {name} does not fit {declared}; declare the column {fitting}"
         ),
     }
 }

@@ -4,6 +4,7 @@
 use crate::options::Options;
 use holdfast_dataflow::connector::{ConnectorError, Wake};
 use holdfast_kafka::{Store, Tls};
+use reqwest::header::{HeaderMap, HeaderValue};
 use reqwest::{Client, StatusCode, Url};
 use serde_json::{Value, json};
 use std::sync::{Arc, LazyLock};
@@ -70,6 +71,24 @@ fn setting<'t>(options: &Options<'t>, name: &str) -> Option<&'t str> {
         .or_else(|| property(&format!("schema.registry.{dotted}")))
 }
 
+/// The headers that Confluent's client sends for two of its settings.
+fn bearer_headers(options: &Options<'_>) -> Result<HeaderMap, ConnectorError> {
+    let mut headers = HeaderMap::new();
+    for (name, header) in [
+        ("bearer.auth.logical.cluster", "target-sr-cluster"),
+        ("bearer.auth.identity.pool.id", "confluent-identity-pool-id"),
+    ] {
+        if let Some(value) = setting(options, name) {
+            let key = options.key(&format!("avro-confluent.properties.{name}"));
+            let invalid = |_| {
+                ConnectorError::Definition(format!("option '{key}' is not a valid value of an HTTP header"))
+            };
+            headers.insert(header, HeaderValue::from_str(value.trim()).map_err(invalid)?);
+        }
+    }
+    Ok(headers)
+}
+
 fn tls(options: &Options<'_>) -> Tls {
     let text = |name: &str| setting(options, &format!("ssl.{name}")).map(str::to_owned);
     let store = |role: &str| {
@@ -93,6 +112,8 @@ pub(super) struct Registry {
     /// They are tried in turn.
     urls: Vec<Url>,
     credentials: Credentials,
+    /// What Confluent Cloud needs beside a bearer token.
+    headers: HeaderMap,
     tls: Tls,
     pub deadline: Duration,
 }
@@ -119,6 +140,7 @@ impl Registry {
         Ok(Self {
             urls: urls.ok_or_else(|| ConnectorError::Definition(wrong()))?,
             credentials: Credentials::new(options)?,
+            headers: bearer_headers(options)?,
             tls: tls(options),
             deadline: DEADLINE,
         })
@@ -127,7 +149,8 @@ impl Registry {
     pub(super) fn fetch(self: &Arc<Self>, id: u32, wake: &Wake) -> Call<Fetched> {
         self.call(wake, async move |session| {
             let (status, answer) = session.ask(&["schemas", "ids", &id.to_string()], None).await?;
-            if status == StatusCode::NOT_FOUND {
+            // Any other server answers 404 too. That is a wrong URL, and no fault of the message.
+            if status == StatusCode::NOT_FOUND && !matches!(answer["error_code"].as_u64(), None | Some(404)) {
                 return Ok(Err(format!(
                     "{} does not have it; the writer may use another registry",
                     session.registry
@@ -193,6 +216,7 @@ impl Registry {
         // Credentials go to the named hosts alone.
         let builder = Client::builder()
             .timeout(REQUEST_TIMEOUT)
+            .default_headers(self.headers.clone())
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none());
         let builder = match self.urls.iter().any(|url| url.scheme() == "https") {

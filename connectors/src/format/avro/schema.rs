@@ -1,5 +1,6 @@
 //! An Avro schema as a table of types, which may refer to each other in circles. Pure.
 
+use crate::format::connect::Encoding;
 use arrow::datatypes::TimeUnit;
 use serde_json::Value;
 use std::collections::HashMap;
@@ -49,6 +50,8 @@ pub(super) struct Types {
     /// Each with the name that it has as a branch of a union.
     types: Vec<(String, Type)>,
     named: HashMap<String, TypeId>,
+    /// What `connect.name` says. Only readers use it.
+    encodings: HashMap<TypeId, Encoding>,
     pub root: TypeId,
 }
 
@@ -76,6 +79,10 @@ impl Types {
         &self.types[id].0
     }
 
+    pub(super) fn encoding(&self, id: TypeId) -> Option<Encoding> {
+        self.encodings.get(&id).copied()
+    }
+
     /// The other branch of a union with `null`; any other type as it is.
     pub(super) fn without_null(&self, id: TypeId) -> TypeId {
         let Type::Union(branches) = &self[id] else {
@@ -93,6 +100,15 @@ impl Types {
     }
 
     fn add(&mut self, json: &Value, namespace: &str) -> Result<TypeId, String> {
+        let id = self.add_type(json, namespace)?;
+        let name = json["connect.name"].as_str().unwrap_or(self.name(id));
+        if let Some(encoding) = Encoding::named(name, json["connect.parameters"]["scale"].as_str()) {
+            self.encodings.insert(id, encoding);
+        }
+        Ok(id)
+    }
+
+    fn add_type(&mut self, json: &Value, namespace: &str) -> Result<TypeId, String> {
         let kind = match (json, &json["type"]) {
             (Value::String(kind), _) | (_, Value::String(kind)) => kind.as_str(),
             (Value::Array(branches), _) => return self.add_union(branches, namespace),

@@ -66,9 +66,9 @@ fn values_fit_their_columns_or_say_why_not() {
             json!(["int", "string"]),
             D::Int32,
             b"\x02\x02a",
-            "does not fit INT; declare it STRING",
+            "does not fit INT; declare the column STRING",
         ),
-        (json!("long"), D::Int8, b"\x80\x04", "declare it BIGINT"),
+        (json!("long"), D::Int8, b"\x80\x04", "declare the column BIGINT"),
         (json!("string"), D::Utf8, b"\x02\xff", "no valid UTF-8"),
         (json!("string"), D::Utf8, endless, "column 'v': the message ends"),
         (decimal.clone(), D::Decimal128(6, 3), b"\xff\x83", "+I[-1.250]"),
@@ -76,7 +76,7 @@ fn values_fit_their_columns_or_say_why_not() {
             decimal,
             D::Decimal128(6, 1),
             b"\xff\x83",
-            "declare it DECIMAL(4, 2)",
+            "declare the column DECIMAL(4, 2)",
         ),
         (
             list("int"),
@@ -120,7 +120,7 @@ fn the_tables_own_schema_gives_aliases_and_defaults() {
 }
 
 /// A registry that gives these answers in turn. Returns its URL and the requests.
-fn scripted(answers: Vec<(u16, Value)>) -> (String, mpsc::Receiver<String>) {
+pub(in crate::format) fn scripted(answers: Vec<(u16, Value)>) -> (String, mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let (sender, requests) = mpsc::channel();
@@ -149,7 +149,7 @@ fn scripted(answers: Vec<(u16, Value)>) -> (String, mpsc::Receiver<String>) {
 }
 
 /// A [`Wake`], and a function that waits for its ring.
-fn bell() -> (Wake, impl Fn()) {
+pub(in crate::format) fn bell() -> (Wake, impl Fn()) {
     let (ring, rung) = mpsc::channel();
     (Wake::new(move || ring.send(()).unwrap_or_default()), move || {
         rung.recv_timeout(Duration::from_secs(120)).unwrap()
@@ -159,10 +159,16 @@ fn bell() -> (Wake, impl Fn()) {
 #[test]
 fn a_schema_is_fetched_once_through_an_outage() {
     let schema = json!({"schema": record(&[("v", json!("int"))])});
-    let (url, requests) = scripted(vec![(503, json!({})), (200, schema), (404, json!({}))]);
+    let (url, requests) = scripted(vec![
+        (503, json!({})),
+        (200, schema),
+        (404, json!({"error_code": 40403})),
+    ]);
     let options = [
         ("schema-registry.url", &*format!("{url}/api/")),
         ("properties.bearer.auth.token", "t0"),
+        ("properties.bearer.auth.logical.cluster", "lsrc-1"),
+        ("properties", "bearer.auth.identity.pool.id:pool-2"),
     ];
     let (wake, wait) = bell();
     let mut decoder = format("avro-confluent", &options, &[("v", D::Int32)]).decoder(&[], wake);
@@ -190,6 +196,9 @@ fn a_schema_is_fetched_once_through_an_outage() {
         request.starts_with("GET /api/schemas/ids/256 ") && request.contains("Bearer t0"),
         "{request}"
     );
+    for header in ["target-sr-cluster: lsrc-1", "confluent-identity-pool-id: pool-2"] {
+        assert!(request.contains(header), "{request}");
+    }
 }
 
 #[test]

@@ -90,8 +90,9 @@ fn a_bad_envelope_is_named_or_left_out_whole() {
             r#"{"op":"u","before":{"id":1},"after":null}"#,
             "no row in 'after'",
         ),
-        (r#"{"op":"t"}"#, "'op' is 't', and only c, r, u, d"),
-        (r#"{"id":1,"s":"a"}"#, "the format json reads plain rows"),
+        (r#"{"op":"t"}"#, "the table was truncated"),
+        (r#"{"op":"x"}"#, "'op' is 'x', and only c, r, u, d"),
+        (r#"{"id":1,"s":"a"}"#, "'json' reads plain rows"),
         (r#"{"op":"c","after":{"id":1"#, "no JSON object"),
     ] {
         let messages = [good, message.as_bytes(), good];
