@@ -5,9 +5,9 @@ use crate::env::{clean, preflight::Preflight};
 use crate::history::Verdict;
 use crate::kafka::campaign::Campaign;
 use crate::plan::generate::{self, Wishes};
-use crate::plan::{self, Plan, shrink};
+use crate::plan::{self, Plan, StateBackend, shrink};
 use crate::runner::{Outcome, Runner};
-use crate::{judge, mutants, nightly, objd, report, sweep, workload};
+use crate::{judge, mutants, nightly, objd, report, stateful, sweep, workload};
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Parser, Subcommand};
 use std::net::SocketAddr;
@@ -32,6 +32,13 @@ enum Command {
     Kafka {
         #[command(flatten)]
         campaign: Campaign,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Runs joins, aggregates, top-N, sessions and Debezium → PostgreSQL side by side under dense faults.
+    Stateful {
+        #[command(flatten)]
+        campaign: stateful::Campaign,
         #[command(flatten)]
         place: Place,
     },
@@ -99,6 +106,9 @@ struct RunArgs {
     /// Workloads.
     #[arg(long, value_delimiter = ',', default_value = "register,jobs,eos,catalogue")]
     workloads: Vec<String>,
+    /// The state backend of join, aggregates, top-n and sessions.
+    #[arg(long, default_value = "hashmap")]
+    backend: StateBackend,
     /// Voters, if not by the seed.
     #[arg(long)]
     voters: Option<u32>,
@@ -224,6 +234,10 @@ fn dispatch(command: Command) -> Result<Verdict> {
             let runner = Runner::new(&place.dir)?;
             finish(&runner, &campaign.run(&runner)?)
         }
+        Command::Stateful { campaign, place } => {
+            let runner = Runner::new(&place.dir)?;
+            finish(&runner, &campaign.run(&runner)?)
+        }
         Command::Replay(args) => replay(&args),
         Command::Judge { runs } => judge::judge(&runs),
         Command::Shrink(args) => shrink_plan(&args),
@@ -320,6 +334,7 @@ fn run(args: &RunArgs) -> Result<Verdict> {
             break;
         }
         let mut plan = generate::draw(first.wrapping_add(n.into()), &wishes);
+        plan.swarm.state_backend = args.backend;
         if let Some(voters) = args.voters {
             ensure!((1..=9).contains(&voters), "1 to 9 voters");
             plan.swarm.voters = voters;

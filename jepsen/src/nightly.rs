@@ -116,13 +116,23 @@ impl Night {
             return;
         }
         let bad = outcome.findings.iter().filter(|f| f.verdict != Verdict::Valid);
-        let mut reasons: Vec<String> = bad.map(|f| f.checker.clone()).collect();
+        // The page keeps enough to explain a run whose directory is gone.
+        let mut reasons: Vec<String> = bad
+            .map(|f| {
+                format!(
+                    "{}: {} {:?}",
+                    f.checker,
+                    f.summary,
+                    &f.evidence[..f.evidence.len().min(3)]
+                )
+            })
+            .collect();
         reasons.extend(outcome.info.harness_error.clone());
         let (seed, verdict) = (outcome.info.seed, word(outcome.info.verdict));
         let plan = outcome.dir.join("plan.json");
         self.bad.push(format!(
             "- seed {seed}: {verdict}: {} (`replay {}`)",
-            reasons.join(", "),
+            reasons.join("; "),
             plan.display()
         ));
     }

@@ -2,6 +2,7 @@
 
 use crate::history::{Event, Kind, Nanos};
 use crate::kafka::Toolbox;
+use crate::plan::StateBackend;
 use anyhow::{Context, Result};
 use nix::time::{ClockId, clock_gettime};
 use std::collections::BTreeMap;
@@ -67,6 +68,10 @@ pub struct WorldSpec {
     pub slots: u32,
     /// Kafka's tools, if the run has brokers.
     pub kafka: Option<Toolbox>,
+    /// The backend that stateful jobs shall ask for.
+    pub state_backend: StateBackend,
+    /// Each worker's directory for temporary files.
+    pub worker_dirs: Vec<PathBuf>,
 }
 
 struct Inner {
@@ -256,6 +261,34 @@ impl World {
     #[must_use]
     pub fn slots(&self) -> u32 {
         self.inner.spec.slots
+    }
+
+    /// The backend that stateful jobs shall ask for.
+    #[must_use]
+    pub fn state_backend(&self) -> StateBackend {
+        self.inner.spec.state_backend
+    }
+
+    /// Each worker's directory for temporary files.
+    #[must_use]
+    pub fn worker_dirs(&self) -> &[PathBuf] {
+        &self.inner.spec.worker_dirs
+    }
+
+    /// How many checkpoints a job had completed when its observer last got an answer.
+    #[must_use]
+    pub fn completed_checkpoints(&self, job: &str) -> u64 {
+        let record = self.inner.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut answers = BTreeMap::new();
+        for event in record.events.iter().rev().filter(|e| e.f == "checkpoints") {
+            if let Some(count) = event.number("done") {
+                answers.insert(event.op, count);
+            }
+            if let (Some(count), true) = (answers.get(&event.op), event.text("job") == Some(job)) {
+                return *count;
+            }
+        }
+        0
     }
 
     /// The run's seed.

@@ -4,6 +4,7 @@
 //! broken its promise, so that an empty run never counts as a proof.
 
 pub mod attempts;
+pub mod backend;
 pub mod bank;
 pub mod catalogue;
 pub mod commands;
@@ -22,6 +23,7 @@ pub mod mutate;
 pub mod ops;
 pub mod receivers;
 pub mod register;
+pub mod results;
 pub mod service;
 pub mod undisturbed;
 pub mod versioned;

@@ -26,6 +26,7 @@
 //! - `ended`: `job`, `state`: seen by a linearizable read; the last scan came after it
 //! - `overdue`: `job`: after healing it had not ended by its deadline, and nobody looked any longer
 //! - `kafka`: see [`crate::check::kafka`]
+//! - the stateful workloads: see [`crate::check::results`] and [`crate::check::backend`]
 //! - `nemesis`: `nemesis`: the fault's name: `outcome` (`installed`, `skipped`, `indeterminate`), `targets`; `phase` =
 //!   `heal` when it ends
 //! - `cluster`: `node:c1`: `start`, `exit`, `role`, `renew`, `log`: `exit`: `expected`; `role`: `role`, `term`; `renew`

@@ -2,7 +2,7 @@
 
 use super::fences;
 use crate::env::{Env, OBJECTS, Place, Role};
-use crate::plan::{Storage, Swarm};
+use crate::plan::{StateBackend, Storage, Swarm};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -102,6 +102,10 @@ pub fn yaml(env: &Env, swarm: &Swarm, place: &Place, ids: &Ids, relayed: bool) -
             set("taskmanager.numberOfTaskSlots", swarm.slots.to_string());
             set("taskmanager.resource-id", place.name.clone());
             set("io.tmp.dirs", env.data_dir(&place.name).display().to_string());
+            if swarm.state_backend == StateBackend::Rocksdb {
+                // The least that is accepted, so that state leaves memory all the time.
+                set("taskmanager.memory.managed.size", "1 mb".into());
+            }
         }
     }
     keys.iter().fold(String::new(), |mut text, (key, value)| {

@@ -176,13 +176,14 @@ impl Nemesis {
             let world = self.tools.cluster.world();
             world.record(note(world.now(), "nemesis", "nemesis", "control"));
         }
-        if plan.swarm.brokers > 0 {
-            rounds::wait_started(&self.tools);
+        if plan.in_rounds || plan.swarm.brokers > 0 {
+            let progress = rounds::Progress::of(plan);
+            rounds::wait_started(&self.tools, progress);
             let (tools, steps, failures) =
                 (self.tools.clone(), plan.steps.clone(), Arc::clone(&self.failures));
             let name = std::thread::Builder::new().name("rounds".into());
             self.threads.push(name.spawn(move || {
-                let failed = rounds::play(&tools, &steps);
+                let failed = rounds::play(&tools, &steps, progress);
                 failures
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner)

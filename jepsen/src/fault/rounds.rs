@@ -5,9 +5,9 @@ use super::{Tools, carry_out};
 use crate::check::kafka::{RECOVERED, ROUND, SEEN, WORKLOAD};
 use crate::check::words::note;
 use crate::plan::rounds::{ROUND_MS, Request};
-use crate::plan::{Fault, Step};
+use crate::plan::{Fault, Plan, Step};
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 const LOOK: Duration = Duration::from_millis(25);
@@ -15,8 +15,39 @@ const ANSWER: Duration = Duration::from_millis(300);
 /// For the first rows to pass through tools that have only just started.
 const FIRST_ROWS: Duration = Duration::from_secs(60);
 
-/// Waits for the job's first output, so that starting takes nothing from the fault phase.
-pub(super) fn wait_started(tools: &Tools) {
+/// What shows that the jobs have recovered from a round.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// Each job has committed a new checkpoint.
+    Checkpoints,
+    /// Kafka's consumer has also seen new rows.
+    KafkaOutput,
+}
+
+impl Progress {
+    pub(super) fn of(plan: &Plan) -> Self {
+        if plan.workloads.iter().any(|name| name == WORKLOAD) {
+            Self::KafkaOutput
+        } else {
+            Self::Checkpoints
+        }
+    }
+
+    /// The workload under which the history has the rounds.
+    fn workload(self) -> &'static str {
+        match self {
+            Self::Checkpoints => "rounds",
+            Self::KafkaOutput => WORKLOAD,
+        }
+    }
+}
+
+/// Waits for the jobs' first progress, so that starting takes nothing from the fault phase.
+pub(super) fn wait_started(tools: &Tools, progress: Progress) {
+    if progress == Progress::Checkpoints {
+        wait_committed(tools, FIRST_ROWS);
+        return;
+    }
     let began = Instant::now();
     while began.elapsed() < FIRST_ROWS && !tools.cluster.world().noted_since(0, WORKLOAD, SEEN) {
         std::thread::sleep(LOOK);
@@ -24,19 +55,24 @@ pub(super) fn wait_started(tools: &Tools) {
 }
 
 /// Plays rounds until the phase ends. Answers what could not be installed or healed.
-pub(super) fn play(tools: &Tools, steps: &[Step]) -> Vec<String> {
+pub(super) fn play(tools: &Tools, steps: &[Step], progress: Progress) -> Vec<String> {
     let world = tools.cluster.world();
-    let record = |f| world.record(note(world.now(), "harness", WORKLOAD, f));
+    let record = |f| world.record(note(world.now(), "harness", progress.workload(), f));
     let mut failures = Vec::new();
     let mut rounds = steps.chunk_by(|a, b| a.at_ms / ROUND_MS == b.at_ms / ROUND_MS);
-    let mut running = wait_output(tools);
+    let mut running = wait_output(tools, progress);
     while running && let Some(round) = rounds.next() {
         record(ROUND);
         failures.extend(play_round(tools, round));
-        if let Some(Err(error)) = tools.cluster.env().brokers().map(|brokers| brokers.revive()) {
+        let restored = tools.cluster.env().brokers().map(|brokers| match progress {
+            // A job completes checkpoints also while its broker is still starting.
+            Progress::Checkpoints => brokers.wait_ready(),
+            Progress::KafkaOutput => brokers.revive(),
+        });
+        if let Some(Err(error)) = restored {
             failures.push(format!("{error:#}"));
         }
-        running = wait_output(tools);
+        running = wait_output(tools, progress);
         if running {
             record(RECOVERED);
         }
@@ -81,39 +117,63 @@ fn play_round(tools: &Tools, round: &[Step]) -> Vec<String> {
     })
 }
 
-/// Waits until the job has committed and Kafka's consumer has seen new rows; `false` if the phase ends first.
-fn wait_output(tools: &Tools) -> bool {
+/// Waits until every job has made progress; `false` if the phase ends first.
+fn wait_output(tools: &Tools, progress: Progress) -> bool {
     let world = tools.cluster.world();
     let since = world.now();
     wait_committed(tools, Duration::MAX);
-    while !tools.stopping() && !world.noted_since(since, WORKLOAD, SEEN) {
+    while progress == Progress::KafkaOutput && !tools.stopping() && !world.noted_since(since, WORKLOAD, SEEN)
+    {
         std::thread::sleep(LOOK);
     }
     !tools.stopping()
 }
 
-/// Waits until a checkpoint that completes from now on is committed. The completion of one more shows that, since no
-/// checkpoint begins before the last one's commit.
+/// Waits until each job has committed a checkpoint that completes from now on. The completion of one more shows that, since
+/// no checkpoint begins before the last one's commit.
 pub(super) fn wait_committed(tools: &Tools, patience: Duration) -> bool {
     let began = Instant::now();
-    let mut seen = BTreeSet::new();
+    // The checkpoints that were seen of each job that is still waited for.
+    let mut waiting: Option<BTreeMap<String, BTreeSet<u64>>> = None;
     while !tools.stopping() && began.elapsed() < patience {
-        seen.extend(latest_checkpoint(tools));
-        if seen.len() > 2 {
-            return true;
+        waiting = waiting.or_else(|| {
+            Some(
+                jobs(tools)?
+                    .into_iter()
+                    .map(|job| (job, BTreeSet::new()))
+                    .collect(),
+            )
+        });
+        if let Some(waiting) = &mut waiting {
+            waiting.retain(|job, seen| {
+                seen.extend(latest_checkpoint(tools, job));
+                seen.len() <= 2
+            });
+            if waiting.is_empty() {
+                return true;
+            }
         }
-        std::thread::sleep(LOOK);
+        let asked = waiting.as_ref().map_or(1, BTreeMap::len);
+        std::thread::sleep(LOOK * u32::try_from(asked).unwrap_or(1));
     }
     false
 }
 
-fn latest_checkpoint(tools: &Tools) -> Option<u64> {
+fn ask_leader(tools: &Tools, path: &str) -> Option<Value> {
     let leader = tools.cluster.leader()?;
-    let get = |path: &str| -> Option<Value> {
-        let (_, body) = tools.cluster.rest(&leader, "GET", path, ANSWER).ok()?;
-        serde_json::from_str(&body).ok()
-    };
-    let jobs = get("/v1/jobs/overview")?;
-    let job = jobs["jobs"][0]["jid"].as_str()?;
-    get(&format!("/v1/jobs/{job}/checkpoints"))?["latest"]["completed"]["id"].as_u64()
+    let (_, body) = tools.cluster.rest(&leader, "GET", path, ANSWER).ok()?;
+    serde_json::from_str(&body).ok()
+}
+
+/// The ids of all jobs, if there are any.
+fn jobs(tools: &Tools) -> Option<Vec<String>> {
+    let overview = ask_leader(tools, "/v1/jobs/overview")?;
+    let jobs = overview["jobs"].as_array().filter(|jobs| !jobs.is_empty())?;
+    jobs.iter()
+        .map(|job| Some(job["jid"].as_str()?.to_owned()))
+        .collect()
+}
+
+fn latest_checkpoint(tools: &Tools, job: &str) -> Option<u64> {
+    ask_leader(tools, &format!("/v1/jobs/{job}/checkpoints"))?["latest"]["completed"]["id"].as_u64()
 }

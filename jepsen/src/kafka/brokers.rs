@@ -22,8 +22,8 @@ use std::time::{Duration, Instant};
 /// Longest until all brokers serve.
 const READY: Duration = Duration::from_secs(180);
 const CONTROLLER_PORT: u16 = 9093;
-/// The node where Kafka's tools run.
-const TOOLS: &str = "tools";
+/// The node where Kafka's tools run, and the database of the workload `debezium`.
+pub(crate) const TOOLS: &str = "tools";
 /// Any 16 bytes in base 64.
 const CLUSTER_ID: &str = "aG9sZGZhc3QtamVwc2VuIQ";
 /// The file in which the first broker lists the classes that it loads.
@@ -202,6 +202,7 @@ transaction.state.log.min.isr={majority}
         Toolbox {
             java: self.java.clone(),
             namespace: self.ports[0].namespace.clone(),
+            ip: self.ports[0].ip.into(),
             bootstrap: addresses.join(","),
             data: self.file(&self.ports[1], "data"),
         }

@@ -3,7 +3,8 @@
 use crate::check::faults::bands;
 use crate::cli::{Total, tell};
 use crate::history::Verdict;
-use crate::plan::{Mode, rounds};
+use crate::plan::Mode;
+use crate::plan::rounds::{self, Density};
 use crate::runner::{Outcome, Runner};
 use anyhow::{Result, ensure};
 use clap::{Args, value_parser};
@@ -41,6 +42,11 @@ impl Campaign {
             runner.preflight.mode() == Mode::Isolated,
             "brokers need network namespaces, hence root; `jepsen preflight` says what is missing"
         );
+        let density = Density {
+            fault_phase_ms: self.seconds * 1000,
+            burst: self.burst,
+            only: &self.faults,
+        };
         let (mut total, mut sums) = (Total::default(), Sums::default());
         for (n, brokers) in (0..).zip(self.brokers.iter().cycle().take(self.runs)) {
             let enough = self.until_faults.is_some_and(|wanted| sums.effective() >= wanted);
@@ -48,7 +54,7 @@ impl Campaign {
                 break;
             }
             let seed = self.seed.wrapping_add(n);
-            let plan = rounds::draw(seed, *brokers, self.seconds * 1000, self.burst, &self.faults)?;
+            let plan = rounds::draw_kafka(seed, *brokers, &density)?;
             let outcome = runner.run(&plan)?;
             tell(&outcome);
             total.add(&outcome);

@@ -6,4 +6,5 @@ mod java;
 mod toolbox;
 
 pub use brokers::Brokers;
+pub(crate) use brokers::TOOLS;
 pub use toolbox::{Lines, Toolbox};

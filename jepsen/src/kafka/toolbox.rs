@@ -3,6 +3,7 @@
 use super::java::{self, Java};
 use anyhow::{Context, Result};
 use std::fs::File;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -22,7 +23,9 @@ const IMPATIENT: [&str; 6] = [
 #[derive(Debug, Clone)]
 pub struct Toolbox {
     pub(super) java: Java,
-    pub(super) namespace: String,
+    /// The namespace and address of the node where the tools run.
+    pub(crate) namespace: String,
+    pub(crate) ip: IpAddr,
     pub(crate) bootstrap: String,
     /// The first broker's logs. Every broker has a replica of every partition.
     pub(super) data: PathBuf,
@@ -70,9 +73,13 @@ impl Toolbox {
         run(self.tool("TopicCommand", &["--create", "--topic", topic])).await
     }
 
-    /// An idempotent producer that never gives up. It reads lines of `KEY\tVALUE`.
-    pub(crate) fn producer(&self, topic: &str, log: &Path) -> Result<Child> {
-        let args = ["--topic", topic, "--reader-property", "parse.key=true"];
+    /// An idempotent producer that never gives up. It reads lines of `KEY\tVALUE`; the value `tombstone` stands for none.
+    pub(crate) fn producer(&self, topic: &str, tombstone: Option<&str>, log: &Path) -> Result<Child> {
+        let mut args = vec!["--topic", topic, "--reader-property", "parse.key=true"];
+        let null_marker = tombstone.map(|text| format!("null.marker={text}"));
+        if let Some(property) = &null_marker {
+            args.extend(["--reader-property", property]);
+        }
         let settings = [
             "enable.idempotence=true",
             "acks=all",

@@ -1,6 +1,9 @@
 //! From a seed to a plan. Pure: the same seed and wishes give the same plan.
 
-use super::{FAULTS, FLIP_CHECKPOINT, Fault, Mode, Plan, Plane, Shape, Step, Storage, Swarm, Target, disks};
+use super::{
+    FAULTS, FLIP_CHECKPOINT, Fault, Mode, Plan, Plane, Shape, StateBackend, Step, Storage, Swarm, Target,
+    disks,
+};
 use crate::seed::Stream;
 use std::collections::BTreeMap;
 
@@ -76,6 +79,7 @@ pub fn draw(seed: u64, wishes: &Wishes) -> Plan {
         workloads: wishes.workloads.clone(),
         fault_phase_ms: wishes.fault_phase_ms,
         steps,
+        in_rounds: false,
         environment: BTreeMap::new(),
         first_start: BTreeMap::new(),
     }
@@ -133,6 +137,7 @@ fn draw_swarm(seed: u64, faults: &[&str], wishes: &Wishes) -> Swarm {
         },
         clients: 2,
         brokers: 0,
+        state_backend: StateBackend::default(),
     }
 }
 

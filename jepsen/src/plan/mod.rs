@@ -126,6 +126,28 @@ pub enum Storage {
     S3,
 }
 
+/// Where the jobs of the stateful workloads keep their state.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum StateBackend {
+    /// In memory.
+    #[default]
+    Hashmap,
+    /// On the workers' disks; needs a binary with that feature.
+    Rocksdb,
+}
+
+impl StateBackend {
+    /// Its value of `state.backend.type`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Hashmap => "hashmap",
+            Self::Rocksdb => "rocksdb",
+        }
+    }
+}
+
 /// What a cluster of a run is like.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Swarm {
@@ -152,9 +174,12 @@ pub struct Swarm {
     pub sinks: Storage,
     /// Namespaces for clients.
     pub clients: u32,
-    /// Kafka's brokers. A plan with brokers is carried out in [`rounds`].
+    /// Kafka's brokers.
     #[serde(default)]
     pub brokers: u8,
+    /// Of the stateful workloads.
+    #[serde(default)]
+    pub state_backend: StateBackend,
 }
 
 impl Swarm {
@@ -444,6 +469,9 @@ pub struct Plan {
     pub fault_phase_ms: u64,
     /// The faults.
     pub steps: Vec<Step>,
+    /// Whether the steps are carried out in [`rounds`], as those of a plan with brokers always are.
+    #[serde(default)]
+    pub in_rounds: bool,
     /// Environment of every node (`HOLDFAST_BUG`, ...).
     #[serde(default)]
     pub environment: std::collections::BTreeMap<String, String>,

@@ -1,7 +1,9 @@
-//! Plans for the workload `kafka`: short faults in bursts, called rounds. The steps within one [`ROUND_MS`] of the plan are a
-//! round. The nemesis begins the next round when the job has committed again, so a slow machine gets through fewer of them.
+//! Plans for `kafka` and the stateful workloads: short faults in bursts, called rounds. The steps within one [`ROUND_MS`] of
+//! the plan are a round. The next round begins when every job has committed again, so a slow machine gets through fewer.
 
-use super::{Fault, Mode, Plan, Plane, Shape, Step, Storage, Swarm, Target};
+use super::{Fault, Mode, Plan, Plane, Shape, StateBackend, Step, Storage, Swarm, Target};
+use crate::check::results::DEBEZIUM;
+use crate::kafka::TOOLS;
 use crate::seed::Stream;
 use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
@@ -27,8 +29,11 @@ pub enum Request {
     ListTransactions = 66,
 }
 
-/// Faults that open a round, with their weights. They need a running job, or take seconds.
-const OPENING: &[(&str, usize)] = &[
+/// Names of faults, each with its weight.
+type Weights = [(&'static str, usize)];
+
+/// Faults that open a round of `kafka`. They need a running job, or take seconds.
+const OPENING: &Weights = &[
     ("late-commit", 4),
     ("late-init", 1),
     ("late-begin", 1),
@@ -42,8 +47,24 @@ const OPENING: &[(&str, usize)] = &[
     ("partition-among-brokers", 1),
 ];
 
-/// Faults that follow in a round, with their weights.
-const FOLLOWING: &[(&str, usize)] = &[
+/// Faults that open a round of stateful workloads. Most make the jobs restore their state.
+const STATEFUL_OPENING: &Weights = &[
+    ("kill-worker", 4),
+    ("kill-workers", 2),
+    ("kill-all", 2),
+    ("term-worker", 2),
+    ("power-loss-worker", 2),
+    ("pause-worker-long", 3),
+    ("partition-worker-long", 3),
+    ("kill-broker", 1),
+    ("pause-broker", 1),
+];
+
+/// Faults that follow in a round of stateful workloads, beside [`FOLLOWING`].
+const STATEFUL_FOLLOWING: &Weights = &[("partition-worker-database", 2)];
+
+/// Faults that follow in a round.
+const FOLLOWING: &Weights = &[
     ("kill-worker", 3),
     ("kill-leader", 2),
     ("kill-follower", 1),
@@ -67,7 +88,7 @@ struct Bag {
 }
 
 impl Bag {
-    fn new(weights: &[(&'static str, usize)], wanted: impl Fn(&str) -> bool) -> Self {
+    fn new(weights: &Weights, wanted: impl Fn(&str) -> bool) -> Self {
         let names = weights.iter().flat_map(|(name, weight)| vec![*name; *weight]);
         Self {
             all: names.filter(|name| wanted(name)).collect(),
@@ -84,25 +105,111 @@ impl Bag {
     }
 }
 
-/// Draws a plan with `burst` faults a round on average. `only` holds beginnings of names; empty means all faults.
+/// How many faults a plan has, and which.
+pub struct Density<'a> {
+    /// Length of the fault phase.
+    pub fault_phase_ms: u64,
+    /// Faults of a round, on average.
+    pub burst: u64,
+    /// Beginnings of names; empty means all faults.
+    pub only: &'a [String],
+}
+
+/// Whether a fault meets only jobs that use Kafka or the database.
+#[must_use]
+pub fn meets_services(name: &str) -> bool {
+    ["-broker", "-kafka", "-answers", "-database"]
+        .iter()
+        .any(|word| name.contains(word))
+}
+
+/// Draws a plan for the workload `kafka`.
 ///
 /// # Errors
-/// If one of `only` begins no name.
-pub fn draw(seed: u64, brokers: u8, fault_phase_ms: u64, burst: u64, only: &[String]) -> Result<Plan> {
-    let names: Vec<&str> = OPENING.iter().chain(FOLLOWING).map(|(name, _)| *name).collect();
+/// If one of `density.only` begins no name.
+pub fn draw_kafka(seed: u64, brokers: u8, density: &Density<'_>) -> Result<Plan> {
+    let steps = draw_steps(seed, OPENING, FOLLOWING, brokers, density)?;
+    Ok(plan(seed, brokers, vec!["kafka".to_owned()], steps, density))
+}
+
+/// Draws a plan for stateful workloads, on the same cluster with more slots.
+///
+/// # Errors
+/// If one of `density.only` begins no name.
+pub fn draw_stateful(
+    seed: u64,
+    workloads: &[String],
+    backend: StateBackend,
+    density: &Density<'_>,
+) -> Result<Plan> {
+    let brokers = u8::from(workloads.iter().any(|name| name == DEBEZIUM));
+    let following = [FOLLOWING, STATEFUL_FOLLOWING].concat();
+    let steps = draw_steps(seed, STATEFUL_OPENING, &following, brokers, density)?;
+    let mut plan = plan(seed, brokers, workloads.to_vec(), steps, density);
+    // Two workers can run five jobs of three subtasks, so state is restored on other workers too.
+    plan.swarm.slots = 8;
+    plan.swarm.checkpoint_ms = Stream::new(seed, "swarm").between(200, 400);
+    plan.swarm.state_backend = backend;
+    Ok(plan)
+}
+
+fn plan(seed: u64, brokers: u8, workloads: Vec<String>, steps: Vec<Step>, density: &Density<'_>) -> Plan {
+    let swarm = Swarm {
+        voters: 3,
+        spares: 0,
+        workers: 3,
+        // One worker can run the whole job while another is held back and a third is dead.
+        slots: 3,
+        snapshot_after_logs: 1000,
+        checkpoint_ms: Stream::new(seed, "swarm").between(100, 250),
+        profile: "standard".to_owned(),
+        heartbeat_timeout_ms: 1000,
+        storage: Storage::File,
+        sinks: Storage::File,
+        clients: 1,
+        brokers,
+        state_backend: StateBackend::default(),
+    };
+    Plan {
+        version: 1,
+        seed,
+        mode: Mode::Isolated,
+        swarm,
+        workloads,
+        fault_phase_ms: density.fault_phase_ms,
+        steps,
+        in_rounds: true,
+        environment: BTreeMap::new(),
+        first_start: BTreeMap::new(),
+    }
+}
+
+fn draw_steps(
+    seed: u64,
+    opening: &Weights,
+    following: &Weights,
+    brokers: u8,
+    density: &Density<'_>,
+) -> Result<Vec<Step>> {
+    let only = density.only;
+    let names: Vec<&str> = opening.iter().chain(following).map(|(name, _)| *name).collect();
     for start in only {
         let known = names.iter().any(|name| name.starts_with(start));
         ensure!(known, "no fault begins with '{start}'; there are {names:?}");
     }
     let wanted = |name: &str| {
-        let possible = brokers > 1 || !name.ends_with("-brokers");
+        let possible = match brokers {
+            0 => !meets_services(name),
+            1 => !name.ends_with("-brokers"),
+            _ => true,
+        };
         possible && (only.is_empty() || only.iter().any(|start| name.starts_with(start)))
     };
-    let (mut opening, mut following) = (Bag::new(OPENING, wanted), Bag::new(FOLLOWING, wanted));
+    let (mut opening, mut following) = (Bag::new(opening, wanted), Bag::new(following, wanted));
     let mut random = Stream::new(seed, "rounds");
     let mut steps = Vec::new();
-    for round in 0..fault_phase_ms.div_ceil(ROUND_MS) {
-        for place in 0..random.between(1, (burst * 2).saturating_sub(1)) {
+    for round in 0..density.fault_phase_ms.div_ceil(ROUND_MS) {
+        for place in 0..random.between(1, (density.burst * 2).saturating_sub(1)) {
             let (name, after_ms) = match place {
                 0 => (opening.draw(&mut random), 0),
                 _ => (
@@ -122,31 +229,7 @@ pub fn draw(seed: u64, brokers: u8, fault_phase_ms: u64, burst: u64, only: &[Str
             });
         }
     }
-    Ok(Plan {
-        version: 1,
-        seed,
-        mode: Mode::Isolated,
-        swarm: Swarm {
-            voters: 3,
-            spares: 0,
-            workers: 3,
-            // One worker can run the whole job while another is held back and a third is dead.
-            slots: 3,
-            snapshot_after_logs: 1000,
-            checkpoint_ms: Stream::new(seed, "swarm").between(100, 250),
-            profile: "standard".to_owned(),
-            heartbeat_timeout_ms: 1000,
-            storage: Storage::File,
-            sinks: Storage::File,
-            clients: 1,
-            brokers,
-        },
-        workloads: vec!["kafka".to_owned()],
-        fault_phase_ms,
-        steps,
-        environment: BTreeMap::new(),
-        first_start: BTreeMap::new(),
-    })
+    Ok(steps)
 }
 
 fn parameters(name: &str, random: &mut Stream) -> (Fault, u64) {
@@ -185,6 +268,19 @@ fn parameters(name: &str, random: &mut Stream) -> (Fault, u64) {
         "kill-committer" => (Fault::KillCommitter, dead),
         "kill-all" => kill(All),
         "kill-worker" => kill(Worker(n)),
+        "kill-workers" => kill(Workers),
+        "term-worker" => (Fault::Term { target: Worker(n) }, dead),
+        "power-loss-worker" => (
+            Fault::PowerLoss {
+                target: Worker(n),
+                torn: false,
+            },
+            dead,
+        ),
+        // The worker is replaced meanwhile, and then goes on with what it had.
+        "pause-worker-long" => (Fault::Pause { target: Worker(n) }, long),
+        "partition-worker-long" => cut(Shape::Alone(Worker(n)), long),
+        "partition-worker-database" => cut(Shape::Between(Worker(n), Target::Node(TOOLS.to_owned())), short),
         "kill-leader" => kill(Leader),
         "kill-follower" => kill(Follower(n)),
         "kill-broker" => (Fault::KillBroker { number: n }, dead),
@@ -212,14 +308,22 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
+    fn density(only: &[String]) -> Density<'_> {
+        Density {
+            fault_phase_ms: 60_000,
+            burst: 7,
+            only,
+        }
+    }
+
     fn names(brokers: u8, only: &[String]) -> BTreeSet<String> {
-        let plan = draw(7, brokers, 60_000, 7, only).unwrap();
+        let plan = draw_kafka(7, brokers, &density(only)).unwrap();
         plan.steps.into_iter().map(|step| step.name).collect()
     }
 
     #[test]
     fn a_seed_draws_one_plan_that_can_be_read_again() {
-        let plan = |seed| draw(seed, 3, 60_000, 7, &[]).unwrap();
+        let plan = |seed| draw_kafka(seed, 3, &density(&[])).unwrap();
         let text = serde_json::to_string(&plan(1)).unwrap();
         assert_eq!(serde_json::from_str::<Plan>(&text).unwrap(), plan(1));
         assert_ne!(plan(1).steps, plan(2).steps);
@@ -230,6 +334,23 @@ mod tests {
         assert_eq!(names(3, &[]).len(), OPENING.len() + FOLLOWING.len());
         assert!(!names(1, &[]).contains("partition-among-brokers"));
         assert_eq!(names(3, &["late".to_owned()]).len(), 5);
-        assert!(draw(1, 3, 1000, 7, &["lame".to_owned()]).is_err());
+        assert!(draw_kafka(1, 3, &density(&["lame".to_owned()])).is_err());
+    }
+
+    #[test]
+    fn only_a_plan_with_debezium_has_a_broker_and_faults_of_services() {
+        for (workload, has_services) in [("join", false), (DEBEZIUM, true)] {
+            let plan =
+                draw_stateful(7, &[workload.to_owned()], StateBackend::Rocksdb, &density(&[])).unwrap();
+            assert_eq!(plan.swarm.brokers, u8::from(has_services));
+            let names: BTreeSet<&str> = plan.steps.iter().map(|step| step.name.as_str()).collect();
+            for (name, _) in STATEFUL_OPENING.iter().chain(STATEFUL_FOLLOWING) {
+                assert_eq!(
+                    names.contains(name),
+                    has_services || !meets_services(name),
+                    "{name}"
+                );
+            }
+        }
     }
 }

@@ -35,12 +35,12 @@ pub const OTHER_BINARY: &str = "HOLDFAST_OTHER_BIN";
 
 /// Longest until the cluster leads and its workers are there.
 const READY: Duration = Duration::from_secs(20);
-/// Longest until a workload is set up.
-const SET_UP: Duration = Duration::from_secs(30);
+/// Longest until a workload is set up, which may start a database and several JVMs.
+const SET_UP: Duration = Duration::from_secs(150);
 /// Longest until clients have stopped.
 const STOPPED: Duration = Duration::from_secs(30);
 /// Longest until a workload has read what it wants to know in the end.
-const FINISHED: Duration = Duration::from_secs(150);
+const FINISHED: Duration = Duration::from_secs(180);
 /// Longest until the processes have ended in order.
 const ENDED: Duration = Duration::from_secs(30);
 /// Longest until everything that clients and readers have said is in the history, after they are gone.
@@ -485,5 +485,9 @@ fn world_spec(env: &Env, plan: &Plan) -> WorldSpec {
         checkpoint_ms: plan.swarm.checkpoint_ms,
         slots: plan.swarm.workers * plan.swarm.slots,
         kafka: env.brokers().map(|brokers| brokers.toolbox()),
+        state_backend: plan.swarm.state_backend,
+        worker_dirs: of_role(Role::Worker)
+            .map(|place| env.data_dir(&place.name))
+            .collect(),
     }
 }

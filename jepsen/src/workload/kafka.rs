@@ -198,7 +198,10 @@ impl Workload for KafkaWorkload {
         let (input, output) = (format!("{name}-in"), format!("{name}-out"));
         tokio::try_join!(toolbox.create_topic(&input), toolbox.create_topic(&output))?;
         let (written, mut feeder) = (Arc::default(), JoinSet::new());
-        feeder.spawn(feed(toolbox.producer(&input, &log(world))?, Arc::clone(&written)));
+        feeder.spawn(feed(
+            toolbox.producer(&input, None, &log(world))?,
+            Arc::clone(&written),
+        ));
         // A consumer of one partition joins no group, whose rebalancing would hold it up after each fault of a broker.
         let partition = ["--topic", &output, "--partition", "0", "--offset", "earliest"];
         let watcher = toolbox.consumer(&partition, &log(world))?;

@@ -16,13 +16,16 @@ mod reader;
 mod register;
 mod session;
 mod sql;
+mod stateful;
 mod storage;
 mod stream;
 
 use crate::check;
 use crate::history::Checker;
+use crate::model::queries::Query;
 use crate::world::World;
 use anyhow::Result;
+use stateful::{DebeziumPipeline, FilePipeline, StatefulWorkload};
 
 /// How the names of jobs begin that the workload `jobs` submits and cancels all the time.
 pub const PASSING: &str = "jx";
@@ -51,13 +54,17 @@ pub trait Workload: Send {
     async fn finish(&mut self, world: &World) -> Result<()>;
 }
 
-/// All workloads but `kafka`, which has plans and a command of its own.
+/// The workloads of `jepsen stateful`. `debezium` comes first: its servers start before any job runs.
+pub const STATEFUL: [&str; 5] = ["debezium", "join", "aggregates", "top-n", "sessions"];
+
+/// All workloads but `kafka` and `debezium`, whose plans need brokers.
 /// `rescale` is missing: the product cannot change a running job's parallelism yet.
 ///
 /// - `register` writes, compares and reads keys; `jobs` submits and cancels jobs, and repeats requests.
 /// - `eos` runs jobs of numbered rows, plain and in windows; `files` reads them from sixteen growing files and cancels jobs at
 ///   their end or midway; `bank` runs jobs over transfers that cancel out.
 /// - `catalogue` watches the checkpoints of one endless job, `attempts` which attempt wrote a result.
+/// - `join`, `aggregates`, `top-n` and `sessions` each run one endless job of a [`Query`].
 /// - `control` has no faults, and so no failures.
 pub const NAMES: &[&str] = &[
     "register",
@@ -67,6 +74,10 @@ pub const NAMES: &[&str] = &[
     "catalogue",
     "attempts",
     "files",
+    "join",
+    "aggregates",
+    "top-n",
+    "sessions",
     "control",
 ];
 
@@ -83,7 +94,11 @@ pub fn by_name(name: &str, seed: u64) -> Option<Box<dyn Workload>> {
         "files" => Box::new(stream::StreamWorkload::new(stream::Kind::Files, seed)),
         "kafka" => Box::new(kafka::KafkaWorkload::default()),
         "control" => Box::new(ControlWorkload),
-        _ => return None,
+        "debezium" => Box::new(StatefulWorkload::new(DebeziumPipeline::new(seed))),
+        query => Box::new(StatefulWorkload::new(FilePipeline::new(
+            Query::by_name(query)?,
+            seed,
+        ))),
     })
 }
 
@@ -125,7 +140,7 @@ mod tests {
 
     #[test]
     fn every_name_makes_a_workload_with_checkers() {
-        for name in NAMES {
+        for name in NAMES.iter().chain(&STATEFUL) {
             let workload = by_name(name, 7).unwrap();
             assert_eq!(workload.name(), *name);
             assert!(!workload.checkers().is_empty(), "{name}");

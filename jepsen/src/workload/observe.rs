@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 const DEADLINE: Duration = Duration::from_secs(3);
-/// Between two rounds of questions.
+/// Between two rounds of questions, unless the parameter `period_ms` says otherwise.
 const PERIOD: Duration = Duration::from_millis(80);
 /// Rounds after which every listed checkpoint is read anew: objects must not vanish later either.
 const REREAD: u64 = 12;
@@ -49,6 +49,8 @@ pub(super) async fn client(client: &Client, mut inbox: mpsc::Receiver<Command>) 
             .and_then(Value::as_str)
             .unwrap_or_default()
     };
+    let period_ms = client.spec().params.get("period_ms").and_then(Value::as_u64);
+    let period = period_ms.map_or(PERIOD, Duration::from_millis);
     let (accepted, mut submitted) = mpsc::channel(16);
     let mut observer = Observer {
         client: client.clone(),
@@ -86,7 +88,7 @@ pub(super) async fn client(client: &Client, mut inbox: mpsc::Receiver<Command>) 
                 client.reply(Reply { tag, job, state: None, reason: None });
                 observer.watched.push(watched);
             }
-            () = tokio::time::sleep(PERIOD) => observer.look().await,
+            () = tokio::time::sleep(period) => observer.look().await,
         }
     }
 }

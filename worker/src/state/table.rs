@@ -13,6 +13,7 @@ use super::pages::Pages;
 use super::{Home, KeyedCapture, Restored, StateError, WritePiece};
 use crate::keys::canonical::KeyBatch;
 use hashbrown::HashTable;
+use holdfast_common::inject::{self, bugs};
 use holdfast_common::keygroup::{key_group, key_hash};
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_proto::snapshot::KeyGroupState;
@@ -578,7 +579,8 @@ impl<V: Stored> Table<V> {
 
     /// Takes over what a table of the same name has captured, with either backend.
     pub fn restore(&mut self, state: Restored<'_>) -> Result<(), StateError> {
-        for piece in state.keyed {
+        let lost = usize::from(inject::bug(bugs::STATE_LOST_ON_RESTORE));
+        for piece in state.keyed.skip(lost) {
             let piece = piece?;
             self.restore_piece(&piece).map_err(|error| {
                 StateError(format!(

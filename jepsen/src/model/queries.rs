@@ -1,0 +1,291 @@
+//! The stateful queries, each as SQL and as a plain batch computation that shares nothing with the product.
+
+use super::changelog::Multiset;
+use super::clicks::{Click, DELAY_MS, GAP_MS};
+use super::shop::{Customer, Order};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The source tables after their last change.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Tables {
+    /// `customers`.
+    pub customers: Vec<Customer>,
+    /// `orders`.
+    pub orders: Vec<Order>,
+    /// `clicks`.
+    pub clicks: Vec<Click>,
+}
+
+/// A query, which is also a workload and a checker of the same name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Query {
+    /// A full outer join of two changelogs.
+    Join,
+    /// Three levels of aggregates over a changelog.
+    Aggregates,
+    /// The two largest orders of each customer, with their ranks.
+    TopN,
+    /// Session windows.
+    Sessions,
+}
+
+impl Query {
+    /// All of them.
+    pub const ALL: [Self; 4] = [Self::Join, Self::Aggregates, Self::TopN, Self::Sessions];
+
+    /// Its name.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Join => "join",
+            Self::Aggregates => "aggregates",
+            Self::TopN => "top-n",
+            Self::Sessions => "sessions",
+        }
+    }
+
+    /// The query of a name.
+    #[must_use]
+    pub fn by_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|query| query.name() == name)
+    }
+
+    /// The columns of its result.
+    #[must_use]
+    pub fn columns(self) -> &'static str {
+        match self {
+            Self::Join => "order_id BIGINT, product STRING, amount BIGINT, customer_id BIGINT, name STRING",
+            Self::Aggregates => {
+                "bucket BIGINT, sizes BIGINT, products BIGINT, total BIGINT, least_top BIGINT, buyers BIGINT"
+            }
+            Self::TopN => "customer BIGINT, id BIGINT, product STRING, amount BIGINT, n BIGINT",
+            Self::Sessions => "visitor BIGINT, first_ms BIGINT, last_ms BIGINT, clicks BIGINT, page STRING",
+        }
+    }
+
+    /// Its text.
+    #[must_use]
+    pub fn sql(self) -> String {
+        match self {
+            Self::Join => "SELECT o.id, o.product, o.amount, c.id, c.name
+FROM orders AS o FULL JOIN customers AS c ON o.customer = c.id"
+                .to_owned(),
+            Self::Aggregates => "SELECT MOD(n, 3), COUNT(*), SUM(products), SUM(total), MIN(top), SUM(buyers)
+FROM (
+  SELECT n, COUNT(*) AS products, SUM(total) AS total, MAX(top) AS top, SUM(buyers) AS buyers
+  FROM (
+    SELECT COUNT(*) AS n, SUM(amount) AS total, MAX(amount) AS top, COUNT(DISTINCT customer) AS buyers
+    FROM orders GROUP BY product)
+  GROUP BY n)
+GROUP BY MOD(n, 3)"
+                .to_owned(),
+            Self::TopN => "SELECT customer, id, product, amount, n
+FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY customer ORDER BY amount DESC, id) AS n FROM orders)
+WHERE n <= 2"
+                .to_owned(),
+            Self::Sessions => format!(
+                "SELECT visitor, MIN(ms), MAX(ms), COUNT(*), MAX(page)
+FROM TABLE(SESSION(TABLE clicks PARTITION BY visitor, DESCRIPTOR(ts), INTERVAL '{}' SECOND))
+GROUP BY visitor, window_start, window_end",
+                GAP_MS / 1000
+            ),
+        }
+    }
+
+    /// Its result.
+    #[must_use]
+    pub fn evaluate(self, tables: &Tables) -> Multiset {
+        Multiset::of_objects(match self {
+            Self::Join => join(&tables.orders, &tables.customers),
+            Self::Aggregates => aggregates(&tables.orders),
+            Self::TopN => top_n(&tables.orders),
+            Self::Sessions => sessions(&tables.clicks),
+        })
+    }
+}
+
+fn group_by<'r, R, K: Ord>(rows: &'r [R], key: impl Fn(&'r R) -> K) -> BTreeMap<K, Vec<&'r R>> {
+    let mut groups: BTreeMap<K, Vec<&R>> = BTreeMap::new();
+    for row in rows {
+        groups.entry(key(row)).or_default().push(row);
+    }
+    groups
+}
+
+fn join(orders: &[Order], customers: &[Customer]) -> Vec<Value> {
+    let row = |order: Option<&Order>, customer: Option<&Customer>| {
+        json!({
+            "order_id": order.map(|order| order.id),
+            "product": order.map(|order| &order.product),
+            "amount": order.map(|order| order.amount),
+            "customer_id": customer.map(|customer| customer.id),
+            "name": customer.map(|customer| &customer.name),
+        })
+    };
+    let mut unmatched = group_by(orders, |order| order.customer);
+    let mut rows = Vec::new();
+    for customer in customers {
+        match unmatched.remove(&customer.id) {
+            Some(matches) => rows.extend(matches.into_iter().map(|order| row(Some(order), Some(customer)))),
+            None => rows.push(row(None, Some(customer))),
+        }
+    }
+    rows.extend(
+        unmatched
+            .into_values()
+            .flatten()
+            .map(|order| row(Some(order), None)),
+    );
+    rows
+}
+
+/// The aggregates of all products with the same number of orders.
+#[derive(Default)]
+struct Size {
+    orders: usize,
+    products: usize,
+    total: i64,
+    top: Option<i64>,
+    buyers: usize,
+}
+
+fn aggregates(orders: &[Order]) -> Vec<Value> {
+    let mut sizes: BTreeMap<usize, Size> = BTreeMap::new();
+    for orders in group_by(orders, |order| &order.product).into_values() {
+        let buyers: BTreeSet<u64> = orders.iter().map(|order| order.customer).collect();
+        let size = sizes.entry(orders.len()).or_default();
+        size.orders = orders.len();
+        size.products += 1;
+        size.total += orders.iter().map(|order| order.amount).sum::<i64>();
+        size.top = size.top.max(orders.iter().map(|order| order.amount).max());
+        size.buyers += buyers.len();
+    }
+    let sizes: Vec<Size> = sizes.into_values().collect();
+    let row = |(bucket, sizes): (usize, Vec<&Size>)| {
+        json!({
+            "bucket": bucket,
+            "sizes": sizes.len(),
+            "products": sizes.iter().map(|size| size.products).sum::<usize>(),
+            "total": sizes.iter().map(|size| size.total).sum::<i64>(),
+            "least_top": sizes.iter().filter_map(|size| size.top).min(),
+            "buyers": sizes.iter().map(|size| size.buyers).sum::<usize>(),
+        })
+    };
+    let buckets = group_by(&sizes, |size| size.orders % 3);
+    buckets.into_iter().map(row).collect()
+}
+
+fn top_n(orders: &[Order]) -> Vec<Value> {
+    let mut rows = Vec::new();
+    for (customer, mut orders) in group_by(orders, |order| order.customer) {
+        orders.sort_by_key(|order| (Reverse(order.amount), order.id));
+        for (n, order) in (1..=2).zip(orders) {
+            let Order {
+                id, product, amount, ..
+            } = order;
+            rows.push(json!({"customer": customer, "id": id, "product": product, "amount": amount, "n": n}));
+        }
+    }
+    rows
+}
+
+/// The sessions that the last watermark has ended.
+fn sessions(clicks: &[Click]) -> Vec<Value> {
+    let newest_ms = clicks.iter().map(|click| click.ms).max().unwrap_or(0);
+    let mut rows = Vec::new();
+    for (visitor, mut clicks) in group_by(clicks, |click| click.visitor) {
+        clicks.sort_by_key(|click| click.ms);
+        for session in clicks.chunk_by(|a, b| b.ms - a.ms <= GAP_MS) {
+            let times = session.iter().map(|click| click.ms);
+            if times.clone().all(|ms| ms + GAP_MS + DELAY_MS <= newest_ms) {
+                rows.push(json!({
+                    "visitor": visitor,
+                    "first_ms": times.clone().min(),
+                    "last_ms": times.max(),
+                    "clicks": session.len(),
+                    "page": session.iter().map(|click| &click.page).max(),
+                }));
+            }
+        }
+    }
+    rows
+}
+
+/// Small tables whose results the tests spell out.
+#[cfg(test)]
+pub(crate) fn example() -> Tables {
+    let customer = |(id, name): (u64, &str)| Customer {
+        id,
+        name: name.to_owned(),
+        region: 0,
+    };
+    let order = |(id, customer, product, amount): (u64, u64, &str, i64)| Order {
+        id,
+        customer,
+        product: product.to_owned(),
+        amount,
+        placed_us: 0,
+    };
+    let click = |(visitor, page, ms): (u64, &str, u64)| Click {
+        visitor,
+        page: page.to_owned(),
+        ms,
+    };
+    let orders = [
+        (1, 7, "tea", 5),
+        (2, 7, "tea", 9),
+        (3, 7, "jam", 5),
+        (4, 9, "oil", -2),
+    ];
+    let clicks = [
+        (1, "a", 0),
+        (1, "c", 60_000),
+        (1, "b", 30_000),
+        (1, "d", 110_000),
+        (2, "e", 300_000),
+    ];
+    Tables {
+        customers: [(7, "ann"), (8, "bob")].map(customer).to_vec(),
+        orders: orders.map(order).to_vec(),
+        clicks: clicks.map(click).to_vec(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_query_gives_its_rows() {
+        let join = vec![
+            json!({"order_id": 1, "product": "tea", "amount": 5, "customer_id": 7, "name": "ann"}),
+            json!({"order_id": 2, "product": "tea", "amount": 9, "customer_id": 7, "name": "ann"}),
+            json!({"order_id": 3, "product": "jam", "amount": 5, "customer_id": 7, "name": "ann"}),
+            json!({"order_id": 4, "product": "oil", "amount": -2}),
+            json!({"customer_id": 8, "name": "bob"}),
+        ];
+        let aggregates = vec![
+            json!({"bucket": 1, "sizes": 1, "products": 2, "total": 3, "least_top": 5, "buyers": 2}),
+            json!({"bucket": 2, "sizes": 1, "products": 1, "total": 14, "least_top": 9, "buyers": 1}),
+        ];
+        let top_n = vec![
+            json!({"customer": 7, "id": 2, "product": "tea", "amount": 9, "n": 1}),
+            json!({"customer": 7, "id": 1, "product": "tea", "amount": 5, "n": 2}),
+            json!({"customer": 9, "id": 4, "product": "oil", "amount": -2, "n": 1}),
+        ];
+        let sessions = vec![
+            json!({"visitor": 1, "first_ms": 0, "last_ms": 60_000, "clicks": 3, "page": "c"}),
+            json!({"visitor": 1, "first_ms": 110_000, "last_ms": 110_000, "clicks": 1, "page": "d"}),
+        ];
+        for (query, rows) in Query::ALL.into_iter().zip([join, aggregates, top_n, sessions]) {
+            assert_eq!(
+                query.evaluate(&example()),
+                Multiset::of_objects(rows),
+                "{query:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! The stateful workloads: one endless job each, whose input changes while faults go on. After healing the input ends, the
+//! job catches up and is cancelled, and [`crate::check::results`] compares what it has written with a batch query.
+
+mod debezium;
+mod files;
+mod messages;
+mod probe;
+
+pub(super) use debezium::DebeziumPipeline;
+pub(super) use files::FilePipeline;
+
+use super::client::{Command, Reply, values};
+use super::process::ClientProcess;
+use super::{Workload, judges};
+use crate::check::backend::{BACKEND, BackendInUse};
+use crate::check::results::{BatchResult, RESULT};
+use crate::check::words::{UNENDED, note};
+use crate::history::{Checker, Event};
+use crate::model::changelog::Multiset;
+use crate::seed::Stream;
+use crate::world::World;
+use anyhow::{Context, Result};
+use probe::Probe;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The input grows this often, so that nearly every checkpoint has changes.
+const TICK: Duration = Duration::from_millis(100);
+const CHANGES_PER_TICK: usize = 5;
+/// The observer's period. Five observers at the usual one would take more processor time than the jobs.
+const OBSERVE_MS: u64 = 400;
+/// For the job to be accepted, and to end after its cancel.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// For the job to reach the end of its input.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(80);
+/// A wrong result is final once it has not changed for this long and for this many completed checkpoints.
+const QUIET: Duration = Duration::from_secs(10);
+const QUIET_CHECKPOINTS: u64 = 15;
+
+/// The sources, query and sinks of a job.
+#[tonic::async_trait]
+pub(super) trait Pipeline: Send {
+    /// The workload's name.
+    fn name(&self) -> &'static str;
+    /// Creates the sources with their first rows, and returns the job's statements.
+    async fn create(&mut self, world: &World) -> Result<String>;
+    /// Writes `count` more changes to the sources.
+    async fn write(&mut self, count: usize) -> Result<()>;
+    /// Ends the input, and returns the rows that the sinks must hold.
+    async fn end_input(&mut self) -> Result<Multiset>;
+    /// The rows that the sinks hold.
+    async fn read(&mut self) -> Result<Multiset>;
+    /// Adds to the result's note what the checker needs to know of the input.
+    fn describe_input(&self, result: Event) -> Result<Event>;
+}
+
+/// How all texts in a workload's input begin, by which its state is recognised in RocksDB's files.
+fn marker(workload: &str) -> String {
+    format!("{workload:.4}~")
+}
+
+pub(super) struct StatefulWorkload<P> {
+    pipeline: P,
+    probe: Probe,
+    changes: usize,
+    job: Option<Job>,
+}
+
+struct Job {
+    id: String,
+    observer: ClientProcess,
+    /// Its end, once the observer has reported it.
+    end: Option<Reply>,
+}
+
+fn settings(world: &World, name: &str) -> String {
+    let mut random = Stream::new(world.seed(), name);
+    let parallelism = random.between(2, 3).min(u64::from(world.slots() / 4).max(1));
+    // Below the threshold keyed state lies in a subtask's part of the checkpoint, above it in objects of its own.
+    let inline_kb = if random.per_mille(500) { 16 } else { 1024 };
+    format!(
+        "SET 'pipeline.name' = '{name}';
+SET 'parallelism.default' = '{parallelism}';
+SET 'state.backend.type' = '{}';
+SET 'execution.checkpointing.interval' = '{} ms';
+SET 'execution.checkpointing.data-inline-threshold' = '{inline_kb} kb';
+SET 'restart-strategy.exponential-delay.max-backoff' = '100 ms';
+",
+        world.state_backend().name(),
+        world.checkpoint_ms().clamp(200, 1000)
+    )
+}
+
+impl Job {
+    async fn submit(world: &World, name: &str, sql: String) -> Result<Self> {
+        let endpoint = world.storage_settings().remove("s3.endpoint");
+        let params = values([
+            ("snapshots", world.snapshot_url().into()),
+            ("endpoint", endpoint.unwrap_or_default().into()),
+            ("period_ms", OBSERVE_MS.into()),
+        ]);
+        // The number names the observer in the history; other workloads have those below 10.
+        let position = super::STATEFUL.iter().position(|other| *other == name);
+        let index = 10 + u32::try_from(position.unwrap_or(0))?;
+        let mut observer = ClientProcess::start(world, "observe", index, params)?;
+        let submit = Command::Submit {
+            tag: name.to_owned(),
+            sql,
+            // The observer then reports why it ended.
+            bounded: true,
+        };
+        observer.tell(&submit).await?;
+        let accepted = observer.reply(TIMEOUT).await;
+        Ok(Self {
+            id: accepted.context("the job was not accepted")?.job,
+            observer,
+            end: None,
+        })
+    }
+
+    async fn has_ended_within(&mut self, time: Duration) -> bool {
+        if self.end.is_none() {
+            self.end = self.observer.reply(time).await;
+        }
+        self.end.is_some()
+    }
+}
+
+impl<P: Pipeline> StatefulWorkload<P> {
+    pub(super) fn new(pipeline: P) -> Self {
+        Self {
+            probe: Probe::new(marker(pipeline.name())),
+            pipeline,
+            changes: 0,
+            job: None,
+        }
+    }
+
+    /// Ends the input and waits until the result is right or no longer changes. False if neither happens.
+    async fn drain(&mut self, world: &World, job: &mut Job) -> Result<bool> {
+        let expected = self.pipeline.end_input().await?;
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        let mut rows = Multiset::default();
+        let mut changed_at = Instant::now();
+        let mut checkpoints_then = world.completed_checkpoints(&job.id);
+        while Instant::now() < deadline && !job.has_ended_within(4 * TICK).await {
+            let (checkpoints, read) = (world.completed_checkpoints(&job.id), self.pipeline.read().await?);
+            if read != rows {
+                (rows, changed_at, checkpoints_then) = (read, Instant::now(), checkpoints);
+            }
+            let is_quiet =
+                changed_at.elapsed() > QUIET && checkpoints >= checkpoints_then + QUIET_CHECKPOINTS;
+            if rows == expected || is_quiet {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+#[tonic::async_trait]
+impl<P: Pipeline> Workload for StatefulWorkload<P> {
+    fn name(&self) -> &'static str {
+        self.pipeline.name()
+    }
+
+    fn checkers(&self) -> Vec<Box<dyn Checker>> {
+        let mut checkers = judges(&["commands", "catalogue"]);
+        checkers.push(Box::new(BatchResult(self.name())));
+        checkers.push(Box::new(BackendInUse));
+        checkers
+    }
+
+    async fn setup(&mut self, world: &World) -> Result<()> {
+        let name = self.name();
+        let statements = self.pipeline.create(world).await?;
+        let sql = settings(world, name) + &statements;
+        std::fs::write(world.dir().join(format!("{name}.sql")), &sql)?;
+        self.job = Some(Job::submit(world, name, sql).await?);
+        Ok(())
+    }
+
+    async fn run(&mut self, world: &World) -> Result<()> {
+        while !world.stopping() {
+            self.pipeline.write(CHANGES_PER_TICK).await?;
+            self.changes += CHANGES_PER_TICK;
+            tokio::task::block_in_place(|| self.probe.look(world.worker_dirs()));
+            sleep(TICK).await;
+        }
+        Ok(())
+    }
+
+    async fn finish(&mut self, world: &World) -> Result<()> {
+        let name = self.name();
+        let event = |f| note(world.now(), "reader", name, f);
+        let mut job = self.job.take().context("not set up")?;
+        let drained = self.drain(world, &mut job).await?;
+        let backend = event(BACKEND).with("asked", world.state_backend().name());
+        world.record(self.probe.describe(backend));
+        if job.end.is_none() {
+            job.observer
+                .tell(&Command::Cancel { job: job.id.clone() })
+                .await?;
+        }
+        if !job.has_ended_within(TIMEOUT).await {
+            world.record(event(UNENDED).with("job", job.id.as_str()));
+        }
+        let actual = self.pipeline.read().await?;
+        let mut result = event(RESULT)
+            .with("job", job.id)
+            .with("changes", self.changes)
+            .with("drained", drained)
+            .with("actual", serde_json::to_value(actual)?);
+        if let Some(end) = job.end {
+            result = result.with("state", end.state);
+            result.error = end.reason;
+        }
+        world.record(self.pipeline.describe_input(result)?);
+        job.observer.tell(&Command::Final).await?;
+        job.observer.end(TIMEOUT).await
+    }
+}
