@@ -119,6 +119,10 @@ impl SourceReader for HeldReader {
         self.reader.poll_least(max_rows, event_time_ms)
     }
 
+    fn origins(&self) -> Option<Origins> {
+        self.reader.origins()
+    }
+
     fn splits(&self) -> Vec<String> {
         self.reader.splits()
     }
