@@ -10,6 +10,7 @@ use holdfast_dataflow::connector::{
     Changelog, ConnectorError, Lookup, LookupContext, Source, SourceContext, SourcePoll, SourceReader,
     SplitState,
 };
+use holdfast_dataflow::rejection::Origins;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
