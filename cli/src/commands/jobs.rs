@@ -121,6 +121,12 @@ fn details(job: &JobDetails) -> String {
             standstill.advice
         );
     }
+    for stall in &job.event_time_stalls {
+        text.push_str(&for_terminal(&format!(
+            "warning: {}; {}",
+            stall.what, stall.advice
+        )));
+    }
     text.push_str(&notes::lines(&job.notes, usize::MAX));
     text.push('\n');
     let mut table = Table::new(&[

@@ -5,7 +5,7 @@ use super::gate::asks_for_stale;
 use super::view::{
     checkpoints as checkpoint_views, cluster as cluster_views, jobs as job_views, plan as plan_views,
 };
-use super::view::{problems as problem_views, timeline as timeline_views, workers as worker_views};
+use super::view::{problems as problem_views, stalls, timeline as timeline_views, workers as worker_views};
 use super::{Api, ApiError, Moment, leaders_view};
 use axum::Json;
 use axum::extract::{Path, Query, RawQuery, State};
@@ -81,7 +81,14 @@ pub(crate) async fn problems(State(api): Shared) -> Json<Value> {
         digest_mismatch: handle.metrics().digest_mismatch,
         heartbeat_interval_ms: u64::try_from(interval.as_millis()).unwrap_or(0),
     };
-    let found = problem_views::problems(moment.scene(), &own_cluster(&api, &moment), &consensus);
+    let mut found = problem_views::problems(moment.scene(), &own_cluster(&api, &moment), &consensus);
+    for job in moment.state.jobs.values() {
+        if stalls::has_holder(moment.scene(), job)
+            && let Some(graph) = api.graph(job).await
+        {
+            found.extend(problem_views::of_event_time(moment.scene(), job, &graph));
+        }
+    }
     Json(json!({ "problems": found }))
 }
 

@@ -173,6 +173,48 @@ pub struct TaskReport {
     /// Of a sink that keeps a rejected row and retries it.
     #[prost(message, optional, tag = "40")]
     pub held_row: ::core::option::Option<HeldRow>,
+    /// Of a source with a watermark.
+    #[prost(message, optional, tag = "41")]
+    pub event_time: ::core::option::Option<EventTimeReport>,
+}
+/// How far the splits of a source subtask have come in event time. Ages count back from the moment of the report.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EventTimeReport {
+    /// The greatest watermark of any split, finished ones included; i64::MIN if none.
+    #[prost(int64, tag = "1")]
+    pub furthest_ms: i64,
+    /// For how long that has not grown.
+    #[prost(uint64, tag = "2")]
+    pub furthest_age_ms: u64,
+    /// The mean event time between two rows of that split; absent before its second row.
+    #[prost(uint64, optional, tag = "3")]
+    pub row_spacing_ms: ::core::option::Option<u64>,
+    /// Absent unless the subtask's watermark has stood still for a while, and the subtask is not idle.
+    #[prost(message, optional, tag = "4")]
+    pub holder: ::core::option::Option<WatermarkHolder>,
+}
+/// The split that keeps the watermark of a source subtask where it is.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatermarkHolder {
+    /// Empty if the subtask has no unfinished split.
+    #[prost(string, tag = "1")]
+    pub split: ::prost::alloc::string::String,
+    #[prost(enumeration = "HoldCause", tag = "2")]
+    pub cause: i32,
+    /// The subtask's watermark; i64::MIN if none.
+    #[prost(int64, tag = "3")]
+    pub watermark_ms: i64,
+    /// Since when it stands there, by the worker's clock, and for how long.
+    #[prost(uint64, tag = "4")]
+    pub since_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub age_ms: u64,
+    /// Other splits of the subtask that stand at the same watermark.
+    #[prost(uint32, tag = "6")]
+    pub other_splits: u32,
+    /// The table's idle timeout; 0 if it has none.
+    #[prost(uint64, tag = "7")]
+    pub idle_timeout_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeldRow {
@@ -647,6 +689,41 @@ pub struct ConfirmedRows {
     /// How many rows of this subtask and attempt the client has, as far as this coordinator knows.
     #[prost(uint64, tag = "1")]
     pub count: u64,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HoldCause {
+    Unspecified = 0,
+    /// The split has nothing to read.
+    NoRows = 1,
+    /// The split delivers nothing although it may have rows, so that no idle timeout applies.
+    Unavailable = 2,
+    /// Rows arrive, and none has a later time.
+    NoLaterTime = 3,
+}
+impl HoldCause {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "HOLD_CAUSE_UNSPECIFIED",
+            Self::NoRows => "HOLD_CAUSE_NO_ROWS",
+            Self::Unavailable => "HOLD_CAUSE_UNAVAILABLE",
+            Self::NoLaterTime => "HOLD_CAUSE_NO_LATER_TIME",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HOLD_CAUSE_UNSPECIFIED" => Some(Self::Unspecified),
+            "HOLD_CAUSE_NO_ROWS" => Some(Self::NoRows),
+            "HOLD_CAUSE_UNAVAILABLE" => Some(Self::Unavailable),
+            "HOLD_CAUSE_NO_LATER_TIME" => Some(Self::NoLaterTime),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -343,6 +343,7 @@ impl Builder<'_> {
         };
         SourceHead::new(spec, reader, &splits, timing, self.site.clock.now_ms())
             .map(|head| head.in_world(&self.site.world()))
+            .map(|head| head.reporting_to(counters.event_time.clone()))
             .map_err(|e| EngineError::Connector(e.to_string()))
     }
 

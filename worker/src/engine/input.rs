@@ -251,7 +251,7 @@ impl InputGate {
     /// silence with old rows does not hold up the others, as in Flink, if those had gone on meanwhile.
     fn combine(&mut self) -> InputTurn {
         let open = (0..self.channels.len()).filter(|i| !self.aligner.has_ended(*i));
-        let active = open.clone().filter(|i| !self.channels[*i].idle);
+        let active = open.filter(|i| !self.channels[*i].idle);
         let counts = |i: &usize| self.channels[*i].watermark_ms >= self.channels[*i].resume_ms;
         let least = active
             .clone()
@@ -262,8 +262,9 @@ impl InputGate {
             if self.aligner.all_ended() || std::mem::replace(&mut self.idle, true) {
                 return InputTurn::Again;
             }
-            // Whoever falls silent first must not decide which windows fire: as in Flink, the furthest one counts.
-            let furthest = open.map(|i| self.channels[i].watermark_ms).max();
+            // Whoever falls silent first must not decide which windows fire: as in Flink, the furthest one counts. So does
+            // the last watermark of an input that has ended.
+            let furthest = self.channels.iter().map(|channel| channel.watermark_ms).max();
             let reached_ms = self.combined_ms.max(furthest.unwrap_or(NO_WATERMARK));
             self.combined_ms = reached_ms;
             self.channels.iter_mut().for_each(|c| c.silent_ms = reached_ms);
@@ -388,6 +389,14 @@ mod tests {
         assert_eq!(send(&mut gate, &i[0], Event::Watermark(END_WATERMARK)), "Again");
         assert_eq!(send(&mut gate, &i[0], Event::End), "end, idle at 20");
         assert_eq!(send(&mut gate, &i[1], Event::Watermark(50)), "watermark 50");
+    }
+
+    #[test]
+    fn a_finished_input_counts_once_the_others_are_idle() {
+        let (mut gate, i) = gate(2, NO_WATERMARK);
+        assert_eq!(send(&mut gate, &i[0], Event::Watermark(20)), "Again");
+        assert_eq!(send(&mut gate, &i[0], Event::End), "end");
+        assert_eq!(send(&mut gate, &i[1], Event::Idle), "Idle(20)");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use holdfast_common::limits::TASK_MAIL_MAX;
 use holdfast_common::{AttemptId, CheckpointId, JobId, VertexId};
 use holdfast_dataflow::connector::{Committable, Wake};
 use holdfast_dataflow::notes::{self, Notes};
-use holdfast_proto::control::{HeldRow, TaskReport, TaskStatus};
+use holdfast_proto::control::{EventTimeReport, HeldRow, TaskReport, TaskStatus};
 use holdfast_proto::snapshot::{Note, SubtaskState};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -82,6 +82,8 @@ pub struct Counters {
     pub bytes_out: AtomicU64,
     /// Event time reached.
     pub watermark_ms: AtomicI64,
+    /// Of a source: how far its splits have come, and which one holds its watermark.
+    pub event_time: Arc<Mutex<Option<EventTimeReport>>>,
     /// Rows dropped because they came too late.
     pub late: AtomicU64,
     /// Rows that did not parse and were skipped by option.
@@ -284,6 +286,7 @@ impl TaskCell {
             notes,
             pace: None,
             held_row: self.held_row.lock().clone(),
+            event_time: c.event_time.lock().clone(),
             operators: self.meters.iter().map(Meter::report).collect(),
         })
     }

@@ -17,6 +17,7 @@ mod time;
 mod unnest;
 mod upsert;
 mod watermark;
+mod watermark_holder;
 mod window;
 
 pub use build::{BuildError, Setting, build};

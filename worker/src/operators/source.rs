@@ -4,6 +4,7 @@
 use super::origins::{BatchOrigins, first_error};
 use super::time::to_millis;
 use super::watermark::SplitWatermarks;
+use super::watermark_holder::{EventTimeSlot, HolderTracker, SourceClock};
 use super::window::WindowEnds;
 use super::{Calc, NO_WATERMARK, OperatorError};
 use arrow::array::ArrayRef;
@@ -42,6 +43,7 @@ pub struct SourceHead {
     computed: Option<Calc>,
     watermark: Option<WatermarkSpec>,
     marks: SplitWatermarks,
+    holder: HolderTracker,
     window_ends: WindowEnds,
     /// Watermarks of a restore by split, for splits that the reader has not listed yet.
     restored: BTreeMap<String, i64>,
@@ -93,6 +95,7 @@ impl SourceHead {
             computed: spec.computed.clone().map(Calc::new),
             watermark: spec.watermark.clone(),
             marks: SplitWatermarks::new(idle_ms),
+            holder: HolderTracker::default(),
             window_ends: timing.window_ends,
             restored: restored
                 .iter()
@@ -128,6 +131,13 @@ impl SourceHead {
         {
             watermark.expression = drawing;
         }
+        self
+    }
+
+    /// Publishes in `slot` which split holds the watermark.
+    #[must_use]
+    pub fn reporting_to(mut self, slot: EventTimeSlot) -> Self {
+        self.holder = HolderTracker::new(slot);
         self
     }
 
@@ -170,8 +180,22 @@ impl SourceHead {
                 self.marks.finish(split);
                 Ok(SourceTurn::Again)
             }
-            SourcePoll::End => Ok(SourceTurn::End),
+            SourcePoll::End => Ok(self.on_end(now_ms)),
         }
+    }
+
+    /// The last watermark goes out before the end: beside an idle input, event time stays there.
+    fn on_end(&mut self, now_ms: u64) -> SourceTurn {
+        if self.watermark.is_none() {
+            return SourceTurn::End;
+        }
+        self.holder.finish(now_ms, &self.marks);
+        if self.marks.furthest_ms() <= self.emitted_ms {
+            return SourceTurn::End;
+        }
+        self.emitted_ms = self.marks.furthest_ms();
+        self.held.push_back(SourceTurn::End);
+        SourceTurn::Watermark(self.emitted_ms)
     }
 
     fn on_rows(&mut self, split: usize, rows: Rows) -> Result<SourceTurn, OperatorError> {
@@ -207,6 +231,11 @@ impl SourceHead {
         }
         self.marks.correct(|split| self.reader.silence(split));
         let combined = self.marks.combined();
+        let clock = SourceClock {
+            now_ms,
+            waited_ms: self.waited_ms,
+        };
+        self.holder.sample(clock, &self.marks, &*self.reader, self.idle);
         if combined > self.emitted_ms {
             self.emitted_ms = combined;
             self.idle = false;
@@ -296,6 +325,11 @@ impl SourceHead {
             self.emitted_ms = *announced_ms;
         }
         self.marks.observe(split, greatest_ms, self.waited_ms);
+        let timed_rows = marks.len() - no_mark.as_ref().map_or(0, NullBuffer::null_count);
+        self.marks.count_rows(split, timed_rows, || match &no_mark {
+            None => marks.iter().copied().min(),
+            Some(nulls) => nulls.valid_indices().map(|row| marks[row]).min(),
+        });
         Ok(cuts)
     }
 

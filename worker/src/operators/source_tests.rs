@@ -148,6 +148,12 @@ fn a_file_that_ends_at_once_moves_event_time() {
 }
 
 #[test]
+fn the_last_watermark_precedes_the_end() {
+    let mut head = head(vec![rows(0, 100), SourcePoll::End], 1, &[], 0);
+    assert_eq!(turns(&mut head, 0, 3), ["rows", "Watermark(95)", "End"]);
+}
+
+#[test]
 fn watermarks_of_splits_survive_a_restore() {
     let split = |i: u32, watermark_ms, finished| SplitState {
         split_id: format!("s{i}"),

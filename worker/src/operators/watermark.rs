@@ -11,6 +11,22 @@ use std::time::Duration;
 struct Live {
     last_active_ms: u64,
     idle: bool,
+    /// Rows with a time that it has brought in this attempt, and the least watermark of the first of them.
+    rows: u64,
+    first_ms: i64,
+}
+
+/// The unfinished split with the least watermark among those that are not idle.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Slowest {
+    /// Its index.
+    pub split: usize,
+    /// Its watermark.
+    pub watermark_ms: i64,
+    /// When it last brought rows, or was listed.
+    pub last_active_ms: u64,
+    /// How many others have the same watermark.
+    pub others: usize,
 }
 
 /// Watermarks of all splits of one subtask. Those that have ended cost a number each, however many there are: a file that
@@ -24,6 +40,8 @@ pub struct SplitWatermarks {
     ended: Option<Live>,
     /// The greatest of all splits.
     furthest_ms: i64,
+    /// The mean event time between two rows of the split that has it.
+    row_spacing_ms: Option<u64>,
     /// Silence after which a split no longer counts; 0 is never.
     idle_timeout_ms: u64,
     /// The greatest subtask watermark so far: it never goes back, also when an idle split wakes up behind it.
@@ -54,6 +72,7 @@ impl SplitWatermarks {
             live: BTreeMap::new(),
             ended: None,
             furthest_ms: NO_WATERMARK,
+            row_spacing_ms: None,
             idle_timeout_ms,
             reached_ms: NO_WATERMARK,
         }
@@ -67,6 +86,8 @@ impl SplitWatermarks {
         let live = Live {
             last_active_ms: now_ms,
             idle: false,
+            rows: 0,
+            first_ms: NO_WATERMARK,
         };
         self.live.insert(split, live);
         if finished {
@@ -93,6 +114,55 @@ impl SplitWatermarks {
         }
     }
 
+    /// Counts the rows with a time that [`Self::observe`] has just seen. `least_ms` is the least watermark among them, and is
+    /// asked for only of a split's first rows.
+    pub fn count_rows(&mut self, split: usize, rows: usize, least_ms: impl FnOnce() -> Option<i64>) {
+        let watermark_ms = self.of(split);
+        let Some(live) = self.live.get_mut(&split).filter(|_| rows > 0) else {
+            return;
+        };
+        if live.rows == 0 {
+            live.first_ms = least_ms().unwrap_or(watermark_ms);
+        }
+        live.rows += rows as u64;
+        if watermark_ms == self.furthest_ms {
+            self.row_spacing_ms = watermark_ms.abs_diff(live.first_ms).checked_div(live.rows - 1);
+        }
+    }
+
+    /// The greatest watermark of any split.
+    #[must_use]
+    pub fn furthest_ms(&self) -> i64 {
+        self.furthest_ms
+    }
+
+    /// The mean event time between two rows of the split that is furthest, once it has brought two.
+    #[must_use]
+    pub fn row_spacing_ms(&self) -> Option<u64> {
+        self.row_spacing_ms
+    }
+
+    /// The silence after which a split is idle; 0 is never.
+    #[must_use]
+    pub fn idle_timeout_ms(&self) -> u64 {
+        self.idle_timeout_ms
+    }
+
+    /// The split that the subtask's watermark waits for.
+    #[must_use]
+    pub fn slowest(&self) -> Option<Slowest> {
+        let active = || self.live.iter().filter(|(_, live)| !live.idle);
+        let (split, live) = active().min_by_key(|(split, _)| self.of(**split))?;
+        let watermark_ms = self.of(*split);
+        let alike = active().filter(|(other, _)| self.of(**other) == watermark_ms);
+        Some(Slowest {
+            split: *split,
+            watermark_ms,
+            last_active_ms: live.last_active_ms,
+            others: alike.count() - 1,
+        })
+    }
+
     /// A split has come to its end.
     pub fn finish(&mut self, split: usize) {
         if let Some(last) = self.live.remove(&split) {
@@ -101,6 +171,7 @@ impl SplitWatermarks {
                 Some(before) => Live {
                     last_active_ms: before.last_active_ms.max(last.last_active_ms),
                     idle: before.idle && last.idle,
+                    ..last
                 },
             });
         }

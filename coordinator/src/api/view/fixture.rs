@@ -202,6 +202,7 @@ pub(crate) fn running() -> (State, LiveView) {
             busy_ms: 5,
             backpressured_ms: 1,
             pace: Some(pace),
+            event_time: None,
             operators: vec![OperatorReport {
                 records_in: pace.records_in,
                 input_watermark_ms: Some(6_000),

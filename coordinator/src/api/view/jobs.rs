@@ -2,6 +2,7 @@
 
 use super::notes::{self, NoteInfo};
 use super::plan::Plan;
+use super::stalls::{self, EventTimeStall};
 use super::standstill::{Standstill, standstill};
 use super::tasks::{self, VertexInfo};
 use super::{Scene, time_or_minus_one};
@@ -127,6 +128,9 @@ pub struct JobDetails {
     /// The permanent error at which it stands still, if it does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standstill: Option<Standstill>,
+    /// The tables that hold its event time back.
+    #[serde(default)]
+    pub event_time_stalls: Vec<EventTimeStall>,
     /// Least watermark of the vertices that feed sinks; null if one has none.
     pub current_watermark: Option<i64>,
     /// Digest of the plan.
@@ -254,6 +258,7 @@ pub fn details(scene: Scene<'_>, job: &Job, graph: Option<&JobGraph>) -> JobDeta
             .map(|g| notes::notes(scene, job, g, &vertices))
             .unwrap_or_default(),
         standstill: standstill(scene, job),
+        event_time_stalls: graph.map(|g| stalls::stalls(scene, job, g)).unwrap_or_default(),
         vertices,
         plan,
         pending_operators: 0,

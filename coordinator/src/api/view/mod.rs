@@ -11,6 +11,7 @@ pub mod operators;
 pub mod plan;
 pub mod problems;
 pub mod results;
+pub mod stalls;
 pub mod standstill;
 pub mod tasks;
 pub mod timeline;

@@ -2,6 +2,8 @@
 
 use super::Scene;
 use super::cluster::ClusterInfo;
+use super::stalls::{EventTimeStall, stalls};
+use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_proto::control::TaskReport;
 use serde::Serialize;
@@ -80,6 +82,20 @@ pub fn problems(scene: Scene<'_>, cluster: &ClusterInfo, consensus: &Consensus) 
     }
     found.sort_by_key(|problem| problem.severity != "error");
     found
+}
+
+/// A warning for each table that holds the event time of a job back.
+#[must_use]
+pub fn of_event_time(scene: Scene<'_>, job: &Job, graph: &JobGraph) -> Vec<Problem> {
+    let problem = |stall: EventTimeStall| Problem {
+        jid: Some(job.id.to_string()),
+        ..warning(
+            "event-time-stalled",
+            format!("job '{}': {}", job.name, stall.what),
+            stall.advice,
+        )
+    };
+    stalls(scene, job, graph).into_iter().map(problem).collect()
 }
 
 fn of_coordinators(cluster: &ClusterInfo, consensus: &Consensus) -> Vec<Problem> {

@@ -4,7 +4,8 @@
 //! A source works out the watermark of a whole batch at once and announces it now and then. Nobody can tell the difference
 //! unless a row comes after its window has ended: it would slip into a window that is still to fire. Right before such a
 //! row the watermark is announced, which happens at most once for each end of a window. A session may end at any moment, so
-//! in a job with sessions it happens before each row that is out of order and behind the watermark.
+//! in a job with sessions it happens before each row that is out of order and behind the watermark. For the first row of a
+//! key by event time every row behind the watermark is late, so there it happens before each of those.
 
 use super::bounds::Windows;
 use holdfast_dataflow::graph::JobGraph;
@@ -16,6 +17,8 @@ pub struct WindowEnds {
     regular: Vec<Windows>,
     /// Sessions end at any moment.
     has_sessions: bool,
+    /// A deduplication by event time drops every row behind the watermark.
+    has_first_rows: bool,
 }
 
 /// A row before which the watermark must be announced.
@@ -44,7 +47,12 @@ impl WindowEnds {
             OperatorSpec::Rank(rank) => matches!(rank.emit, RankEmit::AtWindowEnd { .. }),
             _ => false,
         });
-        let mut ends = Self::default();
+        let mut ends = Self {
+            has_first_rows: specs().any(
+                |spec| matches!(spec, OperatorSpec::Rank(rank) if matches!(rank.emit, RankEmit::FirstInTime { .. })),
+            ),
+            ..Self::default()
+        };
         for spec in specs() {
             let (kind, zone) = match spec {
                 OperatorSpec::WindowAggregate(spec) if !spec.processing_time => (spec.kind, spec.zone),
@@ -79,8 +87,14 @@ impl WindowEnds {
     #[must_use]
     pub fn lie_between(&self, time_ms: i64, announced_ms: i64, watermark_ms: i64) -> bool {
         watermark_ms > announced_ms
-            && (self.may_touch_session(time_ms, watermark_ms)
+            && (self.has_first_rows && time_ms < watermark_ms
+                || self.may_touch_session(time_ms, watermark_ms)
                 || self.regular_between(time_ms, announced_ms, watermark_ms))
+    }
+
+    /// Whether a row is behind the watermark, and not behind the one that was announced.
+    fn is_late_first_row(&self, time_ms: i64, announced_ms: i64, watermark_ms: i64) -> bool {
+        self.has_first_rows && (announced_ms..watermark_ms).contains(&time_ms)
     }
 
     /// A row joins a session that ends at its own time, and the watermark closes that one a millisecond before.
@@ -111,6 +125,7 @@ impl WindowEnds {
             let is_for_session = mark_ms < greatest_ms && self.may_touch_session(time_ms, watermark_ms);
             if watermark_ms > announced_ms
                 && (is_for_session
+                    || self.is_late_first_row(time_ms, announced_ms, watermark_ms)
                     || time_ms <= watermark_ms && self.regular_between(time_ms, announced_ms, watermark_ms))
             {
                 cuts.push(Cut { row, watermark_ms });
@@ -141,6 +156,7 @@ mod tests {
         WindowEnds {
             regular: vec![Windows::new(kind).unwrap()],
             has_sessions: false,
+            has_first_rows: false,
         }
     }
 
@@ -148,6 +164,18 @@ mod tests {
         let rows = times.iter().map(|t| (*t, t - delay_ms));
         let cuts = ends(10).cuts(rows, NO_WATERMARK, NO_WATERMARK, |mark| mark);
         cuts.iter().map(|cut| (cut.row, cut.watermark_ms)).collect()
+    }
+
+    #[test]
+    fn every_row_behind_the_watermark_is_late_for_a_first_row() {
+        let ends = WindowEnds {
+            has_first_rows: true,
+            ..WindowEnds::default()
+        };
+        let rows = [10, 30, 25, 19, 12, 40, 31].map(|time_ms| (time_ms, time_ms - 5));
+        let cuts = ends.cuts(rows.into_iter(), NO_WATERMARK, NO_WATERMARK, |mark| mark);
+        let cuts: Vec<_> = cuts.iter().map(|cut| (cut.row, cut.watermark_ms)).collect();
+        assert_eq!(cuts, [(3, 25), (6, 35)]);
     }
 
     #[test]
@@ -168,6 +196,7 @@ mod tests {
     fn sessions_need_one_before_each_row_that_is_out_of_order_and_behind() {
         let ends = WindowEnds {
             has_sessions: true,
+            has_first_rows: false,
             ..WindowEnds::default()
         };
         let rows_of = |times: &[i64], delay_ms: i64| {

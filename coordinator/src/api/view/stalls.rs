@@ -1,0 +1,363 @@
+//! Stalled event time and its cause: which partition, file or subtask holds the watermark while other input is ahead.
+//!
+//! Each source subtask reports its furthest split, and its slowest one once the watermark has stood still for a while. That is a
+//! stall only if an operator downstream waits for event time, and other input of that operator is ahead. Input that is quiet
+//! everywhere is no stall.
+
+use super::Scene;
+use crate::live::LiveTasks;
+use chrono::DateTime;
+use holdfast_common::VertexId;
+use holdfast_common::config::format_duration;
+use holdfast_dataflow::graph::{JobGraph, TableSpec, Vertex};
+use holdfast_dataflow::operator::{JoinTime, OperatorSpec, RankEmit, WindowKind};
+use holdfast_dataflow::zone::Zone;
+use holdfast_machine::state::{Job, JobStatus};
+use holdfast_proto::control::{EventTimeReport, HoldCause, WatermarkHolder};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+const NO_WATERMARK: i64 = i64::MIN;
+/// Other input that has moved for this long after the holder stopped has not fallen quiet together with it.
+const MOVED_ON_MS: u64 = 10_000;
+/// Input that is quiet everywhere ends at slightly different times in each split. A holder is behind only if the distance is
+/// more than this many rows of the furthest split, and at least [`BEHIND_MS`] and one window.
+const BEHIND_ROWS: u64 = 3;
+const BEHIND_MS: u64 = 15_000;
+
+/// One table that holds event time back.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct EventTimeStall {
+    /// The table.
+    pub table: String,
+    /// The source subtask, from 0.
+    pub subtask: u32,
+    /// The partition or file; null if the subtask has none to read.
+    pub split: Option<String>,
+    /// Since when the watermark stands still, in milliseconds since 1970.
+    pub since: u64,
+    /// The watermark; null if there is none yet.
+    pub watermark: Option<i64>,
+    /// The cause as a sentence.
+    pub what: String,
+    /// What to do.
+    pub advice: String,
+}
+
+/// Whether a source of the job has a holder. Without one it has no stall, and its graph is not needed.
+#[must_use]
+pub fn has_holder(scene: Scene<'_>, job: &Job) -> bool {
+    running_tasks(scene, job).is_some_and(|tasks| {
+        let mut reports = tasks.values().filter_map(|task| task.report.event_time.as_ref());
+        reports.any(|report| report.holder.is_some())
+    })
+}
+
+fn running_tasks<'a>(scene: Scene<'a>, job: &Job) -> Option<&'a LiveTasks> {
+    let live = scene.live.jobs.get(&job.id)?;
+    let is_current = Some(live.attempt) == job.attempt.as_ref().map(|attempt| attempt.id);
+    (is_current && job.status == JobStatus::Running).then_some(&live.tasks)
+}
+
+/// The stalls of a job: one for each table, the one that is furthest behind first.
+#[must_use]
+pub fn stalls(scene: Scene<'_>, job: &Job, graph: &JobGraph) -> Vec<EventTimeStall> {
+    match running_tasks(scene, job) {
+        Some(tasks) if has_holder(scene, job) => find(graph, tasks),
+        _ => Vec::new(),
+    }
+}
+
+/// The report of one source subtask.
+#[derive(Clone, Copy)]
+struct SourceReport<'a> {
+    vertex: &'a Vertex,
+    table: &'a TableSpec,
+    subtask: u32,
+    event_time: &'a EventTimeReport,
+}
+
+/// A holder that is behind, and the furthest watermark of the input beside it.
+#[derive(Clone, Copy)]
+struct Lagging<'a> {
+    source: SourceReport<'a>,
+    holder: &'a WatermarkHolder,
+    furthest_ms: i64,
+}
+
+fn find(graph: &JobGraph, tasks: &LiveTasks) -> Vec<EventTimeStall> {
+    let mut by_source: BTreeMap<VertexId, BTreeMap<u32, Lagging<'_>>> = BTreeMap::new();
+    for vertex in &graph.vertices {
+        for firing in vertex.chain.iter().filter_map(|node| Firing::of(&node.spec)) {
+            let sources = source_reports(graph, vertex.id, tasks);
+            for lagging in sources
+                .iter()
+                .filter_map(|source| lagging(*source, &sources, firing))
+            {
+                let of_table = by_source.entry(lagging.source.vertex.id).or_default();
+                of_table.insert(lagging.source.subtask, lagging);
+            }
+        }
+    }
+    let mut stalls: Vec<_> = by_source.values().filter_map(describe).collect();
+    stalls.sort_by_key(|stall| stall.watermark);
+    stalls
+}
+
+/// The reports of all source subtasks whose watermarks reach a vertex.
+fn source_reports<'a>(graph: &'a JobGraph, to: VertexId, tasks: &'a LiveTasks) -> Vec<SourceReport<'a>> {
+    let mut upstream = BTreeSet::from([to]);
+    let mut reports = Vec::new();
+    // Vertices are in topological order.
+    for vertex in graph.vertices.iter().rev() {
+        if !upstream.contains(&vertex.id) {
+            continue;
+        }
+        upstream.extend(graph.inputs(vertex.id).map(|edge| edge.from));
+        let Some(OperatorSpec::Source(source)) = vertex.chain.first().map(|node| &node.spec) else {
+            continue;
+        };
+        let subtasks = tasks.range((vertex.id, 0)..=(vertex.id, u32::MAX));
+        reports.extend(subtasks.filter_map(|((_, subtask), task)| {
+            Some(SourceReport {
+                vertex,
+                table: &source.table,
+                subtask: *subtask,
+                event_time: task.report.event_time.as_ref()?,
+            })
+        }));
+    }
+    reports
+}
+
+/// The holder of a subtask, if it keeps an operator from emitting.
+fn lagging<'a>(source: SourceReport<'a>, all: &[SourceReport<'a>], firing: Firing) -> Option<Lagging<'a>> {
+    let holder = source.event_time.holder.as_ref()?;
+    let reports = || all.iter().map(|other| other.event_time);
+    let furthest_ms = reports().map(|other| other.furthest_ms).max()?;
+    let is_ahead = |other: &EventTimeReport| {
+        let distance_ms = other.furthest_ms.abs_diff(holder.watermark_ms);
+        let has_moved_on = other.furthest_age_ms.saturating_add(MOVED_ON_MS) <= holder.age_ms;
+        let is_far = distance_ms >= BEHIND_MS.max(firing.step_ms())
+            && other
+                .row_spacing_ms
+                .is_some_and(|spacing_ms| distance_ms > spacing_ms.saturating_mul(BEHIND_ROWS));
+        firing.lies_between(holder.watermark_ms, other.furthest_ms) && (has_moved_on || is_far)
+    };
+    let is_stalled = match holder.watermark_ms {
+        NO_WATERMARK => furthest_ms != NO_WATERMARK || holder.cause() == HoldCause::NoLaterTime,
+        _ => reports().any(is_ahead),
+    };
+    is_stalled.then_some(Lagging {
+        source,
+        holder,
+        furthest_ms,
+    })
+}
+
+/// The watermarks at which an operator emits.
+#[derive(Debug, Clone, Copy)]
+enum Firing {
+    /// Windows end every `step_ms`.
+    Regular {
+        step_ms: i64,
+        offset_ms: i64,
+        zone: Zone,
+    },
+    /// Any watermark may be the one that it waits for.
+    Anytime,
+}
+
+impl Firing {
+    /// `None` if the operator does not wait for event time.
+    fn of(spec: &OperatorSpec) -> Option<Self> {
+        let waits = match spec {
+            OperatorSpec::WindowAggregate(spec) if !spec.processing_time => {
+                return Some(Self::of_windows(spec.kind, spec.zone));
+            }
+            OperatorSpec::SessionAssign(spec) => !spec.processing_time,
+            OperatorSpec::Join(join) => matches!(
+                join.time,
+                Some(JoinTime::Window { .. } | JoinTime::Interval { columns: Some(_), .. })
+            ),
+            OperatorSpec::Rank(rank) => rank.emit != RankEmit::Changes,
+            OperatorSpec::Sink(table) => {
+                let trigger = table.options.get("sink.partition-commit.trigger");
+                trigger.is_some_and(|trigger| trigger.eq_ignore_ascii_case("partition-time"))
+            }
+            _ => false,
+        };
+        waits.then_some(Self::Anytime)
+    }
+
+    fn of_windows(kind: WindowKind, zone: Zone) -> Self {
+        match kind {
+            WindowKind::Tumble {
+                size_ms: step_ms,
+                offset_ms,
+            }
+            | WindowKind::Hop {
+                slide_ms: step_ms,
+                offset_ms,
+                ..
+            }
+            | WindowKind::Cumulate {
+                step_ms, offset_ms, ..
+            } => Self::Regular {
+                step_ms,
+                offset_ms,
+                zone,
+            },
+            WindowKind::Session { .. } => Self::Anytime,
+        }
+    }
+
+    fn step_ms(self) -> u64 {
+        match self {
+            Self::Regular { step_ms, .. } => step_ms.unsigned_abs(),
+            Self::Anytime => 0,
+        }
+    }
+
+    /// Whether the operator would emit if the watermark went from one time to the other.
+    fn lies_between(self, from_ms: i64, to_ms: i64) -> bool {
+        let Self::Regular {
+            step_ms,
+            offset_ms,
+            zone,
+        } = self
+        else {
+            return from_ms < to_ms;
+        };
+        // A window ends with its last millisecond.
+        let ended = |watermark_ms: i64| {
+            let local_ms = zone.to_local_ms(watermark_ms.saturating_add(1));
+            local_ms.saturating_sub(offset_ms).div_euclid(step_ms.max(1))
+        };
+        from_ms < to_ms && ended(from_ms) < ended(to_ms)
+    }
+}
+
+/// The stall of one table, named after the subtask that is furthest behind.
+fn describe(subtasks: &BTreeMap<u32, Lagging<'_>>) -> Option<EventTimeStall> {
+    let Lagging {
+        source,
+        holder,
+        furthest_ms,
+    } = *subtasks
+        .values()
+        .min_by_key(|lagging| lagging.holder.watermark_ms)?;
+    let table = source.table;
+    let subject = match holder.split.as_str() {
+        "" => format!(
+            "subtask {} of {} of table '{}'",
+            source.subtask + 1,
+            source.vertex.parallelism,
+            table.name
+        ),
+        split => format!("{} (table '{}')", split_name(table, split), table.name),
+    };
+    let state = match (holder.cause(), holder.watermark_ms) {
+        _ if holder.split.is_empty() && table.connector == "filesystem" => "has no file to read",
+        _ if holder.split.is_empty() => "has nothing to read",
+        (HoldCause::Unavailable, _) => "cannot be read",
+        (HoldCause::NoLaterTime, NO_WATERMARK) => "has only rows whose time is NULL",
+        (HoldCause::NoLaterTime, _) => "has only rows with older times",
+        (_, NO_WATERMARK) => "has delivered no rows",
+        _ => "has no new rows",
+    };
+    let held = match holder.watermark_ms {
+        NO_WATERMARK => "there is no watermark".to_owned(),
+        watermark_ms => format!("the watermark stays at {}", timestamp(watermark_ms)),
+    };
+    let since = timestamp(i64::try_from(holder.since_ms).unwrap_or(i64::MAX));
+    let mut what = format!("event time is stalled since {since} UTC: {subject} {state}, so {held}");
+    if furthest_ms != NO_WATERMARK {
+        what += &format!(" while other input has reached {}", timestamp(furthest_ms));
+    }
+    let holders: u64 = subtasks
+        .values()
+        .map(|lagging| 1 + u64::from(lagging.holder.other_splits))
+        .sum();
+    if holders > 1 {
+        what += &format!(
+            " ({} more of this table's splits or subtasks are behind too)",
+            holders - 1
+        );
+    }
+    Some(EventTimeStall {
+        table: table.name.clone(),
+        subtask: source.subtask,
+        split: Some(holder.split.clone()).filter(|split| !split.is_empty()),
+        since: holder.since_ms,
+        watermark: Some(holder.watermark_ms).filter(|watermark_ms| *watermark_ms != NO_WATERMARK),
+        what,
+        advice: advice(table, holder),
+    })
+}
+
+fn is_kafka(table: &TableSpec) -> bool {
+    matches!(table.connector.as_str(), "kafka" | "upsert-kafka")
+}
+
+fn split_name(table: &TableSpec, split: &str) -> String {
+    match split.rsplit_once('-') {
+        Some((topic, partition)) if is_kafka(table) => format!("partition {partition} of topic '{topic}'"),
+        // What follows two slashes is a position within the file.
+        _ if table.connector == "filesystem" => {
+            format!(
+                "file '{}'",
+                split.split_once("//").map_or(split, |(file, _)| file)
+            )
+        }
+        _ => format!("split '{split}'"),
+    }
+}
+
+fn advice(table: &TableSpec, holder: &WatermarkHolder) -> String {
+    const LATE: &str = "rows that it delivers afterwards may be late";
+    match holder.cause() {
+        HoldCause::Unavailable if is_kafka(table) => {
+            "check that the partition has a reachable leader and no open transaction; \
+            an idle timeout does not apply to a partition that may still have rows"
+                .to_owned()
+        }
+        HoldCause::Unavailable => {
+            "check the table's server; an idle timeout does not apply to input that may still have rows"
+                .to_owned()
+        }
+        HoldCause::NoLaterTime => {
+            "check the column of the table's WATERMARK, and the clock of the producer; an idle timeout \
+            does not apply while rows arrive"
+                .to_owned()
+        }
+        _ if holder.idle_timeout_ms > 0 => format!(
+            "event time goes on without it after the idle timeout of {}; a shorter {} releases it sooner",
+            format_duration(Duration::from_millis(holder.idle_timeout_ms)),
+            match table.options.contains_key("scan.watermark.idle-timeout") {
+                true => "'scan.watermark.idle-timeout'",
+                false => "'table.exec.source.idle-timeout'",
+            }
+        ),
+        _ if is_kafka(table) => format!(
+            "give the table the option 'scan.watermark.idle-timeout' = '1 min', or SET 'table.exec.source.idle-timeout' = \
+             '1 min', so that event time goes on without an idle partition; {LATE}"
+        ),
+        _ => format!(
+            "SET 'table.exec.source.idle-timeout' = '1 min', so that event time goes on without idle input; {LATE}"
+        ),
+    }
+}
+
+fn timestamp(millis: i64) -> String {
+    DateTime::from_timestamp_millis(millis).map_or_else(
+        || format!("{millis} ms"),
+        |time| time.format("%Y-%m-%d %H:%M:%S").to_string(),
+    )
+}
+
+#[cfg(test)]
+#[path = "stalls_tests.rs"]
+mod tests;
