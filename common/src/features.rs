@@ -8,6 +8,7 @@
 //! | 1 | the first release, commit 01c8cf5 |
 //! | 2 | files are read in pieces ([`FILE_PIECES`]); large state lies in several objects ([`KEYED_OBJECTS`]) |
 //! | 2 | the log has the failover timeline ([`TIMELINE`]) |
+//! | 3 | a job records the level at which it was planned ([`PLAN_LEVELS`]); expressions and keys are exact ([`EXACT_EXPRESSIONS`]) |
 //! | 3 | the log says that a job stands still at a permanent error ([`STANDSTILL`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
@@ -18,6 +19,12 @@ pub const FIRST_LEVEL: u32 = 1;
 
 /// From this level on subtasks share a source's files by pieces and first lines, and store positions that say so.
 pub const FILE_PIECES: u32 = 2;
+
+/// From this level on a job's settings have `pipeline.plan-level`. A job without it was planned at the level before.
+pub const PLAN_LEVELS: u32 = 3;
+
+/// Jobs that are submitted from this level on get the fixes of SQL that change a plan: types, casts, keys and conditions.
+pub const EXACT_EXPRESSIONS: u32 = 3;
 
 /// From this level on large keyed state lies in objects beside a subtask's part, which checkpoints share.
 pub const KEYED_OBJECTS: u32 = 2;

@@ -1,7 +1,8 @@
 //! The planner of a process: REST, the leader and a worker's agent all ask it, and each script is planned once. Planning runs
 //! on threads for blocking work, a few at a time and under a deadline.
 
-use holdfast_common::config::Configuration;
+use holdfast_common::config::{ConfigError, Configuration, options};
+use holdfast_common::features;
 use holdfast_common::limits::{PLAN_DEADLINE, PLANS_AT_ONCE, PLANS_KEPT_MAX};
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::graph::JobGraph;
@@ -57,6 +58,16 @@ fn plan(sql: &str, base: &Configuration, registry: &dyn ConnectorRegistry) -> Re
     })
 }
 
+/// The settings of a job in the log. One that names no plan level was submitted before jobs had one.
+fn job_configuration(settings: &BTreeMap<String, String>) -> Result<Configuration, ConfigError> {
+    let mut base = Configuration::from_pairs(settings)?;
+    let key = options::PLAN_LEVEL.info.key;
+    if !base.is_set(key) {
+        base.set(key, &(features::PLAN_LEVELS - 1).to_string())?;
+    }
+    Ok(base)
+}
+
 impl Planner {
     /// Plans with these connectors.
     #[must_use]
@@ -94,7 +105,7 @@ impl Planner {
         if let Some(Ok(planned)) = kept.plan.get() {
             return Ok(planned.clone());
         }
-        let base = Configuration::from_pairs(settings).map_err(|error| NoPlan::Failed(error.to_string()))?;
+        let base = job_configuration(settings).map_err(|error| NoPlan::Failed(error.to_string()))?;
         let all = Arc::clone(&self.kept);
         // The plan is kept on that thread: a leader that steps down does not wait for it, and may lead again.
         let work = move |registry: &dyn ConnectorRegistry| {

@@ -17,6 +17,7 @@ mod catalog;
 mod error;
 mod explain;
 mod functions;
+mod level;
 mod lookup;
 mod lower;
 mod nodes;
@@ -60,6 +61,7 @@ pub fn plan(
     registry: &dyn ConnectorRegistry,
 ) -> std::result::Result<JobGraph, PlanError> {
     with_script(sql, registry, |script| {
+        level::set(base)?;
         script.read(sql)?;
         script.finish(base, registry)
     })

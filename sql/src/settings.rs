@@ -2,15 +2,18 @@
 //! `holdfast_common::config`; a few keys steer only how a script is read, and live here.
 
 use crate::error::{PlanError, Pos, Result};
+use crate::level;
 use holdfast_common::config::backends;
 use holdfast_common::config::{
     ConfigError, Configuration, Ruling, Scope, options, present_name, rule_for_job,
 };
+use holdfast_common::features;
 use holdfast_dataflow::zone::Zone;
 use std::collections::BTreeMap;
 
 const DML_SYNC: &str = "table.dml-sync";
 const NOT_NULL: &str = "table.exec.sink.not-null-enforcer";
+const TYPE_LENGTH: &str = "table.exec.sink.type-length-enforcer";
 const RESULT_MODE: &str = "sql-client.execution.result-mode";
 const COLUMN_WIDTHS: [&str; 2] = [
     "table.display.max-column-width",
@@ -18,6 +21,17 @@ const COLUMN_WIDTHS: [&str; 2] = [
 ];
 /// Flink's default.
 const COLUMN_WIDTH: u16 = 30;
+
+/// The values of `table.exec.sink.type-length-enforcer`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LengthEnforcer {
+    /// The value is written as it is.
+    Ignore,
+    /// It is cast to the column's type.
+    TrimPad,
+    /// It fails the job.
+    Error,
+}
 
 /// What a script has set, by the keys' present names.
 #[derive(Debug, Clone, Default)]
@@ -40,6 +54,14 @@ impl Settings {
         let counts = match name {
             DML_SYNC => require(is(&["true", "false"]), "true or false")?,
             NOT_NULL => require(is(&["error", "drop"]), "ERROR or DROP")?,
+            // Builds of the level before refuse all but IGNORE.
+            TYPE_LENGTH if level::has_exact_expressions() => {
+                require(is(&["ignore", "trim_pad", "error"]), "IGNORE, TRIM_PAD or ERROR")?
+            }
+            _ if name == options::PLAN_LEVEL.info.key => {
+                let text = format!("'{key}' is set by the cluster when a job is submitted: remove this SET");
+                return Err(PlanError::new(pos, text));
+            }
             _ if COLUMN_WIDTHS.contains(&name) => value.parse::<u16>().is_ok(),
             RESULT_MODE => is(&["table", "changelog", "tableau"]),
             // Results are the same wherever state lies, and scripts of the first release run with these.
@@ -95,6 +117,17 @@ impl Settings {
         self.is(NOT_NULL, "drop")
     }
 
+    /// What an INSERT does with a value that does not have the length of its column.
+    pub(crate) fn length_enforcer(&self) -> LengthEnforcer {
+        if self.is(TYPE_LENGTH, "trim_pad") {
+            LengthEnforcer::TrimPad
+        } else if self.is(TYPE_LENGTH, "error") {
+            LengthEnforcer::Error
+        } else {
+            LengthEnforcer::Ignore
+        }
+    }
+
     /// Whether a terminal shows a changing result as a table. Otherwise it shows the changes.
     pub(crate) fn shows_table(&self) -> bool {
         !self.is(RESULT_MODE, "tableau") && !self.is(RESULT_MODE, "changelog")
@@ -119,6 +152,8 @@ pub(crate) fn job_settings(config: &Configuration) -> BTreeMap<String, String> {
     config
         .iter()
         .filter(|(key, _)| options::lookup(key).is_some_and(|info| info.scope == Scope::Job))
+        // Builds of the level before do not know the key.
+        .filter(|(key, _)| *key != options::PLAN_LEVEL.info.key || level::reached(features::PLAN_LEVELS))
         .map(|(key, value)| (key.to_owned(), value.to_owned()))
         .collect()
 }

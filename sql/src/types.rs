@@ -2,6 +2,7 @@
 //! Knows nothing of expressions.
 
 use crate::error::{PlanError, Pos, Result};
+use crate::level;
 use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
 use holdfast_dataflow::nested;
 use sqlparser::ast::{self, ArrayElemTypeDef, CharacterLength, ExactNumberInfo};
@@ -27,14 +28,14 @@ pub(crate) struct SqlType {
     pub length: Option<Length>,
 }
 
-/// What CHAR(n), VARCHAR(n) and TIMESTAMP(p) ask of a CAST.
+/// What CHAR(n), VARCHAR(n), their binary forms, TIME(p) and TIMESTAMP(p) ask of a CAST.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Length {
-    /// Cut and filled with blanks.
+    /// Cut, and filled with blanks or zero bytes.
     Fixed(u64),
     /// Cut.
     Max(u64),
-    /// Fewer digits of a second than the Arrow type has.
+    /// Digits of a second: those of a TIME, or fewer than a timestamp's Arrow type has.
     Digits(u64),
 }
 
@@ -86,17 +87,25 @@ pub(crate) fn from_ast(ty: &ast::DataType, pos: Pos) -> Result<SqlType> {
         T::Varchar(length) | T::CharacterVarying(length) | T::CharVarying(length) => {
             text(*length, false, pos)
         }
+        T::Binary(length) if level::has_exact_expressions() => bytes(length.unwrap_or(1), true, pos),
+        T::Varbinary(Some(ast::BinaryLength::IntegerLength { length })) if level::has_exact_expressions() => {
+            bytes(*length, false, pos)
+        }
         T::Bytes(None) | T::Binary(_) | T::Varbinary(_) => plain(DataType::Binary),
         T::Date => plain(DataType::Date32),
         T::Time(precision, ast::TimezoneInfo::None | ast::TimezoneInfo::WithoutTimeZone) => {
-            // Flink keeps milliseconds, too, whatever is declared.
+            // Flink keeps milliseconds at most, whatever is declared.
             if let Some(digits @ 10..) = precision {
                 return Err(PlanError::new(
                     pos,
                     format!("the precision of a TIME is 0 to 9, not {digits}"),
                 ));
             }
-            plain(DataType::Time32(TimeUnit::Millisecond))
+            let digits = Length::Digits(precision.unwrap_or(0).min(3));
+            Ok(SqlType {
+                length: level::has_exact_expressions().then_some(digits),
+                ..SqlType::plain(DataType::Time32(TimeUnit::Millisecond))
+            })
         }
         T::Timestamp(precision, ast::TimezoneInfo::None | ast::TimezoneInfo::WithoutTimeZone) => {
             timestamp(precision.unwrap_or(6), false, pos)
@@ -190,8 +199,10 @@ fn inner_pairs<'t>(a: &'t DataType, b: &'t DataType) -> Option<Vec<(&'t DataType
 }
 
 /// A ROW keeps the names of the first.
-fn common_nested(a: &DataType, b: &DataType) -> Option<DataType> {
-    let inner = inner_pairs(a, b)?.into_iter().map(|(a, b)| common(a, b));
+fn common_nested(a: &DataType, b: &DataType, keep: Keep) -> Option<DataType> {
+    let inner = inner_pairs(a, b)?
+        .into_iter()
+        .map(|(a, b)| common_keeping(a, b, keep));
     let mut inner = inner.collect::<Option<Vec<_>>>()?.into_iter();
     Some(match a {
         DataType::Struct(fields) => nested::row(fields.iter().map(|field| field.name()).zip(inner)),
@@ -251,6 +262,36 @@ fn text(length: Option<CharacterLength>, fixed: bool, pos: Pos) -> Result<SqlTyp
         }),
         ..SqlType::plain(DataType::Utf8)
     })
+}
+
+fn bytes(count: u64, fixed: bool, pos: Pos) -> Result<SqlType> {
+    if count == 0 || fixed && count > CHAR_MAX {
+        let reason = format!(
+            "invalid length {count}: a VARBINARY has at least 1 byte, and a BINARY 1 to {CHAR_MAX}; use BYTES for any length"
+        );
+        return Err(PlanError::new(pos, reason));
+    }
+    Ok(SqlType {
+        length: Some(if fixed {
+            Length::Fixed(count)
+        } else {
+            Length::Max(count)
+        }),
+        ..SqlType::plain(DataType::Binary)
+    })
+}
+
+/// A type as Flink writes it, with its declared length or precision.
+pub(crate) fn declared_name(ty: &SqlType) -> String {
+    match (&ty.data, ty.length) {
+        (data, None) => name(data),
+        (DataType::Binary, Some(Length::Fixed(n))) => format!("BINARY({n})"),
+        (DataType::Binary, Some(Length::Max(n))) => format!("VARBINARY({n})"),
+        (_, Some(Length::Fixed(n))) => format!("CHAR({n})"),
+        (_, Some(Length::Max(n))) => format!("VARCHAR({n})"),
+        (DataType::Time32(_), Some(Length::Digits(n))) => format!("TIME({n})"),
+        (data, Some(Length::Digits(n))) => name(data).replace(['3', '6', '9'], &n.to_string()),
+    }
 }
 
 /// A type as Flink writes it.
@@ -321,6 +362,11 @@ pub(crate) fn is_float(ty: &DataType) -> bool {
     matches!(ty, DataType::Float32 | DataType::Float64)
 }
 
+/// Whether a type is FLOAT or DOUBLE, or has one inside.
+pub(crate) fn has_floats(ty: &DataType) -> bool {
+    is_float(ty) || inner(ty).into_iter().any(has_floats)
+}
+
 /// Any number.
 pub(crate) fn is_numeric(ty: &DataType) -> bool {
     is_integer(ty) || is_float(ty) || matches!(ty, DataType::Decimal128(..))
@@ -355,8 +401,38 @@ fn integer_rank(ty: &DataType) -> u8 {
     }
 }
 
-/// The type that both can be compared or combined in, without loss where there is one.
+/// Which digits two DECIMALs keep if together they need more than 38.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Keep {
+    IntegerDigits,
+    Scale,
+}
+
+/// The type in which values of both are combined, without loss where there is one. As in Flink, DECIMALs that need more than 38
+/// digits together are rounded to a smaller scale.
 pub(crate) fn common(a: &DataType, b: &DataType) -> Option<DataType> {
+    let keep = if level::has_exact_expressions() {
+        Keep::IntegerDigits
+    } else {
+        Keep::Scale
+    };
+    common_keeping(a, b, keep)
+}
+
+/// The type in which values of both are compared. It never rounds a DECIMAL, so that one side may not fit: see [`may_overflow`].
+pub(crate) fn compared(a: &DataType, b: &DataType) -> Option<DataType> {
+    common_keeping(a, b, Keep::Scale)
+}
+
+/// Whether an exact number of one type may have more digits before the point than a DECIMAL has room for.
+pub(crate) fn may_overflow(from: &DataType, to: &DataType) -> bool {
+    match (as_decimal(from), to) {
+        (Some((p1, s1)), DataType::Decimal128(p2, s2)) => p1 as i8 - s1 > *p2 as i8 - s2,
+        _ => false,
+    }
+}
+
+fn common_keeping(a: &DataType, b: &DataType, keep: Keep) -> Option<DataType> {
     if a == b {
         return Some(a.clone());
     }
@@ -367,22 +443,25 @@ pub(crate) fn common(a: &DataType, b: &DataType) -> Option<DataType> {
         } else {
             b.clone()
         }),
-        _ if is_numeric(a) && is_numeric(b) => Some(common_number(a, b)),
+        _ if is_numeric(a) && is_numeric(b) => Some(common_number(a, b, keep)),
         (DataType::Timestamp(u, za), DataType::Timestamp(v, zb)) => {
             let unit = if precision(*u) >= precision(*v) { u } else { v };
             Some(DataType::Timestamp(*unit, za.clone().or_else(|| zb.clone())))
         }
         (DataType::Date32, ts @ DataType::Timestamp(..))
         | (ts @ DataType::Timestamp(..), DataType::Date32) => Some(ts.clone()),
-        _ => common_nested(a, b),
+        _ => common_nested(a, b, keep),
     }
 }
 
-fn common_number(a: &DataType, b: &DataType) -> DataType {
+fn common_number(a: &DataType, b: &DataType, keep: Keep) -> DataType {
     match (as_decimal(a), as_decimal(b)) {
         (Some((p1, s1)), Some((p2, s2))) => {
-            let scale = s1.max(s2);
             let digits = (p1 as i8 - s1).max(p2 as i8 - s2);
+            let scale = match keep {
+                Keep::IntegerDigits => s1.max(s2).min(DECIMAL_MAX as i8 - digits),
+                Keep::Scale => s1.max(s2),
+            };
             let precision = (digits + scale).unsigned_abs().min(DECIMAL_MAX);
             DataType::Decimal128(precision, scale)
         }
@@ -446,6 +525,8 @@ mod tests {
         for (a, b, expected) in [
             (DataType::Int8, DataType::Int32, Some(DataType::Int32)),
             (DataType::Int32, decimal(4, 3), Some(decimal(13, 3))),
+            (decimal(38, 0), decimal(38, 18), Some(decimal(38, 0))),
+            (decimal(30, 2), decimal(38, 20), Some(decimal(38, 10))),
             (DataType::Float32, decimal(4, 3), Some(DataType::Float64)),
             (DataType::Float32, DataType::Int64, Some(DataType::Float32)),
             (DataType::Utf8, DataType::Int64, None),

@@ -95,6 +95,7 @@ options! {
     JOB_NAME: String = "pipeline.name", None, Job, "The job's name; by default made from its sinks.";
     PARALLELISM: u32 = "parallelism.default", Some("1"), Job, "Parallelism of a job: the slots that it takes.", Numbers(1, MAX_PARALLELISM_MAX as u64);
     MAX_PARALLELISM: u32 = "pipeline.max-parallelism", None, Job, "Number of key groups, fixed for the life of the job's state. By default 128, or more for a parallelism above 85, as in Flink.", Numbers(1, MAX_PARALLELISM_MAX as u64);
+    PLAN_LEVEL: u32 = "pipeline.plan-level", None, Job, "Set by the cluster: its feature level when the job was submitted. Every later build plans the job as a build of that level does, so that its state stays valid.";
     STATE_BACKEND: String = "state.backend.type", Some("hashmap"), Job, "Where working state lies: `hashmap` (memory), or `rocksdb` (a local disk) in a binary that was built with that feature.", Backends;
     RUNTIME_MODE: String = "execution.runtime-mode", Some("STREAMING"), Job, "BATCH takes only sources that end, and closes windows at that end, so that no row is late. AUTOMATIC is BATCH if all sources end.", Words(&["STREAMING", "BATCH", "AUTOMATIC"], "");
     CHECKPOINT_INTERVAL: Duration = "execution.checkpointing.interval", Some("1 s"), Job, "Time between the starts of two checkpoints; `0 ms` turns periodic checkpoints off. Flink has no default.";

@@ -9,6 +9,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use holdfast_common::config::options;
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::limits::{
     IDEMPOTENCY_KEY_BYTES_MAX, JOB_TASKS_MAX, KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX, SQL_TEXT_BYTES_MAX,
@@ -93,7 +94,10 @@ fn refuse_another_script(submitted: Option<&str>, body: &[u8]) -> Result<(), Api
 
 async fn planned(api: &Api, sql: String, settings: &BTreeMap<String, String>) -> Result<Planned, ApiError> {
     let pairs = settings.iter().map(|(k, v)| (k.as_str(), v.as_str()));
-    let base = with_request(&api.deps.config, pairs)?;
+    let mut base = with_request(&api.deps.config, pairs)?;
+    let level = api.deps.handle.state().feature_level;
+    base.set(options::PLAN_LEVEL.info.key, &level.to_string())
+        .map_err(|error| ApiError::bad_request(error.to_string()))?;
     let planned = api.deps.planner.draft(sql, base).await?;
     let graph = &planned.graph;
     let tasks: u64 = graph.vertices.iter().map(|v| u64::from(v.parallelism)).sum();

@@ -266,6 +266,10 @@ impl Rows {
                 PlanError::new(arg.pos, format!("{name} does not take {}", types::name(&arg.ty)))
             })?,
         };
+        let compared = |value: Typed| match self.distinct {
+            true => crate::functions::floats::as_nested_key(value.expr, &value.ty),
+            false => value.expr,
+        };
         let function = FlinkAggregate {
             function,
             result: result.clone(),
@@ -273,7 +277,7 @@ impl Rows {
         };
         let expr = Expr::AggregateFunction(AggregateExpr::new_udf(
             Arc::new(AggregateUDF::new_from_impl(function)),
-            argument.into_iter().map(|a| a.expr).collect(),
+            argument.into_iter().map(compared).collect(),
             self.distinct,
             self.filter.clone().map(Box::new),
             Vec::new(),

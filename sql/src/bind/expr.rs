@@ -5,12 +5,13 @@ use super::subquery::{self, Pending};
 use super::{Typed, call, from, literal, nested, operator, period, size, special};
 use crate::error::{PlanError, Pos, Result, did_you_mean, hint};
 use crate::functions::decimal::Op;
-use crate::functions::{Native, math, pattern, time};
+use crate::functions::{Native, cast, math, pattern, time};
+use crate::level;
 use crate::lookup::Columns;
 use crate::types;
 use arrow::datatypes::DataType;
-use datafusion_common::Column;
 use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::{Column, ScalarValue};
 use datafusion_expr::{Expr, Operator};
 use sqlparser::ast::{
     self, BinaryOperator, CaseWhen, CastKind, CeilFloorKind, Ident, TrimWhereField, UnaryOperator, Value,
@@ -448,10 +449,12 @@ impl Scope<'_> {
                     return Ok(Typed::new(function.call(vec![value.expr]), value.ty, pos));
                 }
                 // As 0 - x, which wraps for the least integer as in Java.
-                let zero = Typed::literal(
-                    datafusion_common::ScalarValue::new_zero(&value.ty).map_err(crate::error::at(pos))?,
-                    pos,
-                );
+                let mut zero = ScalarValue::new_zero(&value.ty).map_err(crate::error::at(pos))?;
+                // Only -0.0 - x has the other sign for both zeros.
+                if types::is_float(&value.ty) && level::has_exact_expressions() {
+                    zero = zero.arithmetic_negate().map_err(crate::error::at(pos))?;
+                }
+                let zero = Typed::literal(zero, pos);
                 let ty = value.ty.clone();
                 let negative = operator::arithmetic(zero, Op::Subtract, value, pos)?;
                 operator::coerce(negative, &ty)
@@ -620,10 +623,12 @@ impl Scope<'_> {
         if value.ty == target.data && target.length.is_none() {
             return Ok(Typed { pos, ..value });
         }
-        Ok(Typed {
-            pos,
-            ..operator::cast_to(value, &target, is_try)
-        })
+        let digits = spelled_digits(expr, &value.ty, pos).filter(|_| level::has_exact_expressions());
+        let mut cast = operator::cast_to(value, &target, is_try);
+        if let Some(digits) = digits {
+            cast.expr = cast::with_source_digits(cast.expr, digits);
+        }
+        Ok(Typed { pos, ..cast })
     }
 
     /// `EXTRACT(part FROM time)`
@@ -652,6 +657,22 @@ impl Scope<'_> {
                 format!("{name} takes one argument; use ROUND(x, digits)"),
             )),
         }
+    }
+}
+
+/// The precision of a time that only its spelling shows: that of a constant, or of a cast that changes no value and is left out.
+fn spelled_digits(expr: &ast::Expr, ty: &DataType, pos: Pos) -> Option<u64> {
+    match (expr, ty) {
+        (ast::Expr::Nested(inner), _) => spelled_digits(inner, ty, pos),
+        (ast::Expr::TypedString(typed), _) => match &typed.value.value {
+            Value::SingleQuotedString(text) => Some(text.rsplit_once('.')?.1.len() as u64),
+            _ => None,
+        },
+        (ast::Expr::Cast { data_type, .. }, DataType::Timestamp(unit, _)) => {
+            let is_full = types::from_ast(data_type, pos).ok()?.length.is_none();
+            is_full.then(|| types::precision(*unit).into())
+        }
+        _ => None,
     }
 }
 

@@ -5,10 +5,13 @@ use super::query::Binder;
 use super::{Typed, call, operator};
 use crate::catalog::{Catalog, Table};
 use crate::error::{self, PlanError, Pos, Result, hint};
+use crate::functions::length;
+use crate::level;
 use crate::lookup::{self, Columns};
 use crate::nodes;
 use crate::parse::statement::{Insert, OnConflict};
-use crate::types;
+use crate::settings::{LengthEnforcer, Settings};
+use crate::types::{self, Length, SqlType};
 use arrow::datatypes::DataType;
 use datafusion_common::{Column, DFSchema, ScalarValue};
 use datafusion_expr::{Expr, Filter, LogicalPlan};
@@ -29,8 +32,8 @@ pub(crate) struct BoundInsert {
     pub keeps_first: bool,
 }
 
-/// Binds an INSERT. With `drops_nulls` it leaves out rows that have NULL for a NOT NULL column.
-pub(crate) fn bind(catalog: &Catalog, insert: &Insert, drops_nulls: bool) -> Result<BoundInsert> {
+/// Binds an INSERT. The settings say what becomes of values that violate NOT NULL or the length of their column.
+pub(crate) fn bind(catalog: &Catalog, insert: &Insert, settings: &Settings) -> Result<BoundInsert> {
     let pos = insert.pos;
     let table = catalog.sink(&insert.table)?;
     let mut constants = partition(&table, insert)?;
@@ -67,7 +70,7 @@ pub(crate) fn bind(catalog: &Catalog, insert: &Insert, drops_nulls: bool) -> Res
                 let column = Expr::Column(Column::new(relation.cloned(), input.name()));
                 let place = places.get(source).copied().unwrap_or(pos);
                 let nullable = input.is_nullable();
-                if drops_nulls && nullable && !field.is_nullable() {
+                if settings.drops_nulls() && nullable && !field.is_nullable() {
                     required.push(Typed::new(column.clone().is_not_null(), DataType::Boolean, place));
                 }
                 (Typed::new(column, input.data_type().clone(), place), nullable)
@@ -79,7 +82,7 @@ pub(crate) fn bind(catalog: &Catalog, insert: &Insert, drops_nulls: bool) -> Res
                 true,
             ),
         };
-        outputs.push(assign(&table, field, value)?.alias(field.name()));
+        outputs.push(assign(&table, field, value, settings.length_enforcer())?.alias(field.name()));
     }
     if !required.is_empty() {
         let filter = Filter::try_new(operator::logic(required, true, pos)?.expr, Arc::new(plan));
@@ -199,7 +202,12 @@ fn places(insert: &Insert) -> Vec<Pos> {
 }
 
 /// The value of a target column.
-fn assign(table: &Table, field: &arrow::datatypes::Field, value: (Typed, bool)) -> Result<Expr> {
+fn assign(
+    table: &Table,
+    field: &arrow::datatypes::Field,
+    value: (Typed, bool),
+    enforcer: LengthEnforcer,
+) -> Result<Expr> {
     let (value, nullable) = value;
     let pos = value.pos;
     let column = format!("{}.{}", table.name, field.name());
@@ -221,9 +229,36 @@ fn assign(table: &Table, field: &arrow::datatypes::Field, value: (Typed, bool)) 
             format!("the column {column} is NOT NULL and gets no value"),
         ));
     }
-    let value = operator::coerce(value, field.data_type())?;
+    let declared = SqlType {
+        length: table.lengths.get(field.name()).copied(),
+        ..SqlType::plain(field.data_type().clone())
+    };
+    let value = fitted(value, &declared, enforcer, &column)?;
     if nullable && !field.is_nullable() {
         return Ok(call::require_not_null(value, &column).expr);
     }
     Ok(value.expr)
+}
+
+/// A value in the declared type of its column, with that type's precision or length.
+fn fitted(value: Typed, declared: &SqlType, enforcer: LengthEnforcer, column: &str) -> Result<Typed> {
+    let is_timestamp = matches!(value.ty, DataType::Timestamp(..));
+    match (declared.length, enforcer) {
+        (Some(Length::Digits(_)), _) if is_timestamp && level::has_exact_expressions() => {
+            Ok(operator::cast_to(value, declared, false))
+        }
+        (Some(Length::Fixed(_) | Length::Max(_)), LengthEnforcer::TrimPad) => {
+            Ok(operator::cast_to(value, declared, false))
+        }
+        (Some(wanted @ (Length::Fixed(_) | Length::Max(_))), LengthEnforcer::Error) => {
+            let pos = value.pos;
+            let value = operator::coerce(value, &declared.data)?;
+            Ok(Typed::call(
+                length::check(&declared.data, wanted, column),
+                vec![value],
+                pos,
+            ))
+        }
+        _ => operator::coerce(value, &declared.data),
+    }
 }

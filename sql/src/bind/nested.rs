@@ -135,7 +135,7 @@ fn item(of: Typed, index: Typed) -> Result<Typed> {
         return Ok(Typed::call(function, vec![of, index], pos));
     }
     if let Some((key, value)) = nested::map_types(&of.ty)
-        && let Some(key) = types::common(key, &index.ty)
+        && let Some(key) = types::compared(key, &index.ty)
     {
         let function = Native::new("[]", value.clone(), values::value_at);
         let map = nested::map(key.clone(), value.clone());

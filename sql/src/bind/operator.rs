@@ -3,7 +3,8 @@
 use super::{Typed, literal, nested, period, size};
 use crate::error::{PlanError, Pos, Result};
 use crate::functions::decimal::{self, Op};
-use crate::functions::{Native, cast, compare as comparison, integer, logic, text, time};
+use crate::functions::{Native, cast, compare as comparison, floats, integer, logic, text, time};
+use crate::level;
 use crate::physical;
 use crate::types::{self, SqlType};
 use arrow::datatypes::{DataType, TimeUnit};
@@ -66,7 +67,7 @@ fn comparable(left: Typed, right: Typed, pos: Pos) -> Result<(Typed, Typed)> {
         (DataType::Interval(_), _) | (_, DataType::Interval(_)) => None,
         (DataType::Null, DataType::Null) => Some(DataType::Boolean),
         (DataType::Utf8, other) | (other, DataType::Utf8) if types::is_temporal(other) => Some(other.clone()),
-        (a, b) => types::common(a, b),
+        (a, b) => types::compared(a, b),
     };
     let Some(ty) = ty else {
         return Err(PlanError::new(
@@ -92,7 +93,18 @@ fn comparand(typed: Typed, to: &DataType) -> Result<Typed> {
         };
         return Ok(cast_to(typed, &target, true));
     }
+    if saturates(&typed, to) {
+        let pos = typed.pos;
+        return Ok(Typed::call(decimal::saturate(to), vec![typed], pos));
+    }
     coerce(typed, to)
+}
+
+/// Whether a number may be too large for the DECIMAL in which it is compared.
+fn saturates(typed: &Typed, to: &DataType) -> bool {
+    level::has_exact_expressions()
+        && types::may_overflow(&typed.ty, to)
+        && typed.as_literal().is_none_or(|value| value.cast_to(to).is_err())
 }
 
 /// `=`, `<>`, `<`, `<=`, `>`, `>=`, IS [NOT] DISTINCT FROM
@@ -113,11 +125,17 @@ pub(crate) fn compare(left: Typed, op: Operator, right: Typed, pos: Pos) -> Resu
 
 /// A comparison of two values of one type.
 fn compared(left: Typed, op: Operator, right: Typed) -> Expr {
-    let floats = types::is_float(&left.ty)
+    let of_floats = types::is_float(&left.ty)
         .then(|| comparison::floats(op))
         .flatten();
-    match floats {
+    match of_floats {
         Some(function) => function.call(vec![left.expr, right.expr]),
+        // IS [NOT] DISTINCT FROM, which tells floats apart as keys do.
+        None if types::is_float(&left.ty) => binary(
+            floats::as_key(left.expr, &left.ty),
+            op,
+            floats::as_key(right.expr, &right.ty),
+        ),
         None => binary(left.expr, op, right.expr),
     }
 }
@@ -191,7 +209,7 @@ pub(crate) fn in_list(value: Typed, list: Vec<Typed>, negated: bool, pos: Pos) -
         ty = if types::is_temporal(&ty) && string(&item.ty) {
             ty
         } else {
-            types::common(&ty, &item.ty).ok_or_else(|| {
+            types::compared(&ty, &item.ty).ok_or_else(|| {
                 PlanError::new(
                     item.pos,
                     format!(
@@ -205,6 +223,13 @@ pub(crate) fn in_list(value: Typed, list: Vec<Typed>, negated: bool, pos: Pos) -
     }
     if ty == DataType::Null {
         ty = DataType::Boolean;
+    }
+    // Two numbers that are both too large for the type of the whole list would seem equal in it.
+    if saturates(&value, &ty) && list.iter().any(|item| saturates(item, &ty)) {
+        size::check(&value, list.len())?;
+        let equal = |item| Ok(compare(value.clone(), Operator::Eq, item, pos)?.expr);
+        let any = any_of(list.into_iter().map(equal).collect::<Result<_>>()?);
+        return Ok(Typed::new(any, DataType::Boolean, pos).negated(negated));
     }
     let list = list
         .into_iter()

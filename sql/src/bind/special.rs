@@ -5,7 +5,7 @@ use super::expr::Scope;
 use super::{Typed, operator};
 use crate::error::{PlanError, Pos, Result};
 use crate::functions::{self, Native, math, time, time_text};
-use crate::types;
+use crate::{level, types};
 use arrow::array::{Array, ArrayRef};
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion_common::ScalarValue;
@@ -77,13 +77,14 @@ pub(super) fn bind(name: &str, args: Vec<Typed>, pos: Pos) -> Result<Typed> {
         ("TRUNCATE", 1 | 2) => round("TRUNCATE", |c| math::round(c, true), args, pos),
         ("TO_TIMESTAMP", 1 | 2) => to_time("TO_TIMESTAMP", time_text::to_timestamp, ts3(None), args, pos),
         ("TO_DATE", 1 | 2) => to_time("TO_DATE", time_text::to_date, DataType::Date32, args, pos),
-        ("TO_TIMESTAMP_LTZ", 1..=3) if args[0].ty == DataType::Utf8 => to_time(
-            "TO_TIMESTAMP_LTZ",
-            time_text::to_timestamp_ltz,
-            ts3(Some(types::UTC)),
-            args,
-            pos,
-        ),
+        ("TO_TIMESTAMP_LTZ", 1..=3) if args[0].ty == DataType::Utf8 => {
+            let pattern = args
+                .get(1)
+                .and_then(Typed::as_text)
+                .filter(|_| level::has_exact_expressions());
+            let ty = types::timestamp(pattern.map_or(3, time_text::parsed_digits), true, pos)?.data;
+            to_time("TO_TIMESTAMP_LTZ", time_text::to_timestamp_ltz, ty, args, pos)
+        }
         ("TO_TIMESTAMP_LTZ", 1 | 2) => to_timestamp_ltz(args, pos),
         ("YEAR" | "QUARTER" | "MONTH" | "WEEK" | "HOUR" | "MINUTE" | "SECOND", 1) => {
             let part = time::Part::parse(name).ok_or_else(|| wrong_count(name, name, pos))?;
@@ -146,10 +147,7 @@ fn eval_extreme(call: &functions::Call<'_>) -> functions::Evaluated {
     let mut compare = Vec::new();
     for (i, a) in call.args.iter().enumerate() {
         for b in &call.args[..i] {
-            let order = arrow::compute::SortOptions::default();
-            compare.push(
-                arrow::array::make_comparator(a.as_ref(), b.as_ref(), order).map_err(|e| e.to_string())?,
-            );
+            compare.push(functions::floats::comparator(a, b)?);
         }
     }
     let pick = |row: usize| {

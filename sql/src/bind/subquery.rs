@@ -295,7 +295,7 @@ impl<'a> Test<'a> {
             }
         };
         // In the type of the comparison, two different values cannot both be equal to the outer one.
-        let common = crate::types::common(&value.ty, &column.ty).unwrap_or_else(|| column.ty.clone());
+        let common = crate::types::compared(&value.ty, &column.ty).unwrap_or_else(|| column.ty.clone());
         let mut equal = distinct(vec![operator::coerce(column.clone(), &common)?.expr])?;
         equal
             .conditions

@@ -4,6 +4,7 @@ use crate::bind::expr::{Place, Scope};
 use crate::bind::{Typed, operator};
 use crate::error::{self, PlanError, Pos, Result, did_you_mean};
 use crate::lookup::{self, Columns};
+use crate::lower::precision;
 use crate::parse::ddl::{ColumnKind, CreateTable, TableOption, WatermarkDef};
 use crate::types;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
@@ -32,6 +33,8 @@ pub(crate) struct Table {
     pub computed: Option<Vec<Expr>>,
     /// The time attribute and its watermark, over all columns.
     pub watermark: Option<(usize, Expr)>,
+    /// The declared lengths and precisions that Arrow's types do not carry, by column.
+    pub lengths: BTreeMap<String, types::Length>,
     /// Connector and options.
     pub spec: TableSpec,
     /// Place of the WITH clause.
@@ -55,6 +58,7 @@ impl Table {
             physical: Arc::clone(&spec.schema),
             computed: None,
             watermark: None,
+            lengths: BTreeMap::new(),
             spec,
             with_pos: pos,
             option_pos: BTreeMap::new(),
@@ -122,6 +126,7 @@ impl Table {
         Table {
             with_pos: self.with_pos,
             option_pos: self.option_pos.clone(),
+            lengths: self.lengths.clone(),
             ..Table::plain(spec, self.declared)
         }
     }
@@ -180,15 +185,17 @@ pub(super) fn bind(def: &CreateTable, name: String, pos: Pos) -> Result<Table> {
         Some(watermark) => Some(bind_watermark(watermark, &def.name.last.value, &schema)?),
         None => None,
     };
-    let lengths = def
-        .columns
-        .iter()
-        .filter_map(|column| match column.kind.declared()?.length? {
-            types::Length::Fixed(length) | types::Length::Max(length) => {
-                Some((column.name.value.clone(), length))
-            }
-            types::Length::Digits(_) => None,
-        });
+    let declared = || {
+        def.columns
+            .iter()
+            .filter_map(|column| Some((&column.name.value, column.kind.declared()?)))
+    };
+    let lengths = declared().filter_map(|(name, ty)| match (&ty.data, ty.length?) {
+        (DataType::Utf8, types::Length::Fixed(length) | types::Length::Max(length)) => {
+            Some((name.clone(), length))
+        }
+        _ => None,
+    });
     let spec = TableSpec {
         name,
         lengths: lengths.collect(),
@@ -202,12 +209,21 @@ pub(super) fn bind(def: &CreateTable, name: String, pos: Pos) -> Result<Table> {
         schema,
         computed,
         watermark,
+        lengths: declared()
+            .filter_map(|(name, ty)| Some((name.clone(), ty.length?)))
+            .collect(),
         with_pos: def.with_pos,
         read_only,
         ..Table::plain(spec, pos)
     };
     table.set_options(&def.options);
     cast_instants(&mut table, pos)?;
+    if let Some(exprs) = table.computed.take() {
+        let exprs = exprs
+            .into_iter()
+            .map(|expr| precision::computed(expr, &table, pos));
+        table.computed = Some(exprs.collect::<Result<_>>()?);
+    }
     Ok(table)
 }
 

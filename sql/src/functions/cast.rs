@@ -2,7 +2,7 @@
 //! when they are narrowed, a decimal that does not fit is NULL, a text that is no value fails (or is NULL in TRY_CAST).
 
 use super::java_time::{self, parse_date, parse_time, parse_timestamp};
-use super::text::fit;
+use super::length::fit;
 use super::{Call, Evaluated, Native, cast_nested, string_at, time};
 use crate::types::{self, Length, SqlType};
 use arrow::array::{
@@ -14,6 +14,7 @@ use arrow::datatypes::{
     DataType, Decimal128Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, TimeUnit,
 };
 use chrono::{DateTime, NaiveDateTime, SubsecRound as _, Timelike as _};
+use datafusion_expr::Expr;
 use holdfast_common::text::may_be_float;
 use holdfast_dataflow::zone::Zone;
 use std::sync::Arc;
@@ -26,12 +27,6 @@ pub(crate) fn cast(from: &DataType, to: &SqlType, is_try: bool) -> Native {
         Some(Length::Max(n)) => (2, n),
         Some(Length::Digits(n)) => (3, n),
     };
-    let name = match to.length {
-        None => types::name(&to.data),
-        Some(Length::Fixed(n)) => format!("CHAR({n})"),
-        Some(Length::Max(n)) => format!("VARCHAR({n})"),
-        Some(Length::Digits(n)) => types::name(&to.data).replace(['3', '6', '9'], &n.to_string()),
-    };
     Native::new(
         if is_try { "TRY_CAST" } else { "CAST" },
         to.data.clone(),
@@ -42,12 +37,61 @@ pub(crate) fn cast(from: &DataType, to: &SqlType, is_try: bool) -> Native {
         kind,
         i64::try_from(length).unwrap_or(i64::MAX),
     ])
-    .text(name)
+    .text(types::declared_name(to))
     .fallible(!is_try && (*from == DataType::Utf8 || from.is_nested()) && to.data != DataType::Utf8)
 }
 
+/// The digits of a second that a cast keeps, if its type says so.
+pub(crate) fn target_digits(function: &Native) -> Option<u64> {
+    match (function.name, function.params.as_slice()) {
+        ("CAST" | "TRY_CAST", [_, 3, digits, ..]) => u64::try_from(*digits).ok(),
+        _ => None,
+    }
+}
+
+/// The argument of a cast to text that has not been told its argument's precision.
+pub(crate) fn written_value(expr: &Expr) -> Option<&Expr> {
+    let (Expr::ScalarFunction(call), Some(function)) = (expr, Native::of(expr)) else {
+        return None;
+    };
+    let writes = matches!(function.name, "CAST" | "TRY_CAST") && function.result == DataType::Utf8;
+    call.args.first().filter(|_| writes && function.params.len() == 3)
+}
+
+/// Tells a cast to text the declared precision of its TIME or TIMESTAMP, which Arrow's types do not carry. Any other
+/// expression stays as it is.
+pub(crate) fn with_source_digits(expr: Expr, digits: u64) -> Expr {
+    let (Some(value), Some(function)) = (written_value(&expr), Native::of(&expr)) else {
+        return expr;
+    };
+    let mut function = function.clone();
+    function.params.push(i64::try_from(digits).unwrap_or(i64::MAX));
+    function.call(vec![value.clone()])
+}
+
+/// The texts of times as Flink writes them for a precision. A timestamp has that many digits, and no zeros behind them. A TIME
+/// with a precision has at least one digit.
+fn in_precision(texts: &ArrayRef, of: &DataType, digits: usize) -> ArrayRef {
+    let written = |text: &str| match (of, text.split_once('.')) {
+        (DataType::Time32(_), None) if digits > 0 => format!("{text}.0"),
+        (DataType::Timestamp(..), Some((seconds, fraction))) => {
+            format!("{seconds}.{:0<digits$}", fraction.trim_end_matches('0'))
+        }
+        _ => text.to_owned(),
+    };
+    let texts = texts.as_string::<i32>().iter();
+    Arc::new(texts.map(|text| text.map(written)).collect::<StringArray>())
+}
+
 fn evaluate(call: &Call<'_>) -> Evaluated {
-    let out = convert(&call.args[0], call.result, call.params[0] == 1, call.zone)?;
+    let mut out = convert(&call.args[0], call.result, call.params[0] == 1, call.zone)?;
+    if let Some(digits) = call
+        .params
+        .get(3)
+        .and_then(|digits| usize::try_from(*digits).ok())
+    {
+        out = in_precision(&out, call.args[0].data_type(), digits);
+    }
     Ok(match (call.params[1], usize::try_from(call.params[2])) {
         (1, Ok(length)) => fit(&out, true, length),
         (2, Ok(length)) => fit(&out, false, length),

@@ -2,8 +2,7 @@
 
 use super::nested::{self, Lists, identities, pick};
 use super::{Call, Evaluated, collect_text, int_at, string_at};
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int32Array, make_comparator};
-use arrow::compute::SortOptions;
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int32Array};
 use arrow::datatypes::DataType;
 use std::cmp::Ordering;
 use std::collections::HashSet;
@@ -175,8 +174,7 @@ pub(crate) fn add(call: &Call<'_>, at_end: bool) -> Evaluated {
 /// `ARRAY_SORT(array [, ascending [, nulls first]])`; by default NULL is the least.
 pub(crate) fn sort(call: &Call<'_>) -> Evaluated {
     let lists = Lists::of(&call.args[0])?;
-    let order =
-        make_comparator(&lists.values, &lists.values, SortOptions::default()).map_err(|e| e.to_string())?;
+    let order = super::floats::comparator(&lists.values, &lists.values)?;
     chosen(call, &lists, |row, range| {
         let flag = |n: usize, default| match call.args.get(n) {
             Some(flags) => flags.is_valid(row).then(|| flags.as_boolean().value(row)),
@@ -199,8 +197,7 @@ pub(crate) fn sort(call: &Call<'_>) -> Evaluated {
 /// `ARRAY_MAX` and `ARRAY_MIN`, which pass over NULL.
 pub(crate) fn extreme(call: &Call<'_>, better: Ordering) -> Evaluated {
     let lists = Lists::of(&call.args[0])?;
-    let order =
-        make_comparator(&lists.values, &lists.values, SortOptions::default()).map_err(|e| e.to_string())?;
+    let order = super::floats::comparator(&lists.values, &lists.values)?;
     let best = |best, next| if order(next, best) == better { next } else { best };
     pick(
         &lists.values,

@@ -1,10 +1,11 @@
 //! Exact arithmetic on decimals, with Flink's result types and rounding. A result that does not fit is NULL, as in
 //! Flink; a division by zero fails.
 
-use super::{Call, Evaluated};
-use crate::types::DECIMAL_MAX;
+use super::{Call, Evaluated, Native, cast};
+use crate::types::{self, DECIMAL_MAX, SqlType};
 use arrow::array::{Array, AsArray, Decimal128Array};
 use arrow::datatypes::{DataType, Decimal128Type, i256};
+use datafusion_expr::Expr;
 use std::sync::Arc;
 
 /// Operators on decimals.
@@ -152,6 +153,37 @@ fn arithmetic(call: &Call<'_>, op: Op) -> Evaluated {
     Ok(Arc::new(
         Decimal128Array::from(values).with_data_type(call.result.clone()),
     ))
+}
+
+/// The name of [`saturate`] in plans.
+const SATURATE: &str = "SATURATE";
+
+/// Brings an exact number to the scale of the DECIMAL that it is compared with. A number that has too many digits for that
+/// becomes ±10³⁸, which is beyond every DECIMAL, so that the comparison is still exact. Such a value must not be stored.
+pub(crate) fn saturate(to: &DataType) -> Native {
+    Native::new(SATURATE, to.clone(), |call| {
+        let from_scale = scale_of(call.args[0].data_type());
+        let wide = DataType::Decimal128(DECIMAL_MAX, from_scale as i8);
+        let values = arrow::compute::cast(&call.args[0], &wide).map_err(|e| e.to_string())?;
+        let factor = 10i128.pow((scale_of(call.result) - from_scale).unsigned_abs());
+        let beyond = 10i128.pow(u32::from(DECIMAL_MAX));
+        let scaled: Decimal128Array = values
+            .as_primitive::<Decimal128Type>()
+            .unary(|value| value.saturating_mul(factor).clamp(-beyond, beyond));
+        Ok(Arc::new(scaled.with_data_type(call.result.clone())))
+    })
+    .text(types::name(to))
+}
+
+/// The CAST that stands for a call of [`saturate`] where its value is stored, as the key of a join is. It gives NULL for a
+/// number that is too large. `None` if the expression is no such call.
+pub(crate) fn saturated_as_cast(expr: &Expr) -> Option<Expr> {
+    let (Expr::ScalarFunction(call), Some(function)) = (expr, Native::of(expr)) else {
+        return None;
+    };
+    let to = &function.result;
+    (function.name == SATURATE)
+        .then(|| cast::cast(to, &SqlType::plain(to.clone()), false).call(call.args.clone()))
 }
 
 /// The evaluation of an operator.

@@ -118,7 +118,10 @@ pub(crate) fn sign(call: &Call<'_>) -> Evaluated {
         DataType::Float64 => each::<Float64Type>(call, float),
         DataType::Decimal128(_, s) => {
             let one = 10i128.pow(u32::from(s.unsigned_abs()));
-            each::<Decimal128Type>(call, |x| x.signum() * one)
+            let signs = call.args[0]
+                .as_primitive::<Decimal128Type>()
+                .unary(|x| x.signum() * one);
+            Ok(fitting(&signs, call.result))
         }
         _ => no_number(call),
     }
@@ -178,24 +181,35 @@ pub(crate) fn round(call: &Call<'_>, cuts: bool) -> Evaluated {
             let out: Decimal128Array = (0..call.rows)
                 .map(|i| {
                     let value = (!values.is_null(i)).then(|| values.value(i))?;
-                    let rounded = round_integer(value, from - digits(i)?.min(from), cuts);
+                    let rounded = round_integer(value, from.saturating_sub(digits(i)?.min(from)), cuts);
                     Some(rescale(rounded, from, to))
                 })
                 .collect();
-            Ok(Arc::new(out.with_data_type(call.result.clone())))
+            Ok(fitting(&out, call.result))
         }
         DataType::Int64 => {
             let values = call.args[0].as_primitive::<Int64Type>();
             let out: Int64Array = (0..call.rows)
                 .map(|i| {
                     let value = (!values.is_null(i)).then(|| values.value(i))?;
-                    Some(round_integer(i128::from(value), -digits(i)?, cuts) as i64)
+                    Some(round_integer(i128::from(value), digits(i)?.saturating_neg(), cuts) as i64)
                 })
                 .collect();
             Ok(Arc::new(out))
         }
         _ => no_number(call),
     }
+}
+
+/// Decimals in their type; NULL where one has too many digits for it.
+fn fitting(values: &Decimal128Array, ty: &DataType) -> ArrayRef {
+    let precision =
+        crate::types::as_decimal(ty).map_or(crate::types::DECIMAL_MAX, |(precision, _)| precision);
+    Arc::new(
+        values
+            .null_if_overflow_precision(precision)
+            .with_data_type(ty.clone()),
+    )
 }
 
 fn rescale(value: i128, from: i32, to: i32) -> i128 {
@@ -214,7 +228,7 @@ fn round_integer(value: i128, places: i32, cuts: bool) -> i128 {
     let unit = 10i128.pow(places.unsigned_abs());
     let rest = value % unit;
     let down = value - rest;
-    if !cuts && rest.abs() * 2 >= unit {
+    if !cuts && rest.abs() >= unit - rest.abs() {
         down + unit * value.signum()
     } else {
         down
@@ -228,7 +242,9 @@ pub(super) fn round_double(value: f64, digits: i32, cuts: bool) -> f64 {
     }
     let text = format!("{}", value.abs());
     let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));
-    let places = i32::try_from(fraction.len()).unwrap_or(i32::MAX) - digits;
+    let places = i32::try_from(fraction.len())
+        .unwrap_or(i32::MAX)
+        .saturating_sub(digits);
     let Ok(unscaled) = format!("{whole}{fraction}").parse::<i128>() else {
         return value;
     };

@@ -3,16 +3,19 @@
 
 mod address;
 pub(crate) mod bytes;
+mod case_folding;
 pub(crate) mod cast;
 mod cast_nested;
 pub(crate) mod collection;
 pub(crate) mod compare;
 pub(crate) mod decimal;
 pub(crate) mod drawn;
+pub(crate) mod floats;
 pub(crate) mod integer;
 mod java_parse;
 pub(crate) mod java_time;
 pub(crate) mod json;
+pub(crate) mod length;
 pub(crate) mod listed;
 pub(crate) mod logic;
 pub(crate) mod math;

@@ -1,6 +1,6 @@
 //! Values of ROW, ARRAY and MAP: how they are made, taken apart and compared.
 
-use super::{Call, Evaluated, long_at, string_at, strings};
+use super::{Call, Evaluated, floats, long_at, string_at, strings};
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, ListArray, MapArray, StringArray, StructArray, UInt32Array,
     new_null_array,
@@ -219,7 +219,7 @@ pub(crate) fn identities(array: &ArrayRef) -> Result<Vec<Vec<u8>>, String> {
             let width = ty
                 .primitive_width()
                 .ok_or_else(|| format!("{ty} cannot be compared"))?;
-            let data = array.to_data();
+            let data = floats::canonical(array)?.to_data();
             each(&|i| data.buffers()[0][(data.offset() + i) * width..][..width].into())
         }
     }

@@ -1,7 +1,7 @@
 //! LIKE and the regular expressions. A pattern that does not compile fails the evaluation with the reason.
 
 use super::nested::Lists;
-use super::{Arg, Call, Def, Evaluated, Ret, def, int_at, string_at};
+use super::{Arg, Call, Def, Evaluated, Ret, case_folding, def, int_at, string_at};
 use Arg::{Int, Text};
 use arrow::array::{BooleanArray, Int32Array, StringArray};
 use regex::Regex;
@@ -138,7 +138,7 @@ pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
              supported"
         )
     };
-    let written = from_java(pattern).map_err(told)?;
+    let written = case_folding::from_java(from_java(pattern).map_err(told)?);
     Regex::new(&written).map_err(|e| told(e.to_string().lines().last().unwrap_or_default()))
 }
 

@@ -375,7 +375,7 @@ fn concat_ws(call: &Call<'_>) -> Evaluated {
 pub(crate) const CONCAT: super::Eval = concat;
 
 /// Cuts to `params[1]` characters; with `params[0]` = 1, fills with blanks.
-pub(crate) fn fit(array: &ArrayRef, fixed: bool, length: usize) -> ArrayRef {
+pub(super) fn fit(array: &ArrayRef, fixed: bool, length: usize) -> ArrayRef {
     let fitted: arrow::array::StringArray = array
         .as_string::<i32>()
         .iter()

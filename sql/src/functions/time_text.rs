@@ -195,6 +195,13 @@ fn convert_tz(call: &Call<'_>) -> Evaluated {
     })
 }
 
+/// The precision of what `TO_TIMESTAMP_LTZ` reads by a constant pattern: its digits of a second, from 3 to 9.
+pub(crate) fn parsed_digits(pattern: &str) -> u64 {
+    let unquoted = pattern.split('\'').step_by(2);
+    let runs = unquoted.flat_map(|letters| letters.split(|letter| letter != 'S'));
+    runs.map(|run| run.len() as u64).max().unwrap_or(0).clamp(3, 9)
+}
+
 /// `TO_TIMESTAMP_LTZ(text [, pattern [, zone]])`. As in Flink the zone is UTC by default, whatever the job's is.
 pub(crate) fn to_timestamp_ltz(call: &Call<'_>) -> Evaluated {
     let times = to_timestamp(call)?;

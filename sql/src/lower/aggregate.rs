@@ -4,6 +4,7 @@
 use super::dag::{Exchange, Node};
 use super::flow::{Base, Branch, Lowering, column, distinct_names, plain_index, plain_schema, typed_fields};
 use crate::error::{self, PlanError, Pos, Result};
+use crate::functions::floats;
 use crate::functions::{Native, time};
 use crate::lookup::Columns;
 use crate::nodes::{self, Shape, Windows};
@@ -146,8 +147,12 @@ impl Lowering<'_> {
         let keys: Vec<usize> = build
             .roles
             .iter()
-            .filter(|(_, role)| role.is_none())
-            .map(|(index, _)| send(&branch.columns[*index], "key"))
+            .zip(output.fields())
+            .filter(|((_, role), _)| role.is_none())
+            .map(|((index, _), field)| {
+                floats::as_nested_key(branch.columns[*index].clone(), field.data_type())
+            })
+            .map(|key| send(&key, "key"))
             .collect();
         let aggregates = build.call.specs(|index| send(&branch.columns[index], "argument"));
         let time = match (&build.time, branch.base.window) {

@@ -150,6 +150,9 @@ impl<'a> Lowering<'a> {
                 if flow
                     .iter()
                     .any(|branch| repeats_work(&projection.expr, &input, branch))
+                    && !flow
+                        .iter()
+                        .any(|branch| super::deferred::guards_a_column(&projection.expr, &input, branch))
                 {
                     flow = vec![self.settle(flow, input.schema(), pos)?];
                 }

@@ -2,8 +2,10 @@
 
 use super::dag::{Exchange, Node};
 use super::flow::{Branch, Lowering, plain_schema};
+use super::input::key;
 use crate::bind::aggregate::function_of;
 use crate::error::{PlanError, Result};
+use crate::functions::floats;
 use crate::operation::Operation;
 use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::UserDefinedLogicalNodeCore;
@@ -16,7 +18,8 @@ impl Lowering<'_> {
         hinted_ttl_ms: Option<i64>,
     ) -> Result<Branch> {
         let (pos, keys) = (group.pos, group.keys());
-        let mut values = keys.to_vec();
+        let as_key = |value| key(value, &group.inputs[0], floats::as_key);
+        let mut values: Vec<Expr> = keys.iter().map(as_key).collect();
         let mut aggregates = Vec::new();
         for (call, (_, result)) in group.exprs[keys.len()..].iter().zip(&group.added) {
             let (Expr::AggregateFunction(called), Some(function)) = (call, function_of(call)) else {

@@ -89,6 +89,14 @@ impl Lowering<'_> {
     }
 }
 
+/// A value over `plan` in the form that `as_key` gives to its type.
+pub(super) fn key(value: &Expr, plan: &LogicalPlan, as_key: fn(Expr, &DataType) -> Expr) -> Expr {
+    match value.get_type(plan.schema()) {
+        Ok(ty) => as_key(value.clone(), &ty),
+        Err(_) => value.clone(),
+    }
+}
+
 /// Columns of these names and types, the names made distinct.
 pub(super) fn schema_of(columns: Vec<(String, DataType)>) -> SchemaRef {
     let (names, types): (Vec<_>, Vec<_>) = columns.into_iter().unzip();

@@ -2,8 +2,9 @@
 
 use super::dag::{Exchange, Node};
 use super::flow::{Branch, Lowering, column, ordered_conjunction, substitute};
-use super::input::beside;
+use super::input::{beside, key};
 use crate::error::{self, PlanError, Pos, Result};
+use crate::functions::floats;
 use crate::lookup::Columns;
 use crate::nodes;
 use crate::operation::join::{Bound, Terms};
@@ -20,7 +21,10 @@ impl Lowering<'_> {
         let props: Vec<_> = join.inputs.iter().map(nodes::props).collect();
         let Terms { keys, bound, rest } = Terms::of(join, &props);
         let mut side = |side: usize| {
-            let values: Vec<Expr> = keys.iter().map(|key| key.values[side].clone()).collect();
+            let values: Vec<Expr> = keys
+                .iter()
+                .map(|of_pair| key(&of_pair.values[side], &join.inputs[side], floats::as_nested_key))
+                .collect();
             self.input(
                 &join.inputs[side],
                 operation::columns(&join.inputs[side]),

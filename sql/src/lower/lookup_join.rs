@@ -217,7 +217,7 @@ fn key(value: Expr, of_table: &Expr, physical: &Schema, pos: Pos) -> Option<(Exp
     });
     let is_widened = is_exact(ty)
         && is_exact(&cast.result)
-        && types::common(ty, &cast.result).as_ref() == Some(&cast.result);
+        && types::compared(ty, &cast.result).as_ref() == Some(&cast.result);
     let value = Typed::new(value, cast.result.clone(), pos);
     is_widened.then(|| {
         (

@@ -4,6 +4,7 @@
 
 mod aggregate;
 mod dag;
+mod deferred;
 pub(crate) mod drawn;
 mod flow;
 mod graph;
@@ -12,9 +13,11 @@ mod input;
 mod join;
 mod lookup_join;
 mod optimize;
+pub(crate) mod precision;
 mod rank;
 mod reads;
 mod session;
+mod simplify;
 mod sink;
 mod source;
 mod tuning;
@@ -61,7 +64,9 @@ pub(crate) fn lower(
     let mut draws = Vec::new();
     let (mut plans, mut read) = (Vec::new(), reads::Reads::new());
     for insert in inserts {
-        let plan = zone::plan(insert.plan, zone, insert.pos)?;
+        let plan = precision::plan(insert.plan, insert.pos)?;
+        let plan = deferred::computed_columns(plan, insert.pos)?;
+        let plan = zone::plan(plan, zone, insert.pos)?;
         let plan = drawn::separate(plan, &mut draws, insert.pos)?;
         let plan = optimize::optimize(plan, insert.pos)?;
         reads::note_reads(&mut read, &plan, insert.pos)?;

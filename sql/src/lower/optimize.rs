@@ -1,6 +1,7 @@
 //! The optimizer rules that are right for streams. Nothing here may reorder rows or drop a time attribute.
 
 use super::drawn::Drawing;
+use super::simplify::{Simplify, normalize_comparisons};
 use crate::error::{self, Pos, Result};
 use crate::lookup::Columns;
 use crate::nodes;
@@ -13,7 +14,6 @@ use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder, TableScan};
 use datafusion_optimizer::optimize_projections::OptimizeProjections;
 use datafusion_optimizer::optimize_unions::OptimizeUnions;
 use datafusion_optimizer::push_down_filter::PushDownFilter;
-use datafusion_optimizer::simplify_expressions::SimplifyExpressions;
 use datafusion_optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerContext, OptimizerRule};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(crate) fn optimize(plan: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
         return pick(&plan, scan, &picked).map_err(error::at(pos));
     }
     let rules: Vec<Arc<dyn OptimizerRule + Send + Sync>> = vec![
-        Arc::new(SimplifyExpressions::new()),
+        Arc::new(Simplify),
         Arc::new(OptimizeUnions::new()),
         Arc::new(PushDown),
         Arc::new(OptimizeProjections::new()),
@@ -51,8 +51,8 @@ impl OptimizerRule for PushDown {
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Planned<Transformed<LogicalPlan>> {
-        let pushed = PushDownFilter::new().rewrite(plan, config)?;
-        pushed
+        normalize_comparisons(plan)?
+            .transform_data(|plan| PushDownFilter::new().rewrite(plan, config))?
             .transform_data(into_operation)?
             .transform_data(without_number)?
             .transform_data(with_picked_inputs)

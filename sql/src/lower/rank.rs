@@ -2,8 +2,9 @@
 
 use super::dag::{Exchange, Node};
 use super::flow::{Branch, Lowering};
-use super::input::beside;
+use super::input::{beside, key};
 use crate::error::{PlanError, Result};
+use crate::functions::floats;
 use crate::nodes;
 use crate::operation::{self, Operation, Ranking};
 use arrow::datatypes::DataType;
@@ -21,7 +22,11 @@ impl Lowering<'_> {
             ));
         };
         let props = nodes::props(plan);
-        let input = self.input(plan, operation::columns(plan), &rank.exprs, pos)?;
+        let values = rank
+            .exprs
+            .iter()
+            .map(|value| key(value, plan, floats::as_nested_key));
+        let input = self.input(plan, operation::columns(plan), &values.collect::<Vec<_>>(), pos)?;
         let retracts = self.dag.changes(&input.base.inputs).is_some();
         let (keys, sorted) = input.places.split_at(rank.keys().len());
         let order = sorted.iter().zip(&ranking.order);

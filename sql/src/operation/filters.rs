@@ -117,6 +117,7 @@ const STRICT: &[&str] = &[
     "[]",
     "CAST",
     "TRY_CAST",
+    "SATURATE",
     "LIKE",
     "INTERVAL",
     "EXTRACT",

@@ -2,6 +2,7 @@
 
 use super::{Action, Operation, is_proctime};
 use crate::functions::Native;
+use crate::functions::decimal::saturated_as_cast;
 use crate::lookup::Columns;
 use crate::nodes::{self, Props, Windows};
 use arrow::datatypes::{DataType, TimeUnit};
@@ -107,12 +108,19 @@ impl Terms {
             });
             // Two ROWs with NULL in a field are the same key, and not equal.
             let says_all = |key: &Key| {
-                key.nulls_equal || sides.type_of(&key.values[0], 0).is_some_and(|ty| !ty.is_nested())
+                match key.nulls_equal {
+                    // As a key, a DECIMAL that is too large for the other side's scale is NULL.
+                    true => key.values.iter().all(|value| saturated_as_cast(value).is_none()),
+                    false => sides.type_of(&key.values[0], 0).is_some_and(|ty| !ty.is_nested()),
+                }
             };
             if !key.as_ref().is_some_and(says_all) {
                 rest.push(condition.clone());
             }
-            keys.extend(key);
+            keys.extend(key.map(|key| Key {
+                values: key.values.map(|value| saturated_as_cast(&value).unwrap_or(value)),
+                ..key
+            }));
         }
         Terms {
             keys,

@@ -33,7 +33,7 @@ impl BoundJob {
     pub(super) fn of_inserts(catalog: &Catalog, settings: &Settings, inserts: &[Insert]) -> Result<Self> {
         let (mut all, mut parts) = (Vec::new(), 0_usize);
         for insert in inserts {
-            let bound = insert::bind(catalog, insert, settings.drops_nulls())?;
+            let bound = insert::bind(catalog, insert, settings)?;
             parts = parts.saturating_add(size::check_query(&bound.plan, bound.pos)?);
             size::check_parts(parts, bound.pos)?;
             all.push(bound);

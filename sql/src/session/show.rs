@@ -10,7 +10,7 @@ use crate::settings::Settings;
 use crate::types::{self, Length, SqlType};
 use arrow::array::StringArray;
 use arrow::compute::kernels::comparison::{ilike, like};
-use arrow::datatypes::{DataType, Field, Fields};
+use arrow::datatypes::{Field, Fields};
 use holdfast_common::secrets;
 use sqlparser::ast::Ident;
 use std::collections::{BTreeMap, BTreeSet};
@@ -189,8 +189,7 @@ fn describe_column(table: &Table, definition: &CreateTable, place: usize) -> Vec
 
 fn type_text(ty: &SqlType) -> String {
     match (&ty.data, ty.length) {
-        (DataType::Utf8, Some(Length::Fixed(length))) => format!("CHAR({length})"),
-        (DataType::Utf8, Some(Length::Max(length))) => format!("VARCHAR({length})"),
+        (_, Some(Length::Fixed(_) | Length::Max(_))) => types::declared_name(ty),
         (other, _) => types::name(other),
     }
 }

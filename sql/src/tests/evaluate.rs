@@ -211,3 +211,22 @@ fn the_left_side_of_and_spares_the_right_one() {
         "cannot evaluate ((i / j) > 1): division by zero"
     );
 }
+
+#[test]
+fn a_sink_checks_lengths_on_request_and_the_advice_helps() {
+    let written = |enforcer: &str| {
+        let prelude = format!(
+            "SET 'table.exec.sink.type-length-enforcer' = '{enforcer}';
+             CREATE TABLE t (s STRING) WITH ('connector' = 'datagen');
+             CREATE TABLE o (x VARCHAR(5)) WITH ('connector' = 'print')"
+        );
+        run(&plan_after(&prelude, "INSERT INTO o SELECT s FROM t").unwrap()).map(|rows| texts(&rows))
+    };
+    assert_eq!(written("IGNORE").unwrap(), "Hello, World |  42  | NULL");
+    let reason = written("ERROR").unwrap_err().reason;
+    assert!(
+        reason.contains("length 12 for the column o.x") && reason.contains("'TRIM_PAD'"),
+        "{reason}"
+    );
+    assert_eq!(written("TRIM_PAD").unwrap(), "Hello |  42  | NULL");
+}

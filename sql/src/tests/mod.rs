@@ -8,6 +8,7 @@ mod examples;
 mod fuzz;
 mod golden;
 mod invariants;
+mod levels;
 mod lines;
 mod reference;
 mod sessions;

@@ -1,0 +1,60 @@
+//! FLOAT and DOUBLE as keys and in an order. Their bits tell more values apart than SQL does: there are two zeros, and NaN has
+//! a sign that depends on the operation that made it.
+
+use super::{Evaluated, Native};
+use crate::{level, types};
+use arrow::array::{Array, ArrayRef, AsArray, DynComparator, make_array, make_comparator};
+use arrow::compute::SortOptions;
+use arrow::datatypes::{DataType, Float32Type, Float64Type};
+use datafusion_expr::Expr;
+use std::sync::Arc;
+
+/// A value with one zero and one NaN, also inside of rows, arrays and maps. A group emits its key in this form, so that it
+/// retracts the same bits that it has emitted, whichever row changes it.
+pub(crate) fn as_key(value: Expr, ty: &DataType) -> Expr {
+    if !level::has_exact_expressions() || !types::has_floats(ty) {
+        return value;
+    }
+    Native::new("CANONICAL", ty.clone(), |call| canonical(&call.args[0])).call(vec![value])
+}
+
+/// [`as_key`] of a row, array or map. The operators' own key encoding has one zero and one NaN only for plain values.
+pub(crate) fn as_nested_key(value: Expr, ty: &DataType) -> Expr {
+    if ty.is_nested() { as_key(value, ty) } else { value }
+}
+
+/// The values with 0.0 for -0.0, and the positive NaN for every NaN.
+pub(crate) fn canonical(array: &ArrayRef) -> Evaluated {
+    // -0.0 + 0.0 is 0.0.
+    map_floats(array, |x| if x.is_nan() { f64::NAN } else { x + 0.0 })
+}
+
+/// Compares the values of two arrays as Java's `compareTo` does: NaN is greater than everything else.
+pub(crate) fn comparator(a: &ArrayRef, b: &ArrayRef) -> Result<DynComparator, String> {
+    let ordered = |array| map_floats(array, |x| if x.is_nan() { f64::NAN } else { x });
+    make_comparator(&ordered(a)?, &ordered(b)?, SortOptions::default()).map_err(|e| e.to_string())
+}
+
+fn map_floats(array: &ArrayRef, f: fn(f64) -> f64) -> Evaluated {
+    match array.data_type() {
+        DataType::Float64 => Ok(Arc::new(
+            array.as_primitive::<Float64Type>().unary::<_, Float64Type>(f),
+        )),
+        DataType::Float32 => {
+            let floats = array.as_primitive::<Float32Type>();
+            Ok(Arc::new(floats.unary::<_, Float32Type>(|x| f(x.into()) as f32)))
+        }
+        ty if types::has_floats(ty) => {
+            let data = array.to_data();
+            let child = |child: &_| Ok(map_floats(&make_array(Clone::clone(child)), f)?.to_data());
+            let children = data
+                .child_data()
+                .iter()
+                .map(child)
+                .collect::<Result<_, String>>()?;
+            let mapped = data.into_builder().child_data(children).build();
+            Ok(make_array(mapped.map_err(|e| e.to_string())?))
+        }
+        _ => Ok(Arc::clone(array)),
+    }
+}

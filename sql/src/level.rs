@@ -1,0 +1,34 @@
+//! The feature level at which a script is planned.
+//!
+//! Every build plans a running job again from its script, and the job's state must still fit. A fix that changes types, keys or
+//! conditions therefore applies only to jobs that were submitted at its level or later (`pipeline.plan-level`).
+//!
+//! Each script is planned on a thread of its own ([`crate::stack`]). The level is a value of that thread, because the type
+//! rules that depend on it are called from everywhere in the binder.
+
+use crate::error::Result;
+use crate::settings::refused;
+use holdfast_common::config::{Configuration, options};
+use holdfast_common::features::{EXACT_EXPRESSIONS, FEATURE_LEVEL};
+use std::cell::Cell;
+
+thread_local! {
+    static LEVEL: Cell<u32> = const { Cell::new(FEATURE_LEVEL) };
+}
+
+/// Plans on this thread at the level that the settings name; without one, at the level of this build.
+pub(crate) fn set(settings: &Configuration) -> Result<()> {
+    let level = settings.get_optional(&options::PLAN_LEVEL).map_err(refused)?;
+    LEVEL.set(level.unwrap_or(FEATURE_LEVEL));
+    Ok(())
+}
+
+/// Whether the script is planned at this level or a later one.
+pub(crate) fn reached(level: u32) -> bool {
+    LEVEL.get() >= level
+}
+
+/// Whether the plan has the fixes of [`EXACT_EXPRESSIONS`].
+pub(crate) fn has_exact_expressions() -> bool {
+    reached(EXACT_EXPRESSIONS)
+}

@@ -1,0 +1,57 @@
+//! A job keeps the plan of the level at which it was submitted.
+
+use super::FakeRegistry;
+use crate::explain;
+use holdfast_common::config::Configuration;
+use holdfast_dataflow::graph::JobGraph;
+
+const TABLES: &str = "
+    CREATE TABLE t (k INT, d DOUBLE, s STRING, n DECIMAL(38, 0), ts TIMESTAMP(3), c AS CAST(s AS INT)) WITH ('connector' = 'datagen');";
+
+fn plan(level: &str, statement: &str) -> Result<JobGraph, crate::PlanError> {
+    let base = Configuration::from_pairs([("pipeline.plan-level", level)]).unwrap();
+    crate::plan(&format!("{TABLES} {statement}"), &base, &FakeRegistry)
+}
+
+/// The fingerprints are those that commit c9aec77 gives these queries.
+#[test]
+fn jobs_of_level_2_keep_their_plans() {
+    for (query, released) in [
+        (
+            "SELECT d, COUNT(DISTINCT ARRAY[d]) FROM t GROUP BY d",
+            "0759fb57e65a",
+        ),
+        (
+            "SELECT MAX(COALESCE(n, 0.5)) FROM t WHERE n > 0.5",
+            "7daafb090235",
+        ),
+        (
+            "SELECT -d FROM t WHERE k NOT IN (1, 2) OR k NOT IN (3, 4)",
+            "a10965c41a6e",
+        ),
+        (
+            "SELECT CAST(ts AS TIME), CAST(s AS BINARY(2)), TO_TIMESTAMP_LTZ(s, 'ss.SSSSSS') FROM t",
+            "ec4c1f65bf09",
+        ),
+    ] {
+        let graph = plan("2", query).unwrap();
+        assert_eq!(&graph.fingerprint()[..12], released, "{query}");
+        assert!(!graph.settings.contains_key("pipeline.plan-level"));
+        let newer = plan("3", query).unwrap();
+        assert_ne!(newer.fingerprint(), graph.fingerprint(), "{query}");
+        assert_eq!(newer.settings["pipeline.plan-level"], "3");
+    }
+}
+
+#[test]
+fn a_script_cannot_set_its_level() {
+    let error = plan("2", "SET 'pipeline.plan-level' = '3'; SELECT k FROM t").unwrap_err();
+    assert!(error.message.contains("is set by the cluster"), "{error}");
+}
+
+#[test]
+fn lists_are_still_merged_where_no_null_is_lost() {
+    let query = "SELECT k FROM t WHERE k = 1 OR k = 2 OR k IN (3, 4) OR k = 5";
+    let text = explain(&plan("3", query).unwrap());
+    assert!(text.contains("k IN (1, 2, 3, 4, 5)"), "{text}");
+}
