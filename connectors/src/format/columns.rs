@@ -69,6 +69,8 @@ pub(super) struct Columns {
     /// Records with errors, dropped or not.
     bad: u64,
     remarks: Vec<Remark>,
+    /// The rows may be Debezium's without their envelope.
+    pub(super) reports_placeholders: bool,
 }
 
 impl Columns {
@@ -87,6 +89,7 @@ impl Columns {
             damaged: false,
             bad: 0,
             remarks: Vec::new(),
+            reports_placeholders: false,
         }
     }
 
@@ -214,6 +217,9 @@ impl Columns {
     pub(super) fn finish(&mut self) -> Result<(RecordBatch, u64), ConnectorError> {
         let internal =
             |e: arrow::error::ArrowError| ConnectorError::Data(format!("cannot build a batch: {e}"));
+        if self.reports_placeholders {
+            super::images::report_placeholders(self);
+        }
         let rows = std::mem::take(&mut self.rows);
         let arrays: Result<Vec<ArrayRef>, _> = self.columns.iter_mut().map(|c| c.finish(rows)).collect();
         let options = RecordBatchOptions::new().with_row_count(Some(rows));

@@ -3,8 +3,8 @@
 //! With `csv.skip-header` the names are read: the columns of the table may stand in any order among others, and titles,
 //! blank lines and comments may stand above the names. Where no name is one of the table's, columns go by their place.
 
+use super::advice::csv::other_delimiter;
 use super::column::Column;
-use super::csv_advice::other_delimiter;
 use super::csv_options::CsvOptions;
 use super::csv_records::{Extent, OpenQuotes, Scan, fields, is_comment, scan};
 use super::time::Separator;
@@ -304,8 +304,7 @@ impl<'a> Head<'a> {
 
     /// Whether a blank follows every delimiter of the line of names.
     fn has_blanks(&self, names: &[u8]) -> bool {
-        let mut behind = names
-            .split(|byte| *byte == self.options.delimiter)
+        let mut behind = super::nested::split(names, &self.options.delimiter_bytes)
             .skip(1)
             .peekable();
         self.options.delimiter != b' ' && behind.peek().is_some() && behind.all(|name| name.starts_with(b" "))

@@ -25,7 +25,9 @@ pub(super) const KEYS: &[&str] = &[
 /// How CSV looks.
 #[derive(Debug, Clone)]
 pub(crate) struct CsvOptions {
+    /// The first of `delimiter_bytes`, and mostly the only one.
     pub(super) delimiter: u8,
+    pub(super) delimiter_bytes: Vec<u8>,
     pub(super) quote: Option<u8>,
     pub(super) escape: Option<u8>,
     pub(super) comments: bool,
@@ -64,8 +66,11 @@ impl CsvOptions {
                 "cannot be set together with 'csv.disable-quote-character'",
             ));
         }
+        let delimiter = any_character(options, "csv.field-delimiter")?.unwrap_or(',');
+        let delimiter_bytes = delimiter.to_string().into_bytes();
         let csv = Self {
-            delimiter: character(options, "csv.field-delimiter")?.unwrap_or(b','),
+            delimiter: delimiter_bytes[0],
+            delimiter_bytes,
             quote: (!disable_quote).then_some(quote.unwrap_or(b'"')),
             escape: character(options, "csv.escape-character")?,
             comments: options.flag("csv.allow-comments")?,
@@ -92,20 +97,49 @@ impl CsvOptions {
         }
         Ok(csv)
     }
+
+    /// Whether the delimiter is no ASCII character, so that records are read one by one.
+    pub(super) fn has_wide_delimiter(&self) -> bool {
+        !self.delimiter.is_ascii()
+    }
+
+    #[inline]
+    pub(super) fn is_delimiter_at(&self, text: &[u8], at: usize) -> bool {
+        text[at] == self.delimiter
+            && (!self.has_wide_delimiter() || text[at..].starts_with(&self.delimiter_bytes))
+    }
+
+    #[inline]
+    pub(super) fn write_delimiter(&self, out: &mut Vec<u8>) {
+        match self.has_wide_delimiter() {
+            true => out.extend_from_slice(&self.delimiter_bytes),
+            false => out.push(self.delimiter),
+        }
+    }
 }
 
-/// One ASCII character, or `\t`, `\u0001` and the like spelled out.
-fn character(options: &Options<'_>, key: &str) -> Result<Option<u8>, ConnectorError> {
+/// One character, or `\t`, `\u0001` and the like spelled out.
+fn any_character(options: &Options<'_>, key: &str) -> Result<Option<char>, ConnectorError> {
     let Some(text) = options.text(key) else {
         return Ok(None);
     };
-    let code = text
-        .strip_prefix("\\u00")
-        .and_then(|hex| u8::from_str_radix(hex, 16).ok());
-    match code.as_ref().map_or(text.as_bytes(), std::slice::from_ref) {
-        b"\\t" => Ok(Some(b'\t')),
-        b"\\\\" => Ok(Some(b'\\')),
-        [byte] if byte.is_ascii() && !matches!(byte, b'\n' | b'\r') => Ok(Some(*byte)),
-        _ => Err(options.wrong(key, "must be one ASCII character that is no line end")),
+    let character = match (text, text.strip_prefix("\\u")) {
+        ("\\t", _) => Some('\t'),
+        ("\\\\", _) => Some('\\'),
+        (_, Some(hex)) => u32::from_str_radix(hex, 16).ok().and_then(char::from_u32),
+        _ => text.parse().ok(),
+    };
+    match character {
+        Some('\n' | '\r') | None => Err(options.wrong(key, "must be one character that is no line end")),
+        character => Ok(character),
     }
+}
+
+/// The same in ASCII.
+fn character(options: &Options<'_>, key: &str) -> Result<Option<u8>, ConnectorError> {
+    let ascii = |character: char| {
+        let byte = u8::try_from(character).ok().filter(u8::is_ascii);
+        byte.ok_or_else(|| options.wrong(key, "must be one ASCII character"))
+    };
+    any_character(options, key)?.map(ascii).transpose()
 }

@@ -3,8 +3,8 @@
 //! Records that look alike are cut by the hundred and read column by column. A record that is odd in any way (escapes,
 //! too few fields, a value that is none) is read by itself, field by field; only that way knows errors.
 
+use super::advice::csv::{self as csv_advice, wrong_count};
 use super::columns::Columns;
-use super::csv_advice::{self, wrong_count};
 use super::csv_cuts::{Cuts, Marks};
 use super::csv_fill::{Fields, fill, put, put_nested};
 use super::csv_header::{self, CsvLayout};
@@ -48,7 +48,7 @@ impl CsvDecoder {
             days: columns.columns.iter().map(|_| Days::default()).collect(),
             columns,
             // The loops over runs take texts as they stand.
-            singly: if options.trim || options.empty_is_null {
+            singly: if options.trim || options.empty_is_null || options.has_wide_delimiter() {
                 usize::MAX
             } else {
                 0
@@ -83,8 +83,8 @@ impl CsvDecoder {
     pub(super) fn beginning(&self, head: &[u8], at_end: bool) -> Result<Option<Beginning>, ParseFailure> {
         let mut beginning = csv_header::beginning(&self.options, &self.columns.columns, head, at_end)?;
         if let Some(beginning) = &mut beginning {
-            // The search for a cut does not see quotes behind blanks.
-            beginning.layout.is_one_piece |= self.options.trim;
+            // The search for a cut does not see quotes behind blanks, or behind a delimiter of several bytes.
+            beginning.layout.is_one_piece |= self.options.trim || self.options.has_wide_delimiter();
         }
         Ok(beginning)
     }
@@ -270,7 +270,7 @@ impl CsvDecoder {
         let (mut at, mut index) = (0, 0);
         loop {
             at = past_blanks(&self.options, record, at);
-            let end = if plain {
+            let end = if plain && !self.options.has_wide_delimiter() {
                 let end = memchr(self.options.delimiter, &record[at..]).map_or(record.len(), |end| at + end);
                 self.field(index, &record[at..end], false)?;
                 end
@@ -286,7 +286,7 @@ impl CsvDecoder {
             if end >= record.len() {
                 break;
             }
-            at = end + 1;
+            at = end + self.options.delimiter_bytes.len();
         }
         if index < width {
             if self.options.fail_on_missing {
@@ -338,7 +338,10 @@ impl CsvDecoder {
     /// option that tells the two apart.
     fn is_empty(&mut self, record: &[u8]) -> bool {
         let delimiter = self.options.delimiter;
-        if !record.iter().all(|byte| *byte == b' ' || *byte == delimiter) {
+        if !record
+            .iter()
+            .all(|byte| *byte == b' ' || self.options.delimiter_bytes.contains(byte))
+        {
             return false;
         }
         let only = match self.layout.fields[..] {

@@ -111,7 +111,11 @@ fn scan_special(
             lines += 1;
         } else {
             let is_blank = options.has_blanks && field_start && byte == b' ';
-            field_start = !quoted && (byte == options.delimiter || is_blank);
+            let is_delimiter = options.is_delimiter_at(input, at);
+            field_start = !quoted && (is_delimiter || is_blank);
+            if is_delimiter {
+                at += options.delimiter_bytes.len() - 1;
+            }
         }
         at += 1;
     }
@@ -164,7 +168,7 @@ pub(super) fn read_field(
     let mut open = quoted;
     at += usize::from(quoted);
     while let Some(&byte) = record.get(at) {
-        if quoted && !open && byte != options.delimiter {
+        if quoted && !open && !options.is_delimiter_at(record, at) {
             // As in Flink, blanks may follow the closing quote.
             if byte != b' ' {
                 return Err("text follows the closing quote of a field".to_owned());
@@ -186,7 +190,7 @@ pub(super) fn read_field(
             } else {
                 open = false;
             }
-        } else if !open && byte == options.delimiter {
+        } else if !open && options.is_delimiter_at(record, at) {
             return Ok(at);
         } else {
             out.push(byte);
@@ -204,7 +208,7 @@ pub(super) fn fields(options: &CsvOptions, record: &[u8]) -> Vec<Vec<u8>> {
         let end = read_field(options, record, at, &mut field);
         fields.push(field);
         match end {
-            Ok(end) if end < record.len() => at = end + 1,
+            Ok(end) if end < record.len() => at = end + options.delimiter_bytes.len(),
             _ => return fields,
         }
     }

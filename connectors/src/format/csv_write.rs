@@ -23,7 +23,7 @@ impl CsvEncoder {
         }
         for (index, field) in schema.fields().iter().enumerate() {
             if index > 0 {
-                out.push(self.options.delimiter);
+                self.options.write_delimiter(out);
             }
             let start = out.len();
             out.extend_from_slice(field.name().as_bytes());
@@ -63,7 +63,7 @@ impl CsvEncoder {
         let null = self.options.null_literal.as_deref().unwrap_or_default();
         for (index, column) in columns.iter().enumerate() {
             if index > 0 {
-                out.push(self.options.delimiter);
+                self.options.write_delimiter(out);
             }
             if column.is_null(row) {
                 out.extend_from_slice(null);
@@ -112,9 +112,8 @@ impl CsvEncoder {
     fn escape_only(&self, out: &mut Vec<u8>, text: &[u8]) -> Result<(), ConnectorError> {
         // An empty field or a text equal to the NULL literal reads back as such; there is no way to tell them apart.
         let Some(escape) = self.options.escape else {
-            if text
-                .iter()
-                .any(|b| *b == self.options.delimiter || matches!(b, b'\n' | b'\r'))
+            if (0..text.len())
+                .any(|at| self.options.is_delimiter_at(text, at) || matches!(text[at], b'\n' | b'\r'))
             {
                 let shown: String = String::from_utf8_lossy(text).chars().take(80).collect();
                 return Err(ConnectorError::Data(format!(
@@ -124,8 +123,8 @@ impl CsvEncoder {
             out.extend_from_slice(text);
             return Ok(());
         };
-        for byte in text {
-            if *byte == self.options.delimiter || *byte == escape || matches!(byte, b'\n' | b'\r') {
+        for (at, byte) in text.iter().enumerate() {
+            if self.options.is_delimiter_at(text, at) || *byte == escape || matches!(byte, b'\n' | b'\r') {
                 out.push(escape);
             }
             out.push(*byte);

@@ -238,6 +238,10 @@ impl EnvelopeReader {
         }
         rows.columns.truncate(first);
         merge(merged, old, new);
+        if self.rules.needs_whole_before() && members(old).count() < members(new).count() {
+            rows.columns
+                .remark(images::PARTIAL_BEFORE, images::partial_before);
+        }
         let before_length = merged.len();
         merge(merged, new, old);
         let (before, after) = merged.split_at(before_length);
@@ -295,7 +299,9 @@ impl EnvelopeReader {
             let missing = usize::try_from(rows.missing_fields - missing).unwrap_or(usize::MAX);
             let may_be_partial =
                 kind == RowKind::Delete || missing > 0 || self.rules.others.iter().all(is_blank);
-            if may_be_partial && self.looks_partial(object, missing, opened) {
+            let names_fewer = |after: &[u8]| members(object).count() < members(after).count();
+            let lacks_columns = missing > 0 && self::object(opened[NEW]).is_some_and(names_fewer);
+            if lacks_columns || (may_be_partial && self.looks_partial(object, missing, opened)) {
                 rows.columns
                     .remark(images::PARTIAL_BEFORE, images::partial_before);
             }

@@ -5,6 +5,7 @@
 //! placeholder.
 
 use super::column::{Column, Values};
+use super::columns::Columns;
 use crate::options::Options;
 use arrow::datatypes::Schema;
 use holdfast_dataflow::connector::ConnectorError;
@@ -186,9 +187,31 @@ impl ImageRules {
     }
 }
 
-/// Whether JSON has the placeholder of a text in it.
-pub(super) fn mentions_placeholder(json: &[u8]) -> bool {
-    memchr::memmem::find(json, PLACEHOLDER).is_some()
+/// Reports placeholders in plain rows, such as Debezium's after its `ExtractNewRecordState`. There is no `before` to take
+/// the value from. One search of each text column covers a whole batch.
+pub(super) fn report_placeholders(columns: &mut Columns) {
+    for index in 0..columns.columns.len() {
+        let column = &columns.columns[index];
+        let (Values::Text(texts) | Values::Bytes(texts)) = &column.values else {
+            continue;
+        };
+        if memchr::memmem::find(&texts.bytes, PLACEHOLDER).is_none() {
+            continue;
+        }
+        let count = (0..texts.len())
+            .filter(|row| is_placeholder(column, *row))
+            .count();
+        let example = format!(
+            "column '{}' is __debezium_unavailable_value; with PostgreSQL run ALTER TABLE … REPLICA IDENTITY FULL",
+            column.name
+        );
+        for _ in 0..count {
+            columns.remark(
+                "placeholders for unchanged TOAST values, passed on as values",
+                || example.clone(),
+            );
+        }
+    }
 }
 
 pub(super) fn is_null(column: &Column, row: usize) -> bool {

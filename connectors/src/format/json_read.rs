@@ -8,7 +8,6 @@ use super::column::Column;
 use super::columns::Columns;
 use super::connect::{self, Encoding, Schemas};
 use super::envelope_read::EnvelopeReader;
-use super::images;
 use super::json_layout::{JsonLayout, Next, next};
 use super::json_nested::JsonNested;
 use super::json_object::{Fields, Trouble, Value, names};
@@ -370,11 +369,7 @@ impl JsonDecoder {
         self.connect_schemas = Some(schemas);
         connect::reset(&mut self.columns.columns);
         self.columns.report_assumptions();
-        if images::mentions_placeholder(wrapped.payload) {
-            self.columns.remark("rows with Debezium's placeholder for an unchanged TOAST value", || {
-                "__debezium_unavailable_value is passed on; with PostgreSQL run ALTER TABLE … REPLICA IDENTITY FULL".to_owned()
-            });
-        }
+        self.columns.reports_placeholders = true;
         filled.map(|_| true)
     }
 

@@ -6,7 +6,7 @@ use super::connect::{self, Encoding};
 use super::digits::Days;
 use super::json_object::Value;
 use super::json_scan::unescape;
-use super::plain::{self, split_offset};
+use super::plain::split_offset;
 use super::time::{self, Separator};
 use arrow::datatypes::TimeUnit;
 
@@ -117,12 +117,6 @@ fn text_into(column: &mut Column, text: &[u8], separator: Separator) -> Result<(
         }
     }
     match time_hint(text, separator, *zone) {
-        "" if plain::timestamp(text, false).is_some() => {
-            let name = &column.name;
-            Err(format!(
-                "{reason}; declare the column STRING and write TO_TIMESTAMP({name}, …) with the pattern of its texts"
-            ))
-        }
         "" => Err(advised(column, text, reason)),
         hint => Err(reason + hint),
     }
@@ -132,6 +126,13 @@ fn text_into(column: &mut Column, text: &[u8], separator: Separator) -> Result<(
 #[cold]
 fn advised(column: &Column, text: &[u8], reason: String) -> String {
     let is_empty = text.trim_ascii().is_empty();
+    let is_number = lexical_core::parse::<f64>(text).is_ok();
+    if matches!(column.values, Values::Decimal(..)) && !is_number && advice::base64_number(text).is_some() {
+        return format!(
+            "{reason}; if it is in base64, as Debezium and Kafka Connect write decimals, and the column has the source's scale, \
+             set 'json.decimal.handling.mode' = 'precise'"
+        );
+    }
     match advice::of_value(&column.name, column.data_type(), text).filter(|_| !is_empty) {
         Some(advice) => format!("{reason}; {advice}"),
         None => reason,
@@ -153,10 +154,10 @@ fn time_hint(text: &[u8], separator: Separator, zone: bool) -> &'static str {
         }
         (true, false, _) => "; 'json.timestamp-format.standard' = 'SQL' reads times with a blank",
         (true, true, Separator::Space) => {
-            "; it is an instant: declare the column as TIMESTAMP_LTZ, and set 'json.timestamp-format.standard' = 'ISO-8601', \
+            "; it is an instant: declare the column TIMESTAMP_LTZ, and set 'json.timestamp-format.standard' = 'ISO-8601', \
              which reads times with a 'T'"
         }
-        (_, true, _) => "; it is an instant: declare the column as TIMESTAMP_LTZ",
+        (_, true, _) => "; it is an instant: declare the column TIMESTAMP_LTZ",
         _ => "",
     }
 }

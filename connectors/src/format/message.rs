@@ -63,6 +63,23 @@ pub(crate) struct MessageFormat {
     family: Family<Format, Arc<AvroFormat>>,
     /// If Avro's records are Debezium's envelopes.
     images: Option<ImageOptions>,
+    option_names: OptionNames,
+}
+
+/// Spells the options in a format's advice as the table must, with `key.` or `value.` before them.
+#[derive(Clone)]
+struct OptionNames {
+    prefix: String,
+    format: &'static str,
+}
+
+impl OptionNames {
+    #[cold]
+    fn qualify(&self, advice: &str) -> String {
+        let Self { prefix, format } = self;
+        let advice = advice.replace(&format!("'{format}."), &format!("'{prefix}{format}."));
+        advice.replace("'format'", &format!("'{prefix}format'"))
+    }
 }
 
 /// Formats that files have too, and Avro.
@@ -102,6 +119,10 @@ impl MessageFormat {
         Ok(Self {
             schema,
             family,
+            option_names: OptionNames {
+                prefix: prefix.to_owned(),
+                format: name,
+            },
             images: (name == debezium::NAME)
                 .then(|| ImageOptions::new(&options, Some(name)))
                 .transpose()?,
@@ -137,7 +158,14 @@ impl MessageFormat {
             .images
             .clone()
             .map(|images| Unwrapping::new(self.schema.clone(), images, unread));
-        MessageDecoder { family, unwrapping }
+        let mut decoder = MessageDecoder {
+            family,
+            unwrapping,
+            option_names: self.option_names.clone(),
+        };
+        decoder.columns().reports_placeholders =
+            matches!(self.option_names.format, "json" | "avro-confluent");
+        decoder
     }
 
     pub(crate) fn encoder(&self, wake: Wake) -> Result<MessageEncoder, ConnectorError> {
@@ -160,6 +188,7 @@ impl MessageFormat {
 pub(crate) struct MessageDecoder {
     family: Family<Decoder, AvroDecoder>,
     unwrapping: Option<Unwrapping>,
+    option_names: OptionNames,
 }
 
 impl MessageDecoder {
@@ -190,10 +219,11 @@ impl MessageDecoder {
         {
             result = unwrapping.follow(&mut avro.columns);
         }
-        if result.is_err() {
+        if let Err(reason) = result {
             self.columns().truncate(records);
+            return Err(self.option_names.qualify(&reason));
         }
-        result.map(|()| self.rows() - before)
+        Ok(self.rows() - before)
     }
 
     /// Rows gathered.
@@ -225,7 +255,11 @@ impl MessageDecoder {
 
     /// What people should know of the messages since the last call.
     pub(crate) fn remarks(&mut self) -> Vec<Remark> {
-        self.columns().remarks()
+        let mut remarks = self.columns().remarks();
+        for remark in &mut remarks {
+            remark.example = self.option_names.qualify(&remark.example);
+        }
+        remarks
     }
 
     fn columns(&mut self) -> &mut Columns {

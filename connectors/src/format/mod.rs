@@ -7,7 +7,6 @@ mod column;
 mod columns;
 mod conform;
 mod connect;
-mod csv_advice;
 mod csv_cuts;
 mod csv_fill;
 mod csv_header;

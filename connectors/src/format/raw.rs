@@ -185,7 +185,7 @@ impl RawOptions {
         let wrong = |_| {
             let length = bytes.len();
             format!(
-                "column '{column}' takes {N} bytes, and the message has {length}; if it is text, declare the column STRING and CAST it"
+                "column '{column}' takes {N} bytes, and the message has {length}; if it is text, declare the column STRING"
             )
         };
         Ok(self.ordered(bytes.try_into().map_err(wrong)?))
@@ -272,7 +272,9 @@ impl RawDecoder {
         if let Some((text, replaced)) = &decoded {
             message = text.as_bytes();
             if *replaced {
-                let example = || "set 'raw.charset', or declare the column BYTES".to_owned();
+                let example = || {
+                    "for Western European text set 'raw.charset' = 'ISO-8859-1'; to get the bytes, declare the column BYTES".to_owned()
+                };
                 columns.remark(
                     "texts in which U+FFFD stands for bytes that are no character",
                     example,

@@ -369,7 +369,7 @@ fn json_errors() {
 #[test]
 fn options_that_do_not_do_are_refused() {
     for (key, value, text) in [
-        ("csv.field-delimiter", "ab", "one ASCII character"),
+        ("csv.field-delimiter", "ab", "one character"),
         ("csv.field-delimiter", "\"", "also the quote"),
         ("csv.array-element-delimiter", "", "must not be empty"),
         ("csv.ignore-parse-errors", "maybe", "Boolean"),
@@ -423,5 +423,19 @@ proptest! {
         let json = super::tests::table(&[("format", "json"), ("json.ignore-parse-errors", "true")], &AB);
         let whole = decode_by(&json, &text, 1000).unwrap();
         prop_assert_eq!(decode_by(&json, &text, step).unwrap(), whole);
+    }
+}
+
+#[test]
+fn a_delimiter_may_be_any_character() {
+    for spelled in ["§", "\\u00a7"] {
+        let table = table(&[("format", "csv"), ("csv.field-delimiter", spelled)], &AB);
+        let text = "1§20°\n2§\"a§\nb\"\n§\n\"3\"§ç\n";
+        for step in 1..text.len() {
+            let (rows, _) = decode_by(&table, text.as_bytes(), step).unwrap();
+            assert_eq!(strings(&rows, 1), some(&["20°", "a§\nb", "ç"]));
+            let written = encode(&table, &rows).unwrap();
+            assert_eq!(decode(&table, &written).unwrap().0, rows);
+        }
     }
 }

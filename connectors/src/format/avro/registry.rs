@@ -115,6 +115,8 @@ pub(super) struct Registry {
     /// What Confluent Cloud needs beside a bearer token.
     headers: HeaderMap,
     tls: Tls,
+    /// What the names of its options begin with in the table, such as `value.avro-confluent`.
+    options: String,
     pub deadline: Duration,
 }
 
@@ -142,6 +144,7 @@ impl Registry {
             credentials: Credentials::new(options)?,
             headers: bearer_headers(options)?,
             tls: tls(options),
+            options: options.key("avro-confluent"),
             deadline: DEADLINE,
         })
     }
@@ -292,7 +295,8 @@ impl Session {
             if Instant::now() >= self.until {
                 let seconds = registry.deadline.as_secs();
                 return Err(ConnectorError::Io(format!(
-                    "{registry} was not available for {seconds} s: {trouble}; see that it runs and that 'avro-confluent.url' names it"
+                    "{registry} was not available for {seconds} s: {trouble}; see that it runs and that '{}.url' names it",
+                    registry.options
                 )));
             }
             if !std::mem::replace(&mut warned, true) {
@@ -343,6 +347,7 @@ impl Session {
             }
             _ => "check 'avro-confluent.url'",
         };
+        let advice = advice.replace("avro-confluent", &self.registry.options);
         let said = answer["message"]
             .as_str()
             .unwrap_or("no reason given")
@@ -355,8 +360,8 @@ impl Session {
 
     fn strange(&self) -> ConnectorError {
         ConnectorError::Definition(format!(
-            "{} does not answer as a registry does; check 'avro-confluent.url'",
-            self.registry
+            "{} does not answer as a registry does; check '{}.url'",
+            self.registry, self.registry.options
         ))
     }
 

@@ -105,6 +105,69 @@ fn values_fit_their_columns_or_say_why_not() {
 }
 
 #[test]
+fn the_type_that_a_misfit_advises_reads_the_value() {
+    let logical = |ty: &str, name: &str| json!({"type": ty, "logicalType": name});
+    let money = json!({"type": "bytes", "logicalType": "decimal", "precision": 64, "scale": 2});
+    let micros = D::Timestamp(TimeUnit::Microsecond, None);
+    let as_long = b"\x80\x89\xf0\xc4\xa7\xd9\x8b\x06";
+    for (ty, message, declared, advice, advised, wanted) in [
+        (
+            json!("long"),
+            &b"\x80\x04"[..],
+            D::Int8,
+            "BIGINT",
+            D::Int64,
+            "256",
+        ),
+        (
+            json!("long"),
+            as_long,
+            micros.clone(),
+            "BIGINT",
+            D::Int64,
+            "1714573431145024",
+        ),
+        (json!("string"), b"\x02a", D::Int32, "STRING", D::Utf8, "a"),
+        (json!("bytes"), b"\x02\x07", D::Int32, "BYTES", D::Binary, "[7]"),
+        (
+            money,
+            b"\x04\x07\xcf",
+            D::Float64,
+            "DECIMAL(38, 2)",
+            D::Decimal128(38, 2),
+            "19.99",
+        ),
+        (
+            logical("int", "date"),
+            b"\x02",
+            micros.clone(),
+            "DATE",
+            D::Date32,
+            "1970-01-02",
+        ),
+        (
+            logical("long", "timestamp-micros"),
+            b"\x02",
+            D::Date32,
+            "TIMESTAMP",
+            micros,
+            "1970-01-01T00:00:00.000001",
+        ),
+    ] {
+        let writer = record(&[("v", ty)]);
+        let reason = read(&writer, None, &[("v", declared)], message).unwrap_err();
+        assert!(
+            reason.ends_with(&format!("declare the column {advice}")),
+            "{reason}"
+        );
+        assert_eq!(
+            read(&writer, None, &[("v", advised)], message).unwrap(),
+            format!("+I[{wanted}]")
+        );
+    }
+}
+
+#[test]
 fn the_tables_own_schema_gives_aliases_and_defaults() {
     let declared = r#"{"type": "record", "name": "R", "fields": [{"name": "new", "type": "int", "aliases": ["old"]},
         {"name": "tags", "type": [{"type": "array", "items": "string"}, "null"], "default": ["x"]}]}"#;

@@ -6,7 +6,7 @@
 
 mod json;
 mod schema;
-mod units;
+pub(super) mod units;
 mod value;
 
 pub(super) use json::put_json;

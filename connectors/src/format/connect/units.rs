@@ -10,7 +10,7 @@ use arrow::datatypes::TimeUnit::{self, Microsecond, Millisecond, Nanosecond, Sec
 use std::ops::Range;
 
 /// Days since 1970 of the years 0001 to 9999.
-pub(super) const SQL_DAYS: Range<i64> = -719_162..2_932_897;
+pub(in crate::format) const SQL_DAYS: Range<i64> = -719_162..2_932_897;
 /// The years 1990 to 2199.
 const RECENT_DAYS: Range<i64> = 7_305..84_006;
 /// Distances from 1970 at which no other unit gives a date within the same distances: 84 days to 230 years.
@@ -23,18 +23,25 @@ pub(super) struct Inferred {
     pub is_certain: bool,
 }
 
-pub(super) fn days(count: i64, unit: TimeUnit) -> i64 {
+fn days(count: i64, unit: TimeUnit) -> i64 {
     from_unit(count, unit).0.div_euclid(SECONDS_PER_DAY)
+}
+
+/// The first and the last day of the calendar stand for "always" and "never".
+fn is_limit(count: i64, unit: TimeUnit) -> bool {
+    [SQL_DAYS.start, SQL_DAYS.end - 1].contains(&days(count, unit))
+}
+
+/// Whether a count is a date that tables usually hold.
+pub(in crate::format) fn is_likely(count: i64, unit: TimeUnit) -> bool {
+    count == 0 || UNAMBIGUOUS_DAYS.contains(&days(count, unit).abs()) || is_limit(count, unit)
 }
 
 /// The unit of a count since 1970 in a column whose precision is `declared`. It depends on nothing else, so a retraction
 /// gets the value of its insertion.
 pub(super) fn of_timestamp(count: i64, declared: TimeUnit) -> Inferred {
     let declared = if declared == Second { Millisecond } else { declared };
-    let is_usual = |unit| count == 0 || UNAMBIGUOUS_DAYS.contains(&days(count, unit).abs());
-    // The first and the last day of the calendar stand for "always" and "never".
-    let is_limit = |unit| [SQL_DAYS.start, SQL_DAYS.end - 1].contains(&days(count, unit));
-    if is_usual(declared) || is_limit(declared) {
+    if is_likely(count, declared) {
         return Inferred {
             unit: declared,
             is_certain: true,
@@ -42,7 +49,7 @@ pub(super) fn of_timestamp(count: i64, declared: TimeUnit) -> Inferred {
     }
     let units = || [declared, Millisecond, Microsecond, Nanosecond].into_iter();
     let unit = units()
-        .find(|unit| is_limit(*unit) || RECENT_DAYS.contains(&days(count, *unit)))
+        .find(|unit| is_limit(count, *unit) || RECENT_DAYS.contains(&days(count, *unit)))
         .or_else(|| units().find(|unit| SQL_DAYS.contains(&days(count, *unit))));
     Inferred {
         unit: unit.unwrap_or(Nanosecond),
@@ -67,7 +74,7 @@ pub(super) fn of_time(count: i64, database: Database) -> Inferred {
     }
 }
 
-pub(super) fn name(unit: TimeUnit) -> &'static str {
+pub(in crate::format) fn name(unit: TimeUnit) -> &'static str {
     match unit {
         Second => "seconds",
         Millisecond => "milliseconds",
@@ -77,7 +84,7 @@ pub(super) fn name(unit: TimeUnit) -> &'static str {
 }
 
 /// The precision in SQL.
-pub(super) fn digits(unit: TimeUnit) -> u32 {
+pub(in crate::format) fn digits(unit: TimeUnit) -> u32 {
     per_second(unit).ilog10()
 }
 

@@ -196,6 +196,8 @@ fn what_a_message_without_schema_leaves_open_is_reported() {
         &[("decimal.handling.mode", "precise")],
     );
     assert_eq!(outcome.warnings, "");
+    let unscaled = replay("postgres/types", BARE, &table(&[("price", D::Float64)]), &[]);
+    assert!(unscaled.messages[0].contains("base64"), "{unscaled:?}");
 }
 
 #[test]
@@ -473,5 +475,54 @@ fn nanoseconds_and_kafka_connects_own_types() {
                 [format!("+I[1, {wanted}]")]
             );
         }
+    }
+}
+
+#[test]
+fn an_update_that_names_fewer_old_columns_is_reported_where_they_are_unknown() {
+    let table = table(&[("s", D::Utf8), ("n", D::Int32)]);
+    for (format, message, is_reported) in [
+        (
+            "debezium-json",
+            r#"{"op":"u","before":{"id":1,"n":1},"after":{"id":1,"s":"a","n":2}}"#,
+            true,
+        ),
+        (
+            "ogg-json",
+            r#"{"op_type":"U","before":{"id":1},"after":{"id":1,"s":"a","n":2}}"#,
+            true,
+        ),
+        (
+            "ogg-json",
+            r#"{"op_type":"U","before":{"id":1,"s":"a","n":1},"after":{"id":1,"n":2}}"#,
+            false,
+        ),
+        (
+            "maxwell-json",
+            r#"{"type":"update","old":{"n":1},"data":{"id":1,"s":"a","n":2}}"#,
+            false,
+        ),
+    ] {
+        let outcome = written(format, &table, &[message]);
+        assert!(outcome.messages[0].ends_with("+U[1, a, 2]"), "{outcome:?}");
+        assert_eq!(
+            !outcome.warnings.is_empty(),
+            is_reported,
+            "{message}: {outcome:?}"
+        );
+    }
+}
+
+#[test]
+fn a_toast_placeholder_in_a_plain_row_is_reported() {
+    let table = table(&[("body", D::Utf8)]);
+    let wrapped = replay("postgres/toast_default", PLAIN_ROWS, &table, &[]);
+    let bare = written(
+        "json",
+        &table,
+        &[r#"{"id":1,"body":"__debezium_unavailable_value"}"#],
+    );
+    for outcome in [wrapped, bare] {
+        assert!(outcome.warnings.contains("TOAST"), "{}", outcome.warnings);
     }
 }

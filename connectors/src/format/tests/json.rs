@@ -253,7 +253,7 @@ fn times_name_the_option_that_reads_them() {
         );
         let error = read_time("ISO-8601", false, &format!("\"{text}\"")).unwrap_err();
         assert!(
-            error.ends_with("; it is an instant: declare the column as TIMESTAMP_LTZ"),
+            error.ends_with("; it is an instant: declare the column TIMESTAMP_LTZ"),
             "{error}"
         );
     }
@@ -281,7 +281,7 @@ fn times_name_the_option_that_reads_them() {
             "SQL",
             false,
             "\"2024-05-01T12:00:00Z\"",
-            "declare the column as TIMESTAMP_LTZ, and set",
+            "declare the column TIMESTAMP_LTZ, and set",
         ),
         ("SQL", false, "1714564800000", "TO_TIMESTAMP_LTZ"),
     ] {

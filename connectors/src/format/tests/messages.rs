@@ -401,3 +401,27 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn advice_names_an_option_with_the_tables_prefix() {
+    let columns = [("t", D::Timestamp(TimeUnit::Millisecond, None))];
+    let message = br#"{"t":"2024-05-01T10:00:01"}"#;
+    let reason = read(&format("json", &[], &columns), message).unwrap_err();
+    assert!(
+        reason.contains("'value.json.timestamp-format.standard' = 'ISO-8601'"),
+        "{reason}"
+    );
+    let advised = format("json", &[("timestamp-format.standard", "ISO-8601")], &columns);
+    assert_eq!(
+        printed(&read(&advised, message).unwrap().0),
+        "+I[2024-05-01T10:00:01]"
+    );
+}
+
+#[test]
+fn the_advice_for_a_raw_number_reads_its_text() {
+    let reason = read(&format("raw", &[], &[("v", D::Int32)]), b"12").unwrap_err();
+    assert!(reason.ends_with("declare the column STRING"), "{reason}");
+    let (rows, _) = read(&format("raw", &[], &[("v", D::Utf8)]), b"12").unwrap();
+    assert_eq!(printed(&rows), "+I[12]");
+}

@@ -1,10 +1,9 @@
 //! Why a CSV record cannot be read, and which option or declaration reads it. Pure.
 
-use super::advice;
-use super::column::Column;
-use super::csv_header::CsvLayout;
-use super::csv_options::CsvOptions;
-use super::csv_records::fields;
+use crate::format::column::Column;
+use crate::format::csv_header::CsvLayout;
+use crate::format::csv_options::CsvOptions;
+use crate::format::csv_records::fields;
 
 /// What stands for NULL in files that people have.
 const NULLS: [&str; 14] = [
@@ -13,18 +12,25 @@ const NULLS: [&str; 14] = [
 
 /// Says what reads a field that is no value of its column.
 #[cold]
-pub(super) fn of_value(column: &Column, options: &CsvOptions, text: &[u8], reason: String) -> String {
+pub(in crate::format) fn of_value(
+    column: &Column,
+    options: &CsvOptions,
+    text: &[u8],
+    reason: String,
+) -> String {
     let shown = String::from_utf8_lossy(text);
     let shown = shown.trim();
     if column.is_text() {
         return format!("{reason}; {}", encoding(text));
     }
-    // A spreadsheet's errors begin with a '#'.
-    let is_null = NULLS.iter().any(|null| shown.eq_ignore_ascii_case(null)) || shown.starts_with('#');
+    // A spreadsheet's errors are such as '#DIV/0!' and '#NAME?'.
+    let is_error = shown.starts_with('#') && shown.ends_with(['!', '?']);
+    let is_null = is_error || NULLS.iter().any(|null| shown.eq_ignore_ascii_case(null));
     if is_null && options.null_literal.is_none() {
-        return format!("{reason}; 'csv.null-literal' = '{shown}' reads it as NULL");
+        let literal = super::literal(&String::from_utf8_lossy(text));
+        return format!("{reason}; 'csv.null-literal' = {literal} reads it as NULL");
     }
-    match advice::of_value(&column.name, column.data_type(), text) {
+    match super::of_value(&column.name, column.data_type(), text) {
         Some(advice) if !shown.is_empty() => format!("{reason}; {advice}"),
         _ => reason,
     }
@@ -40,7 +46,7 @@ fn encoding(text: &[u8]) -> &'static str {
 
 /// The error of a record that has not as many fields as it should.
 #[cold]
-pub(super) fn wrong_count(found: usize, layout: &CsvLayout) -> String {
+pub(in crate::format) fn wrong_count(found: usize, layout: &CsvLayout) -> String {
     let plural = |count: usize| if count == 1 { "" } else { "s" };
     let width = layout.fields.len();
     let wanted = match layout.leaves_names_out {
@@ -52,7 +58,7 @@ pub(super) fn wrong_count(found: usize, layout: &CsvLayout) -> String {
 
 /// Adds to the reason why a record fails what its other fields tell of the cause.
 #[cold]
-pub(super) fn of_record(
+pub(in crate::format) fn of_record(
     options: &CsvOptions,
     layout: &CsvLayout,
     record: &[u8],
@@ -81,7 +87,7 @@ pub(super) fn of_record(
     }
     if found > width {
         let reason = wrong_count(found, layout);
-        let delimiter = char::from(options.delimiter);
+        let delimiter = String::from_utf8_lossy(&options.delimiter_bytes);
         return match layout.leaves_names_out {
             true => format!("{reason}; a field that holds '{delimiter}' must be in quotes"),
             false => format!(
@@ -103,7 +109,7 @@ fn count(options: &CsvOptions, record: &[u8]) -> usize {
 }
 
 /// Another delimiter that cuts a record as it should be, as the option spells it.
-pub(super) fn other_delimiter(
+pub(in crate::format) fn other_delimiter(
     options: &CsvOptions,
     record: &[u8],
     fits: impl Fn(usize) -> bool,
@@ -115,6 +121,7 @@ pub(super) fn other_delimiter(
     let found = others.find(|(byte, _)| {
         let other = CsvOptions {
             delimiter: *byte,
+            delimiter_bytes: vec![*byte],
             ..options.clone()
         };
         fits(fields(&other, record).len())
