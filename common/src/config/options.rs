@@ -64,6 +64,7 @@ options! {
     REST_PORT: u16 = "rest.port", Some("8081"), Process, "Port of a coordinator's REST interface.";
     REST_BIND_ADDRESS: String = "rest.bind-address", None, Process, "Address that a coordinator's REST interface binds if it is not `rest.address`: `0.0.0.0` for all of the machine's. Without tokens or client certificates, whoever reaches it can submit and cancel jobs.";
     REST_BIND_PORT: u16 = "rest.bind-port", None, Process, "Port that a coordinator's REST interface binds if it is not `rest.port`.";
+    REST_ALLOWED_HOSTS: String = "rest.allowed-hosts", None, Process, "Names by which clients may reach REST, separated by commas, besides IP addresses, `localhost` and the coordinators' configured names; `*` for all. Without it, REST on loopback with neither tokens nor TLS refuses other names, against DNS rebinding, and any other REST admits all.";
     WEB_SUBMIT: bool = "web.submit.enable", Some("true"), Process, "Whether the web page runs scripts. As in Flink, other clients of REST are not affected: tokens decide what they may do.";
     WEB_CANCEL: bool = "web.cancel.enable", Some("true"), Process, "Whether the web page cancels jobs. Other clients of REST are not affected.";
     WEB_ALLOW_ORIGIN: String = "web.access-control-allow-origin", None, Process, "Sites whose pages may use REST beside the coordinators' own, like `https://ops.example.com`, separated by commas; `*` for all, which is Flink's default.";

@@ -12,6 +12,7 @@ mod forward;
 mod gate;
 mod handlers;
 mod history;
+mod hosts;
 mod leaders_view;
 mod levels;
 mod metrics;

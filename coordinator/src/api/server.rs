@@ -1,5 +1,6 @@
 //! The listening side: routes, connections and their limits.
 
+use super::hosts::AllowedHosts;
 use super::{
     Api, ApiDeps, ApiError, access, flink, gate, handlers, history, metrics, page, recorder, results, submit,
 };
@@ -11,7 +12,7 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use holdfast_common::limits;
-use holdfast_runtime::security::Door;
+use holdfast_runtime::security::{self, Door};
 use holdfast_runtime::{Listener, Stream};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -27,6 +28,9 @@ use tower::Service;
 /// # Errors
 /// If the listener is closed under it.
 pub async fn serve(listener: TcpListener, deps: ApiDeps) -> std::io::Result<()> {
+    let is_secured = security::tokens().is_some() || security::tls(Door::Rest).is_some();
+    let is_loopback = listener.local_addr()?.ip().to_canonical().is_loopback();
+    let hosts = Arc::new(AllowedHosts::new(&deps.config, is_loopback && !is_secured));
     let listener = Listener::from(listener).guarded(Door::Rest);
     let api = Arc::new(Api::new(deps));
     let router = router(api.clone());
@@ -43,22 +47,27 @@ pub async fn serve(listener: TcpListener, deps: ApiDeps) -> std::io::Result<()> 
             |error: &std::io::Error| tracing::warn!(%error, "a REST connection could not be accepted");
         let stream = listener.next(refused).await;
         let (api, router) = (api.clone(), router.clone());
+        let hosts = hosts.clone();
         connections.spawn(async move {
-            connection(stream, api, router).await;
+            connection(stream, api, router, hosts).await;
             drop(permit);
         });
         while connections.try_join_next().is_some() {}
     }
 }
 
-async fn connection(stream: Stream, api: Arc<Api>, router: Router) {
+async fn connection(stream: Stream, api: Arc<Api>, router: Router, hosts: Arc<AllowedHosts>) {
     if let Err(error) = stream.set_nodelay() {
         tracing::debug!(%error, "no TCP_NODELAY on a REST connection");
     }
     let service = hyper::service::service_fn(move |mut request: hyper::Request<Incoming>| {
         let (api, router) = (api.clone(), router.clone());
+        let hosts = hosts.clone();
         async move {
             let members = || api.members().into_iter().map(|member| member.addr.rest).collect();
+            if let Some(refusal) = hosts.refusal(&request, members) {
+                return Ok(refusal);
+            }
             let sender = api.browsers.sender(request.headers_mut(), members);
             let at_once = page::file(request.method(), request.uri().path())
                 .or_else(|| api.browsers.answer(&sender, &request))

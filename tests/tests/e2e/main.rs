@@ -16,6 +16,7 @@ mod drawn;
 mod first_run;
 mod full_disk;
 mod handover;
+mod host_names;
 mod hung;
 mod idempotent_submit;
 mod jdbc;
