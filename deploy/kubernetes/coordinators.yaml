@@ -20,11 +20,13 @@ spec:
         runAsGroup: 9999
         fsGroup: 9999
         seccompProfile: {type: RuntimeDefault}
-      # With three nodes or more, no node holds a majority. The coordinator of a drained node waits for a free one.
+      # With three schedulable nodes or more, no node holds a majority.
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
+          # A tainted node, such as the control plane's, does not count as a free one.
+          nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: coordinator}
       containers:
