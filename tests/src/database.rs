@@ -6,7 +6,7 @@ use crate::{binary, process};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use std::fs::File;
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -47,6 +47,20 @@ pub struct Server {
     pub port: u16,
     home: TempDir,
     child: Option<Child>,
+}
+
+/// PgBouncer on 127.0.0.1. Dropping it ends it.
+pub struct Pooler {
+    /// Where it listens.
+    pub port: u16,
+    child: Child,
+}
+
+impl Drop for Pooler {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
 }
 
 /// Below the ports of outgoing connections, one of which could take the port while its server is dead.
@@ -222,9 +236,8 @@ impl Server {
         let signed = "-CA authority.pem -CAkey authority.key -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1";
         for (name, more) in [("authority", ""), ("server", signed), (SHOP, signed)] {
             let key = format!("-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key");
-            run(self.command(
-                "openssl",
-                &format!("req -x509 {key} -subj /CN={name} -out {name}.pem {more}"),
+            self.openssl(&format!(
+                "req -x509 {key} -subj /CN={name} -out {name}.pem {more}"
             ))?;
         }
         if self.product == Product::Postgres {
@@ -235,6 +248,49 @@ impl Server {
         }
         self.kill_9()?;
         self.restart()
+    }
+
+    /// Runs `openssl` in the server's directory.
+    ///
+    /// # Errors
+    /// If it is not installed, or fails.
+    pub fn openssl(&self, arguments: &str) -> Result<()> {
+        run(self.command("openssl", arguments)).map(drop)
+    }
+
+    /// Starts PgBouncer in transaction mode before this PostgreSQL, with one server connection for all clients.
+    ///
+    /// # Errors
+    /// Without Debian's package `pgbouncer`.
+    pub fn start_pooler(&self) -> Result<Pooler> {
+        let port = free_port()?;
+        std::fs::write(self.file("users"), format!("\"{SHOP}\" \"{SHOP}\"\n"))?;
+        let settings = format!(
+            "[databases]\n{SHOP} = host=127.0.0.1 port={}\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\n\
+             unix_socket_dir =\nauth_type = plain\nauth_file = users\npool_mode = transaction\ndefault_pool_size = 1\n",
+            self.port
+        );
+        std::fs::write(self.file("pooler.ini"), settings)?;
+        let child = self.command("pgbouncer", "-q pooler.ini").spawn();
+        let pooler = Pooler {
+            port,
+            child: child.context("install the package pgbouncer")?,
+        };
+        wait::until_true("the pooler to listen", LATER, || {
+            Ok(TcpStream::connect(("127.0.0.1", port)).is_ok())
+        })?;
+        Ok(pooler)
+    }
+
+    /// [`Self::sql`] through a pooler.
+    ///
+    /// # Errors
+    /// If the server refuses.
+    pub fn sql_through(&self, pooler: &Pooler, sql: &str) -> Result<String> {
+        let arguments = format!("-XAtq -h 127.0.0.1 -p {} -U {SHOP} -d {SHOP}", pooler.port);
+        let mut command = self.command(postgres_program("psql")?, &arguments);
+        command.env("PGPASSWORD", SHOP).args(["-c", sql]);
+        run(command)
     }
 
     /// A file in the server's directory.
@@ -293,7 +349,11 @@ impl Server {
         self.client(self.either(database, "root"), database, sql)
     }
 
-    fn as_root(&self, sql: &str) -> Result<String> {
+    /// Runs statements as the administrator.
+    ///
+    /// # Errors
+    /// If the server refuses.
+    pub fn as_root(&self, sql: &str) -> Result<String> {
         self.client("root", self.either("postgres", "mysql"), sql)
     }
 

@@ -2,7 +2,6 @@
 
 use crate::mysql::MySql;
 use crate::postgres::Postgres;
-use crate::table::Parameter;
 use crate::tls::Mode;
 use crate::{Cause, Dialect, Error, Table};
 use std::time::Duration;
@@ -40,13 +39,19 @@ impl Connection {
             };
             result = within(database.connect_timeout, connect(database.tls.mode)).await;
             if database.tls.mode == Mode::Prefer && result.as_ref().is_err_and(|e| e.cause == Cause::Tls) {
+                if let Err(error) = &result {
+                    tracing::debug!(host, %error, "connecting without TLS, as sslmode=prefer allows");
+                }
                 result = within(database.connect_timeout, connect(Mode::Disable)).await;
             }
             if !result.as_ref().is_err_and(|e| e.cause == Cause::Passing) {
                 break;
             }
         }
-        result.map_err(|e| e.about("cannot connect"))
+        result.map_err(|error| match error.cause {
+            cause if cause.is_of_row() => error.about("cannot connect").with_cause(Cause::Refused),
+            _ => error.about("cannot connect"),
+        })
     }
 
     /// As [`Self::open`], but waits for a server that is away.
@@ -58,18 +63,12 @@ impl Connection {
             match Self::open(table, label).await {
                 Err(error) if error.cause == Cause::Passing => {
                     if began.elapsed() >= patience {
-                        return Err(error.about(&format!("the server has been away for {patience:?}")));
+                        let away = format!("the server has been away for {patience:?}");
+                        return Err(error.about(&away).with_cause(Cause::Unreachable));
                     }
                 }
                 result => return result,
             }
-        }
-    }
-
-    pub(crate) async fn execute(&mut self, sql: &str, parameters: &[Parameter<'_>]) -> Result<(), Error> {
-        match self {
-            Self::Postgres(postgres) => postgres.execute(sql, parameters).await,
-            Self::MySql(mysql) => mysql.execute(sql, parameters).await,
         }
     }
 }

@@ -35,19 +35,30 @@ impl Dialect {
 
     /// `table` or `schema.table` as SQL.
     pub(crate) fn qualified(self, name: &str) -> String {
+        self.parts(name).join(".")
+    }
+
+    /// The name that [`Self::quote`] was given.
+    pub(crate) fn unquote(self, quoted: &str) -> String {
+        let mark = self.mark();
+        let inner = quoted.strip_prefix(mark).and_then(|rest| rest.strip_suffix(mark));
+        inner
+            .unwrap_or(quoted)
+            .replace(&format!("{mark}{mark}"), &mark.to_string())
+    }
+
+    /// The parts of `table` or `schema.table`, each as SQL.
+    pub(crate) fn parts(self, name: &str) -> Vec<String> {
         // Flink puts backquotes around the whole name, so its users write db`.`table.
         if self == Self::MySql && name.contains("`.`") && !name.starts_with('`') {
-            return self.qualified(&format!("`{name}`"));
+            return self.parts(&format!("`{name}`"));
         }
         let mut quoted = false;
         let parts = name.split(|c| {
             quoted ^= c == self.mark();
             c == '.' && !quoted
         });
-        parts
-            .map(|part| self.name(part.trim()))
-            .collect::<Vec<_>>()
-            .join(".")
+        parts.map(|part| self.name(part.trim())).collect()
     }
 }
 

@@ -7,25 +7,63 @@ pub struct Error {
     /// What callers decide by.
     pub cause: Cause,
     text: String,
+    /// The database's name of the NOT NULL column that got a NULL.
+    pub(crate) null_column: Option<String>,
 }
 
 /// The kinds of [`Error`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// No connection, no answer in time, or a deadlock. Another try may help; the statement may have been carried out.
+    /// No connection, or no answer in time. Another try may help; the statement may have been carried out.
     Passing,
+    /// The server stayed away for as long as the table's options allow.
+    Unreachable,
+    /// The transaction was rolled back for the sake of another one. Another try may help.
+    Deadlock,
     /// The two sides do not agree on TLS.
     Tls,
     /// A table, a column, a constraint or a right is missing.
     Schema,
     /// A value does not fit its column.
     Value,
-    /// Two rows of one statement have keys that the database takes for the same.
+    /// A constraint, a policy or a trigger refuses a row.
+    Constraint,
+    /// A unique index or a foreign key refuses a change because of another row.
+    Conflict,
+    /// A constraint refuses the commit. Later changes in the same transaction could satisfy it.
+    DeferredConstraint,
+    /// The database takes two different keys for the same.
     SameKey,
     /// A newer attempt of the job writes to the table.
     Superseded,
-    /// Anything else that no repetition mends, such as a wrong password.
+    /// Any other permanent error, such as a wrong password.
     Refused,
+}
+
+impl Cause {
+    /// Whether repeating the call at once may succeed.
+    #[must_use]
+    pub fn is_retriable(self) -> bool {
+        matches!(self, Self::Passing | Self::Deadlock)
+    }
+
+    /// Whether the same call fails the same way until somebody changes the data, the database or the script.
+    #[must_use]
+    pub fn is_permanent(self) -> bool {
+        !self.is_retriable() && !matches!(self, Self::Unreachable | Self::Superseded)
+    }
+
+    /// Whether other rows than the one that failed may be accepted.
+    #[must_use]
+    pub fn is_of_row(self) -> bool {
+        matches!(self, Self::Value | Self::Constraint) || self.depends_on_other_rows()
+    }
+
+    /// Whether the same change may be accepted when other rows are different.
+    #[must_use]
+    pub fn depends_on_other_rows(self) -> bool {
+        matches!(self, Self::Conflict | Self::DeferredConstraint | Self::SameKey)
+    }
 }
 
 impl Error {
@@ -34,17 +72,25 @@ impl Error {
         const CHARACTERS_MAX: usize = 2000;
         let characters = text.as_ref().chars().take(CHARACTERS_MAX);
         let text = characters.map(|c| if c.is_control() { ' ' } else { c }).collect();
-        Self { cause, text }
+        Self {
+            cause,
+            text,
+            null_column: None,
+        }
     }
 
     pub(crate) fn about(self, what: &str) -> Self {
         Self::new(self.cause, format!("{what}: {self}"))
     }
 
+    pub(crate) fn with_cause(self, cause: Cause) -> Self {
+        Self { cause, ..self }
+    }
+
     pub(crate) fn of_io(error: &std::io::Error) -> Self {
-        match error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()) {
-            true => Self::new(Cause::Tls, format!("no TLS: {error}")),
-            false => Self::new(Cause::Passing, error.to_string()),
+        match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(tls) => Self::new(Cause::Tls, format!("no TLS: {error}{}", crate::tls::advice(tls))),
+            None => Self::new(Cause::Passing, error.to_string()),
         }
     }
 }

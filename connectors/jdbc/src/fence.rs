@@ -4,6 +4,9 @@
 //! Each subtask of a sink has one seat at the server. A writer ends the connection that holds its seat before it writes,
 //! unless that connection is of a newer attempt; then the writer gives up. Nothing is stored, and every user may end their
 //! own connections.
+//!
+//! Behind a pooler, an idle connection of PostgreSQL may serve another client at any moment. So only connections within a
+//! transaction are ended there, and each transaction begins by looking for a newer attempt.
 
 use crate::connection::Connection;
 use crate::mysql::MySql;
@@ -12,6 +15,10 @@ use crate::{Cause, Error};
 use std::time::Duration;
 
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// In the label of a writer that checks its seat in each transaction. The idle connections of older builds must be ended.
+const CHECKS_SEAT: &str = "tx";
+const OTHERS: &str = "FROM pg_stat_get_activity(NULL) WHERE pid <> pg_backend_pid() \
+    AND usesysid = (SELECT usesysid FROM pg_stat_get_activity(pg_backend_pid()))";
 
 /// Who writes.
 #[derive(Debug, Clone, Copy)]
@@ -24,21 +31,21 @@ pub struct Seat {
 
 impl Seat {
     pub(crate) fn label(self) -> String {
-        format!("{:016x} {}", self.id, self.attempt)
+        format!("{CHECKS_SEAT} {:016x} {}", self.id, self.attempt)
     }
 
-    /// Returns when no other connection holds the seat.
-    pub(crate) async fn take(self, connection: &mut Connection) -> Result<(), Error> {
+    /// Returns when no other connection holds the seat, or `false` if the database has no means to tell.
+    pub(crate) async fn take(self, connection: &mut Connection) -> Result<bool, Error> {
         let taken = match connection {
             Connection::Postgres(postgres) => self.by_label(postgres).await,
             Connection::MySql(mysql) => self.by_lock(mysql).await,
         };
         match taken {
-            Err(error) if !matches!(error.cause, Cause::Passing | Cause::Superseded) => {
+            Err(error) if error.cause.is_permanent() => {
                 tracing::warn!(%error, "the database cannot keep out the writes of older attempts");
-                Ok(())
+                Ok(false)
             }
-            taken => taken,
+            taken => taken.map(|()| true),
         }
     }
 
@@ -52,25 +59,34 @@ impl Seat {
         }
     }
 
-    async fn by_label(self, postgres: &Postgres) -> Result<(), Error> {
-        let attempt = format!(
+    /// The attempt in the label of a connection that has this seat, else NULL.
+    fn labelled_attempt(self) -> String {
+        format!(
             "substring(application_name FROM ' {:016x} ([0-9]+)$')::numeric",
             self.id
-        );
-        let others = "FROM pg_stat_activity WHERE usename = session_user AND pid <> pg_backend_pid()";
+        )
+    }
+
+    /// Runs the statements `begin`, and fails if a newer attempt is connected. One that connects later ends this transaction.
+    pub(crate) async fn begin(self, postgres: &Postgres, begin: &str) -> Result<(), Error> {
+        let sql = format!("{begin}; SELECT max({}) {OTHERS}", self.labelled_attempt());
+        self.yield_to(postgres.number(&sql).await?.unwrap_or(0))
+    }
+
+    async fn by_label(self, postgres: &Postgres) -> Result<(), Error> {
         let end = format!(
-            "SELECT pg_terminate_backend(pid) {others} AND {attempt} <= {}",
+            "SELECT count(pg_terminate_backend(pid)) {OTHERS} AND {} <= {} \
+             AND (state IS DISTINCT FROM 'idle' OR application_name NOT LIKE '% {CHECKS_SEAT} %')",
+            self.labelled_attempt(),
             self.attempt
         );
-        while let Some(newest) = postgres
-            .number(&format!("SELECT max({attempt}) {others}"))
-            .await?
-        {
-            self.yield_to(newest)?;
-            postgres.number(&end).await?;
+        loop {
+            self.begin(postgres, "").await?;
+            if postgres.number(&end).await?.is_none_or(|ended| ended == 0) {
+                return Ok(());
+            }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
-        Ok(())
     }
 
     /// MySQL shows no label of a connection and lists no locks, but it tells who holds a lock of a given name. So a

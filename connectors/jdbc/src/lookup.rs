@@ -1,16 +1,19 @@
-//! Asks a table for the rows of keys, many keys in a statement, and tries again after passing trouble.
+//! Asks a table for the rows of keys, many keys in a statement, with retries.
 //!
-//! The database says which keys a row belongs to. Its equality is not that of bytes: MySQL takes `a` for `A`, and
-//! PostgreSQL one UUID for another in capitals.
+//! The database only finds candidates. Its equality is wider than SQL's on the declared types: MySQL takes `a` for `A` and
+//! `abc` for 0, and PostgreSQL one UUID for another in capitals. A candidate belongs to the key that a scan would read from
+//! it. A key that the column's type cannot hold has no rows.
 
 use crate::connection::{Connection, within};
-use crate::scan::RowStream;
+use crate::sql::Sql;
+use crate::stored::{Fit, StoredColumn};
 use crate::table::Parameter;
-use crate::{Cause, Error, Kind, Rows, Table};
+use crate::{Cause, Error, Rows, Table};
 use futures::TryStreamExt;
+use std::collections::HashMap;
 use std::time::Duration;
 
-/// A function of PostgreSQL takes a hundred arguments, and each row that is found is compared with each key.
+/// Few enough that the databases use an index, and that one invalid key is found in a few statements.
 const STATEMENT_KEYS_MAX: usize = 64;
 /// All rows of one call.
 const FOUND_BYTES_MAX: usize = 256 << 20;
@@ -18,77 +21,90 @@ const FOUND_BYTES_MAX: usize = 256 << 20;
 const STATEMENT_DEADLINE: Duration = Duration::from_secs(300);
 const LABEL: &str = "lookup";
 
+/// Turns the database's text of a value in the column with this index into the text that an equal key has. `None` if the
+/// text is not of the declared type.
+pub type Respell<'a> = &'a dyn Fn(usize, &[u8]) -> Option<Vec<u8>>;
+
+struct Session {
+    connection: Connection,
+    stored: Vec<StoredColumn>,
+}
+
 /// One subtask's connection for lookups.
 pub struct Finder<'a> {
     table: &'a Table,
-    /// The places of the columns that are compared, and of those that are read.
+    /// The indexes of the columns that are compared, and of those that are read.
     key: &'a [usize],
     columns: &'a [usize],
+    respell: Respell<'a>,
     retries_max: u32,
-    /// `None` after passing trouble.
-    connection: Option<Connection>,
-    /// The connection has not been asked yet.
-    is_new: bool,
+    /// `None` after a lost connection.
+    session: Option<Session>,
 }
 
 impl<'a> Finder<'a> {
     /// Connects and checks the table. A statement is repeated `retries_max` times at most.
     ///
     /// # Errors
-    /// At the first failure, so that a wrong address or name is told at once.
+    /// At the first failure, so that a wrong address or name is reported at once.
     pub async fn open(
         table: &'a Table,
         key: &'a [usize],
         columns: &'a [usize],
+        respell: Respell<'a>,
         retries_max: u32,
     ) -> Result<Self, Error> {
         let mut finder = Self {
             table,
             key,
             columns,
+            respell,
             retries_max,
-            connection: Some(Connection::open(table, LABEL).await?),
-            is_new: true,
+            session: None,
         };
-        let mut nothing = Rows::new(key.len());
-        key.iter().for_each(|_| nothing.push(None));
-        finder.find(&nothing).await?;
+        let connection = Connection::open(table, LABEL).await?;
+        let mut session = within(finder.deadline(), finder.inspect(connection)).await?;
+        let mut nulls = Rows::new(key.len());
+        key.iter().for_each(|_| nulls.push(None));
+        within(finder.deadline(), finder.probe(&mut session, &nulls, &[0])).await?;
+        finder.session = Some(session);
         Ok(finder)
     }
 
-    /// The rows of each of `keys`, in their order.
+    fn deadline(&self) -> Duration {
+        self.table.database.socket_timeout.unwrap_or(STATEMENT_DEADLINE)
+    }
+
+    async fn inspect(&self, mut connection: Connection) -> Result<Session, Error> {
+        let stored = match &mut connection {
+            Connection::Postgres(postgres) => postgres.key_types(self.table, self.key).await?,
+            Connection::MySql(mysql) => mysql.columns(self.table).await?,
+        };
+        Ok(Session { connection, stored })
+    }
+
+    /// The rows of each of `keys`, in their order. The keys differ from each other and have no NULL.
     ///
     /// # Errors
     /// If the database refuses or stays away, or the rows are too many.
     pub async fn find(&mut self, keys: &Rows) -> Result<Vec<Rows>, Error> {
-        let (table, mut found) = (self.table, Vec::with_capacity(keys.count()));
-        let deadline = table.database.socket_timeout.unwrap_or(STATEMENT_DEADLINE);
-        let (mut retries, mut bytes) = (0, 0);
+        let mut found = Vec::with_capacity(keys.count());
+        let mut retries = 0;
+        let mut bytes = 0;
         while found.len() < keys.count() {
-            let mut connection = match self.connection.take() {
-                Some(connection) => connection,
-                None => Connection::reopen(table, LABEL).await?,
-            };
             let asked = found.len()..keys.count().min(found.len() + STATEMENT_KEYS_MAX);
-            match within(
-                deadline,
-                self.ask(
-                    &mut connection,
-                    keys,
-                    asked,
-                    FOUND_BYTES_MAX.saturating_sub(bytes),
-                ),
-            )
-            .await
+            match self
+                .try_find(keys, asked, FOUND_BYTES_MAX.saturating_sub(bytes))
+                .await
             {
                 Ok(rows) => {
                     bytes += rows.iter().map(Rows::bytes).sum::<usize>();
                     found.extend(rows);
-                    (self.connection, self.is_new, retries) = (Some(connection), false, 0);
+                    retries = 0;
                 }
-                Err(error) if error.cause == Cause::Passing && retries < self.retries_max => {
-                    (self.is_new, retries) = (true, retries + 1);
-                    tracing::warn!(table = table.name, %error, retries, "looking up again on a new connection");
+                Err(error) if error.cause.is_retriable() && retries < self.retries_max => {
+                    retries += 1;
+                    tracing::warn!(table = self.table.name, %error, retries, "retrying a lookup on a new connection");
                 }
                 Err(error) => return Err(error),
             }
@@ -96,54 +112,135 @@ impl<'a> Finder<'a> {
         Ok(found)
     }
 
-    async fn ask(
-        &self,
-        connection: &mut Connection,
+    async fn try_find(
+        &mut self,
         keys: &Rows,
         asked: std::ops::Range<usize>,
         mut room_bytes: usize,
     ) -> Result<Vec<Rows>, Error> {
-        let table = self.table;
-        // MySQL prepares a statement for each number of keys, so the last key fills up to one of few numbers.
-        let count = asked.len().next_power_of_two();
-        let values = |at: usize| {
-            let columns = self.key.iter().map(|place| &table.columns[*place]);
-            columns.zip(keys.row((asked.start + at).min(asked.end - 1)))
-        };
-        let parameters: Vec<Parameter<'_>> = (0..count).flat_map(values).collect();
-        let sql = table.lookup(self.key, self.columns, count);
-        let mut answer: RowStream<'_> = match connection {
-            Connection::Postgres(postgres) => {
-                if self.is_new {
-                    postgres.spell_exactly().await?;
-                }
-                postgres.query(&sql, &parameters).await?
-            }
-            Connection::MySql(mysql) => {
-                let kinds = self.columns.iter().map(|place| table.columns[*place].kind);
-                let kinds = kinds.chain([Kind::Text]).collect();
-                mysql.query(table, kinds, sql, &parameters.repeat(2)).await?
+        let mut session = match self.session.take() {
+            Some(session) => session,
+            None => {
+                let connection = Connection::reopen(self.table, LABEL).await?;
+                within(self.deadline(), self.inspect(connection)).await?
             }
         };
         let mut found = vec![Rows::new(self.columns.len()); asked.len()];
-        while let Some(mut row) = answer.try_next().await? {
-            let numbers = row.pop().flatten().unwrap_or_default();
-            for number in String::from_utf8_lossy(&numbers).split(',') {
-                let Some(rows) = number
-                    .parse()
-                    .ok()
-                    .and_then(|number: usize| found.get_mut(number))
-                else {
-                    continue;
-                };
-                let before = rows.bytes();
-                row.iter().for_each(|value| rows.push(value.as_deref()));
-                room_bytes = room_bytes
-                    .checked_sub(rows.bytes() - before)
-                    .ok_or_else(too_many)?;
+        let is_possible = |key: &usize| self.is_possible(&session.stored, keys, *key);
+        let mut groups = vec![asked.clone().filter(is_possible).collect::<Vec<_>>()];
+        while let Some(group) = groups.pop() {
+            if group.is_empty() {
+                continue;
+            }
+            let values = |key: &usize| {
+                keys.row(*key)
+                    .map(|value| value.unwrap_or_default().to_vec())
+                    .collect()
+            };
+            let by_values: HashMap<Vec<Vec<u8>>, usize> =
+                group.iter().map(|key| (values(key), *key)).collect();
+            let keep = |mut row: Vec<Option<Vec<u8>>>| {
+                let stored_key = row.split_off(self.columns.len());
+                if let Some(key) = self.owner(stored_key, &by_values) {
+                    let rows = &mut found[key - asked.start];
+                    let before = rows.bytes();
+                    row.iter().for_each(|value| rows.push(value.as_deref()));
+                    room_bytes = room_bytes
+                        .checked_sub(rows.bytes() - before)
+                        .ok_or_else(too_many)?;
+                }
+                Ok(())
+            };
+            let Err(error) = within(self.deadline(), self.query(&mut session, keys, &group, "", keep)).await
+            else {
+                continue;
+            };
+            // An error of a view's own expression must not become a missing row.
+            if error.cause != Cause::Value || !self.has_invalid_key(&mut session, keys, &group).await? {
+                return Err(error);
+            }
+            if group.len() > 1 {
+                groups.extend(group.chunks(group.len().div_ceil(2)).map(<[usize]>::to_vec));
             }
         }
+        self.session = Some(session);
         Ok(found)
+    }
+
+    fn is_possible(&self, stored: &[StoredColumn], keys: &Rows, key: usize) -> bool {
+        let dialect = self.table.database.dialect;
+        self.key.iter().zip(keys.row(key)).all(|(column, value)| {
+            let declared = self.table.columns[*column].kind;
+            stored[*column]
+                .data_type
+                .fit(value.unwrap_or_default(), declared, dialect)
+                != Fit::Impossible
+        })
+    }
+
+    /// The key that a candidate with these values belongs to.
+    fn owner(&self, stored_key: Vec<Option<Vec<u8>>>, keys: &HashMap<Vec<Vec<u8>>, usize>) -> Option<usize> {
+        let stored_key: Vec<Vec<u8>> = stored_key.into_iter().collect::<Option<_>>()?;
+        keys.get(&stored_key).copied().or_else(|| {
+            let values = self.key.iter().zip(&stored_key);
+            let respelt: Option<Vec<_>> = values
+                .map(|(column, text)| (self.respell)(*column, text))
+                .collect();
+            keys.get(&respelt?).copied()
+        })
+    }
+
+    /// Whether the database refuses one of the keys, as it does a text that is not among an enum's labels.
+    async fn has_invalid_key(
+        &self,
+        session: &mut Session,
+        keys: &Rows,
+        group: &[usize],
+    ) -> Result<bool, Error> {
+        match within(self.deadline(), self.probe(session, keys, group)).await {
+            Err(error) if error.cause == Cause::Value => Ok(true),
+            probed => probed.map(|()| false),
+        }
+    }
+
+    /// Has the database check the statement and its keys without reading a row.
+    async fn probe(&self, session: &mut Session, keys: &Rows, group: &[usize]) -> Result<(), Error> {
+        self.query(session, keys, group, " LIMIT 0", |_| Ok(())).await
+    }
+
+    /// Gives `each` the candidates: the columns that are read, then those of the key.
+    async fn query(
+        &self,
+        session: &mut Session,
+        keys: &Rows,
+        group: &[usize],
+        limit: &str,
+        mut each: impl FnMut(Vec<Option<Vec<u8>>>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let table = self.table;
+        // MySQL prepares a statement for each number of keys, so keys are repeated up to one of few numbers.
+        let count = group.len().next_power_of_two();
+        let values = |key: &usize| {
+            self.key
+                .iter()
+                .map(|index| &table.columns[*index])
+                .zip(keys.row(*key))
+        };
+        let parameters: Vec<Parameter<'_>> = group.iter().cycle().take(count).flat_map(values).collect();
+        let selected = [self.columns, self.key].concat();
+        let stored = &session.stored;
+        let sql = Sql { table, stored }.lookup(self.key, &selected, count) + limit;
+        match &mut session.connection {
+            Connection::Postgres(postgres) => postgres.read(&sql, &parameters, each).await,
+            Connection::MySql(mysql) => {
+                let kinds = selected.iter().map(|index| table.columns[*index].kind).collect();
+                let mut rows = mysql.query(table, kinds, sql, &parameters).await?;
+                while let Some(row) = rows.try_next().await? {
+                    each(row)?;
+                }
+                Ok(())
+            }
+        }
     }
 }
 
@@ -152,5 +249,5 @@ fn too_many() -> Error {
         "the keys of one batch have more than {} MiB of rows; join by more columns",
         FOUND_BYTES_MAX >> 20
     );
-    Error::new(Cause::Value, text)
+    Error::new(Cause::Refused, text)
 }

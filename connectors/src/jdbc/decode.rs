@@ -110,7 +110,7 @@ fn float<T: FromStr + Into<f64> + Copy>(text: &[u8]) -> Option<T> {
     (number.into().is_finite() || !text.iter().any(u8::is_ascii_digit)).then_some(number)
 }
 
-fn bytea(text: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn bytea(text: &[u8]) -> Option<Vec<u8>> {
     let pairs = text.strip_prefix(b"\\x")?.chunks(2);
     pairs
         .map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok())

@@ -7,7 +7,7 @@
 use super::table::JdbcTable;
 use futures::TryStreamExt;
 use holdfast_dataflow::connector::SourceContext;
-use holdfast_jdbc::{Cause, Error, Range, Rows, Scanner};
+use holdfast_jdbc::{Error, Range, Rows, Scanner};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -118,7 +118,7 @@ impl Fetcher {
                             .notes
                             .tell(what, emitted, || format!("{}, {}", self.table, split.id));
                     }
-                    Err(error) if error.cause == Cause::Passing && retries < RETRIES_MAX => {
+                    Err(error) if error.cause.is_retriable() && retries < RETRIES_MAX => {
                         retries += 1;
                         tracing::warn!(table = self.table.remote.name, %error, retries, "reading on with a new connection");
                     }

@@ -2,13 +2,13 @@
 //! others.
 
 use super::cache::{Cache, CacheRule};
-use super::encode;
 use super::source::JdbcSource;
+use super::{decode, encode};
 use crate::options::Options;
-use arrow::array::ArrayRef;
+use arrow::array::{Array, ArrayRef};
 use holdfast_common::clock::SharedClock;
 use holdfast_dataflow::connector::{ConnectorError, Found, Lookup, LookupContext};
-use holdfast_jdbc::{Error, Finder, Rows};
+use holdfast_jdbc::{Dialect, Error, Finder, Rows};
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::mpsc::{self, error::TryRecvError};
@@ -28,6 +28,16 @@ impl LookupOptions {
             retries_max: options.value("lookup.max-retries")?.unwrap_or(3),
         })
     }
+}
+
+/// Appends a value of a key. Equal values have the same text.
+fn key_text(out: &mut Vec<u8>, column: &dyn Array, row: usize, dialect: Dialect) -> std::io::Result<()> {
+    let start = out.len();
+    encode::value(out, column, row, dialect)?;
+    if column.data_type().is_floating() && &out[start..] == b"-0.0" {
+        out.remove(start);
+    }
+    Ok(())
 }
 
 /// A batch whose keys are being looked up.
@@ -68,8 +78,16 @@ impl JdbcLookup {
                 let _ = answer.send(result);
                 context.wake.wake();
             };
+            let dialect = table.remote.database.dialect;
+            let respell = |column: usize, stored: &[u8]| {
+                let value =
+                    decode::column(&[Some(stored)], table.schema.field(column).data_type(), dialect).ok()?;
+                let mut text = Vec::new();
+                key_text(&mut text, &value, 0, dialect).ok().map(|()| text)
+            };
             let work = async {
-                let mut finder = Finder::open(&table.remote, &key, &columns, options.retries_max).await?;
+                let mut finder =
+                    Finder::open(&table.remote, &key, &columns, &respell, options.retries_max).await?;
                 while let Some(keys) = asked.recv().await {
                     tell(Ok(finder.find(&keys).await?));
                 }
@@ -121,7 +139,7 @@ impl Lookup for JdbcLookup {
             texts.clear();
             for column in keys {
                 let begin = key.len();
-                encode::value(&mut key, column, row, table.remote.database.dialect)
+                key_text(&mut key, column, row, table.remote.database.dialect)
                     .map_err(|e| ConnectorError::Data(format!("{table}: {e}")))?;
                 texts.push(begin..key.len());
             }

@@ -6,6 +6,8 @@ mod cache;
 mod decode;
 mod encode;
 mod fetcher;
+mod flusher;
+mod json;
 mod lookup;
 mod sink;
 mod source;

@@ -2,6 +2,7 @@
 //! database has committed all rows before its barrier, so there is nothing to commit afterwards.
 
 use super::encode;
+use super::flusher::{self, Flush, Progress};
 use super::table::{self, JdbcTable, KEYS};
 use crate::options::Options;
 use arrow::record_batch::RecordBatch;
@@ -9,10 +10,9 @@ use holdfast_common::limits::BATCH_ROWS;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkTurn, SinkWriter,
-    Wake,
 };
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_jdbc::{Changes, Seat, Writer};
+use holdfast_jdbc::{Changes, Seat};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -43,25 +43,6 @@ impl JdbcSink {
             retries_max: options.value("sink.max-retries")?.unwrap_or(3),
         })
     }
-
-    async fn run(
-        &self,
-        seat: Seat,
-        flushes: &mut mpsc::UnboundedReceiver<Flush>,
-        progress: &Progress,
-    ) -> Result<(), holdfast_jdbc::Error> {
-        let mut writer = Writer::open(&self.table.remote, seat, self.retries_max).await?;
-        while let Some(flush) = flushes.recv().await {
-            match flush {
-                Flush::Rows(changes) => writer.write(&changes).await?,
-                // Nobody listens if the checkpoint was given up.
-                Flush::Barrier(passed) => passed.send(()).unwrap_or(()),
-            }
-            progress.under_way.fetch_sub(1, Ordering::SeqCst);
-            progress.wake.wake();
-        }
-        Ok(())
-    }
 }
 
 impl Sink for JdbcSink {
@@ -81,14 +62,16 @@ impl Sink for JdbcSink {
         let progress = Arc::new(Progress {
             under_way: AtomicUsize::new(0),
             failure: OnceLock::new(),
-            wake: context.wake,
+            wake: context.wake.clone(),
         });
         let (flushes, mut waiting) = mpsc::unbounded_channel();
         let (sink, told) = (self.clone(), progress.clone());
         let task = super::spawn(move || async move {
             // The failure is there before `waiting` is dropped with the barriers in it.
-            if let Err(error) = sink.run(seat, &mut waiting, &told).await {
-                told.failure.get_or_init(|| sink.table.failed(&error));
+            if let Err(error) =
+                flusher::run(&sink.table, seat, sink.retries_max, &context, &mut waiting, &told).await
+            {
+                told.failure.get_or_init(|| error);
                 told.wake.wake();
             }
         });
@@ -102,6 +85,10 @@ impl Sink for JdbcSink {
         }))
     }
 
+    fn rejects_rows(&self) -> bool {
+        true
+    }
+
     fn commits(&self) -> bool {
         false
     }
@@ -112,24 +99,6 @@ impl Sink for JdbcSink {
 
     fn recover(&self, _: JobId, _: AttemptId, _: Option<CheckpointId>) -> Result<(), ConnectorError> {
         Ok(())
-    }
-}
-
-enum Flush {
-    Rows(Changes),
-    Barrier(std::sync::mpsc::Sender<()>),
-}
-
-/// What the task tells the slot.
-struct Progress {
-    under_way: AtomicUsize,
-    failure: OnceLock<ConnectorError>,
-    wake: Wake,
-}
-
-impl Progress {
-    fn failure(&self, table: &JdbcTable) -> ConnectorError {
-        self.failure.get().cloned().unwrap_or_else(|| table.ended())
     }
 }
 

@@ -6,7 +6,6 @@ use super::lookup::{JdbcLookup, LookupOptions};
 use super::table::{self, JdbcTable, KEYS};
 use crate::options::Options;
 use arrow::array::new_null_array;
-use arrow::datatypes::SchemaRef;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::{
@@ -31,7 +30,6 @@ const LOOK_AGAIN: Duration = Duration::from_millis(200);
 #[derive(Clone)]
 pub(crate) struct JdbcSource {
     pub(super) table: Arc<JdbcTable>,
-    schema: SchemaRef,
     /// The places of the columns that are read, ascending.
     pub(super) columns: Vec<usize>,
     partitions: Arc<[Option<Range>]>,
@@ -47,7 +45,6 @@ impl JdbcSource {
         options.flag("scan.auto-commit")?;
         Ok(Self {
             table: Arc::new(JdbcTable::new(spec, &options)?),
-            schema: spec.schema.clone(),
             columns: (0..spec.schema.fields().len())
                 .filter(|place| !spec.unread.contains(place))
                 .collect(),
@@ -66,7 +63,7 @@ impl JdbcSource {
 
     fn decode(&self, rows: &Rows) -> Result<RecordBatch, String> {
         let mut arrays = Vec::new();
-        for (place, field) in self.schema.fields().iter().enumerate() {
+        for (place, field) in self.table.schema.fields().iter().enumerate() {
             let Ok(fetched) = self.columns.binary_search(&place) else {
                 arrays.push(new_null_array(field.data_type(), rows.count()));
                 continue;
@@ -82,7 +79,8 @@ impl JdbcSource {
             arrays.push(array.map_err(|reason| format!("column '{}': {reason}", field.name()))?);
         }
         let options = RecordBatchOptions::new().with_row_count(Some(rows.count()));
-        RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options).map_err(|e| e.to_string())
+        RecordBatch::try_new_with_options(self.table.schema.clone(), arrays, &options)
+            .map_err(|e| e.to_string())
     }
 }
 

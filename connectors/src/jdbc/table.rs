@@ -1,10 +1,10 @@
 //! What source and sink share: the options, the database's table, and how errors name it. Pure.
 
 use crate::options::Options;
-use arrow::datatypes::{DataType, TimeUnit};
+use arrow::datatypes::{DataType, SchemaRef, TimeUnit};
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_jdbc::{Cause, Column, Database, Dialect, Kind, Table};
+use holdfast_jdbc::{Column, Database, Dialect, Kind, Table};
 use std::time::Duration;
 
 /// One table can be read, written and looked up, so each side takes all options.
@@ -40,6 +40,7 @@ pub(super) const KEYS: &[&str] = &[
 pub(super) struct JdbcTable {
     /// Its name in the script.
     name: String,
+    pub schema: SchemaRef,
     pub remote: Table,
 }
 
@@ -70,6 +71,7 @@ impl JdbcTable {
         }
         Ok(Self {
             name: spec.name.clone(),
+            schema: spec.schema.clone(),
             remote: Table {
                 database,
                 name: options
@@ -83,9 +85,9 @@ impl JdbcTable {
 
     pub(super) fn failed(&self, error: &holdfast_jdbc::Error) -> ConnectorError {
         let text = format!("{self}: {error}");
-        match error.cause {
-            Cause::Value => ConnectorError::Data(text),
-            _ => ConnectorError::Io(text),
+        match error.cause.is_permanent() {
+            true => ConnectorError::Data(text),
+            false => ConnectorError::Io(text),
         }
     }
 
@@ -108,18 +110,30 @@ impl std::fmt::Display for JdbcTable {
 fn kind(data_type: &DataType, dialect: Dialect) -> Option<Kind> {
     Some(match data_type {
         DataType::Boolean => Kind::Boolean,
-        DataType::Int8 | DataType::Int16 | DataType::Int32 | DataType::Int64 => Kind::Integer,
+        DataType::Int8 => Kind::Integer { bits: 8 },
+        DataType::Int16 => Kind::Integer { bits: 16 },
+        DataType::Int32 => Kind::Integer { bits: 32 },
+        DataType::Int64 => Kind::Integer { bits: 64 },
         DataType::Float32 => Kind::Float,
         DataType::Float64 => Kind::Double,
-        DataType::Decimal128(_, scale) => Kind::Decimal(*scale),
+        DataType::Decimal128(precision, scale) => Kind::Decimal {
+            precision: *precision,
+            scale: scale.unsigned_abs(),
+        },
         DataType::Utf8 => Kind::Text,
         DataType::Binary => Kind::Bytes,
-        DataType::Date32 | DataType::Time32(TimeUnit::Millisecond) | DataType::Timestamp(_, None) => {
-            Kind::Text
-        }
-        DataType::Timestamp(_, Some(_)) => Kind::Instant,
+        DataType::Date32 | DataType::Time32(TimeUnit::Millisecond) => Kind::DateOrTime,
+        DataType::Timestamp(unit, zone) => Kind::Timestamp {
+            digits: match unit {
+                TimeUnit::Second => 0,
+                TimeUnit::Millisecond => 3,
+                TimeUnit::Microsecond => 6,
+                TimeUnit::Nanosecond => 9,
+            },
+            is_instant: zone.is_some(),
+        },
         DataType::List(element) if dialect == Dialect::Postgres => {
-            kind(element.data_type(), dialect).map(|_| Kind::Text)?
+            kind(element.data_type(), dialect).map(|_| Kind::Array)?
         }
         _ => return None,
     })

@@ -1,9 +1,9 @@
 //! Scripts read and write real PostgreSQL and MariaDB servers, also while the servers and the worker are killed. The
-//! servers' own clients judge. Runs where HOLDFAST_DATABASES=1.
+//! servers' own clients judge.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use tests::cluster::{Cluster, Options};
-use tests::database::{self, Product, Server};
+use tests::database::{Product, Server};
 use tests::wait::{self, LATER};
 
 fn start(name: &str) -> Result<(Cluster, [Server; 2])> {
@@ -90,10 +90,8 @@ const MARIADB: &[Case] = &[
 ];
 
 #[test]
+#[ignore = "needs PostgreSQL and MariaDB"]
 fn jdbc_carries_all_types_both_ways() -> Result<()> {
-    if !database::wanted() {
-        return Ok(());
-    }
     let (mut cluster, servers) = start("jdbc-types")?;
     servers[0].sql("CREATE TYPE mood AS ENUM ('sad', 'glad')")?;
     for server in &servers {
@@ -152,10 +150,8 @@ fn count(server: &Server, table: &str) -> Result<u64> {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL and MariaDB"]
 fn jdbc_loses_no_row_when_servers_and_workers_die() -> Result<()> {
-    if !database::wanted() {
-        return Ok(());
-    }
     let (mut cluster, servers) = start("jdbc-kills")?;
     for mut server in servers {
         server.sql(
@@ -198,5 +194,72 @@ fn jdbc_loses_no_row_when_servers_and_workers_die() -> Result<()> {
             server.product
         );
     }
+    cluster.down()
+}
+
+/// Five rows, of which the third has a NUL and the fourth is too long for the database's table.
+fn script_with_bad_rows(cluster: &Cluster, server: &Server, options: &str, line: &str) -> Result<String> {
+    let input = cluster.out("in.json");
+    let lines = ["a", "b", r"c\u0000d", "lengthy", "e"].iter().zip(1..);
+    let lines: Vec<_> = lines
+        .map(|(line, n)| format!(r#"{{"n": {n}, "line": "{line}"}}"#))
+        .collect();
+    std::fs::create_dir_all(input.parent().context("no directory")?)?;
+    std::fs::write(&input, lines.join("\n"))?;
+    Ok(format!(
+        "CREATE TABLE t (n INT, line STRING) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'json'); {} {}
+         INSERT INTO log SELECT n, {line} FROM t;",
+        input.display(),
+        table(server, "letters", "origin STRING, reason STRING, record_value STRING", ""),
+        table(server, "log", "n INT, line STRING", options),
+    ))
+}
+
+#[test]
+#[ignore = "needs PostgreSQL and MariaDB"]
+fn jdbc_rejected_rows_are_dead_lettered_or_stop_the_job() -> Result<()> {
+    let (mut cluster, [server, _]) = start("jdbc-rejected")?;
+    server.sql("CREATE TABLE log (n int, line varchar(5)); CREATE TABLE letters (origin text, reason text, record_value text)")?;
+    let job = cluster.submit(&script_with_bad_rows(
+        &cluster,
+        &server,
+        ", 'dead-letter.table' = 'letters'",
+        "line",
+    )?)?;
+    cluster.wait_state(&job, "FINISHED", LATER)?;
+    assert_eq!(server.sql("SELECT line FROM log ORDER BY n")?, "a\nb\ne");
+    assert_eq!(
+        server.sql("SELECT record_value FROM letters ORDER BY 1")?,
+        [r#"{"n":3,"line":"c\u0000d"}"#, r#"{"n":4,"line":"lengthy"}"#].join("\n")
+    );
+
+    // The second job follows the advice for the NUL, and stands still at the long row until the column is wider.
+    let reason = server.sql("SELECT reason FROM letters WHERE reason LIKE '%NUL%'")?;
+    let advice = reason
+        .split("; ")
+        .find_map(|part| part.strip_suffix(" removes it"));
+    server.sql("DELETE FROM log")?;
+    let job = cluster.submit(&script_with_bad_rows(
+        &cluster,
+        &server,
+        "",
+        advice.context("no advice")?,
+    )?)?;
+    wait::until_true("a standstill", LATER, || {
+        let details = cluster.rest().get(&format!("/v1/jobs/{}", job.0), LATER)?;
+        Ok(details["standstill"].to_string().contains("column 'line'"))
+    })?;
+    server.sql("ALTER TABLE log ALTER line TYPE text")?;
+    cluster.wait_state(&job, "FINISHED", LATER)?;
+    assert_eq!(
+        server.sql("SELECT DISTINCT line FROM log ORDER BY 1")?,
+        "a\nb\ncd\ne\nlengthy"
+    );
+    // One failed attempt repeats the rows before the rejected one.
+    ensure!(
+        count(&server, "log")? <= 8,
+        "{}",
+        server.sql("SELECT * FROM log")?
+    );
     cluster.down()
 }

@@ -1,5 +1,5 @@
 //! The `jdbc` connector stepped by hand against real servers, for what a script cannot bring about at a chosen moment:
-//! deletions, an old attempt that writes late, a scan or lookup that is interrupted. Runs where HOLDFAST_DATABASES=1.
+//! deletions, an old attempt that writes late, a scan or lookup that is interrupted.
 
 use anyhow::Result;
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch, StringArray};
@@ -13,32 +13,52 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::notes::Notes;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tests::cluster::OnlyOne;
-use tests::database::{self, Product, SHOP, Server};
+use tests::database::{Product, SHOP, Server};
 use tests::wait::{self, LATER, SOON};
 
 #[test]
+#[ignore = "needs PostgreSQL and MariaDB"]
 fn jdbc_step_by_step() -> Result<()> {
-    if !database::wanted() {
-        return Ok(());
-    }
-    // Other stories measure times.
+    run(&[
+        |server| {
+            server
+                .sql("CREATE TABLE items (id int PRIMARY KEY, word varchar(5))")
+                .map(drop)
+        },
+        |server| the_last_change_of_a_key_wins(server),
+        |server| an_old_attempt_is_shut_out(server),
+        |server| rows_are_flushed_by_time_and_number(server),
+        |server| refusals_name_their_cause(server),
+        an_absent_server_holds_the_writer_back,
+        an_interrupted_scan_is_exact,
+        lookups_find_the_rows_of_each_key,
+        tls_checks_what_the_url_asks_for,
+    ])
+}
+
+pub type Step = fn(&mut Server) -> Result<()>;
+
+/// Runs the steps against a new server of each product. A step that fails does not hide the others' results.
+pub fn run(steps: &[Step]) -> Result<()> {
+    // Other tests measure times.
     let _alone = OnlyOne::acquire()?;
+    let mut failed = Vec::new();
     for product in [Product::Postgres, Product::MariaDb] {
-        println!("    {product:?}");
         let mut server = Server::start(product)?;
-        server.sql("CREATE TABLE items (id int PRIMARY KEY, word varchar(5))")?;
-        the_last_change_of_a_key_wins(&server)?;
-        an_old_attempt_is_shut_out(&server)?;
-        rows_are_flushed_by_time_and_number(&server)?;
-        refusals_name_their_cause(&server)?;
-        an_absent_server_holds_the_writer_back(&mut server)?;
-        an_interrupted_scan_is_exact(&mut server)?;
-        lookups_go_by_the_databases_equality(&mut server)?;
-        tls_checks_what_the_url_asks_for(&mut server)?;
+        for (index, step) in steps.iter().enumerate() {
+            println!("    {product:?}, step {index}");
+            match catch_unwind(AssertUnwindSafe(|| step(&mut server))) {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => failed.push(format!("{product:?}, step {index}: {error:?}")),
+                Err(_) => failed.push(format!("{product:?}, step {index}: panicked")),
+            }
+        }
     }
+    anyhow::ensure!(failed.is_empty(), "{}", failed.join("\n"));
     Ok(())
 }
 
@@ -49,7 +69,7 @@ fn schema() -> SchemaRef {
     ]))
 }
 
-fn table(server: &Server, more: &[(&str, &str)]) -> TableSpec {
+pub fn table(server: &Server, more: &[(&str, &str)]) -> TableSpec {
     let url = server.url();
     let options = [
         ("url", url.as_str()),
@@ -71,7 +91,7 @@ fn table(server: &Server, more: &[(&str, &str)]) -> TableSpec {
     }
 }
 
-fn rows(rows: &[(i64, &str)]) -> RecordBatch {
+pub fn rows(rows: &[(i64, &str)]) -> RecordBatch {
     let (ids, words): (Vec<_>, Vec<_>) = rows.iter().copied().unzip();
     RecordBatch::try_new(
         schema(),
@@ -83,8 +103,8 @@ fn rows(rows: &[(i64, &str)]) -> RecordBatch {
     .unwrap()
 }
 
-fn writer_of(table: &TableSpec, job: JobId, attempt: u64) -> Result<Box<dyn SinkWriter>> {
-    Ok(holdfast_connectors::registry().sink(table)?.writer(SinkContext {
+pub fn context(job: JobId, attempt: u64) -> SinkContext {
+    SinkContext {
         job,
         attempt: AttemptId(attempt),
         uid: "sink".into(),
@@ -96,22 +116,28 @@ fn writer_of(table: &TableSpec, job: JobId, attempt: u64) -> Result<Box<dyn Sink
         notes: Arc::default(),
         feature_level: holdfast_common::features::FEATURE_LEVEL,
         rejections: Arc::default(),
-    })?)
+    }
 }
 
-fn writer(table: &TableSpec) -> Result<Box<dyn SinkWriter>> {
+pub fn writer_of(table: &TableSpec, job: JobId, attempt: u64) -> Result<Box<dyn SinkWriter>> {
+    Ok(holdfast_connectors::registry()
+        .sink(table)?
+        .writer(context(job, attempt))?)
+}
+
+pub fn writer(table: &TableSpec) -> Result<Box<dyn SinkWriter>> {
     writer_of(table, JobId(1), 1)
 }
 
 /// Writes rows and takes a checkpoint.
-fn put(writer: &mut Box<dyn SinkWriter>, values: &[(i64, &str)]) -> Result<()> {
+pub fn put(writer: &mut Box<dyn SinkWriter>, values: &[(i64, &str)]) -> Result<()> {
     writer.write(&rows(values))?;
     writer.prepare(CheckpointId(1))?()?;
     Ok(())
 }
 
 #[track_caller]
-fn refused(result: Result<()>, parts: &[&str]) {
+pub fn refused(result: Result<()>, parts: &[&str]) {
     let error = result.unwrap_err().to_string();
     println!("      {error}");
     assert!(
@@ -125,7 +151,7 @@ fn refused(result: Result<()>, parts: &[&str]) {
 }
 
 /// The ids of each key's rows.
-fn look_up(lookup: &mut dyn Lookup, keys: &[ArrayRef]) -> Result<Vec<Vec<i64>>> {
+pub fn look_up(lookup: &mut dyn Lookup, keys: &[ArrayRef]) -> Result<Vec<Vec<i64>>> {
     lookup.ask(keys)?;
     let found = wait::until("an answer", LATER, || Ok(lookup.answer().transpose()))??;
     let ids = found.rows.column(0).as_primitive::<Int64Type>().values();
@@ -137,19 +163,22 @@ fn look_up(lookup: &mut dyn Lookup, keys: &[ArrayRef]) -> Result<Vec<Vec<i64>>> 
     Ok(found.ranges.into_iter().map(sorted).collect())
 }
 
-fn lookups_go_by_the_databases_equality(server: &mut Server) -> Result<()> {
-    let lookup = |server: &Server, name, keys: &[usize]| {
-        let context = LookupContext {
-            clock: Arc::new(SystemClock),
-            wake: Wake::default(),
-        };
-        holdfast_connectors::registry()
-            .source(&table(server, &[("table-name", name)]))?
-            .lookup(keys, context)
+pub fn lookup_in(table: &TableSpec, keys: &[usize]) -> Result<Box<dyn Lookup>> {
+    let context = LookupContext {
+        clock: Arc::new(SystemClock),
+        wake: Wake::default(),
     };
-    // Both databases take a capital for its small letter in such a column.
-    let word = |letter: &str| letter.repeat(32);
-    let (a, b, kind) = (word("a"), word("b"), server.either("uuid", "varchar(32)"));
+    Ok(holdfast_connectors::registry()
+        .source(table)?
+        .lookup(keys, context)?)
+}
+
+fn lookups_find_the_rows_of_each_key(server: &mut Server) -> Result<()> {
+    let lookup =
+        |server: &Server, name, keys: &[usize]| lookup_in(&table(server, &[("table-name", name)]), keys);
+    // Both databases take a capital for its small letter in such a column, and SQL does not.
+    let word = |letter: &str| [8, 4, 4, 4, 12].map(|length| letter.repeat(length)).join("-");
+    let (a, b, kind) = (word("a"), word("b"), server.either("uuid", "varchar(36)"));
     server.sql(&format!("CREATE TABLE asked (id int, word {kind}); INSERT INTO asked VALUES (1, '{a}'), (2, '{a}'), (99, '{b}'), (4, NULL)"))?;
     let words = [
         Some(word("A")),
@@ -161,12 +190,12 @@ fn lookups_go_by_the_databases_equality(server: &mut Server) -> Result<()> {
     ];
     let words: ArrayRef = Arc::new(StringArray::from(words.to_vec()));
     let mut by_word = lookup(server, "asked", &[1])?;
-    let wanted = [&[1, 2][..], &[], &[], &[99], &[1, 2], &[1, 2]];
+    let wanted = [&[][..], &[], &[], &[99], &[1, 2], &[1, 2]];
     assert_eq!(look_up(&mut *by_word, std::slice::from_ref(&words))?, wanted);
 
-    let ids = Arc::new(Int64Array::from(vec![2, 4, 1, 1, 1, 3]));
+    let ids = Arc::new(Int64Array::from(vec![2, 4, 1, 1, 1, 2]));
     let by_both = look_up(&mut *lookup(server, "asked", &[1, 0])?, &[words.clone(), ids])?;
-    assert_eq!(by_both, [&[2][..], &[], &[], &[], &[1], &[]]);
+    assert_eq!(by_both, [&[][..], &[], &[], &[], &[1], &[2]]);
     // More keys than a statement has.
     let by_id = look_up(
         &mut *lookup(server, "asked", &[0])?,
@@ -303,7 +332,7 @@ fn an_absent_server_holds_the_writer_back(server: &mut Server) -> Result<()> {
     Ok(())
 }
 
-fn reader(
+pub fn reader(
     table: &TableSpec,
     (subtask, parallelism): (u32, u32),
     restored: &[SplitState],
@@ -326,7 +355,7 @@ fn reader(
 }
 
 /// The next ids, until there are `enough` or the table ends.
-fn read(reader: &mut Box<dyn SourceReader>, enough: usize) -> Result<Vec<i64>> {
+pub fn read(reader: &mut Box<dyn SourceReader>, enough: usize) -> Result<Vec<i64>> {
     let (mut ids, began) = (Vec::new(), Instant::now());
     while ids.len() < enough {
         assert!(began.elapsed() < LATER, "the scan stands still");

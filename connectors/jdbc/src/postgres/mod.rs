@@ -1,13 +1,19 @@
 //! PostgreSQL, through `tokio-postgres`.
+//!
+//! A connection keeps no session state: a pooler may give each transaction another server connection. Settings are local to
+//! a transaction, and statements are unnamed. No answer has a user-defined type, which the client would look up with a named
+//! statement.
+
+mod error;
+mod inspect;
 
 use crate::connection::KEEPALIVE;
 use crate::scan::RowStream;
 use crate::table::Parameter;
 use crate::tls::Mode;
-use crate::{Cause, Database, Error, Kind, Table};
+use crate::{Database, Error, Kind, Table};
 use bytes::BytesMut;
 use futures::{StreamExt, TryStreamExt, future};
-use std::error::Error as _;
 use tokio_postgres::config::{ChannelBinding, SslMode, TargetSessionAttrs};
 use tokio_postgres::types::{Format, IsNull, ToSql, Type, to_sql_checked};
 use tokio_postgres::{Client, Config, SimpleQueryMessage};
@@ -20,9 +26,14 @@ const STORED_ORDER: &str = "SET LOCAL synchronize_seqscans = off; SET LOCAL max_
     SET LOCAL enable_indexscan = off; SET LOCAL enable_indexonlyscan = off";
 const EXACT_TEXT: &str =
     "SET LOCAL DateStyle = ISO; SET LOCAL extra_float_digits = 3; SET LOCAL bytea_output = hex";
+/// The server counts the time in which backpressure holds a scan. The wait for each row has a deadline here.
+const NO_TIMEOUTS: &str = "SELECT set_config(name, '0', true) FROM pg_settings \
+    WHERE name IN ('statement_timeout', 'transaction_timeout')";
 
 pub(crate) struct Postgres {
     client: Client,
+    /// The statements that begin a transaction.
+    begin: String,
     _socket: AbortOnDropHandle<Result<(), tokio_postgres::Error>>,
 }
 
@@ -55,12 +66,12 @@ impl ToSql for Text<'_> {
 fn type_of(kind: Kind) -> Type {
     match kind {
         Kind::Boolean => Type::BOOL,
-        Kind::Integer => Type::INT8,
+        Kind::Integer { .. } => Type::INT8,
         Kind::Float => Type::FLOAT4,
         Kind::Double => Type::FLOAT8,
-        Kind::Decimal(_) => Type::NUMERIC,
+        Kind::Decimal { .. } => Type::NUMERIC,
         Kind::Bytes => Type::BYTEA,
-        Kind::Text | Kind::Instant => Type::UNKNOWN,
+        Kind::Text | Kind::DateOrTime | Kind::Timestamp { .. } | Kind::Array => Type::UNKNOWN,
     }
 }
 
@@ -68,6 +79,10 @@ fn typed<'a>(parameters: &[Parameter<'a>]) -> impl Iterator<Item = (Text<'a>, Ty
     parameters
         .iter()
         .map(|(column, value)| (Text(*value), type_of(column.kind)))
+}
+
+fn literal(text: &str) -> String {
+    format!("E'{}'", text.replace('\\', r"\\").replace('\'', "''"))
 }
 
 fn config(database: &Database, mode: Mode, label: &str) -> Config {
@@ -126,82 +141,63 @@ impl Postgres {
             .connect(tls)
             .await?;
         let _socket = AbortOnDropHandle::new(tokio::spawn(socket));
-        client.batch_execute("SET TimeZone = 'UTC'").await?;
+        let mut begin = "BEGIN; SET LOCAL TimeZone = 'UTC'".to_owned();
         if let Some(schemas) = database.parameters.text("currentSchema") {
-            let sql = "SELECT set_config('search_path', $1, false)";
-            client.query_typed(sql, &[(&schemas, Type::TEXT)]).await?;
+            begin += &format!("; SELECT set_config('search_path', {}, true)", literal(schemas));
         }
-        Ok(Self { client, _socket })
+        Ok(Self {
+            client,
+            begin,
+            _socket,
+        })
     }
 
-    /// One round trip, and no prepared statement stays on the server.
+    /// The statements that begin a transaction with the connection's settings.
+    pub(crate) fn begin(&self) -> &str {
+        &self.begin
+    }
+
+    /// Runs statements without parameters.
+    pub(crate) async fn batch(&self, sql: &str) -> Result<(), Error> {
+        Ok(self.client.batch_execute(sql).await?)
+    }
+
+    /// Runs a statement within the transaction that the caller has begun.
     pub(crate) async fn execute(&self, sql: &str, parameters: &[Parameter<'_>]) -> Result<(), Error> {
         let answer = self.client.query_typed_raw(sql, typed(parameters)).await?;
-        // The statement is committed when its answer ends, and deferred constraints can refuse it until then.
         Ok(answer.try_for_each(|_| future::ok(())).await?)
     }
 
-    /// The rows of a query whose columns are all of the type `text`.
-    pub(crate) async fn query(
+    /// Runs a query whose columns are all of the type `text`, in a transaction of its own and in one round trip.
+    pub(crate) async fn read(
         &self,
         sql: &str,
         parameters: &[Parameter<'_>],
-    ) -> Result<RowStream<'_>, Error> {
-        let rows = self.client.query_typed_raw(sql, typed(parameters)).await?;
-        let texts = rows.err_into().and_then(async |row| {
-            let text = |at| Ok(row.try_get::<_, Option<String>>(at)?.map(Vec::from));
-            (0..row.len()).map(text).collect()
-        });
-        Ok(texts.boxed_local())
+        mut each: impl FnMut(Vec<Option<Vec<u8>>>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let begin = format!("{}; {EXACT_TEXT}", self.begin);
+        let query = async {
+            let rows = self.client.query_typed_raw(sql, typed(parameters)).await?;
+            let mut rows = std::pin::pin!(rows);
+            while let Some(row) = rows.try_next().await? {
+                let text = |at| Ok(row.try_get::<_, Option<String>>(at)?.map(Vec::from));
+                each((0..row.len()).map(text).collect::<Result<_, Error>>()?)?;
+            }
+            Ok(())
+        };
+        // The three are sent in this order. `COMMIT` rolls a failed transaction back.
+        let (begun, read, ended) = future::join3(self.batch(&begin), query, self.batch("COMMIT")).await;
+        begun.and(read).and(ended)
     }
 
-    /// Has all further answers spell values as those of a scan do.
-    pub(crate) async fn spell_exactly(&self) -> Result<(), Error> {
-        Ok(self
-            .client
-            .batch_execute(&EXACT_TEXT.replace("LOCAL ", ""))
-            .await?)
-    }
-
-    /// The first value of a query's answer.
+    /// The first value of the last row that some statements give.
     pub(crate) async fn number(&self, sql: &str) -> Result<Option<u64>, Error> {
         let answer = self.client.simple_query(sql).await?;
-        Ok(answer.iter().find_map(|message| match message {
-            SimpleQueryMessage::Row(row) => row.try_get(0).ok()??.parse().ok(),
+        let last = answer.iter().rev().find_map(|message| match message {
+            SimpleQueryMessage::Row(row) => Some(row),
             _ => None,
-        }))
-    }
-
-    /// Has the server plan a write, which finds what is missing before the first row comes.
-    pub(crate) async fn check(&self, table: &Table) -> Result<(), Error> {
-        let nulls: Vec<Parameter<'_>> = table.columns.iter().map(|column| (column, None)).collect();
-        match self.execute(&format!("EXPLAIN {}", table.put(1)), &nulls).await {
-            Err(error) if matches!(error.cause, Cause::Schema | Cause::Passing) => Err(error),
-            // A domain may refuse the NULL.
-            _ => Ok(()),
-        }
-    }
-
-    /// Adds the column to an error about a value, which PostgreSQL does not name. Planning converts the values, so a plan
-    /// for each column alone finds the column without writing anything.
-    pub(crate) async fn blame(&self, table: &Table, rows: &[Parameter<'_>], error: Error) -> Error {
-        for (place, column) in table.columns.iter().enumerate() {
-            let values: Vec<_> = rows
-                .iter()
-                .copied()
-                .filter(|(of, _)| of.name == column.name)
-                .collect();
-            if values.is_empty() {
-                continue;
-            }
-            let sql = format!("EXPLAIN {}", table.insert(&[place], values.len()));
-            if let Err(found) = self.execute(&sql, &values).await
-                && found.cause == Cause::Value
-            {
-                return found.about(&format!("column '{}'", column.name));
-            }
-        }
-        error
+        });
+        Ok(last.and_then(|row| row.try_get(0).ok()??.parse().ok()))
     }
 
     pub(crate) async fn scan(
@@ -211,9 +207,13 @@ impl Postgres {
         filter: &str,
     ) -> Result<RowStream<'_>, Error> {
         let from = table.relation();
-        let sql = format!(
-            "BEGIN READ ONLY; {STORED_ORDER}; {EXACT_TEXT}; SELECT {columns} FROM {from}\n{filter}; COMMIT"
-        );
+        // Apart from the query: before version 13 a timeout counts from the beginning of a message.
+        let begin = &self.begin;
+        self.batch(&format!(
+            "{begin}; SET TRANSACTION READ ONLY; {STORED_ORDER}; {EXACT_TEXT}; {NO_TIMEOUTS}"
+        ))
+        .await?;
+        let sql = format!("SELECT {columns} FROM {from}\n{filter}; COMMIT");
         let messages = self.client.simple_query_raw(&sql).await?.err_into::<Error>();
         let rows = messages.try_filter_map(async |message| {
             let SimpleQueryMessage::Row(row) = message else {
@@ -223,49 +223,5 @@ impl Postgres {
             values.collect::<Result<_, Error>>().map(Some)
         });
         Ok(rows.boxed_local())
-    }
-}
-
-impl From<tokio_postgres::Error> for Error {
-    fn from(error: tokio_postgres::Error) -> Self {
-        let Some(refusal) = error.as_db_error() else {
-            return match error.source() {
-                None => Self::new(Cause::Passing, error.to_string()),
-                Some(source) => match source.downcast_ref() {
-                    Some(io) => Self::of_io(io),
-                    None => Self::new(Cause::Refused, format!("{error}: {source}")),
-                },
-            };
-        };
-        let state = refusal.code().code();
-        let (cause, advice) = match (state.get(..2).unwrap_or_default(), state) {
-            // Connections, deadlocks, resources, shutdowns; a lock's timeout, a primary that has become a replica.
-            ("08" | "40" | "53" | "57", _) | (_, "55P03" | "25006") => (Cause::Passing, None),
-            ("21", _) => (Cause::SameKey, None),
-            ("22", _) => (Cause::Value, None),
-            ("28", _) => (Cause::Refused, Some("check 'username' and 'password'")),
-            (_, "42P01") => (
-                Cause::Schema,
-                Some("create the table first, or correct 'table-name'"),
-            ),
-            (_, "42703") => (
-                Cause::Schema,
-                Some("names mean their lower case unless they are written like `\"Name\"`"),
-            ),
-            (_, "42P10") => (
-                Cause::Schema,
-                Some(
-                    "the database's table needs a primary key or a unique index on exactly the columns of the PRIMARY KEY",
-                ),
-            ),
-            (_, "42501" | "42804" | "3F000") => (Cause::Schema, None),
-            _ => (Cause::Refused, None),
-        };
-        let message = format!("{} (SQLSTATE {state})", refusal.message());
-        let parts: Vec<&str> = [Some(message.as_str()), refusal.detail(), advice]
-            .into_iter()
-            .flatten()
-            .collect();
-        Self::new(cause, parts.join("; "))
     }
 }

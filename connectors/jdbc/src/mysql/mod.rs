@@ -1,5 +1,8 @@
 //! MySQL and MariaDB, through `mysql_async`.
 
+mod error;
+mod inspect;
+
 use crate::connection::KEEPALIVE;
 use crate::scan::RowStream;
 use crate::table::Parameter;
@@ -8,11 +11,12 @@ use crate::{Cause, Dialect, Error, Kind, Table};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use mysql_async::consts::ColumnType;
 use mysql_async::prelude::Queryable;
-use mysql_async::{ClientIdentity, Conn, DriverError, IoError, OptsBuilder, Row, SslOpts, Value};
-use std::collections::BTreeMap;
+use mysql_async::{ClientIdentity, Conn, OptsBuilder, Row, SslOpts, Value};
 
 /// Each number of rows is a statement of its own, and the server has one limit for those of all its clients.
 const STATEMENTS_KEPT: usize = 8;
+/// The server counts the time in which backpressure holds a scan. Only MariaDB reads the first comment, only MySQL the second.
+const NO_TIMEOUTS: &str = "SET net_write_timeout = 86400 /*M!100102 , max_statement_time = 0 */ /*!50708 , max_execution_time = 0 */";
 
 /// The connection is `None` only while it is dropped.
 pub(crate) struct MySql(Option<Conn>);
@@ -53,7 +57,11 @@ fn setup(table: &Table) -> Vec<String> {
     if !parameters.is("jdbcCompliantTruncation", &["false"]) {
         settings.push("sql_mode = CONCAT(@@sql_mode, ',STRICT_ALL_TABLES')");
     }
-    if table.columns.iter().any(|column| column.kind == Kind::Instant) {
+    if table
+        .columns
+        .iter()
+        .any(|column| matches!(column.kind, Kind::Timestamp { is_instant: true, .. }))
+    {
         settings.push("time_zone = '+00:00'");
     }
     settings.iter().map(|setting| format!("SET {setting}")).collect()
@@ -65,7 +73,7 @@ fn parameter((column, value): &Parameter<'_>) -> Result<Value, Error> {
     };
     let text = || String::from_utf8_lossy(bytes);
     let value = match column.kind {
-        Kind::Boolean | Kind::Integer => text().parse().ok().map(Value::Int),
+        Kind::Boolean | Kind::Integer { .. } => text().parse().ok().map(Value::Int),
         Kind::Float | Kind::Double => text()
             .parse()
             .ok()
@@ -79,6 +87,10 @@ fn parameter((column, value): &Parameter<'_>) -> Result<Value, Error> {
             format!("column '{}': MySQL cannot store {}", column.name, text()),
         )
     })
+}
+
+fn values(parameters: &[Parameter<'_>]) -> Result<Vec<Value>, Error> {
+    parameters.iter().map(parameter).collect()
 }
 
 /// A value as text. The server's own text has only six digits of a FLOAT.
@@ -120,12 +132,6 @@ fn text(value: Value, stored: ColumnType, wanted: Kind, zero_is_null: bool) -> O
     Some(text.into_bytes())
 }
 
-#[derive(Default)]
-struct Index {
-    unique: bool,
-    columns: Vec<String>,
-}
-
 impl MySql {
     pub(crate) async fn open(table: &Table, host: &str, port: u16, mode: Mode) -> Result<Self, Error> {
         let database = &table.database;
@@ -138,6 +144,8 @@ impl MySql {
             .user(database.user.as_ref())
             .pass(database.password.as_ref())
             .db_name(database.name.as_ref())
+            // An update counts the rows that it finds, also if it does not change them.
+            .client_found_rows(true)
             .stmt_cache_size(STATEMENTS_KEPT)
             .ssl_opts(
                 (mode != Mode::Disable)
@@ -154,58 +162,22 @@ impl MySql {
             .ok_or_else(|| Error::new(Cause::Passing, "the connection is closed"))
     }
 
-    pub(crate) async fn execute(&mut self, sql: &str, parameters: &[Parameter<'_>]) -> Result<(), Error> {
-        let values = parameters.iter().map(parameter).collect::<Result<Vec<_>, _>>()?;
-        Ok(self.connection()?.exec_drop(sql, values).await?)
+    /// Returns the number of rows that the statement found.
+    pub(crate) async fn execute(&mut self, sql: &str, parameters: &[Parameter<'_>]) -> Result<u64, Error> {
+        let connection = self.connection()?;
+        connection.exec_drop(sql, values(parameters)?).await?;
+        Ok(connection.affected_rows())
+    }
+
+    pub(crate) async fn has_row(&mut self, sql: &str, parameters: &[Parameter<'_>]) -> Result<bool, Error> {
+        let row: Option<Row> = self.connection()?.exec_first(sql, values(parameters)?).await?;
+        Ok(row.is_some())
     }
 
     /// The first value of a query's answer.
     pub(crate) async fn number(&mut self, sql: &str) -> Result<Option<u64>, Error> {
         let row: Option<Row> = self.connection()?.query_first(sql).await?;
         Ok(row.and_then(|row| row.get_opt(0)?.ok()))
-    }
-
-    /// A table's indexes by name; none for a view, or if the server does not show them.
-    async fn indexes(&mut self, table: &Table) -> Result<BTreeMap<String, Index>, Error> {
-        let shown = self
-            .connection()?
-            .query(format!("SHOW INDEX FROM {}", table.sql_name()))
-            .await;
-        let rows: Vec<Row> = match shown.map_err(Error::from) {
-            Err(error) if error.cause == Cause::Passing => return Err(error),
-            shown => shown.unwrap_or_default(),
-        };
-        let mut indexes = BTreeMap::<String, Index>::new();
-        for row in rows {
-            let field = |name| -> String { row.get_opt(name).and_then(Result::ok).unwrap_or_default() };
-            let index = indexes.entry(field("Key_name")).or_default();
-            index.unique = field("Non_unique") == "0";
-            index.columns.push(field("Column_name"));
-        }
-        Ok(indexes)
-    }
-
-    /// Has the server prepare a write, which finds what is missing before the first row comes.
-    pub(crate) async fn check(&mut self, table: &Table) -> Result<(), Error> {
-        self.connection()?.prep(table.put(1)).await?;
-        let in_key = |name: &String| {
-            table
-                .key
-                .iter()
-                .any(|place| table.columns[*place].name.eq_ignore_ascii_case(name))
-        };
-        let is_key = |index: &Index| {
-            index.unique && index.columns.len() == table.key.len() && index.columns.iter().all(in_key)
-        };
-        // No error: Flink runs such a script, and a view shows no indexes.
-        if !table.key.is_empty() && !self.indexes(table).await?.values().any(is_key) {
-            tracing::warn!(
-                table = table.name,
-                key = table.column_list(&table.key),
-                "the database's table has no unique index on the PRIMARY KEY, so rows are not replaced by that key"
-            );
-        }
-        Ok(())
     }
 
     pub(crate) async fn scan(
@@ -229,10 +201,7 @@ impl MySql {
             None if indexes.is_empty() => filter.to_owned(),
             None => format!("USE INDEX () {filter}"),
         };
-        // By default the server gives up on a reader that back-pressure holds for a minute.
-        self.connection()?
-            .query_drop("SET net_write_timeout = 86400")
-            .await?;
+        self.connection()?.query_drop(NO_TIMEOUTS).await?;
         let sql = format!("SELECT {columns} FROM {} {rest}", table.sql_name());
         self.query(table, kinds, sql, &[]).await
     }
@@ -245,7 +214,7 @@ impl MySql {
         sql: String,
         parameters: &[Parameter<'_>],
     ) -> Result<RowStream<'_>, Error> {
-        let values = parameters.iter().map(parameter).collect::<Result<Vec<_>, _>>()?;
+        let values = values(parameters)?;
         let zero_is_null = table
             .database
             .parameters
@@ -262,36 +231,5 @@ impl MySql {
                 values.collect()
             });
         Ok(rows.err_into().boxed_local())
-    }
-}
-
-impl From<mysql_async::Error> for Error {
-    fn from(error: mysql_async::Error) -> Self {
-        use mysql_async::Error::{Driver, Io, Server};
-        let refusal = match error {
-            Server(refusal) => refusal,
-            Io(IoError::Io(io)) => return Self::of_io(&io),
-            Driver(DriverError::ConnectionClosed | DriverError::PacketOutOfOrder) => {
-                return Self::new(Cause::Passing, "connection closed");
-            }
-            Driver(DriverError::NoClientSslFlagFromServer) => {
-                return Self::new(Cause::Tls, "server does not support TLS");
-            }
-            other => return Self::new(Cause::Refused, other.to_string()),
-        };
-        let (cause, advice) = match refusal.code {
-            // Too many connections, a shutdown, a lock's timeout, a deadlock, a primary that has become a replica, a
-            // statement or a connection that was ended.
-            1040 | 1053 | 1205 | 1213 | 1290 | 1317 | 1927 | 4031 => (Cause::Passing, ""),
-            1045 => (Cause::Refused, "; check 'username' and 'password'"),
-            1146 => (Cause::Schema, "; create the table first, or correct 'table-name'"),
-            _ if refusal.state.starts_with("08") => (Cause::Passing, ""),
-            _ if refusal.state.starts_with("22") => (Cause::Value, ""),
-            _ => (Cause::Refused, ""),
-        };
-        Self::new(
-            cause,
-            format!("{} (error {}){advice}", refusal.message, refusal.code),
-        )
     }
 }

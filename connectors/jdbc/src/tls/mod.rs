@@ -1,13 +1,17 @@
 //! How much a connection is protected, and the certificates for it.
 
+mod plain;
+
 use crate::{Cause, Error};
+use plain::PlainCertificate;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::io::Read;
 use std::sync::Arc;
 
@@ -35,6 +39,23 @@ pub(crate) struct Tls {
 
 fn unusable(what: &str, why: impl std::fmt::Display) -> Error {
     Error::new(Cause::Refused, format!("cannot use {what} for TLS: {why}"))
+}
+
+/// The remedy for a failed handshake, to be appended to its error.
+pub(crate) fn advice(error: &rustls::Error) -> &'static str {
+    use CertificateError::{BadSignature, NotValidForName, NotValidForNameContext, Other, UnknownIssuer};
+    match error {
+        rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
+            "; name the certificate of the server's authority in the URL's parameter sslrootcert"
+        }
+        rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) => {
+            "; connect by a name that the server's certificate has, or add the host to its subjectAltName"
+        }
+        rustls::Error::InvalidCertificate(Other(_)) => {
+            "; issue the server's certificate with the extensions basicConstraints=CA:FALSE and subjectAltName"
+        }
+        _ => "",
+    }
 }
 
 pub(crate) fn read(path: &str) -> Result<Vec<u8>, Error> {
@@ -65,13 +86,15 @@ impl Tls {
     pub(crate) fn config(&self) -> Result<ClientConfig, Error> {
         let provider = Arc::new(ring::default_provider());
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(self.trusted()?);
+        let trusted = self.trusted()?;
+        roots.add_parsable_certificates(trusted.iter().cloned());
         let verifier = Verifier {
             mode: self.mode,
             roots,
+            trusted,
             algorithms: provider.signature_verification_algorithms,
         };
-        let builder = ClientConfig::builder_with_provider(provider)
+        let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .map_err(|e| unusable("the protocol versions", e))?
             .dangerous()
@@ -83,9 +106,15 @@ impl Tls {
         let bytes = read(key_path)?;
         let key = PrivateKeyDer::from_pem_slice(&bytes).or_else(|_| PrivateKeyDer::try_from(bytes));
         let key = key.map_err(|_| unusable(key_path, "it holds no key without a password"))?;
-        builder
-            .with_client_auth_cert(certificates(chain)?, key)
-            .map_err(|e| unusable(key_path, e))
+        let key = provider.key_provider.load_private_key(key);
+        let identity = CertifiedKey::new(certificates(chain)?, key.map_err(|e| unusable(key_path, e))?);
+        // The other errors are those of a certificate of version 1, which the server may well accept.
+        if let Err(error @ rustls::Error::InconsistentKeys(rustls::InconsistentKeys::KeyMismatch)) =
+            identity.keys_match()
+        {
+            return Err(unusable(key_path, error));
+        }
+        Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))))
     }
 }
 
@@ -94,6 +123,8 @@ impl Tls {
 struct Verifier {
     mode: Mode,
     roots: RootCertStore,
+    /// The certificates that `roots` was made of.
+    trusted: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -106,18 +137,27 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let certificate = ParsedCertificate::try_from(end_entity)?;
-        if self.mode >= Mode::VerifyCa {
-            verify_server_cert_signed_by_trust_anchor(
-                &certificate,
+        if self.mode < Mode::VerifyCa {
+            return Ok(ServerCertVerified::assertion());
+        }
+        let checks_name = self.mode == Mode::VerifyFull;
+        let plain = PlainCertificate::parse(end_entity).filter(|plain| {
+            plain.is_version_1() || plain.is_authority() || (checks_name && !plain.has_alternative_names())
+        });
+        match &plain {
+            Some(plain) => plain.verify_chain(intermediates, &self.trusted, self.algorithms.all, now)?,
+            None => verify_server_cert_signed_by_trust_anchor(
+                &ParsedCertificate::try_from(end_entity)?,
                 &self.roots,
                 intermediates,
                 now,
                 self.algorithms.all,
-            )?;
+            )?,
         }
-        if self.mode == Mode::VerifyFull {
-            verify_server_name(&certificate, server_name)?;
+        match plain.filter(|plain| !plain.has_alternative_names()) {
+            _ if !checks_name => {}
+            Some(plain) => plain.verify_common_name(server_name)?,
+            None => verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?,
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -128,7 +168,16 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        let Some(plain) = PlainCertificate::parse(certificate).filter(PlainCertificate::is_version_1) else {
+            return crypto::verify_tls12_signature(message, certificate, signature, &self.algorithms);
+        };
+        let is_valid = self.algorithms.mapping.iter().any(|(scheme, algorithms)| {
+            *scheme == signature.scheme && plain.has_signed(message, signature.signature(), algorithms)
+        });
+        match is_valid {
+            true => Ok(HandshakeSignatureValid::assertion()),
+            false => Err(CertificateError::BadSignature.into()),
+        }
     }
 
     fn verify_tls13_signature(
@@ -137,7 +186,15 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        crypto::verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        match PlainCertificate::parse(certificate).filter(PlainCertificate::is_version_1) {
+            Some(plain) => crypto::verify_tls13_signature_with_raw_key(
+                message,
+                &plain.public_key()?,
+                signature,
+                &self.algorithms,
+            ),
+            None => crypto::verify_tls13_signature(message, certificate, signature, &self.algorithms),
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -1,0 +1,179 @@
+//! Reads a table's definition from MySQL or MariaDB.
+
+use super::MySql;
+use crate::stored::StoredColumn;
+use crate::write::target::{Target, UniqueIndex};
+use crate::{Dialect, Error, Table};
+use mysql_async::Row;
+use mysql_async::prelude::Queryable;
+use std::collections::BTreeMap;
+
+#[derive(Default)]
+pub(super) struct Index {
+    is_unique: bool,
+    /// It holds only the first characters of a column.
+    is_prefix: bool,
+    pub columns: Vec<String>,
+}
+
+/// A text column of `SHOW`; NULL is empty.
+fn field(row: &Row, name: &str) -> String {
+    row.get_opt(name).and_then(Result::ok).unwrap_or_default()
+}
+
+/// Safe with and without `NO_BACKSLASH_ESCAPES`.
+fn literal(text: &str) -> String {
+    let digits: Vec<_> = text.bytes().map(|byte| format!("{byte:02x}")).collect();
+    format!("_utf8mb4 x'{}'", digits.concat())
+}
+
+/// All other collations ignore at least trailing blanks.
+fn is_bytewise(collation: &str) -> bool {
+    matches!(collation, "" | "binary")
+        || collation.ends_with("_nopad_bin")
+        || collation.ends_with("_0900_bin")
+}
+
+fn stored_columns(table: &Table, shown: &[Row]) -> Vec<StoredColumn> {
+    let mut columns = vec![StoredColumn::default(); table.columns.len()];
+    for row in shown {
+        if let Some(index) = table.index_of(&field(row, "Field")) {
+            let mut column = StoredColumn::new(&field(row, "Type"), Dialect::MySql);
+            let collation = field(row, "Collation");
+            column.loose_collation =
+                (column.data_type.is_text() && !is_bytewise(&collation)).then_some(collation);
+            column.is_auto_increment = is_auto_increment(row);
+            columns[index] = column;
+        }
+    }
+    columns
+}
+
+fn is_auto_increment(column: &Row) -> bool {
+    field(column, "Extra").contains("auto_increment")
+}
+
+impl MySql {
+    /// The rows of a query; none if the server refuses it for good, as for a missing privilege.
+    async fn shown(&mut self, sql: String) -> Result<Vec<Row>, Error> {
+        match self.connection()?.query(sql).await.map_err(Error::from) {
+            Err(error) if error.cause.is_permanent() => {
+                tracing::debug!(%error, "cannot read a table's definition");
+                Ok(Vec::new())
+            }
+            rows => rows,
+        }
+    }
+
+    /// A table's indexes by name; none for a view, or if the server does not show them.
+    pub(super) async fn indexes(&mut self, table: &Table) -> Result<BTreeMap<String, Index>, Error> {
+        let mut indexes = BTreeMap::<String, Index>::new();
+        for row in self
+            .shown(format!("SHOW INDEX FROM {}", table.sql_name()))
+            .await?
+        {
+            let index = indexes.entry(field(&row, "Key_name")).or_default();
+            index.is_unique = field(&row, "Non_unique") == "0";
+            index.is_prefix |= !field(&row, "Sub_part").is_empty();
+            index.columns.push(field(&row, "Column_name"));
+        }
+        Ok(indexes)
+    }
+
+    async fn shown_columns(&mut self, table: &Table) -> Result<Vec<Row>, Error> {
+        self.shown(format!("SHOW FULL COLUMNS FROM {}", table.sql_name()))
+            .await
+    }
+
+    /// One for each declared column.
+    pub(crate) async fn columns(&mut self, table: &Table) -> Result<Vec<StoredColumn>, Error> {
+        Ok(stored_columns(table, &self.shown_columns(table).await?))
+    }
+
+    /// Reads the table's definition and has the server prepare a write, which finds what is missing before the first row.
+    pub(crate) async fn inspect(&mut self, table: &Table) -> Result<Target, Error> {
+        let mut target = Target::unknown(table);
+        let shown = self.shown_columns(table).await?;
+        target.columns = stored_columns(table, &shown);
+        self.connection()?.prep(target.sql(table).put(1)).await?;
+
+        let counter = shown.iter().find(|row| is_auto_increment(row));
+        let counter = counter.map(|row| field(row, "Field"));
+        let unwritten_counter = counter.filter(|name| table.index_of(name).is_none());
+        for (name, index) in self.indexes(table).await? {
+            let is_generated = unwritten_counter
+                .as_ref()
+                .is_some_and(|name| index.columns.contains(name));
+            if index.is_unique && !is_generated {
+                target.unique_indexes.push(UniqueIndex {
+                    name,
+                    columns: index.columns.iter().map(|name| table.index_of(name)).collect(),
+                    is_partial: index.is_prefix,
+                });
+            }
+        }
+        self.read_effects(table, &mut target).await?;
+
+        if table
+            .key
+            .iter()
+            .any(|index| target.columns[*index].is_auto_increment)
+        {
+            // Otherwise the key 0 becomes the counter's next number, and the row of that key overwrites it.
+            self.number("SET sql_mode = CONCAT(@@sql_mode, ',NO_AUTO_VALUE_ON_ZERO')")
+                .await?;
+        }
+        let settings = "SELECT @@sql_mode AS mode, @@max_allowed_packet AS packet";
+        if let Some(row) = self.shown(settings.to_owned()).await?.first() {
+            target.is_strict = field(row, "mode").contains("STRICT_");
+            target.packet_bytes_max = field(row, "packet").parse().unwrap_or(usize::MAX);
+        }
+        Ok(target)
+    }
+
+    async fn read_effects(&mut self, table: &Table, target: &mut Target) -> Result<(), Error> {
+        let parts = Dialect::MySql.parts(&table.name);
+        let mut literals = parts
+            .iter()
+            .rev()
+            .map(|part| literal(&Dialect::MySql.unquote(part)));
+        let name = literals.next().unwrap_or_default();
+        let schema = literals.next().unwrap_or_else(|| "DATABASE()".to_owned());
+        let sql = format!(
+            "SELECT t.TABLE_TYPE = 'VIEW'
+                OR EXISTS (SELECT 1 FROM information_schema.TRIGGERS
+                    WHERE EVENT_OBJECT_SCHEMA = {schema} AND EVENT_OBJECT_TABLE = {name})
+                OR EXISTS (SELECT 1 FROM information_schema.REFERENTIAL_CONSTRAINTS
+                    WHERE CONSTRAINT_SCHEMA = {schema} AND REFERENCED_TABLE_NAME = {name}) AS effects,
+                (SELECT TRANSACTIONS FROM information_schema.ENGINES e WHERE e.ENGINE = t.ENGINE) AS transactions,
+                VERSION() AS version
+            FROM information_schema.TABLES t WHERE t.TABLE_SCHEMA = {schema} AND t.TABLE_NAME = {name}"
+        );
+        let rows = self.shown(sql).await?;
+        let Some(row) = rows.first() else {
+            return Ok(());
+        };
+        target.is_transactional = field(row, "transactions") != "NO";
+        target.has_side_effects = field(row, "effects") != "0"
+            || self.has_foreign_key(table).await?
+            || !(field(row, "version").contains("MariaDB") || self.sees_triggers().await?);
+        Ok(())
+    }
+
+    /// `information_schema` hides constraints from a user who has privileges on the table only.
+    async fn has_foreign_key(&mut self, table: &Table) -> Result<bool, Error> {
+        let rows = self
+            .shown(format!("SHOW CREATE TABLE {}", table.sql_name()))
+            .await?;
+        Ok(rows
+            .first()
+            .is_none_or(|row| field(row, "Create Table").contains(" FOREIGN KEY (")))
+    }
+
+    /// MySQL lists triggers only for a user with the privilege `TRIGGER`.
+    async fn sees_triggers(&mut self) -> Result<bool, Error> {
+        let grants = self.shown("SHOW GRANTS".to_owned()).await?;
+        let mut grants = grants.iter().filter_map(|row| row.get_opt::<String, _>(0)?.ok());
+        Ok(grants.any(|grant| grant.contains("ALL PRIVILEGES") || grant.contains("TRIGGER")))
+    }
+}

@@ -1,0 +1,284 @@
+//! A column as the database defines it, and what becomes of a value that is stored in it. Pure.
+
+use crate::{Dialect, Kind};
+
+/// The types whose limits and coercions matter to keys.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum StoredType {
+    Integer {
+        min: i128,
+        max: i128,
+    },
+    Decimal {
+        precision: usize,
+        scale: usize,
+    },
+    Float,
+    Double,
+    Text {
+        chars_max: Option<usize>,
+        /// `CHAR(n)`, which does not keep trailing blanks.
+        is_padded: bool,
+    },
+    Date,
+    /// With this many fractional digits.
+    Time(usize),
+    /// With this many fractional digits.
+    Timestamp(usize),
+    Uuid,
+    #[default]
+    Other,
+}
+
+/// The default is a column of which nothing is known.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct StoredColumn {
+    /// As the database spells it.
+    pub type_name: String,
+    pub data_type: StoredType,
+    /// The name of a collation under which different strings are equal.
+    pub loose_collation: Option<String>,
+    pub is_auto_increment: bool,
+}
+
+/// What a column makes of a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fit {
+    /// It is stored as it is, as far as is known.
+    Exact,
+    /// It is rounded, cut or respelled, so that different values can become one.
+    Altered,
+    /// No row can hold it.
+    Impossible,
+}
+
+impl StoredType {
+    /// Reads a name of PostgreSQL's `format_type` or of MySQL's `SHOW COLUMNS`.
+    fn parse(name: &str, dialect: Dialect) -> Self {
+        let (head, rest) = name.split_once('(').unwrap_or((name, ""));
+        let arguments = rest.split(')').next().unwrap_or_default().split(',');
+        let arguments: Vec<usize> = arguments.map_while(|number| number.parse().ok()).collect();
+        let first = arguments.first().copied();
+        let integer = |bits: u32| match name.contains("unsigned") {
+            true => Self::Integer {
+                min: 0,
+                max: (1 << bits) - 1,
+            },
+            false => Self::Integer {
+                min: -(1 << (bits - 1)),
+                max: (1 << (bits - 1)) - 1,
+            },
+        };
+        let digits = first.unwrap_or(if dialect == Dialect::Postgres { 6 } else { 0 });
+        match (head.split(' ').next().unwrap_or_default(), &arguments[..]) {
+            _ if name.ends_with("[]") => Self::Other,
+            ("tinyint", _) => integer(8),
+            ("smallint", _) => integer(16),
+            ("mediumint", _) => integer(24),
+            ("int" | "integer", _) => integer(32),
+            ("bigint", _) => integer(64),
+            ("numeric" | "decimal", &[precision, scale]) => Self::Decimal { precision, scale },
+            ("real" | "float", _) => Self::Float,
+            ("double", _) => Self::Double,
+            ("char" | "character" | "bpchar", _) => Self::Text {
+                chars_max: first,
+                is_padded: !head.contains("varying"),
+            },
+            ("varchar" | "tinytext" | "text" | "mediumtext" | "longtext" | "citext", _) => Self::Text {
+                chars_max: first,
+                is_padded: false,
+            },
+            ("date", _) => Self::Date,
+            ("time", _) => Self::Time(digits),
+            ("timestamp" | "datetime", _) => Self::Timestamp(digits),
+            ("uuid", _) => Self::Uuid,
+            _ => Self::Other,
+        }
+    }
+
+    pub(crate) fn is_text(self) -> bool {
+        matches!(self, Self::Text { .. })
+    }
+
+    /// Whether some values of the declared kind are rejected or rounded.
+    pub(crate) fn is_narrower_than(self, declared: Kind) -> bool {
+        match (self, declared) {
+            (Self::Integer { max, .. }, Kind::Integer { bits }) => max < (1 << (bits - 1)) - 1,
+            (Self::Integer { max, .. }, Kind::Decimal { precision, scale }) => {
+                scale > 0 || u32::from(precision) > max.ilog10() + 1
+            }
+            (Self::Integer { .. }, Kind::Float | Kind::Double) | (Self::Float, Kind::Double) => true,
+            (
+                Self::Decimal { precision, scale },
+                Kind::Decimal {
+                    precision: declared_precision,
+                    scale: declared_scale,
+                },
+            ) => {
+                scale < declared_scale.into()
+                    || precision.saturating_sub(scale)
+                        < declared_precision.saturating_sub(declared_scale).into()
+            }
+            (Self::Text { chars_max, .. }, Kind::Text) => chars_max.is_some(),
+            // A declared precision is known only in steps of three digits.
+            (Self::Timestamp(stored), Kind::Timestamp { digits, .. }) => {
+                stored.next_multiple_of(3) < digits.into()
+            }
+            (Self::Date, Kind::Timestamp { .. }) => true,
+            _ => false,
+        }
+    }
+
+    /// What becomes of the text of a value of the declared kind.
+    pub(crate) fn fit(self, value: &[u8], declared: Kind, dialect: Dialect) -> Fit {
+        if dialect == Dialect::Postgres && value.contains(&0) {
+            return Fit::Impossible;
+        }
+        let Ok(text) = str::from_utf8(value) else {
+            return Fit::Exact;
+        };
+        let altered_if = |is_altered| if is_altered { Fit::Altered } else { Fit::Exact };
+        match self {
+            Self::Integer { min, max } => match text.parse::<i128>() {
+                Ok(number) if !(min..=max).contains(&number) => Fit::Impossible,
+                Ok(number) => altered_if(declared == Kind::Text && number.to_string() != text),
+                Err(_) if !is_number(text) => Fit::Impossible,
+                Err(_) => altered_if(declared == Kind::Text || fraction_digits(text) > 0),
+            },
+            Self::Decimal { precision, scale } => {
+                let whole = text.split('.').next().unwrap_or_default();
+                let whole_digits = whole.trim_start_matches([' ', '-', '+', '0']).len();
+                let is_plain = !text.contains(char::is_alphabetic);
+                match !is_number(text) || (is_plain && whole_digits > precision.saturating_sub(scale)) {
+                    true => Fit::Impossible,
+                    false => altered_if(!is_plain || fraction_digits(text) > scale),
+                }
+            }
+            Self::Float => {
+                let stored = text
+                    .parse::<f32>()
+                    .map(|number| number.to_string().parse::<f64>());
+                altered_if(stored != Ok(text.parse()))
+            }
+            Self::Text { chars_max, is_padded } => {
+                let chars = text.chars().count();
+                let loses_blanks = is_padded && text.ends_with(' ') && Some(chars) != chars_max;
+                altered_if(loses_blanks || chars_max.is_some_and(|max| chars > max))
+            }
+            Self::Date => altered_if(text.contains(':') && !text.ends_with(" 00:00:00")),
+            Self::Time(digits) | Self::Timestamp(digits) => altered_if(fraction_digits(text) > digits),
+            Self::Uuid => uuid_fit(value),
+            Self::Double | Self::Other => Fit::Exact,
+        }
+    }
+}
+
+impl StoredColumn {
+    pub(crate) fn new(type_name: &str, dialect: Dialect) -> Self {
+        Self {
+            type_name: type_name.to_owned(),
+            data_type: StoredType::parse(type_name, dialect),
+            ..Self::default()
+        }
+    }
+}
+
+fn is_number(text: &str) -> bool {
+    text.trim().parse::<f64>().is_ok()
+}
+
+/// Without trailing zeros.
+fn fraction_digits(text: &str) -> usize {
+    let fraction = text.split_once('.').unwrap_or_default().1;
+    let digits = fraction.split(|c: char| !c.is_ascii_digit()).next();
+    digits.unwrap_or_default().trim_end_matches('0').len()
+}
+
+fn uuid_fit(text: &[u8]) -> Fit {
+    let is_canonical = |(index, byte): (usize, &u8)| match index {
+        8 | 13 | 18 | 23 => *byte == b'-',
+        _ => matches!(byte, b'0'..=b'9' | b'a'..=b'f'),
+    };
+    if text.len() == 36 && text.iter().enumerate().all(is_canonical) {
+        return Fit::Exact;
+    }
+    let mut digits = text.iter().filter(|byte| !b"{-}".contains(byte));
+    match digits.clone().count() == 32 && digits.all(u8::is_ascii_hexdigit) {
+        true => Fit::Altered,
+        false => Fit::Impossible,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Fit::{Altered, Exact, Impossible};
+    use super::*;
+    use Dialect::{MySql, Postgres};
+
+    const BIGINT: Kind = Kind::Integer { bits: 64 };
+    const MONEY: Kind = Kind::Decimal {
+        precision: 6,
+        scale: 3,
+    };
+    const MILLIS: Kind = Kind::Timestamp {
+        digits: 3,
+        is_instant: false,
+    };
+
+    #[test]
+    fn values_are_stored_altered_or_impossible() {
+        #[rustfmt::skip]
+        let cases = [
+            (Postgres, "integer", BIGINT, "-2147483648", Exact),
+            (Postgres, "integer", BIGINT, "2147483648", Impossible),
+            (MySql, "int(10) unsigned", BIGINT, "4294967295", Exact),
+            (MySql, "int unsigned", BIGINT, "-1", Impossible),
+            (MySql, "int(11)", Kind::Text, "07", Altered),
+            (MySql, "int(11)", Kind::Text, "7abc", Impossible),
+            (MySql, "int(11)", MONEY, "7.000", Exact),
+            (Postgres, "numeric(4,2)", MONEY, "-12.340", Exact),
+            (Postgres, "numeric(4,2)", MONEY, "12.345", Altered),
+            (Postgres, "numeric(4,2)", MONEY, "123.000", Impossible),
+            (Postgres, "numeric", MONEY, "123.456", Exact),
+            (Postgres, "real", Kind::Double, "1.1", Exact),
+            (Postgres, "real", Kind::Double, "1.100000001", Altered),
+            (Postgres, "text", Kind::Text, "a\0", Impossible),
+            (MySql, "text", Kind::Text, "a\0", Exact),
+            (Postgres, "character varying(3)", Kind::Text, "ä ", Exact),
+            (Postgres, "character(3)", Kind::Text, "ä ", Altered),
+            (Postgres, "character varying(1)[]", Kind::Array, "{a}", Exact),
+            (Postgres, "timestamp without time zone", MILLIS, "2024-01-01 00:00:00.5", Exact),
+            (Postgres, "timestamp(0) with time zone", MILLIS, "2024-01-01 00:00:00.5", Altered),
+            (MySql, "datetime", MILLIS, "2024-01-01 00:00:00.5", Altered),
+            (MySql, "date", MILLIS, "2024-01-01 00:00:00", Exact),
+            (Postgres, "uuid", Kind::Text, "123e4567-e89b-12d3-a456-426614174000", Exact),
+            (Postgres, "uuid", Kind::Text, "123E4567E89B12D3A456426614174000", Altered),
+            (Postgres, "uuid", Kind::Text, "", Impossible),
+        ];
+        for (dialect, name, kind, value, expected) in cases {
+            let fit = StoredType::parse(name, dialect).fit(value.as_bytes(), kind, dialect);
+            assert_eq!(fit, expected, "{value:?} in {name}");
+        }
+    }
+
+    #[test]
+    fn narrower_columns_are_recognised() {
+        for (name, kind, expected) in [
+            ("int(11)", BIGINT, true),
+            ("bigint(20)", BIGINT, false),
+            ("decimal(7,2)", MONEY, true),
+            ("decimal(5,3)", MONEY, true),
+            ("decimal(6,3)", MONEY, false),
+            ("datetime", MILLIS, true),
+            ("datetime(3)", MILLIS, false),
+            ("varchar(9)", Kind::Text, true),
+            ("text", Kind::Text, false),
+        ] {
+            assert_eq!(
+                StoredType::parse(name, MySql).is_narrower_than(kind),
+                expected,
+                "{name}"
+            );
+        }
+    }
+}

@@ -1,0 +1,299 @@
+//! Writes changes to a table. It retries after retriable errors, and narrows a permanent one down to its row: a transaction
+//! that fails is rolled back and tried with half of its changes, so no change is committed twice.
+
+mod plan;
+pub(crate) mod target;
+mod transaction;
+
+pub use plan::Changes;
+pub use target::Warning;
+
+use crate::connection::{Connection, within};
+use crate::stored::Fit;
+use crate::{Cause, Error, Seat, Table};
+use plan::Planner;
+use std::ops::Range;
+use std::time::Duration;
+use target::Target;
+use tokio::time::Instant;
+use transaction::Transaction;
+
+/// Longer than InnoDB waits for a lock, so that its own error comes first.
+const STATEMENT_DEADLINE: Duration = Duration::from_secs(60);
+/// How long the table's definition counts. A new connection reads it again, too.
+const INSPECTION_INTERVAL: Duration = Duration::from_secs(10);
+/// PostgreSQL keeps each version of a row until the commit, and each update of that row goes through all of them.
+const ORDERED_STATEMENTS_MAX: usize = 1000;
+/// Up to this many changes, every length is tried for a transaction that satisfies a deferred constraint.
+const DEFERRED_STEPS_MAX: usize = 16;
+
+/// What a [`Writer`] reports besides errors.
+pub trait Reporter {
+    /// Something is amiss with the table. Each warning comes once.
+    fn warn(&self, warning: &Warning);
+    /// So many written rows have this flaw.
+    fn count(&self, warning: &Warning, rows: u64);
+}
+
+struct Session {
+    connection: Connection,
+    /// Whether the database can keep older attempts out.
+    is_fenced: bool,
+    target: Target,
+    inspected: Option<Instant>,
+}
+
+/// One subtask's connection for writing.
+pub struct Writer<'a> {
+    table: &'a Table,
+    seat: Seat,
+    retries_max: u32,
+    deadline: Duration,
+    reporter: &'a dyn Reporter,
+    warned: Vec<Warning>,
+    /// `None` at first, and after a lost connection.
+    session: Option<Session>,
+    /// A server that was reached once is waited for. A wrong address is reported at once.
+    was_connected: bool,
+    /// The most changes in the next transaction. It halves with each refusal and doubles with each commit.
+    window: usize,
+}
+
+impl<'a> Writer<'a> {
+    /// Does not connect yet. A transaction is repeated `retries_max` times at most.
+    #[must_use]
+    pub fn new(table: &'a Table, seat: Seat, retries_max: u32, reporter: &'a dyn Reporter) -> Self {
+        Self {
+            table,
+            seat,
+            retries_max,
+            deadline: table.database.socket_timeout.unwrap_or(STATEMENT_DEADLINE),
+            reporter,
+            warned: Vec::new(),
+            session: None,
+            was_connected: false,
+            window: usize::MAX,
+        }
+    }
+
+    /// Connects, shuts older attempts out and checks the table.
+    ///
+    /// # Errors
+    /// If the server is absent, or refuses the login or the table. It may be called again.
+    pub async fn open(&mut self) -> Result<(), Error> {
+        self.session = Some(self.inspected_session().await?);
+        Ok(())
+    }
+
+    /// Gives up the connection. The next one sees the server's settings as they are then.
+    pub fn disconnect(&mut self) {
+        self.session = None;
+    }
+
+    /// Commits the changes from the index `next` on, and moves `next` past those that are committed.
+    ///
+    /// # Errors
+    /// If the database refuses or stays away. If [`Cause::is_of_row`], the change at `next` is the one that it refuses.
+    /// It may be called again.
+    pub async fn write(&mut self, changes: &Changes, next: &mut usize) -> Result<(), Error> {
+        let count = changes.rows.count();
+        while *next < count {
+            let end = count.min(next.saturating_add(self.window));
+            let mut range = *next..end;
+            let error = match self.commit(changes, &mut range).await {
+                Ok(()) => {
+                    *next = range.end;
+                    let taken = if range.end < end { range.len() } else { self.window };
+                    self.window = taken.saturating_mul(2);
+                    continue;
+                }
+                Err(error) => error,
+            };
+            if range.len() > 1 && (error.cause.is_of_row() || error.cause == Cause::Deadlock) {
+                self.window = range.len() / 2;
+                continue;
+            }
+            if error.cause == Cause::DeferredConstraint
+                && let Some(end) = self.commit_with_successors(changes, *next).await?
+            {
+                *next = end;
+                continue;
+            }
+            if error.cause == Cause::SameKey && self.collisions().is_empty() {
+                // An index may have been added since the last inspection.
+                self.disconnect();
+                self.open().await?;
+            }
+            return Err(self.explained(error));
+        }
+        Ok(())
+    }
+
+    /// A change that violates a deferred constraint by itself may be completed by those that follow. Returns the end of the
+    /// changes that were committed together.
+    async fn commit_with_successors(
+        &mut self,
+        changes: &Changes,
+        first: usize,
+    ) -> Result<Option<usize>, Error> {
+        let available = changes.rows.count() - first;
+        let mut length = 1;
+        while length < available {
+            length = available.min(if length < DEFERRED_STEPS_MAX {
+                length + 1
+            } else {
+                length * 2
+            });
+            let mut range = first..first + length;
+            match self.commit(changes, &mut range).await {
+                Ok(()) => return Ok(Some(range.end)),
+                Err(error) if error.cause == Cause::DeferredConstraint => {}
+                Err(error) if error.cause.is_of_row() => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    fn collisions(&self) -> Vec<String> {
+        let warnings = self
+            .session
+            .iter()
+            .flat_map(|session| session.target.collisions(self.table));
+        warnings.map(|warning| warning.example).collect()
+    }
+
+    /// Adds the remedy to a row's error.
+    fn explained(&self, error: Error) -> Error {
+        const REMEDY: &str = "correct or filter out the row in the query, or change the database's table";
+        let collisions = self.collisions();
+        match error.cause {
+            Cause::SameKey if !collisions.is_empty() => Error::new(
+                error.cause,
+                format!(
+                    "the row would overwrite a row with another key, which a unique index takes for a duplicate: {}; or {REMEDY}",
+                    collisions.join("; ")
+                ),
+            ),
+            cause if cause.is_of_row() => Error::new(cause, format!("{error}; {REMEDY}")),
+            _ => error,
+        }
+    }
+
+    /// Commits the changes of `range`, which it may shorten, with retries.
+    async fn commit(&mut self, changes: &Changes, range: &mut Range<usize>) -> Result<(), Error> {
+        let mut retries = 0;
+        loop {
+            let Err(error) = self.try_commit(changes, range).await else {
+                return Ok(());
+            };
+            let is_repeated = match error.cause {
+                Cause::Passing => true,
+                // The caller tries fewer changes, which take fewer locks.
+                Cause::Deadlock => range.len() == 1,
+                _ => false,
+            };
+            if !is_repeated || retries >= self.retries_max {
+                return Err(error);
+            }
+            retries += 1;
+            tracing::warn!(table = self.table.name, %error, retries, "retrying a write");
+        }
+    }
+
+    async fn try_commit(&mut self, changes: &Changes, range: &mut Range<usize>) -> Result<(), Error> {
+        let table = self.table;
+        let mut session = self.inspected_session().await?;
+        let target = &session.target;
+        if target.needs_single_rows(table) {
+            range.end = range.start + 1;
+        }
+        let planner = Planner {
+            table,
+            target,
+            changes,
+        };
+        let altered_key = |row| Some((row, planner.key_column_with(Fit::Altered, row)?));
+        let mut altered: Vec<_> = range.clone().filter_map(altered_key).collect();
+        // Keys that differ here and are equal there must not be reordered.
+        let keeps_order = target.observes_order(table) || !altered.is_empty();
+        let mut batches = planner.batches(range.clone(), keeps_order);
+        if keeps_order && let Some(first_left) = batches.get(ORDERED_STATEMENTS_MAX) {
+            range.end = first_left.rows[0];
+            batches.truncate(ORDERED_STATEMENTS_MAX);
+        }
+        let transaction = Transaction {
+            table,
+            target,
+            changes,
+            batches: &batches,
+            deadline: self.deadline,
+        };
+        let result = match &mut session.connection {
+            Connection::Postgres(postgres) => {
+                let seat = session.is_fenced.then_some(self.seat);
+                transaction.on_postgres(postgres, seat).await
+            }
+            Connection::MySql(mysql) => transaction.on_mysql(mysql).await,
+        };
+        altered.retain(|(row, _)| range.contains(row) && !changes.deletes[*row]);
+        if let (Ok(()), Some((row, column))) = (&result, altered.first()) {
+            let warning = Warning {
+                what: "rows whose key the database rounds, truncates or respells; different keys can collide in one row",
+                example: format!(
+                    "{:?} in column '{}', which is {}; widen the column, or normalise the key in the query",
+                    String::from_utf8_lossy(changes.rows.value(*row, *column).unwrap_or_default()),
+                    table.columns[*column].name,
+                    target.columns[*column].type_name
+                ),
+            };
+            self.reporter.count(&warning, altered.len() as u64);
+        }
+        let cause = result.as_ref().err().map(|error| error.cause);
+        if cause.is_none_or(|cause| cause.is_of_row() || cause == Cause::Deadlock) {
+            self.session = Some(session);
+        }
+        result
+    }
+
+    /// Takes the session out of `self`, so that one that fails is dropped.
+    async fn inspected_session(&mut self) -> Result<Session, Error> {
+        let mut session = match self.session.take() {
+            Some(session) => session,
+            None => self.connect().await?,
+        };
+        if session
+            .inspected
+            .is_some_and(|at| at.elapsed() < INSPECTION_INTERVAL)
+        {
+            return Ok(session);
+        }
+        session.target = match &mut session.connection {
+            Connection::Postgres(postgres) => within(self.deadline, postgres.inspect(self.table)).await?,
+            Connection::MySql(mysql) => within(self.deadline, mysql.inspect(self.table)).await?,
+        };
+        session.inspected = Some(Instant::now());
+        for warning in session.target.warnings(self.table) {
+            if !self.warned.contains(&warning) {
+                self.reporter.warn(&warning);
+                self.warned.push(warning);
+            }
+        }
+        Ok(session)
+    }
+
+    async fn connect(&mut self) -> Result<Session, Error> {
+        let label = self.seat.label();
+        let mut connection = match self.was_connected {
+            true => Connection::reopen(self.table, &label).await?,
+            false => Connection::open(self.table, &label).await?,
+        };
+        self.was_connected = true;
+        Ok(Session {
+            is_fenced: within(self.deadline, self.seat.take(&mut connection)).await?,
+            connection,
+            target: Target::unknown(self.table),
+            inspected: None,
+        })
+    }
+}

@@ -1,0 +1,186 @@
+//! Applies the statements of some changes, all or none where the table allows it.
+
+use super::plan::{Batch, Changes};
+use super::target::Target;
+use crate::connection::within;
+use crate::mysql::MySql;
+use crate::postgres::Postgres;
+use crate::table::Parameter;
+use crate::{Cause, Error, Seat, Table};
+use futures::{StreamExt, stream};
+use std::time::Duration;
+
+/// Statements that are sent to PostgreSQL ahead of their answers. It hides the round trips of small statements.
+const PIPELINED_MAX: usize = 256;
+/// More than MySQL's protocol adds to each value of a packet, and to the packet.
+const PACKET_OVERHEAD_BYTES: usize = 16;
+
+pub(super) struct Transaction<'a> {
+    pub table: &'a Table,
+    pub target: &'a Target,
+    pub changes: &'a Changes,
+    pub batches: &'a [Batch],
+    /// For each statement.
+    pub deadline: Duration,
+}
+
+impl<'a> Transaction<'a> {
+    fn values(&self, rows: &[usize], columns: &[usize]) -> Vec<Parameter<'a>> {
+        let (table, changes) = (self.table, self.changes);
+        let of_row = |row: usize| {
+            let value = move |column: &usize| (&table.columns[*column], changes.rows.value(row, *column));
+            columns.iter().map(value)
+        };
+        rows.iter().copied().flat_map(of_row).collect()
+    }
+
+    fn keys(&self, rows: &[usize]) -> Vec<Parameter<'a>> {
+        let repeats = self.target.sql(self.table).key_repeats();
+        self.values(rows, &self.table.key).repeat(repeats)
+    }
+
+    fn statement(&self, batch: &Batch) -> (String, Vec<Parameter<'a>>) {
+        let sql = self.target.sql(self.table);
+        match batch.deletes {
+            true => (sql.delete(batch.rows.len()), self.keys(&batch.rows)),
+            false => (
+                sql.put(batch.rows.len()),
+                self.values(&batch.rows, &self.table.all()),
+            ),
+        }
+    }
+
+    /// With a seat, the transaction first checks that no newer attempt is connected.
+    pub(super) async fn on_postgres(&self, postgres: &Postgres, seat: Option<Seat>) -> Result<(), Error> {
+        let Err(error) = self.before_commit(postgres, seat).await else {
+            let committed = within(self.deadline, postgres.batch("COMMIT")).await;
+            return committed.map_err(|error| match error.cause {
+                Cause::Constraint | Cause::Conflict => error.with_cause(Cause::DeferredConstraint),
+                _ => error,
+            });
+        };
+        if error.cause == Cause::Passing {
+            return Err(error);
+        }
+        within(self.deadline, postgres.batch("ROLLBACK")).await?;
+        let is_undeclared = |name: &String| self.table.index_of(name).is_none();
+        // Every row fails for a column that the job does not write, unless a trigger or a cascade is the cause.
+        if !self.target.has_side_effects && error.null_column.as_ref().is_some_and(is_undeclared) {
+            let text = format!("{error}; declare the column in the script, or give it a default");
+            return Err(Error::new(Cause::Schema, text));
+        }
+        match self.batches {
+            [batch] if batch.rows.len() == 1 && error.cause == Cause::Value => {
+                let columns = if batch.deletes {
+                    self.table.key.clone()
+                } else {
+                    self.table.all()
+                };
+                let values = columns.iter().copied().zip(self.values(&batch.rows, &columns));
+                let named = postgres.name_column(self.target.sql(self.table), values.collect());
+                Err(within(self.deadline, named).await?.unwrap_or(error))
+            }
+            _ => Err(error),
+        }
+    }
+
+    async fn before_commit(&self, postgres: &Postgres, seat: Option<Seat>) -> Result<(), Error> {
+        let mut begin = postgres.begin().to_owned();
+        if self.target.has_deferrable_constraints {
+            // Values that are swapped violate a constraint until both rows are written.
+            begin.push_str("; SET CONSTRAINTS ALL DEFERRED");
+        }
+        match seat {
+            Some(seat) => within(self.deadline, seat.begin(postgres, &begin)).await?,
+            None => within(self.deadline, postgres.batch(&begin)).await?,
+        }
+        // A statement is sent when its future is first polled, which `buffered` does in order.
+        let statements = stream::iter(self.batches).map(async |batch| {
+            let (sql, parameters) = self.statement(batch);
+            postgres.execute(&sql, &parameters).await
+        });
+        let mut answers = std::pin::pin!(statements.buffered(PIPELINED_MAX));
+        while within(self.deadline, async { answers.next().await.transpose() })
+            .await?
+            .is_some()
+        {}
+        Ok(())
+    }
+
+    pub(super) async fn on_mysql(&self, mysql: &mut MySql) -> Result<(), Error> {
+        let lacks_key_index = self.target.lacks_key_index(self.table);
+        let needs_transaction = match lacks_key_index {
+            // A search without an index locks the whole table, so transactions of subtasks would deadlock. Where the order
+            // is not observed, changes can be repeated instead.
+            true => {
+                self.target.observes_order(self.table)
+                    && self.batches.iter().flat_map(|batch| &batch.rows).count() > 1
+            }
+            false => self.batches.len() > 1,
+        };
+        if !needs_transaction {
+            return self.apply(mysql, lacks_key_index).await;
+        }
+        within(self.deadline, mysql.number("START TRANSACTION")).await?;
+        let applied = self.apply(mysql, lacks_key_index).await;
+        let end = match &applied {
+            Ok(()) => "COMMIT",
+            Err(error) if error.cause == Cause::Passing => return applied,
+            Err(_) => "ROLLBACK",
+        };
+        within(self.deadline, mysql.number(end)).await?;
+        applied
+    }
+
+    async fn apply(&self, mysql: &mut MySql, lacks_key_index: bool) -> Result<(), Error> {
+        for batch in self.batches {
+            let (sql, parameters) = self.statement(batch);
+            self.check_packet(&parameters)?;
+            match lacks_key_index && !batch.deletes {
+                true => self.update_or_insert(mysql, &batch.rows).await?,
+                false => drop(within(self.deadline, mysql.execute(&sql, &parameters)).await?),
+            }
+        }
+        Ok(())
+    }
+
+    /// The server answers a packet that is too large by closing the connection, which would look retriable.
+    fn check_packet(&self, parameters: &[Parameter<'_>]) -> Result<(), Error> {
+        let lengths = parameters.iter().map(|(_, value)| value.map_or(0, <[u8]>::len));
+        let bytes = lengths.sum::<usize>() + (parameters.len() + 1) * PACKET_OVERHEAD_BYTES;
+        let limit = self.target.packet_bytes_max;
+        if bytes <= limit {
+            return Ok(());
+        }
+        let text = format!(
+            "the row needs {bytes} bytes, and the server's max_allowed_packet is {limit}; raise that setting"
+        );
+        Err(Error::new(Cause::Value, text))
+    }
+
+    /// An upsert without a unique index. The rows have different keys.
+    async fn update_or_insert(&self, mysql: &mut MySql, rows: &[usize]) -> Result<(), Error> {
+        let sql = self.target.sql(self.table);
+        let all = self.table.all();
+        if !within(
+            self.deadline,
+            mysql.has_row(&sql.exists(rows.len()), &self.keys(rows)),
+        )
+        .await?
+        {
+            let insert = sql.insert(&all, rows.len());
+            within(self.deadline, mysql.execute(&insert, &self.values(rows, &all))).await?;
+            return Ok(());
+        }
+        let update = sql.update();
+        let insert = sql.insert(&all, 1);
+        for row in rows.chunks(1) {
+            let values = self.values(row, &all);
+            let with_key = [values.clone(), self.keys(row)].concat();
+            if within(self.deadline, mysql.execute(&update, &with_key)).await? == 0 {
+                within(self.deadline, mysql.execute(&insert, &values)).await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,279 @@
+//! The task that writes a subtask's flushes to the database, in order, and deals with the rows that the database rejects.
+
+use super::json;
+use super::table::JdbcTable;
+use holdfast_dataflow::connector::{ConnectorError, SinkContext, Wake};
+use holdfast_dataflow::rejection::{Origin, Rejected, Verdict};
+use holdfast_jdbc::{Changes, Error, Reporter, Seat, Warning, Writer};
+use std::collections::VecDeque;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::Sender;
+use std::time::Duration;
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// The pause before a held row is tried again.
+const HOLD_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a change that conflicts with other rows waits for the changes that may complete or replace it: twice the default
+/// flush interval.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
+/// It waits only while the pending rows take less memory than this.
+const PENDING_BYTES_MAX: usize = 32 << 20;
+
+pub(super) enum Flush {
+    Rows(Changes),
+    /// Answered when all rows before it are committed or dead-lettered.
+    Barrier(Sender<()>),
+}
+
+/// What the task reports to the slot.
+pub(super) struct Progress {
+    /// Flushes that were sent and are not finished.
+    pub under_way: AtomicUsize,
+    pub failure: OnceLock<ConnectorError>,
+    pub wake: Wake,
+}
+
+impl Progress {
+    pub(super) fn failure(&self, table: &JdbcTable) -> ConnectorError {
+        self.failure.get().cloned().unwrap_or_else(|| table.ended())
+    }
+
+    fn finish_flush(&self) {
+        self.under_way.fetch_sub(1, Ordering::SeqCst);
+        self.wake.wake();
+    }
+}
+
+struct NoteReporter<'a> {
+    table: &'a JdbcTable,
+    context: &'a SinkContext,
+}
+
+impl Reporter for NoteReporter<'_> {
+    fn warn(&self, warning: &Warning) {
+        // All subtasks see the same table, and their notes are added up.
+        if self.context.subtask == 0 {
+            tracing::warn!(table = %self.table, example = warning.example, "{}", warning.what);
+            self.count(warning, 1);
+        }
+    }
+
+    fn count(&self, warning: &Warning, rows: u64) {
+        let example = || format!("{}: {}", self.table, warning.example);
+        self.context.notes.tell(warning.what, rows, example);
+    }
+}
+
+/// Runs until the writer is dropped or the attempt has to fail.
+pub(super) async fn run(
+    table: &JdbcTable,
+    seat: Seat,
+    retries_max: u32,
+    context: &SinkContext,
+    flushes: &mut UnboundedReceiver<Flush>,
+    progress: &Progress,
+) -> Result<(), ConnectorError> {
+    let reporter = NoteReporter { table, context };
+    let mut flusher = Flusher {
+        table,
+        context,
+        flushes,
+        progress,
+        writer: Writer::new(&table.remote, seat, retries_max, &reporter),
+        pending: Changes::new(table.remote.columns.len()),
+        next: 0,
+        first_ordinal: 0,
+        barriers: VecDeque::new(),
+        held: None,
+        wait: None,
+    };
+    while let Err(error) = flusher.writer.open().await {
+        flusher.reject(&error, Origin::Table).await?;
+    }
+    flusher.resume();
+    while let Some(flush) = flusher.flushes.recv().await {
+        flusher.accept(flush);
+        flusher.write_pending().await?;
+        progress.finish_flush();
+    }
+    Ok(())
+}
+
+struct Flusher<'a> {
+    table: &'a JdbcTable,
+    context: &'a SinkContext,
+    flushes: &'a mut UnboundedReceiver<Flush>,
+    progress: &'a Progress,
+    writer: Writer<'a>,
+    pending: Changes,
+    /// The index in `pending` of the first row that is neither committed nor dead-lettered.
+    next: usize,
+    /// How many rows the sink was given before those of `pending`.
+    first_ordinal: u64,
+    /// Each with the number of rows before it.
+    barriers: VecDeque<(u64, Sender<()>)>,
+    /// The ordinal at which writing stands still.
+    held: Option<u64>,
+    wait: Option<Wait>,
+}
+
+/// One wait for later changes. It counts for all rows that were pending when it began, so that many rejected rows do not
+/// each take their turn.
+#[derive(Clone, Copy)]
+struct Wait {
+    deadline: Instant,
+    ordinals_end: u64,
+}
+
+impl Flusher<'_> {
+    fn ordinal(&self) -> u64 {
+        self.first_ordinal + self.next as u64
+    }
+
+    fn remaining(&self) -> usize {
+        self.pending.rows.count() - self.next
+    }
+
+    fn accept(&mut self, flush: Flush) {
+        let mut changes = match flush {
+            Flush::Rows(changes) => changes,
+            Flush::Barrier(passed) => {
+                return self
+                    .barriers
+                    .push_back((self.ordinal() + self.remaining() as u64, passed));
+            }
+        };
+        if self.remaining() > self.next {
+            return self.pending.extend(&changes, 0);
+        }
+        if self.remaining() > 0 {
+            let mut joined = Changes::new(self.table.remote.columns.len());
+            joined.extend(&self.pending, self.next);
+            joined.extend(&changes, 0);
+            changes = joined;
+        }
+        self.first_ordinal = self.ordinal();
+        self.next = 0;
+        self.pending = changes;
+    }
+
+    async fn write_pending(&mut self) -> Result<(), ConnectorError> {
+        loop {
+            let Err(error) = self.write_some().await else {
+                return Ok(());
+            };
+            if error.cause.depends_on_other_rows()
+                && (self.skip_superseded(&error) || self.wait_for_successors().await)
+            {
+                continue;
+            }
+            let origin = match error.cause.is_of_row() {
+                true => Origin::Row(self.ordinal()),
+                false => Origin::Table,
+            };
+            self.reject(&error, origin).await?;
+        }
+    }
+
+    /// Writes as far as the database accepts rows, and reports the progress.
+    async fn write_some(&mut self) -> Result<(), Error> {
+        let written = self.writer.write(&self.pending, &mut self.next).await;
+        let ordinal = self.ordinal();
+        if self.held.is_some_and(|held| held < ordinal) {
+            self.resume();
+        }
+        while self.barriers.front().is_some_and(|(rows, _)| *rows <= ordinal) {
+            if let Some((_, passed)) = self.barriers.pop_front() {
+                // The receiver is gone if the checkpoint was aborted.
+                let _ = passed.send(());
+            }
+        }
+        written
+    }
+
+    /// After a restart the table is ahead of the changes, so an old value can conflict with a newer row of another key. Its
+    /// own key then has a later change, which gives the right result without it.
+    fn skip_superseded(&mut self, error: &Error) -> bool {
+        let key = &self.table.remote.key;
+        let is_superseded = !key.is_empty() && self.pending.is_superseded(self.next, key);
+        if is_superseded {
+            let what =
+                "changes skipped because they conflict with another row and a later change replaces them";
+            self.context
+                .notes
+                .tell(what, 1, || self.table.failed(error).to_string());
+            self.next += 1;
+        }
+        is_superseded
+    }
+
+    /// A flush may end before the change that completes or replaces a refused one, and another subtask may be about to write
+    /// the row that it needs. Returns whether it has waited, so that another try may succeed.
+    async fn wait_for_successors(&mut self) -> bool {
+        let before = self.remaining();
+        let ordinal = self.ordinal();
+        let current = self.wait.filter(|wait| ordinal < wait.ordinals_end);
+        let Wait { deadline, .. } = *self.wait.insert(current.unwrap_or_else(|| Wait {
+            deadline: Instant::now() + SUCCESSOR_TIMEOUT,
+            ordinals_end: ordinal + before as u64,
+        }));
+        let pending_bytes = self.pending.rows.bytes() / self.pending.rows.count() * before;
+        if pending_bytes >= PENDING_BYTES_MAX || Instant::now() >= deadline {
+            return false;
+        }
+        // The slot flushes only while nothing is under way.
+        self.progress.finish_flush();
+        while self.remaining() == before
+            && let Ok(Some(flush)) = timeout_at(deadline, self.flushes.recv()).await
+        {
+            self.accept(flush);
+            self.progress.finish_flush();
+        }
+        self.progress.under_way.fetch_add(1, Ordering::SeqCst);
+        true
+    }
+
+    fn resume(&mut self) {
+        if self.held.take().is_some() {
+            self.context.rejections.resume();
+            self.progress.wake.wake();
+        }
+    }
+
+    /// Returns when writing may go on: after the dead-lettered row, or with another try of the held one.
+    async fn reject(&mut self, error: &Error, origin: Origin) -> Result<(), ConnectorError> {
+        let failure = self.table.failed(error);
+        if !error.cause.is_permanent() {
+            return Err(failure);
+        }
+        let row = (origin != Origin::Table).then(|| json::row(self.table, &self.pending.rows, self.next));
+        let reason = match origin != Origin::Table && self.pending.deletes[self.next] {
+            true => format!("{}: cannot delete the row: {error}", self.table),
+            false => failure.to_string(),
+        };
+        let verdict = self.context.rejections.reject(Rejected {
+            reason: reason.clone(),
+            origin,
+            key: None,
+            value: row.map(String::into_bytes),
+        });
+        self.progress.wake.wake();
+        match verdict {
+            Verdict::Fail => return Err(ConnectorError::Data(reason)),
+            Verdict::DeadLettered => {
+                self.next += 1;
+                self.resume();
+            }
+            Verdict::Hold => {
+                self.held = Some(self.ordinal());
+                self.wait = None;
+                sleep(HOLD_RETRY_INTERVAL).await;
+                // The fix may be a changed table or a setting that only new connections see.
+                self.writer.disconnect();
+            }
+        }
+        Ok(())
+    }
+}

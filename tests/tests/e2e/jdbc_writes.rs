@@ -1,0 +1,468 @@
+//! What the `jdbc` sink makes of tables with constraints, triggers and collations, and of rows that they refuse.
+
+use crate::jdbc_steps::{context, put, refused, rows, run, table};
+use anyhow::Result;
+use holdfast_common::{CheckpointId, JobId};
+use holdfast_dataflow::connector::RowKind::{self, Delete, Insert, UpdateAfter};
+use holdfast_dataflow::connector::{ConnectorError, SinkContext, SinkWriter};
+use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::rejection::{Origin, Policy, Rejections};
+use std::sync::Arc;
+use tests::database::{Product, Server};
+use tests::wait::{self, LATER};
+
+#[test]
+#[ignore = "needs PostgreSQL and MariaDB"]
+fn jdbc_writes_lose_no_change() -> Result<()> {
+    run(&[
+        foreign_keys_see_the_order,
+        unique_values_can_be_swapped,
+        replayed_changes_converge,
+        triggers_see_every_change,
+        a_hot_key_takes_several_transactions,
+        a_delete_before_an_insert_arrives,
+        deferred_constraints_span_flushes,
+        rejected_rows_are_dead_lettered_alone,
+        a_rejected_row_is_held_until_it_fits,
+        errors_of_the_table_are_held_and_not_dead_lettered,
+        another_unique_index_overwrites_nothing,
+        keys_that_collate_equal_overwrite_nothing,
+        keys_that_are_rounded_are_reported_and_deleted,
+        tables_of_mariadb_without_index_or_transactions,
+    ])
+}
+
+const DEAD_LETTERS: Policy = Policy {
+    dead_letters: true,
+    holds: false,
+};
+
+struct Sink {
+    writer: Box<dyn SinkWriter>,
+    context: SinkContext,
+}
+
+impl Sink {
+    fn of(spec: &TableSpec, policy: Policy) -> Result<Self> {
+        let context = SinkContext {
+            uid: spec.options["table-name"].clone(),
+            rejections: Arc::new(Rejections::new(policy)),
+            ..context(JobId(1), 1)
+        };
+        let writer = holdfast_connectors::registry()
+            .sink(spec)?
+            .writer(context.clone())?;
+        Ok(Self { writer, context })
+    }
+
+    fn new(server: &Server, name: &str, key: &[usize], policy: Policy) -> Result<Self> {
+        let spec = TableSpec {
+            primary_key: key.to_vec(),
+            ..table(server, &[("table-name", name)])
+        };
+        Self::of(&spec, policy)
+    }
+
+    /// Writes changes in one flush, and takes a checkpoint.
+    fn apply(&mut self, changes: &[(RowKind, i64, &str)]) -> Result<()> {
+        let (kinds, values): (Vec<_>, Vec<_>) = changes
+            .iter()
+            .map(|(kind, id, word)| (*kind, (*id, *word)))
+            .unzip();
+        self.writer.change(&rows(&values), &kinds)?;
+        put(&mut self.writer, &[])
+    }
+
+    fn notes(&self) -> String {
+        let notes = self.context.notes.list();
+        notes.iter().map(|note| format!("{note}\n")).collect()
+    }
+
+    /// The ordinals of the rows that were dead-lettered.
+    fn dead_letters(&self) -> Vec<u64> {
+        let letters = self.context.rejections.take_dead_letters(u64::MAX);
+        let ordinal = |origin: &Origin| match origin {
+            Origin::Row(ordinal) => *ordinal,
+            other => panic!("{other:?} is not a row"),
+        };
+        letters.iter().map(|letter| ordinal(&letter.origin)).collect()
+    }
+}
+
+/// The rows as `1=a 2=b`.
+fn contents(server: &Server, name: &str) -> Result<String> {
+    let rows = server.sql(&format!("SELECT id, word FROM {name} ORDER BY id"))?;
+    Ok(rows.replace('\t', "=").replace('\n', " "))
+}
+
+fn foreign_keys_see_the_order(server: &mut Server) -> Result<()> {
+    for (name, action) in [("cascading", "CASCADE"), ("restricting", "RESTRICT")] {
+        server.sql(&format!(
+            "CREATE TABLE {name} (id int PRIMARY KEY, word int, FOREIGN KEY (word) REFERENCES {name} (id) ON DELETE {action});
+             INSERT INTO {name} VALUES (1, NULL), (2, NULL), (3, 1), (4, 3)"
+        ))?;
+        let mut sink = Sink::new(server, name, &[0], Policy::default())?;
+        sink.apply(&[(UpdateAfter, 3, "2"), (Delete, 1, "")])?;
+        assert_eq!(contents(server, name)?, "2=NULL 3=2 4=3");
+        // A parent is updated after its child is inserted, and children are deleted before their parents.
+        sink.apply(&[
+            (Insert, 6, "2"),
+            (Insert, 5, "6"),
+            (UpdateAfter, 6, "3"),
+            (Delete, 5, ""),
+            (Delete, 6, ""),
+        ])?;
+        sink.apply(&[(Delete, 4, ""), (Delete, 3, "")])?;
+        assert_eq!(contents(server, name)?, "2=NULL");
+    }
+    Ok(())
+}
+
+fn unique_values_can_be_swapped(server: &mut Server) -> Result<()> {
+    server.sql("CREATE TABLE seats (id int PRIMARY KEY, word varchar(5) UNIQUE); INSERT INTO seats VALUES (1, 'a'), (2, 'b')")?;
+    let mut sink = Sink::new(server, "seats", &[0], Policy::default())?;
+    sink.apply(&[
+        (UpdateAfter, 1, "tmp"),
+        (UpdateAfter, 2, "a"),
+        (UpdateAfter, 1, "b"),
+    ])?;
+    assert_eq!(contents(server, "seats")?, "1=b 2=a");
+    sink.apply(&[
+        (Insert, 3, "c"),
+        (Delete, 3, "c"),
+        (Insert, 4, "c"),
+        (Delete, 1, "b"),
+        (Delete, 2, "a"),
+        (Insert, 5, "a"),
+    ])?;
+    assert_eq!(contents(server, "seats")?, "4=c 5=a");
+    Ok(())
+}
+
+/// After a restart the table is ahead of the changes.
+fn replayed_changes_converge(server: &mut Server) -> Result<()> {
+    server.sql("CREATE TABLE ahead (id int PRIMARY KEY, word varchar(5) UNIQUE); INSERT INTO ahead VALUES (2, 'x'), (3, 'y')")?;
+    let mut sink = Sink::new(server, "ahead", &[0], Policy::default())?;
+    sink.writer.write(&rows(&[(1, "x"), (3, "x")]))?;
+    let earlier = sink.writer.prepare(CheckpointId(1))?;
+    sink.apply(&[(Delete, 1, "x"), (UpdateAfter, 3, "y"), (Insert, 2, "x")])?;
+    earlier()?;
+    assert_eq!(contents(server, "ahead")?, "2=x 3=y");
+    assert!(
+        sink.notes().contains("a later change replaces them: 2"),
+        "{}",
+        sink.notes()
+    );
+    Ok(())
+}
+
+fn triggers_see_every_change(server: &mut Server) -> Result<()> {
+    server.sql(
+        "CREATE TABLE watched (id int PRIMARY KEY, word text); CREATE TABLE audit (id serial, word text)",
+    )?;
+    for (event, row) in [("INSERT", "NEW"), ("UPDATE", "NEW"), ("DELETE", "OLD")] {
+        let record = format!("INSERT INTO audit (word) VALUES (CONCAT('{event} ', {row}.word))");
+        let trigger = format!("CREATE TRIGGER on_{event} AFTER {event} ON watched FOR EACH ROW");
+        server.sql(&server.either(
+            format!(
+                "CREATE FUNCTION on_{event}() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN {record}; RETURN NULL; END$$;
+                 {trigger} EXECUTE FUNCTION on_{event}()"
+            ),
+            format!("{trigger} {record}"),
+        ))?;
+    }
+    let mut sink = Sink::new(server, "watched", &[0], Policy::default())?;
+    sink.apply(&[
+        (Insert, 2, "a"),
+        (Insert, 1, "b"),
+        (UpdateAfter, 2, "c"),
+        (Delete, 2, ""),
+        (Delete, 1, ""),
+        (Insert, 2, "d"),
+    ])?;
+    assert_eq!(
+        server
+            .sql("SELECT word FROM audit ORDER BY id")?
+            .replace('\n', ", "),
+        "INSERT a, INSERT b, UPDATE c, DELETE c, DELETE b, INSERT d"
+    );
+    Ok(())
+}
+
+fn a_hot_key_takes_several_transactions(server: &mut Server) -> Result<()> {
+    server.sql("CREATE TABLE hot (id int PRIMARY KEY, word varchar(5) UNIQUE)")?;
+    let words: Vec<_> = (0..2500).map(|count| count.to_string()).collect();
+    let updates: Vec<_> = words.iter().map(|word| (1, word.as_str())).collect();
+    let mut sink = Sink::new(server, "hot", &[0], Policy::default())?;
+    put(
+        &mut sink.writer,
+        &[&[(2, "2499")], &updates[..2499], &[(2, "0"), (1, "2499")]].concat(),
+    )?;
+    assert_eq!(contents(server, "hot")?, "1=2499 2=0");
+    Ok(())
+}
+
+fn a_delete_before_an_insert_arrives(server: &mut Server) -> Result<()> {
+    server.sql(
+        "CREATE TABLE plain (id bigint PRIMARY KEY, word text, remark text);
+         INSERT INTO plain VALUES (1, 'a', 'old'), (2, 'a', 'kept')",
+    )?;
+    let mut sink = Sink::new(server, "plain", &[0], Policy::default())?;
+    sink.apply(&[(Delete, 1, "a"), (Insert, 1, "b"), (UpdateAfter, 2, "b")])?;
+    assert_eq!(
+        server.sql("SELECT * FROM plain ORDER BY id")?,
+        "1\tb\tNULL\n2\tb\tkept"
+    );
+    assert_eq!(sink.notes(), "");
+    Ok(())
+}
+
+fn deferred_constraints_span_flushes(server: &mut Server) -> Result<()> {
+    if server.product != Product::Postgres {
+        return Ok(());
+    }
+    server.sql("CREATE TABLE late (id int PRIMARY KEY, word varchar(5) UNIQUE DEFERRABLE); INSERT INTO late VALUES (1, 'a'), (2, 'b')")?;
+    let mut sink = Sink::new(server, "late", &[0], DEAD_LETTERS)?;
+    sink.writer.write(&rows(&[(1, "b")]))?;
+    let first_half = sink.writer.prepare(CheckpointId(1))?;
+    put(&mut sink.writer, &[(2, "a")])?;
+    first_half()?;
+    assert_eq!(contents(server, "late")?, "1=b 2=a");
+    // Narrowing down the rejected rows does not split the swap between them.
+    put(
+        &mut sink.writer,
+        &[(3, "lengthy"), (1, "a"), (2, "b"), (4, "a"), (5, "c")],
+    )?;
+    assert_eq!(contents(server, "late")?, "1=a 2=b 5=c");
+    assert_eq!(sink.dead_letters(), [2, 5]);
+    Ok(())
+}
+
+fn rejected_rows_are_dead_lettered_alone(server: &mut Server) -> Result<()> {
+    server.sql("CREATE TABLE log (id int CHECK (id <> 1700), word varchar(5))")?;
+    let mut sink = Sink::new(server, "log", &[], DEAD_LETTERS)?;
+    put(&mut sink.writer, &[(-1, "first")])?;
+    let mut values: Vec<_> = (0..2500).map(|id| (id, "ok")).collect();
+    values[0].1 = "lengthy";
+    values[1200].0 = 1 << 40;
+    values[2499].1 = server.either("a\0b", "lengthy");
+    put(&mut sink.writer, &values)?;
+    assert_eq!(
+        server.sql("SELECT COUNT(*), COUNT(DISTINCT id) FROM log")?,
+        "2497\t2497"
+    );
+    let first = sink.context.rejections.take_dead_letters(2).remove(0);
+    assert_eq!(first.value.as_deref(), Some(&br#"{"id":0,"word":"lengthy"}"#[..]));
+    assert!(first.reason.contains("column 'word'"), "{}", first.reason);
+    assert_eq!(sink.dead_letters(), [1201, 1701, 2500]);
+
+    let mut failing = Sink::new(server, "log", &[], Policy::default())?;
+    let error = put(&mut failing.writer, &[(-2, "ok"), (-3, "lengthy"), (-4, "ok")]).unwrap_err();
+    assert!(
+        matches!(error.downcast_ref(), Some(ConnectorError::Data(_))),
+        "{error}"
+    );
+    assert_eq!(failing.context.rejections.failed(), Some(Origin::Row(1)));
+    assert_eq!(server.sql("SELECT id FROM log WHERE id < -1")?, "-2");
+    Ok(())
+}
+
+fn a_rejected_row_is_held_until_it_fits(server: &mut Server) -> Result<()> {
+    server.sql("CREATE TABLE held (id int, word varchar(5))")?;
+    let policy = Policy {
+        dead_letters: false,
+        holds: true,
+    };
+    let mut sink = Sink::new(server, "held", &[], policy)?;
+    sink.writer.write(&rows(&[(1, "a"), (2, "lengthy"), (3, "c")]))?;
+    let checkpoint = sink.writer.prepare(CheckpointId(1))?;
+    let held = wait::until("a held row", LATER, || Ok(sink.context.rejections.held()))?;
+    assert_eq!(held.0, Origin::Row(1));
+    assert_eq!(contents(server, "held")?, "1=a");
+    server.sql(server.either(
+        "ALTER TABLE held ALTER word TYPE text",
+        "ALTER TABLE held MODIFY word text",
+    ))?;
+    checkpoint()?;
+    assert_eq!(contents(server, "held")?, "1=a 2=lengthy 3=c");
+    assert_eq!(sink.context.rejections.held(), None);
+    Ok(())
+}
+
+fn errors_of_the_table_are_held_and_not_dead_lettered(server: &mut Server) -> Result<()> {
+    let policy = Policy {
+        dead_letters: true,
+        holds: true,
+    };
+    let mut sink = Sink::new(server, "later", &[0], policy)?;
+    sink.writer.write(&rows(&[(1, "a")]))?;
+    let checkpoint = sink.writer.prepare(CheckpointId(1))?;
+    for (advice, fix) in [
+        (
+            "create the table",
+            "CREATE TABLE later (id int PRIMARY KEY, word text, extra int NOT NULL)",
+        ),
+        ("give it a default", "ALTER TABLE later ALTER extra SET DEFAULT 0"),
+    ] {
+        let held = || {
+            Ok(sink
+                .context
+                .rejections
+                .held()
+                .filter(|(_, reason)| reason.contains(advice)))
+        };
+        assert_eq!(wait::until(advice, LATER, held)?.0, Origin::Table);
+        server.sql(fix)?;
+    }
+    checkpoint()?;
+    assert_eq!(contents(server, "later")?, "1=a");
+    assert!(sink.dead_letters().is_empty());
+    Ok(())
+}
+
+fn another_unique_index_overwrites_nothing(server: &mut Server) -> Result<()> {
+    server.sql(
+        "CREATE TABLE phones (id int PRIMARY KEY, word varchar(5), CONSTRAINT one_each UNIQUE (word))",
+    )?;
+    let mut sink = Sink::new(server, "phones", &[0], Policy::default())?;
+    refused(
+        put(&mut sink.writer, &[(1, "desk"), (2, "desk")]),
+        &["unique", "one_each"],
+    );
+    assert_eq!(contents(server, "phones")?, "1=desk");
+    assert!(
+        sink.notes().contains("unique index 'one_each'"),
+        "{}",
+        sink.notes()
+    );
+    if server.product == Product::MariaDb {
+        server.sql(
+            "CREATE TABLE prefixed (id int, word varchar(9) COLLATE utf8mb4_nopad_bin, UNIQUE (word(2)))",
+        )?;
+        let mut sink = Sink::new(server, "prefixed", &[1], DEAD_LETTERS)?;
+        put(&mut sink.writer, &[(1, "abc"), (2, "abd"), (3, "abc")])?;
+        assert_eq!(
+            (contents(server, "prefixed")?.as_str(), sink.dead_letters()),
+            ("3=abc", vec![1])
+        );
+
+        server.sql("CREATE TABLE counted (id int AUTO_INCREMENT PRIMARY KEY, word text)")?;
+        put(
+            &mut Sink::new(server, "counted", &[0], Policy::default())?.writer,
+            &[(0, "a"), (1, "b")],
+        )?;
+        assert_eq!(contents(server, "counted")?, "0=a 1=b");
+    }
+    Ok(())
+}
+
+fn keys_that_collate_equal_overwrite_nothing(server: &mut Server) -> Result<()> {
+    if server.product == Product::Postgres {
+        server.sql(
+            "CREATE EXTENSION citext;
+             CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level1', deterministic = false)",
+        )?;
+    }
+    let cases = server.either(
+        [("citext", "A"), ("text COLLATE caseless", "ä")],
+        [
+            ("varchar(5) CHARACTER SET latin1", "A"),
+            ("varchar(5) COLLATE utf8mb4_bin", "a "),
+        ],
+    );
+    for (stored, other) in cases {
+        server.sql(&format!(
+            "DROP TABLE IF EXISTS names; CREATE TABLE names (id bigint, word {stored} PRIMARY KEY)"
+        ))?;
+        let mut sink = Sink::new(server, "names", &[1], DEAD_LETTERS)?;
+        sink.apply(&[(Insert, 1, "a"), (Insert, 2, other), (Insert, 3, "é")])?;
+        sink.apply(&[(UpdateAfter, 4, "a"), (Delete, 2, other), (Delete, 3, "é")])?;
+        assert_eq!(
+            (contents(server, "names")?.as_str(), sink.dead_letters()),
+            ("4=a", vec![1]),
+            "{stored}"
+        );
+        assert!(sink.notes().contains("collation"), "{}", sink.notes());
+        sink.apply(&[(Delete, 4, "a"), (Insert, 5, other)])?;
+        assert_eq!(server.sql("SELECT id FROM names")?, "5");
+
+        // A key of all columns has nothing to update.
+        server.sql(&format!(
+            "DROP TABLE names; CREATE TABLE names (id bigint, word {stored}, PRIMARY KEY (id, word))"
+        ))?;
+        let mut sink = Sink::new(server, "names", &[0, 1], DEAD_LETTERS)?;
+        put(&mut sink.writer, &[(1, "a")])?;
+        put(&mut sink.writer, &[(1, other), (1, "a")])?;
+        assert_eq!(
+            (contents(server, "names")?.as_str(), sink.dead_letters()),
+            ("1=a", vec![1]),
+            "{stored}"
+        );
+    }
+    Ok(())
+}
+
+fn keys_that_are_rounded_are_reported_and_deleted(server: &mut Server) -> Result<()> {
+    for (stored, key, impossible) in [
+        (
+            server.either("timestamp(0)", "datetime"),
+            "2024-01-01 00:00:00.75",
+            "2024-01-02 00:00:00",
+        ),
+        ("decimal(3, 1)", "1.25", "1000"),
+        ("int", "00", "abc"),
+    ] {
+        server.sql(&format!(
+            "DROP TABLE IF EXISTS coarse; CREATE TABLE coarse (id bigint, word {stored} PRIMARY KEY)"
+        ))?;
+        let mut sink = Sink::new(server, "coarse", &[1], Policy::default())?;
+        sink.apply(&[(Insert, 1, key), (Delete, 1, impossible)])?;
+        assert_eq!(server.sql("SELECT id FROM coarse")?, "1", "{stored}");
+        assert!(sink.notes().contains("truncates or respells"), "{}", sink.notes());
+        sink.apply(&[(Delete, 1, key)])?;
+        assert_eq!(server.sql("SELECT id FROM coarse")?, "", "{stored}");
+    }
+    // The database must not compare text as numbers.
+    server.sql("CREATE TABLE digits (id varchar(5) PRIMARY KEY, word text); INSERT INTO digits VALUES ('7', 'a'), ('07', 'b')")?;
+    Sink::new(server, "digits", &[0], Policy::default())?.apply(&[(Delete, 7, "a")])?;
+    assert_eq!(contents(server, "digits")?, "07=b");
+    Ok(())
+}
+
+fn tables_of_mariadb_without_index_or_transactions(server: &mut Server) -> Result<()> {
+    if server.product != Product::MariaDb {
+        return Ok(());
+    }
+    server.sql("CREATE TABLE totals (n int AUTO_INCREMENT PRIMARY KEY, id bigint, word text)")?;
+    let mut sink = Sink::new(server, "totals", &[0], Policy::default())?;
+    put(&mut sink.writer, &[(1, "a"), (2, "a"), (3, "a")])?;
+    sink.apply(&[
+        (UpdateAfter, 1, "b"),
+        (UpdateAfter, 2, "a"),
+        (Delete, 3, "a"),
+        (Insert, 4, "a"),
+    ])?;
+    assert_eq!(contents(server, "totals")?, "1=b 2=a 4=a");
+    assert!(sink.notes().contains("no unique index"), "{}", sink.notes());
+
+    server.sql("CREATE TABLE old (id int, word varchar(5)) ENGINE = MyISAM")?;
+    let mut sink = Sink::new(server, "old", &[], DEAD_LETTERS)?;
+    put(&mut sink.writer, &[(1, "a"), (2, "lengthy"), (3, "c")])?;
+    assert_eq!(
+        (contents(server, "old")?.as_str(), sink.dead_letters()),
+        ("1=a 3=c", vec![1])
+    );
+
+    let lax = format!("{}?jdbcCompliantTruncation=false", server.url());
+    let mut sink = Sink::of(
+        &table(server, &[("table-name", "old"), ("url", &lax)]),
+        Policy::default(),
+    )?;
+    put(&mut sink.writer, &[])?;
+    let notes = sink.notes();
+    assert!(
+        notes.contains("strict sql_mode") && notes.contains("narrower"),
+        "{notes}"
+    );
+    Ok(())
+}
