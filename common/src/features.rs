@@ -9,6 +9,7 @@
 //! | 2 | files are read in pieces ([`FILE_PIECES`]); large state lies in several objects ([`KEYED_OBJECTS`]) |
 //! | 2 | the log has the failover timeline ([`TIMELINE`]) |
 //! | 3 | a job records the level at which it was planned ([`PLAN_LEVELS`]); expressions and keys are exact ([`EXACT_EXPRESSIONS`]) |
+//! | 3 | NaN and the infinities can be retracted from sums ([`NON_FINITE_SUMS`]) |
 //! | 3 | the log says that a job stands still at a permanent error ([`STANDSTILL`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
@@ -31,6 +32,9 @@ pub const KEYED_OBJECTS: u32 = 2;
 
 /// From this level on the log knows permanent errors, and a job stands still at one that repeats.
 pub const STANDSTILL: u32 = 3;
+
+/// From this level on sums and variances over retractions count NaN and the infinities beside their finite values.
+pub const NON_FINITE_SUMS: u32 = 3;
 
 /// From this level on the leader puts the events of the failover timeline into the log.
 pub const TIMELINE: u32 = 2;

@@ -31,6 +31,17 @@ pub struct JoinSide {
     pub keys: Vec<usize>,
     /// `table.exec.state.ttl`: a regular join forgets a row this long after it came.
     pub ttl_ms: Option<i64>,
+    /// Set if the join feeds only an upsert sink whose key is a unique key of this side. It is no part of the plan's identity.
+    pub forwards_deletes: Option<ForwardedDeletes>,
+}
+
+/// A deleted row of one side of a join must leave the sink also if the join no longer knows it, or its partners.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ForwardedDeletes {
+    /// The side's columns that become the sink's key.
+    pub key: Vec<usize>,
+    /// Whether a delete without a partner may have NULLs for the other side; else only deletes with one are forwarded.
+    pub pads: bool,
 }
 
 /// Which rows a join emits.

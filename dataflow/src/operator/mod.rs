@@ -18,7 +18,7 @@ mod window_assign;
 pub use aggregate::{AggregateFunction, AggregateSpec};
 pub use calc::CalcSpec;
 pub use group_aggregate::{GroupAggregateSpec, MiniBatch};
-pub use join::{JoinKind, JoinSide, JoinSpec, JoinTime};
+pub use join::{ForwardedDeletes, JoinKind, JoinSide, JoinSpec, JoinTime};
 pub use lookup_join::LookupJoinSpec;
 pub use rank::{RankEmit, RankSpec, SortKey};
 pub use session_assign::SessionAssignSpec;

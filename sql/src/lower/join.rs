@@ -49,6 +49,7 @@ impl Lowering<'_> {
         let side = |keys: &[usize], hinted_ms| JoinSide {
             keys: keys.to_vec(),
             ttl_ms: self.tuning.ttl_ms(hinted_ms).filter(|_| bound.is_none()),
+            forwards_deletes: None,
         };
         let spec = JoinSpec {
             kind: joining.kind,

@@ -7,6 +7,7 @@ mod dag;
 mod deferred;
 pub(crate) mod drawn;
 mod flow;
+mod forwarded_deletes;
 mod graph;
 mod group_aggregate;
 mod input;
@@ -31,7 +32,7 @@ use crate::settings;
 use holdfast_common::config::{Configuration, options};
 use holdfast_common::keygroup;
 use holdfast_common::limits::NAME_BYTES_MAX;
-use holdfast_dataflow::connector::ConnectorRegistry;
+use holdfast_dataflow::connector::{Changelog, ConnectorRegistry};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::zone::Zone;
 
@@ -78,6 +79,12 @@ pub(crate) fn lower(
     }
     let mut dag = lowering.finish();
     dag.absorb_projections();
+    let takes_upserts = |table: &_| {
+        registry
+            .sink(table)
+            .is_ok_and(|sink| sink.changelog() == Changelog::Upsert)
+    };
+    forwarded_deletes::mark(&mut dag, takes_upserts);
     session::check_inserts(&dag)?;
     let settings = settings::job_settings(config);
     let graph = graph::build(&dag, name, parallelism, max_parallelism, settings)?;

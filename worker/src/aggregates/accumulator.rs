@@ -10,6 +10,7 @@ use arrow::array::{Array, ArrayRef, AsArray, ListArray};
 use arrow::buffer::{BooleanBuffer, OffsetBuffer};
 use arrow::datatypes::{DataType, FieldRef, Schema};
 use arrow::record_batch::RecordBatch;
+use holdfast_common::features;
 use holdfast_dataflow::operator::{AggregateFunction, AggregateSpec};
 use std::sync::Arc;
 
@@ -24,6 +25,8 @@ pub struct Plan {
     scale: i8,
     /// Distinct values matter.
     pub(super) distinct: bool,
+    /// Whether NaN and the infinities are counted beside a sum, so that they can be retracted.
+    pub(super) counts_non_finite: bool,
     /// For errors.
     text: String,
 }
@@ -101,8 +104,18 @@ impl Plan {
             kind,
             scale,
             distinct: spec.distinct && !keeps_one,
+            counts_non_finite: false,
             text,
         })
+    }
+
+    /// The same for an input that may retract rows, in a cluster of this feature level.
+    #[must_use]
+    pub fn retracting(self, retracts: bool, feature_level: u32) -> Self {
+        Self {
+            counts_non_finite: retracts && feature_level >= features::NON_FINITE_SUMS,
+            ..self
+        }
     }
 
     /// No values.

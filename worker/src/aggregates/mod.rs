@@ -3,8 +3,13 @@
 
 pub mod accumulator;
 mod accumulator_state;
+mod arrivals;
+mod bag;
 mod distinct;
 mod exact;
 mod moments;
+mod non_finite;
 pub mod results;
+pub mod retraction;
 pub mod running;
+mod running_state;

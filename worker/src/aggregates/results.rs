@@ -1,7 +1,8 @@
 //! The results that a running aggregate has at some moments, collected into a column.
 
 use super::accumulator::{Accumulator, Plan};
-use super::running::{Running, misfit};
+use super::moments::Moments;
+use super::running::{Running, is_nan, misfit};
 use crate::keys::canonical::KeyDecoder;
 use crate::state::StateError;
 use arrow::array::{ArrayRef, ListArray};
@@ -90,6 +91,15 @@ impl<'a> Results<'a> {
                 values.push(value.unwrap_or_default());
                 seen.push(value.is_some());
             }
+            (Running::NonFinite(both), Accumulator::SumFloat(sums, counts)) => {
+                sums.push(both.0.sum());
+                counts.push(both.0.total());
+            }
+            (Running::NonFinite(both), Accumulator::Moments(all)) => all.push(Moments {
+                count: both.0.total(),
+                mean: f64::NAN,
+                squares: f64::NAN,
+            }),
             _ => return self.push_values(running),
         }
         Ok(())
@@ -99,13 +109,22 @@ impl<'a> Results<'a> {
         use AggregateFunction as F;
         let one = match (running, self.plan.spec.function) {
             (Running::One(value), _) => Some(&value[..]).filter(|value| !value.is_empty()),
-            (Running::Ordered(bag), F::Min) => bag.values.iter().next().map(|(value, _)| &value[..]),
-            (Running::Ordered(bag), F::Max) => bag.values.iter().next_back().map(|(value, _)| &value[..]),
-            (Running::Arrivals(all), F::First) => all.values.front().map(|value| &value[..]),
-            (Running::Arrivals(all), F::Last) => all.values.back().map(|value| &value[..]),
+            (Running::Ordered(bag), F::Min) => bag.values.get(0).map(|(value, _)| &value[..]),
+            (Running::Ordered(bag), F::Max) => {
+                // NaN sorts last, but is the MAX only where there is nothing else.
+                let greatest = match bag.values.last() {
+                    Some((last, _)) if is_nan(self.plan, last) => {
+                        bag.values.get(bag.values.len().saturating_sub(2))
+                    }
+                    last => last,
+                };
+                greatest.map(|(value, _)| &value[..])
+            }
+            (Running::Arrivals(all), F::First) => all.get(0).map(|value| &value[..]),
+            (Running::Arrivals(all), F::Last) => all.last().map(|value| &value[..]),
             (Running::Arrivals(all), F::List) => {
-                all.values.iter().for_each(|value| self.put(Some(value)));
-                self.lengths.push(all.values.len());
+                all.iter().for_each(|value| self.put(Some(value)));
+                self.lengths.push(all.len());
                 return Ok(());
             }
             _ => return Err(misfit(self.plan)),

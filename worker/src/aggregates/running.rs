@@ -1,16 +1,15 @@
 //! One aggregate of one group, whose rows come and go. Must not know keys or changes.
 
 use super::accumulator::{Argument, Plan};
+use super::arrivals::Arrivals;
+use super::bag::Bag;
 use super::exact::add_exact;
 use super::moments::Moments;
+use super::non_finite::NonFinite;
 use crate::keys::canonical::{Value, put_value, take_value};
 use crate::keys::column::{Column, Kind, Lane};
 use crate::state::StateError;
-use crate::state::bytes::{Reader, Writer};
-use crate::state::sorted::Sorted;
-use crate::state::table::Short;
 use holdfast_dataflow::operator::AggregateFunction;
-use std::collections::VecDeque;
 
 /// What is kept of the rows so far. Values are canonical bytes, whose order is that of the values.
 #[derive(Debug, Clone)]
@@ -33,100 +32,8 @@ pub enum Running {
     Arrivals(Box<Arrivals>),
     /// An aggregate that sees each value once.
     Distinct(Box<(Bag, Running)>),
-}
-
-/// Values with how often each is there.
-#[derive(Debug, Clone, Default)]
-pub struct Bag {
-    pub(super) values: Sorted<(Short, i64)>,
-    bytes: usize,
-}
-
-/// See [`Running::Arrivals`].
-#[derive(Debug, Clone, Default)]
-pub struct Arrivals {
-    pub(super) values: VecDeque<Short>,
-    bytes: usize,
-}
-
-impl Bag {
-    /// Adds a value or takes it back. True if it is the first of its kind, or was the last.
-    fn change(&mut self, value: &[u8], adds: bool) -> bool {
-        let place = self.values.find(|(known, _)| known[..] < *value);
-        match self
-            .values
-            .get_mut(place)
-            .filter(|(known, _)| known[..] == *value)
-        {
-            Some((_, count)) => {
-                *count += if adds { 1 } else { -1 };
-                if *count > 0 {
-                    return false;
-                }
-                self.values.remove(place);
-                self.bytes -= value.len();
-            }
-            None if adds => {
-                self.values.insert(place, (Short::from_slice(value), 1));
-                self.bytes += value.len();
-            }
-            None => return false,
-        }
-        true
-    }
-
-    /// Adds the values of another one. `first` gets those that are the first of their kind.
-    fn merge(
-        &mut self,
-        other: &Self,
-        mut first: impl FnMut(&[u8]) -> Result<(), StateError>,
-    ) -> Result<(), StateError> {
-        for (value, more) in other.values.iter() {
-            let place = self.values.find(|(known, _)| known < value);
-            if let Some((_, count)) = self.values.get_mut(place).filter(|(known, _)| known == value) {
-                *count += more;
-                continue;
-            }
-            self.values.insert(place, (value.clone(), *more));
-            self.bytes += value.len();
-            first(value)?;
-        }
-        Ok(())
-    }
-
-    fn heap_bytes(&self) -> usize {
-        self.bytes + self.values.len() * size_of::<(Short, i64)>()
-    }
-
-    fn encode(&self, out: &mut Writer) {
-        out.u32(self.values.len() as u32);
-        for (value, count) in self.values.iter() {
-            out.bytes(value);
-            out.i64(*count);
-        }
-    }
-
-    fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
-        let mut bag = Self::default();
-        for _ in 0..from.u32()? {
-            let value = from.bytes()?;
-            bag.bytes += value.len();
-            bag.values.push((Short::from_slice(value), from.i64()?));
-        }
-        Ok(bag)
-    }
-}
-
-impl Arrivals {
-    fn change(&mut self, value: &[u8], adds: bool) {
-        if adds {
-            self.values.push_back(Short::from_slice(value));
-            self.bytes += value.len();
-        } else if let Some(at) = self.values.iter().position(|known| known[..] == *value) {
-            self.values.remove(at);
-            self.bytes -= value.len();
-        }
-    }
+    /// A `Float` or `Moments` of the finite values, for as long as there are others too.
+    NonFinite(Box<(NonFinite, Running)>),
 }
 
 impl Running {
@@ -179,17 +86,10 @@ impl Running {
             (Self::Exact(sum, count), Some((_, Lane::I128(values)))) => {
                 add_exact((sum, count), values[row].wrapping_mul(i128::from(step)), step);
             }
-            (Self::Float(sum, count), Some((_, Lane::F64(values)))) => {
-                *count += step;
-                // What rounding has left over goes with the last value.
-                *sum = if *count == 0 {
-                    0.0
-                } else {
-                    *sum + values[row] * step as f64
-                };
-            }
-            (Self::Moments(moments), Some((_, Lane::F64(values)))) if adds => moments.add(values[row]),
-            (Self::Moments(moments), Some((_, Lane::F64(values)))) => moments.remove(values[row]),
+            (
+                running @ (Self::Float(..) | Self::Moments(_) | Self::NonFinite(_)),
+                Some((_, Lane::F64(values))),
+            ) => running.change_float(plan, values[row], step),
             (Self::Number(kept), Some((_, Lane::I64(values)))) => {
                 if kept.is_none_or(|kept| takes(function, values[row] < kept)) {
                     *kept = Some(values[row]);
@@ -203,6 +103,56 @@ impl Running {
         Ok(())
     }
 
+    /// The same for sums and variances of floats.
+    #[inline(always)]
+    fn change_float(&mut self, plan: &Plan, value: f64, step: i64) {
+        let is_ordinary = value.is_finite() || !plan.counts_non_finite;
+        match self {
+            Self::Float(sum, count) if is_ordinary => {
+                *count += step;
+                // What rounding has left over goes with the last value.
+                *sum = if *count == 0 {
+                    0.0
+                } else {
+                    *sum + value * step as f64
+                };
+            }
+            Self::Moments(moments) if is_ordinary && step > 0 => moments.add(value),
+            Self::Moments(moments) if is_ordinary => moments.remove(value),
+            _ => self.change_non_finite(plan, value, step),
+        }
+    }
+
+    #[cold]
+    fn change_non_finite(&mut self, plan: &Plan, value: f64, step: i64) {
+        let (mut others, mut finite) = self.take_float();
+        if value.is_finite() {
+            finite.change_float(plan, value, step);
+        } else if step > 0 || *others.count_of(value) > 0 {
+            *others.count_of(value) += step;
+        } else {
+            // It was added to the sum itself, at a feature level that did not count it.
+            finite.change_float(plan, 0.0, step);
+        }
+        *self = Self::of_float(others, finite);
+    }
+
+    /// Takes a sum or a variance apart.
+    fn take_float(&mut self) -> (NonFinite, Self) {
+        match std::mem::replace(self, Self::Count(0)) {
+            Self::NonFinite(both) => *both,
+            finite => (NonFinite::default(), finite),
+        }
+    }
+
+    /// The reverse.
+    fn of_float(others: NonFinite, finite: Self) -> Self {
+        if others.total() == 0 {
+            return finite;
+        }
+        Self::NonFinite(Box::new((others, finite)))
+    }
+
     /// The same for what keeps values as bytes.
     fn change_values(
         &mut self,
@@ -214,16 +164,17 @@ impl Running {
     ) -> Result<(), StateError> {
         value.clear();
         put_value(value, column, row);
+        let step = if adds { 1 } else { -1 };
         match self {
             Self::One(kept) => {
-                if kept.is_empty() || takes(plan.spec.function, *value < *kept) {
+                if kept.is_empty() || takes_value(plan, value, kept) {
                     kept.clone_from(value);
                 }
             }
-            Self::Ordered(bag) => _ = bag.change(value, adds),
+            Self::Ordered(bag) => _ = bag.change(value, step),
             Self::Arrivals(arrivals) => arrivals.change(value, adds),
             Self::Distinct(both) => {
-                if both.0.change(value, adds) {
+                if both.0.change(value, step) {
                     both.1.change(plan, argument, (row, adds), value)?;
                 }
             }
@@ -251,17 +202,19 @@ impl Running {
                 }
             }
             (Self::One(kept), Self::One(value)) => {
-                if !value.is_empty() && (kept.is_empty() || takes(function, value < *kept)) {
+                if !value.is_empty() && (kept.is_empty() || takes_value(plan, &value, kept)) {
                     *kept = value;
                 }
             }
-            (Self::Ordered(bag), Self::Ordered(more)) => bag.merge(&more, |_| Ok(()))?,
-            (Self::Arrivals(all), Self::Arrivals(more)) => {
-                more.values.iter().for_each(|value| all.change(value, true))
-            }
-            (Self::Distinct(both), Self::Distinct(more)) => {
-                let (bag, plain) = &mut **both;
-                bag.merge(&more.0, |value| plain.add_value(plan, value))?;
+            (Self::Ordered(bag), Self::Ordered(more)) => bag.merge(*more),
+            (Self::Arrivals(all), Self::Arrivals(more)) => all.append(*more),
+            (Self::Distinct(both), Self::Distinct(more)) => merge_distinct(plan, both, *more)?,
+            (running @ Self::NonFinite(_), mut later) | (running, mut later @ Self::NonFinite(_)) => {
+                let (mut others, mut finite) = running.take_float();
+                let (more_others, more_finite) = later.take_float();
+                others.merge(more_others);
+                finite.merge(plan, more_finite)?;
+                *running = Self::of_float(others, finite);
             }
             _ => return Err(misfit(plan)),
         }
@@ -272,16 +225,15 @@ impl Running {
     fn add_value(&mut self, plan: &Plan, mut value: &[u8]) -> Result<(), StateError> {
         match self {
             Self::Count(count) => *count += 1,
-            Self::Arrivals(all) => all.change(value, true),
             sums => match (sums, take_value(&mut value, plan.kind.unwrap_or(Kind::I64))?) {
                 (Self::Exact(sum, count), Some(Value::I64(value))) => {
                     add_exact((sum, count), value.into(), 1)
                 }
                 (Self::Exact(sum, count), Some(Value::I128(value))) => add_exact((sum, count), value, 1),
-                (Self::Float(sum, count), Some(Value::F64(value))) => {
-                    (*sum, *count) = (*sum + value, *count + 1)
-                }
-                (Self::Moments(moments), Some(Value::F64(value))) => moments.add(value),
+                (
+                    sums @ (Self::Float(..) | Self::Moments(_) | Self::NonFinite(_)),
+                    Some(Value::F64(value)),
+                ) => sums.change_float(plan, value, 1),
                 _ => return Err(misfit(plan)),
             },
         }
@@ -294,100 +246,64 @@ impl Running {
         match self {
             Self::One(value) => value.capacity(),
             Self::Ordered(bag) => size_of::<Bag>() + bag.heap_bytes(),
-            Self::Arrivals(all) => {
-                size_of::<Arrivals>() + all.bytes + all.values.capacity() * size_of::<Short>()
-            }
+            Self::Arrivals(all) => size_of::<Arrivals>() + all.heap_bytes(),
+            Self::NonFinite(_) => size_of::<(NonFinite, Self)>(),
             Self::Distinct(both) => size_of::<(Bag, Self)>() + both.0.heap_bytes() + both.1.heap_bytes(),
             _ => 0,
         }
     }
 
-    /// Appends it. The first byte says what follows.
-    pub fn encode(&self, out: &mut Writer) {
+    /// How many values it keeps in the order of their arrival.
+    #[must_use]
+    pub fn list_len(&self) -> usize {
         match self {
-            Self::Count(count) => {
-                out.u8(1);
-                out.i64(*count);
-            }
-            Self::Exact(sum, count) => {
-                out.u8(2);
-                out.i128(*sum);
-                out.i64(*count);
-            }
-            Self::Float(sum, count) => {
-                out.u8(3);
-                out.f64(*sum);
-                out.i64(*count);
-            }
-            Self::Moments(moments) => {
-                out.u8(4);
-                out.i64(moments.count);
-                out.f64(moments.mean);
-                out.f64(moments.squares);
-            }
-            Self::Number(None) => out.u8(5),
-            Self::Number(Some(value)) => {
-                out.u8(6);
-                out.i64(*value);
-            }
-            Self::One(value) => {
-                out.u8(7);
-                out.bytes(value);
-            }
-            Self::Ordered(bag) => {
-                out.u8(8);
-                bag.encode(out);
-            }
-            Self::Arrivals(arrivals) => {
-                out.u8(9);
-                out.u32(arrivals.values.len() as u32);
-                arrivals.values.iter().for_each(|value| out.bytes(value));
-            }
-            Self::Distinct(both) => {
-                out.u8(10);
-                both.0.encode(out);
-                both.1.encode(out);
-            }
+            Self::Arrivals(all) => all.len(),
+            Self::Distinct(both) => both.1.list_len(),
+            _ => 0,
         }
     }
+}
 
-    /// The reverse.
-    ///
-    /// # Errors
-    /// If the bytes are damaged.
-    pub fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
-        match from.u8()? {
-            10 => {
-                let (bag, form) = (Bag::decode(from)?, from.u8()?);
-                Ok(Self::Distinct(Box::new((bag, Self::decode_plain(form, from)?))))
-            }
-            form => Self::decode_plain(form, from),
+/// Merges two aggregates of distinct values at the cost of the smaller one: a small session may join a large one many times.
+fn merge_distinct(
+    plan: &Plan,
+    into: &mut (Bag, Running),
+    mut other: (Bag, Running),
+) -> Result<(), StateError> {
+    let other_is_earlier = other.0.values.len() > into.0.values.len();
+    if other_is_earlier {
+        std::mem::swap(into, &mut other);
+    }
+    match (&mut into.1, &other.1) {
+        (Running::Arrivals(list), Running::Arrivals(earlier)) if other_is_earlier => {
+            earlier.iter().for_each(|value| list.change(value, false));
+            list.prepend(earlier);
+        }
+        (Running::Arrivals(list), Running::Arrivals(later)) => {
+            let new = later.iter().filter(|value| !into.0.contains(value));
+            new.for_each(|value| list.change(value, true));
+        }
+        (plain, _) => {
+            let mut new = other.0.values.iter().filter(|(value, _)| !into.0.contains(value));
+            new.try_for_each(|(value, _)| plain.add_value(plan, value))?;
         }
     }
+    into.0.merge(other.0);
+    Ok(())
+}
 
-    fn decode_plain(form: u8, from: &mut Reader<'_>) -> Result<Self, StateError> {
-        Ok(match form {
-            1 => Self::Count(from.i64()?),
-            2 => Self::Exact(from.i128()?, from.i64()?),
-            3 => Self::Float(from.f64()?, from.i64()?),
-            4 => Self::Moments(Moments {
-                count: from.i64()?,
-                mean: from.f64()?,
-                squares: from.f64()?,
-            }),
-            5 => Self::Number(None),
-            6 => Self::Number(Some(from.i64()?)),
-            7 => Self::One(from.bytes()?.to_vec()),
-            8 => Self::Ordered(Box::new(Bag::decode(from)?)),
-            9 => {
-                let mut arrivals = Arrivals::default();
-                for _ in 0..from.u32()? {
-                    arrivals.change(from.bytes()?, true);
-                }
-                Self::Arrivals(Box::new(arrivals))
-            }
-            other => return Err(StateError(format!("an aggregate has the unknown form {other}"))),
-        })
+/// Whether a canonical value of an aggregate's argument is NaN.
+pub(super) fn is_nan(plan: &Plan, mut value: &[u8]) -> bool {
+    plan.kind == Some(Kind::F64)
+        && matches!(take_value(&mut value, Kind::F64), Ok(Some(Value::F64(value))) if value.is_nan())
+}
+
+/// As [`takes`], of canonical values. NaN sorts last, but is the MAX only where there is nothing else.
+fn takes_value(plan: &Plan, value: &[u8], kept: &[u8]) -> bool {
+    match plan.spec.function {
+        AggregateFunction::Max if value < kept => is_nan(plan, kept),
+        AggregateFunction::Max => !is_nan(plan, value),
+        function => takes(function, value < kept),
     }
 }
 

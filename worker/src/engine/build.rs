@@ -400,6 +400,7 @@ impl Builder<'_> {
             world: self.site.world(),
             registry: &*self.site.registry,
             subtask: self.sink_context(vertex, cell, node.uid.clone(), Arc::clone(rejections)),
+            label: operator_label(&node.name, &node.lines),
             written: cell.counters.records_out.clone(),
             notes: cell.counters.notes.clone(),
         };

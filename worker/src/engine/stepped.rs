@@ -11,6 +11,7 @@ use holdfast_common::{AttemptId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::expr::World;
 use holdfast_dataflow::graph::JobGraph;
+use holdfast_dataflow::notes::Note;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -79,6 +80,14 @@ impl Stepped {
     /// The next thing that happened.
     pub(crate) fn event(&self) -> Option<EngineEvent> {
         self.events.pop()
+    }
+
+    /// The warnings of all tasks.
+    pub(crate) fn notes(&self) -> Vec<Note> {
+        self.tasks
+            .iter()
+            .flat_map(|task| task.cell().counters.notes.list())
+            .collect()
     }
 
     /// Mail to all tasks.

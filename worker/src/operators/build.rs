@@ -4,6 +4,7 @@ use super::group_aggregate::GroupAggregate;
 use super::join::Join;
 use super::lookup_join::LookupJoin;
 use super::rank::Rank;
+use super::unknown_retractions::UnknownRetractions;
 use super::unnest::Unnest;
 use super::upsert::ByKey;
 use super::window::KeyedWindows;
@@ -31,6 +32,8 @@ pub struct Setting<'a> {
     pub registry: &'a dyn ConnectorRegistry,
     /// Who it is, for connectors.
     pub subtask: SinkContext,
+    /// How messages name it.
+    pub label: String,
     /// Counts the rows that a sink writes.
     pub written: Arc<AtomicU64>,
     /// What the people who run the job should know.
@@ -58,31 +61,52 @@ pub fn build(spec: &OperatorSpec, setting: Setting<'_>) -> Result<Box<dyn Operat
         let missing = || OperatorError(format!("it has no input {number}"));
         setting.inputs.get(number).ok_or_else(missing)
     };
+    let feature_level = setting.subtask.feature_level;
+    let unknown = |has_ttl| UnknownRetractions::new(setting.notes.clone(), &setting.label, has_ttl);
     Ok(match spec {
         OperatorSpec::Source(_) => {
             return Err(OperatorError("a source stands inside a chain".to_owned()).into());
         }
         OperatorSpec::Calc(spec) => Box::new(Calc::new(spec.clone()).in_world(&setting.world)),
         OperatorSpec::WindowAssign(spec) => Box::new(WindowAssign::new(spec, output)?),
-        OperatorSpec::SessionAssign(spec) => {
-            Box::new(KeyedWindows::assigning(spec, input(0)?, output, home)?)
-        }
+        OperatorSpec::SessionAssign(spec) => Box::new(KeyedWindows::assigning(
+            spec,
+            input(0)?,
+            output,
+            home,
+            unknown(false),
+        )?),
         OperatorSpec::WindowAggregate(spec)
             if spec.retracts || matches!(spec.kind, WindowKind::Session { .. }) =>
         {
-            Box::new(KeyedWindows::aggregating(spec, input(0)?, output, home)?)
+            Box::new(KeyedWindows::aggregating(
+                spec,
+                input(0)?,
+                output,
+                home,
+                feature_level,
+                unknown(false),
+            )?)
         }
         OperatorSpec::WindowAggregate(spec) => {
             let disk = home.disk().map_err(OperatorError::from)?;
             Box::new(WindowAggregate::new(spec, input(0)?, output, home.groups)?.on(disk))
         }
-        OperatorSpec::GroupAggregate(spec) => Box::new(GroupAggregate::new(spec, input(0)?, output, home)?),
+        OperatorSpec::GroupAggregate(spec) => Box::new(GroupAggregate::new(
+            spec,
+            input(0)?,
+            output,
+            home,
+            feature_level,
+            unknown(spec.ttl_ms.is_some()),
+        )?),
         OperatorSpec::Join(spec) => Box::new(Join::new(
             spec,
             [input(0)?, input(1)?],
             output,
             home,
             &setting.world,
+            unknown(spec.sides.iter().any(|side| side.ttl_ms.is_some())),
         )?),
         OperatorSpec::LookupJoin(spec) => {
             let SinkContext { clock, wake, .. } = setting.subtask;
@@ -90,7 +114,13 @@ pub fn build(spec: &OperatorSpec, setting: Setting<'_>) -> Result<Box<dyn Operat
             let lookup = table.lookup(&spec.table_keys, LookupContext { clock, wake })?;
             Box::new(LookupJoin::new(spec, output, lookup).in_world(&setting.world))
         }
-        OperatorSpec::Rank(spec) => Box::new(Rank::new(spec, input(0)?, output, home)?),
+        OperatorSpec::Rank(spec) => Box::new(Rank::new(
+            spec,
+            input(0)?,
+            output,
+            home,
+            unknown(spec.ttl_ms.is_some()),
+        )?),
         OperatorSpec::Unnest(spec) => Box::new(Unnest::new(spec, output)),
         OperatorSpec::Normalize(spec) => Box::new(ByKey::normalizing(spec, output, home)?),
         OperatorSpec::Recall(spec) => Box::new(ByKey::recalling(spec, output, home)?),

@@ -1,14 +1,18 @@
-//! Aggregation per key without a window. Every row changes its group's result, or every mini-batch does.
+//! Aggregation per key without a window. Every row changes its group's result, or every mini-batch does. A retraction
+//! and the row after it are one change if they belong to the same group.
 //!
 //! ```
 //! # use holdfast_worker::rehearsal::Example;
 //! let mut totals = Example::of("SELECT k, SUM(v) FROM a GROUP BY k");
 //! assert_eq!(totals.rows("+I 1 5, +I 1 2"), "+I 1 5, -U 1 5, +U 1 7");
+//! assert_eq!(totals.rows("-U 1 2, +U 1 3"), "-U 1 7, +U 1 8");
 //! ```
 
+use super::unknown_retractions::UnknownRetractions;
 use super::{Collector, END_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
 use crate::aggregates::accumulator::Plan;
 use crate::aggregates::results::Results;
+use crate::aggregates::retraction::may_hold;
 use crate::aggregates::running::Running;
 use crate::keys::canonical::KeyBatch;
 use crate::keys::column::Column;
@@ -19,14 +23,24 @@ use arrow::array::{ArrayRef, UInt32Array};
 use arrow::compute::{concat_batches, take};
 use arrow::datatypes::{Schema, SchemaRef};
 use holdfast_common::CheckpointId;
+use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::SinkTurn;
-use holdfast_dataflow::operator::GroupAggregateSpec;
+use holdfast_dataflow::operator::{AggregateFunction, GroupAggregateSpec};
 use holdfast_dataflow::rows::{RowKind, Rows};
 use prefetch_index::prefetch_index;
 use std::time::Duration;
 
 /// Bytes of results after which a batch goes on in another step: each row of a growing list repeats the whole list.
 const RESULT_BYTES_MAX: usize = 16 << 20;
+/// The same for groups that change once in a step, where another step would repeat their lists. A column holds 2 GiB.
+const COALESCED_BYTES_MAX: usize = 256 << 20;
+/// Values of a list from which on its group changes once in a step instead of with every row. A change costs the whole list,
+/// also where the query only keeps a summary of it, as `COLLECT` and `PERCENTILE` do.
+const LONG_LIST: usize = 256;
+/// After a step that emitted long lists, the next one waits for one row for so many of their values.
+const LIST_VALUES_PER_ROW: usize = 4;
+/// How long it waits at most.
+const LONG_LIST_LATENCY_MS: u64 = 200;
 /// Rows of a mini-batch at most, whatever its size is set to: they are worked in one step.
 const HELD_ROWS_MAX: usize = 1 << 18;
 /// A group is asked for so many rows before its turn: working them takes as long as memory does to answer.
@@ -36,6 +50,8 @@ const ROWS_AHEAD: usize = 12;
 pub struct GroupAggregate {
     spec: GroupAggregateSpec,
     plans: Vec<Plan>,
+    /// The indexes of those whose result is a list.
+    lists: Vec<usize>,
     schema: SchemaRef,
     groups: Table<Group>,
     keys: KeyBatch,
@@ -46,8 +62,11 @@ pub struct GroupAggregate {
     since_ms: u64,
     now_ms: u64,
     is_due: bool,
-    /// By slot: whether the mini-batch has met the group.
+    /// By slot: whether this step has met a group that changes only once in it.
     met: Vec<bool>,
+    /// Rows that the next step waits for, because of the long lists that the last one emitted.
+    awaited_rows: usize,
+    unknown: UnknownRetractions,
 }
 
 #[derive(Clone, Default)]
@@ -63,6 +82,23 @@ impl Group {
     fn prefetch(&self) {
         (0..=self.running.len()).for_each(|at| prefetch_index(&self.running, at));
     }
+
+    /// How many values its lists have together.
+    fn list_len(&self, lists: &[usize]) -> usize {
+        let running = lists.iter().filter_map(|list| self.running.get(*list));
+        running.map(Running::list_len).sum()
+    }
+}
+
+/// What a step did.
+struct Applied {
+    changes: Vec<Change>,
+    /// The results that the changes name.
+    results: Vec<ArrayRef>,
+    /// Whether the changes name the results in ascending order.
+    is_in_order: bool,
+    /// How many of the rows are done.
+    done: usize,
 }
 
 /// What some rows did to a group: one of the rows, and the places of the results before and after.
@@ -70,6 +106,17 @@ struct Change {
     row: u32,
     before: Option<u32>,
     after: Option<u32>,
+}
+
+impl Change {
+    #[inline]
+    fn new(row: usize, before: Option<u32>) -> Self {
+        Self {
+            row: row as u32,
+            before,
+            after: None,
+        }
+    }
 }
 
 /// The results of groups, as they were at some moments.
@@ -95,10 +142,8 @@ impl Log<'_> {
         Ok(Some(self.len - 1))
     }
 
-    fn is_full(&self) -> bool {
-        self.columns
-            .iter()
-            .any(|column| column.bytes() > RESULT_BYTES_MAX)
+    fn bytes(&self) -> usize {
+        self.columns.iter().map(Results::bytes).sum()
     }
 }
 
@@ -108,11 +153,16 @@ impl GroupAggregate {
         input: &Schema,
         schema: SchemaRef,
         home: &Home,
+        feature_level: u32,
+        unknown: UnknownRetractions,
     ) -> Result<Self, OperatorError> {
-        let plans = spec.aggregates.iter().map(|call| Plan::new(call, input));
+        let plan = |call| Plan::new(call, input).map(|plan| plan.retracting(spec.retracts, feature_level));
+        let plans = spec.aggregates.iter().map(plan);
+        let is_list = |call: &usize| spec.aggregates[*call].function == AggregateFunction::List;
         Ok(Self {
             spec: spec.clone(),
             plans: plans.collect::<Result<_, _>>()?,
+            lists: (0..spec.aggregates.len()).filter(is_list).collect(),
             schema,
             groups: Table::new("groups", home, spec.ttl_ms)?,
             keys: KeyBatch::default(),
@@ -122,6 +172,8 @@ impl GroupAggregate {
             now_ms: 0,
             is_due: false,
             met: Vec::new(),
+            awaited_rows: 0,
+            unknown,
         })
     }
 
@@ -139,8 +191,8 @@ impl GroupAggregate {
         Ok(Rows::new(batch, kinds.collect()))
     }
 
-    /// Applies rows to their groups: the changes, the results that they name, and how many of the rows are done.
-    fn apply(&mut self, rows: &Rows) -> Result<(Vec<Change>, Vec<ArrayRef>, usize), StateError> {
+    /// Applies rows to their groups.
+    fn apply(&mut self, rows: &Rows) -> Result<Applied, StateError> {
         self.keys.fill(&rows.batch, &self.spec.keys)?;
         let arguments = self.plans.iter().map(|plan| plan.argument(&rows.batch));
         let arguments = arguments.collect::<Result<Vec<_>, _>>()?;
@@ -148,13 +200,20 @@ impl GroupAggregate {
         columns
             .iter_mut()
             .for_each(|column| column.reserve(2 * rows.len()));
-        let (mut log, mut changes) = (Log { columns, len: 0 }, Vec::with_capacity(rows.len()));
+        let (mut log, mut changes) = (Log { columns, len: 0 }, Vec::<Change>::with_capacity(rows.len()));
         let (mut slots, mut scratch, mut done) = (Vec::with_capacity(rows.len()), Vec::new(), rows.len());
-        let row_by_row = self.spec.mini_batch.is_none();
+        // The changes of groups that change once in this step, and the bytes of their results before it.
+        let (mut coalesced, mut coalesced_bytes) = (Vec::new(), 0);
+        // The row before was a retraction, and this one completes its change.
+        let mut completes_update = false;
+        let mut next_check = 15;
         for row in 0..rows.len() {
-            if row % 16 == 15 && log.is_full() {
-                done = row;
-                break;
+            if row >= next_check && !completes_update {
+                next_check = row + 16;
+                if log.bytes() - coalesced_bytes > RESULT_BYTES_MAX || coalesced_bytes > COALESCED_BYTES_MAX {
+                    done = row;
+                    break;
+                }
             }
             self.groups
                 .load_ahead(&self.keys, row + ROWS_AHEAD + 1, &mut slots)?;
@@ -163,15 +222,23 @@ impl GroupAggregate {
             }
             let slot = slots[row];
             let (group, adds) = (self.groups.get_mut(slot), rows.kind(row).adds());
-            // As in Flink: the group of a row that goes may have expired.
-            if group.rows == 0 && !adds {
+            if !adds && !may_hold(group.rows, &mut group.running, &arguments, row, &mut scratch) {
+                self.unknown.count();
                 continue;
             }
-            let is_news = row_by_row || {
+            let is_met = self.met.get(slot as usize) == Some(&true);
+            let coalesces =
+                self.spec.mini_batch.is_some() || is_met || group.list_len(&self.lists) > LONG_LIST;
+            if coalesces && !is_met {
                 self.met.resize(self.met.len().max(slot as usize + 1), false);
-                !std::mem::replace(&mut self.met[slot as usize], true)
-            };
-            let before = if is_news { log.note(group)? } else { None };
+                self.met[slot as usize] = true;
+                coalesced.push(changes.len());
+                let bytes = log.bytes();
+                changes.push(Change::new(row, log.note(group)?));
+                coalesced_bytes += log.bytes() - bytes;
+            } else if !coalesces && !completes_update {
+                changes.push(Change::new(row, log.note(group)?));
+            }
             if group.rows == 0 {
                 group.running = self
                     .plans
@@ -183,33 +250,49 @@ impl GroupAggregate {
             for ((running, plan), argument) in group.running.iter_mut().zip(&self.plans).zip(&arguments) {
                 running.change(plan, argument, (row, adds), &mut scratch)?;
             }
-            if is_news {
-                let after = if row_by_row { log.note(group)? } else { None };
-                changes.push(Change {
-                    row: row as u32,
-                    before,
-                    after,
-                });
+            if coalesces {
+                continue;
+            }
+            completes_update = !adds && slots.get(row + 1) == Some(&slot) && rows.kind(row + 1).adds();
+            if let Some(change) = changes.last_mut().filter(|_| !completes_update) {
+                change.after = log.note(group)?;
             }
         }
-        if !row_by_row {
-            let met: Vec<_> = changes.iter().map(|change| slots[change.row as usize]).collect();
-            for (at, change) in changes.iter_mut().enumerate() {
-                self.groups.fetch_ahead(&met, at, Group::prefetch);
-                self.met[met[at] as usize] = false;
-                change.after = log.note(self.groups.get(met[at]))?;
-            }
+        let met: Vec<_> = coalesced
+            .iter()
+            .map(|change| slots[changes[*change].row as usize])
+            .collect();
+        let mut listed = 0;
+        for (at, change) in coalesced.iter().enumerate() {
+            self.groups.fetch_ahead(&met, at, Group::prefetch);
+            self.met[met[at] as usize] = false;
+            let group = self.groups.get(met[at]);
+            listed += group.list_len(&self.lists);
+            changes[*change].after = log.note(group)?;
         }
+        let awaited_rows = listed / LIST_VALUES_PER_ROW;
+        self.awaited_rows = if awaited_rows > BATCH_ROWS {
+            awaited_rows
+        } else {
+            0
+        };
+        self.unknown.report();
         self.groups.settle()?;
         let results = log
             .columns
             .into_iter()
             .map(Results::finish)
             .collect::<Result<_, _>>()?;
-        Ok((changes, results, done))
+        Ok(Applied {
+            changes,
+            results,
+            is_in_order: coalesced.is_empty(),
+            done,
+        })
     }
 
-    fn emitted(&self, input: &Rows, changes: &[Change], results: &[ArrayRef]) -> Result<Rows, OperatorError> {
+    fn emitted(&self, input: &Rows, applied: &Applied) -> Result<Rows, OperatorError> {
+        let Applied { changes, results, .. } = applied;
         let columns = results.iter().map(Column::new).collect::<Result<Vec<_>, _>>()?;
         // As in Flink, an update that changes nothing keeps state further down from expiring.
         let keeps_alive = self.spec.ttl_ms.is_some() && !columns.is_empty();
@@ -247,8 +330,7 @@ impl GroupAggregate {
             .keys
             .iter()
             .map(|key| take(input.batch.column(*key), &rows, None));
-        // Row by row the results were noted in their order.
-        let are_all = |column: &ArrayRef| self.spec.mini_batch.is_none() && column.len() == places.len();
+        let are_all = |column: &ArrayRef| applied.is_in_order && column.len() == places.len();
         let results = results.iter().map(|column| match are_all(column) {
             true => Ok(column.clone()),
             false => take(column, &places, None),
@@ -265,11 +347,8 @@ impl Operator for GroupAggregate {
         }
         self.held_rows += rows.len();
         self.held.push(rows);
-        if self
-            .spec
-            .mini_batch
-            .is_some_and(|batch| self.held_rows < batch.rows.min(HELD_ROWS_MAX))
-        {
+        let mini_batch_rows = self.spec.mini_batch.map_or(0, |batch| batch.rows);
+        if self.held_rows < mini_batch_rows.max(self.awaited_rows).min(HELD_ROWS_MAX) {
             return Ok(());
         }
         self.drain(out)
@@ -286,8 +365,12 @@ impl Operator for GroupAggregate {
         self.now_ms = now_ms;
         let tick = self.groups.tick(now_ms);
         self.groups.tidy()?;
-        let waiting = self.spec.mini_batch.filter(|_| !self.held.is_empty());
-        let left_ms = waiting.map(|batch| batch.latency_ms.saturating_sub(now_ms.abs_diff(self.since_ms)));
+        let latency_ms = self
+            .spec
+            .mini_batch
+            .map_or(LONG_LIST_LATENCY_MS, |batch| batch.latency_ms);
+        let left_ms =
+            (!self.held.is_empty()).then(|| latency_ms.saturating_sub(now_ms.abs_diff(self.since_ms)));
         self.is_due |= left_ms == Some(0);
         Ok(SinkTurn::Ready(left_ms.map(Duration::from_millis).or(tick)))
     }
@@ -298,15 +381,16 @@ impl Operator for GroupAggregate {
 
     fn drain(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
         let rows = self.take_held()?;
-        let (changes, results, done) = self.apply(&rows)?;
+        let applied = self.apply(&rows)?;
+        let done = applied.done;
         if done < rows.len() {
             (self.held_rows, self.is_due) = (rows.len() - done, true);
             self.held.push(rows.slice(done, self.held_rows));
         }
-        if changes.is_empty() {
+        if applied.changes.is_empty() {
             return Ok(());
         }
-        out.emit(self.emitted(&rows, &changes, &results)?)
+        out.emit(self.emitted(&rows, &applied)?)
     }
 
     fn flush(&mut self) {

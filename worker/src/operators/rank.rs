@@ -4,15 +4,17 @@
 //! # use holdfast_worker::rehearsal::Example;
 //! let mut best = Example::of("SELECT * FROM a QUALIFY ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC) <= 2");
 //! assert_eq!(best.rows("+I 1 5, +I 1 3, +I 1 1, +I 1 4"), "+I 1 5, +I 1 3, -D 1 3, +I 1 4");
+//! assert_eq!(best.rows("-U 1 4, +U 1 6"), "-U 1 4, +U 1 6");
 //! ```
 
 use super::time::{times_ms, window_closes_ms};
+use super::unknown_retractions::UnknownRetractions;
 use super::{Collector, NO_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
 use crate::keys::canonical::{KeyBatch, put_value};
 use crate::keys::column::Column;
 use crate::keys::row::{RowDecoder, RowEncoder};
 use crate::state::bytes::{Reader, Writer};
-use crate::state::sorted::Sorted;
+use crate::state::sequenced::{Item, Sequenced, Ties};
 use crate::state::table::{Slot, Stored, Table};
 use crate::state::{Home, Restored, StateError};
 use arrow::array::Int64Array;
@@ -21,6 +23,7 @@ use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::SinkTurn;
 use holdfast_dataflow::operator::{RankEmit, RankSpec};
 use holdfast_dataflow::rows::{RowKind, Rows};
+use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -36,13 +39,13 @@ pub struct Rank {
     output: Output,
     watermark_ms: i64,
     late_rows: u64,
+    unknown: UnknownRetractions,
 }
 
 /// The rows of one key, the best first.
 #[derive(Clone, Default)]
 struct Ranking {
-    rows: Sorted<Ranked>,
-    bytes: usize,
+    rows: Sequenced<Ranked>,
     /// When the rows are final.
     due_ms: Option<i64>,
     /// The first row in time was emitted.
@@ -56,9 +59,27 @@ struct Ranked {
     order_len: u32,
 }
 
-impl Ranked {
+impl Item for Ranked {
+    #[inline]
     fn order(&self) -> &[u8] {
         &self.bytes[..self.order_len as usize]
+    }
+
+    #[inline]
+    fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Ranked {
+    /// Completes `bytes`, which sort as the row does.
+    fn new(open: &Open, row: usize, bytes: &mut Vec<u8>) -> Self {
+        let order_len = bytes.len() as u32;
+        open.encoder.put(row, bytes);
+        Self {
+            bytes: bytes[..].into(),
+            order_len,
+        }
     }
 
     fn row(&self) -> &[u8] {
@@ -113,7 +134,7 @@ impl Output {
     /// Emits what it changes that the row at `index` of `rows` has come, or is about to go.
     fn shift(
         &mut self,
-        rows: &Sorted<Ranked>,
+        rows: &Sequenced<Ranked>,
         shown: &Range<usize>,
         index: usize,
         adds: bool,
@@ -132,14 +153,47 @@ impl Output {
             }
         };
         if !by_place {
-            let (with, without) = (rows.get(rows.place(first)), rows.get(rows.place(shown.end)));
+            let (with, without) = (rows.get(first), rows.get(shown.end));
             return change(with, without, first, shown.len() == 1);
         }
-        let mut behind = rows.iter_from(rows.place(first)).peekable();
+        let mut behind = rows.iter_from(first).peekable();
         for index in first..shown.end.min(rows.len()) {
             change(behind.next(), behind.peek().copied(), index, true)?;
         }
         Ok(())
+    }
+
+    /// Emits what it changes that `old` has left index `from`, and another row has come to index `to` of `rows`. Only the
+    /// rows between the two have moved. `is_update`: whether the input called it an update.
+    fn exchange(
+        &mut self,
+        rows: &Sequenced<Ranked>,
+        shown: &Range<usize>,
+        old: &Ranked,
+        (from, to): (usize, usize),
+        is_update: bool,
+    ) -> Result<(), StateError> {
+        let moved = from.min(to).max(shown.start)..(from.max(to) + 1).min(shown.end);
+        if moved.is_empty() {
+            return Ok(());
+        }
+        let before = |index: usize| match index.cmp(&from) {
+            Ordering::Equal => Some(old),
+            Ordering::Greater => rows.get(index - 1),
+            Ordering::Less => rows.get(index + 1),
+        };
+        if self.places.is_some() {
+            let mut places = moved.clone().zip(rows.iter_from(moved.start));
+            return places
+                .try_for_each(|(index, after)| self.replace(before(index), Some(after), index, true));
+        }
+        let (leaves, enters) = if from < to {
+            (moved.start, moved.end - 1)
+        } else {
+            (moved.end - 1, moved.start)
+        };
+        let updates = shown.len() == 1 || is_update && (leaves, enters) == (from, to);
+        self.replace(before(leaves), rows.get(enters), enters, updates)
     }
 
     fn finish(&mut self) -> Result<Rows, OperatorError> {
@@ -158,6 +212,7 @@ impl Rank {
         input: &Schema,
         schema: SchemaRef,
         home: &Home,
+        unknown: UnknownRetractions,
     ) -> Result<Self, OperatorError> {
         let index = |place: u64| usize::try_from(place).unwrap_or(usize::MAX);
         let is_windowed = matches!(spec.emit, RankEmit::AtWindowEnd { .. });
@@ -175,11 +230,21 @@ impl Rank {
             },
             watermark_ms: NO_WATERMARK,
             late_rows: 0,
+            unknown,
         })
     }
 
-    /// Bytes that sort as a row does.
+    fn ties(&self) -> Ties {
+        if self.spec.newest_first {
+            Ties::First
+        } else {
+            Ties::Last
+        }
+    }
+
+    /// Replaces `out` with bytes that sort as a row does.
     fn put_order(&self, open: &Open, row: usize, out: &mut Vec<u8>) {
+        out.clear();
         for (key, column) in self.spec.order.iter().zip(&open.order) {
             if column.is_null(row) {
                 // The canonical form of a value begins with 1.
@@ -206,29 +271,13 @@ impl Rank {
             self.late_rows += 1;
             return Ok(());
         }
-        let newest_first = self.spec.newest_first;
-        let place = ranking.rows.find(|known| {
-            if newest_first {
-                known.order() < &bytes[..]
-            } else {
-                known.order() <= &bytes[..]
-            }
-        });
-        let index = ranking.rows.index(place);
+        let ties = self.ties();
+        let index = ranking.rows.index_for(bytes, ties);
         if index >= self.shown.end && !self.spec.retracts {
             return Ok(());
         }
-        let order_len = bytes.len() as u32;
-        open.encoder.put(row, bytes);
         let ranking = self.table.get_mut(slot);
-        ranking.bytes += bytes.len();
-        ranking.rows.insert(
-            place,
-            Ranked {
-                bytes: bytes[..].into(),
-                order_len,
-            },
-        );
+        ranking.rows.insert(index, Ranked::new(open, row, bytes), ties);
         match due_ms {
             Some(due_ms) => {
                 ranking.due_ms = Some(ranking.due_ms.map_or(due_ms, |known_ms| known_ms.min(due_ms)))
@@ -236,43 +285,51 @@ impl Rank {
             None => self.output.shift(&ranking.rows, &self.shown, index, true)?,
         }
         if ranking.rows.len() > self.shown.end && !self.spec.retracts {
-            ranking.remove(self.shown.end);
+            ranking.rows.remove(self.shown.end);
         }
         Ok(())
     }
 
-    fn take_back(&mut self, open: &Open, row: usize, bytes: &mut Vec<u8>) -> Result<(), StateError> {
-        let order_len = bytes.len();
+    /// Applies a retraction, together with the next row if that adds to the same key: no other row enters the result between
+    /// the two. Returns how many rows are done.
+    fn retract(&mut self, open: &Open, row: usize, bytes: &mut Vec<u8>) -> Result<usize, StateError> {
+        let (slot, order_len) = (open.slots[row], bytes.len());
         open.encoder.put(row, bytes);
-        let (order, ranking) = (&bytes[..order_len], self.table.get_mut(open.slots[row]));
-        let place = ranking.rows.find(|known| known.order() < order);
-        let equals = ranking
-            .rows
-            .iter_from(place)
-            .take_while(|known| known.order() == order);
-        // A row that is not there has expired.
-        let found = equals.into_iter().position(|known| known.bytes[..] == bytes[..]);
-        if let Some(behind) = found {
-            let index = ranking.rows.index(place) + behind;
-            self.output.shift(&ranking.rows, &self.shown, index, false)?;
-            ranking.remove(index);
+        let rows = &mut self.table.get_mut(slot).rows;
+        let Some(from) = rows.find(&bytes[..order_len], bytes) else {
+            self.unknown.count();
+            return Ok(1);
+        };
+        if open.slots.get(row + 1) != Some(&slot) || !open.rows.kind(row + 1).adds() {
+            self.output.shift(rows, &self.shown, from, false)?;
+            rows.remove(from);
+            return Ok(1);
         }
-        Ok(())
+        let old = rows.remove(from);
+        self.put_order(open, row + 1, bytes);
+        let ties = self.ties();
+        let rows = &mut self.table.get_mut(slot).rows;
+        let to = rows.index_for(bytes, ties);
+        rows.insert(to, Ranked::new(open, row + 1, bytes), ties);
+        let is_update = open.rows.kind(row) == RowKind::UpdateBefore;
+        self.output
+            .exchange(rows, &self.shown, &old, (from, to), is_update)?;
+        Ok(2)
     }
 
     /// Works rows until the output is full.
     fn step(&mut self, open: &mut Open) -> Result<(), StateError> {
         let mut bytes = Vec::new();
         while open.next < open.slots.len() && !self.output.decoder.is_full() {
-            bytes.clear();
             self.put_order(open, open.next, &mut bytes);
             if open.rows.kind(open.next).adds() {
                 self.add(open, open.next, &mut bytes)?;
+                open.next += 1;
             } else {
-                self.take_back(open, open.next, &mut bytes)?;
+                open.next += self.retract(open, open.next, &mut bytes)?;
             }
-            open.next += 1;
         }
+        self.unknown.report();
         Ok(())
     }
 
@@ -363,19 +420,13 @@ impl Operator for Rank {
     }
 }
 
-impl Ranking {
-    fn remove(&mut self, index: usize) {
-        self.bytes -= self.rows.remove(self.rows.place(index)).bytes.len();
-    }
-}
-
 impl Stored for Ranking {
     fn is_empty(&self) -> bool {
         self.rows.is_empty() && !self.is_done
     }
 
     fn heap_bytes(&self) -> usize {
-        self.bytes + 2 * self.rows.len() * size_of::<Ranked>()
+        self.rows.heap_bytes()
     }
 
     fn due_ms(&self) -> Option<i64> {
@@ -400,7 +451,6 @@ impl Stored for Ranking {
         while from.remaining() > 0 {
             let order = from.bytes()?;
             let bytes: Box<[u8]> = [order, from.bytes()?].concat().into();
-            ranking.bytes += bytes.len();
             ranking.rows.push(Ranked {
                 bytes,
                 order_len: order.len() as u32,

@@ -63,6 +63,15 @@ impl Example {
         self.news()
     }
 
+    /// The job's warnings, each as its text and its number.
+    #[must_use]
+    pub fn notes(&self) -> Vec<String> {
+        let notes = self.job.notes().into_iter();
+        notes
+            .map(|note| format!("{}: {}", note.what, note.count))
+            .collect()
+    }
+
     /// The state of the last checkpoint, as bytes.
     #[must_use]
     pub fn stored(&self) -> Vec<u8> {

@@ -16,6 +16,7 @@ use holdfast_common::keygroup::key_hash;
 use holdfast_common::{CheckpointId, VertexId};
 use holdfast_dataflow::connector::Committable;
 use holdfast_dataflow::expr::World;
+use holdfast_dataflow::notes::Note;
 use holdfast_proto::control::TaskStatus;
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -122,6 +123,12 @@ impl Rehearsal {
         };
         self.attempt = Some(Stepped::start(graph, Arc::new(registry), world, disks, restore)?);
         Ok(())
+    }
+
+    /// The warnings of the attempt that runs.
+    #[must_use]
+    pub fn notes(&self) -> Vec<Note> {
+        self.attempt.iter().flat_map(Stepped::notes).collect()
     }
 
     fn attempt(&mut self) -> Result<&mut Stepped, Failure> {

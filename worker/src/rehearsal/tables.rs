@@ -70,7 +70,12 @@ pub(super) fn by_uid(state: &RestoreState, graph: &JobGraph) -> RestoreState {
         };
         let stateful = vertex.chain.iter().filter(|node| node.spec.is_stateful());
         let found = stateful.chain(&vertex.chain).find_map(|node| former(&node.uid));
-        (vertex.id, found.cloned().unwrap_or_default())
+        let mut restore = found.cloned().unwrap_or_default();
+        for (_, part) in &mut restore.parts {
+            let is_here = |uid: &str| vertex.chain.iter().any(|node| node.uid == uid);
+            part.operators.retain(|operator| is_here(&operator.uid));
+        }
+        (vertex.id, restore)
     });
     RestoreState {
         vertices: vertices.collect(),

@@ -3,10 +3,12 @@
 
 pub mod bytes;
 pub mod disk;
+mod hot;
 mod pages;
 #[cfg(feature = "rocksdb")]
 mod rocksdb;
 pub mod scratch;
+pub mod sequenced;
 pub mod sorted;
 pub mod table;
 

@@ -1,34 +1,61 @@
-//! Items in an order, for the state of one key: as small as a vector for a few, and quick to change for millions.
+//! A sequence for the state of one key, in an order that the caller maintains: a B-tree whose inner nodes count their items.
+//! It is a plain vector while it is short. Every operation takes logarithmic time.
+//!
+//! `BTreeMap` cannot find an item by its index, which ranks need, and takes a node of eleven items for a single one.
 
-use smallvec::SmallVec;
+/// Items of a leaf at most; an insertion moves half as many.
+const LEAF_MAX: usize = 128;
+/// Children of an inner node at most; a search by index adds up half as many lengths.
+const CHILDREN_MAX: usize = 32;
 
-/// Items of a run at most; an insertion moves half as many.
-const RUN_MAX: usize = 256;
-
-/// Sorted items, in runs of which none is empty. The caller knows the order.
+/// See the module. Only the root may be empty. Sparse nodes are not merged, so the depth follows the greatest length so far.
 #[derive(Debug, Clone)]
 pub struct Sorted<T> {
-    runs: SmallVec<[Vec<T>; 1]>,
     len: usize,
+    node: Node<T>,
 }
 
-/// Where an item stands or would stand, until the next change.
-#[derive(Debug, Clone, Copy)]
-pub struct Place {
-    run: usize,
-    at: usize,
+#[derive(Debug, Clone)]
+enum Node<T> {
+    Leaf(Vec<T>),
+    Inner(Box<[Sorted<T>]>),
 }
 
 impl<T> Default for Sorted<T> {
     fn default() -> Self {
-        Self {
-            runs: SmallVec::new(),
-            len: 0,
-        }
+        Self::leaf(Vec::new())
     }
 }
 
+/// The child that has the item at `index` of `len` items, and the item's index in it. The end belongs to the last child.
+fn locate<T>(children: &[Sorted<T>], len: usize, mut index: usize) -> (usize, usize) {
+    let last = children.len() - 1;
+    if let Some(in_last) = index.checked_sub(len - children[last].len) {
+        return (last, in_last);
+    }
+    let mut child = 0;
+    while index >= children[child].len {
+        index -= children[child].len;
+        child += 1;
+    }
+    (child, index)
+}
+
 impl<T> Sorted<T> {
+    fn leaf(items: Vec<T>) -> Self {
+        Self {
+            len: items.len(),
+            node: Node::Leaf(items),
+        }
+    }
+
+    fn inner(children: Vec<Self>) -> Self {
+        Self {
+            len: children.iter().map(Self::len).sum(),
+            node: Node::Inner(children.into()),
+        }
+    }
+
     /// How many items there are.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -41,110 +68,196 @@ impl<T> Sorted<T> {
         self.len == 0
     }
 
-    /// The place of the first item that is not `before`.
-    pub fn find(&self, before: impl Fn(&T) -> bool) -> Place {
-        let all_but_last = &self.runs[..self.runs.len().saturating_sub(1)];
-        let run = all_but_last.partition_point(|run| run.last().is_some_and(&before));
-        let at = self.runs.get(run).map_or(0, |run| run.partition_point(&before));
-        Place { run, at }
-    }
-
-    /// The place of the item with this index.
-    #[must_use]
-    pub fn place(&self, index: usize) -> Place {
-        let mut place = Place { run: 0, at: index };
-        while place.run + 1 < self.runs.len() && place.at >= self.runs[place.run].len() {
-            place.at -= self.runs[place.run].len();
-            place.run += 1;
+    /// The index of the first item that is not `before`.
+    #[inline]
+    pub fn partition_point(&self, before: impl Fn(&T) -> bool) -> usize {
+        let (mut tree, mut skipped) = (self, 0);
+        loop {
+            match &tree.node {
+                Node::Leaf(items) => return skipped + items.partition_point(&before),
+                Node::Inner(children) => {
+                    let all_but_last = &children[..children.len() - 1];
+                    let child = all_but_last.partition_point(|child| child.last().is_some_and(&before));
+                    skipped += children[..child].iter().map(Self::len).sum::<usize>();
+                    tree = &children[child];
+                }
+            }
         }
-        place
     }
 
-    /// How many items stand before a place.
-    #[must_use]
-    pub fn index(&self, place: Place) -> usize {
-        self.runs[..place.run].iter().map(Vec::len).sum::<usize>() + place.at
+    /// The items from `index` to the end of their leaf.
+    #[inline]
+    fn run_from(&self, mut index: usize) -> &[T] {
+        let mut tree = self;
+        loop {
+            match &tree.node {
+                Node::Leaf(items) => return items.get(index..).unwrap_or_default(),
+                Node::Inner(children) => {
+                    let (child, in_child) = locate(children, tree.len, index);
+                    (tree, index) = (&children[child], in_child);
+                }
+            }
+        }
     }
 
-    /// The item at a place; none at the end.
+    /// The item at an index.
     #[must_use]
-    pub fn get(&self, place: Place) -> Option<&T> {
-        self.runs.get(place.run)?.get(place.at)
+    #[inline]
+    pub fn get(&self, index: usize) -> Option<&T> {
+        self.run_from(index).first()
     }
 
     /// The same, to change what does not decide the order.
-    pub fn get_mut(&mut self, place: Place) -> Option<&mut T> {
-        self.runs.get_mut(place.run)?.get_mut(place.at)
+    pub fn get_mut(&mut self, index: usize) -> Option<&mut T> {
+        match &mut self.node {
+            Node::Leaf(items) => items.get_mut(index),
+            Node::Inner(children) => {
+                let (child, in_child) = locate(children, self.len, index);
+                children[child].get_mut(in_child)
+            }
+        }
+    }
+
+    /// The last item.
+    #[must_use]
+    pub fn last(&self) -> Option<&T> {
+        match &self.node {
+            Node::Leaf(items) => items.last(),
+            Node::Inner(children) => children.last()?.last(),
+        }
     }
 
     /// All items.
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &T> {
-        self.runs.iter().flatten()
+    pub fn iter(&self) -> impl Iterator<Item = &T> {
+        self.iter_from(0)
     }
 
-    /// The items from a place on.
-    pub fn iter_from(&self, place: Place) -> impl Iterator<Item = &T> {
-        let first = self.runs.get(place.run).and_then(|run| run.get(place.at..));
-        first
-            .into_iter()
-            .flatten()
-            .chain(self.runs.iter().skip(place.run + 1).flatten())
+    /// The items from an index on.
+    pub fn iter_from(&self, mut index: usize) -> impl Iterator<Item = &T> {
+        let runs = std::iter::from_fn(move || {
+            let run = self.run_from(index);
+            index += run.len();
+            (!run.is_empty()).then_some(run)
+        });
+        runs.flatten()
     }
 
-    /// Puts an item before the one at a place.
-    pub fn insert(&mut self, place: Place, item: T) {
+    /// Inserts an item at an index, which is at most the length.
+    pub fn insert(&mut self, index: usize, item: T) {
+        if let Some(upper) = self.insert_or_split(index, item) {
+            *self = Self::inner(vec![std::mem::take(self), upper]);
+        }
+    }
+
+    /// Returns the upper half of a node that has become too large.
+    fn insert_or_split(&mut self, index: usize, item: T) -> Option<Self> {
+        let len = self.len;
         self.len += 1;
-        let Some(run) = self.runs.get_mut(place.run) else {
-            return self.runs.push(vec![item]);
+        let upper = match &mut self.node {
+            Node::Leaf(items) => {
+                // Most keys have one item, and a vector begins with room for four.
+                if items.is_empty() {
+                    items.reserve_exact(1);
+                }
+                items.insert(index, item);
+                (items.len() >= LEAF_MAX).then(|| Self::leaf(items.split_off(LEAF_MAX / 2)))?
+            }
+            Node::Inner(children) => {
+                let (child, in_child) = locate(children, len, index);
+                let sibling = children[child].insert_or_split(in_child, item)?;
+                let mut all = std::mem::take(children).into_vec();
+                all.insert(child + 1, sibling);
+                let upper = (all.len() > CHILDREN_MAX).then(|| all.split_off(CHILDREN_MAX / 2));
+                *children = all.into();
+                Self::inner(upper?)
+            }
         };
-        run.insert(place.at, item);
-        if run.len() > RUN_MAX {
-            let upper = run.split_off(RUN_MAX / 2);
-            self.runs.insert(place.run + 1, upper);
-        }
+        self.len -= upper.len;
+        Some(upper)
     }
 
-    /// Appends an item that is not before any other.
+    /// Appends an item.
     pub fn push(&mut self, item: T) {
-        let run = self.runs.len().saturating_sub(1);
-        let at = self.runs.last().map_or(0, Vec::len);
-        self.insert(Place { run, at }, item);
+        self.insert(self.len, item);
     }
 
-    /// Takes out the item at a place that has one.
-    pub fn remove(&mut self, place: Place) -> T {
+    /// Removes the item at an index, which is less than the length.
+    pub fn remove(&mut self, index: usize) -> T {
+        let len = self.len;
         self.len -= 1;
-        let item = self.runs[place.run].remove(place.at);
-        if self.runs[place.run].is_empty() {
-            self.runs.remove(place.run);
+        match &mut self.node {
+            Node::Leaf(items) => {
+                let item = items.remove(index);
+                if items.capacity() > 4 * items.len().max(2) {
+                    items.shrink_to(2 * items.len());
+                }
+                item
+            }
+            Node::Inner(children) => {
+                let (child, in_child) = locate(children, len, index);
+                let item = children[child].remove(in_child);
+                if children[child].is_empty() {
+                    let mut all = std::mem::take(children).into_vec();
+                    all.remove(child);
+                    *self = if all.len() == 1 {
+                        all.remove(0)
+                    } else {
+                        Self::inner(all)
+                    };
+                }
+                item
+            }
         }
-        item
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
+    use holdfast_common::keygroup::key_hash;
 
-    proptest! {
-        #![proptest_config(ProptestConfig::with_cases(16))]
-        #[test]
-        fn behaves_as_a_sorted_vector(steps in prop::collection::vec((0u8..4, 0u16..400), 0..2000)) {
-            let (mut sorted, mut model) = (Sorted::default(), Vec::new());
-            for (step, value) in steps {
-                let (place, index) = (sorted.find(|item| *item < value), model.partition_point(|item| *item < value));
-                prop_assert_eq!(sorted.index(place), index);
-                prop_assert_eq!(sorted.get(place), model.get(index));
-                prop_assert_eq!(sorted.iter_from(sorted.place(index)).nth(3), model.get(index + 3));
-                if step > 0 {
-                    sorted.insert(place, value);
-                    model.insert(index, value);
-                } else if index < model.len() {
-                    prop_assert_eq!(sorted.remove(place), model.remove(index));
-                }
-            }
-            prop_assert!(sorted.iter().eq(&model) && sorted.len() == model.len());
+    fn depth<T>(tree: &Sorted<T>) -> usize {
+        match &tree.node {
+            Node::Leaf(_) => 1,
+            Node::Inner(children) => 1 + children.iter().map(depth).max().unwrap_or(0),
         }
+    }
+
+    #[test]
+    fn behaves_as_a_sorted_vector_while_it_grows_and_shrinks() {
+        let (mut sorted, mut model, mut deepest) = (Sorted::default(), Vec::new(), 0);
+        for step in 0u64..40_000 {
+            let random = key_hash(&step.to_le_bytes());
+            let value = (random >> 32) % 5000;
+            let index = model.partition_point(|item| *item < value);
+            assert_eq!(sorted.partition_point(|item| *item < value), index);
+            assert_eq!(sorted.get(index), model.get(index));
+            assert_eq!(sorted.iter_from(index).nth(3), model.get(index + 3));
+            assert_eq!(sorted.last(), model.last());
+            if random % 8 < if step < 15_000 { 7 } else { 1 } {
+                sorted.insert(index, value);
+                model.insert(index, value);
+            } else if !model.is_empty() {
+                let index = index.min(model.len() - 1);
+                assert_eq!(sorted.remove(index), model.remove(index));
+            }
+            if step % 1000 == 0 {
+                assert!(sorted.iter().eq(&model) && sorted.len() == model.len());
+                deepest = deepest.max(depth(&sorted));
+            }
+        }
+        assert_eq!((deepest, depth(&sorted)), (3, 1));
+    }
+
+    #[test]
+    fn stays_shallow_as_a_queue() {
+        let mut queue = Sorted::default();
+        for item in 0..200_000 {
+            queue.push(item);
+            if item >= 10_000 {
+                assert_eq!(queue.remove(0), item - 10_000);
+            }
+        }
+        assert!(depth(&queue) <= 4);
     }
 }

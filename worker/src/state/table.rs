@@ -4,11 +4,14 @@
 //! With `hashmap` memory holds all values. Over a [`Disk`] it holds those that were used lately: missing ones are loaded
 //! together, and changed ones are written together when memory runs short or a barrier comes.
 //!
+//! A few large values stay in memory for as long as they are in use ([`HotValues`]).
+//!
 //! Values expire by the table's own clock, which runs with the worker's. A capture records it and a restore goes on from
 //! there, so the time for which a job stands still forgets nothing.
 
 use super::bytes::{Reader, Writer};
 use super::disk::Disk;
+use super::hot::HotValues;
 use super::pages::Pages;
 use super::{Home, KeyedCapture, Restored, StateError, WritePiece};
 use crate::keys::canonical::KeyBatch;
@@ -32,6 +35,9 @@ const VERSION: u8 = 1;
 const PIECE_BYTES: usize = 1 << 20;
 /// How often a table without input looks for expired values.
 const SWEEP_EVERY: Duration = Duration::from_millis(200);
+/// Bytes of a live record on the disk that count as one more value in the search for expired ones. Else every batch would
+/// read a hot key's record.
+const SWEPT_BYTES: usize = 4096;
 /// Values that are fetched together; they fit the first cache.
 const FETCHED_AHEAD: usize = 64;
 /// No timer.
@@ -94,6 +100,7 @@ pub struct Table<V> {
     /// Counted only over a disk.
     bytes: usize,
     disk: Option<Box<dyn Disk>>,
+    hot: HotValues,
     /// Keys by the times at which they are due, also those on the disk.
     timers: BinaryHeap<Reverse<(i64, Short)>>,
     ttl_ms: Option<i64>,
@@ -109,6 +116,8 @@ struct Sweep {
     at_ms: i64,
     slot: Slot,
     disk_key: Vec<u8>,
+    /// By how many values large records have put the search on the disk ahead of its pace.
+    ahead: usize,
 }
 
 /// The low bits of a hash are its key group, and a subtask has only some of them.
@@ -179,6 +188,7 @@ impl<V: Stored> Table<V> {
             open: Vec::new(),
             bytes: 0,
             disk: home.disk()?,
+            hot: HotValues::default(),
             timers: BinaryHeap::new(),
             ttl_ms,
             clock_ms: 0,
@@ -284,6 +294,7 @@ impl<V: Stored> Table<V> {
             }
         }
         if self.disk.is_some() {
+            self.hot.advance(rows.len());
             let missing = self.open[known..].to_vec();
             self.read(&missing)?;
         }
@@ -400,15 +411,30 @@ impl<V: Stored> Table<V> {
             self.sweep(2 * self.open.len())?;
         }
         self.close();
-        if self
-            .disk
-            .as_ref()
-            .is_some_and(|disk| self.bytes > disk.memory_bytes_max())
-        {
-            self.flush()?;
-            (self.entries, self.bytes) = (Pages::default(), 0);
-            self.index.clear();
-            self.free.clear();
+        let Some(bytes_max) = self.disk.as_ref().map(|disk| disk.memory_bytes_max()) else {
+            return Ok(());
+        };
+        if self.bytes.saturating_sub(self.hot.bytes_in_use()) > bytes_max {
+            self.evict()?;
+        }
+        Ok(())
+    }
+
+    /// Moves all values but the hot ones from memory to the disk.
+    fn evict(&mut self) -> Result<(), StateError> {
+        let take = |slot: &mut Slot| std::mem::take(self.entries.get_mut(*slot));
+        let hot: Vec<Entry<V>> = self.hot.slots_mut().map(take).collect();
+        self.flush()?;
+        (self.entries, self.bytes) = (Pages::default(), 0);
+        self.index.clear();
+        self.free.clear();
+        for (slot, entry) in self.hot.slots_mut().zip(hot) {
+            let hash = spread(entry.hash);
+            self.bytes += entry.bytes as usize;
+            *slot = self.entries.push(entry);
+            let entries = &self.entries;
+            self.index
+                .insert_unique(hash, *slot, |slot| spread(entries.get(*slot).hash));
         }
         Ok(())
     }
@@ -419,6 +445,7 @@ impl<V: Stored> Table<V> {
             let entry = self.entries.get_mut(slot);
             entry.is_open = false;
             self.bytes -= entry.bytes as usize;
+            self.hot.forget(slot, entry.bytes as usize);
             // One that the disk still has stays, to be deleted there.
             if entry.value.is_empty() && !entry.is_on_disk {
                 if let Ok(place) = self.index.find_entry(spread(entry.hash), |known| *known == slot) {
@@ -434,6 +461,7 @@ impl<V: Stored> Table<V> {
                     size_of::<Entry<V>>() + 2 * size_of::<Slot>() + key_bytes + entry.value.heap_bytes();
                 entry.bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
                 self.bytes += entry.bytes as usize;
+                self.hot.note_use(slot, entry.bytes as usize);
             }
             let due_ms = entry.due_ms();
             if std::mem::replace(&mut entry.timer_ms, due_ms) != due_ms && due_ms != NEVER {
@@ -483,17 +511,25 @@ impl<V: Stored> Table<V> {
         let Some(disk) = &mut self.disk else {
             return Ok(());
         };
-        let (mut left, mut expired) = (count, Vec::new());
+        let (mut left, mut expired) = (count.saturating_sub(self.sweep.ahead), Vec::new());
+        self.sweep.ahead = self.sweep.ahead.saturating_sub(count);
+        if left == 0 {
+            return Ok(());
+        }
         disk.scan(&std::mem::take(&mut self.sweep.disk_key), &mut |key, record| {
-            if left == 0 {
-                self.sweep.disk_key = key.to_vec();
-                return Ok(false);
-            }
-            left -= 1;
             if changed_ms(record)? <= expired_ms {
                 expired.push(key.to_vec());
+                left -= 1;
+            } else {
+                let cost = 1 + record.len() / SWEPT_BYTES;
+                self.sweep.ahead = cost.saturating_sub(left);
+                left = left.saturating_sub(cost);
             }
-            Ok(true)
+            if left == 0 {
+                // The least key after this one.
+                self.sweep.disk_key = [key, &[0]].concat();
+            }
+            Ok(left > 0)
         })?;
         // A newer value in memory is dirty, and will be written again.
         disk.write(&expired.iter().map(|key| (&key[..], None)).collect::<Vec<_>>())

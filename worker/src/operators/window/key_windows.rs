@@ -4,9 +4,14 @@ use crate::aggregates::accumulator::Plan;
 use crate::aggregates::running::Running;
 use crate::state::StateError;
 use crate::state::bytes::{Reader, Writer};
+use crate::state::sorted::Sorted;
 use crate::state::table::Stored;
-use std::collections::VecDeque;
 use std::ops::Range;
+
+/// Windows of a key whose memory is added up; that of more is extrapolated, since it is asked for after every batch.
+const WINDOWS_MEASURED: usize = 64;
+/// Bytes of rows up to which a session is copied to keep the rows of merged sessions in order.
+const ORDERED_BYTES_MAX: usize = 4096;
 
 /// One window of one key.
 #[derive(Clone, Default)]
@@ -25,7 +30,7 @@ pub struct Open {
 #[derive(Clone, Default)]
 pub struct KeyWindows {
     /// In the order of their ends.
-    pub open: VecDeque<Open>,
+    pub open: Sorted<Open>,
     /// Not after the first one is due. It stays when a session grows, or every batch would set a timer.
     pub due_ms: i64,
 }
@@ -41,17 +46,27 @@ impl KeyWindows {
                 .max(first)
     }
 
+    /// The window with this end.
+    pub fn ending_at(&mut self, end_ms: i64) -> Option<&mut Open> {
+        let at = self.open.partition_point(|open| open.end_ms < end_ms);
+        self.open.get_mut(at).filter(|open| open.end_ms == end_ms)
+    }
+
     /// Makes one session of several, in the place of the first.
     ///
     /// # Errors
     /// If the state is of another kind than the plans.
     pub fn merge(&mut self, sessions: Range<usize>, plans: &[Plan]) -> Result<(), StateError> {
         for _ in 1..sessions.len() {
-            let Some(later) = self.open.remove(sessions.start + 1) else {
+            let mut later = self.open.remove(sessions.start + 1);
+            let Some(first) = self.open.get_mut(sessions.start) else {
                 break;
             };
-            let first = &mut self.open[sessions.start];
             (first.end_ms, first.count) = (later.end_ms, first.count + later.count);
+            // Small sessions may join a large one many times.
+            if later.rows.len() > first.rows.len().max(ORDERED_BYTES_MAX) {
+                std::mem::swap(&mut first.rows, &mut later.rows);
+            }
             first.rows.extend_from_slice(&later.rows);
             for ((mine, theirs), plan) in first.running.iter_mut().zip(later.running).zip(plans) {
                 mine.merge(plan, theirs)?;
@@ -67,10 +82,6 @@ impl KeyWindows {
         } else {
             self.due_ms.min(due_ms)
         };
-        // Most keys have one window, and a queue begins with room for four.
-        if self.open.is_empty() {
-            self.open.reserve_exact(1);
-        }
         self.open.insert(at, window);
     }
 }
@@ -81,12 +92,18 @@ impl Stored for KeyWindows {
     }
 
     fn heap_bytes(&self) -> usize {
-        let running = self.open.iter().flat_map(|open| &open.running);
-        self.open.capacity() * size_of::<Open>()
-            + self.open.iter().map(|open| open.rows.capacity()).sum::<usize>()
-            + running
-                .map(|running| size_of::<Running>() + running.heap_bytes())
-                .sum::<usize>()
+        let bytes = |open: &Open| {
+            let running = open
+                .running
+                .iter()
+                .map(|running| size_of::<Running>() + running.heap_bytes());
+            size_of::<Open>() + open.rows.capacity() + running.sum::<usize>()
+        };
+        let stride = self.open.len().div_ceil(WINDOWS_MEASURED).max(1);
+        let measured = (0..self.open.len())
+            .step_by(stride)
+            .filter_map(|at| self.open.get(at));
+        stride * measured.map(bytes).sum::<usize>()
     }
 
     fn due_ms(&self) -> Option<i64> {
@@ -95,7 +112,7 @@ impl Stored for KeyWindows {
 
     fn encode(&self, out: &mut Writer) {
         out.i64(self.due_ms);
-        for open in &self.open {
+        for open in self.open.iter() {
             [open.start_ms, open.end_ms, open.count]
                 .into_iter()
                 .for_each(|number| out.i64(number));
@@ -106,9 +123,9 @@ impl Stored for KeyWindows {
     }
 
     fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
-        let (due_ms, mut open) = (from.i64()?, VecDeque::with_capacity(1));
+        let (due_ms, mut open) = (from.i64()?, Sorted::default());
         while from.remaining() > 0 {
-            open.push_back(Open {
+            open.push(Open {
                 start_ms: from.i64()?,
                 end_ms: from.i64()?,
                 count: from.i64()?,

@@ -21,10 +21,12 @@ use super::key_windows::{KeyWindows, Open};
 use super::progress::Progress;
 use crate::aggregates::accumulator::{Argument, Plan};
 use crate::aggregates::results::Results;
+use crate::aggregates::retraction::may_hold;
 use crate::aggregates::running::Running;
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::keys::row::{RowDecoder, RowEncoder};
 use crate::operators::time::from_millis;
+use crate::operators::unknown_retractions::UnknownRetractions;
 use crate::operators::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
 use crate::state::bytes::{Reader, Writer};
 use crate::state::table::{Short, Slot, Table};
@@ -33,6 +35,7 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::{Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
+use holdfast_common::features::FIRST_LEVEL;
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::SinkTurn;
 use holdfast_dataflow::operator::{SessionAssignSpec, WindowAggregateSpec, WindowKind, WindowOutput};
@@ -56,6 +59,7 @@ pub struct KeyedWindows {
     ended: VecDeque<(Short, Open)>,
     emitted_bytes: usize,
     late_rows: u64,
+    unknown: UnknownRetractions,
 }
 
 #[derive(Clone, Copy)]
@@ -85,12 +89,20 @@ struct Arriving<'a> {
 }
 
 impl Arriving<'_> {
+    /// Whether a retracted row may be in a window.
+    fn may_be_in(&mut self, row: usize, window: &mut Open) -> bool {
+        may_hold(
+            window.count,
+            &mut window.running,
+            &self.arguments,
+            row,
+            &mut self.scratch,
+        )
+    }
+
     /// Adds a row to a window, or takes it back.
     fn apply(&mut self, row: usize, window: &mut Open, plans: &[Plan]) -> Result<(), StateError> {
         let adds = self.rows.kind(row).adds();
-        if window.count == 0 && !adds {
-            return Ok(());
-        }
         window.count += if adds { 1 } else { -1 };
         for ((running, plan), argument) in window.running.iter_mut().zip(plans).zip(&self.arguments) {
             running.change(plan, argument, (row, adds), &mut self.scratch)?;
@@ -115,8 +127,11 @@ impl KeyedWindows {
         input: &Schema,
         schema: SchemaRef,
         home: &Home,
+        feature_level: u32,
+        unknown: UnknownRetractions,
     ) -> Result<Self, OperatorError> {
-        let plans = spec.aggregates.iter().map(|call| Plan::new(call, input));
+        let plan = |call| Plan::new(call, input).map(|plan| plan.retracting(spec.retracts, feature_level));
+        let plans = spec.aggregates.iter().map(plan);
         Ok(Self {
             shape: match spec.kind {
                 WindowKind::Session { gap_ms } => Shape::Sessions(gap_ms),
@@ -132,6 +147,7 @@ impl KeyedWindows {
             ended: VecDeque::new(),
             emitted_bytes: 0,
             late_rows: 0,
+            unknown,
             spec: spec.clone(),
         })
     }
@@ -142,6 +158,7 @@ impl KeyedWindows {
         input: &Schema,
         schema: SchemaRef,
         home: &Home,
+        unknown: UnknownRetractions,
     ) -> Result<Self, OperatorError> {
         let bounds = WindowAggregateSpec {
             kind: WindowKind::Session { gap_ms: spec.gap_ms },
@@ -155,7 +172,7 @@ impl KeyedWindows {
         };
         Ok(Self {
             row_decoder: Some(RowDecoder::new(input.fields())?),
-            ..Self::aggregating(&bounds, input, schema, home)?
+            ..Self::aggregating(&bounds, input, schema, home, FIRST_LEVEL, unknown)?
         })
     }
 
@@ -175,26 +192,49 @@ impl KeyedWindows {
             ..Open::default()
         };
         let key = self.table.get_mut(slot);
+        let adds = batch.rows.kind(row).adds();
         match self.shape {
             Shape::Sessions(gap_ms) => {
                 let end_ms = time_ms.saturating_add(gap_ms);
                 let (touched, due_ms) = (key.touched(time_ms, end_ms), self.shape.due_ms(end_ms));
-                if touched.is_empty() {
-                    if due_ms <= watermark_ms {
-                        return Ok(false);
+                if touched.is_empty() && due_ms <= watermark_ms {
+                    return Ok(false);
+                }
+                if !adds {
+                    // A session that has the row spans the row's own, and so is the only one that this touches.
+                    let session = key.open.get_mut(touched.start);
+                    let session = session.filter(|open| open.start_ms <= time_ms && end_ms <= open.end_ms);
+                    match session.and_then(|open| batch.may_be_in(row, open).then_some(open)) {
+                        Some(session) => batch.apply(row, session, plans)?,
+                        None => self.unknown.count(),
                     }
+                    return Ok(true);
+                }
+                if touched.is_empty() {
                     key.insert(touched.start, new(time_ms, end_ms), due_ms);
                 }
                 key.merge(touched.clone(), plans)?;
-                let session = &mut key.open[touched.start];
-                (session.start_ms, session.end_ms) =
-                    (session.start_ms.min(time_ms), session.end_ms.max(end_ms));
-                batch.apply(row, session, plans).map(|()| true)
+                if let Some(session) = key.open.get_mut(touched.start) {
+                    (session.start_ms, session.end_ms) =
+                        (session.start_ms.min(time_ms), session.end_ms.max(end_ms));
+                    batch.apply(row, session, plans)?;
+                }
+                Ok(true)
             }
             Shape::Fixed(windows) => {
                 let next = |closed| windows.next_end(windows.pane_of(time_ms), closed);
                 let first = next(windows.closed_end(watermark_ms));
-                for end_ms in std::iter::successors(first, |end_ms| next(Some(*end_ms))) {
+                let ends = || std::iter::successors(first, |end_ms| next(Some(*end_ms)));
+                if !adds
+                    && !ends().all(|end_ms| {
+                        key.ending_at(end_ms)
+                            .is_some_and(|open| batch.may_be_in(row, open))
+                    })
+                {
+                    self.unknown.count();
+                    return Ok(true);
+                }
+                for end_ms in ends() {
                     let at = key.open.partition_point(|open| open.end_ms < end_ms);
                     if key.open.get(at).is_none_or(|open| open.end_ms != end_ms) {
                         key.insert(
@@ -203,7 +243,9 @@ impl KeyedWindows {
                             self.shape.due_ms(end_ms),
                         );
                     }
-                    batch.apply(row, &mut key.open[at], plans)?;
+                    if let Some(window) = key.open.get_mut(at) {
+                        batch.apply(row, window, plans)?;
+                    }
                 }
                 Ok(first.is_some())
             }
@@ -219,9 +261,11 @@ impl KeyedWindows {
             let count = key
                 .open
                 .partition_point(|open| shape.due_ms(open.end_ms) <= watermark_ms);
-            let filled = key.open.drain(..count).filter(|open| open.count > 0);
+            let filled = (0..count)
+                .map(|_| key.open.remove(0))
+                .filter(|open| open.count > 0);
             self.ended.extend(filled.map(|open| (name.clone(), open)));
-            key.due_ms = key.open.front().map_or(0, |open| shape.due_ms(open.end_ms));
+            key.due_ms = key.open.get(0).map_or(0, |open| shape.due_ms(open.end_ms));
         }
         self.table.settle()
     }
@@ -333,6 +377,7 @@ impl Operator for KeyedWindows {
             let is_placed = self.place(slot, (row, times[row]), watermark_ms, &mut batch)?;
             self.late_rows += u64::from(!is_placed);
         }
+        self.unknown.report();
         Ok(self.table.settle()?)
     }
 

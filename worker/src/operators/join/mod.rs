@@ -8,28 +8,42 @@
 //! let mut join = Example::of("SELECT * FROM a LEFT JOIN b ON a.k = b.k");
 //! assert_eq!(join.rows("+I 1 5"), "+I 1 5 null null");
 //! assert_eq!(join.right("+I 1 7"), "-D 1 5 null null, +I 1 5 1 7");
+//! assert_eq!(join.right("-U 1 7, +U 1 8"), "-U 1 5 1 7, +U 1 5 1 8");
 //! ```
+//!
+//! | file | holds |
+//! |---|---|
+//! | `rows` | the state of one key |
+//! | `probe` | a batch on its way through the other side's rows |
+//! | `pairs` | how it finds its pairs, and what they emit |
+//! | `existence` | the same for semi and anti joins that only ask whether the other side has a row |
 
-use super::calc::condition;
-use super::join_rows::KeyRows;
+mod existence;
+mod pairs;
+mod probe;
+mod rows;
+#[cfg(test)]
+mod tests;
+
 use super::time::{times_ms, window_closes_ms};
+use super::unknown_retractions::UnknownRetractions;
 use super::{
     Collector, END_WATERMARK, NO_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError,
     batch_of,
 };
 use crate::keys::canonical::KeyBatch;
-use crate::keys::row::{RowDecoder, RowEncoder};
+use crate::keys::row::RowDecoder;
 use crate::state::table::{Slot, Table};
-use crate::state::{Home, Restored, StateError};
-use arrow::array::{Array, ArrayRef, BooleanArray, UInt32Array};
-use arrow::buffer::NullBuffer;
-use arrow::compute::take;
+use crate::state::{Home, Restored};
+use arrow::array::{ArrayRef, BooleanArray};
 use arrow::datatypes::{Schema, SchemaRef};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::SinkTurn;
 use holdfast_dataflow::expr::World;
 use holdfast_dataflow::operator::{JoinKind, JoinSpec, JoinTime};
 use holdfast_dataflow::rows::{RowKind, Rows};
+use probe::Probe;
+use rows::KeyRows;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,71 +64,7 @@ pub struct Join {
     /// The watermark, or processing time in a join that goes by it.
     time_ms: i64,
     late_rows: u64,
-}
-
-/// A batch of one side on its way through the other side's rows. Those do not change meanwhile, but for their counts.
-struct Probe {
-    side: usize,
-    rows: Rows,
-    encoder: RowEncoder,
-    slots: Vec<Slot>,
-    times_ms: Vec<i64>,
-    /// Null where a key is NULL that equals nothing.
-    has_key: Option<NullBuffer>,
-    /// The next row, where it goes on among the other side's, and how many pairs it has so far.
-    row: usize,
-    offset: usize,
-    pairs: u32,
-}
-
-/// Rows of the probe and kept rows with equal keys: for each such pair the row, and where the kept one lies.
-#[derive(Default)]
-struct Candidates {
-    rows: Vec<u32>,
-    offsets: Vec<usize>,
-}
-
-/// Rows to emit, each made of a row of the probe, a candidate's kept row, or both.
-#[derive(Default)]
-struct Picks {
-    rows: Vec<Option<u32>>,
-    candidates: Vec<Option<u32>>,
-    kinds: Vec<RowKind>,
-}
-
-impl Picks {
-    #[inline]
-    fn push(&mut self, row: Option<usize>, candidate: Option<usize>, kind: RowKind) {
-        self.rows.push(row.map(|row| row as u32));
-        self.candidates.push(candidate.map(|candidate| candidate as u32));
-        self.kinds.push(kind);
-    }
-}
-
-fn kind_of(adds: bool) -> RowKind {
-    if adds { RowKind::Insert } else { RowKind::Delete }
-}
-
-/// Some rows of columns, NULL where the index is.
-fn pick(columns: &[ArrayRef], indices: UInt32Array) -> Result<Vec<ArrayRef>, OperatorError> {
-    let in_place = indices.null_count() == 0 && (0..).zip(indices.values()).all(|(at, index)| at == *index);
-    let column = |column: &ArrayRef| {
-        if in_place {
-            Ok(column.slice(0, indices.len()))
-        } else {
-            take(column, &indices, None)
-        }
-    };
-    Ok(columns.iter().map(column).collect::<Result<_, _>>()?)
-}
-
-/// The columns of a pair: left, then right.
-fn in_order(side: usize, mine: Vec<ArrayRef>, theirs: Vec<ArrayRef>) -> [Vec<ArrayRef>; 2] {
-    if side == LEFT {
-        [mine, theirs]
-    } else {
-        [theirs, mine]
-    }
+    unknown: UnknownRetractions,
 }
 
 /// What the kind of a join says of the rows of one side.
@@ -147,6 +97,7 @@ impl Join {
         schema: SchemaRef,
         home: &Home,
         world: &World,
+        unknown: UnknownRetractions,
     ) -> Result<Self, OperatorError> {
         let fields = inputs.iter().flat_map(|input| input.fields().iter().cloned());
         let mut spec = spec.clone();
@@ -172,6 +123,7 @@ impl Join {
             probe: None,
             time_ms: NO_WATERMARK,
             late_rows: 0,
+            unknown,
         })
     }
 
@@ -225,81 +177,10 @@ impl Join {
                     .at(0)
                     .is_some_and(|oldest| oldest.time_ms <= expired_ms)
                 {
-                    self.table.get_mut(*slot).sides[side].retain(|kept| kept.time_ms > expired_ms);
+                    self.table.get_mut(*slot).sides[side].forget_until(expired_ms, |_| true);
                 }
             }
         }
-    }
-
-    /// Moves the probe on until a batch of candidates is found. Their kept rows go into the other side's decoder.
-    fn candidates(&mut self, probe: &mut Probe) -> Result<Candidates, StateError> {
-        let differences = match self.spec.time {
-            Some(JoinTime::Interval {
-                lower_ms, upper_ms, ..
-            }) if probe.side == LEFT => lower_ms..=upper_ms,
-            Some(JoinTime::Interval {
-                lower_ms, upper_ms, ..
-            }) => upper_ms.saturating_neg()..=lower_ms.saturating_neg(),
-            _ => i64::MIN..=i64::MAX,
-        };
-        let (decoder, mut found) = (&mut self.decoders[1 - probe.side], Candidates::default());
-        while probe.row < probe.slots.len() {
-            self.table
-                .fetch_ahead(&probe.slots, probe.row, |rows| rows.prefetch_for(probe.side));
-            let theirs = &self.table.get(probe.slots[probe.row]).sides[1 - probe.side];
-            // A key that equals nothing has no rows, since none is kept for it.
-            while let Some(kept) = theirs.at(probe.offset) {
-                if decoder.is_full() {
-                    return Ok(found);
-                }
-                if differences.contains(&probe.times_ms[probe.row].saturating_sub(kept.time_ms)) {
-                    decoder.push(kept.row)?;
-                    found.rows.push(probe.row as u32);
-                    found.offsets.push(kept.offset);
-                }
-                probe.offset = kept.next;
-            }
-            (probe.row, probe.offset) = (probe.row + 1, 0);
-        }
-        Ok(found)
-    }
-
-    /// One step of a probe.
-    fn step(&mut self, probe: &mut Probe) -> Result<Rows, OperatorError> {
-        let (side, first) = (probe.side, probe.row);
-        let found = self.candidates(probe)?;
-        let theirs = self.decoders[1 - side].finish()?;
-        let meets = match &self.spec.condition {
-            Some(expr) if !found.rows.is_empty() => {
-                let mine = pick(probe.rows.batch.columns(), found.rows.clone().into())?;
-                let columns = in_order(side, mine, theirs.clone()).concat();
-                Some(condition(
-                    expr,
-                    &batch_of(&self.pair_schema, columns, found.rows.len())?,
-                )?)
-            }
-            _ => None,
-        };
-        let (mut picks, mut scratch, mut candidate) = (Picks::default(), Vec::new(), 0);
-        for row in first..probe.slots.len().min(probe.row + 1) {
-            while found.rows.get(candidate) == Some(&(row as u32)) {
-                if meets
-                    .as_ref()
-                    .is_none_or(|meets| meets.is_valid(candidate) && meets.value(candidate))
-                {
-                    probe.pairs += 1;
-                    self.pair(probe, row, (candidate, found.offsets[candidate]), &mut picks);
-                }
-                candidate += 1;
-            }
-            if row < probe.row {
-                self.keep(probe, row, &mut picks, &mut scratch);
-                probe.pairs = 0;
-            }
-        }
-        let mine = pick(probe.rows.batch.columns(), picks.rows.into())?;
-        let theirs = pick(&theirs, picks.candidates.into())?;
-        self.emitted(in_order(side, mine, theirs), picks.kinds)
     }
 
     fn emitted(
@@ -313,89 +194,37 @@ impl Join {
         Ok(Rows::new(batch_of(&self.schema, columns, kinds.len())?, kinds))
     }
 
-    /// A row of the probe makes a pair with a kept row, or ends one.
-    #[inline]
-    fn pair(&mut self, probe: &Probe, row: usize, (candidate, offset): (usize, usize), picks: &mut Picks) {
-        let (kind, other) = (probe.rows.kind(row), 1 - probe.side);
-        let (adds, alone) = (kind.adds(), Alone::of(self.spec.kind, other));
-        let turns =
-            alone != Alone::Never && self.table.get_mut(probe.slots[row]).sides[other].count(offset, adds);
-        let by_itself = match alone {
-            Alone::Paired if turns => Some(kind_of(adds)),
-            Alone::Unpaired if turns && self.spec.time.is_none() => Some(kind_of(!adds)),
-            _ => None,
-        };
-        // What goes is emitted before what takes its place.
-        if by_itself == Some(RowKind::Delete) {
-            picks.push(None, Some(candidate), RowKind::Delete);
-        }
-        if self.emits_pairs() {
-            let kind = if self.spec.kind == JoinKind::Inner {
-                kind
-            } else {
-                kind_of(adds)
-            };
-            picks.push(Some(row), Some(candidate), kind);
-        }
-        if by_itself == Some(RowKind::Insert) {
-            picks.push(None, Some(candidate), RowKind::Insert);
-        }
-    }
-
-    /// A row of the probe has met all kept rows: it is kept itself, or taken out.
-    #[inline]
-    fn keep(&mut self, probe: &Probe, row: usize, picks: &mut Picks, values: &mut Vec<u8>) {
-        let adds = probe.rows.kind(row).adds();
-        let has_key = probe.has_key.as_ref().is_none_or(|has_key| has_key.is_valid(row));
-        let by_itself = match Alone::of(self.spec.kind, probe.side) {
-            Alone::Never => false,
-            Alone::Paired => probe.pairs > 0,
-            Alone::Unpaired => probe.pairs == 0 && (self.spec.time.is_none() || !has_key),
-        };
-        if by_itself {
-            picks.push(Some(row), None, kind_of(adds));
-        }
-        if !has_key {
-            return;
-        }
-        values.clear();
-        probe.encoder.put(row, values);
-        let (time_ms, kept_ms) = (probe.times_ms[row], self.kept_ms(probe.side));
-        let kept = self.table.get_mut(probe.slots[row]);
-        if !adds {
-            return kept.sides[probe.side].remove(values);
-        }
-        kept.sides[probe.side].push(values, probe.pairs, time_ms);
-        if let Some(due_ms) = kept_ms.map(|kept_ms| time_ms.saturating_add(kept_ms)) {
-            kept.due_ms = Some(kept.due_ms.map_or(due_ms, |known_ms| known_ms.min(due_ms)));
-        }
-    }
-
     /// Forgets some of the rows that can be in no further pair, and emits those that were in none.
     fn forget_due(&mut self) -> Result<Rows, OperatorError> {
         let kept_ms = [LEFT, RIGHT].map(|side| self.kept_ms(side).unwrap_or_default());
+        let is_interval = matches!(self.spec.time, Some(JoinTime::Interval { .. }));
         for slot in self.table.load_due(self.time_ms)? {
-            let (rows, mut next_ms) = (self.table.get_mut(slot), None::<i64>);
+            let (rows, mut next_ms) = (self.table.get_mut(slot), [None; 2]);
             for side in [LEFT, RIGHT] {
                 let is_outer = Alone::of(self.spec.kind, side) == Alone::Unpaired;
+                let last_ms = match self.time_ms {
+                    END_WATERMARK => END_WATERMARK,
+                    time_ms => time_ms.saturating_sub(kept_ms[side]),
+                };
+                if is_interval {
+                    rows.sides[side].index_times();
+                }
                 let mut decoded = Ok(());
-                rows.sides[side].retain(|kept| {
-                    let due_ms = kept.time_ms.saturating_add(kept_ms[side]);
-                    let emits = is_outer && kept.pairs == 0;
-                    // One that finds the batch full stays due.
-                    if due_ms > self.time_ms || emits && self.decoders[side].is_full() {
-                        next_ms = Some(next_ms.map_or(due_ms, |next_ms| next_ms.min(due_ms)));
-                        return true;
+                let earliest_ms = rows.sides[side].forget_until(last_ms, |kept| {
+                    // Once the batch is full, the rest stays due.
+                    if is_outer && self.decoders[side].is_full() {
+                        return false;
                     }
-                    if emits && decoded.is_ok() {
+                    if is_outer && kept.pairs == 0 && decoded.is_ok() {
                         decoded = self.decoders[side].push(kept.row);
                         self.decoders[1 - side].push_nulls();
                     }
-                    false
+                    true
                 });
                 decoded?;
+                next_ms[side] = earliest_ms.map(|time_ms| time_ms.saturating_add(kept_ms[side]));
             }
-            rows.due_ms = next_ms;
+            rows.due_ms = next_ms.into_iter().flatten().min();
         }
         self.table.settle()?;
         let kinds = vec![RowKind::Insert; self.decoders[LEFT].rows()];
@@ -407,28 +236,10 @@ impl Join {
 impl Operator for Join {
     fn on_rows(&mut self, side: usize, rows: Rows, out: &mut dyn Collector) -> Result<(), OperatorError> {
         let (rows, times_ms) = self.timed(side, rows)?;
-        let keys = &self.spec.sides[side].keys;
-        self.keys.fill(&rows.batch, keys)?;
-        let strict = keys
-            .iter()
-            .zip(&self.spec.nulls_equal)
-            .filter(|(_, equal)| !**equal);
-        let has_key = strict.fold(None, |all, (key, _)| {
-            NullBuffer::union(all.as_ref(), rows.batch.column(*key).logical_nulls().as_ref())
-        });
+        self.keys.fill(&rows.batch, &self.spec.sides[side].keys)?;
         let slots = self.table.load(&self.keys)?;
         self.forget_expired(&slots);
-        self.probe = Some(Probe {
-            side,
-            encoder: RowEncoder::new(rows.batch.columns())?,
-            rows,
-            slots,
-            times_ms,
-            has_key,
-            row: 0,
-            offset: 0,
-            pairs: 0,
-        });
+        self.probe = Some(Probe::new(&self.spec, side, rows, slots, times_ms)?);
         self.drain(out)
     }
 
@@ -471,7 +282,12 @@ impl Operator for Join {
         let Some(mut probe) = self.probe.take() else {
             return out.emit(self.forget_due()?);
         };
-        let rows = self.step(&mut probe)?;
+        let rows = if self.tests_existence() {
+            self.step_existence(&mut probe)?
+        } else {
+            self.step_pairs(&mut probe)?
+        };
+        self.unknown.report();
         if probe.row < probe.slots.len() {
             self.probe = Some(probe);
         } else {

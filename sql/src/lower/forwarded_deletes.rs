@@ -1,0 +1,116 @@
+//! Finds the sides of joins whose deletes must reach an upsert sink by its key, also when the join's state has lost the row.
+//!
+//! That is safe where the sink's key is a unique key of the side, and nothing but the sink reads the join: every row of the
+//! sink with that key then comes from the deleted row, and no aggregate sees a retraction of what was never emitted.
+
+use super::dag::{Dag, Exchange};
+use crate::sqltext::identifier;
+use arrow::datatypes::Schema;
+use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::operator::{CalcSpec, ForwardedDeletes, OperatorSpec};
+
+/// A side of a join that the sink's key passes.
+struct Passage {
+    join: usize,
+    side: usize,
+    deletes: ForwardedDeletes,
+}
+
+/// Sets `forwards_deletes` in the joins before all sinks for which `takes_upserts` is true.
+pub(super) fn mark(dag: &mut Dag, takes_upserts: impl Fn(&TableSpec) -> bool) {
+    for id in 0..dag.nodes.len() {
+        let OperatorSpec::Sink(table) = &dag.nodes[id].spec else {
+            continue;
+        };
+        if table.primary_key.is_empty() || !takes_upserts(table) {
+            continue;
+        }
+        for passage in trace(dag, id, table.primary_key.clone()).unwrap_or_default() {
+            if let OperatorSpec::Join(join) = &mut dag.nodes[passage.join].spec {
+                join.sides[passage.side].forwards_deletes = Some(passage.deletes);
+            }
+        }
+    }
+}
+
+/// Follows a sink's key upstream to an operator in whose rows it is unique; `None` if there is none.
+fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>) -> Option<Vec<Passage>> {
+    let (mut passages, mut inputs) = (Vec::new(), &dag.nodes[sink].inputs[..]);
+    let (mut is_only_reader, mut pads) = (true, true);
+    loop {
+        let &[id] = inputs else {
+            return None;
+        };
+        let node = &dag.nodes[id];
+        let input_schema = || Some(&dag.nodes[*node.inputs.first()?].schema);
+        let unique_by = |unique: &[usize]| unique.iter().all(|column| key.contains(column));
+        is_only_reader &= dag.consumers(id) == 1;
+        inputs = &node.inputs;
+        match &node.spec {
+            OperatorSpec::Materialize(_) | OperatorSpec::Recall(_) => {}
+            OperatorSpec::Calc(calc) => {
+                pads &= !refuses_nulls(calc, &key);
+                key = input_columns(calc, input_schema()?, &key)?;
+            }
+            OperatorSpec::Join(join) if join.time.is_none() => {
+                let Exchange::Sides { left_inputs, .. } = node.exchange else {
+                    return None;
+                };
+                let left_width = input_schema()?.fields().len();
+                let side = usize::from(key.iter().any(|column| *column >= left_width));
+                let in_side = key.iter().map(|column| column.checked_sub(side * left_width));
+                key = in_side.collect::<Option<_>>()?;
+                inputs = [&node.inputs[..left_inputs], &node.inputs[left_inputs..]][side];
+                let deletes = ForwardedDeletes {
+                    key: key.clone(),
+                    pads,
+                };
+                passages.extend(is_only_reader.then_some(Passage {
+                    join: id,
+                    side,
+                    deletes,
+                }));
+            }
+            OperatorSpec::Source(source) => {
+                let table = &source.table;
+                let column = |key: &usize| node.schema.index_of(table.schema.field(*key).name()).ok();
+                let unique: Vec<usize> = table.primary_key.iter().map(column).collect::<Option<_>>()?;
+                return (!unique.is_empty() && unique_by(&unique)).then_some(passages);
+            }
+            OperatorSpec::Normalize(spec) => return unique_by(&spec.keys).then_some(passages),
+            OperatorSpec::Rank(spec) if spec.first == spec.last => {
+                return unique_by(&spec.keys).then_some(passages);
+            }
+            OperatorSpec::GroupAggregate(spec) => {
+                return unique_by(&(0..spec.keys.len()).collect::<Vec<_>>()).then_some(passages);
+            }
+            _ => return None,
+        }
+    }
+}
+
+/// Whether a projection fails on NULL in a column outside the key, as it does before a sink's `NOT NULL` column.
+fn refuses_nulls(calc: &CalcSpec, key: &[usize]) -> bool {
+    let mut columns = calc.projection.iter().flatten().enumerate();
+    columns.any(|(column, expr)| !key.contains(&column) && expr.describe().starts_with("NOT_NULL("))
+}
+
+/// The input's columns that some output columns copy, if they all do. A check for NULL or a wider integer is still a copy.
+fn input_columns(calc: &CalcSpec, input: &Schema, columns: &[usize]) -> Option<Vec<usize>> {
+    let Some(projection) = &calc.projection else {
+        return Some(columns.to_vec());
+    };
+    let copied = |column: &usize| {
+        let text = projection[*column].describe();
+        input.fields().iter().position(|field| {
+            let name = identifier(field.name());
+            let widened = field
+                .data_type()
+                .is_integer()
+                .then(|| format!("CAST({name} AS BIGINT)"));
+            let mut copies = widened.into_iter().chain([name]);
+            copies.any(|copy| text == copy || text.starts_with(&format!("NOT_NULL({copy}, ")))
+        })
+    };
+    columns.iter().map(copied).collect()
+}

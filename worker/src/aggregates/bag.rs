@@ -1,0 +1,86 @@
+//! Canonical values with their multiplicities, sorted: the state of MIN and MAX over retractions, and of `DISTINCT`.
+
+use crate::state::StateError;
+use crate::state::bytes::{Reader, Writer};
+use crate::state::sorted::Sorted;
+use crate::state::table::Short;
+
+/// See the module.
+#[derive(Debug, Clone, Default)]
+pub struct Bag {
+    pub(super) values: Sorted<(Short, i64)>,
+    /// The sum of the multiplicities.
+    pub(super) total: i64,
+    bytes: usize,
+}
+
+impl Bag {
+    fn index_of(&self, value: &[u8]) -> usize {
+        self.values.partition_point(|(known, _)| known[..] < *value)
+    }
+
+    pub(super) fn contains(&self, value: &[u8]) -> bool {
+        let found = self.values.get(self.index_of(value));
+        found.is_some_and(|(known, _)| known[..] == *value)
+    }
+
+    /// Changes the multiplicity of a value by `step`. True if the value is new, or is gone.
+    pub(super) fn change(&mut self, value: &[u8], step: i64) -> bool {
+        let index = self.index_of(value);
+        match self
+            .values
+            .get_mut(index)
+            .filter(|(known, _)| known[..] == *value)
+        {
+            Some((_, count)) => {
+                *count += step;
+                self.total += step;
+                if *count > 0 {
+                    return false;
+                }
+                self.values.remove(index);
+                self.bytes -= value.len();
+            }
+            None if step > 0 => {
+                self.values.insert(index, (Short::from_slice(value), step));
+                self.total += step;
+                self.bytes += value.len();
+            }
+            None => return false,
+        }
+        true
+    }
+
+    /// Adds the values of another bag, at the cost of the smaller one.
+    pub(super) fn merge(&mut self, mut other: Self) {
+        if other.values.len() > self.values.len() {
+            std::mem::swap(self, &mut other);
+        }
+        for (value, count) in other.values.iter() {
+            self.change(value, *count);
+        }
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.bytes + self.values.len() * size_of::<(Short, i64)>()
+    }
+
+    pub(super) fn encode(&self, out: &mut Writer) {
+        out.u32(self.values.len() as u32);
+        for (value, count) in self.values.iter() {
+            out.bytes(value);
+            out.i64(*count);
+        }
+    }
+
+    pub(super) fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+        let mut bag = Self::default();
+        for _ in 0..from.u32()? {
+            let (value, count) = (from.bytes()?, from.i64()?);
+            bag.bytes += value.len();
+            bag.total = bag.total.saturating_add(count);
+            bag.values.push((Short::from_slice(value), count));
+        }
+        Ok(bag)
+    }
+}

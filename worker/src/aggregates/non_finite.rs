@@ -1,0 +1,59 @@
+//! NaN and the infinities in a sum or a variance over retractions. They are counted beside the finite values, because no
+//! subtraction takes them out of a sum again.
+
+use crate::state::StateError;
+use crate::state::bytes::{Reader, Writer};
+
+/// How many values of each kind there are.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct NonFinite {
+    nan: i64,
+    positive: i64,
+    negative: i64,
+}
+
+impl NonFinite {
+    /// The number of values like this one, which is not finite.
+    pub(super) fn count_of(&mut self, value: f64) -> &mut i64 {
+        if value.is_nan() {
+            &mut self.nan
+        } else if value > 0.0 {
+            &mut self.positive
+        } else {
+            &mut self.negative
+        }
+    }
+
+    pub(super) fn total(&self) -> i64 {
+        self.nan + self.positive + self.negative
+    }
+
+    /// The sum of these values, if there are any, and any finite ones.
+    pub(super) fn sum(&self) -> f64 {
+        match (self.nan, self.positive, self.negative) {
+            (0, _, 0) => f64::INFINITY,
+            (0, 0, _) => f64::NEG_INFINITY,
+            _ => f64::NAN,
+        }
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        self.nan += other.nan;
+        self.positive += other.positive;
+        self.negative += other.negative;
+    }
+
+    pub(super) fn encode(&self, out: &mut Writer) {
+        out.i64(self.nan);
+        out.i64(self.positive);
+        out.i64(self.negative);
+    }
+
+    pub(super) fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+        Ok(Self {
+            nan: from.i64()?,
+            positive: from.i64()?,
+            negative: from.i64()?,
+        })
+    }
+}

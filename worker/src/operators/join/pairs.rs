@@ -1,0 +1,185 @@
+//! The pairs of a probe's rows. A step finds a batch of candidates, evaluates the join's condition on all of them, and then
+//! applies the changes in their order.
+
+use super::probe::{Change, Picks, Probe, in_order, kind_of, pick};
+use super::rows::Cursor;
+use super::{Alone, Join, LEFT};
+use crate::operators::calc::condition;
+use crate::operators::{OperatorError, batch_of};
+use crate::state::StateError;
+use arrow::array::Array;
+use holdfast_dataflow::operator::{JoinKind, JoinTime};
+use holdfast_dataflow::rows::{RowKind, Rows};
+
+/// Rows of the probe and kept rows with equal keys: for each such pair the row, and where the kept one lies. A change of two
+/// rows has two candidates side by side for each kept row.
+#[derive(Default)]
+struct Candidates {
+    rows: Vec<u32>,
+    offsets: Vec<usize>,
+}
+
+/// A kept row, and its candidate with each row of a change that it is a partner of.
+#[derive(Clone, Copy)]
+struct Partner {
+    offset: usize,
+    of_old: Option<usize>,
+    of_new: Option<usize>,
+}
+
+impl Join {
+    /// Moves the probe on until a batch of candidates is found. Their kept rows go into the other side's decoder.
+    fn candidates(&mut self, probe: &mut Probe) -> Result<Candidates, StateError> {
+        let other = 1 - probe.side;
+        // How much later than a row its partners may be.
+        let interval_ms = match self.spec.time {
+            Some(JoinTime::Interval {
+                lower_ms, upper_ms, ..
+            }) if probe.side == LEFT => Some((upper_ms.saturating_neg(), lower_ms.saturating_neg())),
+            Some(JoinTime::Interval {
+                lower_ms, upper_ms, ..
+            }) => Some((lower_ms, upper_ms)),
+            _ => None,
+        };
+        let needs_one = self.ends_with_first_pair(probe.side) && self.spec.condition.is_none();
+        let (decoder, mut found) = (&mut self.decoders[other], Candidates::default());
+        while probe.row < probe.slots.len() {
+            let (row, width) = (probe.row, probe.width(probe.row));
+            for row in row..row + width {
+                self.table
+                    .fetch_ahead(&probe.slots, row, |rows| rows.prefetch_for(probe.side));
+            }
+            let (slot, mut times_ms) = (probe.slots[row], i64::MIN..=i64::MAX);
+            if let Some((least_ms, most_ms)) = interval_ms {
+                let time_ms = probe.times_ms[row];
+                times_ms = time_ms.saturating_add(least_ms)..=time_ms.saturating_add(most_ms);
+                if self.table.get(slot).sides[other].lacks_time_index() {
+                    self.table.get_mut(slot).sides[other].index_times();
+                }
+            }
+            let mut stopped_at = None;
+            // A key that equals nothing has no rows, since none is kept for it.
+            self.table.get(slot).sides[other].scan(times_ms, probe.cursor, |kept| {
+                if decoder.is_full() {
+                    stopped_at = Some(kept.cursor());
+                    return Ok(false);
+                }
+                for row in row..row + width {
+                    decoder.push(kept.row)?;
+                    found.rows.push(row as u32);
+                    found.offsets.push(kept.offset);
+                }
+                Ok(!needs_one)
+            })?;
+            if let Some(cursor) = stopped_at {
+                probe.cursor = cursor;
+                break;
+            }
+            (probe.row, probe.cursor) = (row + width, Cursor::START);
+        }
+        Ok(found)
+    }
+
+    /// One step of a probe.
+    pub(super) fn step_pairs(&mut self, probe: &mut Probe) -> Result<Rows, OperatorError> {
+        let (side, mut row) = (probe.side, probe.row);
+        let found = self.candidates(probe)?;
+        let theirs = self.decoders[1 - side].finish()?;
+        let meets = match &self.spec.condition {
+            Some(expr) if !found.rows.is_empty() => {
+                let mine = pick(probe.rows.batch.columns(), found.rows.clone().into())?;
+                let columns = in_order(side, mine, theirs.clone()).concat();
+                Some(condition(
+                    expr,
+                    &batch_of(&self.pair_schema, columns, found.rows.len())?,
+                )?)
+            }
+            _ => None,
+        };
+        let meets = |candidate: &usize| {
+            meets
+                .as_ref()
+                .is_none_or(|meets| meets.is_valid(*candidate) && meets.value(*candidate))
+        };
+        let (mut picks, mut candidate) = (Picks::default(), 0);
+        while row < probe.slots.len().min(probe.row + 1) {
+            let unfinished = probe.change.take();
+            let mut change = unfinished.unwrap_or_else(|| self.begin(probe, row, &mut picks));
+            let width = probe.width(row);
+            let retracts = change
+                .old
+                .is_some_and(|old| old.stored_pairs.is_some() || old.is_forwarded);
+            while found.rows.get(candidate) == Some(&(row as u32)) {
+                let partner = Partner {
+                    offset: found.offsets[candidate],
+                    of_old: retracts.then_some(candidate).filter(meets),
+                    of_new: change.new.map(|_| candidate + width - 1).filter(meets),
+                };
+                self.pair(probe, &mut change, partner, &mut picks);
+                candidate += width;
+            }
+            if row < probe.row {
+                self.finish(probe, change, &mut picks);
+            } else {
+                probe.change = Some(change);
+            }
+            row += width;
+        }
+        let mine = pick(probe.rows.batch.columns(), picks.rows.into())?;
+        let theirs = pick(&theirs, picks.candidates.into())?;
+        self.emitted(in_order(side, mine, theirs), picks.kinds)
+    }
+
+    /// A change ends a pair with a kept row, makes one, or both.
+    #[inline]
+    fn pair(&mut self, probe: &Probe, change: &mut Change, partner: Partner, picks: &mut Picks) {
+        let (old, new) = (change.old.zip(partner.of_old), change.new.zip(partner.of_new));
+        let Some((row, candidate)) = new.or(old.map(|(old, candidate)| (old.row, candidate))) else {
+            return;
+        };
+        change.old_pairs += u32::from(old.is_some());
+        change.new_pairs += u32::from(new.is_some());
+        let other = 1 - probe.side;
+        let (adds, alone) = (new.is_some(), Alone::of(self.spec.kind, other));
+        let was_counted = old.is_some_and(|(old, _)| old.stored_pairs.is_some());
+        let counts = adds != was_counted && (alone != Alone::Never || self.partners_expire(other));
+        let turns = counts && {
+            let is_done = self.ends_with_first_pair(other);
+            let theirs = &mut self.table.get_mut(probe.slots[row]).sides[other];
+            if is_done {
+                theirs.discard(partner.offset) == Some(0)
+            } else {
+                theirs.count(partner.offset, adds)
+            }
+        };
+        let by_itself = match alone {
+            Alone::Paired if turns => Some(kind_of(adds)),
+            Alone::Unpaired if turns && self.spec.time.is_none() => Some(kind_of(!adds)),
+            _ => None,
+        };
+        // What goes is emitted before what takes its place.
+        if by_itself == Some(RowKind::Delete) {
+            picks.push(None, Some(candidate), RowKind::Delete);
+        }
+        if self.emits_pairs() {
+            let keeps_kinds = self.spec.kind == JoinKind::Inner || old.is_some() && adds;
+            let mut emit = |row: usize, candidate: usize| {
+                let kind = probe.rows.kind(row);
+                picks.push(
+                    Some(row),
+                    Some(candidate),
+                    if keeps_kinds { kind } else { kind_of(kind.adds()) },
+                );
+            };
+            if let Some((old, candidate)) = old {
+                emit(old.row, candidate);
+            }
+            if adds {
+                emit(row, candidate);
+            }
+        }
+        if by_itself == Some(RowKind::Insert) {
+            picks.push(None, Some(candidate), RowKind::Insert);
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! A batch of one side on its way through the other side's rows, and what each of its rows does to its own side.
+//!
+//! A retraction and the row after it are one *change* if they have the same key. Their results are emitted side by side, and no
+//! row of the other side loses its last partner between them.
+
+use super::rows::Cursor;
+use super::{Alone, Join, LEFT};
+use crate::keys::column::Column;
+use crate::keys::row::RowEncoder;
+use crate::operators::OperatorError;
+use crate::state::table::Slot;
+use arrow::array::{Array, ArrayRef, UInt32Array};
+use arrow::buffer::NullBuffer;
+use arrow::compute::take;
+use holdfast_dataflow::operator::JoinSpec;
+use holdfast_dataflow::rows::{RowKind, Rows};
+
+/// See the module. The other side's rows stay where they are until it has ended.
+pub struct Probe {
+    pub side: usize,
+    pub rows: Rows,
+    pub slots: Vec<Slot>,
+    pub times_ms: Vec<i64>,
+    encoder: RowEncoder,
+    /// Null where a key is NULL that equals nothing.
+    has_key: Option<NullBuffer>,
+    /// The columns of the sink's key, if deletes are forwarded.
+    sink_key: Option<Vec<Column>>,
+    /// The first row of the next change, and where it goes on among the other side's rows.
+    pub row: usize,
+    pub cursor: Cursor,
+    /// The change that a step has left unfinished.
+    pub change: Option<Change>,
+    /// Any buffer.
+    scratch: Vec<u8>,
+}
+
+/// A retracted row, an accumulated one, or both.
+#[derive(Clone, Copy)]
+pub struct Change {
+    pub old: Option<Old>,
+    pub new: Option<usize>,
+    /// The pairs that each has so far.
+    pub old_pairs: u32,
+    pub new_pairs: u32,
+}
+
+/// A retracted row.
+#[derive(Clone, Copy)]
+pub struct Old {
+    pub row: usize,
+    /// Its pairs as the state had counted them; `None` if the state did not hold it.
+    pub stored_pairs: Option<u32>,
+    /// Whether the sink must see it whatever the state knows.
+    pub is_forwarded: bool,
+    /// Whether it was emitted without a partner.
+    is_emitted_alone: bool,
+}
+
+/// Rows to emit, each made of a row of the probe, a candidate's kept row, or both.
+#[derive(Default)]
+pub struct Picks {
+    pub rows: Vec<Option<u32>>,
+    pub candidates: Vec<Option<u32>>,
+    pub kinds: Vec<RowKind>,
+}
+
+impl Picks {
+    #[inline]
+    pub fn push(&mut self, row: Option<usize>, candidate: Option<usize>, kind: RowKind) {
+        self.rows.push(row.map(|row| row as u32));
+        self.candidates.push(candidate.map(|candidate| candidate as u32));
+        self.kinds.push(kind);
+    }
+}
+
+pub fn kind_of(adds: bool) -> RowKind {
+    if adds { RowKind::Insert } else { RowKind::Delete }
+}
+
+/// Some rows of columns, NULL where the index is.
+pub fn pick(columns: &[ArrayRef], indices: UInt32Array) -> Result<Vec<ArrayRef>, OperatorError> {
+    let in_place = indices.null_count() == 0 && (0..).zip(indices.values()).all(|(at, index)| at == *index);
+    let column = |column: &ArrayRef| {
+        if in_place {
+            Ok(column.slice(0, indices.len()))
+        } else {
+            take(column, &indices, None)
+        }
+    };
+    Ok(columns.iter().map(column).collect::<Result<_, _>>()?)
+}
+
+/// The columns of a pair: left, then right.
+pub fn in_order(side: usize, mine: Vec<ArrayRef>, theirs: Vec<ArrayRef>) -> [Vec<ArrayRef>; 2] {
+    if side == LEFT {
+        [mine, theirs]
+    } else {
+        [theirs, mine]
+    }
+}
+
+impl Probe {
+    pub fn new(
+        spec: &JoinSpec,
+        side: usize,
+        rows: Rows,
+        slots: Vec<Slot>,
+        times_ms: Vec<i64>,
+    ) -> Result<Self, OperatorError> {
+        let keys = spec.sides[side].keys.iter().zip(&spec.nulls_equal);
+        let has_key = keys.filter(|(_, equal)| !**equal).fold(None, |all, (key, _)| {
+            NullBuffer::union(all.as_ref(), rows.batch.column(*key).logical_nulls().as_ref())
+        });
+        let forwarded = spec.sides[side].forwards_deletes.as_ref();
+        let sink_key = forwarded.filter(|_| rows.kinds.is_some()).map(|forwarded| {
+            let columns = forwarded
+                .key
+                .iter()
+                .map(|key| Column::new(rows.batch.column(*key)));
+            columns.collect::<Result<_, _>>()
+        });
+        Ok(Self {
+            side,
+            encoder: RowEncoder::new(rows.batch.columns())?,
+            sink_key: sink_key.transpose()?,
+            rows,
+            slots,
+            times_ms,
+            has_key,
+            row: 0,
+            cursor: Cursor::START,
+            change: None,
+            scratch: Vec::new(),
+        })
+    }
+
+    #[inline]
+    pub fn has_key(&self, row: usize) -> bool {
+        self.has_key.as_ref().is_none_or(|has_key| has_key.is_valid(row))
+    }
+
+    /// How many rows the change has that begins at `row`.
+    #[inline]
+    pub fn width(&self, row: usize) -> usize {
+        let is_update = !self.rows.kind(row).adds()
+            && self.slots.get(row + 1) == Some(&self.slots[row])
+            && self.rows.kind(row + 1).adds();
+        1 + usize::from(is_update)
+    }
+
+    /// Whether a retraction removes its key from the sink. Half of an update does not: if the other half finds no partner in an
+    /// incomplete state, a stale row is the lesser harm.
+    fn deletes_sink_key(&self, row: usize) -> bool {
+        self.sink_key.as_ref().is_some_and(|key| {
+            let is_replaced = row + 1 < self.slots.len()
+                && self.rows.kind(row + 1).adds()
+                && key.iter().all(|column| column.same(row, row + 1));
+            self.rows.kind(row) == RowKind::Delete && !is_replaced
+        })
+    }
+
+    #[inline]
+    fn encoded(&mut self, row: usize) -> &[u8] {
+        self.scratch.clear();
+        self.encoder.put(row, &mut self.scratch);
+        &self.scratch
+    }
+}
+
+impl Alone {
+    /// Whether a row with so many pairs is in the result by itself.
+    #[inline]
+    pub(super) fn shows(self, pairs: u32) -> bool {
+        match self {
+            Self::Never => false,
+            Self::Unpaired => pairs == 0,
+            Self::Paired => pairs > 0,
+        }
+    }
+}
+
+impl Join {
+    /// Begins the change at `row`: takes its old row out of the state, and retracts what that row had emitted by itself.
+    #[inline]
+    pub(super) fn begin(&mut self, probe: &mut Probe, row: usize, picks: &mut Picks) -> Change {
+        let adds = probe.rows.kind(row).adds();
+        Change {
+            old: (!adds).then(|| self.take_out(probe, row, picks)),
+            new: if adds {
+                Some(row)
+            } else {
+                (probe.width(row) == 2).then_some(row + 1)
+            },
+            old_pairs: 0,
+            new_pairs: 0,
+        }
+    }
+
+    fn take_out(&mut self, probe: &mut Probe, row: usize, picks: &mut Picks) -> Old {
+        let (side, slot) = (probe.side, probe.slots[row]);
+        // A row whose key equals nothing passes the join as it would a filter: it is not kept, and has no pairs.
+        let stored_pairs = if probe.has_key(row) {
+            self.table.get_mut(slot).sides[side].remove(probe.encoded(row))
+        } else {
+            Some(0)
+        };
+        let is_emitted_alone = stored_pairs.is_some_and(|pairs| Alone::of(self.spec.kind, side).shows(pairs));
+        if is_emitted_alone {
+            picks.push(Some(row), None, RowKind::Delete);
+        }
+        Old {
+            row,
+            stored_pairs,
+            is_forwarded: probe.deletes_sink_key(row),
+            is_emitted_alone,
+        }
+    }
+
+    /// Ends a change that has met all rows of the other side, and keeps its new row.
+    #[inline]
+    pub(super) fn finish(&mut self, probe: &mut Probe, change: Change, picks: &mut Picks) {
+        if let Some(old) = change.old {
+            self.finish_retraction(probe, old, change.old_pairs, picks);
+        }
+        let Some(row) = change.new else {
+            return;
+        };
+        let (side, has_key) = (probe.side, probe.has_key(row));
+        let alone = Alone::of(self.spec.kind, side);
+        let waits = alone == Alone::Unpaired && self.spec.time.is_some() && has_key;
+        if alone.shows(change.new_pairs) && !waits {
+            let retracted = change.old.filter(|old| {
+                picks.rows.last() == Some(&Some(old.row as u32)) && picks.candidates.last() == Some(&None)
+            });
+            match (retracted, picks.kinds.last_mut()) {
+                (Some(old), Some(kind)) if old.is_emitted_alone => {
+                    *kind = probe.rows.kind(old.row);
+                    picks.push(Some(row), None, probe.rows.kind(row));
+                }
+                _ => picks.push(Some(row), None, RowKind::Insert),
+            }
+        }
+        if !has_key || change.new_pairs > 0 && self.ends_with_first_pair(side) {
+            return;
+        }
+        let (time_ms, kept_ms) = (probe.times_ms[row], self.kept_ms(side));
+        let kept = self.table.get_mut(probe.slots[row]);
+        kept.sides[side].push(probe.encoded(row), change.new_pairs, time_ms);
+        if let Some(due_ms) = kept_ms.map(|kept_ms| time_ms.saturating_add(kept_ms)) {
+            kept.due_ms = Some(kept.due_ms.map_or(due_ms, |known_ms| known_ms.min(due_ms)));
+        }
+    }
+
+    /// Reports a retraction that has missed some of what its row had emitted, and forwards it if the sink needs it.
+    fn finish_retraction(&mut self, probe: &Probe, old: Old, found_pairs: u32, picks: &mut Picks) {
+        let has_lost_partners =
+            |pairs| self.emits_pairs() && self.partners_expire(probe.side) && found_pairs < pairs;
+        let is_incomplete = old.stored_pairs.is_none_or(has_lost_partners);
+        if is_incomplete {
+            self.unknown.count();
+        }
+        // A before image that has only the primary key has no join key.
+        let may_be_in_sink = is_incomplete || !probe.has_key(old.row);
+        let is_emitted = old.is_emitted_alone || self.emits_pairs() && found_pairs > 0;
+        let forwarded = self.spec.sides[probe.side].forwards_deletes.as_ref();
+        let may_stand_alone = !self.emits_pairs() || forwarded.is_some_and(|forwarded| forwarded.pads);
+        if old.is_forwarded && may_be_in_sink && !is_emitted && may_stand_alone {
+            picks.push(Some(old.row), None, RowKind::Delete);
+        }
+    }
+
+    /// Whether the partners of a side's rows may expire. Their pairs are then counted in every kind of join, so that a
+    /// retraction can tell that it misses some.
+    #[inline]
+    pub(super) fn partners_expire(&self, side: usize) -> bool {
+        self.spec.sides[1 - side].ttl_ms.is_some()
+    }
+
+    /// Whether a side's row can emit nothing after its first pair, so that it need not be kept.
+    #[inline]
+    pub(super) fn ends_with_first_pair(&self, side: usize) -> bool {
+        side == LEFT && self.spec.time.is_some() && !self.emits_pairs()
+    }
+}

@@ -1,0 +1,482 @@
+//! The rows that a join keeps for one key. Those of a side lie one after the other, in the order of their arrival.
+//!
+//! A short side is scanned. A long one gets the indexes that its join needs, so that no operation costs more than the rows
+//! which it finds. Indexes are not stored.
+
+use crate::state::StateError;
+use crate::state::bytes::{Reader, Writer};
+use crate::state::table::Stored;
+use hashbrown::HashTable;
+use holdfast_common::keygroup::key_hash;
+use prefetch_index::prefetch_index;
+use smallvec::SmallVec;
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+/// Bytes before each row: its length (4), its pairs (4) and its time (8), all in little endian.
+const HEAD: usize = 16;
+/// In place of its pairs: the row was taken out, and its room is not given back yet.
+const GONE: u32 = u32::MAX;
+/// Pairs are counted modulo 2^31, so that no count is [`GONE`].
+const PAIRS_MASK: u32 = u32::MAX >> 1;
+/// Bytes from which on a side is long.
+const INDEX_FROM_BYTES: usize = 4096;
+
+/// See the module.
+#[derive(Clone, Default)]
+pub struct KeyRows {
+    /// Left and right.
+    pub sides: [SideRows; 2],
+    /// When the first row is to be forgotten, in a join that is bounded in time.
+    pub due_ms: Option<i64>,
+}
+
+/// The rows of one side.
+#[derive(Clone, Default)]
+pub struct SideRows {
+    bytes: Vec<u8>,
+    /// Rows that are not gone.
+    len: u32,
+    /// Added to the pairs of every row, see [`Self::count_all`].
+    shared_pairs: u32,
+    index: Option<Box<Index>>,
+}
+
+/// The offsets of rows by their hash. Some may be of rows that are gone.
+type ByValue = HashTable<(u64, SmallVec<[usize; 2]>)>;
+
+/// What a long side knows of its rows.
+#[derive(Clone, Default)]
+struct Index {
+    /// All rows before this offset are gone.
+    first: usize,
+    /// Bytes of the rows that are gone.
+    gone_bytes: usize,
+    /// From the first retraction on: a changing table is often joined by a key with few values.
+    by_value: Option<ByValue>,
+    /// In an interval join.
+    by_time: Option<BTreeSet<Cursor>>,
+}
+
+fn add_value(by_value: &mut ByValue, row: &[u8], offset: usize) {
+    let hash = key_hash(row);
+    let entry = by_value.entry(hash, |(known, _)| *known == hash, |(known, _)| *known);
+    entry.or_insert((hash, SmallVec::new())).get_mut().1.push(offset);
+}
+
+/// The row at which a scan goes on.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Cursor {
+    time_ms: i64,
+    offset: usize,
+}
+
+impl Cursor {
+    /// Before all rows.
+    pub const START: Self = Self {
+        time_ms: i64::MIN,
+        offset: 0,
+    };
+}
+
+/// One row.
+pub struct Kept<'a> {
+    /// Its values.
+    pub row: &'a [u8],
+    /// In how many pairs it is. Only counted where the join's result depends on it.
+    pub pairs: u32,
+    /// Its time, or when it came.
+    pub time_ms: i64,
+    /// Where it lies.
+    pub offset: usize,
+    /// Where the next row lies.
+    pub next: usize,
+}
+
+impl Kept<'_> {
+    /// Where a scan goes on that has stopped at it.
+    pub fn cursor(&self) -> Cursor {
+        Cursor {
+            time_ms: self.time_ms,
+            offset: self.offset,
+        }
+    }
+}
+
+impl SideRows {
+    /// How many rows there are.
+    pub fn len(&self) -> u32 {
+        self.len
+    }
+
+    #[inline]
+    fn is_long(&self) -> bool {
+        self.bytes.len() >= INDEX_FROM_BYTES
+    }
+
+    /// The first row from `offset` on, which is 0 or what a row has said.
+    #[inline]
+    pub fn at(&self, offset: usize) -> Option<Kept<'_>> {
+        let mut kept = self.read(
+            self.index
+                .as_ref()
+                .map_or(offset, |index| offset.max(index.first)),
+        )?;
+        while kept.pairs == GONE {
+            kept = self.read(kept.next)?;
+        }
+        Some(kept)
+    }
+
+    #[inline]
+    fn read(&self, offset: usize) -> Option<Kept<'_>> {
+        #[cfg(test)]
+        tests::READS.set(tests::READS.get() + 1);
+        let (len, rest) = self.bytes.get(offset..)?.split_first_chunk()?;
+        let (pairs, rest) = rest.split_first_chunk()?;
+        let (time_ms, rest) = rest.split_first_chunk()?;
+        let len = u32::from_le_bytes(*len) as usize;
+        Some(Kept {
+            row: rest.get(..len)?,
+            pairs: match u32::from_le_bytes(*pairs) {
+                GONE => GONE,
+                own => own.wrapping_add(self.shared_pairs) & PAIRS_MASK,
+            },
+            time_ms: i64::from_le_bytes(*time_ms),
+            offset,
+            next: offset + HEAD + len,
+        })
+    }
+
+    fn iter(&self) -> impl Iterator<Item = Kept<'_>> {
+        std::iter::successors(self.at(0), |kept| self.at(kept.next))
+    }
+
+    /// Visits the rows of some times from `cursor` on, for as long as `visit` returns true.
+    #[inline]
+    pub fn scan(
+        &self,
+        times_ms: RangeInclusive<i64>,
+        cursor: Cursor,
+        mut visit: impl FnMut(&Kept<'_>) -> Result<bool, StateError>,
+    ) -> Result<(), StateError> {
+        if let Some(by_time) = self.by_time() {
+            let earliest = Cursor {
+                time_ms: *times_ms.start(),
+                offset: 0,
+            };
+            let found = by_time.range(cursor.max(earliest)..);
+            let found = found.take_while(|row| row.time_ms <= *times_ms.end());
+            for kept in found.filter_map(|row| self.read(row.offset)) {
+                if !visit(&kept)? {
+                    break;
+                }
+            }
+            return Ok(());
+        }
+        let mut offset = cursor.offset;
+        while let Some(kept) = self.at(offset) {
+            if times_ms.contains(&kept.time_ms) && !visit(&kept)? {
+                break;
+            }
+            offset = kept.next;
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn by_time(&self) -> Option<&BTreeSet<Cursor>> {
+        self.index.as_ref()?.by_time.as_ref()
+    }
+
+    /// Whether [`Self::index_times`] has work.
+    #[inline]
+    pub fn lacks_time_index(&self) -> bool {
+        self.is_long() && self.by_time().is_none()
+    }
+
+    /// Lets a long side find its rows by their times. A scan must not be under way.
+    pub fn index_times(&mut self) {
+        if self.lacks_time_index() {
+            let by_time = self.iter().map(|kept| kept.cursor()).collect();
+            self.index.get_or_insert_default().by_time = Some(by_time);
+        }
+    }
+
+    /// Counts one pair more or less for the row at `offset`. True if that is its first, or was its last.
+    pub fn count(&mut self, offset: usize, adds: bool) -> bool {
+        let before = self.read(offset).map_or(0, |kept| kept.pairs);
+        let after = before.saturating_add_signed(if adds { 1 } else { -1 });
+        let own = after.min(PAIRS_MASK).wrapping_sub(self.shared_pairs) & PAIRS_MASK;
+        set_pairs(&mut self.bytes, offset, own);
+        (before == 0) != (after == 0)
+    }
+
+    /// Counts one pair more or less for all rows, in constant time. Each has a pair before and after.
+    pub fn count_all(&mut self, adds: bool) {
+        self.shared_pairs = self.shared_pairs.wrapping_add_signed(if adds { 1 } else { -1 });
+    }
+
+    /// Appends a row.
+    #[inline]
+    pub fn push(&mut self, row: &[u8], pairs: u32, time_ms: i64) {
+        if let Some(index) = &mut self.index {
+            let offset = self.bytes.len();
+            if let Some(by_value) = &mut index.by_value {
+                add_value(by_value, row, offset);
+            }
+            if let Some(by_time) = &mut index.by_time {
+                by_time.insert(Cursor { time_ms, offset });
+            }
+        }
+        let own = pairs.wrapping_sub(self.shared_pairs) & PAIRS_MASK;
+        self.len += 1;
+        self.bytes.reserve(HEAD + row.len());
+        self.bytes.extend_from_slice(&(row.len() as u32).to_le_bytes());
+        self.bytes.extend_from_slice(&own.to_le_bytes());
+        self.bytes.extend_from_slice(&time_ms.to_le_bytes());
+        self.bytes.extend_from_slice(row);
+    }
+
+    /// Marks the row at `offset` as gone; the others stay where they are. Returns its pairs, unless it was gone already.
+    pub fn discard(&mut self, offset: usize) -> Option<u32> {
+        let kept = self.read(offset).filter(|kept| kept.pairs != GONE)?;
+        let (pairs, cursor, next) = (kept.pairs, kept.cursor(), kept.next);
+        set_pairs(&mut self.bytes, offset, GONE);
+        self.len -= 1;
+        if self.is_long() {
+            let first = self.at(0).map_or(self.bytes.len(), |kept| kept.offset);
+            let index = self.index.get_or_insert_default();
+            index.first = first;
+            index.gone_bytes += next - offset;
+            if let Some(by_time) = &mut index.by_time {
+                by_time.remove(&cursor);
+            }
+        }
+        Some(pairs)
+    }
+
+    /// Takes out a row with these values, and returns its pairs; `None` if there is no such row.
+    pub fn remove(&mut self, row: &[u8]) -> Option<u32> {
+        let offset = if self.is_long() {
+            self.take_offset(row)?
+        } else {
+            self.iter().find(|kept| kept.row == row)?.offset
+        };
+        let pairs = self.discard(offset);
+        self.compact();
+        pairs
+    }
+
+    /// Takes the newest row with these values out of the index by value.
+    fn take_offset(&mut self, row: &[u8]) -> Option<usize> {
+        let mut by_value = self
+            .index
+            .get_or_insert_default()
+            .by_value
+            .take()
+            .unwrap_or_else(|| {
+                let mut by_value = ByValue::new();
+                self.iter()
+                    .for_each(|kept| add_value(&mut by_value, kept.row, kept.offset));
+                by_value
+            });
+        let hash = key_hash(row);
+        let live = |offset: &usize| self.read(*offset).filter(|kept| kept.pairs != GONE);
+        let entry = by_value.find_mut(hash, |(known, _)| *known == hash);
+        let found = entry.and_then(|(_, offsets)| {
+            // Expired rows would be passed again by every search.
+            while offsets.last().is_some_and(|offset| live(offset).is_none()) {
+                offsets.pop();
+            }
+            let at = offsets
+                .iter()
+                .rposition(|offset| live(offset).is_some_and(|kept| kept.row == row))?;
+            Some(offsets.remove(at))
+        });
+        self.index.get_or_insert_default().by_value = Some(by_value);
+        found
+    }
+
+    /// Offers the rows up to `last_ms` to `forget`, and takes out those for which it returns true; once it has returned false
+    /// it returns nothing else. Returns the earliest time that is left.
+    ///
+    /// A long side has either its rows in the order of their times, or an index by time.
+    pub fn forget_until(&mut self, last_ms: i64, mut forget: impl FnMut(&Kept<'_>) -> bool) -> Option<i64> {
+        let mut earliest_ms = None;
+        if !self.is_long() {
+            self.retain(|kept| {
+                let stays = kept.time_ms > last_ms || !forget(kept);
+                if stays {
+                    earliest_ms = Some(kept.time_ms.min(earliest_ms.unwrap_or(i64::MAX)));
+                }
+                stays
+            });
+            return earliest_ms;
+        }
+        while let Some(kept) = self.earliest() {
+            if kept.time_ms > last_ms || !forget(&kept) {
+                earliest_ms = Some(kept.time_ms);
+                break;
+            }
+            self.discard(kept.offset);
+        }
+        self.compact();
+        earliest_ms
+    }
+
+    fn earliest(&self) -> Option<Kept<'_>> {
+        match self.by_time() {
+            Some(by_time) => self.read(by_time.first()?.offset),
+            None => self.at(0),
+        }
+    }
+
+    /// Frees the rows that are gone: at once in a short side, and in a long one when they are half of it.
+    fn compact(&mut self) {
+        let gone_bytes = self.index.as_ref().map_or(0, |index| index.gone_bytes);
+        if !self.is_long() || self.len == 0 || 2 * gone_bytes > self.bytes.len() {
+            self.retain(|_| true);
+        }
+    }
+
+    /// Keeps the rows for which `keep` is true.
+    fn retain(&mut self, mut keep: impl FnMut(&Kept<'_>) -> bool) {
+        (self.index, self.len) = (None, 0);
+        let (mut offset, mut len) = (0, 0);
+        while let Some(kept) = self.at(offset) {
+            let place = kept.offset..kept.next;
+            offset = kept.next;
+            if keep(&kept) {
+                self.bytes.copy_within(place.clone(), len);
+                len += place.len();
+                self.len += 1;
+            }
+        }
+        self.bytes.truncate(len);
+        self.bytes.shrink_to(2 * len);
+    }
+
+    fn heap_bytes(&self) -> usize {
+        let by_value = self.index.as_ref().and_then(|index| index.by_value.as_ref());
+        self.bytes.capacity()
+            + by_value.map_or(0, HashTable::allocation_size)
+            + self
+                .by_time()
+                .map_or(0, |by_time| 2 * by_time.len() * size_of::<Cursor>())
+    }
+
+    /// The stored form has each row's whole count.
+    fn encode(&self, out: &mut Writer) {
+        out.bytes(&self.bytes);
+        if self.shared_pairs != 0 {
+            let first = out.out.len() - self.bytes.len();
+            self.iter()
+                .for_each(|kept| set_pairs(&mut out.out, first + kept.offset, kept.pairs));
+        }
+    }
+
+    fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+        let mut side = Self {
+            bytes: from.bytes()?.to_vec(),
+            ..Self::default()
+        };
+        // Counts the rows, and drops those that are gone.
+        side.retain(|_| true);
+        Ok(side)
+    }
+}
+
+fn set_pairs(bytes: &mut [u8], offset: usize, pairs: u32) {
+    bytes[offset + 4..offset + 8].copy_from_slice(&pairs.to_le_bytes());
+}
+
+impl KeyRows {
+    /// Asks the processor for what a row of `side` will touch: the end of its own side, and the beginning of the other.
+    #[inline]
+    pub fn prefetch_for(&self, side: usize) {
+        let (own, other) = (&self.sides[side].bytes, &self.sides[1 - side].bytes);
+        prefetch_index(own, own.len());
+        prefetch_index(other, 0);
+    }
+}
+
+impl Stored for KeyRows {
+    fn is_empty(&self) -> bool {
+        self.sides.iter().all(|side| side.len == 0)
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.sides.iter().map(SideRows::heap_bytes).sum()
+    }
+
+    fn due_ms(&self) -> Option<i64> {
+        self.due_ms
+    }
+
+    fn encode(&self, out: &mut Writer) {
+        out.time(self.due_ms);
+        self.sides.iter().for_each(|side| side.encode(out));
+    }
+
+    fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+        Ok(Self {
+            due_ms: from.time()?,
+            sides: [SideRows::decode(from)?, SideRows::decode(from)?],
+        })
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::cell::Cell;
+
+    thread_local! {
+        /// How many rows this thread has read.
+        pub static READS: Cell<usize> = const { Cell::new(0) };
+    }
+
+    #[test]
+    fn shared_pairs_are_stored_with_each_row() {
+        let (mut shared, mut plain) = (SideRows::default(), SideRows::default());
+        shared.push(b"a", 1, 0);
+        (0..3).for_each(|_| shared.count_all(true));
+        shared.push(b"b", 2, 0);
+        shared.count_all(false);
+        plain.push(b"a", 3, 0);
+        plain.push(b"b", 1, 0);
+        let stored = |side: &SideRows| {
+            let mut out = Writer::default();
+            side.encode(&mut out);
+            out.out
+        };
+        assert_eq!(stored(&shared), stored(&plain));
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(16))]
+        #[test]
+        fn a_long_side_keeps_the_rows_that_did_not_go(steps in prop::collection::vec((0u8..100, 0u8..120), 0..1500)) {
+            let (mut side, mut model) = (SideRows::default(), Vec::new());
+            for (at, (dice, value)) in steps.into_iter().enumerate() {
+                let row = [value; 60];
+                // The side grows at first and shrinks later.
+                if dice < if at < 500 { 80 } else { 30 } {
+                    side.push(&row, 0, 0);
+                    model.push(value);
+                } else {
+                    side.remove(&row);
+                    model.iter().position(|known| *known == value).map(|at| model.remove(at));
+                }
+                prop_assert_eq!(side.iter().count(), model.len());
+                prop_assert!(side.bytes.len() <= INDEX_FROM_BYTES + 2 * model.len() * (HEAD + row.len()));
+            }
+            let mut left: Vec<u8> = side.iter().map(|kept| kept.row[0]).collect();
+            left.sort_unstable();
+            model.sort_unstable();
+            prop_assert_eq!(left, model);
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! A join reads no more rows under a hot key than its input and its output explain. The tests count reads, not time.
+
+use super::rows::tests::READS;
+use crate::rehearsal::Example;
+
+const ROWS: usize = 3000;
+
+fn rows(numbers: std::ops::Range<usize>, row: impl Fn(usize) -> String) -> String {
+    numbers.map(row).collect::<Vec<_>>().join(",")
+}
+
+/// Runs `work`, which returns how many changes it has seen.
+fn assert_linear(query: &str, work: impl Fn(&mut Example) -> usize) {
+    let mut job = Example::of(query);
+    READS.set(0);
+    let emitted = work(&mut job);
+    let reads = READS.get();
+    assert!(
+        reads < 30 * (ROWS + emitted),
+        "{reads} reads for {emitted} changes: {query}"
+    );
+}
+
+fn count(changes: &str) -> usize {
+    changes.split_terminator(", ").count()
+}
+
+#[test]
+fn semi_and_anti_joins_do_not_read_the_other_side() {
+    for exists in ["EXISTS", "NOT EXISTS"] {
+        assert_linear(
+            &format!("SELECT * FROM a WHERE {exists} (SELECT * FROM b WHERE a.k = b.k)"),
+            |job| {
+                let mut emitted = 0;
+                for kind in ["+I", "-D"] {
+                    for half in [0..ROWS / 2, ROWS / 2..ROWS] {
+                        emitted += count(&job.rows(&rows(half.clone(), |v| format!("{kind} 1 {v}"))));
+                        emitted += count(&job.right(&rows(half, |v| format!("{kind} 1 {v}"))));
+                    }
+                }
+                assert_eq!(emitted, if exists == "EXISTS" { 2 * ROWS } else { ROWS });
+                emitted
+            },
+        );
+    }
+}
+
+#[test]
+fn an_interval_join_reads_the_rows_of_its_interval() {
+    let query = "SELECT a.v, b.v FROM timed a LEFT JOIN other b ON a.k = b.k AND b.ts BETWEEN a.ts AND a.ts + INTERVAL '1' SECOND";
+    assert_linear(query, |job| {
+        job.rows(&rows(0..ROWS, |v| format!("1 {v} {}", 2 * v)));
+        // Each batch moves the watermark past a few of the left rows.
+        let batches = (0..ROWS)
+            .step_by(20)
+            .map(|first| rows(first..first + 20, |v| format!("1 {v} {}", 2 * v)));
+        let emitted = batches.map(|batch| count(&job.right(&batch))).sum();
+        assert_eq!(emitted, ROWS);
+        emitted
+    });
+}
+
+#[test]
+fn a_window_semi_join_reads_a_left_row_until_its_first_pair() {
+    let [left, right] = ["timed", "other"].map(|table| {
+        format!("(SELECT * FROM TABLE(TUMBLE(TABLE {table}, DESCRIPTOR(ts), INTERVAL '1' DAY)))")
+    });
+    let query = format!(
+        "SELECT v FROM {left} a WHERE EXISTS
+         (SELECT * FROM {right} b WHERE a.k = b.k AND a.window_start = b.window_start AND a.window_end = b.window_end)"
+    );
+    assert_linear(&query, |job| {
+        let mut emitted = 0;
+        for half in [0..ROWS / 2, ROWS / 2..ROWS] {
+            emitted += count(&job.rows(&rows(half.clone(), |v| format!("1 {v} {v}"))));
+            emitted += count(&job.right(&rows(half, |v| format!("1 {v} {v}"))));
+        }
+        assert_eq!(emitted, ROWS);
+        emitted
+    });
+}
+
+#[test]
+fn expiry_reads_the_rows_that_expire() {
+    let query = "SET 'table.exec.state.ttl' = '100 s'; SELECT a.v, b.v FROM a JOIN b ON a.k = b.k";
+    assert_linear(query, |job| {
+        for first in (0..ROWS).step_by(10) {
+            job.rows(&(rows(first..first + 10, |v| format!("+I 1 {v}")) + &format!(",-D 1 {first}")));
+            job.wait(1);
+        }
+        let emitted = count(&job.right("1 0"));
+        assert_eq!(emitted, 99 * 9);
+        emitted
+    });
+}

@@ -1,0 +1,52 @@
+//! Reports retractions of rows that an operator's state does not hold. The operator ignores them, because it retracts only
+//! what it has emitted; its result may then be stale, so `holdfast job` shows their number.
+
+use holdfast_dataflow::notes::Notes;
+use std::sync::Arc;
+
+/// Counts the unknown retractions of one subtask of an operator.
+pub struct UnknownRetractions {
+    notes: Arc<Notes>,
+    what: String,
+    has_ttl: bool,
+    unreported: u64,
+}
+
+impl UnknownRetractions {
+    /// For the operator with this label. `has_ttl`: whether its state expires.
+    pub fn new(notes: Arc<Notes>, operator: &str, has_ttl: bool) -> Self {
+        Self {
+            notes,
+            what: format!("retractions of rows that are not in the state of {operator}"),
+            has_ttl,
+            unreported: 0,
+        }
+    }
+
+    /// Counts one.
+    pub fn count(&mut self) {
+        self.unreported += 1;
+    }
+
+    /// Adds those that were counted since the last call to the task's notes.
+    pub fn report(&mut self) {
+        if self.unreported == 0 {
+            return;
+        }
+        let expired = if self.has_ttl {
+            "the row's state has expired (raise table.exec.state.ttl), "
+        } else {
+            ""
+        };
+        let cause = || {
+            format!(
+                "the result may be stale or incomplete. Likely causes: {expired}the row was inserted before the job's start \
+                 position (read the source from its beginning), a change was delivered twice (set \
+                 table.exec.source.cdc-events-duplicate), or the before image lacks columns (declare the source's PRIMARY \
+                 KEY; in PostgreSQL set REPLICA IDENTITY FULL)"
+            )
+        };
+        self.notes
+            .tell(&self.what, std::mem::take(&mut self.unreported), cause);
+    }
+}
