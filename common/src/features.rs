@@ -11,6 +11,7 @@
 //! | 3 | a job records the level at which it was planned ([`PLAN_LEVELS`]); expressions and keys are exact ([`EXACT_EXPRESSIONS`]) |
 //! | 3 | NaN and the infinities can be retracted from sums ([`NON_FINITE_SUMS`]) |
 //! | 3 | the log says that a job stands still at a permanent error ([`STANDSTILL`]) |
+//! | 3 | tasks announce rounds ([`ROUNDS`]); upsert sinks delete for a lone `-U` ([`UPSERT_RETRACTIONS`]); new jobs keep more state for their retractions ([`EXACT_RETRACTIONS`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 3;
@@ -35,6 +36,15 @@ pub const STANDSTILL: u32 = 3;
 
 /// From this level on sums and variances over retractions count NaN and the infinities beside their finite values.
 pub const NON_FINITE_SUMS: u32 = 3;
+
+/// From this level on channels carry the rounds by which an upsert sink tells a deletion from half of an update.
+pub const ROUNDS: u32 = 3;
+
+/// From this level on every upsert sink deletes the key of a `-U` that no row replaces.
+pub const UPSERT_RETRACTIONS: u32 = 3;
+
+/// From this level on new jobs keep source rows and lookup results in state where a retraction could otherwise miss its row.
+pub const EXACT_RETRACTIONS: u32 = 3;
 
 /// From this level on the leader puts the events of the failover timeline into the log.
 pub const TIMELINE: u32 = 2;

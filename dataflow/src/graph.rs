@@ -5,6 +5,7 @@
 //! ([`crate::adopt`]).
 
 use crate::operator::OperatorSpec;
+use crate::retractions::RetractionRule;
 use arrow::datatypes::{Schema, SchemaRef};
 use holdfast_common::VertexId;
 use sha2::{Digest, Sha256};
@@ -55,6 +56,8 @@ pub struct OperatorNode {
     pub schema: SchemaRef,
     /// The lines of the script that it comes from, counted from 1, in their order. No part of the fingerprint.
     pub lines: Vec<u32>,
+    /// How it treats retractions. No part of the fingerprint.
+    pub retractions: RetractionRule,
 }
 
 impl OperatorNode {

@@ -89,10 +89,9 @@ fn a_delete_passes_a_join_that_has_forgotten_its_row_to_a_sink_with_its_key() {
         if has_partner {
             job.right("7 70");
         }
-        assert!(
-            job.rows("-D 1 null").starts_with("-D 1 "),
-            "{kind} {name} {has_partner}"
-        );
+        // A deletion waits for the end of its round.
+        let written = job.rows("-D 1 null") + &job.wait(1);
+        assert!(written.starts_with("-D 1 "), "{kind} {name} {has_partner}");
     }
 }
 
@@ -106,7 +105,7 @@ fn a_join_forwards_neither_half_an_update_nor_a_delete_by_another_key() {
         job.right("7 70");
         job.rows("+U 1 7");
         job.wait(11);
-        assert_eq!(job.rows(change), "", "{key}");
+        assert_eq!(job.rows(change) + &job.wait(1), "", "{key}");
         assert_unknown(&job, "Join", 1);
     }
 }

@@ -55,7 +55,12 @@ const CASES: &[(&str, [&str; 4], &str)] = &[
     ("upserts", UPSERTS, "SELECT * FROM upserts"),
     (
         "materializer",
-        ["1 5, 1 7, 1 7, 1 8, 2 6, 3 null", "", "-D 1 8, 2 4, -D 1 7, 3 null, -D 1 7", ""],
+        [
+            "1 5, 1 7, 1 7, 1 8, 2 6, 3 null",
+            "",
+            "-D 1 8, 2 4, -D 1 7, 3 null, -D 1 7",
+            "",
+        ],
         "CREATE TABLE o (k INT, v INT, PRIMARY KEY (k) NOT ENFORCED) ROWS(''); INSERT INTO o SELECT * FROM a",
     ),
 ];

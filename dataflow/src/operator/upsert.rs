@@ -15,8 +15,7 @@ pub struct NormalizeSpec {
 
 /// Keeps all rows of each key that were not taken back, and emits the newest as `+I` or `+U`, or `-D` when none is left.
 ///
-/// A sink of upserts passes over `-U`. It needs this operator unless each `-U` is followed by the `+U` of its key, and the
-/// changes of a key come in their order.
+/// An upsert sink needs this operator unless each of its keys has one row at a time, whose changes come in their order.
 #[derive(Debug, Clone)]
 pub struct MaterializeSpec {
     /// The sink's primary key.

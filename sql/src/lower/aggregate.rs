@@ -27,7 +27,7 @@ impl Lowering<'_> {
             .ok_or_else(|| PlanError::new(pos, "an aggregation without a window"))?;
         let input_schema = aggregate.input.schema();
         let input = Columns::new(input_schema);
-        self.drops_before = false;
+        self.path = self.path.below_state();
         let flow = self.flow(&aggregate.input, pos)?;
         let mut roles = Vec::with_capacity(aggregate.group_expr.len());
         for key in &aggregate.group_expr {

@@ -1,9 +1,11 @@
 //! Operators before they are chained: a graph in which equal operators over equal inputs are one.
 
+use super::retractions::Lineage;
 use arrow::datatypes::SchemaRef;
 use datafusion_expr::Expr;
 use holdfast_dataflow::identity::schema_text;
 use holdfast_dataflow::operator::OperatorSpec;
+use holdfast_dataflow::retractions::RetractionRule;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -80,6 +82,8 @@ struct Origin {
     statement_line: u32,
     /// If it takes rows back: the part of the script that makes it do so, for people.
     changes: Option<String>,
+    lineage: Lineage,
+    retractions: RetractionRule,
 }
 
 impl Dag {
@@ -156,11 +160,37 @@ impl Dag {
             lines,
             statement_line: self.statement_line,
             changes,
+            ..Origin::default()
         });
         let id = self.nodes.len();
         self.nodes.push(node);
         self.known.insert(key, id);
         id
+    }
+
+    /// Records what an operator's specification does not say.
+    pub(super) fn set_lineage(&mut self, id: usize, lineage: Lineage) {
+        self.origins[id].lineage = lineage;
+    }
+
+    /// See [`Self::set_lineage`].
+    pub(super) fn lineage(&self, id: usize) -> &Lineage {
+        &self.origins[id].lineage
+    }
+
+    /// Records how an operator treats retractions.
+    pub(super) fn set_retractions(&mut self, id: usize, rule: RetractionRule) {
+        self.origins[id].retractions = rule;
+    }
+
+    /// See [`Self::set_retractions`].
+    pub(super) fn retractions(&self, id: usize) -> &RetractionRule {
+        &self.origins[id].retractions
+    }
+
+    /// The operators that read an operator.
+    pub(super) fn consumer_ids(&self, id: usize) -> impl Iterator<Item = usize> {
+        (id + 1..self.nodes.len()).filter(move |consumer| self.nodes[*consumer].inputs.contains(&id))
     }
 
     /// How many edges leave an operator.

@@ -6,6 +6,8 @@
 
 use super::dag::{Exchange, Node};
 use super::flow::{Base, Branch, Lowering, plain_schema};
+use super::retractions::Lineage;
+use super::sink::SinkPath;
 use crate::error::{self, Pos, Result};
 use crate::functions::drawn::{self, Draw};
 use crate::operation::{Operation, Planned, filters};
@@ -117,7 +119,7 @@ fn drawing(input: LogicalPlan, read: &HashSet<&Column>, known: &[Expr]) -> Plann
 
 impl Lowering<'_> {
     pub(super) fn drawing(&mut self, drawing: &Drawing, pos: Pos) -> Result<Branch> {
-        let recalls = !self.drops_before;
+        let recalls = self.path != SinkPath::ByKey;
         let flow = self.flow(&drawing.input, pos)?;
         let Branch {
             base, mut columns, ..
@@ -135,6 +137,15 @@ impl Lowering<'_> {
             inputs: base.inputs,
             exchange: Exchange::Forward,
         });
+        let filters = Vec::new();
+        self.dag.set_lineage(
+            id,
+            Lineage::Calc {
+                columns,
+                filters,
+                pos,
+            },
+        );
         let mut base = Base {
             inputs: vec![id],
             schema,

@@ -4,6 +4,8 @@
 use super::dag::{Dag, Exchange, Node};
 use super::drawn::Drawing;
 use super::reads::Reads;
+use super::retractions::Lineage;
+use super::sink::SinkPath;
 use super::tuning::Tuning;
 use crate::error::{self, PlanError, Pos, Result};
 use crate::lookup::{self, Columns};
@@ -74,8 +76,10 @@ pub(super) struct Lowering<'a> {
     /// `table.local-time-zone`.
     pub(super) zone: Zone,
     pub(super) tuning: Tuning,
-    /// Whether the rows that are being lowered reach a sink that goes by their key, and no operator looks at `-U` before.
-    pub(super) drops_before: bool,
+    /// What lies between the rows that are being lowered and their sink.
+    pub(super) path: SinkPath,
+    /// Whether the INSERT that is being lowered normalizes a source that earlier releases read as it is.
+    pub(super) has_added_normalize: bool,
 }
 
 /// A reference to a column of a base.
@@ -121,7 +125,8 @@ impl<'a> Lowering<'a> {
             read,
             zone,
             tuning,
-            drops_before: false,
+            path: SinkPath::ByValue,
+            has_added_normalize: false,
             dag: Dag::default(),
         }
     }
@@ -196,7 +201,11 @@ impl<'a> Lowering<'a> {
     }
 
     fn operation(&mut self, operation: &Operation) -> Result<Branch> {
-        self.drops_before &= matches!(operation.action, Action::Join(joining) if joining.looks_up);
+        self.path = match &operation.action {
+            Action::Join(joining) if joining.looks_up => self.path,
+            Action::Unnest { .. } => self.path,
+            _ => self.path.below_state(),
+        };
         let branch = match &operation.action {
             Action::Group { ttl_ms, .. } => self.group_aggregate(operation, *ttl_ms),
             Action::Join(joining) if joining.looks_up => self.lookup_join(operation, *joining),
@@ -277,7 +286,7 @@ impl<'a> Lowering<'a> {
                         && same.name() == field.name()
                         && same.data_type() == field.data_type()
                 });
-        let filter = ordered_conjunction(branch.filters);
+        let filter = ordered_conjunction(branch.filters.clone());
         if in_place && filter.is_none() {
             return Ok(branch.base.inputs);
         }
@@ -289,7 +298,19 @@ impl<'a> Lowering<'a> {
             projection: (!in_place).then_some(projection),
             schema: Arc::clone(wanted),
         });
-        Ok(self.forward(&branch.base.inputs, &spec, wanted))
+        let calcs = self.forward(&branch.base.inputs, &spec, wanted);
+        for calc in &calcs {
+            let (columns, filters) = (branch.columns.clone(), branch.filters.clone());
+            self.dag.set_lineage(
+                *calc,
+                Lineage::Calc {
+                    columns,
+                    filters,
+                    pos,
+                },
+            );
+        }
+        Ok(calcs)
     }
 
     /// One operator behind each of these.

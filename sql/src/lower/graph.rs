@@ -28,6 +28,7 @@ pub(super) fn build(
             uid: uids[id].clone(),
             name: node.spec.facts().name(),
             lines: dag.lines(id),
+            retractions: dag.retractions(id).clone(),
             spec: node.spec.clone(),
             schema: Arc::clone(&node.schema),
         };

@@ -5,6 +5,7 @@ use super::flow::{Branch, Lowering, column, substitute};
 use super::input::beside;
 use super::join::{compiled, over_pair};
 use super::reads::unread;
+use super::sink::SinkPath;
 use crate::bind::{Typed, operator};
 use crate::catalog::Table;
 use crate::error::{self, PlanError, Pos, Result};
@@ -17,7 +18,8 @@ use crate::types::{self, SqlType};
 use arrow::datatypes::{DataType, Schema};
 use datafusion_common::DFSchema;
 use datafusion_expr::{Expr, LogicalPlan};
-use holdfast_dataflow::operator::{LookupJoinSpec, OperatorSpec};
+use holdfast_common::features::EXACT_RETRACTIONS;
+use holdfast_dataflow::operator::{LookupJoinSpec, OperatorSpec, RecallSpec};
 use std::sync::Arc;
 
 /// A table with what a plan makes of it, over its physical columns.
@@ -52,6 +54,7 @@ impl Lowering<'_> {
             );
             return Err(PlanError::new(pos, text));
         }
+        let retracts_by_value = !matches!(self.path, SinkPath::ByKey | SinkPath::FilteredByKey);
         let left = self.input(&join.inputs[0], operation::columns(&join.inputs[0]), &values, pos)?;
         let pair = beside(left.base.schema.fields().iter().chain(table.physical.fields()));
         let found: Vec<Expr> = (left.base.schema.fields().len()..pair.fields().len())
@@ -100,22 +103,42 @@ impl Lowering<'_> {
         if let Some(read) = self.read.get(&table.name) {
             spec.unread = unread(table, read);
         }
+        // A Recall gives a retraction the one row that was found before. It needs a row for each input row, found or not.
+        let primary_key = &table.spec.primary_key;
+        let finds_one_row =
+            !primary_key.is_empty() && primary_key.iter().all(|column| table_keys.contains(column));
+        let recalls = crate::level::reached(EXACT_RETRACTIONS)
+            && retracts_by_value
+            && finds_one_row
+            && self.dag.changes(&left.base.inputs).is_some();
+        let is_found = found[table_keys[0]].clone().is_not_null();
         let node = Node {
             spec: OperatorSpec::LookupJoin(LookupJoinSpec {
                 table: spec,
                 keys: left.places,
                 table_keys,
                 condition: compiled(conditions, &pair, pos)?,
-                outer,
+                outer: outer || recalls,
             }),
             schema: pair,
             inputs: left.base.inputs,
             exchange: Exchange::Forward,
         };
         self.dag.note(table.declared.line);
+        let mut base = self.operator(node, "the lookup", pos).base;
+        if recalls {
+            let key = self.upsert_key(&join.inputs[0]).and_then(|key| key.columns());
+            let keys = key.unwrap_or_else(|| (0..left.base.schema.fields().len()).collect());
+            let spec = RecallSpec {
+                keys: keys.clone(),
+                ttl_ms: self.tuning.ttl_ms(None),
+            };
+            base = self.by_key(OperatorSpec::Recall(spec), base, &keys);
+        }
         Ok(Branch {
+            base,
             columns,
-            ..self.operator(node, "the lookup", pos)
+            filters: (recalls && !outer).then_some(is_found).into_iter().collect(),
         })
     }
 

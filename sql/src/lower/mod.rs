@@ -17,6 +17,7 @@ mod optimize;
 pub(crate) mod precision;
 mod rank;
 mod reads;
+mod retractions;
 mod session;
 mod simplify;
 mod sink;
@@ -85,6 +86,7 @@ pub(crate) fn lower(
             .is_ok_and(|sink| sink.changelog() == Changelog::Upsert)
     };
     forwarded_deletes::mark(&mut dag, takes_upserts);
+    retractions::choose_rules(&mut dag)?;
     session::check_inserts(&dag)?;
     let settings = settings::job_settings(config);
     let graph = graph::build(&dag, name, parallelism, max_parallelism, settings)?;

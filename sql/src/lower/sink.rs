@@ -2,6 +2,7 @@
 
 use super::dag::{Exchange, Node};
 use super::flow::Lowering;
+use super::retractions::Lineage;
 use crate::bind::insert::BoundInsert;
 use crate::catalog::Table;
 use crate::error::{PlanError, Pos, Result};
@@ -9,6 +10,31 @@ use holdfast_dataflow::connector::Changelog;
 use holdfast_dataflow::graph::SINK_PARALLELISM;
 use holdfast_dataflow::operator::{MaterializeSpec, OperatorSpec, RankEmit, RankSpec};
 use std::sync::Arc;
+
+/// What lies between some rows and their sink. It decides which operators a retraction needs to find its row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SinkPath {
+    /// The sink takes no upserts.
+    ByValue,
+    /// An upsert sink has the key of the rows, and no operator reads the other values of a retraction.
+    ByKey,
+    /// An upsert sink has the key of the rows, but a filter or a lookup may drop a row because of its other values.
+    FilteredByKey,
+    /// An upsert sink has another key, and no operator keeps state before its materializer.
+    OtherKey,
+    /// The rows go into a join, an aggregate or a rank, and from there to an upsert sink.
+    ThroughState,
+}
+
+impl SinkPath {
+    /// The path of the rows that an operator with state takes, if this is the path of those that it emits.
+    pub(super) fn below_state(self) -> Self {
+        match self {
+            Self::ByValue => Self::ByValue,
+            _ => Self::ThroughState,
+        }
+    }
+}
 
 impl Lowering<'_> {
     /// Adds the operators of one INSERT.
@@ -28,10 +54,19 @@ impl Lowering<'_> {
         let upserts = takes == Changelog::Upsert && !key.is_empty();
         let has_key = self.upsert_key(plan).is_some_and(|upsert_key| upsert_key.is(key));
         let keeps_first = *keeps_first && !has_key;
-        let materializes = self.tuning.materializes.unwrap_or(!has_key) && !keeps_first;
-        self.drops_before = upserts && has_key && !materializes;
+        let keeps_key = !keeps_first && self.filtered_key(plan).is_some_and(|rows_key| rows_key.is(key));
+        self.path = match (upserts, has_key, keeps_key) {
+            (false, ..) => SinkPath::ByValue,
+            (true, true, _) if self.tuning.materializes != Some(true) => SinkPath::ByKey,
+            (true, _, true) => SinkPath::FilteredByKey,
+            (true, _, false) => SinkPath::OtherKey,
+        };
         self.dag.statement_line = pos.line;
+        self.has_added_normalize = false;
         let flow = self.flow(plan, *pos)?;
+        // The sink itself deletes a row that leaves the filter. Plans of earlier releases keep their materializer for its state.
+        let needs_materializer = !(has_key || keeps_key && self.has_added_normalize);
+        let materializes = self.tuning.materializes.unwrap_or(needs_materializer) && !keeps_first;
         let mut base = self.materialize(flow, &table.physical, *pos)?;
         let cause = self.dag.changes(&base.inputs);
         if let Some(cause) = cause.filter(|_| takes != Changelog::Retract && !upserts) {
@@ -70,7 +105,7 @@ impl Lowering<'_> {
         }
         self.dag.note(pos.line);
         self.dag.note(table.declared.line);
-        self.dag.add(Node {
+        let sink = self.dag.add(Node {
             spec: OperatorSpec::Sink(table.spec.clone()),
             schema: Arc::clone(&table.physical),
             inputs: base.inputs,
@@ -80,6 +115,9 @@ impl Lowering<'_> {
                 Exchange::Forward
             },
         });
+        if upserts {
+            self.dag.set_lineage(sink, Lineage::UpsertSink);
+        }
         Ok(())
     }
 }

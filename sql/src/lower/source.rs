@@ -4,6 +4,8 @@ use super::dag::{Exchange, Node};
 use super::flow::{Base, Branch, Lowering, column};
 use super::input::beside;
 use super::reads::unread;
+use super::retractions::Lineage;
+use super::sink::SinkPath;
 use crate::catalog::Table;
 use crate::error::{PlanError, Pos, Result};
 use crate::functions::drawn::Draw;
@@ -11,6 +13,7 @@ use crate::nodes;
 use crate::physical::Compiler;
 use datafusion_common::tree_node::TreeNode;
 use datafusion_expr::{Expr, TableScan};
+use holdfast_common::features::EXACT_RETRACTIONS;
 use holdfast_dataflow::connector::{Changelog, Source};
 use holdfast_dataflow::operator::{
     CalcSpec, NormalizeSpec, OperatorSpec, RecallSpec, SourceSpec, WatermarkSpec,
@@ -41,7 +44,18 @@ impl Lowering<'_> {
         let normalizes = match source.changelog() {
             Changelog::Append => false,
             Changelog::Upsert => true,
-            Changelog::Retract => self.tuning.has_duplicate_changes,
+            Changelog::Retract if self.tuning.has_duplicate_changes => true,
+            Changelog::Retract => {
+                let is_needed = match self.path {
+                    SinkPath::FilteredByKey => true,
+                    // With a TTL, a row could expire here while the state behind still counts it.
+                    SinkPath::ThroughState => ttl_ms.is_none(),
+                    SinkPath::ByKey | SinkPath::OtherKey | SinkPath::ByValue => false,
+                };
+                let normalizes = is_needed && crate::level::reached(EXACT_RETRACTIONS) && !key.is_empty();
+                self.has_added_normalize |= normalizes;
+                normalizes
+            }
         };
         if normalizes && key.is_empty() {
             let text = format!(
@@ -52,8 +66,9 @@ impl Lowering<'_> {
             return Err(PlanError::new(table.declared, text));
         }
         let is_passing = |column: &usize| is_passing(table, *column);
-        let recalls =
-            source.changelog() == Changelog::Retract && !self.drops_before && read.iter().any(is_passing);
+        let recalls = source.changelog() == Changelog::Retract
+            && self.path != SinkPath::ByKey
+            && read.iter().any(is_passing);
         if normalizes || recalls {
             // Only what is read is kept.
             let kept: Vec<usize> = read
@@ -143,6 +158,8 @@ impl Lowering<'_> {
             exchange: Exchange::Forward,
         };
         let id = self.dag.add_from(node, [table.declared.line].into());
+        let (key, changelog) = (table.key(), source.changelog());
+        self.dag.set_lineage(id, Lineage::Source { key, changelog });
         self.dag.blame(id, format!("the table '{}'", table.name));
         Ok(id)
     }

@@ -4,11 +4,13 @@
 use super::drawn::Drawing;
 use super::flow::Lowering;
 use crate::functions::Native;
+use crate::functions::drawn::Draw;
 use crate::lookup::Columns;
 use crate::nodes;
 use crate::operation::{Action, Operation};
 use crate::types;
 use arrow::datatypes::DataType;
+use datafusion_common::tree_node::TreeNode;
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan};
 use holdfast_dataflow::connector::Changelog;
 
@@ -32,7 +34,8 @@ pub(super) struct UpsertKey {
 }
 
 impl UpsertKey {
-    fn at(places: &[usize], width: usize) -> Self {
+    /// The key of these columns, among `width` columns in all.
+    pub(super) fn at(places: &[usize], width: usize) -> Self {
         let role = |column| {
             places
                 .iter()
@@ -62,6 +65,32 @@ impl UpsertKey {
             .collect()
     }
 
+    /// The columns that depend on the key alone.
+    pub(super) fn determined_columns(&self) -> Vec<usize> {
+        (0..self.roles.len())
+            .filter(|column| self.roles[*column] != Role::Free)
+            .collect()
+    }
+
+    /// Whether an expression depends on the key alone.
+    pub(super) fn determines(&self, expr: &Expr, input: &Columns<'_>) -> bool {
+        self.role(expr, input) != Role::Free
+    }
+
+    /// The key behind a projection.
+    pub(super) fn projected(&self, exprs: &[Expr], input: &Columns<'_>) -> Self {
+        UpsertKey {
+            parts: self.parts,
+            roles: exprs.iter().map(|expr| self.role(expr, input)).collect(),
+        }
+    }
+
+    /// The key of rows that got further columns, `width` in all.
+    pub(super) fn widened(mut self, width: usize) -> Self {
+        self.roles.resize(width, Role::Free);
+        self
+    }
+
     fn role(&self, expr: &Expr, input: &Columns<'_>) -> Role {
         let of = |column| {
             input
@@ -81,6 +110,7 @@ impl UpsertKey {
             {
                 Role::Free
             }
+            _ if expr.exists(|part| Ok(Draw::of(part).is_some())).unwrap_or(true) => Role::Free,
             _ => Role::Fixed,
         }
     }
@@ -107,12 +137,16 @@ fn keeps_apart(call: &Expr, args: &[Expr], input: &Columns<'_>) -> bool {
 impl Lowering<'_> {
     /// The upsert key of a plan whose rows change, if it is sure to have one.
     pub(super) fn upsert_key(&self, plan: &LogicalPlan) -> Option<UpsertKey> {
+        self.key_of(plan, false)
+    }
+
+    /// As [`Self::upsert_key`], but also behind filters and inner lookups, where a `-U` may remain without its `+U`.
+    pub(super) fn filtered_key(&self, plan: &LogicalPlan) -> Option<UpsertKey> {
+        self.key_of(plan, true)
+    }
+
+    fn key_of(&self, plan: &LogicalPlan, allows_filters: bool) -> Option<UpsertKey> {
         let width = plan.schema().fields().len();
-        let widened = |input| {
-            let mut key: UpsertKey = self.upsert_key(input)?;
-            key.roles.resize(width, Role::Free);
-            Some(key)
-        };
         match plan {
             LogicalPlan::TableScan(scan) => {
                 let table = nodes::scanned(&scan.source)?;
@@ -123,27 +157,22 @@ impl Lowering<'_> {
                 }
                 (changes && key.parts > 0).then_some(key)
             }
-            LogicalPlan::SubqueryAlias(alias) => self.upsert_key(&alias.input),
+            LogicalPlan::SubqueryAlias(alias) => self.key_of(&alias.input, allows_filters),
             // A condition on other columns may let a `-U` pass and swallow its `+U`.
             LogicalPlan::Filter(filter) => {
                 let input = Columns::new(filter.input.schema());
-                self.upsert_key(&filter.input)
-                    .filter(|key| key.role(&filter.predicate, &input) != Role::Free)
+                self.key_of(&filter.input, allows_filters)
+                    .filter(|key| allows_filters || key.determines(&filter.predicate, &input))
             }
             LogicalPlan::Projection(projection) => {
-                let (key, input) = (
-                    self.upsert_key(&projection.input)?,
-                    Columns::new(projection.input.schema()),
-                );
-                let roles = projection
-                    .expr
-                    .iter()
-                    .map(|expr| key.role(expr, &input))
-                    .collect();
-                Some(UpsertKey { roles, ..key })
+                let key = self.key_of(&projection.input, allows_filters)?;
+                Some(key.projected(&projection.expr, &Columns::new(projection.input.schema())))
             }
             LogicalPlan::Extension(extension) if let Some(drawing) = Drawing::of(extension) => {
-                widened(&drawing.input)
+                // Its Recall keeps the order of a key's changes only if its input has an upsert key.
+                let key = self.upsert_key(&drawing.input)?;
+                let is_recalled_by_key = key.columns().is_some();
+                (is_recalled_by_key || !allows_filters).then(|| key.widened(width))
             }
             _ => {
                 let operation = Operation::of(plan)?;
@@ -155,9 +184,9 @@ impl Lowering<'_> {
                         places.extend((!has_one_place).then(|| width.saturating_sub(1)));
                         (has_one_place || !operation.added.is_empty()).then(|| UpsertKey::at(&places, width))
                     }
-                    // Each row stays, whatever is found for it.
-                    Action::Join(joining) if joining.looks_up && joining.pads(1) => {
-                        widened(&operation.inputs[0])
+                    // In an outer join each row stays, whatever is found for it.
+                    Action::Join(joining) if joining.looks_up && (allows_filters || joining.pads(1)) => {
+                        Some(self.key_of(&operation.inputs[0], allows_filters)?.widened(width))
                     }
                     Action::Join(_) | Action::Unnest { .. } => None,
                 }

@@ -179,6 +179,7 @@ mod tests {
         let schema = Arc::new(Schema::empty());
         let node = |uid: &str| OperatorNode {
             lines: Vec::new(),
+            retractions: Default::default(),
             uid: uid.into(),
             name: uid.into(),
             spec: OperatorSpec::Sink(TableSpec {

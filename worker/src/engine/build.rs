@@ -291,6 +291,7 @@ impl Builder<'_> {
                 .unwrap_or_default(),
             rejections,
             is_dry_run: d.errors.is_dry_run,
+            has_rounds: d.feature_level >= holdfast_common::features::ROUNDS && d.graph.has_upsert_deletes(),
         }))
     }
 
@@ -396,6 +397,7 @@ impl Builder<'_> {
         let setting = Setting {
             inputs,
             output: &node.schema,
+            retractions: &node.retractions,
             home: &self.home,
             world: self.site.world(),
             registry: &*self.site.registry,

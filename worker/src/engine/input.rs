@@ -4,6 +4,7 @@ use super::aligner::{Aligner, Verdict};
 use crate::exchange::decode_rows;
 use crate::flow::channel::{Inbox, Payload};
 use crate::flow::event::{Barrier, Event, batch_bytes};
+use crate::flow::rounds::Rounds;
 use crate::operators::{END_WATERMARK, NO_WATERMARK, OperatorError};
 use arrow::datatypes::SchemaRef;
 use holdfast_common::CheckpointId;
@@ -25,6 +26,8 @@ pub struct InputChannel {
     silent_ms: i64,
     /// What the others had reached when it came back: before it gets there it holds nobody up.
     resume_ms: i64,
+    /// The oldest round that may still come.
+    oldest_round: u64,
 }
 
 impl InputChannel {
@@ -40,6 +43,7 @@ impl InputChannel {
             idle: false,
             silent_ms: NO_WATERMARK,
             resume_ms: NO_WATERMARK,
+            oldest_round: 0,
         }
     }
 
@@ -93,6 +97,7 @@ pub struct InputGate {
     alignment_ms: u32,
     /// The barrier that is being aligned, as it came.
     barrier: Option<Barrier>,
+    rounds: Rounds,
 }
 
 impl InputGate {
@@ -109,6 +114,7 @@ impl InputGate {
             aligning_since_ms: 0,
             alignment_ms: 0,
             barrier: None,
+            rounds: Rounds::default(),
         }
     }
 
@@ -133,6 +139,18 @@ impl InputGate {
     #[must_use]
     pub fn barrier(&self) -> Option<Barrier> {
         self.barrier
+    }
+
+    /// The rounds to which the next rows may belong.
+    #[must_use]
+    pub fn rounds(&self) -> Rounds {
+        self.rounds
+    }
+
+    fn update_oldest_round(&mut self) {
+        let open = (0..self.channels.len()).filter(|channel| !self.aligner.has_ended(*channel));
+        let oldest = open.map(|channel| self.channels[channel].oldest_round).min();
+        self.rounds.oldest = oldest.unwrap_or(self.rounds.oldest);
     }
 
     /// Gives the credit of consumed rows back.
@@ -232,8 +250,15 @@ impl InputGate {
                 }
                 self.judged(verdict, now_ms)
             }
+            Event::Rounds(rounds) => {
+                self.channels[at].oldest_round = rounds.oldest;
+                self.rounds.newest = self.rounds.newest.max(rounds.newest);
+                self.update_oldest_round();
+                InputTurn::Again
+            }
             Event::End => {
                 let verdict = self.aligner.on_end(at);
+                self.update_oldest_round();
                 self.judged(verdict, now_ms)
             }
         })

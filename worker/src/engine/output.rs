@@ -6,6 +6,7 @@ use crate::exchange::RemoteOutlet;
 use crate::flow::cell::TaskCell;
 use crate::flow::channel::{Credit, Inbox, Payload, charge_of};
 use crate::flow::event::{Barrier, Event, batch_bytes};
+use crate::flow::rounds::Rounds;
 use crate::operators::{Collector, OperatorError};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
@@ -211,6 +212,14 @@ impl Output {
     /// If a destination is gone; so for the others.
     pub fn idle(&mut self) -> Result<(), OperatorError> {
         self.broadcast(&Event::Idle)
+    }
+
+    /// Announces the rounds of the rows that follow.
+    ///
+    /// # Errors
+    /// If a destination is gone.
+    pub fn rounds(&mut self, rounds: Rounds) -> Result<(), OperatorError> {
+        self.broadcast(&Event::Rounds(rounds))
     }
 
     /// A checkpoint's cut.

@@ -190,7 +190,9 @@ fn tracer(
     let calcs = rest.iter().map_while(|node| match &node.spec {
         OperatorSpec::Calc(spec) => Some((
             operator_label(&node.name, &node.lines),
-            Calc::new(spec.clone()).in_world(world),
+            Calc::new(spec.clone())
+                .with_rule(&node.retractions)
+                .in_world(world),
         )),
         _ => None,
     });

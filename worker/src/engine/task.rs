@@ -10,6 +10,7 @@ use super::rejections::TaskRejections;
 use crate::flow::cell::{Mail, TaskCell};
 use crate::flow::event::Barrier;
 use crate::flow::meter::Stopwatch;
+use crate::flow::rounds::Rounds;
 use crate::operators::{
     BatchOrigins, Chain, END_WATERMARK, ErrorKind, NO_WATERMARK, OperatorError, SnapshotError, SourceHead,
     SourceTurn,
@@ -85,6 +86,8 @@ pub struct Task {
     source_label: String,
     rejections: TaskRejections,
     is_dry_run: bool,
+    /// The rounds that were announced last, if the job has any.
+    rounds: Option<Rounds>,
 }
 
 /// What a task is made of.
@@ -111,6 +114,8 @@ pub struct TaskParts {
     pub rejections: TaskRejections,
     /// Sinks discard their rows, so no checkpoint may cover them.
     pub is_dry_run: bool,
+    /// Whether the job's tasks announce [`Rounds`].
+    pub has_rounds: bool,
 }
 
 impl Task {
@@ -135,6 +140,7 @@ impl Task {
             source_label: parts.source_label,
             rejections: parts.rejections,
             is_dry_run: parts.is_dry_run,
+            rounds: parts.has_rounds.then(Rounds::default),
         }
     }
 
@@ -200,10 +206,16 @@ impl Task {
             if let Some(idle) = self.turn(now_ms)? {
                 let linger = self.output.linger_left_ms(now_ms);
                 let linger = linger.map(|l| Duration::from_millis(l.max(1)));
-                let wait = [idle, linger, sink_due, dead_letters_due]
-                    .into_iter()
-                    .flatten()
-                    .min();
+                let wait = [
+                    idle,
+                    linger,
+                    sink_due,
+                    dead_letters_due,
+                    self.next_round_in(now_ms),
+                ]
+                .into_iter()
+                .flatten()
+                .min();
                 self.count_late();
                 return Ok(if turn == 0 {
                     Progress::Idle(wait)
@@ -309,6 +321,9 @@ impl Task {
         if self.capture_flushed()? {
             return Ok(None);
         }
+        if self.announce_rounds(now_ms)? {
+            return Ok(None);
+        }
         if std::mem::take(&mut self.fall_idle) {
             self.output.idle()?;
             return Ok(None);
@@ -332,6 +347,39 @@ impl Task {
             },
             Phase::Failed => Ok(Some(None)),
         }
+    }
+
+    /// Passes on the rounds of the task's input, if they have advanced. Returns whether they have.
+    fn announce_rounds(&mut self, now_ms: u64) -> Result<bool, OperatorError> {
+        let Some(announced) = self
+            .rounds
+            .filter(|_| matches!(self.phase, Phase::Created | Phase::Running))
+        else {
+            return Ok(false);
+        };
+        let mut rounds = match &self.head {
+            // The rest of a batch may hold the second half of an update.
+            Head::Source(_, head) if head.holds_rows() || self.phase == Phase::Created => announced,
+            Head::Source(..) => announced.of_source(now_ms),
+            Head::Inputs(gate) => gate.rounds(),
+        };
+        if self.chain.is_buffering() {
+            rounds.oldest = announced.oldest;
+        }
+        if rounds == announced {
+            return Ok(false);
+        }
+        self.rounds = Some(rounds);
+        self.chain.on_rounds(rounds);
+        self.output.rounds(rounds)?;
+        Ok(true)
+    }
+
+    /// When a running source begins its next round.
+    fn next_round_in(&self, now_ms: u64) -> Option<Duration> {
+        let begins_rounds =
+            self.rounds.is_some() && self.phase == Phase::Running && matches!(self.head, Head::Source(..));
+        begins_rounds.then(|| Duration::from_millis(Rounds::next_in_ms(now_ms)))
     }
 
     /// Brings a checkpoint that is under way one step further although results are due, if they may wait. The answer is

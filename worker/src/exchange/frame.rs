@@ -2,6 +2,7 @@
 //! u32 CRC-32C over type, channel, sequence and payload; then the payload. Must not know sockets' owners.
 
 use crate::flow::event::{Barrier, Event};
+use crate::flow::rounds::Rounds;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_common::limits::{EXCHANGE_FRAME_BYTES_MAX, EXCHANGE_HELLO_BYTES_MAX};
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId};
@@ -21,6 +22,7 @@ const BARRIER: u8 = 7;
 const END: u8 = 8;
 const CREDIT: u8 = 9;
 const ALIVE: u8 = 10;
+const ROUNDS: u8 = 11;
 
 /// The first frame of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,6 +93,8 @@ pub enum Signal {
     Idle,
     /// See [`Event::Barrier`].
     Barrier(Barrier),
+    /// See [`Event::Rounds`].
+    Rounds(Rounds),
     /// See [`Event::End`].
     End,
 }
@@ -101,6 +105,7 @@ impl From<Signal> for Event {
             Signal::Watermark(at) => Self::Watermark(at),
             Signal::Idle => Self::Idle,
             Signal::Barrier(barrier) => Self::Barrier(barrier),
+            Signal::Rounds(rounds) => Self::Rounds(rounds),
             Signal::End => Self::End,
         }
     }
@@ -173,6 +178,11 @@ impl Frame {
                     p.put_u64_le(barrier.checkpoint.0);
                     p.put_u64_le(barrier.settled.0);
                     finish(BARRIER, *channel, *seq, &p)
+                }
+                Signal::Rounds(rounds) => {
+                    p.put_u64_le(rounds.oldest);
+                    p.put_u64_le(rounds.newest);
+                    finish(ROUNDS, *channel, *seq, &p)
                 }
                 Signal::End => finish(END, *channel, *seq, &[]),
             },
@@ -259,6 +269,10 @@ fn decode(kind: u8, channel: u32, seq: u64, charge: u32, payload: Bytes) -> Resu
         BARRIER => event(Signal::Barrier(Barrier {
             checkpoint: CheckpointId(take_u64(&mut rest)?),
             settled: CheckpointId(take_u64(&mut rest)?),
+        })),
+        ROUNDS => event(Signal::Rounds(Rounds {
+            oldest: take_u64(&mut rest)?,
+            newest: take_u64(&mut rest)?,
         })),
         END => event(Signal::End),
         CREDIT => Frame::Credit {

@@ -113,6 +113,7 @@ impl RemoteOutlet {
             Event::Watermark(at) => Signal::Watermark(at),
             Event::Idle => Signal::Idle,
             Event::Barrier(barrier) => Signal::Barrier(barrier),
+            Event::Rounds(rounds) => Signal::Rounds(rounds),
             Event::End => Signal::End,
         };
         let frame = Frame::Event {

@@ -130,6 +130,11 @@ impl Inbox {
             return false;
         }
         queue.charged = charged;
+        // Rounds need no credit, and an idle source announces them for as long as the receiver is blocked.
+        let is_rounds = |payload: &Payload| matches!(payload, Payload::Event(Event::Rounds(_)));
+        if is_rounds(&payload) {
+            queue.events.pop_back_if(|(last, _)| is_rounds(last));
+        }
         queue.events.push_back((payload, charge));
         drop(queue);
         self.receiver.wake();
@@ -162,6 +167,25 @@ impl Inbox {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::flow::rounds::Rounds;
+
+    #[test]
+    fn rounds_do_not_pile_up_before_a_blocked_receiver() {
+        let inbox = Inbox::new(Arc::default(), Arc::new(Credit::new(Arc::default())));
+        for round in 1..=100 {
+            let rounds = Rounds {
+                oldest: round,
+                newest: round,
+            };
+            assert!(inbox.push(Payload::Event(Event::Rounds(rounds)), 0));
+        }
+        let newest = inbox.pop();
+        assert!(matches!(
+            newest,
+            Some((Payload::Event(Event::Rounds(Rounds { oldest: 100, .. })), _))
+        ));
+        assert!(inbox.pop().is_none());
+    }
 
     #[test]
     fn an_oversized_batch_passes_only_through_an_empty_channel() {

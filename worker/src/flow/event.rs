@@ -1,5 +1,6 @@
 //! What flows through channels. Must not know how it is carried.
 
+use super::rounds::Rounds;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 
@@ -24,6 +25,8 @@ pub enum Event {
     Idle,
     /// See [`Barrier`].
     Barrier(Barrier),
+    /// See [`Rounds`].
+    Rounds(Rounds),
     /// Nothing follows.
     End,
 }

@@ -7,4 +7,5 @@ pub mod event;
 pub mod meter;
 mod pace;
 mod pauses;
+pub mod rounds;
 pub mod waker;

@@ -6,7 +6,7 @@ use super::lookup_join::LookupJoin;
 use super::rank::Rank;
 use super::unknown_retractions::UnknownRetractions;
 use super::unnest::Unnest;
-use super::upsert::ByKey;
+use super::upsert::{ByKey, Materialize, Normalize, Recall, UpsertBuffer};
 use super::window::KeyedWindows;
 use super::{Calc, Operator, OperatorError, SinkOperator, WindowAggregate, WindowAssign};
 use crate::state::Home;
@@ -15,6 +15,8 @@ use holdfast_dataflow::connector::{ConnectorError, ConnectorRegistry, LookupCont
 use holdfast_dataflow::expr::World;
 use holdfast_dataflow::notes::Notes;
 use holdfast_dataflow::operator::{OperatorSpec, WindowKind};
+use holdfast_dataflow::retractions::RetractionRule;
+use holdfast_dataflow::rows::Changelog;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -24,6 +26,8 @@ pub struct Setting<'a> {
     pub inputs: &'a [SchemaRef],
     /// The schema of what it emits.
     pub output: &'a SchemaRef,
+    /// How it treats retractions.
+    pub retractions: &'a RetractionRule,
     /// Where its state lies.
     pub home: &'a Home,
     /// What its expressions draw from.
@@ -57,6 +61,7 @@ pub enum BuildError {
 /// See [`BuildError`].
 pub fn build(spec: &OperatorSpec, setting: Setting<'_>) -> Result<Box<dyn Operator>, BuildError> {
     let (output, home) = (setting.output.clone(), setting.home);
+    let retractions = setting.retractions;
     let input = |number: usize| {
         let missing = || OperatorError(format!("it has no input {number}"));
         setting.inputs.get(number).ok_or_else(missing)
@@ -67,7 +72,11 @@ pub fn build(spec: &OperatorSpec, setting: Setting<'_>) -> Result<Box<dyn Operat
         OperatorSpec::Source(_) => {
             return Err(OperatorError("a source stands inside a chain".to_owned()).into());
         }
-        OperatorSpec::Calc(spec) => Box::new(Calc::new(spec.clone()).in_world(&setting.world)),
+        OperatorSpec::Calc(spec) => Box::new(
+            Calc::new(spec.clone())
+                .with_rule(retractions)
+                .in_world(&setting.world),
+        ),
         OperatorSpec::WindowAssign(spec) => Box::new(WindowAssign::new(spec, output)?),
         OperatorSpec::SessionAssign(spec) => Box::new(KeyedWindows::assigning(
             spec,
@@ -112,7 +121,8 @@ pub fn build(spec: &OperatorSpec, setting: Setting<'_>) -> Result<Box<dyn Operat
             let SinkContext { clock, wake, .. } = setting.subtask;
             let table = setting.registry.source(&spec.table)?;
             let lookup = table.lookup(&spec.table_keys, LookupContext { clock, wake })?;
-            Box::new(LookupJoin::new(spec, output, lookup).in_world(&setting.world))
+            let join = LookupJoin::new(spec, output, lookup).with_rule(retractions, setting.notes);
+            Box::new(join.in_world(&setting.world))
         }
         OperatorSpec::Rank(spec) => Box::new(Rank::new(
             spec,
@@ -122,13 +132,21 @@ pub fn build(spec: &OperatorSpec, setting: Setting<'_>) -> Result<Box<dyn Operat
             unknown(spec.ttl_ms.is_some()),
         )?),
         OperatorSpec::Unnest(spec) => Box::new(Unnest::new(spec, output)),
-        OperatorSpec::Normalize(spec) => Box::new(ByKey::normalizing(spec, output, home)?),
-        OperatorSpec::Recall(spec) => Box::new(ByKey::recalling(spec, output, home)?),
-        OperatorSpec::Materialize(spec) => Box::new(ByKey::materializing(spec, output, home)?),
+        OperatorSpec::Normalize(spec) => {
+            let rule = Normalize::new(retractions, feature_level, setting.notes);
+            Box::new(ByKey::new(rule, &spec.keys, spec.ttl_ms, output, home)?)
+        }
+        OperatorSpec::Recall(spec) => Box::new(ByKey::new(Recall, &spec.keys, spec.ttl_ms, output, home)?),
+        OperatorSpec::Materialize(spec) => {
+            let rule = Materialize::new(retractions, setting.notes);
+            Box::new(ByKey::new(rule, &spec.keys, spec.ttl_ms, output, home)?)
+        }
         OperatorSpec::Sink(table) => {
             let sink = setting.registry.sink(table)?;
             let operator = SinkOperator::new(sink.writer(setting.subtask)?, sink.commits(), setting.written);
-            Box::new(operator.taking(sink.changelog()).staging(sink.stages_output()))
+            let upserts = (sink.changelog() == Changelog::Upsert)
+                .then(|| UpsertBuffer::new(&table.primary_key, retractions, feature_level, setting.notes));
+            Box::new(operator.with_upserts(upserts).staging(sink.stages_output()))
         }
     })
 }

@@ -1,10 +1,12 @@
 //! Filter, then projection. Must not know who planned the expressions.
 
+use super::calc_by_key;
 use super::{Collector, Operator, OperatorError, batch_of};
 use arrow::array::{Array, AsArray, BooleanArray};
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::expr::{ExprError, ExprRef, World};
 use holdfast_dataflow::operator::CalcSpec;
+use holdfast_dataflow::retractions::{CalcByKey, RetractionRule};
 use holdfast_dataflow::rows::Rows;
 
 impl From<ExprError> for OperatorError {
@@ -16,13 +18,23 @@ impl From<ExprError> for OperatorError {
 /// The operator of a [`CalcSpec`].
 pub struct Calc {
     spec: CalcSpec,
+    by_key: Option<CalcByKey>,
 }
 
 impl Calc {
     /// From its specification.
     #[must_use]
     pub fn new(spec: CalcSpec) -> Self {
-        Self { spec }
+        Self { spec, by_key: None }
+    }
+
+    /// Treats retractions as the planner has decided.
+    #[must_use]
+    pub fn with_rule(mut self, rule: &RetractionRule) -> Self {
+        if let RetractionRule::CalcByKey(by_key) = rule {
+            self.by_key = Some(by_key.clone());
+        }
+        self
     }
 
     /// Hands the time and random bits to the expressions that ask for them.
@@ -47,6 +59,15 @@ impl Calc {
     /// # Errors
     /// If an expression has no value for some row.
     pub fn apply(&self, rows: Rows) -> Result<Rows, OperatorError> {
+        if let Some(by_key) = &self.by_key
+            && rows
+                .kinds
+                .iter()
+                .flatten()
+                .any(|kind| by_key.inexact.include(*kind))
+        {
+            return calc_by_key::apply(&self.spec, by_key, rows);
+        }
         let rows = match &self.spec.filter {
             None => rows,
             Some(filter) => {

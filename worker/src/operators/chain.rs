@@ -4,6 +4,7 @@
 
 use super::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError};
 use crate::flow::meter::{Meters, Stopwatch};
+use crate::flow::rounds::Rounds;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{Committable, SinkTurn};
 use holdfast_dataflow::rows::Rows;
@@ -132,9 +133,28 @@ impl Chain {
         .give(input, rows)
     }
 
-    /// A barrier comes: rows that wait in an operator become due.
+    /// A barrier comes: rows that wait in an operator become due. Later operators are flushed by the next call, when they have
+    /// those rows.
     pub fn flush(&mut self) {
-        self.nodes.iter_mut().for_each(|node| node.operator.flush());
+        for node in &mut self.nodes {
+            node.operator.flush();
+            if node.operator.has_more() && !node.operator.can_pause() {
+                break;
+            }
+        }
+    }
+
+    /// See [`Operator::is_buffering`].
+    #[must_use]
+    pub fn is_buffering(&self) -> bool {
+        self.nodes.iter().any(|node| node.operator.is_buffering())
+    }
+
+    /// See [`Operator::on_rounds`].
+    pub fn on_rounds(&mut self, rounds: Rounds) {
+        self.nodes
+            .iter_mut()
+            .for_each(|node| node.operator.on_rounds(rounds));
     }
 
     /// Event time has advanced; [`Self::resume`] does the rest.

@@ -393,6 +393,10 @@ impl Operator for GroupAggregate {
         out.emit(self.emitted(&rows, &applied)?)
     }
 
+    fn is_buffering(&self) -> bool {
+        !self.held.is_empty()
+    }
+
     fn flush(&mut self) {
         self.is_due = !self.held.is_empty();
     }

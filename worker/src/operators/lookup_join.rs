@@ -21,9 +21,15 @@ use arrow::record_batch::RecordBatch;
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::{ConnectorError, Found, Lookup, SinkTurn};
 use holdfast_dataflow::expr::World;
+use holdfast_dataflow::notes::Notes;
 use holdfast_dataflow::operator::LookupJoinSpec;
+use holdfast_dataflow::retractions::RetractionRule;
 use holdfast_dataflow::rows::Rows;
 use std::collections::VecDeque;
+use std::sync::Arc;
+
+const LOOKED_UP_AGAIN: &str =
+    "retractions that repeated their lookup, and miss their rows if the table has changed";
 
 /// The operator of a [`LookupJoinSpec`].
 pub struct LookupJoin {
@@ -37,6 +43,10 @@ pub struct LookupJoin {
     /// Its next row, and whether that has had a pair.
     row: usize,
     has_pair: bool,
+    /// See [`RetractionRule::LookupByKey`].
+    retracts_by_key: bool,
+    /// Where retractions are counted, if their lookup must find the same values as before.
+    notes: Option<Arc<Notes>>,
 }
 
 /// A row of the input, and a row that was found or none.
@@ -56,7 +66,16 @@ impl LookupJoin {
             found: None,
             row: 0,
             has_pair: false,
+            retracts_by_key: false,
+            notes: None,
         }
+    }
+
+    /// Treats retractions as the planner has decided.
+    pub(super) fn with_rule(mut self, rule: &RetractionRule, notes: Arc<Notes>) -> Self {
+        self.retracts_by_key = matches!(rule, RetractionRule::LookupByKey);
+        self.notes = matches!(rule, RetractionRule::ByValue).then_some(notes);
+        self
     }
 
     /// Hands the time and random bits to a condition that asks for them.
@@ -118,20 +137,21 @@ impl LookupJoin {
             let mut meets = meets.iter();
             pairs.retain(|_| meets.next() == Some(Some(true)));
         }
-        if self.spec.outer {
-            pairs = self.with_lone_rows(first, pairs);
+        if self.spec.outer || self.retracts_by_key {
+            pairs = self.with_lone_rows(input, first, pairs);
         }
         let kinds = pairs.iter().map(|pair| input.kind(pair.0 as usize)).collect();
         Ok(Rows::new(self.joined(&input.batch, &found.rows, &pairs)?, kinds))
     }
 
-    /// Puts in the rows from `first` on that are done and have had no pair.
-    fn with_lone_rows(&mut self, first: usize, pairs: Vec<Pair>) -> Vec<Pair> {
+    /// Puts in the rows from `first` on that are done, have had no pair, and go on all the same.
+    fn with_lone_rows(&mut self, input: &Rows, first: usize, pairs: Vec<Pair>) -> Vec<Pair> {
         let (mut all, mut pairs) = (Vec::new(), pairs.into_iter().peekable());
         for row in first as u32..self.row as u32 {
             let before = all.len();
             all.extend(std::iter::from_fn(|| pairs.next_if(|pair| pair.0 == row)));
-            if !std::mem::take(&mut self.has_pair) && all.len() == before {
+            let goes_on = self.spec.outer || !input.kind(row as usize).adds();
+            if !std::mem::take(&mut self.has_pair) && all.len() == before && goes_on {
                 all.push((row, None));
             }
         }
@@ -143,6 +163,15 @@ impl LookupJoin {
 
 impl Operator for LookupJoin {
     fn on_rows(&mut self, _input: usize, rows: Rows, _out: &mut dyn Collector) -> Result<(), OperatorError> {
+        if let (Some(notes), Some(kinds)) = (&self.notes, &rows.kinds) {
+            let retractions = kinds.iter().filter(|kind| !kind.adds()).count();
+            notes.tell(LOOKED_UP_AGAIN, retractions as u64, || {
+                format!(
+                    "table '{}'; a new job remembers what it has found if it looks the table up by its PRIMARY KEY",
+                    self.spec.table.name
+                )
+            });
+        }
         self.waiting.push_back(rows);
         match self.waiting.len() {
             1 => self.ask(),
@@ -192,7 +221,6 @@ mod tests {
     use arrow::datatypes::Int32Type;
     use holdfast_dataflow::expr::{ExprError, RowExpr};
     use holdfast_dataflow::rows::RowKind;
-    use std::sync::Arc;
 
     fn numbers(columns: &[&[i32]]) -> RecordBatch {
         let column = |values: &&[i32]| ("n", Arc::new(Int32Array::from(values.to_vec())) as ArrayRef, true);

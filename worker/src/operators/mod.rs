@@ -3,6 +3,7 @@
 
 mod build;
 mod calc;
+mod calc_by_key;
 mod chain;
 mod error;
 mod group_aggregate;
@@ -27,8 +28,10 @@ pub use error::{ErrorKind, OperatorError, operator_label};
 pub use origins::{BatchOrigins, RowTracer};
 pub use sink::SinkOperator;
 pub use source::{SourceHead, SourceTiming, SourceTurn};
+pub use upsert::UpsertBuffer;
 pub use window::{GroupTimes, WindowAggregate, WindowAssign, WindowEnds};
 
+use crate::flow::rounds::Rounds;
 use crate::state::{KeyedCapture, Restored, StateError};
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
@@ -159,6 +162,14 @@ pub trait Operator: Send {
 
     /// A barrier comes: rows that wait for company become due.
     fn flush(&mut self) {}
+
+    /// Whether it holds input rows that it has not processed yet, as in a mini-batch. Their round is not over.
+    fn is_buffering(&self) -> bool {
+        false
+    }
+
+    /// The rounds of the task's input have advanced.
+    fn on_rounds(&mut self, _rounds: Rounds) {}
 
     /// Captures the state between two inputs.
     fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {

@@ -1,13 +1,16 @@
 //! The end of a chain: hands rows to a writer, and keeps what was prepared until a checkpoint that covers it is
 //! complete in the log. Must not commit anything: that is the leader's decision.
 
-use super::{Collector, ErrorKind, Operator, OperatorError, OperatorSnapshot, SnapshotError};
-use arrow::array::BooleanArray;
+use super::{
+    Collector, END_WATERMARK, ErrorKind, Operator, OperatorError, OperatorSnapshot, SnapshotError,
+    UpsertBuffer,
+};
+use crate::flow::rounds::Rounds;
 use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::COMMITTABLES_UNSETTLED_MAX;
 use holdfast_dataflow::connector::{Committable, ConnectorError, SinkTurn, SinkWriter};
-use holdfast_dataflow::rows::{Changelog, RowKind, Rows};
+use holdfast_dataflow::rows::Rows;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,7 +22,8 @@ pub struct SinkOperator {
     commits: bool,
     /// No reader sees its rows before they are committed.
     stages_output: bool,
-    changelog: Changelog,
+    /// For a writer that takes upserts.
+    upserts: Option<UpsertBuffer>,
     /// Checkpoints that were prepared and are not settled; `None` until the prepare job's result is known.
     unsettled: BTreeMap<CheckpointId, Option<Vec<Committable>>>,
     /// Rows handed to the writer.
@@ -34,16 +38,26 @@ impl SinkOperator {
             writer,
             commits,
             stages_output: false,
-            changelog: Changelog::Append,
+            upserts: None,
             unsettled: BTreeMap::new(),
             rows,
         }
     }
 
-    /// For a writer that takes changes.
+    /// Passes changes through this buffer, if there is one.
     #[must_use]
-    pub fn taking(self, changelog: Changelog) -> Self {
-        Self { changelog, ..self }
+    pub fn with_upserts(self, upserts: Option<UpsertBuffer>) -> Self {
+        Self { upserts, ..self }
+    }
+
+    fn write(&mut self, rows: &Rows) -> Result<(), OperatorError> {
+        self.rows.fetch_add(rows.len() as u64, Ordering::Relaxed);
+        let written = match &rows.kinds {
+            _ if rows.is_empty() => Ok(()),
+            None => self.writer.write(&rows.batch),
+            Some(kinds) => self.writer.change(&rows.batch, kinds),
+        };
+        written.map_err(|e| self.failed("the sink refused rows", &e))
     }
 
     /// For a writer whose rows no reader sees before they are committed.
@@ -92,34 +106,50 @@ impl SinkOperator {
 }
 
 impl Operator for SinkOperator {
-    fn on_rows(
-        &mut self,
-        _input: usize,
-        mut rows: Rows,
-        _out: &mut dyn Collector,
-    ) -> Result<(), OperatorError> {
-        // The planner has seen to it that the `+U` of the same key follows.
-        if let (Changelog::Upsert, Some(kinds)) = (self.changelog, &rows.kinds) {
-            let keep: Vec<bool> = kinds.iter().map(|kind| *kind != RowKind::UpdateBefore).collect();
-            rows = rows.filter(&BooleanArray::from(keep))?;
-        }
-        self.rows.fetch_add(rows.len() as u64, Ordering::Relaxed);
-        let written = match &rows.kinds {
-            _ if rows.is_empty() => Ok(()),
-            None => self.writer.write(&rows.batch),
-            Some(kinds) => self.writer.change(&rows.batch, kinds),
+    fn on_rows(&mut self, _input: usize, rows: Rows, _out: &mut dyn Collector) -> Result<(), OperatorError> {
+        let ready = match &mut self.upserts {
+            Some(upserts) => upserts.push(rows)?,
+            None => Some(rows),
         };
-        written.map_err(|e| self.failed("the sink refused rows", &e))
+        ready.map_or(Ok(()), |rows| self.write(&rows))
+    }
+
+    fn has_more(&self) -> bool {
+        self.upserts.as_ref().is_some_and(UpsertBuffer::has_more)
+    }
+
+    fn drain(&mut self, _out: &mut dyn Collector) -> Result<(), OperatorError> {
+        let ready = self.upserts.as_mut().map_or(Ok(None), UpsertBuffer::pop)?;
+        ready.map_or(Ok(()), |rows| self.write(&rows))
+    }
+
+    fn on_rounds(&mut self, rounds: Rounds) {
+        if let Some(upserts) = &mut self.upserts {
+            upserts.on_rounds(rounds);
+        }
+    }
+
+    fn flush(&mut self) {
+        if let Some(upserts) = &mut self.upserts {
+            upserts.flush();
+        }
     }
 
     fn on_watermark(&mut self, watermark_ms: i64) -> Result<(), OperatorError> {
+        if watermark_ms == END_WATERMARK {
+            self.flush();
+        }
         self.writer.watermark(watermark_ms);
         Ok(())
     }
 
     fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+        let buffer_due = self.upserts.as_mut().and_then(|upserts| upserts.tick(now_ms));
         let turn = self.writer.turn(now_ms);
-        turn.map_err(|e| self.failed("the sink failed", &e))
+        Ok(match turn.map_err(|e| self.failed("the sink failed", &e))? {
+            SinkTurn::Ready(writer_due) => SinkTurn::Ready(writer_due.into_iter().chain(buffer_due).min()),
+            SinkTurn::Full => SinkTurn::Full,
+        })
     }
 
     fn snapshot(&mut self, checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {

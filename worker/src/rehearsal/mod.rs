@@ -54,6 +54,8 @@ impl Random for Counter {
 /// One job through its attempts.
 pub struct Rehearsal {
     script: String,
+    /// Settings of the cluster, as opposed to those of the script.
+    pub settings: Configuration,
     /// What the job reads and writes.
     pub tables: Arc<Tables>,
     clock: Arc<Counter>,
@@ -76,6 +78,7 @@ impl Rehearsal {
         crate::state::admit_backends();
         Self {
             script: tables::expand(script),
+            settings: Configuration::new(),
             tables: Arc::default(),
             clock: Arc::new(Counter(AtomicU64::new(0))),
             dice: Arc::new(Counter(AtomicU64::new(seed << 32))),
@@ -108,12 +111,13 @@ impl Rehearsal {
             Backend::Named(name) => (name, None),
             Backend::Pretended(bytes) => ("hashmap", Some(Arc::new(Pretended(bytes)) as Arc<dyn Disks>)),
         };
-        let base = Configuration::from_pairs([
+        let mut base = Configuration::from_pairs([
             ("parallelism.default", parallelism.to_string().as_str()),
             ("state.backend.type", name),
             ("pipeline.auto-watermark-interval", "0 ms"),
             ("execution.buffer-timeout.interval", "0 ms"),
         ])?;
+        base.merge(&self.settings);
         let registry = Registry(self.tables.clone());
         let graph = holdfast_sql::plan(&self.script, &base, &registry)?;
         let restore = self.completed.as_ref().map(|state| tables::by_uid(state, &graph));

@@ -1,7 +1,8 @@
 //! Tables whose rows are text: `CREATE TABLE t (k INT, s STRING) ROWS('1 x, 2 null, -D 1 x')`.
 //!
 //! Commas or line ends part the rows, and spaces the values. A row may begin with its kind; a table with any takes rows back,
-//! as upserts if it has a primary key. Timestamps are seconds since 1970. A sink, `ROWS('')`, takes upserts if it has a
+//! as upserts if it has a primary key and lacks the option `'changelog' = 'retract'`.
+//! Timestamps are seconds since 1970. A sink, `ROWS('')`, takes upserts if it has a
 //! primary key, and else all changes.
 
 use crate::engine::RestoreState;
@@ -42,6 +43,11 @@ impl Tables {
             .entry(table.to_owned())
             .or_default()
             .extend(split(rows));
+    }
+
+    /// Replaces all rows of a table that is only looked up.
+    pub fn replace(&self, table: &str, rows: &str) {
+        self.fed.lock().insert(table.to_owned(), split(rows).collect());
     }
 
     /// What sinks were given since the last call, committed or not.
@@ -229,10 +235,10 @@ impl Source for Table {
             Some(mode) => mode != "append",
             None => self.rows.iter().any(|row| parse_kind(row).0.is_some()),
         };
-        if changes {
-            Sink::changelog(self)
-        } else {
-            Changelog::Append
+        match (changes, self.spec.options.get("changelog").map(String::as_str)) {
+            (false, _) => Changelog::Append,
+            (true, Some("retract")) => Changelog::Retract,
+            (true, _) => Sink::changelog(self),
         }
     }
 

@@ -42,6 +42,7 @@ pub(crate) fn graph() -> JobGraph {
         parallelism: 2,
         chain: vec![OperatorNode {
             lines: Vec::new(),
+            retractions: Default::default(),
             uid: format!("uid-{id}"),
             name: name.into(),
             spec,

@@ -38,6 +38,7 @@ fn add_calc(vertex: &mut Vertex) {
         sink,
         OperatorNode {
             lines: Vec::new(),
+            retractions: Default::default(),
             uid,
             name: "Calc".to_owned(),
             spec: OperatorSpec::Calc(calc),

@@ -1,0 +1,82 @@
+//! How an operator treats `-U` and `-D` rows, as the planner derives it from the operators before and behind it.
+//!
+//! A retraction normally names its row by all values. On the way from a table with a primary key to an upsert sink with the same
+//! key, the key alone is enough. Such a retraction still arrives if its other values are missing or have changed, and if no state
+//! knows its row.
+//!
+//! These rules are no part of an operator's uid or of the plan's fingerprint: they change neither state nor edges.
+
+use crate::expr::ExprRef;
+use crate::graph::JobGraph;
+use crate::rows::RowKind;
+
+/// See the module. Each variant but the first belongs to one kind of operator.
+#[derive(Debug, Clone, Default)]
+pub enum RetractionRule {
+    /// A retraction has the values of the row that it retracts. An upsert sink with this rule only gets a `-U` that is followed by
+    /// the `+U` of its key.
+    #[default]
+    ByValue,
+    /// A Calc whose consumers need only the key of a retraction.
+    CalcByKey(CalcByKey),
+    /// A lookup join whose consumers need only the key: a retraction that finds no row goes on with NULLs.
+    LookupByKey,
+    /// A lookup join behind which a `Recall` restores the values that a retracted row had found.
+    LookupRecalled,
+    /// A ChangelogNormalize whose consumers need only the key: the deletion of an unknown key goes on.
+    NormalizeByKey {
+        /// Whether a later operator may drop a row because of its values.
+        is_filtered: bool,
+    },
+    /// A ChangelogNormalize before joins that forward deletions to an upsert sink: the `-D` of an unknown key goes on to them.
+    NormalizeBeforeJoin,
+    /// A SinkMaterializer whose input has one row for each key: a row replaces it, and any retraction deletes it.
+    MaterializeByKey,
+    /// A SinkMaterializer that gets a source's rows through operators without state.
+    MaterializeSourceRows,
+    /// An upsert sink that may get a retraction without a replacement.
+    SinkDeletes {
+        /// Whether a `-D` is always a deletion in a source table, and never half of an update.
+        deletes_are_final: bool,
+    },
+}
+
+/// See [`RetractionRule::CalcByKey`].
+#[derive(Debug, Clone)]
+pub struct CalcByKey {
+    /// The output columns that depend on the key alone. A retraction needs no value in the others.
+    pub key_columns: Vec<usize>,
+    /// The retractions whose other values cannot be trusted.
+    pub inexact: InexactRetractions,
+    /// The part of the filter that reads only the key. It replaces the filter for inexact retractions.
+    pub key_filter: Option<ExprRef>,
+}
+
+/// The retractions whose values outside the key may differ from those of the row that they retract.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum InexactRetractions {
+    /// `-D`: the `before` image of a deletion may hold only the key.
+    Deletes,
+    /// `-D` and `-U`: a lookup may have found other values.
+    All,
+}
+
+impl InexactRetractions {
+    /// Whether rows of this kind are among them.
+    #[must_use]
+    pub fn include(self, kind: RowKind) -> bool {
+        match self {
+            Self::Deletes => kind == RowKind::Delete,
+            Self::All => !kind.adds(),
+        }
+    }
+}
+
+impl JobGraph {
+    /// Whether an upsert sink of the job has to tell deletions from updates that arrive in two halves.
+    #[must_use]
+    pub fn has_upsert_deletes(&self) -> bool {
+        let mut operators = self.vertices.iter().flat_map(|vertex| &vertex.chain);
+        operators.any(|node| matches!(node.retractions, RetractionRule::SinkDeletes { .. }))
+    }
+}

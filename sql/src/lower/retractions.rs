@@ -1,0 +1,295 @@
+//! Chooses each operator's [`RetractionRule`], once all operators of the job are known: an operator that several INSERTs share
+//! must suit all of them.
+//!
+//! A forward pass follows the key of a changelog through the operators without state. A backward pass finds the operators whose
+//! consumers all end in an upsert sink with that key.
+
+use super::dag::{Dag, Node};
+use super::flow::ordered_conjunction;
+use super::upsert_key::UpsertKey;
+use crate::error::{self, Pos, Result};
+use crate::lookup::Columns;
+use crate::physical::Compiler;
+use datafusion_common::DFSchema;
+use datafusion_expr::Expr;
+use holdfast_dataflow::connector::Changelog;
+use holdfast_dataflow::operator::OperatorSpec;
+use holdfast_dataflow::retractions::{CalcByKey, InexactRetractions, RetractionRule};
+use std::sync::Arc;
+
+/// What the lowering knows of an operator beyond its specification.
+#[derive(Debug, Clone, Default)]
+pub(super) enum Lineage {
+    /// The specification says all.
+    #[default]
+    None,
+    /// A source, with its primary key among the columns that it emits.
+    Source { key: Vec<usize>, changelog: Changelog },
+    /// A Calc, with its expressions over the columns of its input.
+    Calc {
+        columns: Vec<Expr>,
+        filters: Vec<Expr>,
+        pos: Pos,
+    },
+    /// A sink that takes upserts.
+    UpsertSink,
+}
+
+/// The changes that an operator emits.
+#[derive(Clone, Default)]
+struct Changes {
+    /// At most one row has each value of this key, or all rows with it come and go together. Its changes are in order.
+    key: Option<UpsertKey>,
+    inexact: Option<InexactRetractions>,
+    /// Whether every `-U` is followed by the `+U` of its key, and there is no `-D`.
+    only_updates: bool,
+    /// Whether a `-D` is never half of an update.
+    deletes_are_final: bool,
+    /// Whether the rows come from sources through operators without state.
+    are_source_rows: bool,
+    /// Whether this operator drops rows because of values outside the key.
+    filters_values: bool,
+}
+
+/// What all consumers of an operator need of its retractions.
+#[derive(Clone, Copy, Default)]
+struct Needs {
+    /// They end in upsert sinks with its key, and can delete by that key.
+    by_key: bool,
+    /// They read nothing but the key, not even of `-U`.
+    key_only: bool,
+    /// They are joins that forward the deletion of an unknown row to an upsert sink.
+    forwards_deletes: bool,
+}
+
+/// The rule of each operator of the graph.
+pub(super) fn choose_rules(dag: &mut Dag) -> Result<()> {
+    let mut changes: Vec<Changes> = Vec::with_capacity(dag.nodes.len());
+    for id in 0..dag.nodes.len() {
+        changes.push(changes_of(dag, id, &changes)?);
+    }
+    let mut needs = vec![Needs::default(); dag.nodes.len()];
+    for id in (0..dag.nodes.len()).rev() {
+        let of_consumers = dag
+            .consumer_ids(id)
+            .map(|consumer| needs_of(dag, consumer, id, &changes, needs[consumer]));
+        let of_all = of_consumers.reduce(|a, b| Needs {
+            by_key: a.by_key && b.by_key,
+            key_only: a.key_only && b.key_only,
+            forwards_deletes: a.forwards_deletes && b.forwards_deletes,
+        });
+        needs[id] = of_all.unwrap_or_default();
+    }
+    for (id, needs) in needs.into_iter().enumerate() {
+        if let OperatorSpec::Source(source) = &mut dag.nodes[id].spec {
+            source.table.retracts_by_key = needs.key_only;
+        } else if dag.changes(&dag.nodes[id].inputs).is_some() {
+            let rule = rule_of(dag, id, &changes, needs)?;
+            dag.set_retractions(id, rule);
+        }
+    }
+    Ok(())
+}
+
+/// The changes that reach an operator. Those of a union have no key.
+fn input_of(node: &Node, changes: &[Changes]) -> Changes {
+    if let [input] = node.inputs[..] {
+        return changes[input].clone();
+    }
+    let mut inputs = node.inputs.iter().map(|input| &changes[*input]);
+    Changes {
+        deletes_are_final: inputs.clone().all(|input| input.deletes_are_final),
+        are_source_rows: inputs.all(|input| input.are_source_rows),
+        ..Changes::default()
+    }
+}
+
+fn has_key(changes: &Changes, columns: &[usize]) -> bool {
+    changes.key.as_ref().is_some_and(|key| key.is(columns))
+}
+
+fn input_schema(dag: &Dag, id: usize, pos: Pos) -> Result<DFSchema> {
+    let input = &dag.nodes[dag.nodes[id].inputs[0]];
+    DFSchema::try_from(Arc::clone(&input.schema)).map_err(error::at(pos))
+}
+
+fn changes_of(dag: &Dag, id: usize, changes: &[Changes]) -> Result<Changes> {
+    let node = &dag.nodes[id];
+    let width = node.schema.fields().len();
+    let input = Changes {
+        filters_values: false,
+        ..input_of(node, changes)
+    };
+    if dag.changes(&[id]).is_none() {
+        return Ok(Changes {
+            deletes_are_final: true,
+            ..Changes::default()
+        });
+    }
+    Ok(match (&node.spec, dag.lineage(id)) {
+        (_, Lineage::Source { key, changelog }) => Changes {
+            key: (!key.is_empty()).then(|| UpsertKey::at(key, width)),
+            inexact: Some(InexactRetractions::Deletes),
+            deletes_are_final: true,
+            are_source_rows: *changelog == Changelog::Retract,
+            ..Changes::default()
+        },
+        (
+            _,
+            Lineage::Calc {
+                columns,
+                filters,
+                pos,
+            },
+        ) => {
+            let Some(key) = &input.key else {
+                return Ok(input);
+            };
+            let schema = input_schema(dag, id, *pos)?;
+            let input_columns = Columns::new(&schema);
+            let filters_values = !filters
+                .iter()
+                .all(|filter| key.determines(filter, &input_columns));
+            Changes {
+                key: Some(key.projected(columns, &input_columns)),
+                only_updates: input.only_updates && !filters_values,
+                filters_values,
+                ..input
+            }
+        }
+        (OperatorSpec::LookupJoin(spec), _) => Changes {
+            key: input.key.map(|key| key.widened(width)),
+            inexact: Some(InexactRetractions::All),
+            only_updates: input.only_updates && spec.outer,
+            filters_values: !spec.outer,
+            ..input
+        },
+        (OperatorSpec::Unnest(_), _) => Changes {
+            deletes_are_final: input.deletes_are_final,
+            ..Changes::default()
+        },
+        (OperatorSpec::Recall(spec), _) if has_key(&input, &spec.keys) => Changes {
+            are_source_rows: false,
+            ..input
+        },
+        (OperatorSpec::Normalize(spec), _) => Changes {
+            key: Some(UpsertKey::at(&spec.keys, width)),
+            inexact: Some(InexactRetractions::Deletes),
+            // It emits `-D` for a `-U` at the end of a batch, and before a row that may have expired.
+            deletes_are_final: !input.are_source_rows && spec.ttl_ms.is_none(),
+            ..Changes::default()
+        },
+        (OperatorSpec::Materialize(spec), _) => Changes {
+            key: Some(UpsertKey::at(&spec.keys, width)),
+            only_updates: input.only_updates && has_key(&input, &spec.keys),
+            ..Changes::default()
+        },
+        (OperatorSpec::GroupAggregate(spec), _) => Changes {
+            key: Some(UpsertKey::at(&(0..spec.keys.len()).collect::<Vec<_>>(), width)),
+            only_updates: !spec.retracts,
+            ..Changes::default()
+        },
+        (OperatorSpec::Rank(spec), _) if spec.numbered || spec.first == spec.last => {
+            let mut key = spec.keys.clone();
+            key.extend(spec.numbered.then(|| width - 1));
+            Changes {
+                key: Some(UpsertKey::at(&key, width)),
+                only_updates: !spec.retracts,
+                ..Changes::default()
+            }
+        }
+        _ => Changes::default(),
+    })
+}
+
+/// What an operator needs of the retractions of one of its inputs, given what its own consumers need.
+fn needs_of(dag: &Dag, id: usize, input: usize, changes: &[Changes], behind: Needs) -> Needs {
+    let node = &dag.nodes[id];
+    let ends_at = |key: &[usize]| {
+        let by_key = has_key(&input_of(node, changes), key);
+        Needs {
+            by_key,
+            key_only: by_key,
+            ..Needs::default()
+        }
+    };
+    match (&node.spec, dag.lineage(id)) {
+        (OperatorSpec::Sink(table), Lineage::UpsertSink) => ends_at(&table.primary_key),
+        (OperatorSpec::Materialize(spec), _) => ends_at(&spec.keys),
+        (OperatorSpec::Normalize(_), _) => Needs {
+            key_only: true,
+            ..Needs::default()
+        },
+        (OperatorSpec::Join(spec), _) => {
+            let mut places = (0..node.inputs.len()).filter(|place| node.inputs[*place] == input);
+            let side = |place: usize| &spec.sides[node.exchange.of(place).0 as usize];
+            Needs {
+                forwards_deletes: places.all(|place| side(place).forwards_deletes.is_some()),
+                ..Needs::default()
+            }
+        }
+        (OperatorSpec::Calc(_) | OperatorSpec::LookupJoin(_) | OperatorSpec::Recall(_), _)
+            if changes[id].key.is_some() =>
+        {
+            Needs {
+                by_key: behind.by_key,
+                key_only: behind.key_only && !changes[id].filters_values,
+                forwards_deletes: behind.forwards_deletes && picks_columns(dag.lineage(id)),
+            }
+        }
+        _ => Needs::default(),
+    }
+}
+
+/// Whether an operator is a Calc that can neither drop a row nor fail.
+fn picks_columns(lineage: &Lineage) -> bool {
+    matches!(lineage, Lineage::Calc { columns, filters, .. }
+        if filters.is_empty() && columns.iter().all(|column| matches!(column, Expr::Column(_))))
+}
+
+fn rule_of(dag: &Dag, id: usize, changes: &[Changes], needs: Needs) -> Result<RetractionRule> {
+    let node = &dag.nodes[id];
+    let input = input_of(node, changes);
+    let is_recall = |consumer: usize| matches!(dag.nodes[consumer].spec, OperatorSpec::Recall(_));
+    Ok(match (&node.spec, dag.lineage(id)) {
+        (_, Lineage::Calc { filters, pos, .. }) if needs.by_key => {
+            let (Some(input_key), Some(key), Some(inexact)) = (&input.key, &changes[id].key, input.inexact)
+            else {
+                return Ok(RetractionRule::ByValue);
+            };
+            let schema = input_schema(dag, id, *pos)?;
+            let input_columns = Columns::new(&schema);
+            let of_key = filters
+                .iter()
+                .filter(|filter| input_key.determines(filter, &input_columns));
+            let key_filter = ordered_conjunction(of_key.cloned().collect())
+                .map(|filter| Compiler::new(schema.inner()).compile(&filter, *pos))
+                .transpose()?;
+            RetractionRule::CalcByKey(CalcByKey {
+                key_columns: key.determined_columns(),
+                inexact,
+                key_filter,
+            })
+        }
+        (OperatorSpec::LookupJoin(_), _) if needs.by_key => RetractionRule::LookupByKey,
+        (OperatorSpec::LookupJoin(_), _) if dag.consumer_ids(id).all(is_recall) => {
+            RetractionRule::LookupRecalled
+        }
+        (OperatorSpec::Normalize(_), _) if needs.by_key => RetractionRule::NormalizeByKey {
+            is_filtered: !needs.key_only,
+        },
+        (OperatorSpec::Normalize(_), _) if needs.forwards_deletes => RetractionRule::NormalizeBeforeJoin,
+        (OperatorSpec::Materialize(spec), _) if has_key(&input, &spec.keys) => {
+            RetractionRule::MaterializeByKey
+        }
+        (OperatorSpec::Materialize(_), _) if input.are_source_rows => RetractionRule::MaterializeSourceRows,
+        (OperatorSpec::Sink(table), Lineage::UpsertSink)
+            if !(input.only_updates && has_key(&input, &table.primary_key)) =>
+        {
+            RetractionRule::SinkDeletes {
+                deletes_are_final: input.deletes_are_final,
+            }
+        }
+        _ => RetractionRule::ByValue,
+    })
+}

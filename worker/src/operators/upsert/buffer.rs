@@ -1,0 +1,309 @@
+//! Turns the changes that reach an upsert sink into upserts and deletions.
+//!
+//! An update may arrive in two halves that lie far apart: a join retracts thousands of rows before it adds them again, and the
+//! halves may take different channels. The buffer therefore holds a retraction until a row of the same key replaces it, or until
+//! its round is over ([`crate::flow::rounds`]) or a barrier comes. Then it is a deletion. Later rows wait behind it, because a
+//! database can observe the order of changes to different keys.
+
+use crate::flow::event::batch_bytes;
+use crate::flow::rounds::{ROUND_MS, Rounds};
+use crate::keys::canonical::KeyBatch;
+use crate::operators::OperatorError;
+use crate::state::table::Short;
+use arrow::array::BooleanArray;
+use hashbrown::HashTable;
+use holdfast_common::features::ROUNDS;
+use holdfast_dataflow::notes::Notes;
+use holdfast_dataflow::retractions::RetractionRule;
+use holdfast_dataflow::rows::{RowKind, Rows};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Bytes of rows that wait at most. The buffer cannot push back, since the replacements that it waits for are among the next rows.
+const HELD_BYTES_MAX: usize = 256 << 20;
+/// In a cluster whose feature level has no rounds, a retraction waits for this many rounds of the sink's own clock.
+const ROUNDS_WAITED_BY_CLOCK: u64 = 10;
+const WRITTEN_EARLY: &str =
+    "deletions that were written before it was known whether an update replaces their rows";
+
+/// See the module.
+pub struct UpsertBuffer {
+    key: Vec<usize>,
+    /// `None` if the plan guarantees that every retraction is replaced.
+    deletes: Option<Deletes>,
+    notes: Arc<Notes>,
+    keys: KeyBatch,
+    queue: VecDeque<HeldBatch>,
+    /// The number of the first batch of the queue. Batches are numbered as they come.
+    first_batch: u64,
+    /// The batches before this number are released, whatever their round.
+    flushed_before: u64,
+    held_bytes: usize,
+    /// The retractions that wait for a replacement, by their keys.
+    waiting: HashTable<Retraction>,
+    rounds: Rounds,
+}
+
+#[derive(Clone, Copy)]
+struct Deletes {
+    /// See [`RetractionRule::SinkDeletes`].
+    are_final: bool,
+    /// Whether the job announces rounds.
+    has_rounds: bool,
+}
+
+struct HeldBatch {
+    rows: Rows,
+    /// False for the retractions that were replaced.
+    keep: Vec<bool>,
+    /// The hashes of the keys that it has put into `waiting`.
+    hashes: Vec<u64>,
+    /// How many of those still wait.
+    waiting: usize,
+    round: u64,
+    bytes: usize,
+}
+
+struct Retraction {
+    hash: u64,
+    key: Short,
+    batch: u64,
+    row: usize,
+}
+
+/// The low bits of a hash are its key group, and a subtask has only some of them.
+fn spread(hash: u64) -> u64 {
+    hash.rotate_right(16)
+}
+
+impl UpsertBuffer {
+    /// For a sink with this primary key.
+    #[must_use]
+    pub fn new(key: &[usize], rule: &RetractionRule, feature_level: u32, notes: Arc<Notes>) -> Self {
+        let deletes = match rule {
+            RetractionRule::SinkDeletes { deletes_are_final } => Some(Deletes {
+                are_final: *deletes_are_final,
+                has_rounds: feature_level >= ROUNDS,
+            }),
+            _ => None,
+        };
+        Self {
+            key: key.to_vec(),
+            deletes,
+            notes,
+            keys: KeyBatch::default(),
+            queue: VecDeque::new(),
+            first_batch: 0,
+            flushed_before: 0,
+            held_bytes: 0,
+            waiting: HashTable::new(),
+            rounds: Rounds::default(),
+        }
+    }
+
+    /// Takes changes, and returns the next batch that may be written. No `-U` is ever returned.
+    ///
+    /// # Errors
+    /// If a column cannot be a key.
+    pub fn push(&mut self, rows: Rows) -> Result<Option<Rows>, OperatorError> {
+        let retracts = rows.kinds.iter().flatten().any(|kind| !kind.adds());
+        if !retracts && self.queue.is_empty() {
+            return Ok(Some(rows));
+        }
+        let Some(deletes) = self.deletes else {
+            let keep = (0..rows.len()).map(|row| rows.kind(row) != RowKind::UpdateBefore);
+            let keep = BooleanArray::from(keep.collect::<Vec<_>>());
+            return Ok(Some(rows.filter(&keep)?));
+        };
+        self.keys.fill(&rows.batch, &self.key)?;
+        let bytes = batch_bytes(&rows.batch);
+        self.held_bytes += bytes;
+        self.queue.push_back(HeldBatch {
+            keep: vec![true; rows.len()],
+            rows,
+            hashes: Vec::new(),
+            waiting: 0,
+            round: self.rounds.newest,
+            bytes,
+        });
+        self.match_last_batch(deletes);
+        self.pop()
+    }
+
+    /// Lets the rows of the last batch replace retractions, and makes its own retractions wait.
+    fn match_last_batch(&mut self, deletes: Deletes) {
+        let last = self.queue.len() - 1;
+        let len = self.queue[last].rows.len();
+        for row in 0..len {
+            let (hash, key) = (self.keys.hashes[row], self.keys.key(row));
+            let is_same_key = |retraction: &Retraction| *retraction.key == *key;
+            let batch = &mut self.queue[last];
+            let kind = batch.rows.kind(row);
+            if kind.adds() {
+                if !self.waiting.is_empty()
+                    && let Ok(entry) = self.waiting.find_entry(spread(hash), is_same_key)
+                {
+                    let replaced = entry.remove().0;
+                    let its_batch = &mut self.queue[(replaced.batch - self.first_batch) as usize];
+                    its_batch.keep[replaced.row] = false;
+                    its_batch.waiting -= 1;
+                }
+                continue;
+            }
+            if kind == RowKind::Delete && deletes.are_final {
+                continue;
+            }
+            let is_replaced_at_once =
+                row + 1 < len && batch.rows.kind(row + 1).adds() && self.keys.key(row + 1) == key;
+            if is_replaced_at_once || self.waiting.find(spread(hash), is_same_key).is_some() {
+                batch.keep[row] = false;
+                continue;
+            }
+            let retraction = Retraction {
+                hash,
+                key: Short::from_slice(key),
+                batch: self.first_batch + last as u64,
+                row,
+            };
+            self.waiting
+                .insert_unique(spread(hash), retraction, |known| spread(known.hash));
+            batch.hashes.push(hash);
+            batch.waiting += 1;
+        }
+    }
+
+    /// Whether nothing can replace a retraction of the first batch any more.
+    fn is_first_complete(&self) -> bool {
+        self.queue.front().is_some_and(|first| {
+            first.waiting == 0 || first.round < self.rounds.oldest || self.first_batch < self.flushed_before
+        })
+    }
+
+    /// Whether [`Self::pop`] has a batch.
+    #[must_use]
+    pub fn has_more(&self) -> bool {
+        self.is_first_complete() || self.held_bytes > HELD_BYTES_MAX
+    }
+
+    /// The next batch that may be written.
+    ///
+    /// # Errors
+    /// If Arrow cannot filter the batch.
+    pub fn pop(&mut self) -> Result<Option<Rows>, OperatorError> {
+        let (has_more, is_complete) = (self.has_more(), self.is_first_complete());
+        let Some(mut batch) = self.queue.pop_front_if(|_| has_more) else {
+            return Ok(None);
+        };
+        if !is_complete {
+            self.notes.tell(WRITTEN_EARLY, batch.waiting as u64, || {
+                let mebibytes = HELD_BYTES_MAX >> 20;
+                format!(
+                    "more than {mebibytes} MiB of changes waited in one subtask; raise the sink's parallelism"
+                )
+            });
+        }
+        for hash in batch.hashes {
+            let is_of_batch =
+                |retraction: &Retraction| retraction.batch == self.first_batch && retraction.hash == hash;
+            if let Ok(entry) = self.waiting.find_entry(spread(hash), is_of_batch) {
+                entry.remove();
+            }
+        }
+        self.first_batch += 1;
+        self.held_bytes -= batch.bytes;
+        for kind in batch.rows.kinds.iter_mut().flatten().filter(|kind| !kind.adds()) {
+            *kind = RowKind::Delete;
+        }
+        Ok(Some(batch.rows.filter(&BooleanArray::from(batch.keep))?))
+    }
+
+    /// The rounds of the task's input have advanced.
+    pub fn on_rounds(&mut self, rounds: Rounds) {
+        self.rounds = rounds;
+    }
+
+    /// Tells the time. Returns when the buffer wants to be told again.
+    pub fn tick(&mut self, now_ms: u64) -> Option<Duration> {
+        self.deletes.filter(|deletes| !deletes.has_rounds)?;
+        self.rounds = self.rounds.of_source(now_ms);
+        self.rounds.oldest = self.rounds.newest.saturating_sub(ROUNDS_WAITED_BY_CLOCK);
+        (!self.queue.is_empty()).then_some(Duration::from_millis(ROUND_MS))
+    }
+
+    /// A barrier or the end of the input has come, so no update is under way: all rows may be written.
+    pub fn flush(&mut self) {
+        self.flushed_before = self.first_batch + self.queue.len() as u64;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use RowKind::{Delete, Insert, UpdateAfter, UpdateBefore};
+    use arrow::array::{ArrayRef, AsArray, Int32Array};
+    use arrow::datatypes::Int32Type;
+    use arrow::record_batch::RecordBatch;
+
+    type Change = (RowKind, i32);
+
+    fn buffer(feature_level: u32) -> UpsertBuffer {
+        let rule = RetractionRule::SinkDeletes {
+            deletes_are_final: false,
+        };
+        UpsertBuffer::new(&[0], &rule, feature_level, Arc::default())
+    }
+
+    /// Pushes changes, and returns all that may be written.
+    fn push(buffer: &mut UpsertBuffer, changes: &[Change]) -> Vec<Change> {
+        let (kinds, keys): (Vec<RowKind>, Vec<i32>) = changes.iter().copied().unzip();
+        let batch =
+            RecordBatch::try_from_iter([("k", Arc::new(Int32Array::from(keys)) as ArrayRef)]).unwrap();
+        let first = buffer.push(Rows::new(batch, kinds)).unwrap();
+        let mut written = Vec::new();
+        for rows in first
+            .into_iter()
+            .chain(std::iter::from_fn(|| buffer.pop().unwrap()))
+        {
+            let keys = rows.batch.column(0).as_primitive::<Int32Type>().values();
+            written.extend(keys.iter().enumerate().map(|(row, key)| (rows.kind(row), *key)));
+        }
+        written
+    }
+
+    #[test]
+    fn a_retraction_waits_for_its_round_and_later_rows_wait_behind_it() {
+        let mut buffer = buffer(ROUNDS);
+        buffer.on_rounds(Rounds { oldest: 3, newest: 5 });
+        assert_eq!(
+            push(&mut buffer, &[(Delete, 1), (UpdateBefore, 2), (Delete, 1)]),
+            []
+        );
+        buffer.on_rounds(Rounds { oldest: 5, newest: 6 });
+        assert_eq!(push(&mut buffer, &[(Insert, 3), (UpdateAfter, 1)]), []);
+        buffer.on_rounds(Rounds { oldest: 6, newest: 6 });
+        let wanted = [(Delete, 2), (Insert, 3), (UpdateAfter, 1)];
+        assert_eq!(push(&mut buffer, &[]), wanted);
+        assert_eq!(push(&mut buffer, &[(Insert, 2)]), [(Insert, 2)]);
+        assert!(buffer.waiting.is_empty() && buffer.held_bytes == 0);
+    }
+
+    #[test]
+    fn a_barrier_releases_everything() {
+        let mut buffer = buffer(ROUNDS);
+        assert_eq!(push(&mut buffer, &[(Delete, 1)]), []);
+        buffer.flush();
+        assert_eq!(push(&mut buffer, &[(Delete, 2)]), [(Delete, 1)]);
+    }
+
+    #[test]
+    fn without_rounds_a_retraction_waits_by_the_clock() {
+        let mut buffer = buffer(ROUNDS - 1);
+        assert_eq!(buffer.tick(50_000), None);
+        assert_eq!(push(&mut buffer, &[(Delete, 1)]), []);
+        assert!(buffer.tick(51_000).is_some() && !buffer.has_more());
+        buffer.tick(51_100);
+        assert_eq!(push(&mut buffer, &[]), [(Delete, 1)]);
+    }
+}

@@ -1,0 +1,136 @@
+//! The SinkMaterializer keeps the rows of each key of an upsert sink. It emits the newest, or a deletion when none is left.
+//!
+//! ```
+//! # use holdfast_worker::rehearsal::Example;
+//! let mut sink = Example::of("CREATE TABLE o (k INT, v INT, PRIMARY KEY (k) NOT ENFORCED) ROWS('');
+//!     INSERT INTO o SELECT * FROM a");
+//! assert_eq!(sink.rows("+I 1 5, +I 1 7"), "+I 1 7");
+//! assert_eq!(sink.rows("-D 1 7"), "+U 1 5");
+//! ```
+
+use super::versions::Versions;
+use super::{KeyedRows, Rule, describe_key};
+use crate::keys::column::{Column, Lane};
+use crate::keys::row::RowEncoder;
+use crate::state::StateError;
+use crate::state::table::Slot;
+use holdfast_dataflow::notes::Notes;
+use holdfast_dataflow::retractions::RetractionRule;
+use holdfast_dataflow::rows::{RowKind, Rows};
+use std::sync::Arc;
+
+const UNMATCHED: &str =
+    "retractions that matched no row of their key in an upsert sink, so the key was not deleted";
+const DUPLICATES: &str = "deletions after which an equal row remains under the key of an upsert sink";
+
+/// The rule of a [`holdfast_dataflow::operator::MaterializeSpec`].
+pub struct Materialize {
+    /// See [`RetractionRule::MaterializeByKey`].
+    by_key: bool,
+    /// See [`RetractionRule::MaterializeSourceRows`].
+    has_source_rows: bool,
+    notes: Arc<Notes>,
+}
+
+impl Materialize {
+    pub fn new(rule: &RetractionRule, notes: Arc<Notes>) -> Self {
+        Self {
+            by_key: matches!(rule, RetractionRule::MaterializeByKey),
+            has_source_rows: matches!(rule, RetractionRule::MaterializeSourceRows),
+            notes,
+        }
+    }
+
+    /// Removes the row that a retraction names by its `values`.
+    fn retract(
+        &self,
+        versions: &mut Versions,
+        values: &[u8],
+        rows: &Rows,
+        row: usize,
+        key: &[usize],
+    ) -> Result<(), StateError> {
+        let is_source_delete = self.has_source_rows && rows.kind(row) == RowKind::Delete;
+        if versions.remove(values) {
+            if is_source_delete && versions.newest() == Some(values) && key.len() < rows.batch.num_columns() {
+                self.notes.tell(DUPLICATES, 1, || {
+                    format!(
+                        "{}; if the source repeats rows, declare its PRIMARY KEY and set table.exec.source.cdc-events-duplicate",
+                        describe_key(&rows.batch, key, row)
+                    )
+                });
+            }
+        } else if is_source_delete && holds_only_key(rows, row, key)? {
+            versions.clear();
+        } else if versions.newest().is_some() {
+            self.notes.tell(UNMATCHED, 1, || {
+                format!(
+                    "{}; the row came before the job's first position, or its values have changed since, as a lookup's can",
+                    describe_key(&rows.batch, key, row)
+                )
+            });
+        }
+        Ok(())
+    }
+}
+
+/// Whether a row has NULL, zero or an empty text in every column outside the key, as the `before` image of a deletion has with
+/// PostgreSQL's default replica identity.
+fn holds_only_key(rows: &Rows, row: usize, key: &[usize]) -> Result<bool, StateError> {
+    let columns = rows.batch.columns().iter().enumerate();
+    for (_, array) in columns.filter(|(index, _)| !key.contains(index)) {
+        let column = Column::new(&array.slice(row, 1))?;
+        let is_blank = column.is_null(0)
+            || match &column.lane {
+                Lane::I64(values) => values[0] == 0,
+                Lane::F64(values) => values[0] == 0.0,
+                Lane::I128(values) => values[0] == 0,
+                Lane::Bool(values) => !values.value(0),
+                Lane::Bytes(offsets, data) => Lane::slice(offsets, data, 0).is_empty(),
+            };
+        if !is_blank {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+impl Rule for Materialize {
+    /// Adjacent changes of one key are emitted as one. All others keep their order.
+    fn apply(&self, state: &mut KeyedRows, rows: &Rows, slots: &[Slot]) -> Result<(), StateError> {
+        let encoder = RowEncoder::new(rows.batch.columns())?;
+        // An empty `before` stands for no row.
+        let (mut before, mut values) = (Vec::new(), Vec::new());
+        let mut first = 0;
+        for run in slots.chunk_by(|a, b| a == b) {
+            let versions = state.table.get_mut(run[0]);
+            before.clear();
+            before.extend_from_slice(versions.newest().unwrap_or_default());
+            for row in first..first + run.len() {
+                values.clear();
+                encoder.put(row, &mut values);
+                if self.by_key {
+                    versions.clear();
+                }
+                if rows.kind(row).adds() {
+                    versions.push(&values);
+                } else if !self.by_key {
+                    self.retract(versions, &values, rows, row, &state.key)?;
+                }
+            }
+            first += run.len();
+            // A key without rows is deleted even if the state never had one: the sink may have it from an earlier job, or from
+            // before the state expired.
+            let (row, kind) = match (versions.newest(), before.is_empty()) {
+                (Some(after), true) => (after, RowKind::Insert),
+                (Some(after), false) if *after == *before => continue,
+                (Some(after), false) => (after, RowKind::UpdateAfter),
+                (None, true) => (&values[..], RowKind::Delete),
+                (None, false) => (&before[..], RowKind::Delete),
+            };
+            state.decoder.push(row)?;
+            state.kinds.push(kind);
+        }
+        Ok(())
+    }
+}

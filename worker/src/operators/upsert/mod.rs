@@ -1,0 +1,112 @@
+//! Between upserts and changelogs. ChangelogNormalize, Recall and the SinkMaterializer keep whole rows by a key, and differ only
+//! in their [`Rule`]. [`UpsertBuffer`] is the part of an upsert sink that tells updates from deletions.
+
+mod buffer;
+mod materialize;
+mod normalize;
+mod recall;
+mod versions;
+
+pub use buffer::UpsertBuffer;
+pub(super) use materialize::Materialize;
+pub(super) use normalize::Normalize;
+pub(super) use recall::Recall;
+
+use super::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
+use crate::keys::canonical::KeyBatch;
+use crate::keys::row::RowDecoder;
+use crate::state::table::{Slot, Table};
+use crate::state::{Home, Restored, StateError};
+use arrow::datatypes::SchemaRef;
+use arrow::record_batch::RecordBatch;
+use arrow::util::display::array_value_to_string;
+use holdfast_common::CheckpointId;
+use holdfast_dataflow::connector::SinkTurn;
+use holdfast_dataflow::rows::{RowKind, Rows};
+use versions::Versions;
+
+/// What an operator does with a batch, given the slot of each row's key.
+pub(super) trait Rule: Send {
+    fn apply(&self, state: &mut KeyedRows, rows: &Rows, slots: &[Slot]) -> Result<(), StateError>;
+}
+
+/// The rows that an operator keeps, and those that it is about to emit.
+pub(super) struct KeyedRows {
+    key: Vec<usize>,
+    table: Table<Versions>,
+    decoder: RowDecoder,
+    kinds: Vec<RowKind>,
+}
+
+impl KeyedRows {
+    fn emit(&mut self, row: &[u8], kind: RowKind) -> Result<(), StateError> {
+        self.kinds.push(kind);
+        self.decoder.push(row)
+    }
+}
+
+/// An operator that emits the columns that it takes, and keeps rows by a key.
+pub(super) struct ByKey<R> {
+    rule: R,
+    state: KeyedRows,
+    schema: SchemaRef,
+    keys: KeyBatch,
+}
+
+impl<R> ByKey<R> {
+    pub(super) fn new(
+        rule: R,
+        key: &[usize],
+        ttl_ms: Option<i64>,
+        schema: SchemaRef,
+        home: &Home,
+    ) -> Result<Self, OperatorError> {
+        let state = KeyedRows {
+            key: key.to_vec(),
+            table: Table::new("versions", home, ttl_ms)?,
+            decoder: RowDecoder::new(schema.fields())?,
+            kinds: Vec::new(),
+        };
+        Ok(Self {
+            rule,
+            state,
+            schema,
+            keys: KeyBatch::default(),
+        })
+    }
+}
+
+impl<R: Rule> Operator for ByKey<R> {
+    fn on_rows(&mut self, _input: usize, rows: Rows, out: &mut dyn Collector) -> Result<(), OperatorError> {
+        self.keys.fill(&rows.batch, &self.state.key)?;
+        let slots = self.state.table.load(&self.keys)?;
+        self.rule.apply(&mut self.state, &rows, &slots)?;
+        self.state.table.settle()?;
+        let kinds = std::mem::take(&mut self.state.kinds);
+        let batch = batch_of(&self.schema, self.state.decoder.finish()?, kinds.len())?;
+        out.emit(Rows::new(batch, kinds))
+    }
+
+    fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+        let again = self.state.table.tick(now_ms);
+        self.state.table.tidy()?;
+        Ok(SinkTurn::Ready(again))
+    }
+
+    fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {
+        OperatorSnapshot::of(self.state.table.capture())
+    }
+
+    fn restore(&mut self, state: Restored<'_>) -> Result<(), OperatorError> {
+        Ok(self.state.table.restore(state)?)
+    }
+}
+
+/// The key of a row for a note, like `id = 7, region = eu`.
+fn describe_key(batch: &RecordBatch, key: &[usize], row: usize) -> String {
+    let part = |column: &usize| {
+        let value = array_value_to_string(batch.column(*column), row).unwrap_or_default();
+        format!("{} = {value}", batch.schema_ref().field(*column).name())
+    };
+    key.iter().map(part).collect::<Vec<_>>().join(", ")
+}

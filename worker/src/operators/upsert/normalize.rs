@@ -1,0 +1,96 @@
+//! ChangelogNormalize keeps the last row of each key, so that every retraction has the values that were emitted.
+//!
+//! ```
+//! # use holdfast_worker::rehearsal::Example;
+//! let mut source = Example::of("SELECT * FROM upserts");
+//! assert_eq!(source.rows("+U 1 5, +U 1 7, -D 1 null"), "+I 1 5, -U 1 5, +U 1 7, -D 1 7");
+//! ```
+
+use super::{KeyedRows, Rule, describe_key};
+use crate::keys::row::RowEncoder;
+use crate::state::StateError;
+use crate::state::table::Slot;
+use holdfast_common::features::UPSERT_RETRACTIONS;
+use holdfast_dataflow::notes::Notes;
+use holdfast_dataflow::retractions::RetractionRule;
+use holdfast_dataflow::rows::{RowKind, Rows};
+use std::sync::Arc;
+
+const UNKNOWN_KEYS: &str =
+    "deletions and retractions that were skipped because the job has no row of their key";
+
+/// The rule of a [`holdfast_dataflow::operator::NormalizeSpec`].
+pub struct Normalize {
+    /// Whether its consumers can delete a row by its key alone.
+    by_key: bool,
+    /// Whether they may drop a row because of its values, so that an update may have to delete it from the sink.
+    is_filtered: bool,
+    /// See [`RetractionRule::NormalizeBeforeJoin`].
+    is_before_join: bool,
+    /// The kind in which the deletion of a known row goes on. A filter lets every `-D` pass, since it may hold only the key, and
+    /// tests `-U`: this spares the sink deletions of rows that it never had.
+    known_delete: RowKind,
+    notes: Arc<Notes>,
+}
+
+impl Normalize {
+    pub fn new(rule: &RetractionRule, feature_level: u32, notes: Arc<Notes>) -> Self {
+        let is_filtered = matches!(rule, RetractionRule::NormalizeByKey { is_filtered: true });
+        Self {
+            by_key: matches!(rule, RetractionRule::NormalizeByKey { .. }),
+            is_filtered,
+            is_before_join: matches!(rule, RetractionRule::NormalizeBeforeJoin),
+            known_delete: match is_filtered && feature_level >= UPSERT_RETRACTIONS {
+                true => RowKind::UpdateBefore,
+                false => RowKind::Delete,
+            },
+            notes,
+        }
+    }
+}
+
+impl Rule for Normalize {
+    fn apply(&self, state: &mut KeyedRows, rows: &Rows, slots: &[Slot]) -> Result<(), StateError> {
+        let encoder = RowEncoder::new(rows.batch.columns())?;
+        let mut values = Vec::new();
+        for (row, slot) in slots.iter().enumerate() {
+            let kind = rows.kind(row);
+            let is_replaced = kind == RowKind::UpdateBefore
+                && slots.get(row + 1) == Some(slot)
+                && rows.kind(row + 1).adds();
+            let is_known = state.table.get(*slot).newest().is_some();
+            if is_replaced && (is_known || self.by_key && !self.is_filtered) {
+                continue;
+            }
+            let old = state.table.get_mut(*slot).pop();
+            values.clear();
+            encoder.put(row, &mut values);
+            match (old, kind.adds()) {
+                (Some(old), false) => state.emit(&old, self.known_delete)?,
+                (None, false) if self.by_key || self.is_before_join && kind == RowKind::Delete => state.emit(&values, RowKind::Delete)?,
+                (None, false) => self.notes.tell(UNKNOWN_KEYS, 1, || {
+                    format!(
+                        "{}; the row came before the job's first position, has expired by table.exec.state.ttl, or was deleted twice",
+                        describe_key(&rows.batch, &state.key, row)
+                    )
+                }),
+                (None, true) => {
+                    // The sink may hold an expired row of this key, and the filter may drop the row that replaces it.
+                    if self.is_filtered && state.table.expires() {
+                        state.emit(&values, RowKind::Delete)?;
+                    }
+                    state.emit(&values, RowKind::Insert)?;
+                }
+                (Some(old), true) if *old == *values && !state.table.expires() => {}
+                (Some(old), true) => {
+                    state.emit(&old, RowKind::UpdateBefore)?;
+                    state.emit(&values, RowKind::UpdateAfter)?;
+                }
+            }
+            if kind.adds() {
+                state.table.get_mut(*slot).push(&values);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,281 @@
+//! What an upsert sink receives: every deletion, no deletion for an update that keeps its key, and changes in their order.
+#![allow(clippy::unwrap_used)]
+
+use holdfast_common::features::FEATURE_LEVEL;
+use holdfast_worker::rehearsal::tables::fold;
+use holdfast_worker::rehearsal::{Backend, Rehearsal};
+
+const TABLES: &str = "
+CREATE TABLE orders (id INT, customer INT, PRIMARY KEY (id) NOT ENFORCED)
+  WITH ('connector' = 'rows', 'fed' = 'retract', 'changelog' = 'retract');
+CREATE TABLE customers (id INT, name STRING, PRIMARY KEY (id) NOT ENFORCED)
+  WITH ('connector' = 'rows', 'fed' = 'retract', 'changelog' = 'retract');
+CREATE TABLE keyless (id INT, customer INT) WITH ('connector' = 'rows', 'fed' = 'retract');
+CREATE TABLE upserts (id INT, customer INT, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'rows', 'fed' = 'upsert');
+CREATE TABLE numbers (id BIGINT, n BIGINT, PRIMARY KEY (id) NOT ENFORCED) ROWS('');
+CREATE TABLE names (id INT, name STRING, PRIMARY KEY (id) NOT ENFORCED) ROWS('');
+CREATE VIEW timed_orders AS SELECT *, PROCTIME() AS now FROM orders;
+";
+/// Jobs that an earlier release has submitted keep their plan.
+const PLAN_LEVELS: [u32; 2] = [2, FEATURE_LEVEL];
+const LOOKUP: &str = "timed_orders o JOIN customers FOR SYSTEM_TIME AS OF o.now AS c ON o.customer = c.id";
+
+/// A job that takes no checkpoints, so that no barrier releases a deletion.
+struct Job(Rehearsal);
+
+impl Job {
+    fn start(script: &str, plan_level: u32, parallelism: usize, seed: u64) -> Self {
+        let mut job = Rehearsal::new(&format!("{TABLES}{script}"), seed);
+        job.settings
+            .set("pipeline.plan-level", &plan_level.to_string())
+            .unwrap();
+        job.start(parallelism, Backend::Named("hashmap")).unwrap();
+        Self(job)
+    }
+
+    /// Feeds a table and returns what the sink receives. Time passes while the tasks work in a random order.
+    fn feed(&mut self, table: &str, rows: &str) -> Vec<String> {
+        self.0.tables.feed(table, rows);
+        for _ in 0..40 {
+            self.0.step().unwrap();
+            self.0.wait(self.0.roll(2) as u64 * 100);
+        }
+        self.0.rest().unwrap();
+        self.0.wait(100);
+        self.0.rest().unwrap();
+        self.0.tables.take_written()
+    }
+}
+
+fn deletions(changes: &[String]) -> usize {
+    changes.iter().filter(|change| change.starts_with('-')).count()
+}
+
+#[test]
+fn an_update_of_more_rows_than_a_batch_deletes_none() {
+    let orders: Vec<String> = (0..6000).map(|id| format!("{id} 7")).collect();
+    for (parallelism, join) in [(1, "JOIN"), (3, "LEFT JOIN")] {
+        let query = format!(
+            "INSERT INTO names SELECT o.id, c.name FROM orders o {join} customers c ON o.customer = c.id"
+        );
+        let mut job = Job::start(&query, FEATURE_LEVEL, parallelism, 1);
+        let mut changes = job.feed("orders", &orders.join(","));
+        changes.extend(job.feed("customers", "+I 7 old"));
+        changes.extend(job.feed("customers", "-U 7 old, +U 7 new"));
+        assert_eq!(deletions(&changes), 0, "{join}");
+        let rows = fold(&changes, Some(1)).unwrap();
+        assert_eq!(rows.iter().filter(|row| row.ends_with(" new")).count(), 6000);
+        assert_eq!(job.feed("orders", "-D 5 7"), ["-D 5 new"]);
+    }
+}
+
+#[test]
+fn an_update_whose_halves_take_different_subtasks_deletes_nothing() {
+    let mini_batch = "SET 'table.exec.mini-batch.enabled' = 'true'; SET 'table.exec.mini-batch.size' = '2';
+        SET 'table.exec.mini-batch.allow-latency' = '300 ms';";
+    let two_levels = "INSERT INTO numbers SELECT n, MAX(customer)
+        FROM (SELECT customer, COUNT(*) AS n FROM orders GROUP BY customer) GROUP BY n";
+    let queries = [
+        "INSERT INTO names SELECT o.id, c.name FROM orders o JOIN customers c ON o.customer = c.id",
+        "INSERT INTO names SELECT o.id, c.name FROM orders o LEFT JOIN customers c ON o.customer = c.id AND c.id < 4",
+        "INSERT INTO numbers SELECT id, SUM(customer) FROM orders GROUP BY id",
+        "INSERT INTO numbers SELECT id, customer FROM orders WHERE customer < 100",
+        "INSERT INTO numbers SELECT n, customer
+            FROM (SELECT *, ROW_NUMBER() OVER (ORDER BY customer) AS n FROM orders) WHERE n <= 3",
+        two_levels,
+        &format!("{mini_batch} {two_levels}"),
+    ];
+    for (seed, query) in (0..).zip(queries) {
+        for level in PLAN_LEVELS {
+            let mut job = Job::start(query, level, 3, seed);
+            job.feed("customers", "0 a, 1 b, 2 c, 3 d, 4 e, 5 f, 6 g, 7 h, 8 i");
+            job.feed("orders", "1 0");
+            let mut changes = Vec::new();
+            for customer in 0..8 {
+                changes.extend(job.feed("orders", &format!("-U 1 {customer}, +U 1 {}", customer + 1)));
+            }
+            assert!(
+                !changes.is_empty() && deletions(&changes) == 0,
+                "level {level}: {query}: {changes:?}"
+            );
+            let mut changes = job.feed("orders", "-D 1 8");
+            // Mini-batches take their time.
+            changes.extend((0..3).flat_map(|_| job.feed("orders", "")));
+            assert_eq!(deletions(&changes), 1, "level {level}: {query}");
+        }
+    }
+}
+
+#[test]
+fn changes_of_different_keys_keep_their_order() {
+    for level in PLAN_LEVELS {
+        for filter in ["", "WHERE customer > 0"] {
+            let query = format!("INSERT INTO numbers SELECT * FROM orders {filter}");
+            let mut job = Job::start(&query, level, 1, 0);
+            job.feed("orders", "1 10, 2 20, 3 30");
+            let swap = "-U 1 10, +U 1 99, -U 2 20, +U 2 10, -U 1 99, +U 1 20, -D 3 30, +I 4 30";
+            let wanted = ["+U 1 99", "+U 2 10", "+U 1 20", "-D 3 30", "+I 4 30"];
+            assert_eq!(job.feed("orders", swap), wanted, "{query}");
+        }
+    }
+}
+
+#[test]
+fn a_deletion_reaches_the_sink_by_its_key() {
+    let filter = "INSERT INTO numbers SELECT id, 100 / customer FROM orders WHERE 100 / customer > 5";
+    let lookup = format!("INSERT INTO names SELECT o.id, c.name FROM {LOOKUP}");
+    // What a job reads, in batches, and the rows that it leaves in a table that an earlier job has filled with `9 9`.
+    let cases: &[(&str, &str, &[&str], &[&str])] = &[
+        (
+            "INSERT INTO numbers SELECT * FROM orders",
+            "orders",
+            &["1 5", "-U 1 5, +U 2 5"],
+            &["2 5", "9 9"],
+        ),
+        (
+            "INSERT INTO numbers SELECT id, 100 / customer FROM orders",
+            "orders",
+            &["-D 9 0, +I 1 5"],
+            &["1 20"],
+        ),
+        (filter, "orders", &["-D 9 9"], &[]),
+        (filter, "orders", &["-U 9 9, +U 9 50"], &[]),
+        (
+            filter,
+            "orders",
+            &["1 5, 2 5, 3 5", "-D 1 null, -D 2 0"],
+            &["3 20", "9 9"],
+        ),
+        (filter, "orders", &["1 5", "1 5", "-D 1 5"], &["9 9"]),
+        (filter, "orders", &["+I 9 9, -D 9 9"], &[]),
+        (&lookup, "orders", &["-D 9 null"], &[]),
+        (&lookup, "orders", &["-U 9 9, +U 9 8"], &[]),
+        (
+            "INSERT INTO numbers SELECT * FROM upserts",
+            "upserts",
+            &["-D 9 null"],
+            &[],
+        ),
+        (
+            "INSERT INTO numbers SELECT * FROM upserts WHERE customer > 1",
+            "upserts",
+            &["-D 9 null"],
+            &[],
+        ),
+        (
+            "INSERT INTO numbers SELECT * FROM keyless",
+            "keyless",
+            &["1 5", "-D 1 null, -D 9 9"],
+            &[],
+        ),
+        (
+            "INSERT INTO numbers SELECT customer, id FROM orders",
+            "orders",
+            &["-D 1 9"],
+            &[],
+        ),
+    ];
+    for (query, table, batches, wanted) in cases {
+        for (level, parallelism) in PLAN_LEVELS.into_iter().zip([1, 2]) {
+            let mut job = Job::start(query, level, parallelism, 0);
+            let mut changes = vec!["+I 9 9".to_owned()];
+            changes.extend(batches.iter().flat_map(|batch| job.feed(table, batch)));
+            assert_eq!(
+                fold(&changes, Some(1)).unwrap(),
+                *wanted,
+                "level {level}: {query}: {batches:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_row_that_the_filter_has_dropped_is_not_deleted() {
+    let mut job = Job::start(
+        "INSERT INTO numbers SELECT * FROM orders WHERE customer > 5 AND id < 10",
+        FEATURE_LEVEL,
+        1,
+        0,
+    );
+    assert_eq!(
+        job.feed("orders", "+I 1 1, -U 1 1, +U 1 2, -D 1 2, -D 10 null"),
+        [""; 0]
+    );
+}
+
+#[test]
+fn a_row_leaves_the_sink_after_its_state_has_expired() {
+    for (table, change) in [
+        ("orders", "-U 1 9, +U 1 2"),
+        ("upserts", "+U 1 2"),
+        ("upserts", "-D 1 null"),
+    ] {
+        for level in PLAN_LEVELS {
+            let query = format!(
+                "SET 'table.exec.state.ttl' = '1 min'; INSERT INTO numbers SELECT * FROM {table} WHERE customer > 5"
+            );
+            let mut job = Job::start(&query, level, 1, 0);
+            let mut changes = job.feed(table, "+I 1 9");
+            assert_eq!(changes, ["+I 1 9"]);
+            job.0.wait(120_000);
+            changes.extend(job.feed(table, change));
+            assert_eq!(fold(&changes, Some(1)).unwrap(), [""; 0], "{query}: {change}");
+        }
+    }
+}
+
+#[test]
+fn a_row_leaves_the_sink_after_its_lookup_has_changed() {
+    let by_key =
+        format!("INSERT INTO names SELECT o.id, c.name FROM {LOOKUP} WHERE o.id + CHAR_LENGTH(c.name) < 5");
+    let counted =
+        format!("INSERT INTO numbers SELECT CHAR_LENGTH(c.name), COUNT(*) FROM {LOOKUP} GROUP BY c.name");
+    for (query, level) in [(&by_key, 2), (&by_key, FEATURE_LEVEL), (&counted, FEATURE_LEVEL)] {
+        for change in ["-D 1 7", "-U 1 7, +U 1 8"] {
+            let mut job = Job::start(query, level, 2, 0);
+            job.0.tables.feed("customers", "7 old");
+            let mut changes = job.feed("orders", "+I 1 7");
+            assert_eq!(changes.len(), 1);
+            job.0.tables.replace("customers", "7 renamed");
+            changes.extend(job.feed("orders", change));
+            assert_eq!(fold(&changes, Some(1)).unwrap(), [""; 0], "{query}: {change}");
+        }
+    }
+}
+
+#[test]
+fn the_deletion_of_an_unknown_row_passes_a_join() {
+    for table in ["orders", "upserts"] {
+        for level in PLAN_LEVELS {
+            let query = format!(
+                "INSERT INTO names SELECT o.id, c.name FROM {table} o JOIN customers c ON o.customer = c.id"
+            );
+            let mut job = Job::start(&query, level, 2, 0);
+            job.feed("customers", "7 ann");
+            let changes = job.feed(table, "-D 1 7, -D 2 null");
+            assert_eq!(deletions(&changes), 2, "level {level}: {query}: {changes:?}");
+        }
+    }
+}
+
+#[test]
+fn what_cannot_be_decided_is_counted() {
+    let counted =
+        format!("INSERT INTO numbers SELECT CHAR_LENGTH(c.name), COUNT(*) FROM {LOOKUP} GROUP BY c.name");
+    let copy = "INSERT INTO numbers SELECT * FROM keyless";
+    let sums = "INSERT INTO numbers SELECT customer, COUNT(*) FROM upserts GROUP BY customer";
+    for (query, table, rows, wanted) in [
+        (sums, "upserts", "-D 1 null", "the job has no row of their key"),
+        (copy, "keyless", "+I 1 5, -D 1 6", "matched no row of their key"),
+        (copy, "keyless", "+I 1 5, +I 1 5, -D 1 5", "an equal row remains"),
+        (&counted, "orders", "+I 1 7, -D 1 7", "repeated their lookup"),
+    ] {
+        let mut job = Job::start(query, 2, 1, 0);
+        job.feed(table, rows);
+        let notes = job.0.notes();
+        assert!(
+            matches!(&notes[..], [note] if note.what.contains(wanted) && note.count == 1),
+            "{query}: {notes:?}"
+        );
+    }
+}
