@@ -293,7 +293,9 @@ impl EnvelopeReader {
         self.rules
             .check_before(image(rows, row))
             .map_err(Trouble::Refused)?;
-        if self.rules.needs_whole_before() && self.options.envelope.body == Body::BeforeAndAfter {
+        let may_be_wrong = self.rules.needs_whole_before()
+            || (kind == RowKind::Delete && self.rules.has_blank_key(image(rows, row)));
+        if may_be_wrong && self.options.envelope.body == Body::BeforeAndAfter {
             // An update's `before` is mostly complete or absent, and its decoded columns are quicker to look at.
             let is_blank = |index: &usize| images::is_blank(&rows.columns.columns[*index], row);
             let missing = usize::try_from(rows.missing_fields - missing).unwrap_or(usize::MAX);

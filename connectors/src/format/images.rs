@@ -112,6 +112,12 @@ impl ImageRules {
         !self.retracts_by_key() && !self.others.is_empty()
     }
 
+    /// Whether the key is all zero or empty, as it is when the table's key is not the database's replica identity.
+    pub(super) fn has_blank_key(&self, before: Image<'_>) -> bool {
+        let is_blank = |index: &usize| is_blank(&before.columns[*index], before.row);
+        !self.key.is_empty() && self.key.iter().all(is_blank)
+    }
+
     pub(super) fn is_key(&self, name: &[u8]) -> bool {
         self.options.key.iter().any(|key| key.as_bytes() == name)
     }

@@ -134,12 +134,13 @@ impl Unwrapping {
     /// Refuses a `before` that the query cannot use, and says whether one that it takes looks incomplete.
     fn check_before(&self, before: Image<'_>) -> Result<bool, String> {
         self.check_not_null(before, |column| self.rules.key.contains(&column))?;
-        if !self.rules.needs_whole_before() {
+        if self.rules.needs_whole_before() {
+            self.check_not_null(before, |_| true)
+                .map_err(|_| images::incomplete_before("lacks a NOT NULL column"))?;
+            self.rules.check_before(before)?;
+        } else if !self.rules.has_blank_key(before) {
             return Ok(false);
         }
-        self.check_not_null(before, |_| true)
-            .map_err(|_| images::incomplete_before("lacks a NOT NULL column"))?;
-        self.rules.check_before(before)?;
         let others = || {
             let named = self.table.fields().iter().zip(before.columns);
             named.filter(|(field, _)| !self.rules.is_key(field.name().as_bytes()))

@@ -526,3 +526,13 @@ fn a_toast_placeholder_in_a_plain_row_is_reported() {
         assert!(outcome.warnings.contains("TOAST"), "{}", outcome.warnings);
     }
 }
+
+#[test]
+fn a_delete_that_lacks_the_declared_key_is_reported() {
+    for form in ENVELOPES {
+        let mut table = table(&[("state", D::Utf8), ("quantity", D::Int32)]);
+        (table.primary_key, table.retracts_by_key) = (vec![1], true);
+        let outcome = replay("postgres/orders", form, &table, &[]);
+        assert!(outcome.warnings.contains("REPLICA IDENTITY FULL"), "{outcome:?}");
+    }
+}
