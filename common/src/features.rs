@@ -12,6 +12,7 @@
 //! | 3 | NaN and the infinities can be retracted from sums ([`NON_FINITE_SUMS`]) |
 //! | 3 | the log says that a job stands still at a permanent error ([`STANDSTILL`]) |
 //! | 3 | tasks announce rounds ([`ROUNDS`]); upsert sinks delete for a lone `-U` ([`UPSERT_RETRACTIONS`]); new jobs keep more state for their retractions ([`EXACT_RETRACTIONS`]) |
+//! | 3 | Kafka positions have topic id and leader epoch; transaction marks have no offset ([`KAFKA_TOPIC_IDS`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 3;
@@ -30,6 +31,10 @@ pub const EXACT_EXPRESSIONS: u32 = 3;
 
 /// From this level on large keyed state lies in objects beside a subtask's part, which checkpoints share.
 pub const KEYED_OBJECTS: u32 = 2;
+
+/// From this level on Kafka positions store topic id and leader epoch, the leader has a job's last offsets committed, and the
+/// mark of a transaction is stored as metadata.
+pub const KAFKA_TOPIC_IDS: u32 = 3;
 
 /// From this level on the log knows permanent errors, and a job stands still at one that repeats.
 pub const STANDSTILL: u32 = 3;

@@ -293,6 +293,15 @@ impl Source for Deferred<Arc<dyn Source>> {
         Ok(Box::new(reader.hiding_in(&rejections)))
     }
 
+    fn commits_offsets(&self) -> bool {
+        self.planned.commits_offsets()
+    }
+
+    fn commit_offsets(&self, splits: &[SplitState]) -> Outcome<()> {
+        self.run(|table| self.connectors.source(table)?.commit_offsets(splits))
+            .map(drop)
+    }
+
     fn has_lookup(&self) -> Outcome<bool> {
         self.planned.has_lookup()
     }
@@ -381,6 +390,10 @@ impl SourceReader for Discreet<Box<dyn SourceReader>> {
 
     fn splits_from(&self, first: usize) -> Vec<String> {
         self.inner.splits_from(first)
+    }
+
+    fn continued_from(&self) -> Option<String> {
+        self.inner.continued_from()
     }
 
     fn is_spare(&self) -> bool {

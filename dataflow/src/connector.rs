@@ -107,6 +107,20 @@ pub trait Source: Send + Sync {
         restored: Vec<SplitState>,
     ) -> Result<Box<dyn SourceReader>, ConnectorError>;
 
+    /// Whether the input's server keeps offsets that another job can continue from.
+    fn commits_offsets(&self) -> bool {
+        false
+    }
+
+    /// Stores the positions of a job's last checkpoint there, after the sinks have committed it. Idempotent; runs on any
+    /// worker, and may block.
+    ///
+    /// # Errors
+    /// [`ConnectorError::Io`] is retried; anything else is logged.
+    fn commit_offsets(&self, _splits: &[SplitState]) -> Result<(), ConnectorError> {
+        Ok(())
+    }
+
     /// Whether it has [`Self::lookup`]. Planning asks this of the table of a lookup join.
     ///
     /// # Errors
@@ -275,6 +289,12 @@ pub trait SourceReader: Send {
     /// ones only.
     fn splits_from(&self, first: usize) -> Vec<String> {
         self.splits().into_iter().skip(first).collect()
+    }
+
+    /// Of a reader without a checkpoint that starts after the records that an earlier job has read: where it starts, and
+    /// the option that reads them again.
+    fn continued_from(&self) -> Option<String> {
+        None
     }
 
     /// Whether other subtasks have all splits. Such a subtask does not hold event time back, even without an idle timeout.

@@ -210,6 +210,22 @@ impl JobGraph {
         self.edges.iter().filter(move |edge| edge.from == id)
     }
 
+    /// The first operator in or downstream of a vertex that keeps state from its input rows.
+    #[must_use]
+    pub fn stateful_from(&self, first: &Vertex) -> Option<&OperatorNode> {
+        let mut reached = vec![first.id];
+        // Vertices are in topological order.
+        for vertex in &self.vertices {
+            if self.inputs(vertex.id).any(|edge| reached.contains(&edge.from)) {
+                reached.push(vertex.id);
+            }
+        }
+        let vertices = self.vertices.iter().filter(|vertex| reached.contains(&vertex.id));
+        vertices
+            .flat_map(|vertex| &vertex.chain)
+            .find(|node| node.spec.is_stateful() && !matches!(node.spec, OperatorSpec::Source(_)))
+    }
+
     /// Every table that is written, with the uid of its committables: the sinks, then the dead-letter tables.
     pub fn sinks(&self) -> impl Iterator<Item = (String, &TableSpec)> {
         let nodes = || self.vertices.iter().flat_map(|v| &v.chain);

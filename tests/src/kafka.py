@@ -3,7 +3,7 @@ import json
 import sys
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic
 
 broker, command, topic, argument = sys.argv[1:]
 client = {"bootstrap.servers": broker}
@@ -43,7 +43,10 @@ elif command == "consume":
         }))
 else:
     admin, number = AdminClient(client), int(argument)
+    limit = ConfigEntry("max.message.bytes", argument, incremental_operation=AlterConfigOpType.SET)
     futures = {
+        "delete": lambda: admin.delete_topics([topic]),
+        "limit": lambda: admin.incremental_alter_configs([ConfigResource("topic", topic, incremental_configs=[limit])]),
         "create": lambda: admin.create_topics([NewTopic(topic, number)]),
         "grow": lambda: admin.create_partitions([NewPartitions(topic, number)]),
         "trim": lambda: admin.delete_records([TopicPartition(topic, 0, number)]),

@@ -5,7 +5,7 @@
 
 use crate::binary;
 use crate::wait::{self, LATER};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::process::Command;
 
@@ -18,15 +18,15 @@ pub struct Kafka {
 }
 
 impl Kafka {
-    /// The broker that the environment names. Without one it says that the test is skipped.
-    #[must_use]
-    pub fn from_env() -> Option<Self> {
-        let variable = |name| std::env::var(name).ok();
-        let found = variable("HOLDFAST_KAFKA").zip(variable("HOLDFAST_PYTHON"));
-        if found.is_none() {
-            println!("    skipped: HOLDFAST_KAFKA and HOLDFAST_PYTHON name no broker and no client");
-        }
-        found.map(|(broker, python)| Self { broker, python })
+    /// The broker that the environment names.
+    pub fn from_env() -> Result<Self> {
+        let variable = |name| {
+            std::env::var(name).with_context(|| format!("this test needs {name}; see CONTRIBUTING.md"))
+        };
+        Ok(Self {
+            broker: variable("HOLDFAST_KAFKA")?,
+            python: variable("HOLDFAST_PYTHON")?,
+        })
     }
 
     /// A name that no other run of the tests has.
@@ -52,6 +52,16 @@ impl Kafka {
     /// Creates a topic.
     pub fn create(&self, topic: &str, partitions: u32) -> Result<()> {
         self.run("create", topic, &partitions.to_string()).map(drop)
+    }
+
+    /// Deletes a topic.
+    pub fn delete(&self, topic: &str) -> Result<()> {
+        self.run("delete", topic, "0").map(drop)
+    }
+
+    /// Sets a topic's `max.message.bytes`.
+    pub fn limit_batches(&self, topic: &str, bytes: u32) -> Result<()> {
+        self.run("limit", topic, &bytes.to_string()).map(drop)
     }
 
     /// Adds partitions until the topic has so many.

@@ -424,6 +424,7 @@ pub fn graph(parallelism: u32, slide_ms: i64, size_ms: i64, delay_ms: i64) -> Jo
         schema,
     };
     let source = SourceSpec {
+        commits_offsets: false,
         changes: false,
         table: table("input", Input::schema()),
         computed: None,

@@ -22,11 +22,16 @@ const IDLE_CONNECTIONS_MAX: usize = 16;
 /// Coordinators that are remembered. Every attempt of a job brings new names.
 const COORDINATORS_MAX: usize = 10_000;
 
+/// Tells a topic from earlier ones of the same name.
+pub type TopicId = uuid::Uuid;
+
 /// A topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topic {
     /// Its name.
     pub name: String,
+    /// Brokers before 2.8 have none.
+    pub id: Option<TopicId>,
     /// Its partitions by number.
     pub partitions: Vec<Partition>,
 }
@@ -38,6 +43,8 @@ pub struct Partition {
     pub index: i32,
     /// The broker that leads it; -1 if there is none now.
     pub leader: i32,
+    /// Grows with each election. Some brokers do not report it.
+    pub leader_epoch: Option<i32>,
 }
 
 /// Whose coordinator is asked.
@@ -188,10 +195,12 @@ impl Cluster {
                 partitions.push(Partition {
                     index,
                     leader: told.1,
+                    leader_epoch: (told.0 >= 0).then_some(told.0),
                 });
             }
             partitions.sort_unstable_by_key(|p| p.index);
-            topics.push(Topic { name, partitions });
+            let id = (!topic.topic_id.is_nil()).then_some(topic.topic_id);
+            topics.push(Topic { name, id, partitions });
         }
         Ok(topics)
     }
@@ -245,9 +254,38 @@ impl Cluster {
         newest: i16,
         wait: Duration,
     ) -> Result<R::Response, Error> {
-        let address = self.known().brokers.get(&id).cloned();
+        self.ask(&self.address_of(id)?, request, newest, wait).await
+    }
+
+    /// As [`Self::ask_broker`], for requests that count against a quota. Also returns for how long the broker throttles
+    /// this client. It reads nothing from the connection in that time, so other calls use another one.
+    pub(crate) async fn ask_throttled<R: Request>(
+        &self,
+        id: i32,
+        request: &R,
+        newest: i16,
+        wait: Duration,
+        throttle_ms: fn(&R::Response) -> i32,
+    ) -> Result<(R::Response, Duration), Error> {
+        let mut connection = self.connection(&self.address_of(id)?).await?;
+        let answer = self.call(&mut connection, request, newest, wait).await?;
+        let throttle = Duration::from_millis(u64::try_from(throttle_ms(&answer)).unwrap_or(0));
+        connection.mute(throttle);
+        self.release(connection);
+        Ok((answer, throttle))
+    }
+
+    /// Whether a broker knows a kind of request.
+    pub(crate) async fn supports<R: Request>(&self, id: i32) -> Result<bool, Error> {
+        let connection = self.connection(&self.address_of(id)?).await?;
+        let supported = connection.supports::<R>();
+        self.release(connection);
+        Ok(supported)
+    }
+
+    fn address_of(&self, id: i32) -> Result<String, Error> {
         let gone = || Error::Unreachable("a partition has no leader among Kafka's brokers now".to_owned());
-        self.ask(&address.ok_or_else(gone)?, request, newest, wait).await
+        self.known().brokers.get(&id).cloned().ok_or_else(gone)
     }
 
     async fn ask<R: Request>(
@@ -264,7 +302,8 @@ impl Cluster {
     async fn connection(&self, address: &str) -> Result<Connection, Error> {
         let kept = self.known().idle.get_mut(address).and_then(|idle| {
             idle.retain(Connection::is_fresh);
-            idle.pop()
+            let newest = idle.iter().rposition(|connection| !connection.is_muted())?;
+            Some(idle.remove(newest))
         });
         if let Some(connection) = kept {
             return Ok(connection);
@@ -281,16 +320,31 @@ impl Cluster {
         newest: i16,
         wait: Duration,
     ) -> Result<R::Response, Error> {
+        let answer = self.call(&mut connection, request, newest, wait).await?;
+        self.release(connection);
+        Ok(answer)
+    }
+
+    async fn call<R: Request>(
+        &self,
+        connection: &mut Connection,
+        request: &R,
+        newest: i16,
+        wait: Duration,
+    ) -> Result<R::Response, Error> {
         let deadline = self.settings().request_timeout.saturating_add(wait);
         let answer = connection.call(request, newest, deadline).await;
-        let answer = answer.inspect_err(|_| self.distrust(connection.address()))?;
+        answer.inspect_err(|_| self.distrust(connection.address()))
+    }
+
+    /// Keeps a connection for later calls.
+    fn release(&self, connection: Connection) {
         let mut known = self.known();
         known.silent.remove(connection.address());
         let idle = known.idle.entry(connection.address().to_owned()).or_default();
         if idle.len() < IDLE_CONNECTIONS_MAX {
             idle.push(connection);
         }
-        Ok(answer)
     }
 
     fn distrust(&self, address: &str) {

@@ -100,6 +100,7 @@ pub(crate) struct Connection {
     used: Instant,
     /// From when on a new connection, with a new login, takes its place.
     retires: Option<Instant>,
+    muted_until: Instant,
 }
 
 impl Connection {
@@ -128,6 +129,7 @@ impl Connection {
                 correlation: 0,
                 used: Instant::now(),
                 retires: None,
+                muted_until: Instant::now(),
             };
             // Version 0 is understood by every broker, and has all that is asked for.
             for api in connection
@@ -180,6 +182,19 @@ impl Connection {
         self.used.elapsed() < IDLE_MAX && self.retires.is_none_or(|at| Instant::now() < at)
     }
 
+    /// The broker reads no request for this long, to enforce a quota.
+    pub(crate) fn mute(&mut self, throttle: Duration) {
+        self.muted_until = Instant::now() + throttle;
+    }
+
+    pub(crate) fn is_muted(&self) -> bool {
+        Instant::now() < self.muted_until
+    }
+
+    pub(crate) fn supports<R: Request>(&self) -> bool {
+        self.version::<R>(i16::MAX).is_ok()
+    }
+
     pub(crate) fn address(&self) -> &str {
         &self.address
     }
@@ -193,7 +208,7 @@ impl Connection {
         match theirs.map(|theirs| ours.intersect(theirs)) {
             Some(both) if !both.is_empty() => Ok(both.max),
             _ => Err(Error::Settings(format!(
-                "Kafka at {} does not speak request {} in versions {} to {}; Holdfast needs Kafka 2.4, and 3.0 for exactly-once",
+                "Kafka at {} does not speak request {} in versions {} to {}; Holdfast needs Kafka 2.4 or later",
                 self.address,
                 R::KEY,
                 ours.min,

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 #[derive(Debug)]
 pub struct Cursor {
     rest: Bytes,
-    end_offset: Option<i64>,
+    end: Option<(i64, Option<i32>)>,
     /// The batch that is being read, and the place of its next record.
     current: Option<(Batch, usize)>,
     /// Aborted transactions that are still to come, as producer and first offset, the nearest last.
@@ -22,7 +22,7 @@ impl Cursor {
     pub(crate) fn new(records: Bytes, mut aborted: Vec<(i64, i64)>) -> Self {
         aborted.sort_unstable_by_key(|(_, first)| std::cmp::Reverse(*first));
         Self {
-            end_offset: whole_batches(&records),
+            end: whole_batches(&records),
             rest: records,
             current: None,
             coming: aborted,
@@ -33,7 +33,13 @@ impl Cursor {
     /// Where the next fetch begins; `None` if this one brought no batch.
     #[must_use]
     pub fn end_offset(&self) -> Option<i64> {
-        self.end_offset
+        self.end.map(|(offset, _)| offset)
+    }
+
+    /// The leader epoch of the last batch, if there is one and it has one.
+    #[must_use]
+    pub fn end_epoch(&self) -> Option<i32> {
+        self.end?.1
     }
 
     /// Bytes of the batches that have not had their turn.

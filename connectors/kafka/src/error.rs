@@ -19,6 +19,12 @@ pub enum Error {
     /// Settings that no repetition mends: a wrong password, an unknown certificate, a broker that is too old.
     #[error("{0}")]
     Settings(String),
+    /// Records that are needed are no longer in the log.
+    #[error("{0}")]
+    DataLoss(String),
+    /// A request was not sent, since the broker would close the connection at its size.
+    #[error("{0}")]
+    TooLarge(String),
     /// Bytes that are no Kafka, or damaged.
     #[error("{0}")]
     Damaged(String),
@@ -51,7 +57,7 @@ impl Error {
             Self::Refused { code, .. } => {
                 code.is_retriable() || *code == ResponseError::ConcurrentTransactions
             }
-            Self::Settings(_) | Self::Damaged(_) => false,
+            Self::Settings(_) | Self::DataLoss(_) | Self::TooLarge(_) | Self::Damaged(_) => false,
         }
     }
 }

@@ -6,9 +6,12 @@
 
 mod cluster;
 mod compression;
+mod configs;
 mod connection;
 mod cursor;
 mod error;
+mod groups;
+mod legacy;
 mod oauth;
 mod produce;
 mod read;
@@ -17,15 +20,17 @@ mod sasl;
 mod security;
 mod transaction;
 
-pub use cluster::{Cluster, Partition, Topic, pause};
+pub use cluster::{Cluster, Partition, Topic, TopicId, pause};
 pub use compression::Compression;
+pub use configs::TopicConfig;
 pub use connection::Settings;
 pub use cursor::Cursor;
 pub use error::Error;
+pub use groups::Committed;
 pub use kafka_protocol::ResponseError;
 pub use oauth::TokenSource;
-pub use produce::{Outbound, partition_of};
-pub use read::{At, FetchLimits, Fetched, Start};
+pub use produce::{Outbound, Produced, partition_of};
+pub use read::{At, FetchLimits, FetchResult, Fetched, Start};
 pub use records::{Batch, BatchBuilder, Producer, Record, batches, put_headers};
 pub use sasl::Sasl;
 pub use security::{Store, Tls};

@@ -20,16 +20,26 @@ pub struct Outbound {
     pub batch: Bytes,
 }
 
+/// What became of a request.
+#[derive(Debug)]
+pub struct Produced {
+    /// For each batch. After a retriable error it is not known whether the batch was written.
+    pub outcomes: Vec<Result<(), Error>>,
+    /// How long the next request has to wait because of a quota.
+    pub throttle: Duration,
+}
+
 impl Cluster {
-    /// Writes a batch to each of some partitions that one broker leads, and says what became of each. `acks` is -1 for all
-    /// replicas in step, 1 for the leader. After a passing error it is not known whether the batch was taken.
+    /// Writes a batch to each of some partitions that one broker leads. `acks` is -1 for all in-sync replicas, 1 for the
+    /// leader. `timeout` is how long the broker waits for its replicas.
     pub async fn produce(
         &self,
         leader: i32,
         transaction: Option<&str>,
         acks: i16,
+        timeout: Duration,
         batches: &[Outbound],
-    ) -> Vec<Result<(), Error>> {
+    ) -> Produced {
         let mut topics: BTreeMap<&str, Vec<PartitionProduceData>> = BTreeMap::new();
         for outbound in batches {
             let data = PartitionProduceData::default()
@@ -45,15 +55,16 @@ impl Cluster {
         let request = ProduceRequest::default()
             .with_transactional_id(transaction.map(|id| TransactionalId(text(id))))
             .with_acks(acks)
-            .with_timeout_ms(i32::try_from(self.settings().request_timeout.as_millis()).unwrap_or(i32::MAX))
+            .with_timeout_ms(i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX))
             .with_topic_data(topics.into_iter().map(topic).collect());
         // From version 12 on a transaction's partitions are announced by this request alone. The extra second lets the
         // broker say that its replicas were too slow.
+        let wait = timeout.saturating_sub(self.settings().request_timeout) + Duration::from_secs(1);
         let answer = self
-            .ask_broker(leader, &request, 11, Duration::from_secs(1))
+            .ask_throttled(leader, &request, 11, wait, |answer| answer.throttle_time_ms)
             .await;
         let outcome = |Outbound { topic, partition, .. }: &Outbound| {
-            let topics = answer.as_ref().map_err(Error::clone)?.responses.iter();
+            let topics = answer.as_ref().map_err(Error::clone)?.0.responses.iter();
             let mut partitions = topics
                 .filter(|t| t.name.as_str() == topic)
                 .flat_map(|t| &t.partition_responses);
@@ -66,17 +77,20 @@ impl Cluster {
                 return Ok(());
             }
             Error::check(found.error_code, || {
+                // The broker's texts about single records have times and offsets, which differ at each attempt, as
+                // does the partition of a record without a key.
                 let said = found
                     .error_message
                     .as_deref()
-                    .map(|said| format!(" ({said:.300})"));
-                format!(
-                    "topic '{topic}', partition {partition} does not take rows{}",
-                    said.unwrap_or_default()
-                )
+                    .filter(|_| found.record_errors.is_empty());
+                let said = said.map(|said| format!(" ({said:.300})")).unwrap_or_default();
+                format!("topic '{topic}' rejects the write{said}")
             })
         };
-        batches.iter().map(outcome).collect()
+        Produced {
+            outcomes: batches.iter().map(outcome).collect(),
+            throttle: answer.as_ref().map_or(Duration::ZERO, |(_, throttle)| *throttle),
+        }
     }
 }
 

@@ -1,19 +1,15 @@
-//! Reading: where partitions begin and end, what groups have committed, and fetches.
+//! Reading: where partitions and their leader epochs begin and end, and fetches.
 
-use crate::cluster::{Cluster, Coordinated, text, topic_name};
+use crate::cluster::{Cluster, TopicId, topic_name};
 use crate::cursor::Cursor;
 use crate::error::Error;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use kafka_protocol::messages::offset_commit_request::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+use kafka_protocol::messages::offset_for_leader_epoch_request::{
+    OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
-use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use kafka_protocol::messages::{
-    BrokerId, DeleteGroupsRequest, FetchRequest, GroupId, ListOffsetsRequest, OffsetCommitRequest,
-    OffsetFetchRequest,
-};
+use kafka_protocol::messages::{BrokerId, FetchRequest, ListOffsetsRequest, OffsetForLeaderEpochRequest};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -33,10 +29,23 @@ pub enum At {
 pub struct Start {
     /// The topic.
     pub topic: String,
+    /// With it the broker refuses to serve another topic of the same name.
+    pub topic_id: Option<TopicId>,
     /// The partition.
     pub partition: i32,
+    /// The current leader epoch. With it the broker refuses to serve the partition after another election.
+    pub leader_epoch: Option<i32>,
     /// The next offset to read.
     pub offset: i64,
+}
+
+/// What a fetch brought.
+#[derive(Debug)]
+pub struct FetchResult {
+    /// Empty if the fetch was throttled.
+    pub partitions: Vec<Fetched>,
+    /// How long the next fetch has to wait because of a quota.
+    pub throttle: Duration,
 }
 
 /// What a fetch brought of one partition.
@@ -46,6 +55,8 @@ pub struct Fetched {
     pub topic: String,
     /// The partition.
     pub partition: i32,
+    /// The leader epoch that was asked for, and that the broker has confirmed.
+    pub leader_epoch: Option<i32>,
     /// Its records.
     pub records: Cursor,
     /// The offset behind its newest record, those of open transactions included.
@@ -158,83 +169,57 @@ impl Cluster {
         Ok(offsets)
     }
 
-    /// What a group has committed of a topic; partitions without a commit are left out. Open transactions do not count.
+    /// For each partition and leader epoch: the offset at which the records of that epoch and of all before it end in the
+    /// leader's log. A reader beyond it has read records that the log no longer has. `None` if the broker cannot tell.
     ///
     /// # Errors
-    /// If the group's coordinator refuses.
-    pub async fn committed(
+    /// If the broker cannot be asked; for a single partition, if it does not lead it in the epoch of its [`Start`].
+    pub async fn epoch_ends(
         &self,
-        group: &str,
-        topic: &str,
-        partitions: &[i32],
-    ) -> Result<BTreeMap<i32, i64>, Error> {
-        let wanted = OffsetFetchRequestTopic::default()
-            .with_name(topic_name(topic))
-            .with_partition_indexes(partitions.to_vec());
-        let request = OffsetFetchRequest::default()
-            .with_group_id(GroupId(text(group)))
-            .with_topics(Some(vec![wanted]));
-        let what = || format!("the offsets of group '{group}'");
-        let of = Coordinated::Group(group.to_owned());
-        self.coordinated(of, &request, 7, |answer| {
-            Error::check(answer.error_code, what)?;
-            let mut offsets = BTreeMap::new();
-            for partition in answer.topics.iter().flat_map(|t| &t.partitions) {
-                Error::check(partition.error_code, what)?;
-                if partition.committed_offset >= 0 {
-                    offsets.insert(partition.partition_index, partition.committed_offset);
-                }
-            }
-            Ok(offsets)
-        })
-        .await
-    }
-
-    /// Tells a group's coordinator how far a topic was read, for people and tools to see.
-    ///
-    /// # Errors
-    /// If it refuses.
-    pub async fn commit(&self, group: &str, topic: &str, offsets: &BTreeMap<i32, i64>) -> Result<(), Error> {
-        let partition = |(index, offset): (&i32, &i64)| {
-            OffsetCommitRequestPartition::default()
-                .with_partition_index(*index)
-                .with_committed_offset(*offset)
-                .with_committed_leader_epoch(-1)
+        leader: i32,
+        positions: &[(Start, i32)],
+    ) -> Result<Vec<Result<Option<i64>, Error>>, Error> {
+        if !self.supports::<OffsetForLeaderEpochRequest>(leader).await? {
+            return Ok(vec![Ok(None); positions.len()]);
+        }
+        let partition = |(start, epoch): &(Start, i32)| {
+            OffsetForLeaderPartition::default()
+                .with_partition(start.partition)
+                .with_current_leader_epoch(start.leader_epoch.unwrap_or(-1))
+                .with_leader_epoch(*epoch)
         };
-        let topics = OffsetCommitRequestTopic::default()
-            .with_name(topic_name(topic))
-            .with_partitions(offsets.iter().map(partition).collect());
-        let request = OffsetCommitRequest::default()
-            .with_group_id(GroupId(text(group)))
-            .with_generation_id_or_member_epoch(-1)
-            .with_retention_time_ms(-1)
-            .with_topics(vec![topics]);
-        let of = Coordinated::Group(group.to_owned());
-        self.coordinated(of, &request, 8, |answer| {
-            for partition in answer.topics.iter().flat_map(|t| &t.partitions) {
-                Error::check(partition.error_code, || {
-                    format!("group '{group}' takes no offsets")
-                })?;
-            }
-            Ok(())
-        })
-        .await
-    }
-
-    /// Deletes a group with its offsets.
-    ///
-    /// # Errors
-    /// If its coordinator refuses, or has no such group.
-    pub async fn delete_group(&self, group: &str) -> Result<(), Error> {
-        let request = DeleteGroupsRequest::default().with_groups_names(vec![GroupId(text(group))]);
-        let what = || format!("Kafka does not delete group '{group}'");
-        self.coordinated(Coordinated::Group(group.to_owned()), &request, 2, |answer| {
-            answer
-                .results
-                .iter()
-                .try_for_each(|result| Error::check(result.error_code, what))
-        })
-        .await
+        let topic = |positions: &[(Start, i32)]| {
+            OffsetForLeaderTopic::default()
+                .with_topic(topic_name(&positions[0].0.topic))
+                .with_partitions(positions.iter().map(partition).collect())
+        };
+        let request = OffsetForLeaderEpochRequest::default()
+            .with_replica_id(BrokerId(-1))
+            .with_topics(
+                positions
+                    .chunk_by(|a, b| a.0.topic == b.0.topic)
+                    .map(topic)
+                    .collect(),
+            );
+        let answer = self.ask_broker(leader, &request, 4, Duration::ZERO).await?;
+        let mut ends = BTreeMap::new();
+        for topic in &answer.topics {
+            ends.extend(
+                topic
+                    .partitions
+                    .iter()
+                    .map(|p| ((topic.topic.as_str(), p.partition), p)),
+            );
+        }
+        let end = |(Start { topic, partition, .. }, _): &(Start, i32)| {
+            let what = || format!("the leader epochs of topic '{topic}', partition {partition}");
+            let found = ends.get(&(topic.as_str(), *partition));
+            let found =
+                found.ok_or_else(|| Error::Unreachable(format!("Kafka's answer lacks {}", what())))?;
+            Error::check(found.error_code, what)?;
+            Ok((found.leader_epoch >= 0 && found.end_offset >= 0).then_some(found.end_offset))
+        };
+        Ok(positions.iter().map(end).collect())
     }
 
     /// Fetches what one broker has of some partitions. The first ones are served first.
@@ -247,16 +232,18 @@ impl Cluster {
         starts: &[Start],
         committed_only: bool,
         limits: FetchLimits,
-    ) -> Result<Vec<Fetched>, Error> {
+    ) -> Result<FetchResult, Error> {
         let partition = |start: &Start| {
             FetchPartition::default()
                 .with_partition(start.partition)
+                .with_current_leader_epoch(start.leader_epoch.unwrap_or(-1))
                 .with_fetch_offset(start.offset)
                 .with_partition_max_bytes(limits.partition_bytes_max)
         };
         let topic = |starts: &[Start]| {
             FetchTopic::default()
                 .with_topic(topic_name(&starts[0].topic))
+                .with_topic_id(starts[0].topic_id.unwrap_or_default())
                 .with_partitions(starts.iter().map(partition).collect())
         };
         let request = FetchRequest::default()
@@ -268,24 +255,45 @@ impl Cluster {
             // No fetch session: the whole question each time.
             .with_session_epoch(-1)
             .with_topics(starts.chunk_by(|a, b| a.topic == b.topic).map(topic).collect());
-        let answer = self.ask_broker(leader, &request, 12, limits.wait).await?;
+        // Version 13 names topics by their ids only.
+        let has_ids = starts.iter().all(|start| start.topic_id.is_some());
+        let newest = if has_ids { 13 } else { 12 };
+        let (answer, throttle) = self
+            .ask_throttled(leader, &request, newest, limits.wait, |answer| {
+                answer.throttle_time_ms
+            })
+            .await?;
         Error::check(answer.error_code, || {
             format!("Kafka's broker {leader} gives no records")
         })?;
+        let mut names = BTreeMap::new();
+        let mut epochs = BTreeMap::new();
+        for start in starts {
+            names.insert(start.topic_id, start.topic.as_str());
+            epochs.insert((start.topic.as_str(), start.partition), start.leader_epoch);
+        }
         let mut all = Vec::new();
         for topic in answer.responses {
+            let name = names
+                .get(&Some(topic.topic_id))
+                .copied()
+                .unwrap_or(topic.topic.as_str());
             for partition in topic.partitions {
                 let aborted = partition.aborted_transactions.iter().flatten();
                 let aborted = aborted.map(|a| (a.producer_id.0, a.first_offset)).collect();
                 all.push(Fetched {
-                    topic: topic.topic.0.to_string(),
+                    topic: name.to_owned(),
                     partition: partition.partition_index,
+                    leader_epoch: epochs.get(&(name, partition.partition_index)).copied().flatten(),
                     records: Cursor::new(partition.records.unwrap_or_default(), aborted),
                     high_watermark: partition.high_watermark,
                     error: ResponseError::try_from_code(partition.error_code),
                 });
             }
         }
-        Ok(all)
+        Ok(FetchResult {
+            partitions: all,
+            throttle,
+        })
     }
 }

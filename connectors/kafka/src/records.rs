@@ -1,8 +1,10 @@
-//! Record batches of version 2, the only one that brokers have sent since 0.11. Pure; a record is read where it lies.
+//! Record batches of version 2, the format since Kafka 0.11; `legacy.rs` converts older ones. Pure; a record is read where it lies.
 
 use crate::compression::Compression;
 use crate::error::Error;
+use crate::legacy;
 use bytes::{Buf, Bytes};
+use std::ops::Range;
 
 /// Bytes of a batch before its records.
 const HEADER_BYTES: usize = 61;
@@ -73,17 +75,25 @@ pub(crate) fn next_batch(rest: &mut Bytes) -> Option<Result<Batch, Error>> {
     Some(Batch::read(rest.split_to(bytes)).inspect_err(|_| rest.clear()))
 }
 
-/// The offset behind the last whole batch, from headers alone. Damage shows when the batch is read.
-pub(crate) fn whole_batches(mut rest: &[u8]) -> Option<i64> {
+/// The offset behind the last whole batch and its leader epoch, from headers alone. Damage shows when the batch is read.
+pub(crate) fn whole_batches(mut rest: &[u8]) -> Option<(i64, Option<i32>)> {
     let mut last = None;
     while let Some(bytes) = first_bytes(rest) {
         last = rest.split_off(..bytes);
     }
     let last = last?;
+    let offset = i64::from_be_bytes(fixed(last, 0));
+    if legacy::is_legacy(last) {
+        return Some((offset.saturating_add(1), None));
+    }
+    let epoch = last.get(12..16).map(|bytes| i32::from_be_bytes(fixed(bytes, 0)));
     let delta = last
         .get(23..)
         .map_or(0, |rest| i32::from_be_bytes(fixed(rest, 0)));
-    Some(i64::from_be_bytes(fixed(last, 0)).saturating_add(i64::from(delta) + 1))
+    Some((
+        offset.saturating_add(i64::from(delta) + 1),
+        epoch.filter(|epoch| *epoch >= 0),
+    ))
 }
 
 fn fixed<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
@@ -93,6 +103,9 @@ fn fixed<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 
 impl Batch {
     fn read(mut whole: Bytes) -> Result<Self, Error> {
+        if legacy::is_legacy(&whole) {
+            return legacy::convert(&whole);
+        }
         let bytes = &whole[..];
         let base_offset = i64::from_be_bytes(fixed(bytes, 0));
         let damaged = |why: &str| Error::Damaged(format!("the record batch at offset {base_offset} {why}"));
@@ -100,7 +113,7 @@ impl Batch {
             return Err(damaged("is too short"));
         }
         if bytes[16] != 2 {
-            return Err(damaged("has a format from before Kafka 0.11"));
+            return Err(damaged("has an unknown format version"));
         }
         if crc32c::crc32c(&bytes[CHECKED_FROM..]) != u32::from_be_bytes(fixed(bytes, 17)) {
             return Err(damaged("does not match its checksum"));
@@ -129,6 +142,47 @@ impl Batch {
                 whole
             },
         })
+    }
+
+    /// A batch of records that were converted from an older format.
+    pub(crate) fn converted(records: BatchBuilder, offsets: Range<i64>, log_append_time: bool) -> Self {
+        Self {
+            base_offset: offsets.start,
+            next_offset: offsets.end,
+            leader_epoch: -1,
+            producer_id: -1,
+            transactional: false,
+            control: false,
+            log_append_time,
+            base_timestamp: records.first_ms,
+            max_timestamp: records.last_ms,
+            count: records.count.unsigned_abs() as usize,
+            compression: Compression::None,
+            records: records.records.into(),
+        }
+    }
+
+    /// Its records in at most `parts` new batches of equal length, in their order.
+    ///
+    /// # Errors
+    /// If they are damaged.
+    pub fn split(mut self, parts: usize) -> Result<Vec<BatchBuilder>, Error> {
+        self.unpack()?;
+        let mut builders: Vec<BatchBuilder> = Vec::new();
+        let mut at = 0;
+        for index in 0..self.count {
+            let Some((record, next)) = self.record(at)? else {
+                break;
+            };
+            if index % self.count.div_ceil(parts) == 0 {
+                builders.push(BatchBuilder::default());
+            }
+            if let Some(builder) = builders.last_mut() {
+                builder.push_encoded(record.timestamp_ms, record.key, record.value, record.headers.0);
+            }
+            at = next;
+        }
+        Ok(builders)
     }
 
     /// Unpacks the records, once.
@@ -210,6 +264,12 @@ impl Batch {
 }
 
 impl<'a> Record<'a> {
+    /// The size of its encoded headers.
+    #[must_use]
+    pub fn header_bytes(&self) -> usize {
+        self.headers.0.len()
+    }
+
     /// Names and values of its headers, in their order; what is damaged ends the list.
     pub fn headers(&self) -> impl Iterator<Item = (&'a str, Option<&'a [u8]>)> + Clone {
         let mut rest = self.headers.0;
@@ -334,13 +394,25 @@ impl BatchBuilder {
         value: Option<&[u8]>,
         headers: &[u8],
     ) {
+        self.push_at(i64::from(self.count), timestamp_ms, key, value, headers);
+    }
+
+    /// As [`Self::push_encoded`], with the record's distance from the batch's first offset.
+    #[inline]
+    pub(crate) fn push_at(
+        &mut self,
+        offset: i64,
+        timestamp_ms: i64,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: &[u8],
+    ) {
         if self.count == 0 {
             (self.first_ms, self.last_ms) = (timestamp_ms, timestamp_ms);
         }
         self.last_ms = self.last_ms.max(timestamp_ms);
         // Around the end of all numbers, as in Java: the reader comes back to the same time.
         let time = timestamp_ms.wrapping_sub(self.first_ms);
-        let offset = i64::from(self.count);
         let length = 1
             + varint_bytes(time)
             + varint_bytes(offset)

@@ -10,11 +10,14 @@ use kafka_protocol::messages::txn_offset_commit_request::{
 };
 use kafka_protocol::messages::{
     AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, GroupId, InitProducerIdRequest,
-    InitProducerIdResponse, ListTransactionsRequest, OffsetFetchRequest, ProducerId, TransactionalId,
-    TxnOffsetCommitRequest,
+    InitProducerIdResponse, ListGroupsRequest, ListTransactionsRequest, OffsetFetchRequest, ProducerId,
+    TransactionalId, TxnOffsetCommitRequest,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// Precedes a mark in the metadata of an offset.
+const MARK: &str = "holdfast-checkpoint=";
 
 /// Who writes: what a transaction is ended with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,7 +106,7 @@ impl Cluster {
                 for code in codes.filter(|code| *code != ResponseError::OperationNotAttempted.code()) {
                     Error::check(code, || {
                         format!(
-                            "transaction '{transaction}' does not take topic '{}'",
+                            "Kafka does not add topic '{}' to a transaction",
                             topic.name.as_str()
                         )
                     })?;
@@ -153,7 +156,9 @@ impl Cluster {
         .await
     }
 
-    /// Puts an offset of a group into a transaction: it becomes visible with the transaction's records.
+    /// Puts a number into a transaction, as a group's entry for partition 0 of a topic: it becomes visible with the
+    /// transaction's records. `as_offset` stores it as the offset, which monitoring shows as a consumer's lag; otherwise it is
+    /// the metadata of "no offset".
     ///
     /// # Errors
     /// If the group's coordinator refuses.
@@ -162,11 +167,12 @@ impl Cluster {
         transaction: &str,
         who: Identity,
         group: &str,
-        (topic, partition, offset): (&str, i32, i64),
+        (topic, number): (&str, i64),
+        as_offset: bool,
     ) -> Result<(), Error> {
         let mark = TxnOffsetCommitRequestPartition::default()
-            .with_partition_index(partition)
-            .with_committed_offset(offset)
+            .with_committed_offset(if as_offset { number } else { -1 })
+            .with_committed_metadata(Some(text(&format!("{MARK}{number}"))))
             .with_committed_leader_epoch(-1);
         let topics = TxnOffsetCommitRequestTopic::default()
             .with_name(topic_name(topic))
@@ -188,6 +194,37 @@ impl Cluster {
             Ok(())
         })
         .await
+    }
+
+    /// Whether [`Self::transactions`] works on all brokers that answer.
+    ///
+    /// # Errors
+    /// If none answers.
+    pub async fn lists_transactions(&self) -> Result<bool, Error> {
+        self.topics(Some(&[]), false).await?;
+        let asked = self
+            .brokers()
+            .into_iter()
+            .map(|id| self.supports::<ListTransactionsRequest>(id));
+        let answers = futures::future::join_all(asked).await;
+        Ok(!answers.contains(&Ok(false)))
+    }
+
+    /// The groups on all brokers.
+    ///
+    /// # Errors
+    /// If one does not answer.
+    pub async fn groups(&self) -> Result<Vec<String>, Error> {
+        self.topics(Some(&[]), false).await?;
+        let mut groups = Vec::new();
+        for broker in self.brokers() {
+            let answer = self
+                .ask_broker(broker, &ListGroupsRequest::default(), 3, Duration::ZERO)
+                .await?;
+            Error::check(answer.error_code, || "Kafka does not list its groups".to_owned())?;
+            groups.extend(answer.groups.iter().map(|group| group.group_id.0.to_string()));
+        }
+        Ok(groups)
     }
 
     /// Transactional ids on all brokers that answer, and the error of one that does not. Brokers from 3.0 on tell.
@@ -212,7 +249,7 @@ impl Cluster {
         (all, complete)
     }
 
-    /// The greatest offset that a group has committed, of whichever topic.
+    /// The greatest mark that a group has, in either form and of whichever topic.
     ///
     /// # Errors
     /// If the group's coordinator refuses.
@@ -228,10 +265,11 @@ impl Cluster {
                 format!("Kafka does not show the offsets of group '{group}'")
             })?;
             let partitions = answer.topics.iter().flat_map(|t| &t.partitions);
-            Ok(partitions
-                .map(|p| p.committed_offset)
-                .filter(|offset| *offset >= 0)
-                .max())
+            let marks = partitions.filter_map(|p| match p.committed_offset {
+                0.. => Some(p.committed_offset),
+                _ => p.metadata.as_deref()?.strip_prefix(MARK)?.parse().ok(),
+            });
+            Ok(marks.max())
         })
         .await
     }

@@ -1,4 +1,4 @@
-//! The client and a real broker. `HOLDFAST_KAFKA` names one as `host:port`; without it the test says that it is skipped.
+//! The client and a real broker. `HOLDFAST_KAFKA` names one as `host:port`.
 //! Transactions, offsets and codecs are tested through the connector.
 #![allow(clippy::unwrap_used)]
 
@@ -7,11 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[tokio::test]
+#[ignore = "needs Kafka"]
 async fn a_repeated_batch_is_known_and_a_silent_address_is_passed_over() {
-    let Ok(broker) = std::env::var("HOLDFAST_KAFKA") else {
-        eprintln!("skipped: HOLDFAST_KAFKA names no broker");
-        return;
-    };
+    let broker = std::env::var("HOLDFAST_KAFKA").expect("HOLDFAST_KAFKA names a broker");
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let settings = Settings {
         bootstrap: vec![silent.local_addr().unwrap().to_string(), broker],
@@ -47,8 +45,9 @@ async fn a_repeated_batch_is_known_and_a_silent_address_is_passed_over() {
             .pop();
         let found = found.ok_or_else(|| Error::Unreachable("no topic yet".to_owned()))?;
         cluster
-            .produce(found.partitions[0].leader, None, -1, &batches)
+            .produce(found.partitions[0].leader, None, -1, patience, &batches)
             .await
+            .outcomes
             .remove(0)
     };
     cluster.patiently(&write).await.unwrap();

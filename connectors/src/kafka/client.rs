@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const PREFIX: &str = "properties.";
-/// Kafka's client has 30 s. Brokers elect another leader after nine silent seconds.
+/// For all requests but writes. Kafka's client has 30 s. Brokers elect another leader after nine silent seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Settings of Kafka's client that mean something here.

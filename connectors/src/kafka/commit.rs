@@ -1,10 +1,10 @@
 //! Ends transactions from any process: commits those of a complete checkpoint, and aborts those of attempts that are over.
 //!
-//! Each transaction carries a *mark*: its checkpoint's number, as an offset of a group that has the transaction's id for a
+//! Each transaction carries a *mark*: its checkpoint's number, stored in a group that has the transaction's id for a
 //! name. The mark becomes visible with the rows, so it tells a committed transaction from a lost one when the coordinator
 //! answers "fenced" for both.
 
-use super::names::JobPrefix;
+use super::names::{JobPrefix, with_successors};
 use super::threads::wait;
 use futures::stream::{self, StreamExt};
 use holdfast_common::{AttemptId, CheckpointId};
@@ -187,14 +187,20 @@ async fn abort_older(cluster: &Cluster, job: &JobPrefix, attempt: AttemptId) -> 
 }
 
 /// The newest checkpoint that attempts before `attempt` have committed. Fences the ids that it has looked at, so that a zombie
-/// between two transactions opens no other.
+/// between two transactions opens no other. Brokers before 3.0 do not list transactions: there the ids are found by their
+/// marks' groups, and fencing them is what aborts.
 async fn newest_commit(
     cluster: &Cluster,
     job: &JobPrefix,
     attempt: AttemptId,
+    lists_transactions: bool,
 ) -> Result<Option<CheckpointId>, Error> {
-    let (names, complete) = cluster.transactions(false).await;
-    complete?;
+    let names = if lists_transactions {
+        let (names, complete) = cluster.transactions(false).await;
+        complete.map(|()| names)?
+    } else {
+        cluster.groups().await?
+    };
     let mut by_attempt: BTreeMap<AttemptId, Vec<&str>> = BTreeMap::new();
     for name in &names {
         if let Some(of) = job.attempt_of(name).filter(|of| *of < attempt) {
@@ -206,6 +212,9 @@ async fn newest_commit(
             Err(error) if error.code() == Some(ResponseError::GroupAuthorizationFailed) => break,
             marks => marks?.into_iter().flatten().max(),
         };
+        if !lists_transactions {
+            all(with_successors(names).iter().map(|name| cluster.fence(name))).await?;
+        }
         // Without marks a committed id must keep its epoch: the commit may be repeated.
         if newest.is_some() {
             all(names.iter().map(|name| cluster.fence(name))).await?;
@@ -224,8 +233,11 @@ pub(super) fn recover(
 ) -> Result<(), ConnectorError> {
     let cluster = kept(settings);
     let newest = wait(DEADLINE, move || async move {
-        abort_older(&cluster, &job, attempt).await?;
-        newest_commit(&cluster, &job, attempt).await
+        let lists_transactions = cluster.lists_transactions().await?;
+        if lists_transactions {
+            abort_older(&cluster, &job, attempt).await?;
+        }
+        newest_commit(&cluster, &job, attempt, lists_transactions).await
     })?;
     match newest.filter(|_| newest > restored) {
         None => Ok(()),
@@ -246,5 +258,27 @@ pub(super) async fn sweep(settings: Arc<Settings>, job: JobPrefix, attempt: Atte
         if let Err(error) = abort_older(&kept(&settings), &job, attempt).await {
             tracing::debug!(%error, "transactions of earlier attempts were not searched for");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// From a manifest of release c9aec77.
+    const RELEASED: &str = r#"{"v":1,"transaction":"fix-be1bc4106bec3f98c2235dfd50c5849d-7-sink-8c5736da9370-2-0","producer":2,"epoch":0,"group":"fix-be1bc4106bec3f98c2235dfd50c5849d-7-sink-8c5736da9370-2-0","checkpoint":1}"#;
+
+    #[test]
+    fn released_committables_open_and_are_still_written() {
+        let name = "fix-be1bc4106bec3f98c2235dfd50c5849d-7-sink-8c5736da9370-2-0";
+        let prepared = Prepared::new(name, Identity { id: 2, epoch: 0 }, true, CheckpointId(1));
+        let released = Committable {
+            checkpoint: CheckpointId(1),
+            subtask: 2,
+            data: RELEASED.into(),
+        };
+        assert_eq!(Prepared::read(&released).unwrap(), prepared);
+        assert_eq!(prepared.committable(2).unwrap(), released);
     }
 }

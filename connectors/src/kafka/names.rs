@@ -20,6 +20,18 @@ impl JobPrefix {
     }
 }
 
+/// Some ids, and the next ones that their subtasks may have used.
+pub(super) fn with_successors(names: &[&str]) -> BTreeSet<String> {
+    // One transaction takes rows while another is initialised ahead of need.
+    const AHEAD: u64 = 2;
+    let mut all = BTreeSet::new();
+    for (begin, number) in names.iter().filter_map(|name| name.rsplit_once('-')) {
+        let last = number.parse::<u64>().unwrap_or(0).saturating_add(AHEAD);
+        all.extend((last.saturating_sub(2 * AHEAD)..=last).map(|number| format!("{begin}-{number}")));
+    }
+    all
+}
+
 /// The ids of a subtask: as few as possible, since brokers remember each for a week.
 pub(super) struct Names {
     begin: String,

@@ -1,18 +1,24 @@
-//! What a sender tells its writer: how much still waits, which checkpoints' rows the brokers have, and its failure.
+//! What a sender tells its writer: how much still waits, which checkpoints' rows the brokers have, whether it holds a
+//! rejected row, and its failure.
 
 use super::commit::Prepared;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{ConnectorError, Wake};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use holdfast_dataflow::rejection::{Rejected, Rejections, Verdict};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// How long a checkpoint waits for rows that brokers do not take. Then it is given up, and the next one has them.
 const CHECKPOINT_PATIENCE: Duration = Duration::from_secs(30);
+/// Between two tries of what is held.
+pub(super) const HOLD_RETRY: Duration = Duration::from_secs(3);
 
 pub(super) struct Outbox {
     state: Mutex<State>,
     changed: Condvar,
     wake: Wake,
+    rejections: Arc<Rejections>,
     bytes_max: usize,
 }
 
@@ -21,18 +27,29 @@ struct State {
     bytes: usize,
     /// Whether the writer waits for room.
     is_full: bool,
+    /// Rows and calls that were rejected and are tried again.
+    holds: usize,
+    /// When the last of them was accepted.
+    resumed: Option<Instant>,
     flushed: CheckpointId,
     /// Transactions that no checkpoint has picked up yet.
     prepared: Vec<Prepared>,
     failed: Option<ConnectorError>,
 }
 
+impl State {
+    fn last_hold(&self, now: Instant) -> Option<Instant> {
+        if self.holds > 0 { Some(now) } else { self.resumed }
+    }
+}
+
 impl Outbox {
-    pub(super) fn new(bytes_max: usize, wake: Wake) -> Self {
+    pub(super) fn new(bytes_max: usize, wake: Wake, rejections: Arc<Rejections>) -> Self {
         Self {
             state: Mutex::default(),
             changed: Condvar::new(),
             wake,
+            rejections,
             bytes_max,
         }
     }
@@ -43,7 +60,10 @@ impl Outbox {
 
     pub(super) fn has_room(&self) -> Result<bool, ConnectorError> {
         let state = self.lock();
-        state.failed.clone().map_or(Ok(!state.is_full), Err)
+        state
+            .failed
+            .clone()
+            .map_or(Ok(!state.is_full && state.holds == 0), Err)
     }
 
     pub(super) fn charge(&self, bytes: usize) {
@@ -61,6 +81,38 @@ impl Outbox {
             drop(state);
             self.wake.wake();
         }
+    }
+
+    /// Asks what becomes of a row. `is_held` is the caller's record of whether it holds one.
+    pub(super) fn reject(&self, rejected: Rejected, is_held: &mut bool) -> Verdict {
+        let mut state = self.lock();
+        let verdict = self.rejections.reject(rejected);
+        if verdict == Verdict::Hold && !std::mem::replace(is_held, true) {
+            state.holds += 1;
+        }
+        drop(state);
+        self.wake.wake();
+        verdict
+    }
+
+    /// What the caller held, if anything, is accepted.
+    pub(super) fn resume(&self, is_held: &mut bool) {
+        if !std::mem::take(is_held) {
+            return;
+        }
+        let mut state = self.lock();
+        state.holds -= 1;
+        state.resumed = Some(Instant::now());
+        if state.holds == 0 {
+            self.rejections.resume();
+        }
+        drop(state);
+        self.wake.wake();
+    }
+
+    /// When something was last held. Timeouts count from then.
+    pub(super) fn last_hold(&self, now: Instant) -> Option<Instant> {
+        self.lock().last_hold(now)
     }
 
     /// Brokers have everything before a checkpoint's barrier.
@@ -81,16 +133,24 @@ impl Outbox {
     /// Waits for [`Self::flushed`], on a thread that may block.
     pub(super) fn wait(&self, checkpoint: CheckpointId) -> Result<Vec<Prepared>, ConnectorError> {
         let is_left = |state: &mut State| state.failed.is_none() && state.flushed < checkpoint;
-        let waited = self
-            .changed
-            .wait_timeout_while(self.lock(), CHECKPOINT_PATIENCE, is_left);
-        let (mut state, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
-        state.failed.clone().map_or(Ok(()), Err)?;
-        if timeout.timed_out() {
-            return Err(ConnectorError::Later(format!(
-                "Kafka has not taken all rows after {} s",
-                CHECKPOINT_PATIENCE.as_secs()
-            )));
+        let mut state = self.lock();
+        loop {
+            let began = Instant::now();
+            let waited = self
+                .changed
+                .wait_timeout_while(state, CHECKPOINT_PATIENCE, is_left);
+            let timeout;
+            (state, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+            state.failed.clone().map_or(Ok(()), Err)?;
+            if !timeout.timed_out() {
+                break;
+            }
+            if state.last_hold(Instant::now()) < Some(began) {
+                return Err(ConnectorError::Later(format!(
+                    "Kafka has not taken all rows after {} s",
+                    CHECKPOINT_PATIENCE.as_secs()
+                )));
+            }
         }
         Ok(state
             .prepared

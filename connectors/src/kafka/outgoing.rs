@@ -8,6 +8,8 @@ use std::ops::Range;
 pub(super) struct Entry {
     /// Topics are numbered in the order in which the writer has met them.
     pub(super) topic: usize,
+    /// How many rows the writer was given before this one.
+    pub(super) row: u64,
     pub(super) timestamp_ms: i64,
     pub(super) key: Option<Range<usize>>,
     pub(super) value: Option<Range<usize>>,

@@ -1,8 +1,13 @@
 //! Where a partition goes on. Pure.
 
-use holdfast_dataflow::connector::ConnectorError;
+use bytes::Buf;
+use holdfast_common::features::KAFKA_TOPIC_IDS;
+use holdfast_dataflow::connector::{ConnectorError, SplitState};
+use holdfast_kafka::TopicId;
 
-const VERSION: u8 = 1;
+/// Version 1 has the two offsets. Version 2 adds the leader epoch (-1 for none) and the topic id (zeros for none).
+const OFFSETS_ONLY: u8 = 1;
+const WITH_TOPIC_ID: u8 = 2;
 
 /// A topic's partition, as split and in messages.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,24 +53,63 @@ pub(super) struct Position {
     pub(super) next: i64,
     /// `i64::MAX` if reading never ends.
     pub(super) stop: i64,
+    /// The topic that the offsets belong to.
+    pub(super) topic_id: Option<TopicId>,
+    /// The leader epoch of the record before `next`, or of a leader whose log has reached `next`.
+    pub(super) epoch: Option<i32>,
 }
 
 impl Position {
-    pub(super) fn encode(self) -> Vec<u8> {
-        let mut out = vec![VERSION];
+    pub(super) fn new(next: i64, stop: i64) -> Self {
+        Self {
+            next,
+            stop,
+            topic_id: None,
+            epoch: None,
+        }
+    }
+
+    /// The beginning of whichever topic has the name next.
+    pub(super) fn at_start(self) -> Self {
+        Self::new(0, self.stop)
+    }
+
+    pub(super) fn encode(self, feature_level: u32) -> Vec<u8> {
+        let has_topic_id = feature_level >= KAFKA_TOPIC_IDS;
+        let mut out = vec![if has_topic_id { WITH_TOPIC_ID } else { OFFSETS_ONLY }];
         out.extend_from_slice(&self.next.to_le_bytes());
         out.extend_from_slice(&self.stop.to_le_bytes());
+        if has_topic_id {
+            out.extend_from_slice(&self.epoch.unwrap_or(-1).to_le_bytes());
+            out.extend_from_slice(self.topic_id.unwrap_or_default().as_bytes());
+        }
         out
     }
 
-    pub(super) fn decode(split: &str, bytes: &[u8]) -> Result<Self, ConnectorError> {
-        let number = |at: usize| bytes.get(at..)?.first_chunk().map(|b| i64::from_le_bytes(*b));
-        match (bytes.first(), number(1), number(9)) {
-            (Some(&VERSION), Some(next), Some(stop)) if bytes.len() == 17 => Ok(Self { next, stop }),
-            _ => Err(ConnectorError::Conflict(format!(
-                "position of split '{split}': written by another version, or damaged"
-            ))),
+    fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let version = bytes.try_get_u8().ok()?;
+        let mut position = Self::new(bytes.try_get_i64_le().ok()?, bytes.try_get_i64_le().ok()?);
+        if version == WITH_TOPIC_ID {
+            position.epoch = Some(bytes.try_get_i32_le().ok()?).filter(|epoch| *epoch >= 0);
+            position.topic_id =
+                Some(TopicId::from_u128(bytes.try_get_u128().ok()?)).filter(|id| !id.is_nil());
         }
+        (matches!(version, OFFSETS_ONLY | WITH_TOPIC_ID) && bytes.is_empty()).then_some(position)
+    }
+
+    /// The positions in a checkpoint.
+    pub(super) fn of_splits(splits: &[SplitState]) -> Result<Vec<(Place, Self)>, ConnectorError> {
+        let places = splits
+            .iter()
+            .filter_map(|split| Some((Place::parse(&split.split_id)?, split)));
+        let decode = |(place, split): (Place, &SplitState)| match Self::decode(&split.position) {
+            Some(position) => Ok((place, position)),
+            None => Err(ConnectorError::Conflict(format!(
+                "position of split '{}': written by another version, or damaged",
+                split.split_id
+            ))),
+        };
+        places.map(decode).collect()
     }
 
     pub(super) fn is_at_end(self) -> bool {
@@ -90,11 +134,27 @@ mod tests {
         let mut three = owners[..3].to_vec();
         three.sort_unstable();
         assert_eq!(three, [0, 1, 2]);
-        let position = Position {
-            next: 5,
-            stop: i64::MAX,
+    }
+
+    /// From a checkpoint of release c9aec77, after five records.
+    const RELEASED: &[u8] = b"\x01\x05\0\0\0\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\x7f";
+
+    #[test]
+    fn released_positions_open_and_are_written_below_level_3() {
+        let offsets = Position::new(5, i64::MAX);
+        assert_eq!(Position::decode(RELEASED), Some(offsets));
+        let full = Position {
+            topic_id: Some(TopicId::from_u128(0x0102_0304)),
+            epoch: Some(0),
+            ..offsets
         };
-        assert_eq!(Position::decode("x", &position.encode()).unwrap(), position);
-        assert!(Position::decode("x", &position.encode()[1..]).is_err());
+        assert_eq!(full.encode(1), RELEASED);
+        assert_eq!(full.encode(2), RELEASED);
+        for position in [offsets, full] {
+            let bytes = position.encode(3);
+            assert_eq!(Position::decode(&bytes), Some(position));
+            assert_eq!(Position::decode(&bytes[..RELEASED.len()]), None);
+        }
+        assert_eq!(Position::decode(&[&[3], &RELEASED[1..]].concat()), None);
     }
 }

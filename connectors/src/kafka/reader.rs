@@ -2,14 +2,17 @@
 
 use super::fetcher::{Arrival, Fetcher, Portion, Progress};
 use super::position::{Place, Position};
-use super::rows::Rows;
+use super::rows::{Pushed, Rows};
 use super::source::Reading;
+use super::table::Topics;
 use super::{start, threads};
 use holdfast_common::CheckpointId;
+use holdfast_common::features::KAFKA_TOPIC_IDS;
 use holdfast_dataflow::connector::{
     ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitState,
 };
-use holdfast_kafka::Cluster;
+use holdfast_dataflow::rejection::{Origin, Origins, Rejected, Verdict};
+use holdfast_kafka::{Cluster, Record};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -24,10 +27,23 @@ const LOOK_AGAIN: Duration = Duration::from_millis(200);
 /// For each question at a job's first start, when somebody waits to hear of a wrong address, and for all of them.
 const START_PATIENCE: Duration = Duration::from_secs(5);
 const START_DEADLINE: Duration = Duration::from_secs(120);
+/// How long checkpoints keep the deleted partitions of a `topic-pattern`, whose topics may come and go for ever.
+const DELETED_KEPT_FOR: Duration = Duration::from_secs(3600);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Status {
+    Exists,
+    Deleted {
+        since: Instant,
+    },
+    /// Its partition has come back as another split.
+    Replaced,
+}
 
 struct Split {
-    place: Place,
+    place: Arc<Place>,
     position: Position,
+    status: Status,
     /// The last answer that was not silent, or the first of all, and the last answer.
     silent: Option<(Instant, Instant)>,
 }
@@ -44,7 +60,12 @@ pub(super) struct KafkaReader {
     finished: Vec<usize>,
     /// Whether the table is known to have partitions.
     listed: bool,
-    bounded: bool,
+    reading: Arc<Reading>,
+    continued_from: Option<String>,
+    /// The split of the last batch, and the offset of each of its rows.
+    last_batch: Option<(usize, Arc<Vec<i64>>)>,
+    /// Waits until the rows before its record are emitted.
+    failure: Option<ConnectorError>,
     /// What the last snapshot had, for when its checkpoint is complete.
     saved: Progress,
 }
@@ -59,20 +80,19 @@ impl KafkaReader {
     ) -> Result<Self, ConnectorError> {
         let cluster = Cluster::new(reading.settings.clone(), START_PATIENCE);
         let is_restored = !restored.is_empty();
-        let mut splits = Vec::new();
-        for state in restored {
-            let is_own = |place: &Place| place.owner(context.parallelism) == context.subtask;
-            if let Some(place) = Place::parse(&state.split_id).filter(is_own) {
-                splits.push((place, Position::decode(&state.split_id, &state.position)?));
-            }
-        }
+        let mut splits = Position::of_splits(restored)?;
+        splits.retain(|(place, _)| place.owner(context.parallelism) == context.subtask);
+        let mut continued_from = None;
         if !is_restored {
             // Connections belong to the thread that opened them, so the fetcher gets its own.
             let cluster = Cluster::new(reading.settings.clone(), START_PATIENCE);
             let (reading, context) = (reading.clone(), context.clone());
-            splits = threads::wait(START_DEADLINE, move || async move {
-                start::positions(&cluster, &reading, &context).await
+            let beginning = threads::wait(START_DEADLINE, move || async move {
+                Ok(start::positions(&cluster, &reading, &context).await)
             })?;
+            let beginning = beginning.map_err(|error| threads::classify(&error))?;
+            splits = beginning.positions;
+            continued_from = beginning.continued_from;
         }
         let (arrivals_in, arrivals) = mpsc::channel(ARRIVALS_MAX);
         let (progress, progress_out) = watch::channel(Progress::new());
@@ -88,7 +108,10 @@ impl KafkaReader {
             portions: Vec::new(),
             finished: Vec::new(),
             listed: false,
-            bounded: reading.end.is_some(),
+            reading: reading.clone(),
+            continued_from,
+            last_batch: None,
+            failure: None,
             saved: Progress::new(),
         };
         reader.add(splits);
@@ -96,13 +119,23 @@ impl KafkaReader {
     }
 
     fn add(&mut self, splits: Vec<(Place, Position)>) {
+        for split in self
+            .splits
+            .iter_mut()
+            .filter(|split| matches!(split.status, Status::Deleted { .. }))
+        {
+            if splits.iter().any(|(place, _)| *place == *split.place) {
+                split.status = Status::Replaced;
+            }
+        }
         for (place, position) in splits {
             if position.is_at_end() {
                 self.finished.push(self.splits.len());
             }
             self.splits.push(Split {
-                place,
+                place: Arc::new(place),
                 position,
+                status: Status::Exists,
                 silent: None,
             });
         }
@@ -110,7 +143,16 @@ impl KafkaReader {
 
     fn take(&mut self, arrival: Arrival) -> Result<(), ConnectorError> {
         match arrival {
-            Arrival::Failed(error) => return Err(threads::failed(&error)),
+            Arrival::Failed(error) => return Err(threads::classify(&error)),
+            Arrival::Deleted(splits) => {
+                self.listed = true;
+                for split in splits {
+                    self.splits[split].status = Status::Deleted {
+                        since: Instant::now(),
+                    };
+                    self.finished.push(split);
+                }
+            }
             Arrival::Partitions(splits) => {
                 self.listed = true;
                 self.add(splits);
@@ -123,8 +165,13 @@ impl KafkaReader {
                         .filter(|_| portion.is_silent)
                         .map_or(portion.at, |(since, _)| since);
                     split.silent = Some((since, portion.at));
-                    if portion.to != split.position.next || portion.records.bytes() > 0 {
-                        split.position.next = portion.from;
+                    if portion.to.next == split.position.next
+                        && portion.records.bytes() == 0
+                        && !portion.to.is_at_end()
+                    {
+                        split.position = portion.to;
+                    } else {
+                        split.position = portion.from;
                         self.portions.push(portion);
                     }
                 }
@@ -138,7 +185,8 @@ impl KafkaReader {
         let portion = &mut self.portions[index];
         let split = portion.split;
         let Split { place, position, .. } = &mut self.splits[split];
-        let (mut work, mut bytes, mut waits, mut failure) = (0, 0, false, None);
+        let end = portion.to;
+        let (mut work, mut bytes, mut waits) = (0, 0, false);
         let walked = portion.records.walk(|batch, record| {
             if !(position.next..position.stop).contains(&record.offset) {
                 return true;
@@ -146,38 +194,95 @@ impl KafkaReader {
             if work >= max_rows || bytes >= BATCH_BYTES_MAX {
                 return false;
             }
-            match self.rows.push(batch, record) {
-                Ok(Some(rows)) => {
-                    work += rows.max(1);
-                    bytes += record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
-                    position.next = record.offset + 1;
-                    return true;
+            let rows = match self.rows.push(batch, record) {
+                Ok(Pushed::Rows(rows)) => rows,
+                Ok(Pushed::AwaitsSchema) => {
+                    waits = true;
+                    return false;
                 }
-                Ok(None) => waits = true,
                 Err(error) => {
-                    failure = Some(ConnectorError::Data(format!(
-                        "{place}, offset {}: {error}",
-                        record.offset
-                    )))
+                    self.failure = reject(&self.context, place, record, error).err();
+                    if self.failure.is_some() {
+                        return false;
+                    }
+                    0
+                }
+            };
+            work += rows.max(1);
+            bytes += record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
+            bytes += record.header_bytes() * rows;
+            position.next = record.offset + 1;
+            if batch.leader_epoch >= 0 {
+                position.epoch = Some(batch.leader_epoch).min(end.epoch);
+            }
+            true
+        });
+        match walked {
+            Ok(true) => {
+                // The last offsets may be markers, or records that were aborted or compacted away.
+                position.next = position.next.max(end.next.min(position.stop));
+                position.epoch = end.epoch;
+                self.portions.swap_remove(index);
+                if position.is_at_end() {
+                    self.finished.push(split);
                 }
             }
-            false
-        });
-        failure.map_or(Ok(()), Err)?;
-        if walked.map_err(|e| ConnectorError::Data(format!("{place}: {e}")))? {
-            // The last offsets may be markers, or records that were aborted or compacted away.
-            position.next = position.next.max(portion.to.min(position.stop));
-            self.portions.swap_remove(index);
-            if position.is_at_end() {
-                self.finished.push(split);
-            }
+            Ok(false) => {}
+            Err(error) => self.failure = Some(ConnectorError::Data(format!("{place}: {error}"))),
         }
         let (rows, kinds) = self.rows.flush(place, position.next, &self.context)?;
+        self.last_batch = Some((split, Arc::new(self.rows.take_offsets())));
+        if rows.num_rows() == 0 {
+            self.failure.clone().map_or(Ok(()), Err)?;
+        }
         Ok(match waits && rows.num_rows() == 0 {
             true => SourcePoll::Pending(LOOK_AGAIN),
             false if kinds.is_empty() => SourcePoll::Batch(SourceBatch { split, rows }),
             false => SourcePoll::Changes(SourceBatch { split, rows }, kinds),
         })
+    }
+
+    /// What a checkpoint keeps of a split.
+    fn stored_position(&self, split: &Split) -> Option<Position> {
+        let Status::Deleted { since } = split.status else {
+            return (split.status == Status::Exists).then_some(split.position);
+        };
+        if matches!(self.reading.topics, Topics::Pattern(_)) && since.elapsed() > DELETED_KEPT_FOR {
+            return None;
+        }
+        // Without its topic id the offset would be applied to the next topic of that name.
+        let has_id = split.position.topic_id.is_some() && self.context.feature_level >= KAFKA_TOPIC_IDS;
+        Some(if has_id {
+            split.position
+        } else {
+            split.position.at_start()
+        })
+    }
+}
+
+/// `Ok` if the record that has caused `error` is skipped.
+#[cold]
+fn reject(
+    context: &SourceContext,
+    place: &Place,
+    record: &Record<'_>,
+    error: ConnectorError,
+) -> Result<(), ConnectorError> {
+    // Any other error, such as a schema registry that is away, is not the record's fault.
+    let ConnectorError::Data(reason) = error else {
+        return Err(error);
+    };
+    let origin = format!("{place}, offset {}", record.offset);
+    let message = format!("{origin}: {reason}");
+    let verdict = context.rejections.reject(Rejected {
+        reason,
+        origin: Origin::Position(origin),
+        key: record.key.map(<[u8]>::to_vec),
+        value: record.value.map(<[u8]>::to_vec),
+    });
+    match verdict {
+        Verdict::DeadLettered => Ok(()),
+        Verdict::Fail | Verdict::Hold => Err(ConnectorError::Data(message)),
     }
 }
 
@@ -191,6 +296,7 @@ impl SourceReader for KafkaReader {
         max_rows: usize,
         event_time_ms: &dyn Fn(usize) -> i64,
     ) -> Result<SourcePoll, ConnectorError> {
+        self.failure.clone().map_or(Ok(()), Err)?;
         loop {
             if let Some(split) = self.finished.pop() {
                 return Ok(SourcePoll::SplitFinished(split));
@@ -200,7 +306,7 @@ impl SourceReader for KafkaReader {
             {
                 return self.read(index, max_rows.max(1));
             }
-            if self.bounded && self.splits.iter().all(|split| split.position.is_at_end()) {
+            if self.reading.end.is_some() && self.splits.iter().all(|split| split.position.is_at_end()) {
                 return Ok(SourcePoll::End);
             }
             match self.arrivals.try_recv() {
@@ -213,6 +319,19 @@ impl SourceReader for KafkaReader {
                 }
             }
         }
+    }
+
+    fn origins(&self) -> Option<Origins> {
+        let (split, offsets) = self.last_batch.clone()?;
+        let place = self.splits[split].place.clone();
+        Some(Arc::new(move |row| match offsets.get(row) {
+            Some(offset) => format!("{place}, offset {offset}"),
+            None => place.to_string(),
+        }))
+    }
+
+    fn continued_from(&self) -> Option<String> {
+        self.continued_from.clone()
     }
 
     fn splits(&self) -> Vec<String> {
@@ -228,7 +347,7 @@ impl SourceReader for KafkaReader {
     }
 
     fn is_spare(&self) -> bool {
-        self.listed && self.splits.is_empty()
+        self.listed && self.splits.iter().all(|split| split.status != Status::Exists)
     }
 
     fn silence(&self, split: usize) -> Option<Duration> {
@@ -242,14 +361,15 @@ impl SourceReader for KafkaReader {
 
     fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
         let mut states = Vec::new();
-        for Split { place, position, .. } in &self.splits {
-            self.saved
-                .entry(place.topic.clone())
-                .or_default()
-                .insert(place.partition, position.next);
+        self.saved.clear();
+        for split in &self.splits {
+            let Some(position) = self.stored_position(split) else {
+                continue;
+            };
+            self.saved.push((Place::clone(&split.place), position));
             states.push(SplitState {
-                split_id: place.id(),
-                position: position.encode(),
+                split_id: split.place.id(),
+                position: position.encode(self.context.feature_level),
                 finished: position.is_at_end(),
             });
         }

@@ -22,7 +22,7 @@ use std::sync::atomic::Ordering;
 
 /// Rows of a record whose key and value are both arrays: each key goes with each value.
 const PAIRS_MAX: usize = 1 << 20;
-/// Headers in one batch of rows; a record with many rows repeats its own for each.
+/// Headers in the rows of one record, which repeats them for each.
 const HEADER_BYTES_MAX: usize = 256 << 20;
 
 /// The record that a row comes from.
@@ -36,6 +36,14 @@ struct Origin {
     log_append_time: bool,
 }
 
+/// What became of a record.
+pub(super) enum Pushed {
+    /// It has so many rows.
+    Rows(usize),
+    /// A format has to fetch its schema first, and will wake the slot.
+    AwaitsSchema,
+}
+
 /// See the module.
 pub(super) struct Rows {
     layout: RecordLayout,
@@ -43,6 +51,8 @@ pub(super) struct Rows {
     value: MessageDecoder,
     /// Of each row; empty if values are all that the table has.
     origins: Vec<Origin>,
+    /// Of each row.
+    offsets: Vec<i64>,
     /// By column.
     headers: BTreeMap<usize, Headers>,
     /// Records that gave no row since their key gave none, as in Flink.
@@ -66,6 +76,7 @@ impl Rows {
             key: layout.key.as_ref().map(decoder),
             value: decoder(&layout.value),
             origins: Vec::new(),
+            offsets: Vec::new(),
             headers: headers.collect(),
             keyless: 0,
         }
@@ -75,15 +86,11 @@ impl Rows {
         self.key.is_none() && self.layout.metadata.is_empty()
     }
 
-    /// Takes a record and says how many rows it has. `None` if a format has to fetch its schema first and will wake the slot.
-    pub(super) fn push(
-        &mut self,
-        batch: &Batch,
-        record: &Record<'_>,
-    ) -> Result<Option<usize>, ConnectorError> {
+    /// Takes a record. One that fails adds no row.
+    pub(super) fn push(&mut self, batch: &Batch, record: &Record<'_>) -> Result<Pushed, ConnectorError> {
         let key_is_ready = self.key.as_mut().map_or(Ok(true), |key| key.ready(record.key))?;
         if !(self.value.ready(record.value)? && key_is_ready) {
-            return Ok(None);
+            return Ok(Pushed::AwaitsSchema);
         }
         let deletes = self.layout.changelog == Changelog::Upsert && record.value.is_none();
         let values = match deletes {
@@ -91,7 +98,8 @@ impl Rows {
             false => self.value.decode(record.value).map_err(ConnectorError::Data)?,
         };
         if self.has_values_only() || values == 0 {
-            return Ok(Some(values));
+            self.offsets.extend(std::iter::repeat_n(record.offset, values));
+            return Ok(Pushed::Rows(values));
         }
         let key_rows = match &mut self.key {
             Some(key) => {
@@ -109,6 +117,12 @@ impl Rows {
                 "its keys and values make {rows} rows, more than {PAIRS_MAX}"
             )));
         }
+        if !self.headers.is_empty() && record.header_bytes().saturating_mul(rows) > HEADER_BYTES_MAX {
+            return Err(ConnectorError::Data(format!(
+                "the headers of its rows have more than {HEADER_BYTES_MAX} bytes"
+            )));
+        }
+        self.offsets.extend(std::iter::repeat_n(record.offset, rows));
         for from_last in (1..=values).rev() {
             let value_row = (!deletes).then(|| self.value.rows() - from_last);
             for key_row in key_rows.clone() {
@@ -121,11 +135,17 @@ impl Rows {
                     log_append_time: batch.log_append_time,
                 });
                 for headers in self.headers.values_mut() {
-                    headers.push(record)?;
+                    headers.push(record);
                 }
             }
         }
-        Ok(Some(rows))
+        Ok(Pushed::Rows(rows))
+    }
+
+    /// The offset of each row since the last call.
+    pub(super) fn take_offsets(&mut self) -> Vec<i64> {
+        let next = Vec::with_capacity(self.offsets.len());
+        std::mem::replace(&mut self.offsets, next)
     }
 
     /// The rows since the last call, with their kinds if the table has changes. They come from before the offset `next`.
@@ -268,7 +288,7 @@ impl Headers {
         }
     }
 
-    fn push(&mut self, record: &Record<'_>) -> Result<(), ConnectorError> {
+    fn push(&mut self, record: &Record<'_>) {
         let before = self.names.len();
         let mut rest = record.headers();
         while let Some((name, value)) = rest.next() {
@@ -285,12 +305,6 @@ impl Headers {
             }
         }
         self.counts.push(self.names.len() - before);
-        if self.names.values_slice().len() + self.values.values_slice().len() > HEADER_BYTES_MAX {
-            return Err(ConnectorError::Data(format!(
-                "the headers of its rows have more than {HEADER_BYTES_MAX} bytes"
-            )));
-        }
-        Ok(())
     }
 
     fn finish(&mut self) -> Result<ArrayRef, ArrowError> {

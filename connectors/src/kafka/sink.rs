@@ -2,9 +2,10 @@
 
 use super::metadata::Metadata;
 use super::names::JobPrefix;
-use super::table::{self, RecordLayout, Topics};
+use super::table::{self, Part, RecordLayout, Topics};
 use super::writer::KafkaWriter;
 use super::{client, commit};
+use crate::format::message::MessageFormat;
 use crate::options::Options;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{Changelog, Committable, ConnectorError, Sink, SinkContext, SinkWriter};
@@ -13,9 +14,6 @@ use holdfast_kafka::{Compression, Settings};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Rows that wait for one partition before they are sent together. Kafka's client has 16 KiB, which costs a request and a
-/// checksum every few rows; brokers take a megabyte.
-const BATCH_BYTES: usize = 512 << 10;
 /// Kafka's client has 32 MiB. A checkpoint waits for all of it.
 const BUFFER_BYTES: usize = 16 << 20;
 /// As in Kafka's client since 4.0.
@@ -24,6 +22,8 @@ const LINGER: Duration = Duration::from_millis(5);
 const TRANSACTION_LINGER: Duration = Duration::from_millis(25);
 /// As in Kafka's client.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
+/// As in Kafka's client; Azure Event Hubs asks for more than 20 s.
+const PRODUCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// What a broker allows at most unless it is set up otherwise. Flink asks for an hour and is refused there.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
@@ -38,6 +38,10 @@ pub(super) enum Partitioner {
     Fixed,
     /// Each to the next.
     RoundRobin,
+    /// Changes: by the hash of their key, also of a NULL one, among the partitions that the topic had at the start.
+    ByChangeKey,
+    /// Changes of an unknown key: all to partition 0.
+    First,
 }
 
 /// What writers and their senders need to know.
@@ -45,14 +49,21 @@ pub(super) struct Target {
     pub(super) settings: Arc<Settings>,
     pub(super) topics: Topics,
     pub(super) partitioner: Partitioner,
+    /// Reported for a topic with several partitions.
+    pub(super) partitioning_warning: Option<&'static str>,
+    /// If not, a key only chooses the partition.
+    pub(super) writes_keys: bool,
     /// With exactly-once.
     pub(super) transaction_prefix: Option<String>,
     pub(super) compression: Compression,
     pub(super) acks: i16,
     pub(super) idempotent: bool,
-    pub(super) batch_bytes: usize,
+    /// `batch.size` and `max.request.size`, if they are set.
+    pub(super) batch_bytes: Option<usize>,
+    pub(super) request_bytes: Option<usize>,
     pub(super) buffer_bytes: usize,
     pub(super) linger: Duration,
+    pub(super) produce_timeout: Duration,
     pub(super) delivery_timeout: Duration,
     pub(super) transaction_timeout: Duration,
     /// `sink.buffer-flush.*`: keys and time.
@@ -69,7 +80,7 @@ impl KafkaSink {
     pub(crate) fn new(table: &TableSpec) -> Result<Self, ConnectorError> {
         let options = table::options(table)?;
         let topics = Topics::new(&options)?;
-        let layout = RecordLayout::new(table, &options, &topics, true)?;
+        let mut layout = RecordLayout::new(table, &options, &topics, true)?;
         let has = |metadata| layout.column_of(metadata).is_some();
         if topics.single().is_none() && !has(Metadata::Topic) {
             return Err(table::refuse(
@@ -85,10 +96,9 @@ impl KafkaSink {
         }
         let millis =
             |key, default| Ok::<_, ConnectorError>(client::millis(&options, key)?.unwrap_or(default));
-        let bytes = |key, default| -> Result<usize, ConnectorError> {
-            Ok(options
-                .value::<u64>(key)?
-                .map_or(default, |set| usize::try_from(set).unwrap_or(usize::MAX).max(1)))
+        let bytes = |key| -> Result<Option<usize>, ConnectorError> {
+            let set = options.value::<u64>(key)?;
+            Ok(set.map(|set| usize::try_from(set).unwrap_or(usize::MAX).max(1)))
         };
         let transaction_prefix = transaction_prefix(&options)?;
         let acks = match options.choice("properties.acks", &["all", "-1", "1", "0"])? {
@@ -96,17 +106,25 @@ impl KafkaSink {
             "1" | "0" if transaction_prefix.is_none() => 1,
             _ => -1,
         };
+        let writes_keys = layout.key.is_some();
+        let chosen = partitioner(&options, writes_keys)?;
+        let (partitioner, partitioning_warning) = match layout.changelog {
+            Changelog::Append => (chosen, None),
+            _ => change_partitioner(table, &mut layout, chosen),
+        };
         let target = Target {
             settings: Arc::new(client::settings(&options, &format!("holdfast-{}", table.name))?),
             topics,
-            partitioner: partitioner(&options, layout.key.is_some())?,
+            partitioner,
+            partitioning_warning,
+            writes_keys,
             compression: client::compression(&options)?,
             acks,
             // A new leader may lack what only the old one had, and would refuse the next sequence number.
             idempotent: options.value("properties.enable.idempotence")?.unwrap_or(true) && acks == -1,
-            batch_bytes: bytes("properties.batch.size", BATCH_BYTES)?
-                .min(bytes("properties.max.request.size", 1 << 20)?),
-            buffer_bytes: bytes("properties.buffer.memory", BUFFER_BYTES)?,
+            batch_bytes: bytes("properties.batch.size")?,
+            request_bytes: bytes("properties.max.request.size")?,
+            buffer_bytes: bytes("properties.buffer.memory")?.unwrap_or(BUFFER_BYTES),
             linger: millis(
                 "properties.linger.ms",
                 if transaction_prefix.is_some() {
@@ -115,6 +133,7 @@ impl KafkaSink {
                     LINGER
                 },
             )?,
+            produce_timeout: millis("properties.request.timeout.ms", PRODUCE_TIMEOUT)?,
             delivery_timeout: millis("properties.delivery.timeout.ms", DELIVERY_TIMEOUT)?,
             transaction_timeout: millis("properties.transaction.timeout.ms", TRANSACTION_TIMEOUT)?,
             transaction_prefix,
@@ -179,6 +198,49 @@ fn partitioner(options: &Options<'_>, has_key: bool) -> Result<Partitioner, Conn
     }
 }
 
+/// How changes are partitioned, and what to warn of. Kafka orders records only within a partition, so all changes of a key go
+/// to one, whatever the table has `chosen`. A table whose records have no key gets one that is not written.
+fn change_partitioner(
+    table: &TableSpec,
+    layout: &mut RecordLayout,
+    chosen: Partitioner,
+) -> (Partitioner, Option<&'static str>) {
+    if layout.key.is_none() {
+        layout.key = primary_key_as_json(table);
+    }
+    let Some(key) = &layout.key else {
+        let warning =
+            "all changes go to partition 0 to keep their order; a PRIMARY KEY or 'key.fields' spreads them";
+        return (Partitioner::First, Some(warning));
+    };
+    let primary_key = &table.primary_key;
+    let warning = if !primary_key.is_empty() && key.columns.iter().any(|column| !primary_key.contains(column))
+    {
+        Some(
+            "'key.fields' has columns outside the PRIMARY KEY; an update of them moves the row to another partition",
+        )
+    } else if chosen != Partitioner::ByKey {
+        Some(
+            "changes are partitioned by their key to keep their order; the table's partitioner has no effect",
+        )
+    } else {
+        None
+    };
+    (Partitioner::ByChangeKey, warning)
+}
+
+/// The PRIMARY KEY as `upsert-kafka` writes it in JSON, if there is one that JSON can hold.
+fn primary_key_as_json(table: &TableSpec) -> Option<Part> {
+    let columns = Some(table.primary_key.clone()).filter(|key| !key.is_empty())?;
+    let with_json_key = TableSpec {
+        options: [("key.format".to_owned(), "json".to_owned())].into(),
+        ..table.clone()
+    };
+    let schema = Arc::new(table.schema.project(&columns).ok()?);
+    let format = MessageFormat::new(&with_json_key, "key.", schema, None).ok()?;
+    Some(Part { columns, format })
+}
+
 fn buffer_flush(
     table: &TableSpec,
     options: &Options<'_>,
@@ -201,6 +263,10 @@ impl Sink for KafkaSink {
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         Ok(Box::new(KafkaWriter::new(&self.target, &self.layout, context)?))
+    }
+
+    fn rejects_rows(&self) -> bool {
+        true
     }
 
     fn commits(&self) -> bool {

@@ -1,9 +1,9 @@
 //! A `kafka` or `upsert-kafka` table that is read: its options, checked.
 
-use super::client;
 use super::reader::KafkaReader;
 use super::rows::Rows;
 use super::table::{self, RecordLayout, Topics};
+use super::{client, group};
 use crate::options::Options;
 use holdfast_dataflow::connector::{
     Changelog, ConnectorError, Source, SourceContext, SourceReader, SplitState,
@@ -14,8 +14,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Flink's default.
-const DISCOVERY_INTERVAL: Duration = Duration::from_secs(300);
 /// Kafka's defaults.
 const FETCH_WAIT: Duration = Duration::from_millis(500);
 const PARTITION_BYTES: i32 = 1 << 20;
@@ -34,6 +32,16 @@ pub(super) enum Edge {
     Offsets(BTreeMap<i32, i64>),
 }
 
+/// When new partitions and topics are looked for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Discovery {
+    /// Only when the job starts, and while a topic is missing.
+    Off,
+    Every(Duration),
+    /// As often as the size of the metadata allows.
+    Continuous,
+}
+
 /// What is read, by all subtasks alike.
 pub(super) struct Reading {
     pub(super) settings: Arc<Settings>,
@@ -42,13 +50,20 @@ pub(super) struct Reading {
     pub(super) end: Option<Edge>,
     /// `auto.offset.reset`
     pub(super) reset: Option<At>,
-    pub(super) discovery: Option<Duration>,
+    pub(super) discovery: Discovery,
     pub(super) committed_only: bool,
     pub(super) group: Option<String>,
-    pub(super) commits_offsets: bool,
+    commits_offsets: bool,
     pub(super) limits: FetchLimits,
     /// Tells this table's start from that of a job's other tables.
     pub(super) fingerprint: u32,
+}
+
+impl Reading {
+    /// The group that offsets are committed to.
+    pub(super) fn commit_group(&self) -> Option<&str> {
+        self.group.as_deref().filter(|_| self.commits_offsets)
+    }
 }
 
 /// A checked table.
@@ -105,12 +120,12 @@ impl KafkaSource {
             // Flink does not look at it in the other modes, so scripts have all sorts of words there.
             Err(_) => None,
         };
-        let discovery = match options.value("scan.topic-partition-discovery.interval")? {
-            Some(interval) => interval,
-            None => client::millis(&options, "properties.partition.discovery.interval.ms")
-                .ok()
-                .flatten()
-                .unwrap_or(DISCOVERY_INTERVAL),
+        let interval = options.value("scan.topic-partition-discovery.interval")?;
+        let property = client::millis(&options, "properties.partition.discovery.interval.ms");
+        let discovery = match interval.or(property.ok().flatten()) {
+            None => Discovery::Continuous,
+            Some(Duration::ZERO) => Discovery::Off,
+            Some(interval) => Discovery::Every(interval),
         };
         let isolation = options.choice(
             "properties.isolation.level",
@@ -124,7 +139,7 @@ impl KafkaSource {
             begin,
             end,
             reset,
-            discovery: (!discovery.is_zero()).then_some(discovery),
+            discovery,
             committed_only: isolation == "read_committed",
             group: options
                 .text("properties.group.id")
@@ -166,6 +181,17 @@ impl Source for KafkaSource {
 
     fn watermark_interval(&self) -> Option<Duration> {
         self.on_event.then_some(ON_EVENT_INTERVAL)
+    }
+
+    fn commits_offsets(&self) -> bool {
+        self.reading.commit_group().is_some()
+    }
+
+    fn commit_offsets(&self, splits: &[SplitState]) -> Result<(), ConnectorError> {
+        let group = self.reading.commit_group();
+        group.map_or(Ok(()), |name| {
+            group::commit_last(&self.reading.settings, name, splits)
+        })
     }
 
     fn reader(

@@ -4,7 +4,7 @@ use super::position::{Place, Position};
 use super::source::{Edge, Reading};
 use super::table::Topics;
 use holdfast_dataflow::connector::SourceContext;
-use holdfast_kafka::{At, Cluster, Error, Topic};
+use holdfast_kafka::{At, Cluster, Committed, Error, Topic};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use std::time::Duration;
 const GROUP_PATIENCE: Duration = Duration::from_secs(20);
 
 /// By partition.
-type Offsets = BTreeMap<i32, i64>;
+type Offsets = BTreeMap<i32, Committed>;
 
 /// The table's topics that exist.
-pub(super) async fn discover(cluster: &Cluster, topics: &Topics) -> Result<Vec<Topic>, Error> {
+async fn discover(cluster: &Cluster, topics: &Topics) -> Result<Vec<Topic>, Error> {
     let mut found = match topics {
         Topics::Named(names) => cluster.topics(Some(names), false).await?,
         Topics::Pattern(_) => cluster.topics(None, false).await?,
@@ -58,12 +58,20 @@ pub(super) fn keeper(reading: &Reading, context: &SourceContext) -> Option<Strin
         .then(|| format!("{prefix}-start-{}-{:08x}", context.job, reading.fingerprint))
 }
 
+/// How a subtask without a checkpoint begins.
+#[derive(Default)]
+pub(super) struct Beginning {
+    pub(super) positions: Vec<(Place, Position)>,
+    /// See [`holdfast_dataflow::connector::SourceReader::continued_from`].
+    pub(super) continued_from: Option<String>,
+}
+
 /// A subtask's partitions with their first positions.
 pub(super) async fn positions(
     cluster: &Cluster,
     reading: &Reading,
     context: &SourceContext,
-) -> Result<Vec<(Place, Position)>, Error> {
+) -> Result<Beginning, Error> {
     let topics = cluster
         .patiently(async || discover(cluster, &reading.topics).await)
         .await?;
@@ -72,7 +80,7 @@ pub(super) async fn positions(
             "{missing}, and a table with 'scan.bounded.mode' does not wait for it"
         )));
     }
-    let mut positions = Vec::new();
+    let mut beginning = Beginning::default();
     for topic in &topics {
         let places = own_places(topic, context);
         if places.is_empty() {
@@ -81,10 +89,20 @@ pub(super) async fn positions(
         let asking = Asking {
             cluster,
             reading,
-            topic: &topic.name,
+            topic,
             partitions: places.iter().map(|p| p.partition).collect(),
         };
-        let mut starts = asking.starts().await?;
+        let mut starts = asking.offsets(&reading.begin).await?;
+        if let (Edge::Group, Some(group)) = (&reading.begin, &reading.group)
+            && let Some((partition, start)) = starts.iter().find(|(_, start)| start.offset > 0)
+        {
+            beginning.continued_from = Some(format!(
+                "topic '{}', partition {partition} starts at offset {} of group '{group}'; \
+                 'scan.startup.mode' = 'earliest-offset' rebuilds the state",
+                topic.name, start.offset
+            ));
+        }
+        asking.complete(&mut starts).await?;
         if let Some(group) = keeper(reading, context) {
             match asking.keep(&group, &mut starts).await {
                 // Flink needs no right to such a group, so its scripts must run without one.
@@ -100,22 +118,33 @@ pub(super) async fn positions(
             None => None,
         };
         for place in places {
-            let next = starts.get(&place.partition).copied().unwrap_or(0);
+            let start = starts
+                .get(&place.partition)
+                .copied()
+                .unwrap_or(Committed::from(0));
+            let partition = topic.partitions.iter().find(|p| p.index == place.partition);
+            let current_epoch = partition.and_then(|p| p.leader_epoch);
             // As in Flink a partition without an end is not read.
             let stop = stops.as_ref().map_or(i64::MAX, |stops| {
-                stops.get(&place.partition).copied().unwrap_or(0)
+                stops.get(&place.partition).map_or(0, |stop| stop.offset)
             });
-            positions.push((place, Position { next, stop }));
+            let position = Position {
+                topic_id: topic.id,
+                // Offsets that were copied from another cluster may have its epochs.
+                epoch: start.leader_epoch.filter(|epoch| Some(*epoch) <= current_epoch),
+                ..Position::new(start.offset, stop)
+            };
+            beginning.positions.push((place, position));
         }
     }
-    Ok(positions)
+    Ok(beginning)
 }
 
 /// Questions about some partitions of one topic.
 struct Asking<'a> {
     cluster: &'a Cluster,
     reading: &'a Reading,
-    topic: &'a str,
+    topic: &'a Topic,
     partitions: Vec<i32>,
 }
 
@@ -130,30 +159,43 @@ impl Asking<'_> {
         } = self;
         match (edge, &reading.group) {
             (Edge::At(at), _) => {
-                cluster
-                    .offsets(topic, partitions, *at, reading.committed_only)
-                    .await
+                let offsets = cluster
+                    .offsets(&topic.name, partitions, *at, reading.committed_only)
+                    .await?;
+                Ok(offsets
+                    .into_iter()
+                    .map(|(partition, offset)| (partition, offset.into()))
+                    .collect())
             }
             (Edge::Group, Some(group)) => {
-                cluster
-                    .with_patience(GROUP_PATIENCE)
-                    .committed(group, topic, partitions)
-                    .await
+                let cluster = cluster.with_patience(GROUP_PATIENCE);
+                let mut offsets = cluster.committed(group, &topic.name, partitions).await?;
+                // Kafka deletes a topic's offsets with it, but a commit may arrive after that.
+                let is_stale = |c: &Committed| c.topic_id.zip(topic.id).is_some_and(|(of, id)| of != id);
+                if offsets.values().any(is_stale) {
+                    let oldest = cluster
+                        .offsets(&topic.name, partitions, At::Earliest, false)
+                        .await?;
+                    for (partition, committed) in offsets.iter_mut().filter(|(_, c)| is_stale(c)) {
+                        *committed = oldest.get(partition).copied().unwrap_or(0).into();
+                    }
+                }
+                Ok(offsets)
             }
             (Edge::Group, None) => Ok(Offsets::new()),
             (Edge::Offsets(given), _) => Ok(partitions
                 .iter()
-                .filter_map(|p| Some((*p, *given.get(p)?)))
+                .filter_map(|p| Some((*p, Committed::from(*given.get(p)?))))
                 .collect()),
         }
     }
 
-    async fn starts(&self) -> Result<Offsets, Error> {
+    /// Adds the partitions that the startup mode says nothing about.
+    async fn complete(&self, starts: &mut Offsets) -> Result<(), Error> {
         let fallbacks = match &self.reading.begin {
             Edge::Offsets(_) => vec![Edge::Group, Edge::At(At::Earliest)],
             _ => Vec::from_iter(self.reading.reset.map(Edge::At)),
         };
-        let mut starts = self.offsets(&self.reading.begin).await?;
         for edge in fallbacks {
             if starts.len() < self.partitions.len() {
                 for (partition, offset) in self.offsets(&edge).await? {
@@ -166,12 +208,12 @@ impl Asking<'_> {
             .iter()
             .find(|partition| !starts.contains_key(*partition))
         {
-            None => Ok(starts),
+            None => Ok(()),
             Some(partition) => Err(Error::Settings(format!(
                 "group '{}' has committed no offset of '{}', partition {partition}; say where to begin with \
                  'scan.startup.mode' = 'earliest-offset' or 'latest-offset', or set 'properties.auto.offset.reset'",
                 self.reading.group.as_deref().unwrap_or_default(),
-                self.topic
+                self.topic.name
             ))),
         }
     }
@@ -179,7 +221,11 @@ impl Asking<'_> {
     /// Takes the offsets that an earlier attempt has left in the group, and leaves the others there.
     async fn keep(&self, group: &str, starts: &mut Offsets) -> Result<(), Error> {
         let cluster = self.cluster.with_patience(GROUP_PATIENCE);
-        starts.extend(cluster.committed(group, self.topic, &self.partitions).await?);
-        cluster.commit(group, self.topic, starts).await
+        starts.extend(
+            cluster
+                .committed(group, &self.topic.name, &self.partitions)
+                .await?,
+        );
+        cluster.commit(group, &self.topic.name, starts).await
     }
 }

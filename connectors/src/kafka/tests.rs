@@ -2,8 +2,12 @@
 #![allow(clippy::unwrap_used)]
 
 mod broker;
+mod mock;
+mod reading;
+mod world;
+mod writing;
 
-use super::source::Edge;
+use super::source::{Discovery, Edge};
 use super::{KafkaSink, KafkaSource, client, table};
 use crate::options::test_table;
 use arrow::datatypes::DataType;
@@ -41,7 +45,7 @@ fn options_are_flinks() {
     );
     assert_eq!(
         reading("scan.topic-partition-discovery.interval=0").discovery,
-        None
+        Discovery::Off
     );
     assert_eq!(
         reading("scan.bounded.mode=timestamp|scan.bounded.timestamp-millis=7").end,

@@ -16,6 +16,7 @@ use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
     Changelog, ConnectorError, PrepareJob, RowKind, SinkContext, SinkTurn, SinkWriter,
 };
+use holdfast_dataflow::rejection::{Origin, Rejected, Verdict};
 use holdfast_kafka::put_headers;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -35,6 +36,10 @@ pub(super) struct KafkaWriter {
     topics: HashMap<String, usize>,
     /// The size of a record in the last batch of rows.
     record_bytes: usize,
+    /// Rows that were encoded or rejected.
+    rows: u64,
+    /// A row cannot be encoded, and so no later row or checkpoint of this attempt is written.
+    is_held: bool,
     buffer: LastByKey,
     buffered_since_ms: Option<u64>,
     orders: UnboundedSender<Order>,
@@ -71,14 +76,18 @@ impl KafkaWriter {
             let settings = target.settings.clone();
             AbortOnDropHandle::new(threads::spawn(move || commit::sweep(settings, job, attempt)))
         });
-        let outbox = Arc::new(Outbox::new(target.buffer_bytes, context.wake.clone()));
+        let outbox = Arc::new(Outbox::new(
+            target.buffer_bytes,
+            context.wake.clone(),
+            context.rejections.clone(),
+        ));
         let (orders, orders_out) = unbounded_channel();
         if let Some(topic) = target.topics.single() {
             let _ = orders.send(Order::Topic(topic.to_owned()));
         }
-        let shared = (target.clone(), outbox.clone());
+        let shared = (target.clone(), outbox.clone(), context.clone());
         // The sender outlives this writer by the time that it takes to abort.
-        threads::spawn(move || Sender::new(shared.0, shared.1, subtask, names).run(orders_out));
+        threads::spawn(move || Sender::new(shared.0, shared.1, shared.2, names).run(orders_out));
         Ok(Self {
             target: target.clone(),
             layout: layout.clone(),
@@ -87,6 +96,8 @@ impl KafkaWriter {
             value,
             topics: HashMap::new(),
             record_bytes: 0,
+            rows: 0,
+            is_held: false,
             buffer: LastByKey::default(),
             buffered_since_ms: None,
             orders,
@@ -213,6 +224,7 @@ impl KafkaWriter {
             };
             entries.push(Entry {
                 topic: topics.get(row).copied().unwrap_or(0),
+                row: self.rows + row as u64,
                 timestamp_ms,
                 key,
                 value,
@@ -224,6 +236,50 @@ impl KafkaWriter {
         bytes.shrink_to(bytes.len() * 2);
         Ok(Outgoing { bytes, entries })
     }
+
+    /// Writes the halves of rows that cannot be encoded, until the row at fault is alone.
+    #[cold]
+    fn find_bad_row(
+        &mut self,
+        rows: &RecordBatch,
+        kinds: &[RowKind],
+        reason: String,
+    ) -> Result<(), ConnectorError> {
+        let count = rows.num_rows();
+        if count > 1 {
+            let half = count / 2;
+            let (first, second) = kinds.split_at(half.min(kinds.len()));
+            self.change(&rows.slice(0, half), first)?;
+            return self.change(&rows.slice(half, count - half), second);
+        }
+        let rejected = Rejected {
+            reason: reason.clone(),
+            origin: if count == 0 {
+                Origin::Table
+            } else {
+                Origin::Row(self.rows)
+            },
+            key: None,
+            value: as_json(rows),
+        };
+        self.rows += count as u64;
+        match self.outbox.reject(rejected, &mut self.is_held) {
+            Verdict::Fail => return Err(ConnectorError::Data(reason)),
+            Verdict::Hold => self.flush_buffer(),
+            Verdict::DeadLettered => {}
+        }
+        Ok(())
+    }
+}
+
+/// A single row as an object of texts.
+fn as_json(row: &RecordBatch) -> Option<Vec<u8>> {
+    let cells = crate::collect::cells(row).ok()?.pop()?;
+    let names = row.schema_ref().fields().iter().map(|field| field.name().clone());
+    let object: serde_json::Map<_, _> = names
+        .zip(cells.into_iter().map(serde_json::Value::from))
+        .collect();
+    serde_json::to_vec(&object).ok()
 }
 
 /// Appends a row's headers. As in Flink a map's entries without a value are left out.
@@ -272,8 +328,15 @@ impl SinkWriter for KafkaWriter {
     }
 
     fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+        if self.is_held {
+            return Ok(());
+        }
         let now_ms = self.context.clock.now_ms();
-        let records = self.encode(rows, kinds, now_ms)?;
+        let records = match self.encode(rows, kinds, now_ms) {
+            Err(ConnectorError::Data(reason)) => return self.find_bad_row(rows, kinds, reason),
+            encoded => encoded?,
+        };
+        self.rows += rows.num_rows() as u64;
         let Some((keys_max, _)) = self.target.buffer_flush else {
             self.send(records);
             return Ok(());
@@ -290,10 +353,12 @@ impl SinkWriter for KafkaWriter {
 
     fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {
         self.flush_buffer();
-        self.order(Order::Barrier {
-            checkpoint,
-            settled: self.settled,
-        });
+        if !self.is_held {
+            self.order(Order::Barrier {
+                checkpoint,
+                settled: self.settled,
+            });
+        }
         let (outbox, subtask) = (self.outbox.clone(), self.context.subtask);
         Ok(Box::new(move || {
             outbox

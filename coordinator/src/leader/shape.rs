@@ -5,6 +5,7 @@ use holdfast_common::{Incarnation, VertexId};
 use holdfast_dataflow::adopt::{Misfit, adopted};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::identity::Identity;
+use holdfast_dataflow::operator::OperatorSpec;
 use holdfast_machine::state::SlotAssignment;
 use holdfast_proto::snapshot::{Manifest, Meaning};
 use std::collections::BTreeSet;
@@ -18,6 +19,8 @@ pub struct Shape {
     pub max_parallelism: u32,
     /// Vertices in topological order.
     pub vertices: Vec<VertexShape>,
+    /// A source commits its offsets before the job ends.
+    pub commits_offsets: bool,
 }
 
 /// A vertex.
@@ -67,7 +70,10 @@ impl Shape {
     /// The shape of a graph.
     #[must_use]
     pub fn of(graph: &JobGraph) -> Self {
+        let mut nodes = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
         Self {
+            commits_offsets: nodes
+                .any(|node| matches!(&node.spec, OperatorSpec::Source(source) if source.commits_offsets)),
             fingerprint: graph.fingerprint(),
             max_parallelism: graph.max_parallelism,
             vertices: graph
@@ -104,6 +110,7 @@ impl Shape {
             fingerprint: manifest.plan_fingerprint.clone(),
             max_parallelism: manifest.max_parallelism,
             vertices: vertices.collect(),
+            commits_offsets: false,
         }
     }
 

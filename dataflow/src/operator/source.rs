@@ -20,6 +20,8 @@ pub struct SourceSpec {
     pub bounded: bool,
     /// Whether rows are also updated and deleted.
     pub changes: bool,
+    /// See [`crate::connector::Source::commits_offsets`].
+    pub commits_offsets: bool,
 }
 
 /// How a source's watermark comes about.

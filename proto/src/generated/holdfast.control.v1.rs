@@ -646,6 +646,9 @@ pub struct Commit {
     /// As in Deploy.
     #[prost(string, repeated, tag = "12")]
     pub operator_uids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The job ends with this checkpoint: after the sinks, its sources commit their offsets. Only in the last slice.
+    #[prost(message, optional, tag = "13")]
+    pub last_checkpoint: ::core::option::Option<Restore>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Cancel {

@@ -151,6 +151,7 @@ impl Lowering<'_> {
                 computed,
                 watermark,
                 bounded: source.bounded(),
+                commits_offsets: source.commits_offsets(),
                 changes: source.changelog() != Changelog::Append,
             }),
             schema: Arc::clone(&table.schema),

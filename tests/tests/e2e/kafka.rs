@@ -14,9 +14,8 @@ pub const EXACT: &str = "'sink.delivery-guarantee' = 'exactly-once', 'sink.trans
 pub const EARLIEST: &str = "'scan.startup.mode' = 'earliest-offset'";
 pub const BOUNDED: &str = "'scan.startup.mode' = 'earliest-offset', 'scan.bounded.mode' = 'latest-offset'";
 
-/// Runs a story with one coordinator and one worker, if there is a broker.
+/// Runs a story with one coordinator and one worker.
 pub fn story(name: &str, test: impl FnOnce(&Kafka, &Cluster) -> Result<()>) {
-    let Some(kafka) = Kafka::from_env() else { return };
     let options = Options {
         coordinators: 1,
         workers: 1,
@@ -26,7 +25,7 @@ pub fn story(name: &str, test: impl FnOnce(&Kafka, &Cluster) -> Result<()>) {
     let options = options
         .set("high-availability.raft.profile", "relaxed")
         .set("heartbeat.timeout", "30 s");
-    tests::cluster::with_cluster(name, options, |cluster| test(&kafka, cluster));
+    tests::cluster::with_cluster(name, options, |cluster| test(&Kafka::from_env()?, cluster));
 }
 
 pub fn table(broker: &str, head: &str, topic: &str, more: &str) -> String {
@@ -50,6 +49,7 @@ fn kill_worker(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn kafka_has_every_row_once_through_workers_deaths() {
     const ROWS: usize = 20_000;
     story("kafka-exact", |kafka, cluster| {
@@ -83,6 +83,7 @@ fn kafka_has_every_row_once_through_workers_deaths() {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn kafka_readers_are_not_held_up_by_a_cancelled_or_failed_job() {
     story("kafka-ends", |kafka, cluster| {
         for fails in [false, true] {
@@ -109,6 +110,7 @@ fn kafka_readers_are_not_held_up_by_a_cancelled_or_failed_job() {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn kafka_keys_and_metadata_go_in_and_out() {
     story("kafka-keys", |kafka, cluster| {
         let [input, even, odd, last] = ["in", "even", "odd", "last"].map(|name| kafka.unique(name));
@@ -164,6 +166,7 @@ fn kafka_keys_and_metadata_go_in_and_out() {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn kafka_event_time_follows_the_slowest_partition_that_is_not_idle() {
     story("kafka-time", |kafka, cluster| {
         let input = kafka.unique("late-topic");
@@ -205,6 +208,7 @@ fn kafka_event_time_follows_the_slowest_partition_that_is_not_idle() {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn kafka_tells_of_deleted_records_and_bad_ones() {
     story("kafka-told", |kafka, cluster| {
         let [input, output] = ["trimmed", "rest"].map(|name| kafka.unique(name));
@@ -222,12 +226,10 @@ fn kafka_tells_of_deleted_records_and_bad_ones() {
         kafka.produce(&input, [json!({"id": 0})])?;
         fails_with(cluster, &copy("")?, "has committed no offset")?;
         cluster.wait_state(&copy(reset)?, "FINISHED", LATER)?;
-        wait::until_true("the group's offset", LATER, || {
-            Ok(kafka.committed(&input, &input)? == 1)
-        })?;
+        assert_eq!(kafka.committed(&input, &input)?, 1);
         kafka.produce(&input, (1..4).map(|id| json!({ "id": id })))?;
         kafka.trim(&input, 3)?;
-        fails_with(cluster, &copy("")?, "has the offsets 3 to 4, but the job needs 1")?;
+        fails_with(cluster, &copy("")?, "no longer has offset 1: retention")?;
         cluster.wait_state(&copy(reset)?, "FINISHED", LATER)?;
         assert_eq!(kafka.consume(&output)?, [r#"{"id":0}"#, r#"{"id":3}"#]);
         kafka.produce(&input, ["no JSON"])?;

@@ -16,10 +16,9 @@ const COLUMNS: &str =
     items ARRAY<ROW<sku STRING, price DECIMAL(8, 2)>>, flags MAP<STRING, BOOLEAN>, note STRING";
 
 #[test]
+#[ignore = "needs Kafka"]
 fn kafka_avro_records_of_confluents_client_come_back_the_same() -> Result<()> {
-    let Some(kafka) = Kafka::from_env() else {
-        return Ok(());
-    };
+    let kafka = Kafka::from_env()?;
     let registry = Registry::start(0)?;
     registry.require("Basic YWRhOnNlc2FtZQ==");
     let (broker, url, topic) = (&kafka.broker, registry.url(), kafka.unique("orders"));

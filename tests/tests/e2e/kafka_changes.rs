@@ -230,6 +230,7 @@ impl Examples<'_> {
 }
 
 #[test]
+#[ignore = "needs Kafka and PostgreSQL"]
 fn changing_results_follow_their_topics() {
     with_examples("kafka-changes", |examples, postgres| {
         examples.totals()?;
@@ -241,6 +242,7 @@ fn changing_results_follow_their_topics() {
 }
 
 #[test]
+#[ignore = "needs Kafka and PostgreSQL"]
 fn events_are_looked_up_and_grouped_in_time() {
     with_examples("kafka-lookups", |examples, postgres| {
         let mariadb = Server::start(Product::MariaDb)?;

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::process::Command;
 use tests::binary;
 use tests::cluster::{Cluster, Options, with_cluster};
-use tests::database::{self, Product, Server};
+use tests::database::{Product, Server};
 use tests::job::JobId;
 use tests::kafka::Kafka;
 use tests::output::visible_lines;
@@ -150,11 +150,8 @@ pub fn becomes(wanted: &str, look: impl Fn() -> Result<String>) -> Result<()> {
     .map(drop)
 }
 
-/// Runs a story with a cluster and a PostgreSQL of its own, if there are a broker and databases.
+/// Runs a story with a cluster and a PostgreSQL of its own.
 pub fn with_examples(name: &str, story: impl FnOnce(&mut Examples<'_>, &Server) -> Result<()>) {
-    let Some(kafka) = Kafka::from_env().filter(|_| database::wanted()) else {
-        return;
-    };
     let options = Options {
         coordinators: 1,
         ..Options::default()
@@ -165,6 +162,7 @@ pub fn with_examples(name: &str, story: impl FnOnce(&mut Examples<'_>, &Server) 
             .set("parallelism.default", "2")
             .set("heartbeat.timeout", "30 s"),
         |cluster| {
+            let kafka = Kafka::from_env()?;
             let server = Server::start(Product::Postgres)?;
             let replaced = vec![
                 ("localhost:9092", kafka.broker.clone()),
@@ -184,6 +182,7 @@ pub fn with_examples(name: &str, story: impl FnOnce(&mut Examples<'_>, &Server) 
 }
 
 #[test]
+#[ignore = "needs Kafka and PostgreSQL"]
 fn scripts_written_for_flink_give_their_rows() {
     with_examples("kafka-examples", |examples, server| {
         let registry = Registry::start(0)?;

@@ -46,11 +46,9 @@ fn token_endpoint() -> Result<(String, Arc<AtomicU32>)> {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn kafka_is_reached_by_every_kind_of_store_and_login() {
-    let Ok(libs) = std::env::var("HOLDFAST_KAFKA_LIBS") else {
-        println!("    skipped: HOLDFAST_KAFKA_LIBS names no folder");
-        return;
-    };
+    let libs = std::env::var("HOLDFAST_KAFKA_LIBS").expect("HOLDFAST_KAFKA_LIBS names the broker's jars");
     let stores = std::path::Path::new(&libs)
         .with_file_name("stores")
         .display()

@@ -28,6 +28,7 @@ mod kafka;
 mod kafka_avro;
 mod kafka_changes;
 mod kafka_examples;
+mod kafka_offsets;
 mod kafka_security;
 mod kill_everything;
 mod leader_kill;

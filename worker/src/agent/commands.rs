@@ -3,6 +3,7 @@
 use super::actor::{Agent, Done};
 use super::commits::{CommitWork, commit};
 use super::deploy;
+use super::offsets::commit_offsets;
 use crate::snapshots::write::SnapshotWriter;
 use holdfast_common::inject::{self, points};
 use holdfast_common::{AttemptId, CheckpointId, JobId, LeaderEpoch};
@@ -202,6 +203,7 @@ impl Agent {
             return Ok(());
         }
         let (planner, registry) = (self.planner.clone(), Arc::clone(&self.registry));
+        let store = self.store.clone();
         self.tasks.spawn(async move {
             let planned = super::plans::as_leader_has(
                 &planner,
@@ -221,7 +223,12 @@ impl Agent {
                         sinks: command.sinks,
                         recover,
                     };
-                    match commit(graph, registry, work).await {
+                    let mut result = commit(Arc::clone(&graph), Arc::clone(&registry), work).await;
+                    // After the sinks: a job that continues from the offsets skips the records before them.
+                    if let (Ok(()), Some(last)) = (&result, &command.last_checkpoint) {
+                        result = commit_offsets(&graph, &registry, &store, last).await;
+                    }
+                    match result {
                         Err(e) if e.sync_failed => return Done::SyncFailed(e.reason),
                         result => result.map_err(|e| (e.reason, e.retryable)),
                     }

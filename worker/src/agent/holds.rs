@@ -87,6 +87,14 @@ impl Source for HeldSource {
         Ok(Box::new(HeldReader { reader, held }))
     }
 
+    fn commits_offsets(&self) -> bool {
+        self.source.commits_offsets()
+    }
+
+    fn commit_offsets(&self, splits: &[SplitState]) -> Result<(), ConnectorError> {
+        self.source.commit_offsets(splits)
+    }
+
     fn has_lookup(&self) -> Result<bool, ConnectorError> {
         self.source.has_lookup()
     }
@@ -130,6 +138,10 @@ impl SourceReader for HeldReader {
 
     fn splits_from(&self, first: usize) -> Vec<String> {
         self.reader.splits_from(first)
+    }
+
+    fn continued_from(&self) -> Option<String> {
+        self.reader.continued_from()
     }
 
     fn is_spare(&self) -> bool {

@@ -14,6 +14,7 @@ mod health;
 pub mod holds;
 pub mod ledger;
 pub mod link;
+mod offsets;
 pub mod plans;
 mod results;
 pub mod run;

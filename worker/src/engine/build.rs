@@ -329,6 +329,12 @@ impl Builder<'_> {
             .collect();
         let source = self.site.registry.source(&spec.table).map_err(failed)?;
         let reader = source.reader(context, restored).map_err(failed)?;
+        if let Some((start, operator)) = reader.continued_from().zip(self.d.graph.stateful_from(vertex)) {
+            let what = "source subtasks that continue from an earlier job's offsets with empty state";
+            counters.notes.tell(what, 1, || {
+                format!("'{}' has not seen the earlier rows: {start}", operator.name)
+            });
+        }
         let setting = |option| {
             self.d
                 .settings

@@ -58,6 +58,7 @@ fn head(script: Vec<SourcePoll>, splits: usize, restored: &[SplitState], idle_ms
         expression: Arc::new(Minus(3, 5)),
     });
     let spec = SourceSpec {
+        commits_offsets: false,
         changes: false,
         table,
         computed: None,

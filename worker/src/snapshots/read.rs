@@ -10,7 +10,7 @@ use holdfast_common::inject::{self, points};
 use holdfast_common::{CheckpointId, VertexId};
 use holdfast_dataflow::graph::{JobGraph, Vertex};
 use holdfast_proto::control::Restore;
-use holdfast_proto::snapshot::{KeyedPieces, Manifest, ObjectRef, SubtaskState, VertexState};
+use holdfast_proto::snapshot::{KeyedPieces, Manifest, ObjectRef, SplitState, SubtaskState, VertexState};
 use holdfast_storage::{SnapshotStore, StorageError, manifest_decode, read_twice};
 use parking_lot::Mutex;
 use prost::Message;
@@ -138,19 +138,7 @@ pub async fn fetch(
         reason: error.to_string(),
         damaged: false,
     })?;
-    let sha256: [u8; 32] = restore
-        .manifest_sha256
-        .as_ref()
-        .try_into()
-        .map_err(|_| RestoreError {
-            reason: "the manifest's digest in the log is not 32 bytes long".to_owned(),
-            damaged: false,
-        })?;
-    let read = || async {
-        let bytes = store.get_by_path(&restore.manifest_path).await?;
-        manifest_decode(&bytes, Some(sha256))
-    };
-    let manifest: Manifest = read_twice(read).await?;
+    let manifest = fetch_manifest(store, restore).await?;
     let mut state = RestoreState {
         checkpoint: CheckpointId(restore.checkpoint),
         vertices: Default::default(),
@@ -175,6 +163,42 @@ pub async fn fetch(
         objects.load_all(&state).await;
     }
     Ok(state)
+}
+
+/// Reads the splits that all subtasks of a source have in a checkpoint.
+///
+/// # Errors
+/// As [`fetch`].
+pub async fn fetch_splits(
+    store: &SnapshotStore,
+    checkpoint: &Restore,
+    uid: &str,
+) -> Result<Vec<SplitState>, RestoreError> {
+    let manifest = fetch_manifest(store, checkpoint).await?;
+    let mut vertices = manifest.vertices.iter();
+    let Some(vertex) = vertices.find(|vertex| vertex.operator_uids.iter().any(|known| known == uid)) else {
+        return Ok(Vec::new());
+    };
+    let parts = fetch_vertex(store, vertex).await?.parts;
+    let operators = parts.into_iter().flat_map(|(_, part)| part.operators);
+    let sources = operators.filter(|operator| operator.uid == uid);
+    Ok(sources.flat_map(|source| source.splits).collect())
+}
+
+async fn fetch_manifest(store: &SnapshotStore, restore: &Restore) -> Result<Manifest, RestoreError> {
+    let sha256: [u8; 32] = restore
+        .manifest_sha256
+        .as_ref()
+        .try_into()
+        .map_err(|_| RestoreError {
+            reason: "the manifest's digest in the log is not 32 bytes long".to_owned(),
+            damaged: false,
+        })?;
+    let read = || async {
+        let bytes = store.get_by_path(&restore.manifest_path).await?;
+        manifest_decode(&bytes, Some(sha256))
+    };
+    Ok(read_twice(read).await?)
 }
 
 /// The vertex of a checkpoint that a vertex goes on from: the one that had its operators with state, else any that had one

@@ -1,106 +1,28 @@
 //! Orders of events that a cluster rarely shows, played by hand against the broker that `HOLDFAST_KAFKA` names.
 
-use super::{KafkaSink, KafkaSource, spec, upsert};
+use super::world::{DEADLINE, World, prepare, rows, until};
+use super::{KafkaSink, KafkaSource, upsert};
 use crate::kafka::threads;
-use arrow::array::{ArrayRef, AsArray, Int64Array};
+use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Field, Int64Type, Schema};
 use arrow::record_batch::RecordBatch;
-use holdfast_common::clock::{Clock, SystemClock};
-use holdfast_common::{AttemptId, CheckpointId, JobId};
-use holdfast_dataflow::connector::{
-    Committable, ConnectorError, RowKind, Sink, SinkContext, SinkWriter, Source, SourceContext, SourcePoll,
-    SourceReader, Wake,
-};
+use holdfast_common::{AttemptId, CheckpointId};
+use holdfast_dataflow::connector::{ConnectorError, RowKind, Sink, Source, SourcePoll};
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_kafka::{Cluster, Error};
+use holdfast_kafka::{Cluster, Committed, Error, TopicId};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 const EXACT: &str = "sink.delivery-guarantee=exactly-once|sink.transactional-id-prefix=test";
 const ALL: &str = "scan.startup.mode=earliest-offset|scan.bounded.mode=latest-offset";
-const DEADLINE: Duration = Duration::from_secs(60);
 
-/// A job with a topic of its own.
-struct World {
-    job: JobId,
-    broker: String,
-}
-
-fn world(test: u128) -> Option<World> {
-    let broker =
-        std::env::var("HOLDFAST_KAFKA").inspect_err(|_| eprintln!("skipped: HOLDFAST_KAFKA names no broker"));
-    Some(World {
-        job: JobId((u128::from(SystemClock.now_ms()) << 8) | test),
-        broker: broker.ok()?,
-    })
-}
-
-fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < DEADLINE, "never: {what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
-fn rows(ids: &[i64]) -> RecordBatch {
-    let numbers = Int64Array::from_iter_values((0..).take(ids.len()));
-    let columns: Vec<ArrayRef> = vec![Arc::new(Int64Array::from(ids.to_vec())), Arc::new(numbers)];
-    RecordBatch::try_new(spec("").schema, columns).unwrap()
-}
-
-fn prepare(writer: &mut Box<dyn SinkWriter>, checkpoint: u64, ids: &[i64]) -> Vec<Committable> {
-    writer.write(&rows(ids)).unwrap();
-    writer.prepare(CheckpointId(checkpoint)).unwrap()().unwrap()
+fn world(test: u128) -> World {
+    World::new(
+        test,
+        std::env::var("HOLDFAST_KAFKA").expect("HOLDFAST_KAFKA names a broker"),
+    )
 }
 
 impl World {
-    fn table(&self, more: &str) -> TableSpec {
-        spec(&format!(
-            "topic=t{}|properties.bootstrap.servers={}|{more}",
-            self.job, self.broker
-        ))
-    }
-
-    fn sink(&self, more: &str) -> KafkaSink {
-        KafkaSink::new(&self.table(more)).unwrap()
-    }
-
-    fn writer(&self, sink: &KafkaSink, attempt: u64) -> Box<dyn SinkWriter> {
-        let context = SinkContext {
-            job: self.job,
-            attempt: AttemptId(attempt),
-            uid: "sink".into(),
-            subtask: 0,
-            parallelism: 1,
-            clock: Arc::new(SystemClock),
-            tmp_dir: std::env::temp_dir(),
-            wake: Wake::default(),
-            notes: Arc::default(),
-            feature_level: holdfast_common::features::FEATURE_LEVEL,
-            rejections: Arc::default(),
-        };
-        sink.writer(context).unwrap()
-    }
-
-    fn reader(&self, table: &TableSpec) -> Box<dyn SourceReader> {
-        let context = SourceContext {
-            job: self.job,
-            subtask: 0,
-            parallelism: 1,
-            clock: Arc::new(SystemClock),
-            bad_records: Arc::default(),
-            notes: Arc::default(),
-            wake: Wake::default(),
-            feature_level: holdfast_common::features::FEATURE_LEVEL,
-            rejections: Arc::default(),
-        };
-        KafkaSource::new(table)
-            .unwrap()
-            .reader(context, Vec::new())
-            .unwrap()
-    }
-
     fn batches(&self, table: &TableSpec) -> Vec<RecordBatch> {
         let (mut reader, mut batches) = (self.reader(table), Vec::new());
         until("the end of the topic", || match reader.poll(100).unwrap() {
@@ -153,8 +75,9 @@ impl World {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn a_zombie_neither_hurts_its_successor_nor_holds_readers_up() {
-    let Some(world) = world(1) else { return };
+    let world = world(1);
     let sink = world.sink(EXACT);
     let mut successor = world.writer(&sink, 10);
     let prepared = prepare(&mut successor, 5, &[1]);
@@ -169,8 +92,9 @@ fn a_zombie_neither_hurts_its_successor_nor_holds_readers_up() {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn a_late_commit_is_no_loss_and_ends_no_later_transaction() {
-    let Some(world) = world(2) else { return };
+    let world = world(2);
     let sink = world.sink(EXACT);
     let mut writer = world.writer(&sink, 1);
     let mut all = Vec::new();
@@ -195,8 +119,9 @@ fn a_late_commit_is_no_loss_and_ends_no_later_transaction() {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn a_lost_transaction_is_told_although_a_later_one_is_committed() {
-    let Some(world) = world(3) else { return };
+    let world = world(3);
     let sink = world.sink(EXACT);
     let mut writer = world.writer(&sink, 1);
     let mut prepared = prepare(&mut writer, 1, &[1]);
@@ -212,8 +137,9 @@ fn a_lost_transaction_is_told_although_a_later_one_is_committed() {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn no_checkpoint_completes_on_a_transaction_that_has_timed_out() {
-    let Some(world) = world(4) else { return };
+    let world = world(4);
     let mut writer = world.writer(
         &world.sink(&format!("{EXACT}|properties.transaction.timeout.ms=3000")),
         1,
@@ -225,8 +151,9 @@ fn no_checkpoint_completes_on_a_transaction_that_has_timed_out() {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn a_writer_that_goes_aborts_only_what_no_checkpoint_has() {
-    let Some(world) = world(5) else { return };
+    let world = world(5);
     let sink = world.sink(EXACT);
     let mut writer = world.writer(&sink, 1);
     let prepared = prepare(&mut writer, 1, &[1]);
@@ -239,8 +166,9 @@ fn a_writer_that_goes_aborts_only_what_no_checkpoint_has() {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn latest_offset_stays_where_the_first_attempt_found_it() {
-    let Some(world) = world(6) else { return };
+    let world = world(6);
     let mut writer = world.writer(&world.sink(""), 1);
     let latest = "scan.startup.mode=latest-offset";
     prepare(&mut writer, 1, &[1]);
@@ -250,8 +178,9 @@ fn latest_offset_stays_where_the_first_attempt_found_it() {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn tiny_batches_of_every_codec_become_one_batch_of_rows() {
-    let Some(world) = world(7) else { return };
+    let world = world(7);
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
         let sink = world.sink(&format!(
             "properties.compression.type={codec}|properties.batch.size=1|sink.partitioner=fixed"
@@ -277,9 +206,10 @@ fn tiny_batches_of_every_codec_become_one_batch_of_rows() {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn upserts_keep_the_last_row_of_a_key_and_deletions_have_no_value() {
     use RowKind::{Delete, Insert, UpdateAfter};
-    let Some(world) = world(8) else { return };
+    let world = world(8);
     let table =
         upsert(world.table("key.format=csv|sink.buffer-flush.max-rows=9|sink.buffer-flush.interval=1 h"));
     let mut writer = world.writer(&KafkaSink::new(&table).unwrap(), 1);
@@ -307,4 +237,63 @@ fn upserts_keep_the_last_row_of_a_key_and_deletions_have_no_value() {
         records,
         [(Some("1"), Some(r#"{"id":1,"n":2}"#)), (Some("2"), None)]
     );
+}
+
+#[test]
+#[ignore = "needs Kafka"]
+fn marks_are_no_offsets_from_level_3_on() {
+    for (feature_level, offsets) in [(2, 1), (3, 0)] {
+        let mut world = world(8 + u128::from(feature_level));
+        world.feature_level = feature_level;
+        let sink = world.sink(EXACT);
+        let mut writer = world.writer(&sink, 1);
+        let prepared = prepare(&mut writer, 7, &[1]);
+        let group = world.open_transactions().remove(0);
+        sink.commit(CheckpointId(7), &prepared).unwrap();
+        until("the mark", || {
+            let group = group.clone();
+            world.ask(async move |cluster| cluster.greatest_mark(&group).await) == Some(7)
+        });
+        let topic = format!("t{}", world.job);
+        let committed = world.ask(async move |cluster| cluster.committed(&group, &topic, &[0]).await);
+        assert_eq!(committed.len(), offsets);
+    }
+}
+
+#[test]
+#[ignore = "needs Kafka"]
+fn offsets_of_an_earlier_topic_are_neither_committed_nor_used() {
+    let world = world(12);
+    prepare(
+        &mut world.writer(&world.sink("sink.partitioner=fixed"), 1),
+        1,
+        &[1, 2, 3],
+    );
+    let (group, topic) = (format!("g{}", world.job), format!("t{}", world.job));
+    let from_group = format!(
+        "properties.group.id={group}|scan.startup.mode=group-offsets|properties.auto.offset.reset=latest"
+    );
+    let table = world.table(&from_group);
+    let source = KafkaSource::new(&table).unwrap();
+    let mut splits = world.reader(&table).snapshot().unwrap();
+    let committed = || {
+        let (group, topic) = (group.clone(), topic.clone());
+        world.ask(async move |cluster| cluster.committed(&group, &topic, &[0]).await)
+    };
+    // The last byte of the topic id.
+    *splits[0].position.last_mut().unwrap() ^= 1;
+    source.commit_offsets(&splits).unwrap();
+    assert!(committed().is_empty());
+    *splits[0].position.last_mut().unwrap() ^= 1;
+    source.commit_offsets(&splits).unwrap();
+    let stale = Committed {
+        topic_id: Some(TopicId::from_u128(1)),
+        ..committed()[&0]
+    };
+    assert_eq!(stale.offset, 3);
+    world.ask(async move |cluster| cluster.commit(&group, &topic, &[(0, stale)].into()).await);
+    // Another job, which has not kept its first offsets yet.
+    let bounded = world.table(&format!("{ALL}|{from_group}"));
+    let batches = self::world(13).batches(&bounded);
+    assert_eq!(batches.iter().map(RecordBatch::num_rows).sum::<usize>(), 3);
 }

@@ -131,6 +131,7 @@ mod tests {
             panic!("the fixture ends with a sink");
         };
         source.spec = OperatorSpec::Source(SourceSpec {
+            commits_offsets: false,
             changes: false,
             table,
             computed: None,

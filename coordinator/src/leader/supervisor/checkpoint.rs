@@ -206,11 +206,13 @@ impl Supervisor {
         let Some(c) = self.tracker.in_flight() else {
             return;
         };
-        let needs_commit = self
+        let has_output = self
             .commits
             .committables
             .as_ref()
             .is_some_and(|(id, sinks)| *id == c.id && !sinks.is_empty());
+        let has_offsets = self.plans.shape().is_some_and(|shape| shape.commits_offsets);
+        let needs_commit = has_output || (c.is_final && has_offsets);
         let checkpoint = Checkpoint {
             id: c.id,
             attempt: c.attempt,

@@ -12,8 +12,8 @@ use holdfast_common::limits::CANCEL_COMMIT_WAIT;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Attempt, Job, JobStatus};
-use holdfast_proto::control::Commit;
 use holdfast_proto::control::coordinator_message::Body;
+use holdfast_proto::control::{Commit, Restore};
 use holdfast_proto::snapshot::SinkCommittables;
 use std::collections::BTreeSet;
 
@@ -196,6 +196,7 @@ impl Supervisor {
             recover: part.recover,
             slice: part.slice,
             slices: part.slices,
+            last_checkpoint: last_checkpoint(job, task),
         })
     }
 
@@ -353,6 +354,20 @@ pub(super) fn cancelled_want(job: &Job, attempt: &Attempt) -> Want {
         attempt: AttemptId(attempt.id.0 + 1),
         recover: true,
     }
+}
+
+/// The checkpoint that the job ends with, if all of its output is committed with the current slice of `task`.
+fn last_checkpoint(job: &Job, task: &CommitTask) -> Option<Restore> {
+    let checkpoint = job.checkpoints.get(&task.want.checkpoint?)?;
+    let is_stopped = task.want == cancelled_want(job, job.attempt.as_ref()?);
+    let part = task.slice().0;
+    let completes = part.slice + 1 >= part.slices && !task.is_partial();
+    ((checkpoint.is_final || is_stopped) && completes).then(|| Restore {
+        checkpoint: checkpoint.id.0,
+        attempt: checkpoint.attempt.0,
+        manifest_path: checkpoint.manifest_path.clone(),
+        manifest_sha256: checkpoint.manifest_sha256.to_vec().into(),
+    })
 }
 
 /// Workers that can be asked to commit: those of the attempt first, and last those that are about to go.

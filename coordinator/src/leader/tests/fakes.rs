@@ -156,6 +156,7 @@ pub struct FixedPlan;
 impl Shapes for FixedPlan {
     async fn shape(&self, job: &Job) -> Result<Shape, String> {
         Ok(Shape {
+            commits_offsets: false,
             fingerprint: job.fingerprint.clone(),
             max_parallelism: job.max_parallelism,
             vertices: (0..2)

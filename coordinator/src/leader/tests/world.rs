@@ -116,6 +116,7 @@ pub struct World {
 impl World {
     pub fn new(workers: usize, slots: u32, parallelism: u32, seed: u64) -> Self {
         let shape = Shape {
+            commits_offsets: false,
             fingerprint: FINGERPRINT.to_owned(),
             max_parallelism: 128,
             vertices: (0..2)

@@ -458,6 +458,7 @@ impl World {
             operators: vec![Identity::unknown(&format!("{name}-operator"))],
         };
         Ok(Shape {
+            commits_offsets: false,
             fingerprint: record.fingerprint.clone(),
             max_parallelism: record.max_parallelism,
             vertices: vec![vertex(0, "source", plan.sources), vertex(1, "sink", plan.sinks)],

@@ -1,0 +1,62 @@
+//! Settings of topics and brokers that decide which records they accept. Reading them needs the right `DescribeConfigs`, which
+//! writers often lack, so each is optional.
+
+use crate::cluster::{Cluster, Topic, text};
+use kafka_protocol::messages::DescribeConfigsRequest;
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+/// A writer does not wait longer for what it can do without.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What is known of a topic's limits.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TopicConfig {
+    /// `max.message.bytes`: the largest batch, after compression.
+    pub batch_bytes_max: Option<usize>,
+    /// `socket.request.max.bytes` of one of its leaders, which closes the connection at a larger request.
+    pub request_bytes_max: Option<usize>,
+    /// `cleanup.policy` has `compact`: records need a key.
+    pub is_compacted: bool,
+}
+
+impl Cluster {
+    /// Asks a leader of the topic.
+    pub async fn topic_config(&self, topic: &Topic) -> TopicConfig {
+        let asked = tokio::time::timeout(TIMEOUT, self.describe(topic)).await;
+        let values = asked.ok().flatten().unwrap_or_default();
+        let number = |name: &str| values.get(name)?.parse().ok();
+        TopicConfig {
+            batch_bytes_max: number("max.message.bytes"),
+            request_bytes_max: number("socket.request.max.bytes"),
+            is_compacted: values
+                .get("cleanup.policy")
+                .is_some_and(|policy| policy.contains("compact")),
+        }
+    }
+
+    async fn describe(&self, topic: &Topic) -> Option<BTreeMap<String, String>> {
+        let leader = topic
+            .partitions
+            .iter()
+            .map(|p| p.leader)
+            .find(|leader| *leader >= 0)?;
+        let resource = |kind, name: &str, keys: &[&str]| {
+            DescribeConfigsResource::default()
+                .with_resource_type(kind)
+                .with_resource_name(text(name))
+                .with_configuration_keys(Some(keys.iter().map(|key| text(key)).collect()))
+        };
+        let request = DescribeConfigsRequest::default().with_resources(vec![
+            resource(TOPIC, &topic.name, &["max.message.bytes", "cleanup.policy"]),
+            resource(BROKER, &leader.to_string(), &["socket.request.max.bytes"]),
+        ]);
+        let answer = self.ask_broker(leader, &request, 4, Duration::ZERO).await.ok()?;
+        let configs = answer.results.into_iter().flat_map(|result| result.configs);
+        let values = configs.filter_map(|config| Some((config.name.to_string(), config.value?.to_string())));
+        Some(values.collect())
+    }
+}

@@ -1,0 +1,165 @@
+//! Fetches a subtask's partitions, on the threads for Kafka, and hands whole answers to its reader through a short queue.
+//! Brokers may be away for as long as they like.
+//!
+//! `discovery` polls the metadata, `followed` says what they mean for a partition, and `fetch` reads the records.
+
+mod discovery;
+mod fetch;
+mod followed;
+
+use super::position::{Place, Position};
+use super::source::{Edge, Reading};
+use super::{group, start};
+use followed::Followed;
+use holdfast_common::features::KAFKA_TOPIC_IDS;
+use holdfast_dataflow::connector::SourceContext;
+use holdfast_kafka::{At, Cluster, Cursor, Error, ResponseError};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::Instant;
+
+/// What a fetch brought of one partition.
+pub(super) struct Portion {
+    pub(super) split: usize,
+    pub(super) records: Cursor,
+    /// The position that was asked for, and the one that is asked for next.
+    pub(super) from: Position,
+    pub(super) to: Position,
+    /// Whether the partition had nothing to read, and no open transaction either.
+    pub(super) is_silent: bool,
+    pub(super) at: Instant,
+}
+
+/// What the reader gets.
+pub(super) enum Arrival {
+    /// The table has partitions. These are the subtask's next splits.
+    Partitions(Vec<(Place, Position)>),
+    Portions(Vec<Portion>),
+    /// The partitions of these splits no longer exist. One that comes back is a new split.
+    Deleted(Vec<usize>),
+    /// Nothing more can be had.
+    Failed(Error),
+}
+
+/// The positions of a complete checkpoint.
+pub(super) type Progress = Vec<(Place, Position)>;
+
+/// The parts of [`Self::run`] share it on one thread; none holds a borrow while it waits.
+pub(super) struct Fetcher {
+    cluster: Cluster,
+    reading: Arc<Reading>,
+    context: SourceContext,
+    arrivals: mpsc::Sender<Arrival>,
+    partitions: RefCell<BTreeMap<Place, Followed>>,
+    /// How many splits the reader was given.
+    splits: Cell<usize>,
+    last_error: RefCell<Option<Error>>,
+    rotation: Cell<usize>,
+    leader_lost: Notify,
+    leaders_found: Notify,
+}
+
+impl Fetcher {
+    pub(super) fn new(
+        cluster: Cluster,
+        reading: Arc<Reading>,
+        context: SourceContext,
+        arrivals: mpsc::Sender<Arrival>,
+    ) -> Self {
+        Self {
+            cluster,
+            reading,
+            context,
+            arrivals,
+            partitions: RefCell::default(),
+            splits: Cell::default(),
+            last_error: RefCell::default(),
+            rotation: Cell::default(),
+            leader_lost: Notify::new(),
+            leaders_found: Notify::new(),
+        }
+    }
+
+    /// Runs until the reader is gone. `splits` are those that the reader begins with.
+    pub(super) async fn run(
+        self,
+        splits: Vec<(Place, Position)>,
+        is_restored: bool,
+        progress: watch::Receiver<Progress>,
+    ) {
+        self.follow(
+            splits,
+            !is_restored && self.reading.begin == Edge::At(At::Earliest),
+        );
+        let read = async {
+            let error = tokio::select! {
+                error = Box::pin(self.watch_cluster()) => error,
+                error = self.fetch_all() => error,
+                () = self.arrivals.closed() => return,
+            };
+            self.send(Arrival::Failed(error)).await;
+        };
+        tokio::join!(read, Box::pin(self.commit_progress(progress)));
+    }
+
+    async fn send(&self, arrival: Arrival) {
+        // A reader that is gone ends this task.
+        let _ = self.arrivals.send(arrival).await;
+        self.context.wake.wake();
+    }
+
+    fn next_split(&self) -> usize {
+        self.splits.replace(self.splits.get() + 1)
+    }
+
+    fn follow(&self, splits: Vec<(Place, Position)>, wants_oldest: bool) {
+        let mut partitions = self.partitions.borrow_mut();
+        for (place, position) in splits {
+            partitions.insert(place, Followed::new(self.next_split(), position, wants_oldest));
+        }
+    }
+
+    fn warn(&self, what: &str, example: String) {
+        tracing::warn!("{example}");
+        self.context.notes.tell(what, 1, || example);
+    }
+
+    /// Remembers a retriable error, and fails with any other.
+    fn tolerate<T>(&self, result: Result<T, Error>) -> Result<Option<T>, Error> {
+        match result {
+            // Reading can always be repeated, so an error that the broker cannot explain is retried too.
+            Err(error) if error.is_passing() || error.code() == Some(ResponseError::UnknownServerError) => {
+                *self.last_error.borrow_mut() = Some(error);
+                Ok(None)
+            }
+            other => other.map(Some),
+        }
+    }
+
+    /// Commits the positions of complete checkpoints to the table's group. A restart uses the checkpoint.
+    async fn commit_progress(&self, mut progress: watch::Receiver<Progress>) {
+        let mut keeper = start::keeper(&self.reading, &self.context).filter(|_| self.context.subtask == 0);
+        // The leader has the last offsets committed once the reader is gone, and older ones must not overwrite them.
+        let ends_with_reader = self.context.feature_level >= KAFKA_TOPIC_IDS;
+        while progress.changed().await.is_ok() {
+            let positions = progress.borrow_and_update().clone();
+            if let Some(group) = self.reading.commit_group() {
+                let committed = tokio::select! {
+                    biased;
+                    () = self.arrivals.closed(), if ends_with_reader => Ok(()),
+                    committed = group::commit(&self.cluster, group, &positions) => committed,
+                };
+                if let Err(error) = committed {
+                    let what = "offsets that Kafka did not take for the group";
+                    self.context.notes.tell(what, 1, || error.to_string());
+                }
+            }
+            if let Some(group) = keeper.take() {
+                // If it stays, the broker forgets it after a week.
+                let _ = self.cluster.delete_group(&group).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! The transactions of an exactly-once sender: one for each interval between two barriers that has records.
+
+use super::{Event, Interval, LOOK_PAUSE, LaneId, Sender};
+use crate::kafka::commit::Prepared;
+use holdfast_common::features::KAFKA_TOPIC_IDS;
+use holdfast_dataflow::connector::ConnectorError;
+use holdfast_kafka::{Error, Identity, ResponseError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// An identity that has waited for so long is replaced: brokers forget idle ones.
+const SPARE_AGE_MAX: Duration = Duration::from_secs(3600);
+
+pub(super) struct Transaction {
+    pub(super) name: String,
+    pub(super) who: Identity,
+    since: Instant,
+    pub(super) announced: BTreeSet<LaneId>,
+    /// A call about it is under way; its coordinator takes one at a time.
+    pub(super) busy: bool,
+    /// Whether it has announced the group for a mark (see `commit.rs`), and has written the mark.
+    pub(super) has_group: bool,
+    pub(super) is_marked: bool,
+}
+
+impl Sender {
+    /// Gives the spare transaction to the first interval with records that has none, and gets the next one ready.
+    pub(super) fn begin_transactions(&mut self, now: Instant) {
+        let Some(names) = &mut self.names else { return };
+        if let Some((name, ..)) = self.spare.take_if(|(.., since)| now - *since > SPARE_AGE_MAX) {
+            names.unused(name);
+        }
+        if let Some(interval) = self
+            .intervals
+            .values_mut()
+            .find(|i| i.left > 0 && i.transaction.is_none())
+            && let Some((name, who, _)) = self.spare.take()
+        {
+            interval.transaction = Some(Transaction {
+                name,
+                who,
+                since: now,
+                announced: BTreeSet::new(),
+                busy: false,
+                has_group: false,
+                is_marked: false,
+            });
+        }
+        if self.spare.is_none() && !self.initialising {
+            self.initialising = true;
+            // A new epoch for each use: a late commit of the id's last transaction must not end this one.
+            let (name, timeout) = (names.take(), self.target.transaction_timeout);
+            self.call_or_hold(async move |cluster| {
+                let who = cluster.initialise(&name, timeout).await?;
+                if who.is_none() {
+                    tokio::time::sleep(LOOK_PAUSE).await;
+                }
+                Ok(Event::Initialised(name.clone(), who))
+            });
+        }
+    }
+
+    /// Announces a transaction's new partitions. After its barrier it writes the mark, while the last batches are under way.
+    pub(super) fn drive_transaction(&mut self, interval: u64) {
+        let Some(Interval {
+            checkpoint,
+            lanes,
+            transaction: Some(transaction),
+            ..
+        }) = self.intervals.get_mut(&interval)
+        else {
+            return;
+        };
+        if transaction.busy {
+            return;
+        }
+        let who = transaction.who;
+        if transaction.announced.len() < lanes.len() {
+            let mut partitions: BTreeMap<String, Vec<i32>> = BTreeMap::new();
+            for (topic, partition) in lanes.difference(&transaction.announced) {
+                partitions
+                    .entry(self.routes[*topic].topic.clone())
+                    .or_default()
+                    .push(*partition as i32);
+            }
+            transaction.busy = true;
+            let (name, lanes, had_group) = (transaction.name.clone(), lanes.clone(), transaction.has_group);
+            let wants_group = self.may_mark && !had_group;
+            self.call_or_hold(async move |cluster| {
+                let mut has_group = had_group;
+                if wants_group {
+                    match cluster.add_group(&name, who, &name).await {
+                        Ok(()) => has_group = true,
+                        Err(error) => do_without_marks(error)?,
+                    }
+                }
+                cluster.add_partitions(&name, who, &partitions).await?;
+                Ok(Event::Announced {
+                    interval,
+                    lanes: lanes.clone(),
+                    has_group,
+                })
+            });
+        } else if let Some(checkpoint) = *checkpoint
+            && transaction.has_group
+            && !transaction.is_marked
+        {
+            transaction.busy = true;
+            let topic = self.routes[lanes.first().map_or(0, |lane| lane.0)].topic.clone();
+            let (name, lanes) = (transaction.name.clone(), lanes.clone());
+            let as_offset = self.context.feature_level < KAFKA_TOPIC_IDS;
+            self.call(async move |cluster| {
+                match cluster
+                    .mark(&name, who, &name, (&topic, checkpoint.0.cast_signed()), as_offset)
+                    .await
+                {
+                    Ok(()) => Ok(Event::Marked { interval }),
+                    Err(error) => do_without_marks(error).map(|()| Event::Announced {
+                        interval,
+                        lanes,
+                        has_group: false,
+                    }),
+                }
+            });
+        }
+    }
+
+    /// Hands the intervals that are whole to their checkpoints, oldest first.
+    pub(super) fn finish_intervals(&mut self, now: Instant) -> Result<(), ConnectorError> {
+        while let Some(first) = self.intervals.first_entry()
+            && let Interval {
+                checkpoint: Some(checkpoint),
+                left: 0,
+                ref transaction,
+                ..
+            } = *first.get()
+            && transaction.as_ref().is_none_or(|transaction| !transaction.busy)
+        {
+            self.unsettled.extend(
+                transaction
+                    .as_ref()
+                    .map(|transaction| (checkpoint, transaction.since)),
+            );
+            // A restart replays these rows. If the checkpoint completed and the broker aborted them, they would be lost.
+            let (age, timeout) = (
+                self.unsettled
+                    .first()
+                    .map_or(Duration::ZERO, |(_, since)| now - *since),
+                self.target.transaction_timeout,
+            );
+            if age > timeout / 10 * 9 {
+                return Err(ConnectorError::Io(format!(
+                    "a transaction has waited {} s for a complete checkpoint, and Kafka aborts it after {} s; its rows are written \
+                     again. 'properties.transaction.timeout.ms' must lie well above 'execution.checkpointing.interval'",
+                    age.as_secs(),
+                    timeout.as_secs()
+                )));
+            }
+            let prepared = first
+                .remove()
+                .transaction
+                .zip(self.names.as_mut())
+                .map(|(transaction, names)| {
+                    let prepared = Prepared::new(
+                        &transaction.name,
+                        transaction.who,
+                        transaction.is_marked,
+                        checkpoint,
+                    );
+                    names.prepared(transaction.name, checkpoint);
+                    prepared
+                });
+            self.outbox.flushed(checkpoint, prepared);
+        }
+        Ok(())
+    }
+}
+
+/// Marks need the right to read a group and the topic, which Flink's sink does not need. Any other error stays one.
+fn do_without_marks(error: Error) -> Result<(), Error> {
+    if !matches!(
+        error.code(),
+        Some(ResponseError::GroupAuthorizationFailed | ResponseError::TopicAuthorizationFailed)
+    ) {
+        return Err(error);
+    }
+    tracing::warn!(%error, "transactions go without their checkpoint's number: a damaged checkpoint would double rows");
+    Ok(())
+}

@@ -1,0 +1,194 @@
+//! Readers whose topic is recreated, truncated or deleted, against the mock broker.
+
+use super::mock::{Log, Mock};
+use super::world::{World, until};
+use arrow::array::AsArray;
+use arrow::datatypes::Int64Type;
+use holdfast_dataflow::connector::{ConnectorError, SourcePoll, SourceReader, SplitState};
+use holdfast_dataflow::rejection::Origin;
+use holdfast_kafka::ResponseError;
+
+const EARLIEST: &str = "scan.startup.mode=earliest-offset";
+
+fn open(world: &World, restored: Vec<SplitState>) -> Box<dyn SourceReader> {
+    world.restored_reader(&world.table(EARLIEST), restored)
+}
+
+fn read(reader: &mut Box<dyn SourceReader>, count: usize) -> Vec<i64> {
+    let mut ids = Vec::new();
+    until("the rows", || {
+        if let SourcePoll::Batch(batch) = reader.poll(100).unwrap() {
+            ids.extend(batch.rows.column(0).as_primitive::<Int64Type>().values());
+        }
+        ids.len() >= count
+    });
+    ids
+}
+
+fn failure(reader: &mut Box<dyn SourceReader>) -> String {
+    let mut error = None;
+    until("an error", || {
+        error = reader.poll(100).err();
+        error.is_some()
+    });
+    let Some(ConnectorError::Data(text)) = error else {
+        panic!("{error:?} is not permanent");
+    };
+    text
+}
+
+/// Reads five records, lets `fault` happen under the reader and between a checkpoint and its restore, and reads on.
+fn after(fault: impl Fn(&Mock), expected: &[i64], warning: &str) {
+    for restores in [false, true] {
+        let (world, mock) = World::mocked(1);
+        mock.state().append(0, 0..5);
+        let mut reader = open(&world, Vec::new());
+        assert_eq!(read(&mut reader, 5), [0, 1, 2, 3, 4]);
+        let checkpoint = reader.snapshot().unwrap();
+        let running = (!restores).then_some(reader);
+        fault(&mock);
+        let mut reader = running.unwrap_or_else(|| open(&world, checkpoint));
+        assert_eq!(read(&mut reader, expected.len()), expected);
+        let warnings = world.warnings();
+        assert!(
+            warnings.contains(warning) && warnings.is_empty() == warning.is_empty(),
+            "{warnings}"
+        );
+    }
+}
+
+#[test]
+fn a_recreated_topic_is_read_from_its_beginning() {
+    for count in [2, 8] {
+        let recreate = |mock: &Mock| {
+            let mut state = mock.state();
+            state.recreate(1);
+            state.append(0, 10..10 + count);
+        };
+        after(recreate, &Vec::from_iter(10..10 + count), "recreated topics");
+    }
+}
+
+#[test]
+fn a_truncated_log_is_read_from_where_it_differs() {
+    for count in [1, 6] {
+        let truncate = |mock: &Mock| {
+            let mut state = mock.state();
+            state.truncate(2);
+            state.append(0, 10..10 + count);
+        };
+        after(
+            truncate,
+            &Vec::from_iter(10..10 + count),
+            "has lost the offsets 2 to 4",
+        );
+    }
+}
+
+#[test]
+fn a_clean_election_repeats_nothing() {
+    let elect = |mock: &Mock| {
+        let mut state = mock.state();
+        state.truncate(5);
+        state.append(0, [5]);
+    };
+    after(elect, &[5], "");
+}
+
+#[test]
+fn throttling_and_unknown_errors_are_waited_out() {
+    let disturb = |mock: &Mock| {
+        let mut state = mock.state();
+        state.fetch_errors = vec![ResponseError::UnknownServerError; 2];
+        state.throttled = 3;
+        state.append(0, [5]);
+    };
+    after(disturb, &[5], "requests that Kafka has throttled");
+}
+
+#[test]
+fn an_offset_out_of_range_fails_although_the_log_has_grown_since() {
+    let (world, mock) = World::mocked(1);
+    mock.state().append(0, 0..5);
+    let mut reader = open(&world, Vec::new());
+    read(&mut reader, 5);
+    let mut state = mock.state();
+    state.fetch_errors.push(ResponseError::OffsetOutOfRange);
+    state.append(0, 5..9);
+    drop(state);
+    assert!(failure(&mut reader).contains("partition 0 ends before offset 5"));
+}
+
+#[test]
+fn a_deleted_topic_holds_no_watermark_and_is_read_again_when_it_returns() {
+    for feature_level in [2, 3] {
+        let (mut world, mock) = World::mocked(1);
+        world.feature_level = feature_level;
+        mock.state().append(0, 0..5);
+        let mut reader = open(&world, Vec::new());
+        read(&mut reader, 5);
+        mock.state().logs.clear();
+        until("the split's end", || {
+            matches!(reader.poll(1).unwrap(), SourcePoll::SplitFinished(0))
+        });
+        assert!(reader.is_spare());
+        let checkpoint = reader.snapshot().unwrap();
+        mock.state().recreate(1);
+        mock.state().append(0, 10..17);
+        for reader in [&mut open(&world, checkpoint), &mut reader] {
+            assert_eq!(read(reader, 7), Vec::from_iter(10..17));
+            assert!(!reader.is_spare());
+            assert_eq!(reader.snapshot().unwrap().len(), 1);
+        }
+    }
+}
+
+#[test]
+fn a_bounded_read_of_a_recreated_topic_fails() {
+    let (world, mock) = World::mocked(1);
+    mock.state().append(0, 0..5);
+    let table = world.table(&format!("{EARLIEST}|scan.bounded.mode=latest-offset"));
+    let checkpoint = world.reader(&table).snapshot().unwrap();
+    mock.state().recreate(1);
+    mock.state().append(0, 0..5);
+    assert!(failure(&mut world.restored_reader(&table, checkpoint)).contains("recreated"));
+}
+
+#[test]
+fn new_partitions_are_found_by_default() {
+    let (world, mock) = World::mocked(1);
+    mock.state().append(0, [0]);
+    let mut reader = open(&world, Vec::new());
+    read(&mut reader, 1);
+    mock.state().logs.push(Log::default());
+    mock.state().append(1, [1]);
+    assert_eq!(read(&mut reader, 1), [1]);
+    assert_eq!(
+        reader.splits(),
+        [0, 1].map(|partition| format!("t{}-{partition}", world.job))
+    );
+}
+
+#[test]
+fn a_bad_record_fails_after_the_rows_before_it_or_is_dead_lettered() {
+    let (world, mock) = World::mocked(1);
+    mock.state().append(0, [0, 1]);
+    mock.state().append_value(0, "no JSON");
+    mock.state().append(0, [3]);
+    let origin = |offset| format!("topic 't{}', partition 0, offset {offset}", world.job);
+    let (bad, last) = (origin(2), origin(3));
+    let mut reader = open(&world, Vec::new());
+    assert_eq!(read(&mut reader, 2), [0, 1]);
+    assert!(failure(&mut reader).starts_with(&bad));
+
+    let world = world.with_dead_letters();
+    let mut reader = open(&world, Vec::new());
+    assert_eq!(read(&mut reader, 3), [0, 1, 3]);
+    assert_eq!(reader.origins().unwrap()(2), last);
+    let [letter] = &world.rejections.take_dead_letters(u64::MAX)[..] else {
+        panic!("not one dead letter");
+    };
+    assert_eq!(letter.origin, Origin::Position(bad));
+    assert_eq!(letter.key.as_deref(), Some(&b"key"[..]));
+    assert_eq!(letter.value.as_deref(), Some(&b"no JSON"[..]));
+}

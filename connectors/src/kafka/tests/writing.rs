@@ -1,0 +1,215 @@
+//! Writers whose batches are rejected, and the partitions of changes, against the mock broker.
+
+use super::mock::Mock;
+use super::world::{World, prepare, rows, until};
+use super::{KafkaSink, upsert};
+use holdfast_common::CheckpointId;
+use holdfast_dataflow::connector::{ConnectorError, RowKind, SinkTurn};
+use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::rejection::Origin;
+use holdfast_kafka::ResponseError;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A batch of a row with this id has more than [`LIMIT`] bytes, and one of a single digit has less.
+const LARGE: i64 = i64::MAX;
+const LIMIT: usize = 90;
+
+fn ids(mock: &Mock) -> Vec<i64> {
+    let state = mock.state();
+    let id = |value: &[u8]| {
+        serde_json::from_slice::<Value>(value).unwrap()["id"]
+            .as_i64()
+            .unwrap()
+    };
+    state
+        .logs
+        .iter()
+        .flat_map(|log| &log.records)
+        .map(|record| id(&record.value))
+        .collect()
+}
+
+#[test]
+fn batches_that_are_too_large_are_split_and_keep_their_order() {
+    for codec in ["none", "lz4"] {
+        let (world, mock) = World::mocked(1);
+        mock.state().batch_bytes_max = Some(1000);
+        let all = Vec::from_iter(0..2000);
+        let mut writer = world.writer(&world.sink(&format!("properties.compression.type={codec}")), 1);
+        prepare(&mut writer, 1, &all[..1000]);
+        prepare(&mut writer, 2, &all[1000..]);
+        assert_eq!(ids(&mock), all);
+        assert_eq!(world.warnings(), "");
+    }
+}
+
+#[test]
+fn max_request_size_bounds_requests() {
+    let (world, mock) = World::mocked(8);
+    let sink = world.sink("properties.max.request.size=5000|sink.partitioner=round-robin");
+    prepare(&mut world.writer(&sink, 1), 1, &Vec::from_iter(0..3000));
+    assert_eq!(ids(&mock).len(), 3000);
+    assert!(mock.state().largest_request <= 5000);
+}
+
+#[test]
+fn a_record_that_is_too_large_fails_or_is_dead_lettered() {
+    let (world, mock) = World::mocked(1);
+    mock.state().batch_bytes_max = Some(LIMIT);
+    let mut writer = world.writer(&world.sink(""), 1);
+    writer.write(&rows(&[1, LARGE, 3])).unwrap();
+    let error = writer.prepare(CheckpointId(1)).unwrap()().unwrap_err();
+    assert!(
+        matches!(&error, ConnectorError::Data(text) if text.contains("max.message.bytes")),
+        "{error}"
+    );
+
+    let (world, mock) = World::mocked(1);
+    let world = world.with_dead_letters();
+    mock.state().batch_bytes_max = Some(LIMIT);
+    let mut writer = world.writer(&world.sink(""), 1);
+    prepare(&mut writer, 1, &[0]);
+    prepare(&mut writer, 2, &[1, LARGE, 3, 4, LARGE]);
+    assert_eq!(ids(&mock), [0, 1, 3, 4]);
+    let letters = world.rejections.take_dead_letters(u64::MAX);
+    assert_eq!(
+        Vec::from_iter(letters.iter().map(|l| l.origin.clone())),
+        [Origin::Row(2), Origin::Row(5)]
+    );
+    assert_eq!(
+        letters[0].value,
+        Some(format!(r#"{{"id":{LARGE},"n":1}}"#).into_bytes())
+    );
+    assert_eq!(world.warnings(), "");
+}
+
+#[test]
+fn what_is_rejected_is_held_until_the_broker_takes_it() {
+    let denied = Some(ResponseError::TopicAuthorizationFailed);
+    for (produce_error, origin, written) in [(None, Origin::Row(1), &[1][..]), (denied, Origin::Table, &[])] {
+        let (world, mock) = World::mocked(1);
+        let world = world.with_holds();
+        mock.state().batch_bytes_max = Some(LIMIT);
+        mock.state().produce_error = produce_error;
+        let mut writer = world.writer(&world.sink("properties.delivery.timeout.ms=1000"), 1);
+        writer.write(&rows(&[1, LARGE, 3])).unwrap();
+        let checkpoint = writer.prepare(CheckpointId(1)).unwrap();
+        until("a hold", || {
+            world.rejections.held().is_some_and(|held| held.0 == origin)
+        });
+        assert_eq!(writer.turn(0), Ok(SinkTurn::Full));
+        assert_eq!(ids(&mock), written);
+        mock.state().batch_bytes_max = None;
+        mock.state().produce_error = None;
+        checkpoint().unwrap();
+        assert_eq!(ids(&mock), [1, LARGE, 3]);
+        assert_eq!(world.rejections.held(), None);
+        assert_eq!(writer.turn(0), Ok(SinkTurn::Ready(None)));
+    }
+}
+
+#[test]
+fn a_row_that_cannot_be_encoded_is_dead_lettered_alone() {
+    let (world, mock) = World::mocked(1);
+    let world = world.with_dead_letters();
+    let table = TableSpec {
+        metadata: [(0, "timestamp".to_owned())].into(),
+        ..world.table("")
+    };
+    prepare(
+        &mut world.writer(&KafkaSink::new(&table).unwrap(), 1),
+        1,
+        &[5, 6, -1, 8, 9],
+    );
+    assert_eq!(mock.state().logs[0].records.len(), 4);
+    let [letter] = &world.rejections.take_dead_letters(u64::MAX)[..] else {
+        panic!("not one dead letter");
+    };
+    assert_eq!(letter.origin, Origin::Row(2));
+    assert_eq!(letter.value.as_deref(), Some(&br#"{"id":"-1","n":"2"}"#[..]));
+}
+
+#[test]
+fn a_writer_that_the_broker_has_forgotten_goes_on_in_a_new_epoch() {
+    let (world, mock) = World::mocked(1);
+    let mut writer = world.writer(&world.sink(""), 1);
+    prepare(&mut writer, 1, &[1, 2]);
+    mock.state().logs[0].producer = None;
+    prepare(&mut writer, 2, &[3, 4]);
+    prepare(&mut writer, 3, &[5]);
+    assert_eq!(ids(&mock), [1, 2, 3, 4, 5]);
+    assert_eq!(mock.state().logs[0].producer, Some((1, 3)));
+    assert!(world.warnings().contains("had lost the writer's last records"));
+}
+
+#[test]
+fn all_changes_of_a_key_go_to_one_partition() {
+    let with_key = |table| TableSpec {
+        primary_key: vec![0],
+        ..table
+    };
+    let keyed = "value.format=debezium-json|key.format=json|key.fields=id";
+    // A table, and over how many partitions it spreads its keys.
+    let cases: [(&str, &dyn Fn(TableSpec) -> TableSpec, usize); 8] = [
+        ("value.format=debezium-json", &with_key, 4),
+        (
+            "value.format=canal-json|sink.partitioner=round-robin",
+            &with_key,
+            4,
+        ),
+        ("value.format=debezium-json|sink.partitioner=fixed", &with_key, 4),
+        (&format!("{keyed}|sink.partitioner=fixed"), &|table| table, 4),
+        (
+            &format!("{keyed}|properties.partitioner.ignore.keys=true"),
+            &with_key,
+            4,
+        ),
+        (
+            "key.format=json|properties.partitioner.class=RoundRobinPartitioner",
+            &upsert,
+            4,
+        ),
+        ("value.format=debezium-json", &|table| table, 1),
+        (
+            "value.format=debezium-json|sink.partitioner=round-robin",
+            &|table| table,
+            1,
+        ),
+    ];
+    for (options, define, spread) in cases {
+        let (mut world, mock) = World::mocked(4);
+        let sink = KafkaSink::new(&define(world.table(options))).unwrap();
+        for (subtask, kind) in (0..).zip([RowKind::Insert, RowKind::UpdateAfter, RowKind::Delete]) {
+            world.subtask = subtask;
+            let mut ids = Vec::from_iter(0..30);
+            ids.rotate_left(subtask as usize);
+            let mut writer = world.writer(&sink, 1);
+            writer.change(&rows(&ids), &[kind; 30]).unwrap();
+            prepare(&mut writer, 1, &[]);
+            mock.state().logs.iter_mut().for_each(|log| log.producer = None);
+        }
+        let mut partitions: BTreeMap<String, BTreeSet<usize>> = BTreeMap::new();
+        for (partition, log) in mock.state().logs.iter().enumerate() {
+            for record in &log.records {
+                assert_eq!(record.key.is_some(), options.contains("key.format"), "{options}");
+                let text = String::from_utf8_lossy(record.key.as_ref().unwrap_or(&record.value));
+                let id = text
+                    .split_once(r#""id":"#)
+                    .unwrap()
+                    .1
+                    .split([',', '}'])
+                    .next()
+                    .unwrap();
+                partitions.entry(id.to_owned()).or_default().insert(partition);
+            }
+        }
+        assert_eq!(partitions.len(), 30, "{options}");
+        assert!(partitions.values().all(|of_key| of_key.len() == 1), "{options}");
+        assert_eq!(
+            BTreeSet::from_iter(partitions.into_values()).len(),
+            spread,
+            "{options}"
+        );
+    }
+}
