@@ -11,7 +11,8 @@
 //! | 3 | a job records the level at which it was planned ([`PLAN_LEVELS`]); expressions and keys are exact ([`EXACT_EXPRESSIONS`]) |
 //! | 3 | NaN and the infinities can be retracted from sums ([`NON_FINITE_SUMS`]) |
 //! | 3 | the log says that a job stands still at a permanent error ([`STANDSTILL`]) |
-//! | 3 | tasks announce rounds ([`ROUNDS`]); upsert sinks delete for a lone `-U` ([`UPSERT_RETRACTIONS`]); new jobs keep more state for their retractions ([`EXACT_RETRACTIONS`]) |
+//! | 3 | tasks announce rounds ([`ROUNDS`]); upsert sinks delete for a lone `-U` ([`UPSERT_RETRACTIONS`]) |
+//! | 3 | new jobs keep more state for their retractions ([`EXACT_RETRACTIONS`]) |
 //! | 3 | Kafka positions have topic id and leader epoch; transaction marks have no offset ([`KAFKA_TOPIC_IDS`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.

@@ -13,8 +13,8 @@ use crate::rows::RowKind;
 /// See the module. Each variant but the first belongs to one kind of operator.
 #[derive(Debug, Clone, Default)]
 pub enum RetractionRule {
-    /// A retraction has the values of the row that it retracts. An upsert sink with this rule only gets a `-U` that is followed by
-    /// the `+U` of its key.
+    /// A retraction has the values of the row that it retracts. An upsert sink with this rule only gets a `-U` that is
+    /// followed by the `+U` of its key.
     #[default]
     ByValue,
     /// A Calc whose consumers need only the key of a retraction.

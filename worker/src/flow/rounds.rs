@@ -1,8 +1,9 @@
 //! Rounds tell an upsert sink when all rows that follow from a source change have arrived.
 //!
-//! Sources read in rounds of [`ROUND_MS`], numbered by the clock, and announce each new round to all channels. A change in a source
-//! table belongs to one round, and so do the rows that operators derive from it. Every task passes on the oldest and the newest
-//! round of its inputs. A retraction that arrived while `newest` was n has no replacement on its way once `oldest` exceeds n.
+//! Sources read in rounds of [`ROUND_MS`], numbered by the clock, and announce each new round to all channels. A change in a
+//! source table belongs to one round, and so do the rows that operators derive from it. Every task passes on the oldest and the
+//! newest round of its inputs. A retraction that arrived while `newest` was n has no replacement on its way once `oldest`
+//! exceeds n.
 //!
 //! Unlike a barrier, a round blocks no channel. Clocks that differ delay deletions, and never let one pass early.
 

@@ -1,6 +1,7 @@
 //! A Calc over a batch with retractions of which only the key can be trusted, on the way to an upsert sink with that key.
 //!
-//! Their other values may be NULL, zero or outdated. They must neither make the filter drop a deletion nor make an expression fail.
+//! Their other values may be NULL, zero or outdated. They must neither make the filter drop a deletion nor make an expression
+//! fail.
 
 use super::calc::condition;
 use super::{OperatorError, batch_of};

@@ -20,7 +20,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Bytes of rows that wait at most. The buffer cannot push back, since the replacements that it waits for are among the next rows.
+/// Bytes of rows that wait at most. The buffer cannot push back, since it waits for some of the next rows.
 const HELD_BYTES_MAX: usize = 256 << 20;
 /// In a cluster whose feature level has no rounds, a retraction waits for this many rounds of the sink's own clock.
 const ROUNDS_WAITED_BY_CLOCK: u64 = 10;

@@ -18,6 +18,8 @@ use std::sync::Arc;
 
 const UNKNOWN_KEYS: &str =
     "deletions and retractions that were skipped because the job has no row of their key";
+const UNKNOWN_KEY_CAUSES: &str =
+    "the row came before the job's first position, has expired by table.exec.state.ttl, or was deleted twice";
 
 /// The rule of a [`holdfast_dataflow::operator::NormalizeSpec`].
 pub struct Normalize {
@@ -65,14 +67,13 @@ impl Rule for Normalize {
             let old = state.table.get_mut(*slot).pop();
             values.clear();
             encoder.put(row, &mut values);
+            let forwards_unknown = self.by_key || self.is_before_join && kind == RowKind::Delete;
             match (old, kind.adds()) {
                 (Some(old), false) => state.emit(&old, self.known_delete)?,
-                (None, false) if self.by_key || self.is_before_join && kind == RowKind::Delete => state.emit(&values, RowKind::Delete)?,
+                (None, false) if forwards_unknown => state.emit(&values, RowKind::Delete)?,
                 (None, false) => self.notes.tell(UNKNOWN_KEYS, 1, || {
-                    format!(
-                        "{}; the row came before the job's first position, has expired by table.exec.state.ttl, or was deleted twice",
-                        describe_key(&rows.batch, &state.key, row)
-                    )
+                    let key = describe_key(&rows.batch, &state.key, row);
+                    format!("{key}; {UNKNOWN_KEY_CAUSES}")
                 }),
                 (None, true) => {
                     // The sink may hold an expired row of this key, and the filter may drop the row that replaces it.

@@ -13,8 +13,8 @@ const INDEX_FROM_ROWS: usize = 32;
 /// See the module.
 #[derive(Clone, Default)]
 pub struct Versions {
-    /// The newest is last. While there is an index, a removed row leaves an empty gap, but never at the end. A row has at least one
-    /// byte for each column.
+    /// The newest is last. While there is an index, a removed row leaves an empty gap, but never at the end. A row has at least
+    /// one byte for each column.
     rows: SmallVec<[Box<[u8]>; 1]>,
     index: Option<Box<Index>>,
 }
