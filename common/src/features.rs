@@ -9,7 +9,7 @@
 //! | 2 | files are read in pieces ([`FILE_PIECES`]); large state lies in several objects ([`KEYED_OBJECTS`]) |
 //! | 2 | the log has the failover timeline ([`TIMELINE`]) |
 //! | 3 | a job records the level at which it was planned ([`PLAN_LEVELS`]); expressions and keys are exact ([`EXACT_EXPRESSIONS`]) |
-//! | 3 | NaN and the infinities can be retracted from sums ([`NON_FINITE_SUMS`]) |
+//! | 3 | NaN and the infinities can be retracted from sums ([`NON_FINITE_SUMS`]); joins keep rows with a NULL key ([`NULL_JOIN_KEYS`]) |
 //! | 3 | the log says that a job stands still at a permanent error ([`STANDSTILL`]) |
 //! | 3 | tasks announce rounds ([`ROUNDS`]); upsert sinks delete for a lone `-U` ([`UPSERT_RETRACTIONS`]) |
 //! | 3 | new jobs keep more state for their retractions ([`EXACT_RETRACTIONS`]) |
@@ -39,6 +39,9 @@ pub const KAFKA_TOPIC_IDS: u32 = 3;
 
 /// From this level on the log knows permanent errors, and a job stands still at one that repeats.
 pub const STANDSTILL: u32 = 3;
+
+/// Joins of jobs that were planned at this level keep rows with a NULL key, where the retraction of one emits something.
+pub const NULL_JOIN_KEYS: u32 = 3;
 
 /// From this level on sums and variances over retractions count NaN and the infinities beside their finite values.
 pub const NON_FINITE_SUMS: u32 = 3;

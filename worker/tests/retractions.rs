@@ -52,6 +52,27 @@ fn an_unknown_retraction_does_not_take_a_partner_from_a_semi_or_anti_join() {
 }
 
 #[test]
+fn an_outer_join_retracts_a_row_with_a_null_key_only_if_it_had_it() {
+    let mut join = Example::of("SELECT a.v, b.v FROM a FULL JOIN b ON a.k = b.k");
+    assert_eq!(join.rows("null 5"), "+I 5 null");
+    assert_eq!(join.right("null 7"), "+I null 7");
+    assert_eq!(join.rows("-D null 6, -D null 5"), "-D 5 null");
+    assert_unknown(&join, "Join", 1);
+}
+
+#[test]
+fn a_join_forwards_a_delete_with_only_the_key_but_not_that_of_a_row_without_a_partner() {
+    let mut job = Example::of(
+        "CREATE TABLE result (id INT, name INT, PRIMARY KEY (id) NOT ENFORCED) ROWS('');
+         INSERT INTO result SELECT o.k, b.v FROM upserts o JOIN b ON o.v = b.k",
+    );
+    job.rows("+U 1 null");
+    assert_eq!(job.rows("-D 1 null") + &job.wait(1), "");
+    assert_eq!(job.notes(), [""; 0]);
+    assert_eq!(job.rows("-D 2 null") + &job.wait(1), "-D 2 null");
+}
+
+#[test]
 fn a_row_whose_partner_has_expired_does_not_retract_padding_that_it_never_had() {
     for kind in ["", "LEFT"] {
         let mut join = Example::of(&format!(

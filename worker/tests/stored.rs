@@ -6,6 +6,8 @@
 use holdfast_worker::rehearsal::Example;
 use std::path::Path;
 
+/// The feature level of the jobs that stored it.
+const RELEASED_LEVEL: u32 = 2;
 /// Rows for the left and the right table before the checkpoint, and after it.
 const CHANGING: [&str; 4] = [
     "1 5, 1 7, 1 7, 2 null, null 3",
@@ -69,7 +71,7 @@ const CASES: &[(&str, [&str; 4], &str)] = &[
 fn stored_tables_go_on_as_if_nothing_had_happened() {
     for (name, [left, right, more_left, more_right], query) in CASES {
         let begun = || {
-            let mut job = Example::of(query);
+            let mut job = Example::planned_at(query, RELEASED_LEVEL);
             job.rows(left);
             job.right(right);
             job

@@ -253,7 +253,23 @@ fn the_deletion_of_an_unknown_row_passes_a_join() {
             let mut job = Job::start(&query, level, 2, 0);
             job.feed("customers", "7 ann");
             let changes = job.feed(table, "-D 1 7, -D 2 null");
-            assert_eq!(deletions(&changes), 2, "level {level}: {query}: {changes:?}");
+            // An older plan cannot tell the second from a known row with a NULL key, and only counts it.
+            let passed = if level >= holdfast_common::features::NULL_JOIN_KEYS {
+                2
+            } else {
+                1
+            };
+            assert_eq!(deletions(&changes), passed, "level {level}: {query}: {changes:?}");
+            let notes = job
+                .0
+                .notes()
+                .into_iter()
+                .filter(|note| note.what.contains("'Join'"));
+            assert_eq!(
+                notes.map(|note| note.count).sum::<u64>(),
+                2,
+                "level {level}: {query}"
+            );
         }
     }
 }

@@ -31,6 +31,9 @@ pub struct JoinSide {
     pub keys: Vec<usize>,
     /// `table.exec.state.ttl`: a regular join forgets a row this long after it came.
     pub ttl_ms: Option<i64>,
+    /// Whether rows with a NULL key may be kept, although they have no pairs, so that their retractions can be checked. The
+    /// side then retracts rows, and its job has done so from its start. It is no part of the plan's identity.
+    pub checks_null_keys: bool,
     /// Set if the join feeds only an upsert sink whose key is a unique key of this side. It is no part of the plan's identity.
     pub forwards_deletes: Option<ForwardedDeletes>,
 }

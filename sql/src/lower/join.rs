@@ -5,6 +5,7 @@ use super::flow::{Branch, Lowering, column, ordered_conjunction, substitute};
 use super::input::{beside, key};
 use crate::error::{self, PlanError, Pos, Result};
 use crate::functions::floats;
+use crate::level;
 use crate::lookup::Columns;
 use crate::nodes;
 use crate::operation::join::{Bound, Terms};
@@ -12,6 +13,7 @@ use crate::operation::{self, Joining, Operation};
 use crate::physical::Compiler;
 use arrow::datatypes::Schema;
 use datafusion_expr::Expr;
+use holdfast_common::features::NULL_JOIN_KEYS;
 use holdfast_dataflow::expr::ExprRef;
 use holdfast_dataflow::operator::{JoinKind, JoinSide, JoinSpec, JoinTime, OperatorSpec};
 
@@ -46,16 +48,17 @@ impl Lowering<'_> {
             .map(|place| column(&pair, place))
             .collect();
         let condition = compiled(over_pair(join, &rest, &columns)?, &pair, pos)?;
-        let side = |keys: &[usize], hinted_ms| JoinSide {
+        let side = |keys: &[usize], inputs: &[usize], hinted_ms| JoinSide {
             keys: keys.to_vec(),
             ttl_ms: self.tuning.ttl_ms(hinted_ms).filter(|_| bound.is_none()),
+            checks_null_keys: level::reached(NULL_JOIN_KEYS) && self.dag.changes(inputs).is_some(),
             forwards_deletes: None,
         };
         let spec = JoinSpec {
             kind: joining.kind,
             sides: [
-                side(&left.places, joining.ttl_ms[0]),
-                side(&right.places, joining.ttl_ms[1]),
+                side(&left.places, &left.base.inputs, joining.ttl_ms[0]),
+                side(&right.places, &right.base.inputs, joining.ttl_ms[1]),
             ],
             nulls_equal: keys.iter().map(|key| key.nulls_equal).collect(),
             condition,

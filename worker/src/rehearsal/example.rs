@@ -38,6 +38,22 @@ impl Example {
         Self { job, backend }
     }
 
+    /// Starts a query as a job that was submitted at an earlier feature level.
+    #[must_use]
+    pub fn planned_at(query: &str, level: u32) -> Self {
+        let (mut job, backend) = (
+            Rehearsal::new(&format!("{TABLES}{query}"), 0),
+            Backend::Named("hashmap"),
+        );
+        sure(
+            job.settings
+                .set("pipeline.plan-level", &level.to_string())
+                .map_err(Failure::from),
+        );
+        sure(job.start(1, backend));
+        Self { job, backend }
+    }
+
     /// Gives rows to `a`, `upserts` or `timed`.
     pub fn rows(&mut self, rows: &str) -> String {
         self.feed(&["a", "upserts", "timed"], rows)

@@ -23,7 +23,9 @@ impl Join {
             let row = probe.row;
             let unfinished = probe.change.take();
             let mut change = unfinished.unwrap_or_else(|| self.begin(probe, row, &mut picks));
-            change.new_pairs = self.table.get(probe.slots[row]).sides[1 - probe.side].len();
+            if probe.has_key(row) {
+                change.new_pairs = self.table.get(probe.slots[row]).sides[1 - probe.side].len();
+            }
             if probe.side == RIGHT && !self.count_left_rows(probe, change, &mut picks.kinds)? {
                 probe.change = Some(change);
                 break;

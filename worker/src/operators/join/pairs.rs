@@ -49,6 +49,10 @@ impl Join {
                 self.table
                     .fetch_ahead(&probe.slots, row, |rows| rows.prefetch_for(probe.side));
             }
+            if !probe.has_key(row) {
+                probe.row += width;
+                continue;
+            }
             let (slot, mut times_ms) = (probe.slots[row], i64::MIN..=i64::MAX);
             if let Some((least_ms, most_ms)) = interval_ms {
                 let time_ms = probe.times_ms[row];
@@ -58,7 +62,6 @@ impl Join {
                 }
             }
             let mut stopped_at = None;
-            // A key that equals nothing has no rows, since none is kept for it.
             self.table.get(slot).sides[other].scan(times_ms, probe.cursor, |kept| {
                 if decoder.is_full() {
                     stopped_at = Some(kept.cursor());

@@ -199,8 +199,8 @@ impl Join {
 
     fn take_out(&mut self, probe: &mut Probe, row: usize, picks: &mut Picks) -> Old {
         let (side, slot) = (probe.side, probe.slots[row]);
-        // A row whose key equals nothing passes the join as it would a filter: it is not kept, and has no pairs.
-        let stored_pairs = if probe.has_key(row) {
+        // A row that is not kept has no pairs, and passes the join as it would a filter.
+        let stored_pairs = if probe.has_key(row) || self.keeps_null_keys(side) {
             self.table.get_mut(slot).sides[side].remove(probe.encoded(row))
         } else {
             Some(0)
@@ -241,7 +241,8 @@ impl Join {
                 _ => picks.push(Some(row), None, RowKind::Insert),
             }
         }
-        if !has_key || change.new_pairs > 0 && self.ends_with_first_pair(side) {
+        if !has_key && !self.keeps_null_keys(side) || change.new_pairs > 0 && self.ends_with_first_pair(side)
+        {
             return;
         }
         let (time_ms, kept_ms) = (probe.times_ms[row], self.kept_ms(side));
@@ -257,17 +258,25 @@ impl Join {
         let has_lost_partners =
             |pairs| self.emits_pairs() && self.partners_expire(probe.side) && found_pairs < pairs;
         let is_incomplete = old.stored_pairs.is_none_or(has_lost_partners);
-        if is_incomplete {
+        // Where rows with a NULL key are not kept, the delete of one looks like a before image with only the primary key. It is
+        // not forwarded: it could overtake a later row with that key.
+        let is_unchecked = !probe.has_key(old.row) && !self.keeps_null_keys(probe.side);
+        if is_incomplete || is_unchecked && old.is_forwarded && !old.is_emitted_alone {
             self.unknown.count();
         }
-        // A before image that has only the primary key has no join key.
-        let may_be_in_sink = is_incomplete || !probe.has_key(old.row);
         let is_emitted = old.is_emitted_alone || self.emits_pairs() && found_pairs > 0;
         let forwarded = self.spec.sides[probe.side].forwards_deletes.as_ref();
         let may_stand_alone = !self.emits_pairs() || forwarded.is_some_and(|forwarded| forwarded.pads);
-        if old.is_forwarded && may_be_in_sink && !is_emitted && may_stand_alone {
+        if old.is_forwarded && is_incomplete && !is_emitted && may_stand_alone {
             picks.push(Some(old.row), None, RowKind::Delete);
         }
+    }
+
+    /// Whether a side keeps the rows whose key equals nothing. A before image that has only the primary key looks like one.
+    fn keeps_null_keys(&self, side: usize) -> bool {
+        let spec = &self.spec.sides[side];
+        let may_emit = Alone::of(self.spec.kind, side) == Alone::Unpaired || spec.forwards_deletes.is_some();
+        spec.checks_null_keys && may_emit
     }
 
     /// Whether the partners of a side's rows may expire. Their pairs are then counted in every kind of join, so that a
