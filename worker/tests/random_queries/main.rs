@@ -1,0 +1,183 @@
+//! Random queries over random changelogs must leave the rows of a plain batch evaluation, in a retract sink or an upsert sink.
+//! Each job is killed three times and restored at another parallelism, on any state backend of this build.
+//!
+//! `HOLDFAST_TEST_CASES=N` runs N seeds in place of a few hundred, and `HOLDFAST_TEST_SEED=S` begins at S. A failure prints its
+//! seed and its script.
+#![allow(clippy::unwrap_used)]
+
+mod batch;
+mod expression;
+mod query;
+mod tables;
+mod timed;
+mod value;
+
+use expression::columns;
+use holdfast_worker::rehearsal::{Backend, Failure, Rehearsal};
+use query::{Composer, Relation, declared, select};
+use std::collections::BTreeMap;
+use value::{Random, Type, list, row_text};
+
+const CASES: u64 = 300;
+/// Failures that are shown before the test gives up.
+const FAILURES_MAX: usize = 5;
+const BACKENDS: &[Backend] = &[
+    Backend::Named("hashmap"),
+    Backend::Named("hashmap"),
+    Backend::Pretended(0),
+    Backend::Pretended(1000),
+    #[cfg(feature = "rocksdb")]
+    Backend::Named("rocksdb"),
+];
+const MINI_BATCH: &str = "SET 'table.exec.mini-batch.enabled' = 'true'; SET 'table.exec.mini-batch.allow-latency' = '1 s'; \
+                          SET 'table.exec.mini-batch.size' = '7';";
+
+struct Case {
+    script: String,
+    /// For an upsert sink: so many first columns are its key.
+    key_len: Option<usize>,
+    expected: Vec<String>,
+}
+
+/// The relation with columns in front that are unique in its final rows, if there are any, and their number. They need not be
+/// unique while the job runs.
+fn keyed(random: &Random, relation: &Relation) -> Option<(Relation, usize)> {
+    let all = columns("", &relation.types, 0);
+    let scalars: Vec<_> = all
+        .iter()
+        .filter(|column| matches!(column.ty, Type::Int | Type::Text))
+        .cloned()
+        .collect();
+    (1..=2 * scalars.len()).find_map(|attempt| {
+        // The first columns are often the query's own key.
+        let key = scalars
+            .get(..attempt)
+            .map_or_else(|| random.some(scalars.clone(), 2), <[_]>::to_vec);
+        let mut rows = relation.rows.clone();
+        rows.retain(|row| !batch::values(row, &key).iter().any(value::Value::is_null));
+        let has_key = key.iter().map(|column| format!("{} IS NOT NULL", column.sql));
+        let from = format!(
+            "{} WHERE {}",
+            relation.from("t"),
+            has_key.collect::<Vec<_>>().join(" AND ")
+        );
+        let is_unique = batch::groups(&rows, &key).len() == rows.len();
+        is_unique.then(|| (select(&[&key[..], &all].concat(), &from, &rows), key.len()))
+    })
+}
+
+fn case(seed: u64) -> Case {
+    let random = Random::new(seed);
+    let composer = Composer {
+        random: &random,
+        definitions: Default::default(),
+        parts: Default::default(),
+    };
+    let relation = composer.relation(1 + random.below(3));
+    let (relation, key_len) = match keyed(&random, &relation).filter(|_| !random.one_in(3)) {
+        Some((relation, key_len)) => (relation, Some(key_len)),
+        None => (relation, None),
+    };
+    let key = key_len.map(|len| {
+        format!(
+            ", PRIMARY KEY ({}) NOT ENFORCED",
+            list(0..len, |at| format!("c{at}"))
+        )
+    });
+    let mut statements = composer.definitions.take();
+    statements.extend(random.one_in(5).then(|| MINI_BATCH.to_owned()));
+    statements.push(format!(
+        "CREATE TABLE sink ({}{}) ROWS('');",
+        declared(&relation.types),
+        key.unwrap_or_default()
+    ));
+    statements.push(format!("INSERT INTO sink SELECT * FROM {}", relation.from("t")));
+    let mut expected: Vec<String> = relation.rows.iter().map(|row| row_text(row)).collect();
+    expected.sort();
+    Case {
+        script: statements.join("\n"),
+        key_len,
+        expected,
+    }
+}
+
+/// The changes that the job commits.
+fn run(script: &str, seed: u64) -> Result<Vec<String>, Failure> {
+    let mut job = Rehearsal::new(script, seed);
+    for attempt in 0..4 {
+        job.start(1 + job.roll(3), BACKENDS[job.roll(BACKENDS.len())])?;
+        (0..job.roll(60)).try_for_each(|_| job.step())?;
+        job.checkpoint()?;
+        if attempt == 3 {
+            job.rest()?;
+        }
+        // Every retraction in these tables has its row, and no row is late.
+        if let Some(note) = job.notes().first() {
+            return Err(format!("the job warns: {note}").into());
+        }
+    }
+    job.finish()
+}
+
+/// The rows that changes leave. A retract sink must have each row that it is told to retract.
+fn table_of(changes: &[String], key_len: Option<usize>) -> Result<Vec<String>, Failure> {
+    let mut table = BTreeMap::<Vec<&str>, Vec<&str>>::new();
+    for change in changes {
+        let (kind, row) = change.split_once(' ').unwrap();
+        let rows = table
+            .entry(row.split(' ').take(key_len.unwrap_or(usize::MAX)).collect())
+            .or_default();
+        if key_len.is_some() {
+            rows.clear();
+        } else if kind.starts_with('-') && rows.pop().is_none() {
+            return Err(format!("'{change}' retracts a row that the sink does not have").into());
+        }
+        rows.extend(kind.starts_with('+').then_some(row));
+    }
+    let mut rows: Vec<String> = table.into_values().flatten().map(str::to_owned).collect();
+    rows.sort();
+    Ok(rows)
+}
+
+fn check(case: &Case, seed: u64) -> Result<(), Failure> {
+    let mut surplus = table_of(&run(&case.script, seed)?, case.key_len)?;
+    let mut missing = Vec::new();
+    for row in &case.expected {
+        match surplus.binary_search(row) {
+            Ok(at) => drop(surplus.remove(at)),
+            Err(_) => missing.push(row),
+        }
+    }
+    if missing.is_empty() && surplus.is_empty() {
+        return Ok(());
+    }
+    Err(format!("the sink lacks {missing:?} and must not have {surplus:?}").into())
+}
+
+#[test]
+fn random_queries_leave_the_rows_of_a_batch_evaluation() {
+    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect(name));
+    let (first, cases) = (
+        number("HOLDFAST_TEST_SEED", 0),
+        number("HOLDFAST_TEST_CASES", CASES),
+    );
+    let (mut failures, mut filled) = (0, 0);
+    for seed in first..first + cases {
+        let case = case(seed);
+        filled += u64::from(!case.expected.is_empty());
+        let outcome = std::panic::catch_unwind(|| check(&case, seed).map_err(|failure| failure.to_string()));
+        if let Err(failure) = outcome.unwrap_or_else(|_| Err("the job panicked".to_owned())) {
+            println!(
+                "{}\n{failure}\nrepeat with HOLDFAST_TEST_SEED={seed} HOLDFAST_TEST_CASES=1\n",
+                case.script
+            );
+            failures += 1;
+            assert!(failures < FAILURES_MAX, "{failures} seeds up to {seed} fail");
+        }
+    }
+    assert_eq!(failures, 0, "some of {cases} seeds fail");
+    assert!(
+        cases < CASES || 3 * filled > 2 * cases,
+        "only {filled} of {cases} queries have rows"
+    );
+}

@@ -1,0 +1,189 @@
+//! Random queries that go by event time: window aggregates, window top-N, interval and window joins, and deduplication.
+
+use crate::batch;
+use crate::expression::{Condition, Expression, columns, condition};
+use crate::query::{Composer, Relation, grouped, select};
+use crate::tables::{Mode, TIME, TYPES, Table};
+use crate::value::{Row, Type};
+
+/// The columns of a table with `window_start` and `window_end`.
+const WINDOWED: [Type; 8] = [
+    TYPES[0],
+    TYPES[1],
+    TYPES[2],
+    TYPES[3],
+    TYPES[4],
+    TYPES[5],
+    Type::Time,
+    Type::Time,
+];
+
+#[derive(Clone, Copy)]
+enum Windows {
+    Tumble,
+    Hop,
+    Cumulate,
+    /// By `c1`.
+    Session,
+}
+
+impl Windows {
+    /// What stands in `FROM`, and its rows.
+    fn over(self, table: &Table) -> (String, Vec<Row>) {
+        let call = |function: &str, partition: &str, seconds: &[i64]| {
+            let intervals = crate::value::list(seconds, |seconds| format!("INTERVAL '{seconds}' SECOND"));
+            format!(
+                "TABLE({function}(TABLE {}{partition}, DESCRIPTOR(c5), {intervals}))",
+                table.name
+            )
+        };
+        let assign = |bounds: fn(i64) -> Vec<(i64, i64)>| batch::windows(&table.rows, TIME, bounds);
+        match self {
+            Self::Tumble => (
+                call("TUMBLE", "", &[20]),
+                assign(|time| vec![(time / 20 * 20, time / 20 * 20 + 20)]),
+            ),
+            Self::Hop => (
+                call("HOP", "", &[10, 30]),
+                assign(|time| {
+                    (0..3)
+                        .map(|back| (time / 10 - back) * 10)
+                        .map(|start| (start, start + 30))
+                        .collect()
+                }),
+            ),
+            Self::Cumulate => (
+                call("CUMULATE", "", &[10, 30]),
+                assign(|time| {
+                    (time / 10 + 1..=time / 30 * 3 + 3)
+                        .map(|end| (time / 30 * 30, end * 10))
+                        .collect()
+                }),
+            ),
+            Self::Session => (
+                call("SESSION", " PARTITION BY c1", &[7]),
+                batch::sessions(&table.rows, &columns("", &TYPES, 0)[1..2], TIME, 7),
+            ),
+        }
+    }
+}
+
+/// `window_start` and `window_end` of a table whose columns begin at `first`.
+fn bounds(prefix: &str, first: usize) -> Vec<Expression> {
+    let named = |(column, name): (&Expression, &str)| Expression {
+        sql: format!("{prefix}{name}"),
+        ..column.clone()
+    };
+    let all = columns(prefix, &WINDOWED, first);
+    all[TYPES.len()..]
+        .iter()
+        .zip(["window_start", "window_end"])
+        .map(named)
+        .collect()
+}
+
+impl Composer<'_> {
+    pub fn timed(&self) -> Relation {
+        let windows = self
+            .random
+            .pick(&[Windows::Tumble, Windows::Hop, Windows::Cumulate]);
+        match self.random.below(8) {
+            0 => self.window_aggregate(windows, Mode::Append),
+            1 => self.window_aggregate(windows, Mode::Retract),
+            2 => self.window_aggregate(Windows::Session, Mode::Append),
+            3 => {
+                let (from, rows) = windows.over(&self.table(Mode::Append, true));
+                self.ranked(&self.scope("", &TYPES[..TIME], 0), bounds("", 0), &from, &rows)
+            }
+            4 => self.window_join(windows),
+            5 => self.deduplication(),
+            _ => self.interval_join(),
+        }
+    }
+
+    fn window_aggregate(&self, windows: Windows, mode: Mode) -> Relation {
+        let (from, rows) = windows.over(&self.table(mode, true));
+        let scope = self.scope("", &TYPES[..TIME], 0);
+        let mut keys = match windows {
+            Windows::Session => vec![scope.columns[1].clone()],
+            _ => self
+                .random
+                .some(scope.columns[1..].to_vec(), self.random.below(3)),
+        };
+        keys.extend(bounds("", 0));
+        grouped(&keys, &self.aggregates(&scope), &from, &rows)
+    }
+
+    fn window_join(&self, windows: Windows) -> Relation {
+        let [(left, left_rows), (right, right_rows)] =
+            [(); 2].map(|()| windows.over(&self.table(Mode::Append, true)));
+        let [l, r] = self.sides(&WINDOWED, &WINDOWED).map(|side| side.columns);
+        let same_window = bounds("l.", 0).into_iter().zip(bounds("r.", WINDOWED.len()));
+        let on = same_window.fold(l[1].clone().compared("=", r[1].clone()), |on, (l, r)| {
+            on.and(l.compared("=", r))
+        });
+        let from = [left, right].map(|from| format!("(SELECT * FROM {from})"));
+        self.timed_join(from, [&left_rows, &right_rows], [l, r], on)
+    }
+
+    fn interval_join(&self) -> Relation {
+        let [left, right] = [(); 2].map(|()| self.table(Mode::Append, true));
+        let [l, r] = self.sides(&TYPES, &TYPES).map(|side| side.columns);
+        let (before, after) = (self.random.below(15) as i64, self.random.below(15) as i64);
+        let sql =
+            format!("r.c5 BETWEEN l.c5 - INTERVAL '{before}' SECOND AND l.c5 + INTERVAL '{after}' SECOND");
+        let within = condition(sql, move |row| {
+            Some((-before..=after).contains(&(row[TYPES.len() + TIME].int()? - row[TIME].int()?)))
+        });
+        let on = l[1].clone().compared("=", r[1].clone()).and(within);
+        self.timed_join([left.name, right.name], [&left.rows, &right.rows], [l, r], on)
+    }
+
+    /// A join of any kind. `l` and `r` are the columns of its sides.
+    fn timed_join(
+        &self,
+        [left, right]: [String; 2],
+        rows: [&[Row]; 2],
+        [l, r]: [Vec<Expression>; 2],
+        mut on: Condition,
+    ) -> Relation {
+        if self.random.one_in(3) {
+            on = on.and(l[2].clone().compared("<", r[2].clone()));
+        }
+        if self.random.one_in(3) {
+            let negation = self.random.pick(&["", "NOT "]);
+            let from = format!(
+                "{left} AS l WHERE {negation}EXISTS (SELECT * FROM {right} AS r WHERE {})",
+                on.sql
+            );
+            let has_pair = |row: &Row| rows[1].iter().any(|other| on.holds(&batch::pair(row, other)));
+            let rows: Vec<Row> = rows[0]
+                .iter()
+                .filter(|row| has_pair(row) == negation.is_empty())
+                .cloned()
+                .collect();
+            return select(&l[..TIME], &from, &rows);
+        }
+        let kind = self.join_kind();
+        let from = format!("{left} AS l {kind} JOIN {right} AS r ON {}", on.sql);
+        let rows = batch::join(kind, rows, [l.len(), r.len()], &on);
+        select(&[&l[..3], &r[2..TIME]].concat(), &from, &rows)
+    }
+
+    fn deduplication(&self) -> Relation {
+        let (table, all) = (self.table(Mode::Append, true), columns("", &TYPES, 0));
+        let order = self.random.pick(&["ASC", "DESC"]);
+        let from = format!(
+            "(SELECT *, ROW_NUMBER() OVER (PARTITION BY c1 ORDER BY c5 {order}) AS n FROM {}) AS t WHERE n = 1",
+            table.name
+        );
+        let rows = batch::top(
+            &table.rows,
+            &all[1..2],
+            &[(all[TIME].clone(), order == "DESC")],
+            1,
+            1,
+        );
+        select(&all[1..TIME], &from, &rows)
+    }
+}
