@@ -14,6 +14,8 @@
 //! | 3 | tasks announce rounds ([`ROUNDS`]); upsert sinks delete for a lone `-U` ([`UPSERT_RETRACTIONS`]) |
 //! | 3 | new jobs keep more state for their retractions ([`EXACT_RETRACTIONS`]) |
 //! | 3 | Kafka positions have topic id and leader epoch; transaction marks have no offset ([`KAFKA_TOPIC_IDS`]) |
+//! | 3 | tasks announce rounds ([`ROUNDS`]); upsert sinks delete for a lone `-U` ([`UPSERT_RETRACTIONS`]); new jobs keep more state for their retractions ([`EXACT_RETRACTIONS`]) |
+//! | 3 | a position in a compressed file has a checksum of the text before it ([`FILE_TEXT_TAIL`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 3;
@@ -29,6 +31,8 @@ pub const PLAN_LEVELS: u32 = 3;
 
 /// Jobs that are submitted from this level on get the fixes of SQL that change a plan: types, casts, keys and conditions.
 pub const EXACT_EXPRESSIONS: u32 = 3;
+/// From this level on a compressed file may be replaced by one with the same text before the position.
+pub const FILE_TEXT_TAIL: u32 = 3;
 
 /// From this level on large keyed state lies in objects beside a subtask's part, which checkpoints share.
 pub const KEYED_OBJECTS: u32 = 2;

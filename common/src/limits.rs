@@ -171,8 +171,10 @@ pub const LAST_REPORTS_BYTES_MAX: usize = 64 << 10;
 pub const SOURCE_CHUNK_BYTES: usize = 256 << 10;
 /// Input that one poll of a source parses at most, so that barriers wait for milliseconds only.
 pub const SOURCE_POLL_BYTES_MAX: usize = 4 << 20;
-/// Largest record of a file source; beyond it a quote was probably never closed.
+/// Largest record of a file source that spans several lines; beyond it a quote was probably never closed.
 pub const RECORD_BYTES_MAX: usize = 8 << 20;
+/// Longest line of a text file, and largest record of an Avro file: room for a document or a picture in a column.
+pub const FILE_LINE_BYTES_MAX: usize = 64 << 20;
 /// Tasks of one job, all its vertices together: whoever looks at the job is shown each of them.
 pub const JOB_TASKS_MAX: u64 = 100_000;
 /// Submitted scripts, and also jobs, that a process plans at the same time. Each may take hundreds of megabytes, and

@@ -20,3 +20,7 @@ fields = [
 ]
 with open("fastavro.avro", "wb") as out:
     fastavro.writer(out, {"type": "record", "name": "r", "fields": fields}, rows, codec="deflate")
+# Arrow's Rust writer adds no page checksums.
+amounts = pa.table({"id": pa.array([0x0101010101010101, 2], pa.int64())})
+pq.write_table(amounts, "checksums.parquet", write_page_checksum=True, compression="none", use_dictionary=False,
+               write_statistics=False, store_schema=False)

@@ -3,7 +3,7 @@
 use super::head::BYTE_ORDER_MARK;
 use super::position::{Position, TAIL_BYTES};
 use super::source::Found;
-use super::stream::{beginning_of, checksum, io_error};
+use super::stream::{beginning_of, checksum, has_text_tail, io_error};
 use crate::format::Decoder;
 use holdfast_dataflow::connector::ConnectorError;
 use memchr::memchr;
@@ -48,7 +48,7 @@ pub(super) fn likeness(
     let same = Some(Likeness::Same);
     let Some(tail) = position.tail else {
         let is_same = found.stamp.size == position.size && found.stamp.mtime_ns == position.mtime_ns;
-        return Ok(same.filter(|_| position.offset == 0 || is_same));
+        return Ok(same.filter(|_| position.offset == 0 || is_same || has_text_tail(&found.path, position)));
     };
     if found.stamp.size >= position.offset
         && bytes_before(&found.path, position.offset)?.is_some_and(|bytes| checksum(&bytes) == tail)

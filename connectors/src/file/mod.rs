@@ -6,6 +6,7 @@
 //! them their names once the checkpoint is in the log. One worker does that for all: **workers on several machines need a
 //! directory that all of them share**, or an object store. So do sources: any worker may have to read any file.
 
+mod bad_input;
 mod binary;
 mod content;
 mod cuts;
@@ -14,6 +15,7 @@ mod former;
 mod head;
 mod in_order;
 mod local_sink;
+mod location;
 mod names;
 mod object_commit;
 mod object_sink;
@@ -89,6 +91,8 @@ mod oddity_tests;
 mod partition_tests;
 #[cfg(test)]
 mod piece_tests;
+#[cfg(test)]
+mod rejection_tests;
 #[cfg(test)]
 mod released_tests;
 #[cfg(test)]

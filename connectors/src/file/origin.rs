@@ -39,7 +39,7 @@ enum Origin {
 pub(super) struct Origins {
     schema: SchemaRef,
     origins: Vec<Origin>,
-    default_name: String,
+    partitioning: Partitioning,
     /// The columns that are decoded from files.
     pub(super) content: SchemaRef,
     /// Places in `content` that the query does not read.
@@ -80,7 +80,7 @@ impl Origins {
         Ok(Self {
             schema: table.schema.clone(),
             origins,
-            default_name: partitioning.default_name.clone(),
+            partitioning: partitioning.clone(),
             content: Arc::new(Schema::new_with_metadata(
                 content,
                 table.schema.metadata().clone(),
@@ -132,7 +132,7 @@ impl Origins {
                  out with 'source.path.regex-pattern'"
             ));
         };
-        if value == self.default_name {
+        if self.partitioning.is_null(&value) {
             return Ok(new_null_array(field.data_type(), 1));
         }
         // Java leaves seconds out if they are zero.

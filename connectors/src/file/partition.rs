@@ -8,6 +8,8 @@ use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::graph::TableSpec;
 
 pub(super) const DEFAULT_NAME_KEY: &str = "partition.default-name";
+/// The folder of NULL that Hive, Spark, pyarrow and DuckDB write.
+const HIVE_DEFAULT_NAME: &str = "__HIVE_DEFAULT_PARTITION__";
 /// Longest name of a folder on common file systems.
 const NAME_BYTES_MAX: usize = 255;
 
@@ -53,6 +55,11 @@ impl Partitioning {
             levels,
             default_name: default_name.to_owned(),
         })
+    }
+
+    /// Whether a folder's value stands for NULL.
+    pub(super) fn is_null(&self, value: &str) -> bool {
+        value == self.default_name || value == HIVE_DEFAULT_NAME
     }
 
     pub(super) fn is_none(&self) -> bool {
@@ -114,7 +121,8 @@ impl Partitioning {
 pub(super) fn value_in(folders: &str, column: &str) -> Option<String> {
     let pairs = || folders.rsplit('/').filter_map(|folder| folder.split_once('='));
     let exact = pairs().find(|(name, _)| unescape(name) == column);
-    let found = exact.or_else(|| pairs().find(|(name, _)| unescape(name).eq_ignore_ascii_case(column)));
+    let found =
+        exact.or_else(|| pairs().find(|(name, _)| unescape(name).to_lowercase() == column.to_lowercase()));
     found.map(|(_, value)| unescape(value))
 }
 
@@ -175,5 +183,16 @@ mod tests {
             Some("Köln Ost")
         );
         assert_eq!(value_in("share=100%", "share").as_deref(), Some("100%"));
+        assert_eq!(value_in("GRÖẞE=1", "größe").as_deref(), Some("1"));
+    }
+
+    #[test]
+    fn the_folder_of_null_has_flinks_name_or_hives() {
+        let partitioning = Partitioning {
+            levels: Vec::new(),
+            default_name: "none".to_owned(),
+        };
+        let is_null = ["none", "__HIVE_DEFAULT_PARTITION__", "Bonn"].map(|name| partitioning.is_null(name));
+        assert_eq!(is_null, [true, true, false]);
     }
 }

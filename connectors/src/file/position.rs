@@ -35,6 +35,9 @@ pub(super) struct Position {
     pub mid_line: bool,
     /// Length and checksum of the bytes just before the offset, of an uncompressed file.
     pub tail: Option<(u16, u32)>,
+    /// The same of the text in a compressed or UTF-16 file that is not read to its end. It is stored in the bytes of `tail`
+    /// without that flag, where builds before feature level 3 ignore it.
+    pub text_tail: Option<(u16, u32)>,
     /// Of a file that is cut: what is being read of it.
     pub piece: Option<Piece>,
     /// Of a file that is cut: nothing but pieces that are still to be begun, in order.
@@ -82,6 +85,7 @@ impl Default for Position {
             mtime_ns: 0,
             mid_line: false,
             tail: None,
+            text_tail: None,
             piece: None,
             waiting: None,
             identity: None,
@@ -125,7 +129,7 @@ impl Position {
             out.extend_from_slice(&number.to_le_bytes());
         }
         out.push(more | flag(MID_LINE, self.mid_line) | flag(TAIL, self.tail.is_some()));
-        let (length, crc) = self.tail.unwrap_or_default();
+        let (length, crc) = self.tail.or(self.text_tail).unwrap_or_default();
         out.extend_from_slice(&length.to_le_bytes());
         out.extend_from_slice(&crc.to_le_bytes());
         if let Some(piece) = &self.piece {
@@ -174,6 +178,7 @@ impl Position {
         position.mid_line = flags & MID_LINE != 0;
         position.is_gone = flags & GONE != 0;
         position.tail = (flags & TAIL != 0).then_some(tail);
+        position.text_tail = (flags & TAIL == 0 && tail.0 > 0).then_some(tail);
         if flags & PIECE != 0 {
             position.piece = Some(Piece {
                 cutting: take_cutting(rest)?,
@@ -251,7 +256,8 @@ mod tests {
                     size,
                     mtime_ns,
                     mid_line,
-                    tail,
+                    tail: tail.filter(|_| mid_line),
+                    text_tail: tail.filter(|(length, _)| !mid_line && *length > 0),
                     piece: piece.map(|(cutting, begin, number)| Piece {
                         cutting,
                         begin,

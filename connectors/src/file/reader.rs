@@ -10,18 +10,21 @@
 //! one interval, and what is appended later is a split of its own, so that a finished file never holds the watermark back.
 //! Only the newest split of a file is kept.
 
+use super::bad_input::reject;
 use super::head::{failure, preamble, tell};
 use super::in_order::by_name;
 use super::position::{Identity, LISTED, Position};
 use super::source::{FileTable, Files};
 use super::split::{Split, millis};
 use super::stream::{Stamp, Stream, is_gone};
-use crate::format::{Decoded, Decoder, Format};
+use crate::format::{BadRecord, Decoded, Decoder, Format, ParseFailure};
 use crate::steady::SteadyTime;
+use holdfast_common::features::FILE_TEXT_TAIL;
 use holdfast_common::limits::{SOURCE_FILES_OPEN_MAX, SOURCE_POLL_BYTES_MAX};
 use holdfast_dataflow::connector::{
     ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitState,
 };
+use holdfast_dataflow::rejection::Origins;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -57,6 +60,8 @@ pub(super) struct FileReader {
     now_ms: u64,
     /// Files at rest wait for it, too: those that have grown are known before more is read, or their rows would be late.
     next_scan_ms: u64,
+    /// Of the last batch.
+    origins: Option<Origins>,
 }
 
 /// What reading a split for one poll came to.
@@ -93,6 +98,7 @@ impl FileReader {
             time: SteadyTime::default(),
             now_ms: 0,
             next_scan_ms: 0,
+            origins: None,
         };
         if reader.table.monitor.is_some() {
             reader.restore_watched(restored)?;
@@ -215,7 +221,7 @@ impl FileReader {
         }
         // Whose a watched file is, is asked again when more of it was read.
         let is_claimed = self.table.monitor.is_none() || split.position.first_line().is_some();
-        let mut work = 0;
+        let (mut work, mut rejected) = (0, 0);
         loop {
             let at_end = split.ends_with(stream);
             let preamble = match split.layout {
@@ -224,7 +230,20 @@ impl FileReader {
             };
             let decoded = match preamble {
                 Some(decoded) => decoded,
-                None => decode(&mut self.decoder, stream, split, at_end, max_rows)?,
+                None => match self
+                    .decoder
+                    .decode(stream.window(), at_end, split.position.line, max_rows)
+                {
+                    Ok(decoded) => decoded,
+                    Err(bad) => {
+                        work += skip_rejected(&self.context, stream, split, bad)?;
+                        rejected += 1;
+                        if rejected >= max_rows || work >= SOURCE_POLL_BYTES_MAX {
+                            return Ok(Step::More);
+                        }
+                        continue;
+                    }
+                },
             };
             split.take(stream, decoded);
             work += decoded.bytes;
@@ -238,6 +257,10 @@ impl FileReader {
                 let full = stream.is_full();
                 match full.then(|| self.decoder.drop_line(stream.window())).flatten() {
                     Some(line) => split.take(stream, line),
+                    None if full && let Some(bad) = unclosed_quote(&self.format, stream, split) => {
+                        skip_rejected(&self.context, stream, split, bad)?;
+                        return Ok(Step::More);
+                    }
                     None => work += stream.fill(|| split.place(split.position.line))?,
                 }
                 if is_claimed {
@@ -255,6 +278,7 @@ impl FileReader {
 
     fn rows(&mut self, index: usize) -> Result<Option<SourcePoll>, ConnectorError> {
         let kinds = self.decoder.take_kinds();
+        let lines = self.decoder.take_lines();
         let (rows, skipped) = self.decoder.flush()?;
         self.context.bad_records.fetch_add(skipped, Ordering::Relaxed);
         for remark in self.decoder.remarks() {
@@ -263,7 +287,9 @@ impl FileReader {
         if rows.num_rows() == 0 {
             return Ok(None);
         }
-        let split = &self.splits[index];
+        let split = &mut self.splits[index];
+        let locator = split.locator();
+        self.origins = Some(Arc::new(move |row| locator.name(lines.line_of(row).unwrap_or(1))));
         let rows = self.table.origins.complete(rows, &split.path, &split.position)?;
         let batch = SourceBatch {
             split: split.number,
@@ -275,11 +301,12 @@ impl FileReader {
         }))
     }
 
-    /// Closes a file. A watched one may be opened again, and must be the same up to there then.
+    /// Closes a file. A watched one may be opened again, and must be the same up to there then. So must one that is cut, as
+    /// long as other pieces of it are not finished.
     fn close(&mut self, index: usize) {
         self.splits[index].layout = None;
         if let Some(stream) = self.open.remove(&index)
-            && self.table.monitor.is_some()
+            && (self.table.monitor.is_some() || self.splits[index].position.piece.is_some())
         {
             self.splits[index].position.tail = stream.tail();
         }
@@ -289,6 +316,7 @@ impl FileReader {
         let is_plain = self.open.get(&index).is_some_and(Stream::is_plain);
         self.close(index);
         let split = &mut self.splits[index];
+        split.position.text_tail = None;
         // What was appended after the file was opened may have been read, too.
         if is_plain {
             split.position.size = split.position.offset;
@@ -313,15 +341,52 @@ impl FileReader {
     }
 }
 
-fn decode(
-    decoder: &mut Decoder,
-    stream: &Stream,
-    split: &Split,
-    at_end: bool,
-    max_rows: usize,
-) -> Result<Decoded, ConnectorError> {
-    let decoded = decoder.decode(stream.window(), at_end, split.position.line, max_rows);
-    decoded.map_err(|e| failure(split, &e))
+/// Moves past a record that the dead-letter table takes, and past the rows before it. Returns how many bytes that were.
+#[cold]
+fn skip_rejected(
+    context: &SourceContext,
+    stream: &mut Stream,
+    split: &mut Split,
+    bad: ParseFailure,
+) -> Result<usize, ConnectorError> {
+    let Some(BadRecord {
+        before,
+        extent,
+        length,
+    }) = bad.record
+    else {
+        return Err(failure(split, &bad));
+    };
+    let record = &stream.window()[before.bytes..][..length];
+    let mut reason = bad.reason;
+    if split.position.piece.is_some()
+        && context.parallelism > 1
+        && !context.rejections.has_dead_letter_table()
+    {
+        reason.push_str(". Subtasks read this large file in parts: if you fix the line, keep its length");
+    }
+    reject(context, split.locator().name(bad.line), reason, record)?;
+    split.take(stream, before);
+    split.take(stream, extent);
+    Ok(before.bytes + extent.bytes)
+}
+
+/// The first line of a CSV record that is too long. The lines after it are probably records of their own.
+fn unclosed_quote(format: &Format, stream: &Stream, split: &Split) -> Option<ParseFailure> {
+    let newline = memchr::memchr(b'\n', stream.window())?;
+    let extent = Decoded {
+        bytes: newline + 1,
+        lines: 1,
+    };
+    (matches!(format, Format::Csv(_)) && split.layout.is_some()).then(|| ParseFailure {
+        line: split.position.line,
+        reason: stream.too_long(),
+        record: Some(BadRecord {
+            before: Decoded::default(),
+            extent,
+            length: newline,
+        }),
+    })
 }
 
 impl FileReader {
@@ -364,7 +429,11 @@ impl FileReader {
         match (step, self.table.monitor) {
             (Step::More, _) => {}
             (Step::Resting, Some(_)) => self.rest(index),
-            (Step::Finished | Step::Resting, _) => self.finish(index),
+            (Step::Finished | Step::Resting, _) => {
+                self.finish(index);
+                // Its next piece gets a position at once: by that a checkpoint notices if the earlier ones have moved.
+                while !self.splits[index].finished && !self.open(index)? {}
+            }
         }
         Ok(rows.unwrap_or(SourcePoll::Pending(Duration::ZERO)))
     }
@@ -381,6 +450,10 @@ impl SourceReader for FileReader {
         event_time_ms: &dyn Fn(usize) -> i64,
     ) -> Result<SourcePoll, ConnectorError> {
         self.poll_by(max_rows, Some(event_time_ms))
+    }
+
+    fn origins(&self) -> Option<Origins> {
+        self.origins.clone()
     }
 
     fn splits(&self) -> Vec<String> {
@@ -410,6 +483,9 @@ impl SourceReader for FileReader {
                 && split.position.tail.is_none()
             {
                 split.position.tail = stream.tail();
+                if !stream.is_plain() && !split.finished && self.context.feature_level >= FILE_TEXT_TAIL {
+                    split.position.text_tail = stream.text_tail().or(split.position.text_tail);
+                }
             }
             match is_former.then(|| super::former::position(split)).flatten() {
                 Some(position) => states.push(SplitState {

@@ -1,6 +1,7 @@
 //! What a subtask reads of a table that nobody watches: whole files, and pieces of those that are large. All subtasks decide it
 //! alone and alike, from the files of the first start and then from the checkpoint.
 
+use super::bad_input::{SKIP_FILE, report_removed};
 use super::head::head;
 use super::pieces::{Cutting, file_of, id_of, piece_of};
 use super::position::{LISTED, Position, Waiting};
@@ -9,7 +10,7 @@ use super::source::Files;
 use super::split::Split;
 use super::stream::Stream;
 use holdfast_dataflow::connector::{ConnectorError, SplitState};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// Splits to be, by file and first piece.
@@ -20,6 +21,27 @@ struct Share {
     position: Position,
     finished: bool,
     waiting: Option<Waiting>,
+}
+
+/// Refuses a cut file in which a piece has moved while others are still to be read, as when a line before it was fixed with
+/// another length. The pieces would no longer meet, and a row would be lost or repeated.
+fn check_pieces_in_place(restored: &[SplitState], files: &Files) -> Result<(), ConnectorError> {
+    let unfinished = restored.iter().filter(|state| !state.finished);
+    let unfinished: BTreeSet<&str> = unfinished.map(|state| file_of(&state.split_id)).collect();
+    for state in restored {
+        let name = file_of(&state.split_id);
+        let Some(found) = files
+            .get(name)
+            .filter(|found| found.stamp.size > 0 && unfinished.contains(name))
+        else {
+            continue;
+        };
+        let position = Position::decode(&state.split_id, &state.position)?;
+        if position.piece.is_some() && position.tail.is_some() {
+            Stream::open(&found.path, &position)?;
+        }
+    }
+    Ok(())
 }
 
 impl FileReader {
@@ -59,6 +81,7 @@ impl FileReader {
         files: &Files,
     ) -> Result<(), ConnectorError> {
         let me = self.context.subtask;
+        check_pieces_in_place(&restored, files)?;
         let (mut shares, mut waiting) = (Shares::new(), BTreeMap::<String, Waiting>::new());
         for state in restored {
             let (name, piece) = (file_of(&state.split_id).to_owned(), piece_of(&state.split_id));
@@ -123,20 +146,27 @@ impl FileReader {
                 return Err(self.missing(&name, &share.position));
             }
             let path = found.map_or_else(|| self.table.root.join(&name), |found| found.path.clone());
-            let split = self.push(id_of(&name, piece), path, share.position, share.finished);
-            split.waiting = share.waiting;
+            let is_begun = share.position.offset > 0 || share.waiting.is_some();
+            let is_emptied = !share.finished && is_begun && found.is_some_and(|found| found.stamp.size == 0);
+            if is_emptied {
+                report_removed(&self.context, &path, &share.position.place());
+            }
+            let split = self.push(
+                id_of(&name, piece),
+                path,
+                share.position,
+                share.finished || is_emptied,
+            );
+            split.waiting = share.waiting.filter(|_| !is_emptied);
         }
         Ok(())
     }
 
     /// The error for a file that is gone and was not read to its end.
     pub(super) fn missing(&self, name: &str, position: &Position) -> ConnectorError {
-        let remedy = match position.offset {
-            0 => " If nothing in it counts, an empty file in its place lets the job go on.",
-            _ => "",
-        };
         ConnectorError::Data(format!(
-            "file '{name}' in '{}' is gone; the job had read it up to {}. Is its file system mounted here?{remedy}",
+            "file '{name}' in '{}' is gone; the job had read it up to {}. Is its file system mounted here? If it was \
+             removed on purpose, {SKIP_FILE}",
             self.table.root.display(),
             position.place()
         ))

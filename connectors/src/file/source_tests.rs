@@ -150,7 +150,7 @@ fn a_compressed_file_goes_on_in_the_middle() {
     let states = reader.snapshot().unwrap();
     let rest = restart(&world, &source, &states).unwrap();
     assert_eq!(rest, (123_000..200_000).collect::<Vec<i64>>());
-    write_gz(&path, &text[..text.len() - 8]);
+    write_gz(&path, &text[8..]);
     let error = restart(&world, &source, &states).unwrap_err().to_string();
     assert!(error.contains("was changed"), "{error}");
     let whole = std::fs::read(&path).unwrap();

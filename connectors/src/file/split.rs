@@ -1,6 +1,7 @@
 //! One file as it is read: where it goes on, and whether it is at its end. Must not know the other files.
 
-use super::cuts::{first_record, lines_before};
+use super::cuts::first_record;
+use super::location::Locator;
 use super::pieces::{file_of, id_of, stem_of};
 use super::position::{Piece, Position, Waiting};
 use super::stream::{Stamp, Stream, io_error};
@@ -8,6 +9,7 @@ use crate::format::{Decoded, Format, Layout};
 use holdfast_dataflow::connector::{ConnectorError, SplitState};
 use std::fs::File;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a watched file must stand still before its last line is taken without a line end: a minute, or so many
@@ -43,6 +45,7 @@ pub(super) struct Split {
     unchanged: bool,
     /// Nothing will be appended, so the last line needs no line end.
     complete: bool,
+    locator: Option<Arc<Locator>>,
 }
 
 impl Split {
@@ -63,6 +66,7 @@ impl Split {
             seen: None,
             unchanged: complete,
             complete,
+            locator: None,
         }
     }
 
@@ -133,6 +137,7 @@ impl Split {
         self.position.offset = stream.offset();
         self.position.line += decoded.lines;
         self.position.tail = None;
+        self.position.text_tail = None;
         self.take_next_pieces();
     }
 
@@ -145,15 +150,20 @@ impl Split {
 
     /// For people: a line of the file, by its number as the decoder has it.
     pub(super) fn place(&self, line: u64) -> String {
-        let path = self.path.display();
-        let Some(piece) = self.position.piece.filter(|piece| piece.begin > 0) else {
-            return format!("{path}, line {line}");
-        };
-        let lines = File::open(&self.path).map(|file| lines_before(&file, piece.begin));
-        match lines {
-            Ok(Some(before)) => format!("{path}, line {}", before + line - 1),
-            _ => format!("{path}, line {} from byte {} on", line - 1, piece.begin),
-        }
+        Locator::new(&self.path, self.first_offset()).name(line)
+    }
+
+    /// As [`Self::place`], for many lines and for later.
+    pub(super) fn locator(&mut self) -> Arc<Locator> {
+        let start = self.first_offset();
+        self.locator.take_if(|locator| !locator.is_for(&self.path, start));
+        let new = || Arc::new(Locator::new(&self.path, start));
+        self.locator.get_or_insert_with(new).clone()
+    }
+
+    /// The offset from which lines are counted.
+    fn first_offset(&self) -> u64 {
+        self.position.piece.map_or(0, |piece| piece.begin)
     }
 }
 

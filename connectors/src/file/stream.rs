@@ -1,19 +1,22 @@
 //! A window that moves over a file's text, unpacked and in UTF-8 whatever the file holds. Knows no format.
 
+use super::bad_input::SKIP_FILE;
 use super::content::{Coding, Foreign, HEAD_BYTES, coding};
 use super::position::{Position, TAIL_BYTES};
 use super::utf16::Utf16Reader;
 use flate2::bufread::MultiGzDecoder;
-use holdfast_common::limits::{RECORD_BYTES_MAX, SOURCE_CHUNK_BYTES};
+use holdfast_common::limits::{FILE_LINE_BYTES_MAX, RECORD_BYTES_MAX, SOURCE_CHUNK_BYTES};
 use holdfast_dataflow::connector::ConnectorError;
 use std::fs::File;
 use std::io::{BufReader, Cursor, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// The longest record with its line end, and so what the window holds at most. Whether a record is too long must not depend on
-/// where a reader began.
+/// The longest record with its line end, and so what the window holds at most, unless it is one line. Whether a record is too
+/// long must not depend on where a reader began.
 pub(super) const WINDOW_BYTES_MAX: usize = RECORD_BYTES_MAX + 1;
+/// What the window grows by for a longer line. Less than a record, so that no other one gains from it.
+const LONG_LINE_STEP_BYTES: usize = RECORD_BYTES_MAX / 2;
 
 enum Input {
     /// The text is the file's bytes.
@@ -246,9 +249,15 @@ impl Stream {
 
     /// Length and checksum of the bytes just before the offset, if they are the file's.
     pub(super) fn tail(&self) -> Option<(u16, u32)> {
+        self.is_plain().then(|| self.text_tail())?
+    }
+
+    /// Length and checksum of the text just before the offset, once it was read.
+    pub(super) fn text_tail(&self) -> Option<(u16, u32)> {
         let length = self.offset.min(u64::from(TAIL_BYTES));
         let begin = self.start.checked_sub(usize::try_from(length).ok()?)?;
-        self.is_plain().then(|| checksum(&self.buffer[begin..self.start]))
+        (self.to_skip == 0 && length > 0 || self.is_plain())
+            .then(|| checksum(&self.buffer[begin..self.start]))
     }
 
     /// Nothing follows the window.
@@ -258,7 +267,25 @@ impl Stream {
 
     /// The record that the window begins with is longer than any may be.
     pub(super) fn is_full(&self) -> bool {
-        self.end - self.start >= WINDOW_BYTES_MAX || self.is_cut_off()
+        self.end - self.start >= self.window_bytes_max() || self.is_cut_off()
+    }
+
+    fn window_bytes_max(&self) -> usize {
+        match self.window().get(..WINDOW_BYTES_MAX) {
+            Some(start) if memchr::memchr(b'\n', start).is_none() => FILE_LINE_BYTES_MAX + 1,
+            _ => WINDOW_BYTES_MAX,
+        }
+    }
+
+    /// What is wrong if [`Self::is_full`].
+    pub(super) fn too_long(&self) -> String {
+        match self.window_bytes_max() {
+            WINDOW_BYTES_MAX => format!(
+                "the record that begins here is longer than {RECORD_BYTES_MAX} bytes; is a quote not closed? Close it, or \
+                 write the record on one line"
+            ),
+            _ => format!("the line is longer than {FILE_LINE_BYTES_MAX} bytes: shorten or remove it"),
+        }
     }
 
     /// What is left of the window should have ended before the next record begins.
@@ -269,10 +296,7 @@ impl Stream {
     /// Reads one chunk more; returns how many bytes that was. `place`: file and line of the window, for an error.
     pub(super) fn fill(&mut self, place: impl FnOnce() -> String) -> Result<usize, ConnectorError> {
         if self.is_full() {
-            return Err(ConnectorError::Data(format!(
-                "{}: the record that begins here is longer than {RECORD_BYTES_MAX} bytes; is a quote not closed?",
-                place()
-            )));
+            return Err(ConnectorError::Data(format!("{}: {}", place(), self.too_long())));
         }
         // The tail stays: the file may be another one when somebody asks for it.
         let gone = self.start.saturating_sub(usize::from(TAIL_BYTES));
@@ -280,7 +304,11 @@ impl Stream {
         self.end -= gone;
         self.start -= gone;
         let shown = self.end - self.start;
-        let mut room = SOURCE_CHUNK_BYTES.min(WINDOW_BYTES_MAX - shown);
+        let is_long_line = shown >= WINDOW_BYTES_MAX;
+        let mut room = match is_long_line {
+            true => LONG_LINE_STEP_BYTES.min(FILE_LINE_BYTES_MAX + 1 - shown),
+            false => SOURCE_CHUNK_BYTES.min(WINDOW_BYTES_MAX - shown),
+        };
         if let Some(until) = self.until {
             let left = until.saturating_sub(self.offset + shown as u64);
             room = room.min(usize::try_from(left).unwrap_or(room));
@@ -292,8 +320,15 @@ impl Stream {
         if self.buffer.len() < self.end + room {
             self.buffer.resize(self.end + room, 0);
         }
-        let read = self.read(room)?;
-        self.end += read;
+        let mut read = 0;
+        // Decompressors return small parts, and the decoder would scan a long line again after each.
+        while let part @ 1.. = self.read(room - read)? {
+            self.end += part;
+            read += part;
+            if !is_long_line || read == room {
+                break;
+            }
+        }
         if self.to_skip > 0 {
             let skipped = usize::try_from(self.to_skip).map_or(read, |skip| skip.min(read));
             self.start += skipped;
@@ -353,6 +388,22 @@ impl Stream {
     }
 }
 
+/// Whether a file still has the text before a position in compressed or UTF-16 input, as after a later line was fixed.
+pub(super) fn has_text_tail(path: &Path, position: &Position) -> bool {
+    let text_tail = || {
+        let (mut stream, _) = Stream::open(path, &Position::default()).ok()?;
+        while stream.offset < position.offset {
+            if stream.window().is_empty() && stream.fill(String::new).ok()? == 0 {
+                return None;
+            }
+            let left = usize::try_from(position.offset - stream.offset).unwrap_or(usize::MAX);
+            stream.advance(left.min(stream.window().len()));
+        }
+        stream.text_tail()
+    };
+    position.text_tail.is_some() && text_tail() == position.text_tail
+}
+
 fn check_same(
     path: &Path,
     coding: Coding,
@@ -362,7 +413,7 @@ fn check_same(
 ) -> Result<(), ConnectorError> {
     let reason = if coding != Coding::Plain {
         let same = stamp.size == position.size && stamp.mtime_ns == position.mtime_ns;
-        (!same).then(|| {
+        (!same && !has_text_tail(path, position)).then(|| {
             format!(
                 "its size was {} bytes and is {}, or its time differs",
                 position.size, stamp.size
@@ -371,13 +422,20 @@ fn check_same(
     } else if stamp.size < position.offset {
         Some(format!("it has only {} bytes now", stamp.size))
     } else {
-        let differs = position.tail.is_some_and(|known| known != checksum(tail));
+        let differs = position
+            .tail
+            .or(position.text_tail)
+            .is_some_and(|known| known != checksum(tail));
         differs.then(|| "the bytes before that place are others now".to_owned())
+    };
+    let remedy = match position.piece {
+        Some(_) => "subtasks read this large file in parts, so a fixed line must keep its length",
+        None => "only lines after that may change",
     };
     match reason {
         None => Ok(()),
         Some(reason) => Err(ConnectorError::Data(format!(
-            "file '{}' was changed after it had been read up to {}: {reason}; files of a source must not change",
+            "file '{}' was changed after it had been read up to {}: {reason}; {remedy}. Undo the change, or else {SKIP_FILE}",
             path.display(),
             position.place()
         ))),

@@ -8,6 +8,7 @@
 //! Where there are several subtasks each reads the files whose first line falls to it: a name may change, and who sees the
 //! new one does not know the old one.
 
+use super::bad_input::{report_removed, was_removed};
 use super::fingerprint::{Likeness, first_line, is_copy_of, likeness};
 use super::pieces::{file_of, stem_of};
 use super::position::{Identity, Position};
@@ -176,7 +177,9 @@ impl FileReader {
         split.path.clone_from(&found.path);
         split.found = Some(found.stamp);
         position.moved_to = (name != file_of(&split.id)).then_some(name);
-        position.is_gone = false;
+        let is_resumed = was_interrupted(position) && likeness == Likeness::Same;
+        // While the reader starts it cannot add a split: the next scan finds the file again.
+        position.is_gone = is_resumed && self.is_starting;
         if let Some(identity) = &mut position.identity {
             identity.object = found.stamp.object;
         }
@@ -190,11 +193,11 @@ impl FileReader {
             }
             return Ok(());
         }
-        if !split.finished || position.tail.is_none() || found.stamp.size <= position.size || self.is_starting
-        {
+        let has_grown = position.tail.is_some() && found.stamp.size > position.size;
+        if !split.finished || !(has_grown || is_resumed) || self.is_starting {
             return Ok(());
         }
-        if position.mid_line {
+        if position.mid_line && !is_resumed {
             return Err(ConnectorError::Data(format!(
                 "file '{}' was changed after it had been read to its end ({} bytes, now {}): its last line had no line end and \
                  was taken as a record; append whole lines",
@@ -247,19 +250,22 @@ impl FileReader {
             )));
         }
         if !split.finished && (is_coded || !position.has_read_all()) {
-            if !is_replaced {
+            if is_replaced {
+                let example = || {
+                    let lost = position.size.saturating_sub(position.offset);
+                    format!(
+                        "{}: {lost} bytes behind byte {}",
+                        split.path.display(),
+                        position.offset
+                    )
+                };
+                let what = "files that were replaced before all of them was read";
+                self.context.notes.tell(what, 1, example);
+            } else if was_removed(&split.path, position.mtime_ns) {
+                report_removed(&self.context, &split.path, &position.place());
+            } else {
                 return Err(self.missing(split.name(), position));
             }
-            let example = || {
-                let lost = position.size.saturating_sub(position.offset);
-                format!(
-                    "{}: {lost} bytes behind byte {}",
-                    split.path.display(),
-                    position.offset
-                )
-            };
-            let what = "files that were replaced before all of them was read";
-            self.context.notes.tell(what, 1, example);
         }
         self.splits[index].position.is_gone = true;
         self.end_split(index);
@@ -400,7 +406,9 @@ fn candidates(split: &Split, free: &Files, way: Way, copies: &[String]) -> Vec<S
         Way::Renamed => false,
         Way::Alike => true,
     };
-    if is_likely && !split.position.is_gone {
+    // A file that was moved away to be fixed comes back under its name.
+    let may_return = is_telling && was_interrupted(&split.position);
+    if is_likely && (!split.position.is_gone || may_return) {
         names.push(split.name().to_owned());
     }
     if is_own_object {
@@ -408,6 +416,12 @@ fn candidates(split: &Split, free: &Files, way: Way, copies: &[String]) -> Vec<S
         names.extend(free.keys().filter(is_copy).cloned());
     }
     names
+}
+
+/// Whether a file is gone that was not read to its end.
+fn was_interrupted(position: &Position) -> bool {
+    let has_more = position.text_tail.is_some() || (position.tail.is_some() && !position.has_read_all());
+    position.is_gone && has_more
 }
 
 type Originals = BTreeMap<String, Vec<PathBuf>>;

@@ -12,6 +12,8 @@ use holdfast_common::clock::Clock;
 use holdfast_dataflow::connector::{
     ConnectorError, Source, SourceContext, SourcePoll, SourceReader, SplitState, Wake,
 };
+use holdfast_dataflow::notes::Notes;
+use holdfast_dataflow::rejection::{Origin, Policy, Rejections};
 use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -43,6 +45,8 @@ pub(super) struct World {
     clock: Arc<TestClock>,
     pub(super) bad: Arc<AtomicU64>,
     pub(super) feature_level: u32,
+    pub(super) notes: Arc<Notes>,
+    rejections: Arc<Rejections>,
 }
 
 impl World {
@@ -51,7 +55,41 @@ impl World {
             clock: Arc::default(),
             bad: Arc::default(),
             feature_level: holdfast_common::features::FEATURE_LEVEL,
+            notes: Arc::default(),
+            rejections: Arc::default(),
         }
+    }
+
+    /// Its tables have a dead-letter table.
+    pub(super) fn with_dead_letters() -> Self {
+        let policy = Policy {
+            dead_letters: true,
+            holds: false,
+        };
+        Self {
+            rejections: Arc::new(Rejections::new(policy)),
+            ..Self::new()
+        }
+    }
+
+    /// Takes the dead letters: origins without their directory, and records. Sorted.
+    pub(super) fn dead_letters(&self) -> Vec<(String, Vec<u8>)> {
+        let letters = self
+            .rejections
+            .take_dead_letters(u64::MAX)
+            .into_iter()
+            .map(|letter| {
+                let Origin::Position(origin) = letter.origin else {
+                    panic!("a source's record has a position");
+                };
+                (
+                    origin.rsplit('/').next().unwrap().to_owned(),
+                    letter.value.unwrap(),
+                )
+            });
+        let mut letters: Vec<_> = letters.collect();
+        letters.sort();
+        letters
     }
 
     pub(super) fn open(
@@ -66,10 +104,10 @@ impl World {
             parallelism,
             clock: self.clock.clone(),
             bad_records: self.bad.clone(),
-            notes: Arc::default(),
+            notes: self.notes.clone(),
             wake: Wake::default(),
             feature_level: self.feature_level,
-            rejections: Arc::default(),
+            rejections: self.rejections.clone(),
         };
         source.reader(context, restored.to_vec())
     }

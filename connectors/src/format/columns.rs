@@ -1,10 +1,10 @@
 //! The columns of a batch that is filled from text, record by record, and what went wrong with its records. Where errors
 //! are ignored, as in Flink, a field that does not parse is NULL. Pure.
 
-use super::Remark;
 use super::column::Column;
 use super::connect;
 use super::nested::{self, Damage};
+use super::{Remark, RowLines};
 use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit};
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
@@ -64,6 +64,8 @@ pub(super) struct Columns {
     pub(super) kinds: Vec<RowKind>,
     /// Line of the current record, for remarks.
     pub(super) line: u64,
+    /// Of a file's rows.
+    pub(super) row_lines: RowLines,
     /// The current record has a field that did not parse.
     damaged: bool,
     /// Records with errors, dropped or not.
@@ -86,6 +88,7 @@ impl Columns {
             rows: 0,
             kinds: Vec::new(),
             line: 1,
+            row_lines: RowLines::default(),
             damaged: false,
             bad: 0,
             remarks: Vec::new(),
@@ -95,6 +98,13 @@ impl Columns {
 
     pub(super) fn rows(&self) -> usize {
         self.rows
+    }
+
+    /// The next record of a file starts on `line`.
+    #[inline]
+    pub(super) fn start_record(&mut self, line: u64) {
+        self.line = line;
+        self.row_lines.record(self.rows, line);
     }
 
     /// What filling a column of the current record comes to.

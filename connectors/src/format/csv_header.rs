@@ -106,6 +106,7 @@ impl<'a> Head<'a> {
             line: 1,
             reason: "the file's lines end with carriage returns alone: write it anew with tr '\\r' '\\n'"
                 .to_owned(),
+            record: None,
         })
     }
 
@@ -278,6 +279,7 @@ impl<'a> Head<'a> {
                         "no column here is called '{}': there are {names}; give the table's columns these names",
                         column.name
                     ),
+                    record: None,
                 });
             }
             remarks.push(Remark {
@@ -398,6 +400,7 @@ fn wrong_delimiter(line: u64, text: &[u8], delimiter: &str) -> ParseFailure {
             "'{}' could not be read as columns, since it has other separators: set 'csv.field-delimiter' = '{delimiter}'",
             shown(text)
         ),
+        record: None,
     }
 }
 

@@ -11,7 +11,7 @@ use super::csv_header::{self, CsvLayout};
 use super::csv_options::CsvOptions;
 use super::csv_records::{OpenQuotes, Scan, is_comment, past_blanks, read_field, scan};
 use super::digits::Days;
-use super::{Beginning, Decoded, Layout, ParseFailure, Remark};
+use super::{BadRecord, Beginning, Decoded, Layout, ParseFailure, Remark};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::ConnectorError;
@@ -130,16 +130,24 @@ impl CsvDecoder {
         while done.bytes < input.len() && self.columns.rows() < max_rows {
             let rest = &input[done.bytes..];
             let decoded = match self.singly {
-                0 => self.run(rest, max_rows - self.columns.rows()),
+                0 => self.run(rest, first_line + done.lines, max_rows - self.columns.rows()),
                 _ => None,
             };
             let decoded = match decoded {
                 Some(decoded) => decoded,
                 None => {
-                    self.columns.line = first_line + done.lines;
-                    match self.single(rest, at_end)? {
-                        Some(decoded) => decoded,
-                        None => break,
+                    self.columns.start_record(first_line + done.lines);
+                    match self.single(rest, at_end) {
+                        Ok(Some(decoded)) => decoded,
+                        Ok(None) => break,
+                        Err(mut failure) => {
+                            self.columns.take_back();
+                            if let Some(record) = &mut failure.record {
+                                record.before = done;
+                                self.open.leave(rest.len() - record.extent.bytes);
+                            }
+                            return Err(failure);
+                        }
                     }
                 }
             };
@@ -151,7 +159,7 @@ impl CsvDecoder {
     }
 
     /// Reads the records that look alike; `None` if the first one does not.
-    fn run(&mut self, input: &[u8], max_rows: usize) -> Option<Decoded> {
+    fn run(&mut self, input: &[u8], first_line: u64, max_rows: usize) -> Option<Decoded> {
         let width = self.layout.fields.len();
         let marks = Marks {
             delimiter: self.options.delimiter,
@@ -177,6 +185,7 @@ impl CsvDecoder {
             let days = &mut self.days[column];
             records = fill(&mut self.columns.columns[column], fields, &self.options, days);
         }
+        let first_row = self.columns.rows();
         self.columns.end_rows(records);
         if records < whole {
             // Some columns have more.
@@ -189,10 +198,25 @@ impl CsvDecoder {
             self.odd = 1;
         }
         let bytes = self.cuts.records[records] as usize;
-        let lines = match self.cuts.has_inner_lines {
-            true => memchr_iter(b'\n', &input[..bytes]).count(),
-            false => records,
-        };
+        self.columns.row_lines.run(first_row, first_line);
+        let mut lines = records;
+        if self.cuts.has_inner_lines {
+            let starts = &self.cuts.records[1..=records];
+            let mut ended = 0;
+            lines = 0;
+            for newline in memchr_iter(b'\n', &input[..bytes]) {
+                lines += 1;
+                if starts
+                    .get(ended)
+                    .is_some_and(|start| *start as usize == newline + 1)
+                {
+                    ended += 1;
+                    self.columns
+                        .row_lines
+                        .record(first_row + ended, first_line + lines as u64);
+                }
+            }
+        }
         (records > 0).then_some(Decoded {
             bytes,
             lines: lines as u64,
@@ -227,6 +251,10 @@ impl CsvDecoder {
             }
         };
         self.singly = self.singly.saturating_sub(1);
+        let taken = Decoded {
+            bytes: extent.total,
+            lines: extent.lines,
+        };
         if let Err(reason) = result {
             let record = &input[..extent.content];
             let reason = match self.reads_messages {
@@ -239,14 +267,16 @@ impl CsvDecoder {
                 return Err(ParseFailure {
                     line: self.columns.line,
                     reason,
+                    record: Some(BadRecord {
+                        before: Decoded::default(),
+                        extent: taken,
+                        length: extent.content,
+                    }),
                 });
             }
             self.columns.drop_row(reason);
         }
-        Ok(Some(Decoded {
-            bytes: extent.total,
-            lines: extent.lines,
-        }))
+        Ok(Some(taken))
     }
 
     fn record(&mut self, record: &[u8], plain: bool) -> Result<(), String> {

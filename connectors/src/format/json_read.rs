@@ -15,7 +15,7 @@ use super::json_options::JsonOptions;
 use super::json_scan::{self as scan, Fault};
 use super::json_value;
 use super::layout::{Beginning, HEAD_BYTES_MAX, Layout};
-use super::{Decoded, ParseFailure, Remark};
+use super::{BadRecord, Decoded, ParseFailure, Remark};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::ConnectorError;
@@ -125,15 +125,39 @@ impl JsonDecoder {
                 None if at_end => (rest, rest.len()),
                 None => break,
             };
-            self.columns.line = first_line + done.lines;
-            self.line(line).map_err(|reason| ParseFailure {
-                line: first_line + done.lines,
-                reason,
-            })?;
+            self.columns.start_record(first_line + done.lines);
+            let rows = self.columns.rows();
+            if let Err(reason) = self.line(line) {
+                let extent = Decoded {
+                    bytes: total,
+                    lines: 1,
+                };
+                let length = line.strip_suffix(b"\r").unwrap_or(line).len();
+                return Err(self.bad_record(
+                    rows,
+                    reason,
+                    BadRecord {
+                        before: done,
+                        extent,
+                        length,
+                    },
+                ));
+            }
             done.bytes += total;
             done.lines += 1;
         }
         Ok(done)
+    }
+
+    /// Drops what the current record has added to the first `rows` rows.
+    #[cold]
+    fn bad_record(&mut self, rows: usize, reason: String, record: BadRecord) -> ParseFailure {
+        self.columns.truncate(rows);
+        ParseFailure {
+            line: self.columns.line,
+            reason,
+            record: Some(record),
+        }
     }
 
     /// Takes a message, in which line ends are blanks.
@@ -215,12 +239,27 @@ impl JsonDecoder {
                 Ok(Next::Object {
                     begin, end, total, ..
                 }) => {
-                    self.columns.line = line + lines_in(&rest[..begin]);
-                    self.take_row(&rest[..end], begin)
-                        .map_err(|reason| ParseFailure {
-                            line: self.columns.line,
+                    self.columns.start_record(line + lines_in(&rest[..begin]));
+                    let rows = self.columns.rows();
+                    if let Err(reason) = self.take_row(&rest[..end], begin) {
+                        let before = Decoded {
+                            bytes: done.bytes + begin,
+                            lines: done.lines + lines_in(&rest[..begin]),
+                        };
+                        let extent = Decoded {
+                            bytes: total - begin,
+                            lines: lines_in(&rest[begin..total]),
+                        };
+                        return Err(self.bad_record(
+                            rows,
                             reason,
-                        })?;
+                            BadRecord {
+                                before,
+                                extent,
+                                length: end - begin,
+                            },
+                        ));
+                    }
                     total
                 }
                 Err(fault) if fault.at >= rest.len() && !at_end => break,
@@ -235,6 +274,7 @@ impl JsonDecoder {
                     return Err(ParseFailure {
                         line: line + lines_in(&rest[..fault.at]),
                         reason: malformed(&rest[line_begin..line_end], in_line),
+                        record: None,
                     });
                 }
             };

@@ -36,14 +36,18 @@ pub(crate) mod message;
 mod nested;
 mod plain;
 mod raw;
+mod row_lines;
 mod text;
 pub(crate) mod time;
 
 pub(crate) use column::sql_name;
 pub(crate) use columns::check_schema;
-pub(crate) use conform::conform;
+pub(crate) use conform::{conform, missing_fields};
+#[cfg(feature = "parquet")]
+pub(crate) use conform::{find_field, find_name};
 pub(crate) use decimal::parse_decimal;
 pub(crate) use layout::{Beginning, HEAD_BYTES_MAX, Layout, Remark};
+pub(crate) use row_lines::RowLines;
 pub(crate) use text::{Style, TextColumn};
 
 use crate::options::Options;
@@ -201,6 +205,19 @@ pub(crate) struct ParseFailure {
     pub line: u64,
     /// What is wrong, with the column and the text.
     pub reason: String,
+    /// `None` if decoding cannot go on after it.
+    pub record: Option<BadRecord>,
+}
+
+/// Where a record is that does not parse. The decoder keeps the rows before it, and nothing of the record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct BadRecord {
+    /// What the call took before it.
+    pub before: Decoded,
+    /// The record with its line end.
+    pub extent: Decoded,
+    /// Its bytes without the line end.
+    pub length: usize,
 }
 
 /// What a call of a decoder did.
@@ -279,6 +296,15 @@ impl Decoder {
             Self::Csv(csv) => csv.rows(),
             Self::Json(json) => json.rows(),
             Self::Raw(raw) => raw.columns.rows(),
+        }
+    }
+
+    /// The lines of the gathered rows. Goes with each [`Self::flush`].
+    pub(crate) fn take_lines(&mut self) -> RowLines {
+        match self {
+            Self::Csv(csv) => csv.columns.row_lines.take(),
+            Self::Json(json) => json.columns.row_lines.take(),
+            Self::Raw(raw) => raw.columns.row_lines.take(),
         }
     }
 

@@ -4,7 +4,7 @@ use super::column::{Values, sql_name};
 use super::columns::Columns;
 use super::nested::split;
 use super::text::{self, TextColumn};
-use super::{Decoded, ParseFailure};
+use super::{BadRecord, Decoded, ParseFailure};
 use crate::options::Options;
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use holdfast_dataflow::connector::ConnectorError;
@@ -308,9 +308,21 @@ impl RawDecoder {
                 None => break,
             };
             let line = first_line + done.lines;
-            self.columns.line = line;
-            self.message(Some(text))
-                .map_err(|reason| ParseFailure { line, reason })?;
+            self.columns.start_record(line);
+            let rows = self.columns.rows();
+            if let Err(reason) = self.message(Some(text)) {
+                self.columns.truncate(rows);
+                let extent = Decoded {
+                    bytes: total,
+                    lines: 1,
+                };
+                let record = Some(BadRecord {
+                    before: done,
+                    extent,
+                    length: text.len(),
+                });
+                return Err(ParseFailure { line, reason, record });
+            }
             done.bytes += total;
             done.lines += 1;
         }

@@ -3,6 +3,7 @@
 //! `cargo build --release && cargo test --release -p tests --test e2e STORY` runs one of them.
 #![allow(clippy::unwrap_used)]
 
+mod bad_files;
 mod bad_input;
 mod bad_process;
 mod bind_address;

@@ -4,12 +4,15 @@ mod avro;
 #[cfg(feature = "parquet")]
 mod parquet;
 mod reader;
+mod rows;
+#[cfg(test)]
+mod test_files;
 
 pub(super) use reader::BinaryReader;
 
 use super::content::{Coding, HEAD_BYTES, coding};
 use crate::options::Options;
-use arrow::datatypes::{Schema, SchemaRef};
+use arrow::datatypes::{Fields, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use holdfast_dataflow::connector::ConnectorError;
@@ -22,8 +25,30 @@ use std::sync::Arc;
 /// What is wrong with a file. The caller adds its name.
 pub(super) type Reason = Box<dyn std::error::Error + Send + Sync>;
 
-/// Rows in a file's own schema.
-type Batches = Box<dyn Iterator<Item = Result<RecordBatch, Reason>> + Send>;
+/// Rows that are decoded at once, unless they are large.
+const BATCH_ROWS: usize = 8192;
+
+/// The next thing in a file.
+pub(super) enum Chunk {
+    Rows(RecordBatch),
+    /// One row that cannot be read.
+    Unreadable {
+        reason: String,
+        bytes: Vec<u8>,
+    },
+}
+
+type Chunks = Box<dyn Iterator<Item = Result<Chunk, Reason>> + Send>;
+
+/// A file that is being read.
+pub(super) struct Opened {
+    /// In the file's own types.
+    chunks: Chunks,
+    /// All fields of the file. Those that are not decoded have the type `Null`.
+    fields: Fields,
+    /// The file's rows before the selected bytes.
+    rows_before: u64,
+}
 
 /// Begins a file.
 pub(super) type NewEncoder = Box<dyn Fn() -> Result<Box<dyn BinaryEncoder>, Reason> + Send + Sync>;
@@ -55,7 +80,7 @@ pub(super) trait BinaryFormat: Send + Sync {
     /// A hash that tells a file from others and stays when rows are appended; `None` if the file lacks its end.
     fn fingerprint(&self, file: &File, size: u64) -> Result<Option<u64>, Reason>;
 
-    fn read(&self, file: File, selection: &Selection<'_>) -> Result<Batches, Reason>;
+    fn read(&self, file: File, selection: &Selection<'_>) -> Result<Opened, Reason>;
 
     fn count_rows(&self, file: File) -> Result<u64, Reason>;
 
@@ -91,6 +116,10 @@ pub(super) fn named(name: &str) -> Option<Arc<dyn BinaryFormat>> {
         "parquet" => Some(Arc::new(parquet::Parquet)),
         _ => None,
     }
+}
+
+fn damaged(detail: impl std::fmt::Display) -> Reason {
+    format!("the file is damaged ({detail}): restore it from a copy, or write it again").into()
 }
 
 fn bytes_at(file: &File, range: Range<u64>) -> Result<Vec<u8>, Reason> {
@@ -129,14 +158,18 @@ pub fn first_rows(path: &Path, most: usize) -> Option<std::io::Result<(u64, Vec<
             skip: 0,
             columns: None,
         };
-        let (mut batches, mut lines) = (format.read(file, &selection)?, Vec::new());
+        let (mut chunks, mut lines) = (format.read(file, &selection)?.chunks, Vec::new());
         let time = Some("%F %T%.f");
         let style = FormatOptions::new()
             .with_timestamp_format(time)
             .with_timestamp_tz_format(time);
         while lines.len() < most
-            && let Some(rows) = batches.next().transpose()?
+            && let Some(chunk) = chunks.next().transpose()?
         {
+            let rows = match chunk {
+                Chunk::Rows(rows) => rows,
+                Chunk::Unreadable { reason, .. } => return Err(reason.into()),
+            };
             let columns = rows
                 .columns()
                 .iter()

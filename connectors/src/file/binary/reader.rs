@@ -4,19 +4,23 @@
 //! In a watched directory a file counts once it has its end. Its fingerprint decides which subtask reads it, so that the
 //! same one sees it again under a new name.
 
-use super::{Batches, BinaryFormat, Reason, Selection, identify};
+use super::rows::TableRows;
+use super::{BinaryFormat, Chunk, Opened, Reason, Selection, damaged, identify};
+use crate::file::bad_input::{SKIP_FILE, reject, report_removed, was_removed};
 use crate::file::pieces::{Cutting, file_of, id_of, owner, piece_of, stem_of};
 use crate::file::position::{Identity, LISTED, Piece, Position};
 use crate::file::source::{FileTable, Files, Found};
 use crate::file::split::millis;
 use crate::file::stream::{Stamp, io_error, is_gone, stamp_of};
 use crate::file::watch::GONE_FILES_MAX;
-use crate::format::conform;
+use crate::format::missing_fields;
 use crate::steady::SteadyTime;
+use arrow::datatypes::Fields;
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::{
     ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitState,
 };
+use holdfast_dataflow::rejection::Origins;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,6 +32,9 @@ use std::time::Duration;
 const OPEN_MAX: usize = 16;
 /// A watched file that stands still for so long without its end is told of.
 const INCOMPLETE_MS: u64 = 60_000;
+/// A poll rejects so many small rows, or one large one: the worker writes dead letters between polls.
+const REJECTED_PER_POLL_MAX: usize = 256;
+const REJECTED_BYTES_SMALL: usize = 16 << 10;
 
 pub(in crate::file) struct BinaryReader {
     table: Arc<FileTable>,
@@ -45,6 +52,8 @@ pub(in crate::file) struct BinaryReader {
     seen: BTreeMap<String, Seen>,
     time: SteadyTime,
     next_scan_ms: u64,
+    /// Of the last batch.
+    origins: Option<Origins>,
 }
 
 struct BinarySplit {
@@ -54,9 +63,9 @@ struct BinarySplit {
 }
 
 struct OpenFile {
-    batches: Batches,
-    /// Decoded and not yet emitted.
-    rest: Option<RecordBatch>,
+    rows: TableRows,
+    /// The file's rows before the split.
+    rows_before: u64,
 }
 
 struct Seen {
@@ -86,8 +95,13 @@ impl BinarySplit {
 
 /// Names the file in what goes wrong. The libraries panic on some damaged files.
 fn reading<T>(path: &Path, work: impl FnOnce() -> Result<T, Reason>) -> Result<T, ConnectorError> {
-    let result = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err("the file is damaged".into()));
-    result.map_err(|reason| match reason.downcast_ref() {
+    let result =
+        catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(damaged("it cannot be decoded")));
+    result.map_err(|reason| match reason.downcast_ref::<std::io::Error>() {
+        Some(error) if error.kind() == std::io::ErrorKind::NotFound => ConnectorError::Io(format!(
+            "file '{}' is gone. Is its file system mounted here? If it was removed on purpose, {SKIP_FILE}",
+            path.display()
+        )),
         Some(error) => io_error("read", path, error),
         None => ConnectorError::Data(format!("{}: {reason}", path.display())),
     })
@@ -112,6 +126,7 @@ impl BinaryReader {
             seen: BTreeMap::new(),
             time: SteadyTime::default(),
             next_scan_ms: 0,
+            origins: None,
         };
         let files = reader.table.files_if_there(reader.is_one_file)?;
         if restored.is_empty() && reader.table.monitor.is_none() {
@@ -196,10 +211,32 @@ impl BinaryReader {
             return Ok(None);
         };
         if slot.is_none() {
-            let batches = reading(&split.path, || {
+            let opened = reading(&split.path, || {
                 open(&self.table, &*self.format, &split.path, &mut split.position)
             })?;
-            *slot = batches.map(|batches| OpenFile { batches, rest: None });
+            match opened {
+                Opening::Open(opened) => {
+                    if split.position.offset == 0 && piece_of(&split.id) == 0 {
+                        report_missing_fields(&self.table, &self.context, &split.path, &opened.fields);
+                    }
+                    *slot = Some(OpenFile {
+                        rows: TableRows::new(opened.chunks, self.table.origins.content.clone()),
+                        rows_before: opened.rows_before,
+                    });
+                }
+                Opening::Empty { had_content } => {
+                    if had_content {
+                        report_removed(
+                            &self.context,
+                            &split.path,
+                            &format!("row {}", split.position.offset),
+                        );
+                    }
+                    self.finish(number);
+                    return Ok(None);
+                }
+                Opening::Other => {}
+            }
         }
         let Some(file) = slot else {
             // A scan says what became of it.
@@ -207,57 +244,86 @@ impl BinaryReader {
             self.next_scan_ms = 0;
             return Ok(None);
         };
-        let rows = match file.rest.take() {
-            Some(rows) => rows,
-            None => {
-                let Some(found) = reading(&split.path, || file.batches.next().transpose())? else {
+        for _ in 0..max_rows.min(REJECTED_PER_POLL_MAX) {
+            let first_row = file.rows_before + split.position.offset + 1;
+            match reading(&split.path, || file.rows.next(max_rows))? {
+                Some(Chunk::Rows(rows)) => {
+                    let path = split.path.clone();
+                    self.origins = Some(Arc::new(move |row| row_origin(&path, first_row + row as u64)));
+                    let rows = self.table.origins.complete(rows, &split.path, &split.position)?;
+                    split.position.offset += rows.num_rows() as u64;
+                    return Ok(Some(rows));
+                }
+                Some(Chunk::Unreadable { reason, bytes }) => {
+                    reject(&self.context, row_origin(&split.path, first_row), reason, &bytes)?;
+                    split.position.offset += 1;
+                    if bytes.len() > REJECTED_BYTES_SMALL {
+                        break;
+                    }
+                }
+                None => {
                     self.finish(number);
-                    return Ok(None);
-                };
-                table_rows(&self.table, &self.context, split, found)?
+                    break;
+                }
             }
-        };
-        let count = rows.num_rows().min(max_rows);
-        file.rest = (count < rows.num_rows()).then(|| rows.slice(count, rows.num_rows() - count));
-        split.position.offset += count as u64;
-        Ok((count > 0).then(|| rows.slice(0, count)))
+        }
+        Ok(None)
     }
 }
 
-/// Opens a file at a position. `None` if a watched file is no longer the one that the last scan has found.
+fn row_origin(path: &Path, row: u64) -> String {
+    format!("{}, row {row}", path.display())
+}
+
+/// What opening a file finds.
+enum Opening {
+    Open(Opened),
+    /// It has no bytes. It may have had some when it was listed.
+    Empty {
+        had_content: bool,
+    },
+    /// A watched file is no longer the one that the last scan has found.
+    Other,
+}
+
+/// Opens a file at a position.
 fn open(
     table: &FileTable,
     format: &dyn BinaryFormat,
     path: &Path,
     position: &mut Position,
-) -> Result<Option<Batches>, Reason> {
+) -> Result<Opening, Reason> {
     let is_watched = table.monitor.is_some();
     let file = match File::open(path) {
-        Err(_) if is_watched && is_gone(path) => return Ok(None),
+        Err(_) if is_watched && is_gone(path) => return Ok(Opening::Other),
         file => file?,
     };
     let stamp = stamp_of(&file.metadata()?);
     let is_begun = position.offset > 0;
-    // A file that was not begun may be mended while the job restarts.
+    if position.size == 0 && is_watched || stamp.size == 0 && !is_watched {
+        let had_content = position.size > 0;
+        return Ok(Opening::Empty { had_content });
+    }
+    // A file that was not begun may be fixed while the job restarts.
     if !is_watched && !is_begun && position.piece.is_none() {
         position.size = stamp.size;
-    }
-    if position.size == 0 {
-        return Ok(Some(Box::new(std::iter::empty())));
     }
     let fingerprint = identify(format, &file, position.size.min(stamp.size))?;
     let is_other = fingerprint != position.identity.map(|identity| identity.first_line);
     if is_watched && is_other {
-        return Ok(None);
+        return Ok(Opening::Other);
     }
     if (is_begun && is_other) || stamp.size < position.size {
         let rows = position.offset;
         return Err(format!(
-            "it was changed after {rows} rows had been read; files of a source must not change"
+            "it was changed after {rows} rows had been read, and files of a source must not change: put it back as it was, \
+             or else {SKIP_FILE}"
         )
         .into());
     }
-    let first_line = fingerprint.ok_or("it lacks its end: it is cut off, damaged, or still being written")?;
+    let first_line = fingerprint.ok_or(
+        "it lacks its end: it is cut off, damaged, or still being written; copy it again once it is complete",
+    )?;
     position.identity = Some(Identity {
         first_line,
         object: stamp.object,
@@ -270,48 +336,18 @@ fn open(
         skip: position.offset,
         columns: Some(&table.origins.content),
     };
-    format.read(file, &selection).map(Some)
+    format.read(file, &selection).map(Opening::Open)
 }
 
-/// Rows of a file as rows of the table.
-fn table_rows(
-    table: &FileTable,
-    context: &SourceContext,
-    split: &BinarySplit,
-    found: RecordBatch,
-) -> Result<RecordBatch, ConnectorError> {
-    let wanted = &table.origins.content;
-    if split.position.offset == 0 && piece_of(&split.id) == 0 {
-        let names: BTreeSet<String> = found
-            .schema_ref()
-            .fields()
-            .iter()
-            .map(|field| field.name().to_lowercase())
-            .collect();
-        for column in wanted
-            .fields()
-            .iter()
-            .filter(|column| !names.contains(&column.name().to_lowercase()))
-        {
-            let example = || {
-                format!(
-                    "{} has no column '{}' beside {names:?}",
-                    split.path.display(),
-                    column.name()
-                )
-            };
-            context.notes.tell(
-                "columns that a file lacks and that are NULL in its rows",
-                1,
-                example,
-            );
-        }
+fn report_missing_fields(table: &FileTable, context: &SourceContext, path: &Path, found: &Fields) {
+    for missing in missing_fields(found, table.origins.content.fields()) {
+        let example = || {
+            let (path, name) = (path.display(), &missing.path);
+            format!("{path} has no column '{name}' beside {:?}", missing.present)
+        };
+        let what = "columns that a file lacks and that are NULL in its rows";
+        context.notes.tell(what, 1, example);
     }
-    let rows = match wanted.fields().is_empty() {
-        true => found,
-        false => reading(&split.path, || Ok(conform(&found, wanted)?))?,
-    };
-    table.origins.complete(rows, &split.path, &split.position)
 }
 
 /// Of a watched directory.
@@ -421,15 +457,22 @@ impl BinaryReader {
                 self.splits.remove(&number);
                 self.finish(number);
             }
-            Some(None) if in_its_place.is_none() => {
+            Some(None) if in_its_place.is_none() && !was_removed(&split.path, split.position.mtime_ns) => {
                 return Err(ConnectorError::Data(format!(
-                    "file '{}' is gone; the job had read {} rows of it. Is its file system mounted here?",
+                    "file '{}' is gone; the job had read {} rows of it. Is its file system mounted here? If it was removed on \
+                     purpose, {SKIP_FILE}",
                     split.path.display(),
                     split.position.offset
                 )));
             }
             Some(None) => {
-                if !is_being_written {
+                if in_its_place.is_none_or(|seen| seen.stamp.size == 0) {
+                    report_removed(
+                        &self.context,
+                        &split.path,
+                        &format!("row {}", split.position.offset),
+                    );
+                } else if !is_being_written {
                     let example =
                         || format!("{}: behind row {}", split.path.display(), split.position.offset);
                     self.context.notes.tell(
@@ -521,6 +564,10 @@ impl SourceReader for BinaryReader {
             Some(rows) => SourcePoll::Batch(SourceBatch { split, rows }),
             None => SourcePoll::Pending(Duration::ZERO),
         })
+    }
+
+    fn origins(&self) -> Option<Origins> {
+        self.origins.clone()
     }
 
     fn splits(&self) -> Vec<String> {

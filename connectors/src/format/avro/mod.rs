@@ -2,6 +2,7 @@
 //! byte and the id of a schema in a registry stand before each record.
 
 mod connect;
+mod container;
 pub(super) mod debezium;
 mod input;
 mod json;
@@ -10,6 +11,7 @@ mod registry;
 mod schema;
 mod shape;
 
+pub(crate) use container::{ContainerDecoder, RecordError};
 pub(crate) use shape::Shape;
 
 use super::columns::Columns;

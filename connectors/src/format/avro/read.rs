@@ -81,6 +81,21 @@ impl RecordReader {
         })
     }
 
+    /// Appends the record that `input` starts with, in a file. The caller rolls back what an error leaves.
+    #[inline]
+    pub(super) fn read_next(&self, input: &mut Input<'_>, columns: &mut Columns) -> Result<(), String> {
+        let root = match &self.root {
+            Step::Union(branches) => input.choice(branches)?,
+            root => root,
+        };
+        let Step::Record(fields) = root else {
+            return Err("the value is no record".to_owned());
+        };
+        record(fields, input, &mut columns.columns)?;
+        columns.end_row();
+        Ok(())
+    }
+
     /// Appends a record. The caller takes back what an error leaves.
     pub(super) fn read(&self, message: &[u8], columns: &mut Columns) -> Result<(), String> {
         let mut input = Input::new(message);

@@ -1,19 +1,21 @@
 //! Parquet files. The library is used with one reader type and one writer type, since each further one is compiled anew.
 
-use super::{Batches, BinaryEncoder, BinaryFormat, NewEncoder, Reason, Selection, bytes_at};
+mod pages;
+mod read;
+mod row_size;
+#[cfg(test)]
+mod tests;
+
+use super::{BinaryEncoder, BinaryFormat, NewEncoder, Opened, Reason, Selection, bytes_at};
 use crate::file::origin::cast;
 use crate::options::Options;
 use arrow::datatypes::{DataType, FieldRef, Fields, Schema, SchemaRef, TimeUnit};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::config::MemorySize;
-use holdfast_common::limits::SOURCE_POLL_BYTES_MAX;
 use holdfast_dataflow::connector::ConnectorError;
-use parquet::arrow::arrow_reader::{
-    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder,
-};
+use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_writer::ArrowWriterOptions;
-use parquet::arrow::{ArrowWriter, ProjectionMask};
-use parquet::basic::{Compression, GzipLevel, Type, ZstdLevel};
+use parquet::basic::{Compression, GzipLevel, ZstdLevel};
 use parquet::file::properties::{WriterProperties, WriterVersion};
 use std::fs::File;
 use std::sync::Arc;
@@ -21,8 +23,6 @@ use std::sync::Arc;
 const MAGIC: &[u8] = b"PAR1";
 /// Bytes of either end that a file is known by. The last ones hold sizes and statistics of its columns.
 const KNOWN_BY_BYTES: u64 = 16 << 10;
-/// Rows that are decoded at once, unless they are wide.
-const BATCH_ROWS: u64 = 8192;
 /// Largest row group or page that options may ask for: it is held in memory.
 const SIZE_MAX: usize = 1 << 30;
 
@@ -68,59 +68,12 @@ impl BinaryFormat for Parquet {
             .then(|| xxhash_rust::xxh3::xxh3_64_with_seed(&ends, size)))
     }
 
-    fn read(&self, file: File, selection: &Selection<'_>) -> Result<Batches, Reason> {
-        let footer = with_wide_int96(footer(&file)?, selection.columns)?;
-        let last_byte = file.metadata()?.len().saturating_sub(1);
-        let (mut groups, mut skip, mut begin, mut row_bytes) = (Vec::new(), selection.skip, 0u64, 1);
-        for (index, group) in footer.metadata().row_groups().iter().enumerate() {
-            // By sizes, since some writers note wrong offsets. Every group falls to exactly one piece either way.
-            let is_selected = selection.bytes.contains(&begin.min(last_byte));
-            begin = begin.saturating_add(u64::try_from(group.compressed_size())?);
-            let rows = u64::try_from(group.num_rows())?;
-            if is_selected && groups.is_empty() && skip >= rows {
-                skip -= rows;
-            } else if is_selected {
-                groups.push(index);
-                row_bytes = row_bytes.max(u64::try_from(group.total_byte_size())? / rows.max(1));
-            }
-            if group
-                .columns()
-                .iter()
-                .any(|c| matches!(c.compression(), Compression::BROTLI(_) | Compression::LZO))
-            {
-                return Err(
-                    "it is compressed with Brotli or LZO: write it with Snappy, Zstandard, gzip or LZ4"
-                        .into(),
-                );
-            }
-        }
-        let fields = footer.schema().fields();
-        let is_wanted = |root: &usize| {
-            selection
-                .columns
-                .is_none_or(|all| declared(all, &fields[*root]).is_some())
-        };
-        let mut roots: Vec<usize> = (0..fields.len()).filter(is_wanted).collect();
-        if roots.is_empty() && selection.columns.is_some_and(|all| !all.fields().is_empty()) {
-            // No name matches: the caller tells people which names the file has.
-            roots.extend(0..fields.len());
-        }
-        let mask = ProjectionMask::roots(footer.parquet_schema(), roots);
-        let batch_rows = (SOURCE_POLL_BYTES_MAX as u64 / row_bytes).clamp(1, BATCH_ROWS);
-        let mut builder = ParquetRecordBatchReaderBuilder::new_with_metadata(file, footer)
-            .with_projection(mask)
-            .with_row_groups(groups)
-            .with_batch_size(usize::try_from(batch_rows)?);
-        if skip > 0 {
-            builder = builder.with_offset(usize::try_from(skip)?);
-        }
-        Ok(Box::new(builder.build()?.map(|rows| Ok(rows?))))
+    fn read(&self, file: File, selection: &Selection<'_>) -> Result<Opened, Reason> {
+        read::open(file, selection)
     }
 
     fn count_rows(&self, file: File) -> Result<u64, Reason> {
-        Ok(u64::try_from(
-            footer(&file)?.metadata().file_metadata().num_rows(),
-        )?)
+        Ok(read::rows_in(read::footer(&file)?.row_groups()))
     }
 
     fn encoders(&self, options: &Options<'_>, schema: &SchemaRef) -> Result<NewEncoder, ConnectorError> {
@@ -156,53 +109,6 @@ impl BinaryFormat for Parquet {
             }))
         }))
     }
-}
-
-/// Arrow's own schema in a file only says how its writer held the values in memory.
-fn footer(file: &File) -> Result<ArrowReaderMetadata, Reason> {
-    Ok(ArrowReaderMetadata::load(
-        file,
-        ArrowReaderOptions::new().with_skip_arrow_metadata(true),
-    )?)
-}
-
-fn declared<'a>(columns: &'a Schema, found: &FieldRef) -> Option<&'a FieldRef> {
-    let name = found.name().to_lowercase();
-    columns
-        .fields()
-        .iter()
-        .find(|column| column.name().to_lowercase() == name)
-}
-
-/// The library reads the INT96 timestamps of Flink, Spark and Hive as nanoseconds, which wrap around behind the year 2262.
-/// They are read as microseconds unless the table asks for more.
-fn with_wide_int96(
-    footer: ArrowReaderMetadata,
-    columns: Option<&Schema>,
-) -> Result<ArrowReaderMetadata, Reason> {
-    let mut leaves = footer.parquet_schema().columns().iter();
-    let widen = |field: &FieldRef| {
-        let mut wants_nanos = false;
-        if let Some(column) = columns.and_then(|columns| declared(columns, field)) {
-            map_leaves(column, &mut |leaf| {
-                wants_nanos |= matches!(leaf, DataType::Timestamp(TimeUnit::Nanosecond, _));
-                leaf.clone()
-            });
-        }
-        map_leaves(
-            field,
-            &mut |leaf| match leaves.next().map(|stored| stored.physical_type()) {
-                Some(Type::INT96) if !wants_nanos => DataType::Timestamp(TimeUnit::Microsecond, None),
-                _ => leaf.clone(),
-            },
-        )
-    };
-    let fields: Fields = footer.schema().fields().iter().map(widen).collect();
-    if fields == *footer.schema().fields() {
-        return Ok(footer);
-    }
-    let options = ArrowReaderOptions::new().with_schema(Arc::new(Schema::new(fields)));
-    Ok(ArrowReaderMetadata::try_new(footer.metadata().clone(), options)?)
 }
 
 /// A field with other types at its leaves, which are visited in the order of Parquet's columns.

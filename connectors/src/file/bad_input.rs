@@ -1,0 +1,43 @@
+//! What a file source does about a record that it cannot read, and about a file that is removed before its end.
+
+use holdfast_dataflow::connector::{ConnectorError, SourceContext};
+use holdfast_dataflow::rejection::{Origin, Rejected, Verdict};
+use std::path::Path;
+
+/// The way out for a file that a bounded source cannot read on.
+pub(super) const SKIP_FILE: &str = "an empty file in its place lets the job go on without the rest of it";
+
+/// Hands a record to the dead-letter table. The caller skips it, unless this is an error.
+pub(super) fn reject(
+    context: &SourceContext,
+    origin: String,
+    reason: String,
+    record: &[u8],
+) -> Result<(), ConnectorError> {
+    let error = ConnectorError::Data(format!("{origin}: {reason}"));
+    let rejected = Rejected {
+        reason,
+        origin: Origin::Position(origin),
+        key: None,
+        value: Some(record.to_vec()),
+    };
+    match context.rejections.reject(rejected) {
+        Verdict::DeadLettered => Ok(()),
+        Verdict::Fail | Verdict::Hold => Err(error),
+    }
+}
+
+/// Whether a file that is gone was removed, which updates the time of its directory. The mount point of a file system that
+/// is not mounted is older than the file.
+pub(super) fn was_removed(path: &Path, file_mtime_ns: i64) -> bool {
+    let mut directories = path.ancestors().skip(1);
+    let nearest = directories.find_map(|directory| std::fs::metadata(directory).ok());
+    nearest.is_some_and(|directory| super::stream::stamp_of(&directory).mtime_ns >= file_mtime_ns)
+}
+
+/// Reports that the job goes on without the rest of a file.
+pub(super) fn report_removed(context: &SourceContext, path: &Path, position: &str) {
+    let what = "files that were removed or emptied before they were read to their end";
+    let example = || format!("{}: read up to {position}", path.display());
+    context.notes.tell(what, 1, example);
+}
