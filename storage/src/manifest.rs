@@ -160,6 +160,18 @@ mod tests {
         assert_eq!(manifest.sinks.len(), 2);
     }
 
+    /// `released/c9aec77` names a keyed object that an earlier checkpoint wrote.
+    #[test]
+    fn the_second_releases_manifest_is_read() {
+        let bytes = include_bytes!("../released/c9aec77/manifest");
+        let manifest = manifest_decode(bytes, Some(manifest_sha256(bytes))).unwrap();
+        assert_eq!((manifest.checkpoint, manifest.attempt), (19, 6));
+        let windows = &manifest.vertices[1];
+        assert_eq!(windows.meanings.len(), windows.operator_uids.len());
+        let object = windows.parts[0].keyed[0].object.as_ref().unwrap();
+        assert!(object.path.ends_with("/chk/0000000002/a6/v1-0-0.keyed") && object.size == 8925);
+    }
+
     #[test]
     fn state_that_would_be_misread_is_refused() {
         let read = |change: fn(&mut Manifest)| {

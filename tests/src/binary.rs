@@ -49,6 +49,27 @@ pub fn holdfast() -> Result<PathBuf> {
     Ok(found.insert(path).clone())
 }
 
+/// Unpacks the binary of a released commit into `dir`, from `shared/released` beside the workspace or above it.
+///
+/// # Errors
+/// If it is not there.
+pub fn released(commit: &str, dir: &Path) -> Result<PathBuf> {
+    let name = format!("shared/released/{commit}.holdfast.xz");
+    let packed = workspace()
+        .ancestors()
+        .map(|above| above.join(&name))
+        .find(|path| path.exists());
+    let packed = packed.with_context(|| format!("there is no {name} beside the workspace or above it"))?;
+    let program = dir.join("holdfast");
+    let mut unpack = Command::new("sh");
+    unpack
+        .args(["-c", r#"xz -dc "$0" > "$1" && chmod +x "$1""#])
+        .arg(packed)
+        .arg(&program);
+    run_command(unpack, "xz".to_owned(), wait::LATER)?.expect_code(0)?;
+    Ok(program)
+}
+
 /// Builds the binary as `cargo build --release` does. Its dependencies are compiled already if the tests are.
 fn build(target: &Path, reason: &str) -> Result<()> {
     if cfg!(debug_assertions) {

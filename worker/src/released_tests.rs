@@ -1,8 +1,9 @@
-//! A checkpoint of the first release, in `released/01c8cf5`: written by the binary of that commit for `job.sql`, after all
-//! rows of `t` were read.
+//! A checkpoint of each release, in `released/COMMIT`: written by the binary of that commit for `job.sql`, after all rows of
+//! `t` were read. c9aec77 ran with `execution.checkpointing.data-inline-threshold: 1 kb`, so its windows are in a keyed object.
 #![allow(clippy::unwrap_used)]
 
 use crate::operators::{END_WATERMARK, Operator, WindowAggregate};
+use crate::snapshots::read::{StoredObjects, fetch};
 use crate::testing::{Input, World};
 use arrow::array::AsArray;
 use arrow::compute::concat_batches;
@@ -12,12 +13,18 @@ use holdfast_dataflow::adopt::adopted;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::identity::{Identity, STATELESS};
 use holdfast_dataflow::operator::OperatorSpec;
-use holdfast_proto::snapshot::SubtaskState;
-use holdfast_storage::manifest_decode;
+use holdfast_proto::control::Restore;
+use holdfast_proto::snapshot::{KeyGroupState, SubtaskState};
+use holdfast_storage::{SnapshotStore, manifest_decode, manifest_sha256};
 use prost::Message;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 fn graph() -> JobGraph {
+    plan(include_str!("../released/01c8cf5/job.sql"))
+}
+
+fn plan(sql: &str) -> JobGraph {
     let input = Input {
         splits: 1,
         rows: 0,
@@ -25,7 +32,6 @@ fn graph() -> JobGraph {
         disorder_ms: 0,
     };
     let registry = World::new(input, 1).registry();
-    let sql = include_str!("../released/01c8cf5/job.sql");
     holdfast_sql::plan(sql, &Default::default(), &*registry).unwrap()
 }
 
@@ -84,11 +90,64 @@ fn its_splits_are_read() {
     );
 }
 
-/// One window was emitted before the checkpoint; the other one has 2,400 rows of each key, 50 apart.
 #[test]
 fn its_windows_are_gone_on_with() {
     let state = SubtaskState::decode(&include_bytes!("../released/01c8cf5/windows.part")[..]).unwrap();
-    let graph = graph();
+    check_windows(&graph(), &state, &state.operators[0].keyed);
+}
+
+/// From the manifest to the rows, with the uids that this build plans.
+#[test]
+fn keyed_objects_of_the_second_release_are_restored() {
+    let bytes = include_bytes!("../../storage/released/c9aec77/manifest");
+    let manifest = manifest_decode(bytes, None).unwrap();
+    let [files, windows] = [0, 1].map(|vertex| &manifest.vertices[vertex].parts[0]);
+    let stored: [(_, &'static [u8]); 3] = [
+        (&files.part, include_bytes!("../released/c9aec77/files.part")),
+        (&windows.part, include_bytes!("../released/c9aec77/windows.part")),
+        (
+            &windows.keyed[0].object,
+            include_bytes!("../released/c9aec77/windows.keyed"),
+        ),
+    ];
+    let restore = Restore {
+        checkpoint: manifest.checkpoint,
+        attempt: manifest.attempt,
+        manifest_path: "manifest".to_owned(),
+        manifest_sha256: manifest_sha256(bytes).to_vec().into(),
+    };
+    let graph = plan(include_str!("../released/c9aec77/job.sql"));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let restored = runtime.block_on(async {
+        let store = SnapshotStore::open("memory://released-c9aec77", &Default::default()).unwrap();
+        store.put_new("manifest", bytes[..].into()).await.unwrap();
+        for (object, content) in stored {
+            store
+                .put_new(&object.as_ref().unwrap().path, content.into())
+                .await
+                .unwrap();
+        }
+        let vertices = graph.vertices.iter().map(|vertex| vertex.id).collect();
+        fetch(&Arc::new(StoredObjects::new(store)), &restore, &graph, &vertices)
+            .await
+            .unwrap()
+    });
+    let parts: Vec<&SubtaskState> = restored
+        .vertices
+        .values()
+        .map(|vertex| &vertex.parts[0].1)
+        .collect();
+    assert_eq!(parts[0].operators[0].splits[0].split_id, "a.csv");
+    let listed = parts[1].operators[0]
+        .objects
+        .iter()
+        .filter_map(|keyed| keyed.object.clone());
+    let pieces = restored.objects.as_ref().unwrap().read(listed.collect());
+    check_windows(&graph, parts[1], &pieces.map(Result::unwrap).collect::<Vec<_>>());
+}
+
+/// One window was emitted before the checkpoint; the other one has 2,400 rows of each key, 50 apart.
+fn check_windows(graph: &JobGraph, state: &SubtaskState, keyed: &[KeyGroupState]) {
     let aggregation = |spec: &OperatorSpec| matches!(spec, OperatorSpec::WindowAggregate(_));
     let vertex = graph
         .vertices
@@ -103,7 +162,7 @@ fn its_windows_are_gone_on_with() {
     let mut operator = WindowAggregate::new(spec, input, schema.clone(), 128).unwrap();
     let watermark_ms = state.input_watermarks_ms[0];
     assert_eq!(watermark_ms, 1_700_003_998_990);
-    let keyed = state.operators[0].keyed.iter();
+    let keyed = keyed.iter();
     operator
         .restore_panes(keyed, &(0..128), watermark_ms, &BTreeMap::new())
         .unwrap();

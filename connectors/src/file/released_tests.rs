@@ -1,4 +1,4 @@
-//! What the first release has stored of files, in `released/01c8cf5`: written by the binary of that commit.
+//! What releases have stored of files, in `released/COMMIT`: written by the binary of that commit.
 #![allow(clippy::unwrap_used)]
 
 use super::sink_tests::World as Output;
@@ -55,6 +55,32 @@ fn files_are_shared_and_stored_as_the_first_release_does_until_features_are_enab
             );
             assert!(states.iter().all(|state| state.position[0] == 1));
         }
+    }
+}
+
+/// The positions are of watched files that were read to their end. A file with another fingerprint would be read again.
+#[test]
+fn parquet_and_avro_files_keep_their_fingerprints() {
+    let cases = [
+        ("avro", "fastavro.avro", "b13e7ebf1c23cef5"),
+        #[cfg(feature = "parquet")]
+        ("parquet", "duckdb.parquet", "4535d843897ecab1"),
+    ];
+    for (format, name, fingerprint) in cases {
+        let (dir, root) = (tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
+        std::fs::copy(format!("{root}/foreign/{name}"), dir.path().join(name)).unwrap();
+        let state = SplitState {
+            split_id: format!("{name}//~{fingerprint}"),
+            position: std::fs::read(format!("{root}/released/c9aec77/{name}.position")).unwrap(),
+            finished: true,
+        };
+        let source = source(
+            dir.path(),
+            &[("format", format), ("source.monitor-interval", "1 s")],
+        );
+        let read = |states: &[SplitState]| ids(&mut *World::new().open(&source, (0, 1), states).unwrap());
+        assert_eq!(read(&[]), [1, 2]);
+        assert_eq!(read(&[state]), [0; 0]);
     }
 }
 

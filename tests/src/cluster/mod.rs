@@ -151,6 +151,11 @@ impl Cluster {
         self.wait_healthy()
     }
 
+    /// From now on `up` runs the binary under test.
+    pub fn use_own_build(&mut self) {
+        self.options.program = None;
+    }
+
     /// `holdfast up` without waiting for anything.
     ///
     /// # Errors

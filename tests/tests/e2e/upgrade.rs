@@ -1,11 +1,12 @@
-//! A running cluster of the released binary is upgraded process by process, taken back, and upgraded for good. Every row of
-//! a generator, of windows, of a watched directory and of jobs that start in between is there once.
+//! A running cluster of the last release is upgraded process by process, rolled back, and upgraded for good. A cluster of the
+//! first release is stopped and opened by this build. Every row of a generator, of windows, of a watched directory and of jobs
+//! that start in between is there once.
 
 use anyhow::{Context, Result, ensure};
+use holdfast_common::features::FEATURE_LEVEL;
 use nix::sys::signal::Signal;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use tests::cluster::{Cluster, Options, with_cluster};
 use tests::job::JobId;
 use tests::output::{Watcher, visible_lines};
@@ -16,7 +17,9 @@ use tests::script::{Numbers, csv_table};
 use tests::wait::{self, LATER, SOON};
 use tests::{binary, oracle};
 
-const RELEASED: &str = "../shared/released/01c8cf5.holdfast.xz";
+/// The releases of feature levels 1 and 2.
+const FIRST_RELEASE: &str = "01c8cf5";
+const LAST_RELEASE: &str = "c9aec77";
 /// New files in each step, and as many of the first ones grow: enough that two rules of sharing them would differ.
 const FILES_PER_STEP: u64 = 6;
 const ROWS_PER_WRITE: u64 = 5;
@@ -170,6 +173,30 @@ fn level(cluster: &Cluster) -> Result<u64> {
         .context("no feature level")
 }
 
+fn expect_level(cluster: &Cluster, expected: u32) -> Result<()> {
+    let found = level(cluster)?.max(1);
+    ensure!(
+        found == u64::from(expected),
+        "the feature level is {found}, not {expected}"
+    );
+    Ok(())
+}
+
+/// Whether a job with a bad line stands still. That takes log records of level 3; before it the job keeps restarting.
+fn stands_still(cluster: &Cluster) -> Result<bool> {
+    let input = cluster.home().join("bad.csv");
+    std::fs::write(&input, "x\n")?;
+    let sql = copy_sql(&input, "", &cluster.out("bad")).replace("'3'", "'1'");
+    let job = cluster.submit(&sql)?;
+    let stands = wait::until("a standstill or four restarts", LATER, || {
+        let stands = cluster.rest().get(&format!("/v1/jobs/{}", job.0), SOON)?["standstill"].is_object();
+        Ok((stands || cluster.job(&job)?.restarts >= 4).then_some(stands))
+    })?;
+    cluster.cancel(&job)?;
+    cluster.wait_state(&job, "CANCELED", SOON)?;
+    Ok(stands)
+}
+
 fn there_and_back(cluster: &mut Cluster, load: &mut Load, old: &Path) -> Result<()> {
     let (new, enable) = (&binary::holdfast()?, ["features", "enable"]);
     load.step(cluster)?;
@@ -179,18 +206,24 @@ fn there_and_back(cluster: &mut Cluster, load: &mut Load, old: &Path) -> Result<
         .expect_code(1)?
         .expect_text("runs an older version")?;
     roll_workers(cluster, load, new)?;
-    ensure!(level(cluster)? <= 1, "new features came on by themselves");
+    expect_level(cluster, 2)?;
+    ensure!(
+        !stands_still(cluster)?,
+        "the new build writes log records of level 3"
+    );
 
-    // Back and forth in the other order: the old build leads new workers.
+    // Back and forth in the other order: the old build leads new workers, and reads the log and the checkpoints that the new
+    // one has written.
     roll_coordinators(cluster, load, old)?;
     roll_workers(cluster, load, old)?;
     roll_workers(cluster, load, new)?;
     roll_coordinators(cluster, load, new)?;
     let timeline = cluster.rest().get("/v1/timeline", SOON)?;
     ensure!(
-        timeline["replicated"] == false && timeline["events"][0].is_object(),
+        timeline["replicated"] == true && timeline["events"][0].is_object(),
         "{timeline}"
     );
+    expect_level(cluster, 2)?;
     cluster.cli(&enable)?.expect_code(0)?;
     for address in cluster.rest().addresses() {
         wait::until_true("every coordinator has the leader's events", SOON, || {
@@ -200,7 +233,8 @@ fn there_and_back(cluster: &mut Cluster, load: &mut Load, old: &Path) -> Result<
             Ok(own.ok()?.json()?["events"][0].is_object())
         })?;
     }
-    ensure!(level(cluster)? > 1, "new features are not on");
+    expect_level(cluster, FEATURE_LEVEL)?;
+    ensure!(stands_still(cluster)?, "level 3 has no effect");
 
     // The jobs leave the old worker, and go on at the new level from what they stored at the old one.
     let busy = cluster.wait_running(&load.watched)?.by_worker();
@@ -221,20 +255,39 @@ fn there_and_back(cluster: &mut Cluster, load: &mut Load, old: &Path) -> Result<
 }
 
 #[test]
-fn a_released_cluster_is_upgraded_process_by_process_and_back() -> Result<()> {
-    let packed = binary::workspace().join(RELEASED);
-    if !packed.exists() {
-        eprintln!("skipped: there is no {}", packed.display());
-        return Ok(());
-    }
+#[ignore = "needs a released binary"]
+fn a_stopped_cluster_of_the_first_release_opens_directly() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let old = dir.path().join("holdfast");
-    let mut unpack = Command::new("sh");
-    unpack
-        .args(["-c", r#"xz -dc "$0" > "$1" && chmod +x "$1""#])
-        .arg(packed)
-        .arg(&old);
-    binary::run_command(unpack, "xz".to_owned(), LATER)?.expect_code(0)?;
+    let options = Options {
+        slots: 4,
+        program: Some(binary::released(FIRST_RELEASE, dir.path())?),
+        ..Options::default()
+    };
+    with_cluster("upgrade-stopped", options, |cluster| {
+        let mut load = Load::start(cluster)?;
+        load.step(cluster)?;
+        cluster.down()?;
+        cluster.use_own_build();
+        cluster.up()?;
+        expect_level(cluster, 1)?;
+        load.step(cluster)?;
+        cluster.cli(&["features", "enable"])?.expect_code(0)?;
+        expect_level(cluster, FEATURE_LEVEL)?;
+        // The jobs go on at the new level from what they stored at the first.
+        cluster.down()?;
+        cluster.up()?;
+        expect_level(cluster, FEATURE_LEVEL)?;
+        load.step(cluster)?;
+        load.finish(cluster)
+    });
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs a released binary"]
+fn a_released_cluster_is_upgraded_process_by_process_and_back() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let old = binary::released(LAST_RELEASE, dir.path())?;
     let options = Options {
         slots: 4,
         program: Some(old.clone()),
