@@ -31,6 +31,7 @@ pub const PLAN_LEVELS: u32 = 3;
 
 /// Jobs that are submitted from this level on get the fixes of SQL that change a plan: types, casts, keys and conditions.
 pub const EXACT_EXPRESSIONS: u32 = 3;
+
 /// From this level on a compressed file may be replaced by one with the same text before the position.
 pub const FILE_TEXT_TAIL: u32 = 3;
 

@@ -3,6 +3,7 @@
 //! The table's columns only select what is decoded; [`conform`] converts it, by the same rules as for Parquet. Fields that
 //! the table does not name are skipped, whatever their type.
 
+use super::connect::ConnectStep;
 use super::input::Input;
 use super::read::RecordReader;
 use super::schema::{Logical, RecordField, Type, TypeId, Types};
@@ -192,6 +193,15 @@ impl TypeMapper<'_> {
         let (types, branches) = (self.types, self.branches(ids));
         if branches.is_empty() {
             return Ok(declared.cloned().unwrap_or(DataType::Utf8));
+        }
+        // Kafka Connect writes the unit of Debezium's times into `connect.name`, which the record reader knows.
+        if let (Some(declared), [id]) = (declared, &branches[..])
+            && matches!(
+                ConnectStep::new(types, *id, declared),
+                Some(ConnectStep::Count(_))
+            )
+        {
+            return Ok(declared.clone());
         }
         if let Some(records) = records_among(types, &branches) {
             let declared = match declared {

@@ -12,6 +12,7 @@ mod schema;
 mod shape;
 
 pub(crate) use container::{ContainerDecoder, RecordError};
+pub(super) use read::SQL_MILLIS;
 pub(crate) use shape::Shape;
 
 use super::columns::Columns;

@@ -21,7 +21,7 @@ use std::sync::Arc;
 const STEPS_MAX: usize = 1_000_000;
 
 /// The years 0001 to 9999, with a day to spare for time zones. A plain `long` beyond them counts another unit.
-const SQL_MILLIS: std::ops::Range<i64> = -62_135_856_000_000..253_402_387_200_000;
+pub(crate) const SQL_MILLIS: std::ops::Range<i64> = -62_135_856_000_000..253_402_387_200_000;
 
 /// How one value gets into its column.
 enum Step {

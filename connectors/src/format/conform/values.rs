@@ -1,6 +1,7 @@
 //! Converts values that are not nested, and refuses those that would change. Pure.
 
 use super::Misfit;
+use crate::format::avro::SQL_MILLIS;
 use crate::format::column::sql_name;
 use crate::format::time;
 use arrow::array::{Array, ArrayRef, AsArray, Decimal256Array, Int64Array, StringArray};
@@ -23,7 +24,12 @@ pub(super) fn convert(array: &ArrayRef, wanted: &Field) -> Result<ArrayRef, Misf
         (D::Timestamp(from_unit, _), D::Timestamp(unit, zone)) => timestamps(array, *from_unit, *unit, to)
             .map_err(|_| too_far(&D::Timestamp(*from_unit, zone.clone()), wanted)),
         (D::Int64, D::Timestamp(unit, _)) => {
-            timestamps(array, TimeUnit::Millisecond, *unit, to).map_err(|_| too_far(from, wanted))
+            let mut numbers = array.as_primitive::<Int64Type>().iter().flatten();
+            if numbers.any(|millis| !SQL_MILLIS.contains(&millis)) {
+                return Err(other_unit(wanted));
+            }
+            timestamps(array, TimeUnit::Millisecond, *unit, to)
+                .map_err(|_| too_far(&D::Timestamp(TimeUnit::Millisecond, None), wanted))
         }
         (D::FixedSizeBinary(12), D::Timestamp(unit, zone)) => int96_timestamps(array, *unit, to)
             .ok_or_else(|| too_far(&D::Timestamp(TimeUnit::Microsecond, zone.clone()), wanted)),
@@ -106,6 +112,16 @@ fn numbers(array: &ArrayRef, wanted: &Field) -> Result<ArrayRef, Misfit> {
     is_exact
         .then_some(numbers)
         .ok_or_else(|| Misfit::of_digits(from, wanted))
+}
+
+fn other_unit(wanted: &Field) -> Misfit {
+    Misfit {
+        what: format!(
+            "column '{}': a number without a unit counts milliseconds, and is then outside of the years 0001 to 9999",
+            wanted.name()
+        ),
+        remedy: "declare it BIGINT; TO_TIMESTAMP_LTZ(n / 1000, 3) converts microseconds".to_owned(),
+    }
 }
 
 /// `fitting` is the type that holds the value.

@@ -122,6 +122,22 @@ fn wide_decimals_and_uuids_keep_their_digits() {
 }
 
 #[test]
+fn microseconds_are_not_taken_for_milliseconds() {
+    let mut record = Vec::new();
+    put_number(&mut record, 1_700_000_000_000_000);
+    let timestamp = D::Timestamp(arrow::datatypes::TimeUnit::Millisecond, None);
+    assert_refused(
+        file(r#""long""#, &[&record]).read(timestamp.clone()),
+        &["declare it BIGINT"],
+    );
+    let named = file(
+        r#"{"type":"long","connect.name":"io.debezium.time.MicroTimestamp"}"#,
+        &[&record],
+    );
+    assert_eq!(named.read(timestamp).unwrap(), ["2023-11-14T22:13:20"]);
+}
+
+#[test]
 fn a_missing_nested_field_is_reported() {
     let items =
         r#"{"type":"array","items":{"type":"record","name":"i","fields":[{"name":"a","type":"int"}]}}"#;
