@@ -14,7 +14,6 @@
 //! | 3 | tasks announce rounds ([`ROUNDS`]); upsert sinks delete for a lone `-U` ([`UPSERT_RETRACTIONS`]) |
 //! | 3 | new jobs keep more state for their retractions ([`EXACT_RETRACTIONS`]) |
 //! | 3 | Kafka positions have topic id and leader epoch; transaction marks have no offset ([`KAFKA_TOPIC_IDS`]) |
-//! | 3 | tasks announce rounds ([`ROUNDS`]); upsert sinks delete for a lone `-U` ([`UPSERT_RETRACTIONS`]); new jobs keep more state for their retractions ([`EXACT_RETRACTIONS`]) |
 //! | 3 | a position in a compressed file has a checksum of the text before it ([`FILE_TEXT_TAIL`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.

@@ -9,6 +9,7 @@ use arrow::array::AsArray;
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Decimal128Type, Float64Type, Int64Type};
 use arrow::record_batch::RecordBatch;
+use holdfast_common::config::Configuration;
 use holdfast_dataflow::adopt::adopted;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::identity::{Identity, STATELESS};
@@ -32,7 +33,9 @@ fn plan(sql: &str) -> JobGraph {
         disorder_ms: 0,
     };
     let registry = World::new(input, 1).registry();
-    holdfast_sql::plan(sql, &Default::default(), &*registry).unwrap()
+    // Jobs that were submitted before level 3 are planned as at level 2.
+    let settings = Configuration::from_pairs([("pipeline.plan-level", "2")]).unwrap();
+    holdfast_sql::plan(sql, &settings, &*registry).unwrap()
 }
 
 #[test]
