@@ -20,6 +20,7 @@ const HOLD_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 /// It waits only while the pending rows take less memory than this.
 const PENDING_BYTES_MAX: usize = 32 << 20;
+const ROW_REMEDY: &str = "correct or filter out the row in the query, or change the database's table";
 
 pub(super) enum Flush {
     Rows(Changes),
@@ -66,7 +67,7 @@ impl Reporter for NoteReporter<'_> {
     }
 }
 
-/// Runs until the writer is dropped or the attempt has to fail.
+/// Runs until the writer is dropped or the attempt has to fail, which it reports in `progress`.
 pub(super) async fn run(
     table: &JdbcTable,
     seat: Seat,
@@ -74,14 +75,14 @@ pub(super) async fn run(
     context: &SinkContext,
     flushes: &mut UnboundedReceiver<Flush>,
     progress: &Progress,
-) -> Result<(), ConnectorError> {
+) {
     let reporter = NoteReporter { table, context };
     let mut flusher = Flusher {
         table,
         context,
         flushes,
         progress,
-        writer: Writer::new(&table.remote, seat, retries_max, &reporter),
+        writer: Writer::new(&table.remote, seat, context.parallelism, retries_max, &reporter),
         pending: Changes::new(table.remote.columns.len()),
         next: 0,
         first_ordinal: 0,
@@ -89,16 +90,11 @@ pub(super) async fn run(
         held: None,
         wait: None,
     };
-    while let Err(error) = flusher.writer.open().await {
-        flusher.reject(&error, Origin::Table).await?;
+    // The failure is set before the barriers are dropped, whose receivers then read it.
+    if let Err(error) = flusher.write_all().await {
+        progress.failure.get_or_init(|| error);
+        progress.wake.wake();
     }
-    flusher.resume();
-    while let Some(flush) = flusher.flushes.recv().await {
-        flusher.accept(flush);
-        flusher.write_pending().await?;
-        progress.finish_flush();
-    }
-    Ok(())
 }
 
 struct Flusher<'a> {
@@ -123,17 +119,36 @@ struct Flusher<'a> {
 /// each take their turn.
 #[derive(Clone, Copy)]
 struct Wait {
-    deadline: Instant,
+    /// The time that writing takes does not count.
+    left: Duration,
     ordinals_end: u64,
 }
 
 impl Flusher<'_> {
+    async fn write_all(&mut self) -> Result<(), ConnectorError> {
+        while let Err(error) = self.writer.open().await {
+            self.reject(&error, Origin::Table).await?;
+        }
+        self.resume();
+        while let Some(flush) = self.flushes.recv().await {
+            self.accept(flush);
+            self.write_pending().await?;
+            self.progress.finish_flush();
+        }
+        Ok(())
+    }
+
     fn ordinal(&self) -> u64 {
         self.first_ordinal + self.next as u64
     }
 
     fn remaining(&self) -> usize {
         self.pending.rows.count() - self.next
+    }
+
+    fn is_full(&self) -> bool {
+        let row_bytes = self.pending.rows.bytes() / self.pending.rows.count().max(1);
+        row_bytes * self.remaining() >= PENDING_BYTES_MAX
     }
 
     fn accept(&mut self, flush: Flush) {
@@ -215,23 +230,27 @@ impl Flusher<'_> {
         let before = self.remaining();
         let ordinal = self.ordinal();
         let current = self.wait.filter(|wait| ordinal < wait.ordinals_end);
-        let Wait { deadline, .. } = *self.wait.insert(current.unwrap_or_else(|| Wait {
-            deadline: Instant::now() + SUCCESSOR_TIMEOUT,
+        let mut wait = current.unwrap_or(Wait {
+            left: SUCCESSOR_TIMEOUT,
             ordinals_end: ordinal + before as u64,
-        }));
-        let pending_bytes = self.pending.rows.bytes() / self.pending.rows.count() * before;
-        if pending_bytes >= PENDING_BYTES_MAX || Instant::now() >= deadline {
+        });
+        if self.is_full() || wait.left.is_zero() {
             return false;
         }
+        let deadline = Instant::now() + wait.left;
         // The slot flushes only while nothing is under way.
         self.progress.finish_flush();
-        while self.remaining() == before
+        // Each try goes through the pending rows, so there is one for each doubling.
+        while self.remaining() < 2 * before
+            && !self.is_full()
             && let Ok(Some(flush)) = timeout_at(deadline, self.flushes.recv()).await
         {
             self.accept(flush);
             self.progress.finish_flush();
         }
         self.progress.under_way.fetch_add(1, Ordering::SeqCst);
+        wait.left = deadline.saturating_duration_since(Instant::now());
+        self.wait = Some(wait);
         true
     }
 
@@ -249,9 +268,12 @@ impl Flusher<'_> {
             return Err(failure);
         }
         let row = (origin != Origin::Table).then(|| json::row(self.table, &self.pending.rows, self.next));
-        let reason = match origin != Origin::Table && self.pending.deletes[self.next] {
-            true => format!("{}: cannot delete the row: {error}", self.table),
-            false => failure.to_string(),
+        let reason = match origin {
+            Origin::Table => failure.to_string(),
+            _ if self.pending.deletes[self.next] => {
+                format!("{}: cannot delete the row: {error}; {ROW_REMEDY}", self.table)
+            }
+            _ => format!("{failure}; {ROW_REMEDY}"),
         };
         let verdict = self.context.rejections.reject(Rejected {
             reason: reason.clone(),

@@ -67,13 +67,7 @@ impl Sink for JdbcSink {
         let (flushes, mut waiting) = mpsc::unbounded_channel();
         let (sink, told) = (self.clone(), progress.clone());
         let task = super::spawn(move || async move {
-            // The failure is there before `waiting` is dropped with the barriers in it.
-            if let Err(error) =
-                flusher::run(&sink.table, seat, sink.retries_max, &context, &mut waiting, &told).await
-            {
-                told.failure.get_or_init(|| error);
-                told.wake.wake();
-            }
+            flusher::run(&sink.table, seat, sink.retries_max, &context, &mut waiting, &told).await;
         });
         Ok(Box::new(JdbcWriter {
             sink: self.clone(),

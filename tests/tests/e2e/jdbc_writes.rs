@@ -98,7 +98,7 @@ fn contents(server: &Server, name: &str) -> Result<String> {
 fn foreign_keys_see_the_order(server: &mut Server) -> Result<()> {
     for (name, action) in [("cascading", "CASCADE"), ("restricting", "RESTRICT")] {
         server.sql(&format!(
-            "CREATE TABLE {name} (id int PRIMARY KEY, word int, FOREIGN KEY (word) REFERENCES {name} (id) ON DELETE {action});
+            "CREATE TABLE {name} (id bigint PRIMARY KEY, word bigint, FOREIGN KEY (word) REFERENCES {name} (id) ON DELETE {action});
              INSERT INTO {name} VALUES (1, NULL), (2, NULL), (3, 1), (4, 3)"
         ))?;
         let mut sink = Sink::new(server, name, &[0], Policy::default())?;
@@ -114,7 +114,15 @@ fn foreign_keys_see_the_order(server: &mut Server) -> Result<()> {
         ])?;
         sink.apply(&[(Delete, 4, ""), (Delete, 3, "")])?;
         assert_eq!(contents(server, name)?, "2=NULL");
+        assert_eq!(sink.notes(), "");
     }
+    let context = SinkContext {
+        parallelism: 2,
+        ..context(JobId(2), 1)
+    };
+    let sink = holdfast_connectors::registry().sink(&table(server, &[("table-name", "cascading")]))?;
+    put(&mut sink.writer(context.clone())?, &[])?;
+    assert!(context.notes.list()[0].what.contains("several subtasks"));
     Ok(())
 }
 
@@ -204,7 +212,7 @@ fn a_hot_key_takes_several_transactions(server: &mut Server) -> Result<()> {
 
 fn a_delete_before_an_insert_arrives(server: &mut Server) -> Result<()> {
     server.sql(
-        "CREATE TABLE plain (id bigint PRIMARY KEY, word text, remark text);
+        "CREATE TABLE plain (id bigint PRIMARY KEY, word text, remark varchar(5), UNIQUE (remark, id));
          INSERT INTO plain VALUES (1, 'a', 'old'), (2, 'a', 'kept')",
     )?;
     let mut sink = Sink::new(server, "plain", &[0], Policy::default())?;

@@ -153,21 +153,23 @@ impl MySql {
         let Some(row) = rows.first() else {
             return Ok(());
         };
+        // `information_schema` hides constraints from a user who has privileges on the table only.
+        let definition = self.definition(table).await?;
+        let to_itself = format!(" REFERENCES {} (", parts.last().map_or("", String::as_str));
+        target.has_self_reference = definition.as_ref().is_some_and(|text| text.contains(&to_itself));
         target.is_transactional = field(row, "transactions") != "NO";
         target.has_side_effects = field(row, "effects") != "0"
-            || self.has_foreign_key(table).await?
+            || definition.is_none_or(|text| text.contains(" FOREIGN KEY ("))
             || !(field(row, "version").contains("MariaDB") || self.sees_triggers().await?);
         Ok(())
     }
 
-    /// `information_schema` hides constraints from a user who has privileges on the table only.
-    async fn has_foreign_key(&mut self, table: &Table) -> Result<bool, Error> {
+    /// The table's `CREATE TABLE`, if the server shows it.
+    async fn definition(&mut self, table: &Table) -> Result<Option<String>, Error> {
         let rows = self
             .shown(format!("SHOW CREATE TABLE {}", table.sql_name()))
             .await?;
-        Ok(rows
-            .first()
-            .is_none_or(|row| field(row, "Create Table").contains(" FOREIGN KEY (")))
+        Ok(rows.first().map(|row| field(row, "Create Table")))
     }
 
     /// MySQL lists triggers only for a user with the privilege `TRIGGER`.

@@ -33,13 +33,14 @@ const INDEXES: &str =
         AND NOT EXISTS (SELECT FROM pg_inherits WHERE inhrelid = i.indexrelid)
     ORDER BY 1, k";
 
-/// Whether changes have side effects, and whether constraints can be deferred. A foreign key that points to another table
-/// only reads that table, so it cannot observe an order.
+/// Whether changes have side effects, constraints can be deferred, and the table refers to itself. A foreign key that points
+/// to another table only reads that table, so it cannot observe an order.
 const EFFECTS: &str = "SELECT (EXISTS (SELECT FROM pg_class WHERE oid IN (SELECT id FROM tree)
                 AND (relkind NOT IN ('r', 'p') OR relhasrules))
             OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid IN (SELECT id FROM tree) AND NOT tgisinternal)
             OR EXISTS (SELECT FROM pg_constraint WHERE confrelid IN (SELECT id FROM tree)))::text,
-        EXISTS (SELECT FROM pg_trigger WHERE tgrelid IN (SELECT id FROM tree) AND tgdeferrable)::text";
+        EXISTS (SELECT FROM pg_trigger WHERE tgrelid IN (SELECT id FROM tree) AND tgdeferrable)::text,
+        EXISTS (SELECT FROM pg_constraint WHERE conrelid IN (SELECT id FROM tree) AND confrelid IN (SELECT id FROM tree))::text";
 
 impl Postgres {
     /// The rows of a query; NULL is empty.
@@ -109,10 +110,11 @@ impl Postgres {
             }
             target.unique_indexes.extend((!is_generated).then_some(index));
         }
-        if let [has_side_effects, has_deferrable] =
+        if let [has_side_effects, has_deferrable, has_self_reference] =
             &self.texts(&format!("{with} {EFFECTS}")).await?.concat()[..]
         {
             target.has_side_effects = has_side_effects == "true";
+            target.has_self_reference = has_self_reference == "true";
             target.has_deferrable_constraints = has_deferrable == "true";
         }
         Ok(target)

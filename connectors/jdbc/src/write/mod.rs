@@ -26,6 +26,8 @@ const INSPECTION_INTERVAL: Duration = Duration::from_secs(10);
 const ORDERED_STATEMENTS_MAX: usize = 1000;
 /// Up to this many changes, every length is tried for a transaction that satisfies a deferred constraint.
 const DEFERRED_STEPS_MAX: usize = 16;
+/// Longer ones are not tried: each row that is rejected in the end costs twice as many writes.
+const DEFERRED_CHANGES_MAX: usize = 16_384;
 
 /// What a [`Writer`] reports besides errors.
 pub trait Reporter {
@@ -47,6 +49,8 @@ struct Session {
 pub struct Writer<'a> {
     table: &'a Table,
     seat: Seat,
+    /// The sink's number of subtasks.
+    parallelism: u32,
     retries_max: u32,
     deadline: Duration,
     reporter: &'a dyn Reporter,
@@ -62,10 +66,17 @@ pub struct Writer<'a> {
 impl<'a> Writer<'a> {
     /// Does not connect yet. A transaction is repeated `retries_max` times at most.
     #[must_use]
-    pub fn new(table: &'a Table, seat: Seat, retries_max: u32, reporter: &'a dyn Reporter) -> Self {
+    pub fn new(
+        table: &'a Table,
+        seat: Seat,
+        parallelism: u32,
+        retries_max: u32,
+        reporter: &'a dyn Reporter,
+    ) -> Self {
         Self {
             table,
             seat,
+            parallelism,
             retries_max,
             deadline: table.database.socket_timeout.unwrap_or(STATEMENT_DEADLINE),
             reporter,
@@ -136,7 +147,7 @@ impl<'a> Writer<'a> {
         changes: &Changes,
         first: usize,
     ) -> Result<Option<usize>, Error> {
-        let available = changes.rows.count() - first;
+        let available = DEFERRED_CHANGES_MAX.min(changes.rows.count() - first);
         let mut length = 1;
         while length < available {
             length = available.min(if length < DEFERRED_STEPS_MAX {
@@ -163,21 +174,16 @@ impl<'a> Writer<'a> {
         warnings.map(|warning| warning.example).collect()
     }
 
-    /// Adds the remedy to a row's error.
+    /// The database's own message for a collision of keys names no cause.
     fn explained(&self, error: Error) -> Error {
-        const REMEDY: &str = "correct or filter out the row in the query, or change the database's table";
-        let collisions = self.collisions();
-        match error.cause {
-            Cause::SameKey if !collisions.is_empty() => Error::new(
-                error.cause,
-                format!(
-                    "the row would overwrite a row with another key, which a unique index takes for a duplicate: {}; or {REMEDY}",
-                    collisions.join("; ")
-                ),
-            ),
-            cause if cause.is_of_row() => Error::new(cause, format!("{error}; {REMEDY}")),
-            _ => error,
+        let collisions = self.collisions().join("; ");
+        if error.cause != Cause::SameKey || collisions.is_empty() {
+            return error;
         }
+        let text = format!(
+            "the row would overwrite a row with another key, which a unique index takes for a duplicate: {collisions}"
+        );
+        Error::new(error.cause, text)
     }
 
     /// Commits the changes of `range`, which it may shorten, with retries.
@@ -273,7 +279,7 @@ impl<'a> Writer<'a> {
             Connection::MySql(mysql) => within(self.deadline, mysql.inspect(self.table)).await?,
         };
         session.inspected = Some(Instant::now());
-        for warning in session.target.warnings(self.table) {
+        for warning in session.target.warnings(self.table, self.parallelism) {
             if !self.warned.contains(&warning) {
                 self.reporter.warn(&warning);
                 self.warned.push(warning);

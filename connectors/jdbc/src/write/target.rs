@@ -32,6 +32,8 @@ pub(crate) struct Target {
     pub unique_indexes: Vec<UniqueIndex>,
     /// A change can run code or touch other rows: triggers, rules, foreign keys, or a view of which nothing is known.
     pub has_side_effects: bool,
+    /// A foreign key points from the table to itself.
+    pub has_self_reference: bool,
     pub has_deferrable_constraints: bool,
     /// A statement that fails leaves nothing behind.
     pub is_transactional: bool,
@@ -47,8 +49,9 @@ impl UniqueIndex {
         self.columns.iter().all(is_key)
     }
 
-    fn is_key(&self, table: &Table) -> bool {
-        self.is_within_key(table) && self.columns.len() == table.key.len() && !self.is_partial
+    /// Rows with different keys cannot collide in it.
+    fn contains_key(&self, table: &Table) -> bool {
+        !self.is_partial && table.key.iter().all(|index| self.columns.contains(&Some(*index)))
     }
 }
 
@@ -59,6 +62,7 @@ impl Target {
             columns: vec![StoredColumn::default(); table.columns.len()],
             unique_indexes: Vec::new(),
             has_side_effects: true,
+            has_self_reference: false,
             has_deferrable_constraints: false,
             is_transactional: true,
             is_strict: true,
@@ -87,7 +91,9 @@ impl Target {
 
     /// The indexes in which rows with different keys can collide.
     fn other_indexes<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = &'a UniqueIndex> {
-        self.unique_indexes.iter().filter(|index| !index.is_key(table))
+        self.unique_indexes
+            .iter()
+            .filter(|index| !index.contains_key(table))
     }
 
     /// The reasons for which the database can take rows with different keys for duplicates, each with its remedy.
@@ -120,7 +126,8 @@ impl Target {
         by_index.chain(by_collation).filter(|_| has_upserts).collect()
     }
 
-    pub(crate) fn warnings(&self, table: &Table) -> Vec<Warning> {
+    /// For a sink with so many subtasks.
+    pub(crate) fn warnings(&self, table: &Table, parallelism: u32) -> Vec<Warning> {
         let mut warnings = self.collisions(table);
         let mut warn = |what, example| warnings.push(Warning { what, example });
         if self.lacks_key_index(table) {
@@ -144,6 +151,12 @@ impl Target {
                     described,
                 );
             }
+        }
+        if self.has_self_reference && parallelism > 1 {
+            warn(
+                "tables with a foreign key to themselves that several subtasks write; a delete can overtake a change of a child row and cascade",
+                "SET 'parallelism.default' = '1' keeps the order of all changes".to_owned(),
+            );
         }
         if !self.is_strict {
             warn(
