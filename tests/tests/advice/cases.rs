@@ -128,7 +128,7 @@ pub const CASES: &[Case] = &[
     json("TIMESTAMP(3)", r#"{"value":-631151999999}"#, &["1950-01-01 00:00:00.001"]),
     json("TIMESTAMP(3)", r#"{"value":1714557600123456}"#, &["2024-05-01 10:00:00.123456"]),
     json("TIMESTAMP(3)", r#"{"value":1714557600123456789}"#, &["2024-05-01 10:00:00.123456789"]),
-    json("TIME(3)", r#"{"value":36000000}"#, &["10:00:00", "00:00:36"]),
+    json("TIME(3)", r#"{"value":36000000}"#, &["10:00:00.0", "00:00:36.0"]),
     json("TIME(3)", r#"{"value":"8 o'clock"}"#, &["8 o'clock"]),
     json("TIMESTAMP(3)", r#"{"value":"2024-05-01T10:00:00"}"#, &["2024-05-01 10:00:00.000"]),
     json("TIMESTAMP(3)", r#"{"value":"2024-05-01T12:00:00+02:00"}"#, &["2024-05-01 10:00:00.000000"]),
@@ -154,6 +154,7 @@ pub const CASES: &[Case] = &[
     Case { input: b"M\xfcller", ..case("raw", "STRING", "", &["Müller", "TfxsbGVy"]) },
     // Changes
     debezium("INT", r#"{"id":1,"value":7}"#, &["7"]),
+    debezium("INT", r#"{"op":"u","before":null,"after":{"id":1,"value":7}}"#, &["7"]),
     debezium("INT", r#"{"op":"d","before":{"id":1,"value":null}}"#, &[""]),
     debezium("STRING", r#"{"op":"c","after":{"id":1,"value":"__debezium_unavailable_value"}}"#, &["__debezium_unavailable_value"]),
     debezium("DECIMAL(10, 2)", r#"{"op":"c","after":{"id":1,"value":"B88="}}"#, &["19.99"]),
