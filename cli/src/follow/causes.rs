@@ -1,7 +1,7 @@
 //! Why a job is restarted: each cause is told once, however often it comes back. Pure.
 
 use super::progress::Progress;
-use crate::output::shortened;
+use crate::output::{for_terminal, shortened};
 use std::collections::VecDeque;
 
 /// Causes that are remembered of a job; one that comes back after so many others is told again.
@@ -16,6 +16,8 @@ pub struct Causes {
     asked: (String, u32),
     told: VecDeque<String>,
     told_of_slots: bool,
+    /// When the standstill began that was reported last.
+    standstill_since: Option<u64>,
 }
 
 impl Causes {
@@ -36,6 +38,19 @@ impl Causes {
              (taskmanager.numberOfTaskSlots); or submit it with a lower parallelism.default",
             job.name
         ))
+    }
+
+    /// Why a job stands still, and what to do; said once for each standstill.
+    pub fn standstill(&mut self, job: &Progress) -> Option<String> {
+        let standstill = job.standstill.as_ref()?;
+        let is_new = self.standstill_since.replace(standstill.since) != Some(standstill.since);
+        let error = for_terminal(&standstill.error);
+        is_new.then(|| {
+            format!(
+                "{} stands still at a permanent error: {error}\n  {}",
+                job.name, standstill.advice
+            )
+        })
     }
 
     /// Takes the newest exception; answers the line that tells of it, if it is another than before.

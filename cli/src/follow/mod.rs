@@ -240,6 +240,7 @@ async fn restarted(
     for (id, progress) in looked {
         let causes = causes.entry(id.clone()).or_default();
         lines.extend(causes.slots(progress).map(|line| line + "\n"));
+        lines.extend(causes.standstill(progress).map(|line| line + "\n"));
         if !causes.is_due(progress) {
             continue;
         }

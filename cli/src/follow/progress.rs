@@ -5,6 +5,7 @@ use holdfast_coordinator::api::view::checkpoints::Checkpoints;
 use holdfast_coordinator::api::view::cluster::ClusterInfo;
 use holdfast_coordinator::api::view::jobs::JobDetails;
 use holdfast_coordinator::api::view::notes::NoteInfo;
+use holdfast_coordinator::api::view::standstill::Standstill;
 use std::fmt::Write;
 
 /// A job at one look.
@@ -38,6 +39,8 @@ pub struct Progress {
     pub duration: u64,
     /// What happened to its rows besides.
     pub notes: Vec<NoteInfo>,
+    /// The permanent error at which it stands still.
+    pub standstill: Option<Standstill>,
 }
 
 /// A completed checkpoint.
@@ -66,6 +69,7 @@ impl Progress {
             state: job.state.clone(),
             attempt: job.attempt,
             restarts: job.restarts,
+            standstill: job.standstill.clone(),
             records_in: job.records_in,
             records_out: job.records_out,
             rate,
