@@ -19,7 +19,8 @@ pub fn workspace() -> PathBuf {
 }
 
 /// The release binary `holdfast`: `HOLDFAST_BIN`, or `release/holdfast` in the target directory of this very program.
-/// Tests of a release build bring the latter up to date first: `cargo test` alone builds no plain binaries.
+/// Tests of a release build bring the latter up to date first: `cargo test` alone builds no plain binaries. Tests with debug
+/// assertions get a binary with them, `release/assertions/holdfast`.
 ///
 /// # Errors
 /// If there is none; says how to build it.
@@ -33,9 +34,20 @@ pub fn holdfast() -> Result<PathBuf> {
         Some(path) => PathBuf::from(path),
         None => {
             let target = target_dir()?;
-            let path = target.join("release").join("holdfast");
-            if let Some(reason) = out_of_date(&path) {
-                build(&target, &reason)?;
+            let release = target.join("release");
+            let is_release = std::env::current_exe()?.starts_with(&release);
+            let path = match is_release && cfg!(debug_assertions) {
+                true => release.join("assertions").join("holdfast"),
+                false => release.join("holdfast"),
+            };
+            match out_of_date(&path) {
+                None => {}
+                // A release build from scratch takes minutes; who tests a debug build may not want it.
+                Some(reason) if !is_release => eprintln!("warning: {reason}: cargo build --release"),
+                Some(reason) => {
+                    eprintln!("{reason}: building it");
+                    build(&target, &path)?;
+                }
             }
             path
         }
@@ -71,17 +83,30 @@ pub fn released(commit: &str, dir: &Path) -> Result<PathBuf> {
 }
 
 /// Builds the binary as `cargo build --release` does. Its dependencies are compiled already if the tests are.
-fn build(target: &Path, reason: &str) -> Result<()> {
-    if cfg!(debug_assertions) {
-        // A release build from scratch takes minutes; who tests a debug build may not want it.
-        eprintln!("warning: {reason}: cargo build --release");
-        return Ok(());
+fn build(target: &Path, binary: &Path) -> Result<()> {
+    let plain = target.join("release").join("holdfast");
+    if binary == plain {
+        return cargo_build(target, &[]);
     }
-    eprintln!("{reason}: cargo build --release");
+    // Cargo leaves every build where the plain binary belongs. That one is put back, so that no benchmark measures assertions.
+    let aside = plain.with_extension("plain");
+    let had_plain = std::fs::rename(&plain, &aside).is_ok();
+    let built = cargo_build(target, &["--config", ".cargo/assertions.toml"]).and_then(|()| {
+        std::fs::create_dir_all(binary.parent().context("the binary has no directory")?)?;
+        Ok(std::fs::rename(&plain, binary)?)
+    });
+    if had_plain {
+        std::fs::rename(&aside, &plain)?;
+    }
+    built
+}
+
+fn cargo_build(target: &Path, options: &[&str]) -> Result<()> {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command
         .args(["build", "--release", "--locked", "-p", "holdfast", "--target-dir"])
-        .arg(target);
+        .arg(target)
+        .args(options);
     command.current_dir(workspace()).stdin(Stdio::null());
     let said = run_command(command, "cargo build --release".into(), Duration::from_secs(1800))?;
     said.expect_code(0).map(drop)

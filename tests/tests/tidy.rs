@@ -464,3 +464,10 @@ fn documents_point_at_what_is_there() {
     }
     report("documents that point at nothing", findings);
 }
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "needs --config .cargo/assertions.toml")]
+#[should_panic(expected = "overflow")]
+fn tests_run_with_overflow_checks() {
+    std::hint::black_box(std::hint::black_box(u8::MAX) + 1);
+}
