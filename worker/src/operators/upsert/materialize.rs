@@ -106,6 +106,8 @@ impl Rule for Materialize {
             let versions = state.table.get_mut(run[0]);
             before.clear();
             before.extend_from_slice(versions.newest().unwrap_or_default());
+            // A key that changes and changes back is written again: an attempt that failed may have written what lay between.
+            let mut has_changed = false;
             for row in first..first + run.len() {
                 values.clear();
                 encoder.put(row, &mut values);
@@ -117,13 +119,15 @@ impl Rule for Materialize {
                 } else if !self.by_key {
                     self.retract(versions, &values, rows, row, &state.key)?;
                 }
+                has_changed = has_changed
+                    || rows.kind(row) != RowKind::UpdateBefore && versions.newest() != Some(&before[..]);
             }
             first += run.len();
             // A key without rows is deleted even if the state never had one: the sink may have it from an earlier job, or from
             // before the state expired.
             let (row, kind) = match (versions.newest(), before.is_empty()) {
                 (Some(after), true) => (after, RowKind::Insert),
-                (Some(after), false) if *after == *before => continue,
+                (Some(after), false) if !has_changed && *after == *before => continue,
                 (Some(after), false) => (after, RowKind::UpdateAfter),
                 (None, true) => (&values[..], RowKind::Delete),
                 (None, false) => (&before[..], RowKind::Delete),
@@ -132,5 +136,21 @@ impl Rule for Materialize {
             state.kinds.push(kind);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::rehearsal::Example;
+
+    #[test]
+    fn a_key_that_changes_back_within_a_batch_is_written_again() {
+        let mut sink = Example::of(
+            "CREATE TABLE o (k INT, v INT, PRIMARY KEY (k) NOT ENFORCED) ROWS(''); INSERT INTO o SELECT * FROM a",
+        );
+        assert_eq!(sink.rows("+I 1 5"), "+I 1 5");
+        assert_eq!(sink.rows("-U 1 5, +U 1 7, -U 1 7, +U 1 5"), "+U 1 5");
+        assert_eq!(sink.rows("-D 1 5, +I 1 5"), "+U 1 5");
+        assert_eq!(sink.rows("-U 1 5, +U 1 5"), "");
     }
 }
