@@ -102,6 +102,12 @@ pub fn yaml(env: &Env, swarm: &Swarm, place: &Place, ids: &Ids, relayed: bool) -
             set("taskmanager.numberOfTaskSlots", swarm.slots.to_string());
             set("taskmanager.resource-id", place.name.clone());
             set("io.tmp.dirs", env.data_dir(&place.name).display().to_string());
+            if let Some(kb) = swarm.inline_threshold_kb {
+                set(
+                    "execution.checkpointing.data-inline-threshold",
+                    format!("{kb} kb"),
+                );
+            }
             if swarm.state_backend == StateBackend::Rocksdb {
                 // The least that is accepted, so that state leaves memory all the time.
                 set("taskmanager.memory.managed.size", "1 mb".into());

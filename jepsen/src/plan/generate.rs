@@ -138,6 +138,7 @@ fn draw_swarm(seed: u64, faults: &[&str], wishes: &Wishes) -> Swarm {
         clients: 2,
         brokers: 0,
         state_backend: StateBackend::default(),
+        inline_threshold_kb: None,
     }
 }
 

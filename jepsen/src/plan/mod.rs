@@ -180,6 +180,9 @@ pub struct Swarm {
     /// Of the stateful workloads.
     #[serde(default)]
     pub state_backend: StateBackend,
+    /// `execution.checkpointing.data-inline-threshold` in KiB, if not the default.
+    #[serde(default)]
+    pub inline_threshold_kb: Option<u64>,
 }
 
 impl Swarm {

@@ -150,6 +150,8 @@ pub fn draw_stateful(
     plan.swarm.slots = 8;
     plan.swarm.checkpoint_ms = Stream::new(seed, "swarm").between(200, 400);
     plan.swarm.state_backend = backend;
+    // The larger tables then lie in keyed objects of their own, and the others in their subtasks' parts.
+    plan.swarm.inline_threshold_kb = Some(64);
     Ok(plan)
 }
 
@@ -169,6 +171,7 @@ fn plan(seed: u64, brokers: u8, workloads: Vec<String>, steps: Vec<Step>, densit
         clients: 1,
         brokers,
         state_backend: StateBackend::default(),
+        inline_threshold_kb: None,
     };
     Plan {
         version: 1,

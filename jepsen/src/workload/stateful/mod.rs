@@ -74,16 +74,13 @@ struct Job {
 }
 
 fn settings(world: &World, name: &str) -> String {
-    let mut random = Stream::new(world.seed(), name);
-    let parallelism = random.between(2, 3).min(u64::from(world.slots() / 4).max(1));
-    // Below the threshold keyed state lies in a subtask's part of the checkpoint, above it in objects of its own.
-    let inline_kb = if random.per_mille(500) { 16 } else { 1024 };
+    let drawn = Stream::new(world.seed(), name).between(2, 3);
+    let parallelism = drawn.min(u64::from(world.slots() / 4).max(1));
     format!(
         "SET 'pipeline.name' = '{name}';
 SET 'parallelism.default' = '{parallelism}';
 SET 'state.backend.type' = '{}';
 SET 'execution.checkpointing.interval' = '{} ms';
-SET 'execution.checkpointing.data-inline-threshold' = '{inline_kb} kb';
 SET 'restart-strategy.exponential-delay.max-backoff' = '100 ms';
 ",
         world.state_backend().name(),
