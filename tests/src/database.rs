@@ -18,18 +18,6 @@ pub const SHOP: &str = "shop";
 /// Who runs the servers in root's place: PostgreSQL refuses root.
 const NOBODY: u32 = 65534;
 
-/// Whether tests with databases are to run. Says so if they are not.
-#[must_use]
-pub fn wanted() -> bool {
-    let wanted = std::env::var("HOLDFAST_DATABASES").is_ok_and(|value| value == "1");
-    if !wanted {
-        println!(
-            "    skipped: needs HOLDFAST_DATABASES=1 and the packages postgresql, mariadb-server and openssl"
-        );
-    }
-    wanted
-}
-
 /// Which server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Product {

@@ -86,7 +86,7 @@ fn run(keys: i64) -> Result<(), OperatorError> {
     let began = Instant::now();
     let snapshot = operator
         .snapshot(CheckpointId(1))
-        .map_err(|e| OperatorError(format!("{e:?}")))?;
+        .map_err(|e| OperatorError::permanent(format!("{e:?}")))?;
     let capture_us = began.elapsed().as_micros();
     let (known, fresh) = (batch(&input, spread(2))?, batch(&input, keys..keys + BATCH)?);
     let began = Instant::now();

@@ -180,7 +180,7 @@ impl InputGate {
                 Payload::Encoded(body) => {
                     let channel = &self.channels[at];
                     let schema = channel.packed.as_ref().unwrap_or(&channel.schema);
-                    Event::Data(decode_rows(&body, schema).map_err(OperatorError)?)
+                    Event::Data(decode_rows(&body, schema).map_err(OperatorError::retriable)?)
                 }
             };
             return self.take(at, event, charge, now_ms);

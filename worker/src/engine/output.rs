@@ -67,7 +67,7 @@ impl Outlet {
                         ));
                     }
                 }
-                Target::Remote(outlet) => outlet.send(event, charge).map_err(OperatorError)?,
+                Target::Remote(outlet) => outlet.send(event, charge).map_err(OperatorError::retriable)?,
             }
         }
         Ok(true)

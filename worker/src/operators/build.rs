@@ -63,14 +63,14 @@ pub fn build(spec: &OperatorSpec, setting: Setting<'_>) -> Result<Box<dyn Operat
     let (output, home) = (setting.output.clone(), setting.home);
     let retractions = setting.retractions;
     let input = |number: usize| {
-        let missing = || OperatorError(format!("it has no input {number}"));
+        let missing = || OperatorError::permanent(format!("it has no input {number}"));
         setting.inputs.get(number).ok_or_else(missing)
     };
     let feature_level = setting.subtask.feature_level;
     let unknown = |has_ttl| UnknownRetractions::new(setting.notes.clone(), &setting.label, has_ttl);
     Ok(match spec {
         OperatorSpec::Source(_) => {
-            return Err(OperatorError("a source stands inside a chain".to_owned()).into());
+            return Err(OperatorError::permanent("a source stands inside a chain".to_owned()).into());
         }
         OperatorSpec::Calc(spec) => Box::new(
             Calc::new(spec.clone())

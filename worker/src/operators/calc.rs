@@ -94,7 +94,7 @@ pub(super) fn condition(expr: &ExprRef, batch: &RecordBatch) -> Result<BooleanAr
     let values = expr.evaluate(batch)?;
     values.as_boolean_opt().cloned().ok_or_else(|| {
         let (text, ty) = (expr.describe(), values.data_type());
-        OperatorError(format!("filter {text} is of type {ty}, not boolean"))
+        OperatorError::permanent(format!("filter {text} is of type {ty}, not boolean"))
     })
 }
 

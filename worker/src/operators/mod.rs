@@ -46,13 +46,6 @@ pub const NO_WATERMARK: i64 = i64::MIN;
 /// Nothing will ever be late again: the input has ended.
 pub const END_WATERMARK: i64 = i64::MAX;
 
-/// The former constructor, while other branches still call it.
-#[allow(non_snake_case, missing_docs)]
-#[must_use]
-pub fn OperatorError(reason: String) -> OperatorError {
-    OperatorError::permanent(reason)
-}
-
 /// Takes what an operator emits.
 pub trait Collector {
     /// Passes rows on.

@@ -66,7 +66,7 @@ impl Unnest {
                 Arc::new(lists.as_map().entries().clone()),
             ),
             other => {
-                return Err(OperatorError(format!(
+                return Err(OperatorError::permanent(format!(
                     "UNNEST takes an ARRAY or a MAP, not {other}"
                 )));
             }

@@ -99,13 +99,15 @@ impl WindowAggregate {
         let plans = spec.aggregates.iter().map(|a| Plan::new(a, input));
         let plans: Arc<[Plan]> = plans.collect::<Result<_, _>>()?;
         if schema.fields().len() != spec.output.len() {
-            return Err(OperatorError(format!(
+            return Err(OperatorError::permanent(format!(
                 "a window aggregation emits {} columns, its schema has {}",
                 spec.output.len(),
                 schema.fields().len()
             )));
         }
-        let windows = Windows::new(spec.kind).map_err(OperatorError)?.in_zone(spec.zone);
+        let windows = Windows::new(spec.kind)
+            .map_err(OperatorError::permanent)?
+            .in_zone(spec.zone);
         let time = Progress::new(spec.processing_time, max_parallelism);
         Ok(Self {
             panes: Panes::new(windows, plans.clone(), max_parallelism),
@@ -233,13 +235,13 @@ impl WindowAggregate {
                 WindowOutput::Key(k) => key_columns
                     .get(k)
                     .cloned()
-                    .ok_or_else(|| OperatorError(format!("there is no grouping column {k}"))),
+                    .ok_or_else(|| OperatorError::permanent(format!("there is no grouping column {k}"))),
                 WindowOutput::Start => repeated(self.windows.start_of(end_ms), i),
                 WindowOutput::End => repeated(end_ms, i),
                 WindowOutput::Time => repeated(self.windows.rowtime(end_ms), i),
                 WindowOutput::Aggregate(a) => match (self.plans.get(a), pane.accumulators().get(a)) {
                     (Some(plan), Some(accumulator)) => Ok(plan.finish(accumulator, keys)?),
-                    _ => Err(OperatorError(format!("there is no aggregate {a}"))),
+                    _ => Err(OperatorError::permanent(format!("there is no aggregate {a}"))),
                 },
             });
         batch_of(&self.schema, columns.collect::<Result<_, _>>()?, keys.len())

@@ -37,12 +37,14 @@ impl WindowAssign {
     /// If the windows are impossible or the schema lacks their columns.
     pub fn new(spec: &WindowAssignSpec, schema: SchemaRef) -> Result<Self, OperatorError> {
         if schema.fields().len() < 3 {
-            return Err(OperatorError(
+            return Err(OperatorError::permanent(
                 "a window's output has no columns for its bounds".to_owned(),
             ));
         }
         Ok(Self {
-            windows: Windows::new(spec.kind).map_err(OperatorError)?.in_zone(spec.zone),
+            windows: Windows::new(spec.kind)
+                .map_err(OperatorError::permanent)?
+                .in_zone(spec.zone),
             time_column: spec.time_column,
             schema,
             open: None,
@@ -127,7 +129,7 @@ pub(super) fn clock_times(
 /// The failure of a row without event time.
 fn null_rowtime(batch: &RecordBatch, column: usize) -> OperatorError {
     let schema = batch.schema();
-    OperatorError(format!(
+    OperatorError::permanent(format!(
         "the event-time column '{}' is NULL in a row that reaches a window; filter such rows out before the window \
          (WHERE {} IS NOT NULL)",
         schema.field(column).name(),

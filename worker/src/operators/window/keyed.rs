@@ -135,7 +135,11 @@ impl KeyedWindows {
         Ok(Self {
             shape: match spec.kind {
                 WindowKind::Session { gap_ms } => Shape::Sessions(gap_ms),
-                kind => Shape::Fixed(Windows::new(kind).map_err(OperatorError)?.in_zone(spec.zone)),
+                kind => Shape::Fixed(
+                    Windows::new(kind)
+                        .map_err(OperatorError::permanent)?
+                        .in_zone(spec.zone),
+                ),
             },
             plans: plans.collect::<Result<_, _>>()?,
             key_decoder: KeyDecoder::new(spec.keys.iter().map(|key| input.field(*key).data_type().clone()))?,
@@ -292,7 +296,7 @@ impl KeyedWindows {
         let mut results: Vec<_> = self.plans.iter().map(Results::new).collect();
         for (_, window) in &ended {
             if window.running.len() != results.len() {
-                return Err(OperatorError(
+                return Err(OperatorError::permanent(
                     "a window has the state of other aggregates".to_owned(),
                 ));
             }
@@ -332,7 +336,7 @@ impl KeyedWindows {
             let times = |of: &dyn Fn(&(i64, i64)) -> i64| {
                 from_millis(&bounds.iter().map(of).collect::<Vec<_>>(), field.data_type())
             };
-            let missing = || OperatorError(format!("there is no column for '{}'", field.name()));
+            let missing = || OperatorError::permanent(format!("there is no column for '{}'", field.name()));
             columns.push(match *output {
                 WindowOutput::Key(key) => keys.get(key).cloned().ok_or_else(missing)?,
                 WindowOutput::Start => times(&|(start_ms, _)| shown(*start_ms))?,
