@@ -190,6 +190,56 @@ fn a_deletion_reaches_the_sink_by_its_key() {
 }
 
 #[test]
+fn a_sink_with_another_key_loses_the_rows_that_the_source_has_lost() {
+    let other_key = "INSERT INTO numbers SELECT customer, id FROM orders";
+    let union =
+        "INSERT INTO numbers SELECT * FROM orders WHERE customer > 0 UNION ALL SELECT id, 0 FROM customers";
+    // An earlier job has written `9 9`.
+    let cases: &[(&str, &[&str], &[&str])] = &[
+        (other_key, &["1 5, 2 6", "-D 1 null, -D 2 0"], &["9 9"]),
+        (other_key, &["1 5", "1 6"], &["6 1", "9 9"]),
+        (other_key, &["1 5", "1 5", "-D 1 5"], &["9 9"]),
+        (other_key, &["1 5, 2 5", "-D 2 null"], &["5 1", "9 9"]),
+        (other_key, &["-U 9 9, +U 9 8"], &["8 9"]),
+        (other_key, &["-D 9 9"], &[]),
+        (union, &["1 5, 2 5", "2 5", "-D 1 null, -D 2 5, -D 9 9"], &[]),
+    ];
+    for (query, batches, wanted) in cases {
+        let mut job = Job::start(query, FEATURE_LEVEL, 2, 0);
+        let mut changes = vec!["+I 9 9".to_owned()];
+        changes.extend(batches.iter().flat_map(|batch| job.feed("orders", batch)));
+        assert_eq!(fold(&changes, Some(1)).unwrap(), *wanted, "{query}: {batches:?}");
+    }
+}
+
+#[test]
+fn a_deletion_without_the_key_of_the_sink_names_the_replica_identity() {
+    for level in PLAN_LEVELS {
+        let mut job = Job::start("INSERT INTO numbers SELECT customer, id FROM orders", level, 1, 0);
+        job.0.tables.feed("orders", "+I 1 5, -D 2 null");
+        let error = job.0.rest().unwrap_err().to_string();
+        assert!(error.contains("REPLICA IDENTITY FULL"), "{error}");
+    }
+}
+
+#[test]
+fn a_repeated_snapshot_counts_once_without_an_upsert_sink() {
+    for (query, wanted) in [
+        ("SELECT SUM(customer) FROM orders", "7"),
+        (
+            "SELECT o.id, c.name FROM orders o JOIN customers c ON o.customer = c.id",
+            "1 ann",
+        ),
+    ] {
+        let mut job = Job::start(query, FEATURE_LEVEL, 2, 0);
+        let mut changes = job.feed("customers", "7 ann");
+        changes.extend(job.feed("orders", "1 7"));
+        changes.extend(job.feed("orders", "1 7"));
+        assert_eq!(fold(&changes, None).unwrap(), [wanted], "{query}");
+    }
+}
+
+#[test]
 fn a_row_that_the_filter_has_dropped_is_not_deleted() {
     let mut job = Job::start(
         "INSERT INTO numbers SELECT * FROM orders WHERE customer > 5 AND id < 10",

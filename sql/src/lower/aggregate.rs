@@ -3,6 +3,7 @@
 
 use super::dag::{Exchange, Node};
 use super::flow::{Base, Branch, Lowering, column, distinct_names, plain_index, plain_schema, typed_fields};
+use super::sink::SinkPath;
 use crate::error::{self, PlanError, Pos, Result};
 use crate::functions::floats;
 use crate::functions::{Native, time};
@@ -27,7 +28,7 @@ impl Lowering<'_> {
             .ok_or_else(|| PlanError::new(pos, "an aggregation without a window"))?;
         let input_schema = aggregate.input.schema();
         let input = Columns::new(input_schema);
-        self.path = self.path.below_state();
+        self.path = SinkPath::ThroughState;
         let flow = self.flow(&aggregate.input, pos)?;
         let mut roles = Vec::with_capacity(aggregate.group_expr.len());
         for key in &aggregate.group_expr {

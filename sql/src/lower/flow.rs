@@ -204,7 +204,7 @@ impl<'a> Lowering<'a> {
         self.path = match &operation.action {
             Action::Join(joining) if joining.looks_up => self.path,
             Action::Unnest { .. } => self.path,
-            _ => self.path.below_state(),
+            _ => SinkPath::ThroughState,
         };
         let branch = match &operation.action {
             Action::Group { ttl_ms, .. } => self.group_aggregate(operation, *ttl_ms),

@@ -33,6 +33,9 @@ pub(super) enum Lineage {
     },
     /// A sink that takes upserts.
     UpsertSink,
+    /// A ChangelogNormalize that the planner has added for an upsert sink with another key than the source's. It passes on
+    /// the retraction of an unknown row, whose values name the sink's key, so the source must still check those values.
+    NormalizeForOtherKey,
 }
 
 /// The changes that an operator emits.
@@ -60,6 +63,8 @@ struct Needs {
     key_only: bool,
     /// They are joins that forward the deletion of an unknown row to an upsert sink.
     forwards_deletes: bool,
+    /// They end in upsert sinks with any key, which can take the retraction of a row that they never had.
+    takes_unknown: bool,
 }
 
 /// The rule of each operator of the graph.
@@ -77,6 +82,7 @@ pub(super) fn choose_rules(dag: &mut Dag) -> Result<()> {
             by_key: a.by_key && b.by_key,
             key_only: a.key_only && b.key_only,
             forwards_deletes: a.forwards_deletes && b.forwards_deletes,
+            takes_unknown: a.takes_unknown && b.takes_unknown,
         });
         needs[id] = of_all.unwrap_or_default();
     }
@@ -210,12 +216,14 @@ fn needs_of(dag: &Dag, id: usize, input: usize, changes: &[Changes], behind: Nee
         Needs {
             by_key,
             key_only: by_key,
+            takes_unknown: true,
             ..Needs::default()
         }
     };
     match (&node.spec, dag.lineage(id)) {
         (OperatorSpec::Sink(table), Lineage::UpsertSink) => ends_at(&table.primary_key),
         (OperatorSpec::Materialize(spec), _) => ends_at(&spec.keys),
+        (_, Lineage::NormalizeForOtherKey) => Needs::default(),
         (OperatorSpec::Normalize(_), _) => Needs {
             key_only: true,
             ..Needs::default()
@@ -235,8 +243,19 @@ fn needs_of(dag: &Dag, id: usize, input: usize, changes: &[Changes], behind: Nee
                 by_key: behind.by_key,
                 key_only: behind.key_only && !changes[id].filters_values,
                 forwards_deletes: behind.forwards_deletes && picks_columns(dag.lineage(id)),
+                takes_unknown: behind.takes_unknown,
             }
         }
+        (
+            OperatorSpec::Calc(_)
+            | OperatorSpec::LookupJoin(_)
+            | OperatorSpec::Recall(_)
+            | OperatorSpec::Unnest(_),
+            _,
+        ) => Needs {
+            takes_unknown: behind.takes_unknown,
+            ..Needs::default()
+        },
         _ => Needs::default(),
     }
 }
@@ -278,6 +297,9 @@ fn rule_of(dag: &Dag, id: usize, changes: &[Changes], needs: Needs) -> Result<Re
         (OperatorSpec::Normalize(_), _) if needs.by_key => RetractionRule::NormalizeByKey {
             is_filtered: !needs.key_only,
         },
+        (_, Lineage::NormalizeForOtherKey) if needs.takes_unknown => {
+            RetractionRule::NormalizeByKey { is_filtered: true }
+        }
         (OperatorSpec::Normalize(_), _) if needs.forwards_deletes => RetractionRule::NormalizeBeforeJoin,
         (OperatorSpec::Materialize(spec), _) if has_key(&input, &spec.keys) => {
             RetractionRule::MaterializeByKey

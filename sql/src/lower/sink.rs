@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// What lies between some rows and their sink. It decides which operators a retraction needs to find its row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SinkPath {
-    /// The sink takes no upserts.
+    /// The sink takes no upserts, and no operator keeps state before it.
     ByValue,
     /// An upsert sink has the key of the rows, and no operator reads the other values of a retraction.
     ByKey,
@@ -22,18 +22,8 @@ pub(super) enum SinkPath {
     FilteredByKey,
     /// An upsert sink has another key, and no operator keeps state before its materializer.
     OtherKey,
-    /// The rows go into a join, an aggregate or a rank, and from there to an upsert sink.
+    /// The rows go into a join, an aggregate or a rank.
     ThroughState,
-}
-
-impl SinkPath {
-    /// The path of the rows that an operator with state takes, if this is the path of those that it emits.
-    pub(super) fn below_state(self) -> Self {
-        match self {
-            Self::ByValue => Self::ByValue,
-            _ => Self::ThroughState,
-        }
-    }
 }
 
 impl Lowering<'_> {

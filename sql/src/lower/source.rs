@@ -49,8 +49,8 @@ impl Lowering<'_> {
                 let is_needed = match self.path {
                     SinkPath::FilteredByKey => true,
                     // With a TTL, a row could expire here while the state behind still counts it.
-                    SinkPath::ThroughState => ttl_ms.is_none(),
-                    SinkPath::ByKey | SinkPath::OtherKey | SinkPath::ByValue => false,
+                    SinkPath::ThroughState | SinkPath::OtherKey => ttl_ms.is_none(),
+                    SinkPath::ByKey | SinkPath::ByValue => false,
                 };
                 let normalizes = is_needed && crate::level::reached(EXACT_RETRACTIONS) && !key.is_empty();
                 self.has_added_normalize |= normalizes;
@@ -108,6 +108,11 @@ impl Lowering<'_> {
             };
             self.dag.note(table.declared.line);
             base = self.by_key(spec, base, &keys);
+            let is_added = source.changelog() == Changelog::Retract && !self.tuning.has_duplicate_changes;
+            if normalizes && is_added && self.path == SinkPath::OtherKey {
+                self.dag
+                    .set_lineage(base.inputs[0], Lineage::NormalizeForOtherKey);
+            }
         }
         let columns = read
             .into_iter()

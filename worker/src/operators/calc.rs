@@ -7,7 +7,7 @@ use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::expr::{ExprError, ExprRef, World};
 use holdfast_dataflow::operator::CalcSpec;
 use holdfast_dataflow::retractions::{CalcByKey, RetractionRule};
-use holdfast_dataflow::rows::Rows;
+use holdfast_dataflow::rows::{RowKind, Rows};
 
 impl From<ExprError> for OperatorError {
     fn from(error: ExprError) -> Self {
@@ -81,12 +81,29 @@ impl Calc {
         let columns = projection
             .iter()
             .map(|e| e.evaluate(&rows.batch))
-            .collect::<Result<Vec<_>, _>>()?;
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|error| projection_error(error, projection, &rows))?;
         Ok(Rows {
             batch: batch_of(&self.spec.schema, columns, rows.len())?,
             kinds: rows.kinds,
         })
     }
+}
+
+/// Names the likely cause if a projection fails only for deletions: their values may be missing in the source.
+fn projection_error(error: ExprError, projection: &[ExprRef], rows: &Rows) -> OperatorError {
+    let is_no_delete = (0..rows.len()).map(|row| Some(rows.kind(row) != RowKind::Delete));
+    let others = rows.clone().filter(&is_no_delete.collect());
+    let only_deletes_fail = others.is_ok_and(|others| {
+        others.len() < rows.len() && projection.iter().all(|expr| expr.evaluate(&others.batch).is_ok())
+    });
+    if !only_deletes_fail {
+        return error.into();
+    }
+    OperatorError::permanent(format!(
+        "{error}; the row is a deletion, whose 'before' may hold only the source's key: \
+         with PostgreSQL run ALTER TABLE … REPLICA IDENTITY FULL"
+    ))
 }
 
 /// The values of a boolean expression.
