@@ -47,6 +47,7 @@ mod s3;
 mod secrets;
 mod security;
 mod sql_client;
+mod stalled_event_time;
 mod standstill;
 mod storage_outage;
 mod timeline;
