@@ -214,6 +214,9 @@ fn value_of_key(before: &str, key: &str, after: &str) -> Option<Range<usize>> {
     }
     let sign = skip_gap(after.strip_prefix(QUOTES).unwrap_or(after));
     let value = skip_gap(sign.trim_start_matches(['=', ':', '>']));
+    // The quotes of `U&'…'` count as those of any other string.
+    let is_unicode = value.starts_with("U&'") || value.starts_with("u&'");
+    let value = if is_unicode { &value[2..] } else { value };
     let start = after.len() - value.len();
     let assigns = sign.starts_with('=');
     let first = value.chars().next()?;

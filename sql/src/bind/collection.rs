@@ -17,6 +17,8 @@ enum Takes {
     /// At most so many maps of one type.
     Maps(usize),
     ArrayAndElement,
+    /// An array, and a value that is only compared with its elements.
+    ArrayAndWanted,
     /// An array, and at least so many of two more arguments of a type.
     ArrayAnd(usize, &'static DataType),
     KeysAndValues,
@@ -35,7 +37,7 @@ enum Gives {
 }
 
 use Gives::{Always, Element, Entries, Keys, Map, Same, Values};
-use Takes::{ArrayAnd, ArrayAndElement, ArrayOrMap, Arrays, KeysAndValues, Maps};
+use Takes::{ArrayAnd, ArrayAndElement, ArrayAndWanted, ArrayOrMap, Arrays, KeysAndValues, Maps};
 
 #[rustfmt::skip]
 const FUNCTIONS: &[(&str, &str, Takes, Gives, Eval)] = &[
@@ -43,8 +45,8 @@ const FUNCTIONS: &[(&str, &str, Takes, Gives, Eval)] = &[
     ("ELEMENT", "array", Arrays(1, 1), Element, eval::element),
     ("ARRAY_APPEND", "array, element", ArrayAndElement, Same, |c| eval::add(c, true)),
     ("ARRAY_PREPEND", "array, element", ArrayAndElement, Same, |c| eval::add(c, false)),
-    ("ARRAY_CONTAINS", "array, element", ArrayAndElement, Always(&DataType::Boolean), eval::contains),
-    ("ARRAY_POSITION", "array, element", ArrayAndElement, Always(&DataType::Int32), eval::position),
+    ("ARRAY_CONTAINS", "array, element", ArrayAndWanted, Always(&DataType::Boolean), eval::contains),
+    ("ARRAY_POSITION", "array, element", ArrayAndWanted, Always(&DataType::Int32), eval::position),
     ("ARRAY_REMOVE", "array, element", ArrayAndElement, Same, eval::remove),
     ("ARRAY_DISTINCT", "array", Arrays(1, 1), Same, eval::distinct),
     ("ARRAY_REVERSE", "array", Arrays(1, 1), Same, eval::reverse),
@@ -92,6 +94,10 @@ impl Takes {
             }
             (Maps(most), _) if count <= most => {
                 vec![common().filter(|ty| matches!(ty, DataType::Map(..)))?; count]
+            }
+            (ArrayAndWanted, [array, value]) => {
+                let element = types::compared(element(array)?, value)?;
+                vec![nested::array(element.clone()), element]
             }
             (ArrayAndElement, [array, value]) => {
                 let element = types::common(element(array)?, value)?;

@@ -53,6 +53,11 @@ impl Dialect for FlinkDialect {
         true
     }
 
+    /// `U&'\0001'`; see [`plain_string`].
+    fn supports_unicode_string_literal(&self) -> bool {
+        true
+    }
+
     fn supports_string_literal_concatenation_with_newline(&self) -> bool {
         true
     }
@@ -128,6 +133,13 @@ impl Dialect for FlinkDialect {
             (name @ ("ARRAY" | "MAP"), Token::LBracket) => Some(constructor(parser, name)),
             _ => None,
         }
+    }
+}
+
+/// Makes a string with Unicode escapes an ordinary one, so that it may stand wherever a string does.
+pub(super) fn plain_string(token: &mut Token) {
+    if let Token::UnicodeStringLiteral(text) = token {
+        *token = Token::SingleQuotedString(std::mem::take(text));
     }
 }
 

@@ -52,6 +52,7 @@ impl Hints {
     fn read(&mut self, text: &str, behind: Pos, pos: Pos) -> Option<()> {
         let mut tokens = Tokenizer::new(&FlinkDialect::default(), text).tokenize().ok()?;
         tokens.retain(|token| !matches!(token, Token::Whitespace(_)));
+        tokens.iter_mut().for_each(super::dialect::plain_string);
         let mut rest = tokens.as_slice();
         while let [Token::Word(name), after @ ..] = rest {
             let (arguments, after) = match after {

@@ -33,6 +33,9 @@ fn read(text: &str, statements: &mut Vec<Statement>) -> Result<()> {
     let mut tokens = Tokenizer::new(&dialect, text)
         .tokenize_with_location()
         .map_err(|e| PlanError::new(e.location.into(), format!("syntax error: {}", e.message)))?;
+    tokens
+        .iter_mut()
+        .for_each(|token| super::dialect::plain_string(&mut token.token));
     refuse_strange_tokens(&tokens)?;
     nesting::check(&tokens)?;
     zones::rewrite(&mut tokens);

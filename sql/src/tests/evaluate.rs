@@ -230,3 +230,14 @@ fn a_sink_checks_lengths_on_request_and_the_advice_helps() {
     );
     assert_eq!(written("TRIM_PAD").unwrap(), "Hello |  42  | NULL");
 }
+
+#[test]
+fn a_string_with_unicode_escapes_stands_wherever_a_string_does() {
+    let table = r"CREATE TABLE t (j INT) WITH ('connector' = U&'d\0061tagen', 'password' = U&'se,s\0061me')";
+    assert_eq!(
+        evaluate(table, r"U&'Gr\00FC\+0000DFe' WHERE j = 2"),
+        "STRING: Grüße"
+    );
+    let shown = holdfast_common::secrets::hide_script(table);
+    assert!(!shown.contains("se,") && !shown.contains("me'"), "{shown}");
+}
