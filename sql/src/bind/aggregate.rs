@@ -118,6 +118,23 @@ fn result_type(name: &str, arg: &DataType) -> Option<DataType> {
     }
 }
 
+/// `IGNORE NULLS` after an argument that ends with a call. The parser gives it to that call, as in
+/// `ARRAY_AGG(ABS(x) IGNORE NULLS)`.
+fn trailing_null_treatment(argument: &ast::Expr) -> Option<ast::NullTreatment> {
+    use ast::Expr as E;
+    match argument {
+        E::Function(call) => call.null_treatment,
+        E::BinaryOp { right: last, .. }
+        | E::UnaryOp { expr: last, .. }
+        | E::Between { high: last, .. }
+        | E::Like { pattern: last, .. }
+        | E::SimilarTo { pattern: last, .. }
+        | E::IsDistinctFrom(_, last)
+        | E::IsNotDistinctFrom(_, last) => trailing_null_treatment(last),
+        _ => None,
+    }
+}
+
 /// Binds a call of an aggregate.
 pub(crate) fn call(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Result<Typed> {
     let pos = scope.pos;
@@ -137,6 +154,11 @@ pub(crate) fn call(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Resul
         return Err(PlanError::new(pos, format!("{name} takes one argument")));
     };
     let mut nulls = call.null_treatment;
+    if let ("ARRAY_AGG", [FunctionArg::Unnamed(FunctionArgExpr::Expr(value))]) = (name, list.args.as_slice())
+        && crate::level::has_exact_expressions()
+    {
+        nulls = nulls.or_else(|| trailing_null_treatment(value));
+    }
     for clause in &list.clauses {
         let ast::FunctionArgumentClause::IgnoreOrRespectNulls(treatment) = clause else {
             return Err(PlanError::unsupported(

@@ -151,7 +151,8 @@ fn all_changes_of_a_key_go_to_one_partition() {
     };
     let keyed = "value.format=debezium-json|key.format=json|key.fields=id";
     // A table, and over how many partitions it spreads its keys.
-    let cases: [(&str, &dyn Fn(TableSpec) -> TableSpec, usize); 8] = [
+    type Change<'a> = &'a dyn Fn(TableSpec) -> TableSpec;
+    let cases: [(&str, Change<'_>, usize); 8] = [
         ("value.format=debezium-json", &with_key, 4),
         (
             "value.format=canal-json|sink.partitioner=round-robin",
