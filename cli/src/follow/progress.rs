@@ -174,6 +174,7 @@ mod tests {
             state: "RUNNING".into(),
             attempt: 1,
             restarts: 0,
+            standstill: None,
             records_in: 1_234_567,
             records_out: 42,
             rate: Some(250_000),

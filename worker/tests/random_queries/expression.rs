@@ -265,51 +265,51 @@ impl Scope<'_> {
             .of(self.random.pick(&[Type::Int, Type::Text, Type::Double]))
             .sortable();
         let mut filter = self.random.one_in(5).then(|| self.condition());
+        type Function = fn(&[Value]) -> Value;
         // `#` stands for the argument and `?` for the filter. Each function gets the values that are not NULL.
-        let (form, argument, function): (&str, Expression, fn(&[Value]) -> Value) =
-            match self.random.below(12) {
-                0 => ("COUNT(*)?", self.number(), count),
-                1 => ("COUNT(#)?", self.random.pick(&self.columns), count),
-                2 => ("COUNT(DISTINCT #)?", sortable, |values| count(&distinct(values))),
-                3 => ("SUM(#)?", int, |values| sum(values).into()),
-                4 => ("SUM(DISTINCT #)?", int, |values| sum(&distinct(values)).into()),
-                5 => ("AVG(#)?", int, |values| {
-                    sum(values).map(|sum| sum / values.len() as i64).into()
-                }),
-                6 => ("SUM(#)?", self.of(Type::Double), |values| {
-                    let sum = values.iter().filter_map(Value::double).fold(0.0, |a, b| a + b);
-                    (!values.is_empty()).then_some(sum).into()
-                }),
-                7 => ("MIN(#)?", sortable, least),
-                8 => ("MAX(#)?", sortable, greatest),
-                9 => (
-                    "CAST(CARDINALITY(ARRAY_AGG(DISTINCT (#) IGNORE NULLS)?) AS BIGINT)",
+        let (form, argument, function): (&str, Expression, Function) = match self.random.below(12) {
+            0 => ("COUNT(*)?", self.number(), count),
+            1 => ("COUNT(#)?", self.random.pick(&self.columns), count),
+            2 => ("COUNT(DISTINCT #)?", sortable, |values| count(&distinct(values))),
+            3 => ("SUM(#)?", int, |values| sum(values).into()),
+            4 => ("SUM(DISTINCT #)?", int, |values| sum(&distinct(values)).into()),
+            5 => ("AVG(#)?", int, |values| {
+                sum(values).map(|sum| sum / values.len() as i64).into()
+            }),
+            6 => ("SUM(#)?", self.of(Type::Double), |values| {
+                let sum = values.iter().filter_map(Value::double).fold(0.0, |a, b| a + b);
+                (!values.is_empty()).then_some(sum).into()
+            }),
+            7 => ("MIN(#)?", sortable, least),
+            8 => ("MAX(#)?", sortable, greatest),
+            9 => (
+                "CAST(CARDINALITY(ARRAY_AGG(DISTINCT (#) IGNORE NULLS)?) AS BIGINT)",
+                int,
+                |values| {
+                    if values.is_empty() {
+                        Value::Null
+                    } else {
+                        count(&distinct(values))
+                    }
+                },
+            ),
+            10 => (
+                "CAST((COLLECT(#)?)[CAST(1 AS BIGINT)] AS BIGINT)",
+                int,
+                |values| {
+                    let ones = values.iter().filter(|value| value.int() == Some(1)).count();
+                    (ones > 0).then_some(ones as i64).into()
+                },
+            ),
+            _ => {
+                filter = Some(int.clone().compared("=", self.number()));
+                (
+                    self.random.pick(&["FIRST_VALUE(#)?", "LAST_VALUE(#)?"]),
                     int,
-                    |values| {
-                        if values.is_empty() {
-                            Value::Null
-                        } else {
-                            count(&distinct(values))
-                        }
-                    },
-                ),
-                10 => (
-                    "CAST((COLLECT(#)?)[CAST(1 AS BIGINT)] AS BIGINT)",
-                    int,
-                    |values| {
-                        let ones = values.iter().filter(|value| value.int() == Some(1)).count();
-                        (ones > 0).then_some(ones as i64).into()
-                    },
-                ),
-                _ => {
-                    filter = Some(int.clone().compared("=", self.number()));
-                    (
-                        self.random.pick(&["FIRST_VALUE(#)?", "LAST_VALUE(#)?"]),
-                        int,
-                        least,
-                    )
-                }
-            };
+                    least,
+                )
+            }
+        };
         let clause = filter
             .as_ref()
             .map_or_else(String::new, |filter| format!(" FILTER (WHERE {})", filter.sql));

@@ -18,7 +18,7 @@ pub struct Standstill {
 const DRY_RUN_ADVICE: &str = "it keeps its checkpoint, writes nothing, and goes on by itself once the cause is gone: \
                               correct or remove the input record. For a script that sets bad records aside, use the table \
                               option 'dead-letter.table' or TRY_CAST";
-const HELD_ROW_ADVICE: &str = "the sink retries every few seconds and writes nothing twice; the job goes on by itself once \
+const HELD_ROW_ADVICE: &str = "the sink retries every few seconds and repeats no other row; the job goes on by itself once \
                                the target accepts the row. For a script that sets such rows aside, use the table option \
                                'dead-letter.table'";
 
