@@ -153,3 +153,35 @@ fn kafka_records_that_are_rejected_are_dead_lettered_or_held() {
         Ok(())
     });
 }
+
+#[test]
+#[ignore = "needs Kafka"]
+fn kafka_dead_letter_that_is_too_large_is_held() {
+    story("kafka-held-letter", |kafka, cluster| {
+        let [input, output, letters] = ["in", "out", "letters"].map(|name| kafka.unique(name));
+        for topic in [&input, &output, &letters] {
+            kafka.create(topic, 1)?;
+        }
+        kafka.limit_batches(&letters, 1000)?;
+        let good = json!({ "id": 1 }).to_string();
+        kafka.produce(&input, [good.clone(), "x".repeat(2000)])?;
+        let source = format!("{BOUNDED}, 'dead-letter.table' = 'd'");
+        let job = cluster.submit(&format!(
+            "{OFTEN} {} {} {} INSERT INTO o SELECT id FROM i;",
+            table(&kafka.broker, "d (record_value STRING)", &letters, EXACT),
+            table(&kafka.broker, "i (id BIGINT)", &input, &source),
+            table(&kafka.broker, "o (id BIGINT)", &output, EXACT)
+        ))?;
+        wait::until_true("a standstill", LATER, || {
+            let details = cluster.cli(&["job", &job.0, "--output", "json"])?.stdout;
+            let standstill = serde_json::from_str::<Value>(&details)?["standstill"].to_string();
+            Ok(standstill.contains("dead-letter table 'd'") && standstill.contains("max.message.bytes"))
+        })?;
+        kafka.limit_batches(&letters, 100_000)?;
+        cluster.wait_state(&job, "FINISHED", LATER)?;
+        assert_eq!(kafka.wait_values(&output, 1)?, [good]);
+        let letter = json!({ "record_value": "x".repeat(2000) }).to_string();
+        assert_eq!(kafka.wait_values(&letters, 1)?, [letter]);
+        Ok(())
+    });
+}

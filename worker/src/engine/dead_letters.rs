@@ -22,6 +22,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Dead letters that may wait for the writer. Beyond it the task takes no input.
 const WAITING_BYTES_MAX: usize = 16 << 20;
 
+/// How errors name a dead-letter table.
+pub(super) fn dead_letter_label(table: &str) -> String {
+    format!("dead-letter table '{table}'")
+}
+
 /// Turns rejected records into rows of the dead-letter table.
 pub(super) struct DeadLetterRows {
     /// The table that rejects them.
@@ -157,7 +162,7 @@ pub(super) struct DeadLetterSink {
 
 impl DeadLetters {
     pub(super) fn new(rows: DeadLetterRows, sink: DeadLetterSink) -> Self {
-        let label = format!("dead-letter table '{}'", rows.dead_letter_table);
+        let label = dead_letter_label(&rows.dead_letter_table);
         let shared = Arc::new(Shared {
             rows,
             writer: Mutex::new(Some(sink.writer)),

@@ -2,7 +2,7 @@
 //! in errors, and reports a sink that holds a row.
 
 use super::api::Deployment;
-use super::dead_letters::{DeadLetterRows, DeadLetterSink, DeadLetters};
+use super::dead_letters::{DeadLetterRows, DeadLetterSink, DeadLetters, dead_letter_label};
 use crate::flow::cell::TaskCell;
 use crate::operators::{Calc, OperatorError, RowTracer, operator_label};
 use arrow::record_batch::RecordBatch;
@@ -25,8 +25,19 @@ pub struct TaskRejections {
     /// Of a task that has a source.
     pub(super) tracer: Option<Arc<RowTracer>>,
     pub(super) dead_letters: Vec<DeadLetters>,
+    /// The rejections of each dead-letter table's own writer, with the table's label.
+    of_dead_letter_tables: Vec<(String, Arc<Rejections>)>,
     /// The row that the task's report names as held.
-    reported: Option<(Origin, String)>,
+    reported: Option<Held>,
+}
+
+/// A row that a writer holds.
+#[derive(PartialEq, Eq)]
+struct Held {
+    /// Of the sink or the dead-letter table.
+    label: String,
+    origin: Origin,
+    reason: String,
 }
 
 /// Stands in for a sink's writer in a dry run.
@@ -80,7 +91,16 @@ impl TaskRejections {
             }));
             if let Some((uid, target)) = node.dead_letter_sink() {
                 let sink = registry.sink(target)?;
-                let context = context(uid.clone());
+                // A dead letter that is itself rejected is held like any row: a restart would repeat the job's output.
+                let context = SinkContext {
+                    rejections: Arc::new(Rejections::new(Policy {
+                        dead_letters: false,
+                        holds: deployment.errors.sinks_hold,
+                    })),
+                    ..context(uid.clone())
+                };
+                this.of_dead_letter_tables
+                    .push((dead_letter_label(&target.name), Arc::clone(&context.rejections)));
                 let rows = this.dead_letter_rows(table, target, &rejections, &context);
                 let sink = DeadLetterSink {
                     uid,
@@ -137,15 +157,36 @@ impl TaskRejections {
         Ok(SinkTurn::Ready(soonest))
     }
 
-    /// Puts the row that the sink holds into the task's report, or takes it out.
+    /// The row that the sink holds, or else a dead-letter table.
+    fn held(&self) -> Option<Held> {
+        if let Some((origin, reason)) = self.of_sink.held() {
+            let label = self.sink_label.clone();
+            return Some(Held {
+                label,
+                origin,
+                reason,
+            });
+        }
+        self.of_dead_letter_tables.iter().find_map(|(label, rejections)| {
+            let (_, reason) = rejections.held()?;
+            Some(Held {
+                label: label.clone(),
+                // Its row numbers count dead letters, which the tracer does not know.
+                origin: Origin::Table,
+                reason,
+            })
+        })
+    }
+
+    /// Puts the row that a writer holds into the task's report, or takes it out.
     pub(super) fn report_held(&mut self, cell: &TaskCell, now_ms: u64) {
-        let held = self.of_sink.held();
+        let held = self.held();
         if held == self.reported {
             return;
         }
-        let error = held.as_ref().map(|(origin, reason)| {
-            let error = OperatorError::permanent(reason.as_str()).in_operator(&self.sink_label);
-            error.caused_by(self.trace(origin)).to_string()
+        let error = held.as_ref().map(|held| {
+            let error = OperatorError::permanent(held.reason.as_str()).in_operator(&held.label);
+            error.caused_by(self.trace(&held.origin)).to_string()
         });
         match &error {
             Some(error) => tracing::warn!(task = %cell.id, error, "the sink holds a row; retrying it"),

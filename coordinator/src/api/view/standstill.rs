@@ -16,8 +16,9 @@ pub struct Standstill {
 }
 
 const DRY_RUN_ADVICE: &str = "it keeps its checkpoint, writes nothing, and goes on by itself once the cause is gone: \
-                              correct or remove the input record. For a script that sets bad records aside, use the table \
-                              option 'dead-letter.table' or TRY_CAST";
+                              correct or remove the input record (delete Kafka records only if the table has \
+                              'properties.auto.offset.reset' = 'earliest'). For a script that sets bad records aside, use the \
+                              table option 'dead-letter.table' or TRY_CAST";
 const HELD_ROW_ADVICE: &str = "the sink retries every few seconds and repeats no other row; the job goes on by itself once \
                                the target accepts the row. For a script that sets such rows aside, use the table option \
                                'dead-letter.table'";
