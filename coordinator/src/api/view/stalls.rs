@@ -25,6 +25,9 @@ const MOVED_ON_MS: u64 = 10_000;
 /// more than this many rows of the furthest split, and at least [`BEHIND_MS`] and one window.
 const BEHIND_ROWS: u64 = 3;
 const BEHIND_MS: u64 = 15_000;
+/// However sparse the rows are, a holder is behind at a distance of this many windows, each counted as at least a minute.
+const BEHIND_WINDOWS: u64 = 5;
+const MINUTE_MS: u64 = 60_000;
 
 /// One table that holds event time back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -144,7 +147,9 @@ fn lagging<'a>(source: SourceReport<'a>, all: &[SourceReport<'a>], firing: Firin
             && other
                 .row_spacing_ms
                 .is_some_and(|spacing_ms| distance_ms > spacing_ms.saturating_mul(BEHIND_ROWS));
-        firing.lies_between(holder.watermark_ms, other.furthest_ms) && (has_moved_on || is_far)
+        let is_windows_behind = distance_ms >= firing.step_ms().max(MINUTE_MS).saturating_mul(BEHIND_WINDOWS);
+        firing.lies_between(holder.watermark_ms, other.furthest_ms)
+            && (has_moved_on || is_far || is_windows_behind)
     };
     let is_stalled = match holder.watermark_ms {
         NO_WATERMARK => furthest_ms != NO_WATERMARK || holder.cause() == HoldCause::NoLaterTime,

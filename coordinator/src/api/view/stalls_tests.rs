@@ -158,6 +158,12 @@ fn only_a_holder_that_keeps_a_window_open_behind_other_input_is_a_stall() {
             false,
         ),
         ("quiet after rows in turns", HOUR_MS, sparse(3 * HOUR_MS), false),
+        (
+            "sparse and many windows behind",
+            HOUR_MS,
+            sparse(9 * HOUR_MS),
+            true,
+        ),
         ("quiet and far behind", HOUR_MS, quiet("t-1", 9 * HOUR_MS), true),
         (
             "others move within the window",
