@@ -15,6 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Incarnations remembered as replaced by another process under the same name.
 const SUPERSEDED_MAX: usize = 1024;
+
+/// For how long after a worker has started a registration of its predecessor may still arrive.
+const JUST_STARTED_MS: u64 = 10_000;
 /// A worker that missed this many heartbeats, or was silent for half of the timeout, gets no new slots, though it is not
 /// lost yet.
 const MISSED_HEARTBEATS: u64 = 4;
@@ -185,12 +188,22 @@ impl Registry {
             self.supersede(old);
         }
         if let Some(old) = self.other_process(&hello) {
-            self.supersede(old.incarnation);
-            if let Link::Attached(session) = old.link {
-                changes.push(Change::Refuse(session, format!(
-                    "another process has registered as '{}'; give every worker its own taskmanager.resource-id",
-                    old.resource_id
-                )));
+            // Of two processes with one address only one lives. If the attached one has just started, this registration may be
+            // a late one of its dead predecessor. It must then be able to register again: a refusal would end it for good.
+            let may_be_newer = old.data_addr == hello.data_addr
+                && old.started_ms > 0
+                && wall_ms.saturating_sub(old.started_ms) < JUST_STARTED_MS;
+            match old.link {
+                Link::Attached(session) if may_be_newer => changes.push(Change::Close(session)),
+                Link::Attached(session) => {
+                    self.supersede(old.incarnation);
+                    let name = &old.resource_id;
+                    let reason = format!(
+                        "another process has registered as '{name}'; give every worker its own taskmanager.resource-id"
+                    );
+                    changes.push(Change::Refuse(session, reason));
+                }
+                _ => self.supersede(old.incarnation),
             }
             changes.extend(self.lose(old.incarnation, "it was started again as another process"));
         }

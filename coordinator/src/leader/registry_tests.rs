@@ -295,3 +295,21 @@ fn a_new_worker_at_the_address_of_an_expected_one_has_replaced_it() {
     assert!(registry.tick(RETURN_WAIT_MS - 1).is_empty());
     assert!(is_lost(&registry.tick(RETURN_WAIT_MS), 1));
 }
+
+/// A leader that was held up read the registrations of a killed worker and of its successor in the wrong order.
+#[test]
+fn a_late_registration_of_a_dead_process_does_not_end_its_successor() {
+    let aged = |incarnation, session| Hello {
+        age_ms: 400,
+        ..hello("w1", incarnation, session)
+    };
+    let mut registry = Registry::new(200, 2000);
+    registry.attach(aged(2, 10), 0, 50_000);
+    let changes = registry.attach(aged(1, 11), 0, 50_000);
+    assert!(matches!(&changes[0], Change::Close(10)), "{changes:?}");
+    let changes = registry.attach(aged(2, 12), 20, 50_020);
+    assert!(
+        changes.contains(&Change::Attached(Incarnation(2), 12)) && is_lost(&changes, 1),
+        "{changes:?}"
+    );
+}
