@@ -1,7 +1,8 @@
 //! Feature levels: what the processes of a cluster may write and ask of each other.
 //!
-//! A build opens data of every level up to its own, and runs beside builds of the level before. A cluster is founded at the level of its build, and stays there
-//! until an operator runs `holdfast features enable`. Until then newer builds write nothing that the older one cannot read.
+//! A build opens data of every level up to its own, and runs beside builds of the level before. A cluster is founded at the
+//! level of its build, and stays there until an operator runs `holdfast features enable`. Until then newer builds write
+//! nothing that the older one cannot read.
 //!
 //! | level | adds |
 //! |---|---|
@@ -15,6 +16,7 @@
 //! | 3 | new jobs keep more state for their retractions ([`EXACT_RETRACTIONS`]) |
 //! | 3 | Kafka positions have topic id and leader epoch; transaction marks have no offset ([`KAFKA_TOPIC_IDS`]) |
 //! | 3 | a position in a compressed file has a checksum of the text before it ([`FILE_TEXT_TAIL`]) |
+//! | 3 | large state is stored as bases and deltas, which attempts share ([`INCREMENTAL_RUNS`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 3;
@@ -40,6 +42,8 @@ pub const KEYED_OBJECTS: u32 = 2;
 /// From this level on Kafka positions store topic id and leader epoch, the leader has a job's last offsets committed, and the
 /// mark of a transaction is stored as metadata.
 pub const KAFKA_TOPIC_IDS: u32 = 3;
+/// From this level on a table's large state is stored as sorted runs, and a checkpoint writes only what has changed.
+pub const INCREMENTAL_RUNS: u32 = 3;
 
 /// From this level on the log knows permanent errors, and a job stands still at one that repeats.
 pub const STANDSTILL: u32 = 3;

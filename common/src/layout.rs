@@ -8,7 +8,7 @@
 //! <root>/addresses/<cluster's name>/<host>                                           where a coordinator has last started
 //! ```
 //! A zombie can only write under its own attempt, where nobody will ever read. A keyed object outlives the checkpoint
-//! that wrote it while later ones of the attempt name it.
+//! that wrote it while later ones name it, also those of later attempts.
 
 use crate::{AttemptId, CheckpointId, ClusterId, JobId, VertexId};
 

@@ -83,6 +83,7 @@ pub fn tasks_to_log(tasks: &LiveTasks) -> Bytes {
             notes: Vec::new(),
             pace: None,
             held_row: None,
+            repaired: None,
             event_time: None,
             operators: Vec::new(),
             ..task.report.clone()

@@ -9,6 +9,7 @@ use holdfast_common::limits;
 use holdfast_proto::snapshot::ObjectRef;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
 use std::future::Future;
+use std::ops::Range;
 use std::time::Duration;
 
 /// Reads once more what came damaged: a proxy may have answered in the store's place, or a bit have flipped on the way. What
@@ -150,6 +151,56 @@ impl SnapshotStore {
             )));
         }
         Ok(body)
+    }
+
+    /// Whether it is a directory or in memory, so that reading a few bytes takes microseconds.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        ["file:", "memory:"]
+            .iter()
+            .any(|scheme| self.url().starts_with(scheme))
+    }
+
+    /// Reads parts of an object, unchecked.
+    ///
+    /// # Errors
+    /// As [`Self::check_size`].
+    pub async fn get_ranges(
+        &self,
+        object: &ObjectRef,
+        ranges: &[Range<u64>],
+    ) -> Result<Vec<Bytes>, StorageError> {
+        let full = self.location.join(&object.path)?;
+        let bytes = ranges.iter().map(|range| range.end - range.start).sum();
+        let get = self.location.store.get_ranges(&full, ranges);
+        match self.within(deadline(bytes), "read", &object.path, get).await? {
+            Ok(found) => Ok(found),
+            // Whether the object is missing, or too short for a range, is decided in one place.
+            Err(error) => self
+                .check_size(object)
+                .await
+                .and(Err(StorageError::Unavailable(format!(
+                    "cannot read '{}': {error}",
+                    object.path
+                )))),
+        }
+    }
+
+    /// Checks that an object is there and has its size, as a rule without reading it.
+    ///
+    /// # Errors
+    /// [`StorageError::NotFound`], [`StorageError::Damaged`].
+    pub async fn check_size(&self, object: &ObjectRef) -> Result<(), StorageError> {
+        let full = self.location.join(&object.path)?;
+        let head = self.location.store.head(&full);
+        match self
+            .within(limits::STORAGE_DEADLINE, "read", &object.path, head)
+            .await?
+        {
+            Ok(meta) if meta.size == object.size => Ok(()),
+            // The answer to a HEAD has no reason in it. Only a read tells damage from a proxy's error or a missing mount.
+            _ => self.get(object).await.map(drop),
+        }
     }
 
     /// Reads an object of unknown size, unchecked.

@@ -86,8 +86,9 @@ struct Needed {
     cluster: ClusterId,
     job: JobId,
     paths: BTreeSet<String>,
-    /// Attempts with a kept manifest that cannot be read. Their tasks may run on, and name any of their keyed objects again.
-    unknown: BTreeSet<AttemptId>,
+    /// The newest attempt with a kept manifest that cannot be read. Its tasks may run on, and name any keyed object of their
+    /// own or of an earlier attempt again.
+    unknown: Option<AttemptId>,
 }
 
 impl Needed {
@@ -96,14 +97,14 @@ impl Needed {
             cluster,
             job,
             paths: BTreeSet::new(),
-            unknown: BTreeSet::new(),
+            unknown: None,
         }
     }
 
     fn contains(&self, path: &str) -> bool {
         let owner = || layout::parse_checkpoint_path(self.cluster, self.job, path);
         self.paths.contains(path)
-            || (layout::is_keyed(path) && owner().is_some_and(|(_, attempt)| self.unknown.contains(&attempt)))
+            || (layout::is_keyed(path) && owner().is_some_and(|(_, attempt)| Some(attempt) <= self.unknown))
     }
 }
 
@@ -122,7 +123,7 @@ async fn referenced(
             Ok(manifest) => needed.paths.extend(objects(&manifest)),
             Err(StorageError::NotFound(_) | StorageError::Damaged { .. }) => {
                 tracing::error!(%job, checkpoint = %checkpoint.id, path = checkpoint.manifest_path, "manifest of a retained checkpoint is damaged");
-                needed.unknown.insert(checkpoint.attempt);
+                needed.unknown = needed.unknown.max(Some(checkpoint.attempt));
             }
             Err(error) => return Err(error.to_string()),
         }

@@ -176,6 +176,9 @@ pub struct TaskReport {
     /// Of a source with a watermark.
     #[prost(message, optional, tag = "41")]
     pub event_time: ::core::option::Option<EventTimeReport>,
+    /// The last object of its checkpoints that it found missing or damaged, and wrote again.
+    #[prost(message, optional, tag = "42")]
+    pub repaired: ::core::option::Option<RepairedObject>,
 }
 /// How far the splits of a source subtask have come in event time. Ages count back from the moment of the report.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -215,6 +218,15 @@ pub struct WatermarkHolder {
     /// The table's idle timeout; 0 if it has none.
     #[prost(uint64, tag = "7")]
     pub idle_timeout_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RepairedObject {
+    /// What was wrong, with the object's path.
+    #[prost(string, tag = "1")]
+    pub error: ::prost::alloc::string::String,
+    /// By the worker's clock.
+    #[prost(uint64, tag = "2")]
+    pub at_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeldRow {

@@ -17,7 +17,8 @@ pub struct SubtaskState {
     pub late_records_dropped: u64,
     #[prost(uint64, tag = "6")]
     pub bad_records_skipped: u64,
-    /// Of what the operators have written; absent in the first release, which is version 1. Version 2 lists keyed objects.
+    /// Of what the operators have written; absent in the first release, which is version 1. Version 2 lists keyed objects,
+    /// version 3 runs.
     #[prost(uint32, tag = "7")]
     pub version: u32,
 }
@@ -48,8 +49,24 @@ pub struct OperatorState {
     /// Where its keyed state lies if that is too large for the part, in the order of key groups.
     #[prost(message, repeated, tag = "5")]
     pub objects: ::prost::alloc::vec::Vec<KeyedObject>,
+    /// Present if the objects are runs.
+    #[prost(message, optional, tag = "6")]
+    pub table: ::core::option::Option<TableState>,
 }
-/// An object with a range of one operator's key groups. An earlier checkpoint of the same attempt may have written it.
+/// What belongs to a table as a whole.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TableState {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The clock by which its values expire.
+    #[prost(int64, tag = "2")]
+    pub clock_ms: i64,
+    /// No key is due before this time, so earlier timers in the runs are stale. Absent if no key has a timer.
+    #[prost(int64, optional, tag = "3")]
+    pub timers_from_ms: ::core::option::Option<i64>,
+}
+/// An object with a range of one operator's key groups. An earlier checkpoint may have written it: of the same attempt, or
+/// of any attempt if it is a run.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyedObject {
     #[prost(message, optional, tag = "1")]
@@ -61,8 +78,25 @@ pub struct KeyedObject {
     pub first_group: u32,
     #[prost(uint32, tag = "4")]
     pub last_group: u32,
+    /// Present if the content is a run (worker/src/state/runs). It may hold further key groups, which do not count.
+    #[prost(message, optional, tag = "5")]
+    pub run: ::core::option::Option<Run>,
 }
-/// The content of a keyed object.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Run {
+    /// The checkpoint whose state it shows.
+    #[prost(uint64, tag = "1")]
+    pub generation: u64,
+    /// It holds all keys of its key groups; otherwise those that changed.
+    #[prost(bool, tag = "2")]
+    pub is_base: bool,
+    /// The index goes from here to the object's end.
+    #[prost(uint64, tag = "3")]
+    pub index_offset: u64,
+    #[prost(uint32, tag = "4")]
+    pub index_crc32c: u32,
+}
+/// The content of a keyed object that is no run.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyedPieces {
     #[prost(message, repeated, tag = "1")]

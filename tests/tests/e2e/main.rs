@@ -21,6 +21,7 @@ mod handover;
 mod host_names;
 mod hung;
 mod idempotent_submit;
+mod incremental;
 mod jdbc;
 mod jdbc_connections;
 mod jdbc_lookups;

@@ -98,6 +98,15 @@ pub async fn make_durable(
         Ok(written) => written,
         Err(reason) => return declined(origin, reason, false),
     };
+    for error in &written.damage {
+        engine.note_repaired(
+            origin.job,
+            origin.attempt,
+            origin.vertex,
+            origin.subtask,
+            error.clone(),
+        );
+    }
     let bytes = written.bytes();
     tracing::debug!(
         checkpoint = origin.checkpoint.0,

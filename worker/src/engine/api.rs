@@ -3,6 +3,7 @@
 use super::capture::CapturedState;
 use crate::operators::OperatorError;
 use crate::state::StateError;
+use crate::state::runs::ObjectReader;
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::connector::{Committable, PrepareJob};
@@ -92,7 +93,7 @@ pub struct RestoreState {
 pub type Pieces<'a> = Box<dyn Iterator<Item = Result<KeyGroupState, StateError>> + 'a>;
 
 /// Keyed state that is too large to be handed over at once.
-pub trait KeyedObjects: fmt::Debug + Send + Sync {
+pub trait KeyedObjects: ObjectReader {
     /// The pieces of these objects, in their order. The iterator blocks.
     fn read(&self, objects: Vec<ObjectRef>) -> Pieces<'_>;
 }

@@ -18,6 +18,7 @@ use crate::operators::{
     SourceTiming, WindowEnds, operator_label,
 };
 use crate::state::disk::Disks;
+use crate::state::retained::{Owner, RetainedState};
 use crate::state::{Home, Restored, StateError};
 use arrow::datatypes::SchemaRef;
 use holdfast_common::clock::{SharedClock, SharedRandom};
@@ -52,6 +53,8 @@ pub struct Site {
     pub tmp_dir: PathBuf,
     /// Stand in for the backend that a job names, in rehearsals.
     pub disks: Option<Arc<dyn Disks>>,
+    /// State that earlier attempts have left here.
+    pub retained: Arc<RetainedState>,
     /// The waker of the thread that will run a slot of the job.
     pub wakers: BTreeMap<u32, Arc<Waker>>,
     /// Ends the attempt's links.
@@ -124,6 +127,7 @@ pub fn build(d: &Deployment, site: &Site) -> Result<Built, EngineError> {
             tasks.push((slot, builder.task(vertex, slot)?));
         }
     }
+    site.retained.deployed(d.job, d.attempt);
     Ok(Built {
         tasks,
         inbound: builder.inbound,
@@ -400,11 +404,24 @@ impl Builder<'_> {
             }
         }
         let (subtask, groups) = (cell.id.subtask, self.d.graph.max_parallelism);
+        let range = range_of(subtask, groups, vertex.parallelism);
+        let home = Home {
+            owner: Owner {
+                job: self.d.job,
+                attempt: self.d.attempt,
+                uid: node.uid.clone(),
+                groups: range.clone(),
+            },
+            checkpoints: cell.checkpoints.clone(),
+            retained: Some(self.site.retained.clone()),
+            memory_bytes: Arc::default(),
+            ..self.home.clone()
+        };
         let setting = Setting {
             inputs,
             output: &node.schema,
             retractions: &node.retractions,
-            home: &self.home,
+            home: &home,
             world: self.site.world(),
             registry: &*self.site.registry,
             subtask: self.sink_context(vertex, cell, node.uid.clone(), Arc::clone(rejections)),
@@ -417,16 +434,17 @@ impl Builder<'_> {
             BuildError::Operator(e) => EngineError::Invalid(e.to_string()),
         })?;
         if let Some(state) = state.filter(|_| node.spec.is_stateful()) {
-            let range = range_of(subtask, groups, vertex.parallelism);
-            // Large state takes minutes to read, for which a cancelled attempt must not hold the memory.
-            let mut mine =
-                state
-                    .keyed(&node.uid, range.clone())
-                    .map(|piece| match self.site.stop.is_cancelled() {
-                        true => Err(StateError("the attempt was cancelled".to_owned())),
-                        false => piece,
-                    });
+            let check_cancelled = || match self.site.stop.is_cancelled() {
+                true => Err(StateError("the attempt was cancelled".to_owned())),
+                false => Ok(()),
+            };
+            let mut mine = state
+                .keyed(&node.uid, range.clone())
+                .map(|piece| check_cancelled().and(piece));
             let restored = Restored {
+                checkpoint: state.checkpoint,
+                stored: state.stored_table(&node.uid, &range)?,
+                check_cancelled: &check_cancelled,
                 keyed: &mut mine,
                 groups: range.clone(),
                 watermark_ms: state.watermark_ms(subtask, vertex.parallelism),

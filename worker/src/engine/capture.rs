@@ -1,14 +1,28 @@
 //! A task's state at a barrier, captured on its slot thread and written elsewhere. Must not know where it is kept.
-//!
-//! Capturing shares columns, so the first batch after a checkpoint copies those that it changes: a part of the pause lies
-//! there. The benchmark of standstills does not measure it.
 
 use crate::flow::cell::Tally;
 use crate::state::{KeyedCapture, StateError, collect};
-use holdfast_proto::snapshot::{KeyGroupState, OperatorState, SplitState, SubtaskState};
+use holdfast_proto::snapshot::{
+    KeyGroupState, KeyedObject, OperatorState, SplitState, SubtaskState, TableState,
+};
 
 /// Version of a subtask's state as a whole. Its operators have versions of their own for what they write.
 pub const STATE_VERSION: u32 = 1;
+
+/// Version of a state that lists keyed objects. A build that would overlook the list refuses the version.
+const OBJECTS_VERSION: u32 = 2;
+/// Version of a state that lists runs: the newest that this build reads.
+pub const RUNS_VERSION: u32 = 3;
+
+/// Where an operator's keyed state has gone.
+pub enum WrittenKeyed {
+    /// Into the part itself.
+    Pieces(Vec<KeyGroupState>),
+    /// Into keyed objects with pieces.
+    Objects(Vec<KeyedObject>),
+    /// Into runs.
+    Runs(Vec<KeyedObject>, TableState),
+}
 
 /// One operator's part.
 pub struct CapturedOperator {
@@ -40,34 +54,52 @@ impl CapturedState {
     /// # Errors
     /// If a backend cannot be read.
     pub fn write(self) -> Result<SubtaskState, StateError> {
-        self.write_with(|_, capture| collect(Some(capture)))
+        self.write_with(|_, capture| collect(Some(capture)).map(WrittenKeyed::Pieces))
     }
 
-    /// The same, where `keep` reads the keyed state of each uid and answers what of it the message is to hold.
+    /// The same, where `keep` writes the keyed state of each uid.
     ///
     /// # Errors
     /// Those of `keep`.
     pub fn write_with(
         self,
-        mut keep: impl FnMut(&str, KeyedCapture) -> Result<Vec<KeyGroupState>, StateError>,
+        mut keep: impl FnMut(&str, KeyedCapture) -> Result<WrittenKeyed, StateError>,
     ) -> Result<SubtaskState, StateError> {
         let operators = self.operators.into_iter().map(|o| {
+            let written = o.keyed.map(|capture| keep(&o.uid, capture)).transpose()?;
+            let (keyed, objects, table) = match written {
+                None => (Vec::new(), Vec::new(), None),
+                Some(WrittenKeyed::Pieces(pieces)) => (pieces, Vec::new(), None),
+                Some(WrittenKeyed::Objects(objects)) => (Vec::new(), objects, None),
+                Some(WrittenKeyed::Runs(runs, table)) => (Vec::new(), runs, Some(table)),
+            };
+            let of_operator = |object| KeyedObject {
+                uid: o.uid.clone(),
+                ..object
+            };
             Ok(OperatorState {
-                keyed: o.keyed.map_or(Ok(Vec::new()), |capture| keep(&o.uid, capture))?,
+                objects: objects.into_iter().map(of_operator).collect(),
+                keyed,
+                table,
                 uid: o.uid,
                 operator: o.operator.into(),
                 splits: o.splits,
-                objects: Vec::new(),
             })
         });
+        let operators: Vec<OperatorState> = operators.collect::<Result<_, StateError>>()?;
+        let version_of = |operator: &OperatorState| match operator {
+            OperatorState { table: Some(_), .. } => RUNS_VERSION,
+            _ if !operator.objects.is_empty() => OBJECTS_VERSION,
+            _ => STATE_VERSION,
+        };
         Ok(SubtaskState {
-            operators: operators.collect::<Result<_, StateError>>()?,
+            version: operators.iter().map(version_of).max().unwrap_or(STATE_VERSION),
+            operators,
             input_watermarks_ms: self.watermark_ms.into_iter().collect(),
             ended: self.ended,
             notes: self.tally.notes,
             late_records_dropped: self.tally.late,
             bad_records_skipped: self.tally.bad,
-            version: STATE_VERSION,
         })
     }
 }

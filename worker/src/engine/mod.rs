@@ -55,12 +55,13 @@ pub use api::{
     Deployment, EngineConfig, EngineError, EngineEvent, EngineEvents, ErrorHandling, KeyedObjects, Pieces,
     RestoreState, SlotPlace, VertexRestore,
 };
-pub use capture::{CapturedOperator, CapturedState, STATE_VERSION};
+pub use capture::{CapturedOperator, CapturedState, RUNS_VERSION, STATE_VERSION, WrittenKeyed};
 #[cfg(test)]
 pub(crate) use restore::VertexState;
 
 use crate::exchange::{Hub, Peer};
 use crate::flow::cell::{LeaderNews, Mail, TaskCell};
+use crate::state::retained::RetainedState;
 use build::{Built, Site, build};
 use events::EventQueue;
 use holdfast_common::clock::{SharedClock, SharedRandom};
@@ -78,6 +79,9 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
+
+/// For how long the state of an attempt that has ended stays for the next one. A worker does not know whether there will be one.
+const STATE_RETAINED: Duration = Duration::from_secs(30);
 
 /// Handle of the engine; cheap to clone. When the last one is dropped, the slot threads end.
 #[derive(Clone)]
@@ -98,6 +102,7 @@ struct Inner {
     events: EventQueue,
     attempts: Mutex<BTreeMap<(JobId, AttemptId), Attempt>>,
     gone: Arc<Notify>,
+    retained: Arc<RetainedState>,
 }
 
 /// An attempt's tasks here.
@@ -169,6 +174,7 @@ impl Engine {
             events,
             attempts: Mutex::default(),
             gone,
+            retained: Arc::default(),
         };
         Ok((
             Self {
@@ -220,6 +226,7 @@ impl Engine {
             () = stop.cancelled() => Err(EngineError::Invalid("the attempt was cancelled meanwhile".to_owned())),
         };
         if result.is_err() {
+            self.inner.discard_state_later(key.0, key.1);
             stop.cancel();
             self.inner.hub.forget(key.0, key.1);
             self.inner.attempts.lock().remove(&key);
@@ -233,6 +240,7 @@ impl Engine {
         let placed = inner.threads.place(&d.my_slots);
         let site = Site {
             disks: None,
+            retained: inner.retained.clone(),
             incarnation: inner.me.incarnation,
             registry: inner.registry.clone(),
             clock: inner.clock.clone(),
@@ -371,6 +379,7 @@ impl Engine {
             return inner.record("stuck", job, attempt);
         }
         inner.record("stopped", job, attempt);
+        inner.discard_state_later(job, attempt);
         inner.attempts.lock().remove(&(job, attempt));
         for cell in cells.iter().filter(|c| c.status() == TaskStatus::Canceled) {
             inner.events.status(&cell.id, TaskStatus::Canceled, None);
@@ -435,6 +444,21 @@ impl Engine {
         holds
     }
 
+    /// An object of a task's checkpoints was missing or damaged, and its state has been written again.
+    pub fn note_repaired(
+        &self,
+        job: JobId,
+        attempt: AttemptId,
+        vertex: VertexId,
+        subtask: u32,
+        error: String,
+    ) {
+        let now_ms = self.inner.clock.now_ms();
+        self.inner.with_task(job, attempt, vertex, subtask, |cell| {
+            cell.note_repaired(error, now_ms)
+        });
+    }
+
     /// Fails a task from outside, for instance because a prepare job failed: its output would otherwise be lost.
     pub fn fail_task(&self, job: JobId, attempt: AttemptId, vertex: VertexId, subtask: u32, error: String) {
         self.inner
@@ -443,6 +467,14 @@ impl Engine {
 }
 
 impl Inner {
+    fn discard_state_later(&self, job: JobId, attempt: AttemptId) {
+        let retained = self.retained.clone();
+        self.runtime.spawn(async move {
+            tokio::time::sleep(STATE_RETAINED).await;
+            retained.discard_before(job, AttemptId(attempt.0 + 1));
+        });
+    }
+
     /// Puts on record what became of an attempt's tasks: see [`crate::FENCE_TARGET`].
     fn record(&self, what: &str, job: JobId, attempt: AttemptId) {
         tracing::debug!(

@@ -4,19 +4,20 @@
 
 use super::api::{EngineError, KeyedObjects, Pieces, RestoreState, VertexRestore};
 use crate::operators::{GroupTimes, NO_WATERMARK};
-use crate::state::StateError;
+use crate::state::{StateError, StoredTable};
 use holdfast_common::CheckpointId;
 use holdfast_common::keygroup::subtask_of;
 use holdfast_dataflow::graph::Vertex;
-use holdfast_proto::snapshot::{OperatorState, SplitState, SubtaskState};
+use holdfast_proto::snapshot::{KeyedObject, OperatorState, SplitState, SubtaskState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 /// The state of one vertex's former subtasks, as far as a new one may need it.
 #[derive(Debug, Clone, Copy)]
 pub struct VertexState<'a> {
     parts: &'a [(u32, SubtaskState)],
-    objects: Option<&'a dyn KeyedObjects>,
+    objects: Option<&'a Arc<dyn KeyedObjects>>,
     /// The checkpoint.
     pub checkpoint: CheckpointId,
 }
@@ -27,7 +28,7 @@ impl<'a> VertexState<'a> {
     pub fn of(restore: &'a RestoreState, state: &'a VertexRestore) -> Self {
         Self {
             parts: &state.parts,
-            objects: restore.objects.as_deref(),
+            objects: restore.objects.as_ref(),
             checkpoint: restore.checkpoint,
         }
     }
@@ -104,7 +105,7 @@ impl<'a> VertexState<'a> {
             let needed = operator
                 .objects
                 .iter()
-                .filter(|o| o.first_group < end && o.last_group >= start);
+                .filter(|o| o.run.is_none() && o.first_group < end && o.last_group >= start);
             let needed: Vec<_> = needed
                 .map(|keyed| keyed.object.clone().unwrap_or_default())
                 .collect();
@@ -121,6 +122,42 @@ impl<'a> VertexState<'a> {
             piece
                 .as_ref()
                 .map_or(true, |piece| (start..end).contains(&piece.key_group))
+        }))
+    }
+
+    /// An operator's runs that hold some of these key groups, of all former subtasks.
+    ///
+    /// # Errors
+    /// If there are some, and nothing to read them with.
+    pub fn stored_table(
+        &self,
+        uid: &'a str,
+        groups: &Range<u32>,
+    ) -> Result<Option<StoredTable>, EngineError> {
+        let (mut runs, mut tables) = (Vec::new(), Vec::new());
+        for operator in self.operators(uid) {
+            let needed = operator
+                .objects
+                .iter()
+                .filter(|o| o.run.is_some() && o.first_group < groups.end && o.last_group >= groups.start);
+            let before = runs.len();
+            runs.extend(needed.map(|keyed| KeyedObject {
+                first_group: keyed.first_group.max(groups.start),
+                last_group: keyed.last_group.min(groups.end - 1),
+                ..keyed.clone()
+            }));
+            tables.extend(operator.table.clone().filter(|_| runs.len() > before));
+        }
+        if runs.is_empty() {
+            return Ok(None);
+        }
+        let reader = self
+            .objects
+            .ok_or_else(|| EngineError::Restore("its runs were not given".to_owned()))?;
+        Ok(Some(StoredTable {
+            runs,
+            tables,
+            reader: reader.clone(),
         }))
     }
 

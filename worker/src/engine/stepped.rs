@@ -6,6 +6,7 @@ use super::events::EventQueue;
 use super::task::{Progress, Task};
 use crate::flow::cell::Mail;
 use crate::state::disk::Disks;
+use crate::state::retained::RetainedState;
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::connector::ConnectorRegistry;
@@ -30,6 +31,7 @@ impl Stepped {
         world: World,
         disks: Option<Arc<dyn Disks>>,
         restore: Option<RestoreState>,
+        retained: Arc<RetainedState>,
     ) -> Result<Self, EngineError> {
         let (incarnation, events) = (Incarnation(1), EventQueue::default());
         let here = SlotPlace {
@@ -37,7 +39,7 @@ impl Stepped {
             data_addr: String::new(),
         };
         let deployment = Deployment {
-            job: JobId(world.random.next_u128()),
+            job: JobId(1),
             attempt: AttemptId(1),
             plan: String::new(),
             feature_level: holdfast_common::features::FEATURE_LEVEL,
@@ -50,6 +52,7 @@ impl Stepped {
             restore,
         };
         let site = Site {
+            retained,
             incarnation,
             registry,
             clock: world.clock,

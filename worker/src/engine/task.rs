@@ -249,6 +249,7 @@ impl Task {
                 }
                 Mail::Trigger(checkpoint) => self.triggered = self.triggered.max(Some(checkpoint)),
                 Mail::Abort(checkpoint) => {
+                    self.cell.checkpoints.on_abort(checkpoint);
                     self.last = self.last.max(checkpoint);
                     if let Head::Inputs(gate) = &mut self.head {
                         gate.aligner().on_abort(checkpoint);
@@ -300,6 +301,7 @@ impl Task {
             return;
         }
         self.settled = checkpoint;
+        self.cell.checkpoints.on_complete(checkpoint);
         self.chain.settled(checkpoint);
         for dead_letters in &mut self.rejections.dead_letters {
             dead_letters.settled(checkpoint);
@@ -632,6 +634,7 @@ impl Task {
         for dead_letters in &self.rejections.dead_letters {
             dead_letters.check_ready()?;
         }
+        self.cell.checkpoints.on_capture(checkpoint);
         self.count_late();
         let mut operators = Vec::new();
         if let Head::Source(uid, head) = &mut self.head {

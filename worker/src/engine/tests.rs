@@ -117,6 +117,7 @@ impl Sim {
             errors: super::ErrorHandling::default(),
         };
         let site = Site {
+            retained: Arc::default(),
             disks: None,
             incarnation: me,
             registry: self.world.registry(),

@@ -5,11 +5,12 @@ use super::meter::{Meter, Meters, meters};
 pub use super::pace::LeaderNews;
 use super::pace::Pacer;
 use super::waker::Waker;
+use crate::state::CheckpointProgress;
 use holdfast_common::limits::TASK_MAIL_MAX;
 use holdfast_common::{AttemptId, CheckpointId, JobId, VertexId};
 use holdfast_dataflow::connector::{Committable, Wake};
 use holdfast_dataflow::notes::{self, Notes};
-use holdfast_proto::control::{EventTimeReport, HeldRow, TaskReport, TaskStatus};
+use holdfast_proto::control::{EventTimeReport, HeldRow, RepairedObject, TaskReport, TaskStatus};
 use holdfast_proto::snapshot::{Note, SubtaskState};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -141,6 +142,8 @@ pub struct TaskCell {
     pub counters: Counters,
     /// Those of each operator.
     pub meters: Meters,
+    /// What its tables know of its checkpoints.
+    pub checkpoints: Arc<CheckpointProgress>,
     /// Rings the task's slot.
     pub waker: Arc<Waker>,
     started_ms: u64,
@@ -152,6 +155,7 @@ pub struct TaskCell {
     mail: Mutex<VecDeque<Mail>>,
     has_mail: AtomicBool,
     held_row: Mutex<Option<HeldRow>>,
+    repaired: Mutex<Option<RepairedObject>>,
 }
 
 impl TaskCell {
@@ -164,6 +168,7 @@ impl TaskCell {
             id,
             counters,
             meters: meters(operators),
+            checkpoints: Arc::default(),
             waker,
             started_ms: now_ms,
             pacer: Pacer::new(now_ms, is_sink),
@@ -173,6 +178,7 @@ impl TaskCell {
             mail: Mutex::new(VecDeque::new()),
             has_mail: AtomicBool::new(false),
             held_row: Mutex::new(None),
+            repaired: Mutex::new(None),
         }
     }
 
@@ -250,6 +256,13 @@ impl TaskCell {
         });
     }
 
+    /// An object of the task's checkpoints was missing or damaged, and its state has been written again.
+    pub fn note_repaired(&self, error: String, at_ms: u64) {
+        let what = "objects in snapshot storage that were missing or damaged, and were written again";
+        self.counters.notes.tell(what, 1, || error.clone());
+        *self.repaired.lock() = Some(RepairedObject { error, at_ms });
+    }
+
     /// Whether the task's sink holds a rejected row.
     #[must_use]
     pub fn holds_row(&self) -> bool {
@@ -286,6 +299,7 @@ impl TaskCell {
             notes,
             pace: None,
             held_row: self.held_row.lock().clone(),
+            repaired: self.repaired.lock().clone(),
             event_time: c.event_time.lock().clone(),
             operators: self.meters.iter().map(Meter::report).collect(),
         })

@@ -2,6 +2,7 @@
 //! are the real ones; tables are texts ([`tables`]), and a seed decides which task is next.
 
 mod example;
+pub mod objects;
 pub mod tables;
 
 pub use example::Example;
@@ -10,6 +11,7 @@ use crate::engine::stepped::Stepped;
 use crate::engine::{CapturedState, EngineEvent, RestoreState, VertexRestore};
 use crate::flow::cell::Mail;
 use crate::state::disk::{Disks, Pretended};
+use crate::state::retained::RetainedState;
 use holdfast_common::clock::{Clock, Random};
 use holdfast_common::config::Configuration;
 use holdfast_common::keygroup::key_hash;
@@ -18,6 +20,7 @@ use holdfast_dataflow::connector::Committable;
 use holdfast_dataflow::expr::World;
 use holdfast_dataflow::notes::Note;
 use holdfast_proto::control::TaskStatus;
+use objects::InMemoryObjects;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Arc;
@@ -67,6 +70,9 @@ pub struct Rehearsal {
     captured: Vec<(VertexId, u32, CapturedState)>,
     prepared: Vec<Committable>,
     completed: Option<RestoreState>,
+    objects: Arc<InMemoryObjects>,
+    /// What earlier attempts have left on the worker.
+    retained: Arc<RetainedState>,
     /// What sinks wrote before the barrier of the last complete checkpoint, a change a line.
     committed: Vec<String>,
 }
@@ -88,6 +94,8 @@ impl Rehearsal {
             captured: Vec::new(),
             prepared: Vec::new(),
             completed: None,
+            objects: Arc::default(),
+            retained: Arc::default(),
             committed: Vec::new(),
         }
     }
@@ -102,11 +110,15 @@ impl Rehearsal {
         self.clock.0.fetch_add(millis, Ordering::Relaxed);
     }
 
-    /// Kills the attempt that runs, and starts one from the last complete checkpoint.
+    /// Kills the attempt that runs, and starts one from the last complete checkpoint: on the same worker or, as the seed
+    /// decides, on another one.
     pub fn start(&mut self, parallelism: usize, backend: Backend) -> Result<(), Failure> {
         (self.attempt, self.finished) = (None, 0);
         self.captured.clear();
         self.prepared.clear();
+        if self.roll(3) == 0 {
+            self.retained = Arc::default();
+        }
         let (name, disks) = match backend {
             Backend::Named(name) => (name, None),
             Backend::Pretended(bytes) => ("hashmap", Some(Arc::new(Pretended(bytes)) as Arc<dyn Disks>)),
@@ -125,7 +137,14 @@ impl Rehearsal {
             clock: self.clock.clone(),
             random: self.dice.clone(),
         };
-        self.attempt = Some(Stepped::start(graph, Arc::new(registry), world, disks, restore)?);
+        self.attempt = Some(Stepped::start(
+            graph,
+            Arc::new(registry),
+            world,
+            disks,
+            restore,
+            self.retained.clone(),
+        )?);
         Ok(())
     }
 
@@ -206,16 +225,21 @@ impl Rehearsal {
         // State is written while its tasks change it, as on a worker.
         (0..self.roll(20)).try_for_each(|_| self.step())?;
         let mut vertices: BTreeMap<VertexId, VertexRestore> = BTreeMap::new();
-        for (vertex, subtask, state) in self.captured.drain(..) {
+        for (vertex, subtask, state) in std::mem::take(&mut self.captured) {
+            // As a rule in runs, however small the state is.
+            let inline_bytes_max = if self.roll(8) == 0 { usize::MAX } else { 0 };
             let parts = vertices.entry(vertex).or_default();
             parts.old_parallelism += 1;
-            parts.parts.push((subtask, state.write()?));
+            parts
+                .parts
+                .push((subtask, self.objects.write(state, inline_bytes_max)?));
         }
-        self.completed = Some(RestoreState {
+        let completed = self.completed.insert(RestoreState {
             checkpoint,
             vertices,
-            objects: None,
+            objects: Some(self.objects.clone()),
         });
+        self.objects.collect(completed)?;
         for committable in self.prepared.drain(..) {
             self.committed
                 .extend(String::from_utf8(committable.data)?.lines().map(str::to_owned));
@@ -248,17 +272,21 @@ impl Rehearsal {
         Ok(self.committed)
     }
 
-    /// Runs a script to its end. It is killed three times after a checkpoint, and goes on with another parallelism and another
-    /// of these backends.
+    /// Runs a script to its end. It is killed again and again, some steps after a checkpoint, and goes on either as it was or
+    /// with another parallelism and another of these backends.
     pub fn with_restores(script: &str, seed: u64, backends: &[Backend]) -> Result<Vec<String>, Failure> {
         let mut job = Self::new(script, seed);
         for attempt in 0..4 {
-            job.start(
+            let (parallelism, backend) = (
                 1 + (seed as usize + attempt) % 3,
                 backends[job.roll(backends.len())],
-            )?;
-            (0..job.roll(25)).try_for_each(|_| job.step())?;
-            job.checkpoint()?;
+            );
+            for _ in 0..1 + job.roll(2) {
+                job.start(parallelism, backend)?;
+                (0..job.roll(25)).try_for_each(|_| job.step())?;
+                job.checkpoint()?;
+                (0..job.roll(10)).try_for_each(|_| job.step())?;
+            }
         }
         job.finish()
     }

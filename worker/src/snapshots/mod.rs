@@ -7,14 +7,14 @@
 //!
 //! The *part* of a subtask holds its splits, its event time and small keyed state. Large keyed state lies in *keyed objects*,
 //! each with a range of one operator's key groups. The part lists them for a restore, the manifest for the collector.
+//! From feature level 3 on, a table's keyed objects are runs ([`crate::state::runs`]), of which a checkpoint writes only those
+//! with changes. `verify.rs` checks the objects that are named again.
 
 mod cut;
 pub mod read;
 pub mod reuse;
+mod verify;
 pub mod write;
 
 #[cfg(test)]
 mod tests;
-
-/// Version of a part that lists keyed objects. A build that would overlook the list refuses the version.
-const LISTING_VERSION: u32 = 2;

@@ -3,8 +3,9 @@
 //!
 //! State is found by operators' uids alone. Another version may have chained them into other vertices.
 
-use super::LISTING_VERSION;
 use crate::state::StateError;
+use crate::state::runs::{Loading, ObjectReader, RangeRequest};
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_common::inject::{self, points};
 use holdfast_common::{CheckpointId, VertexId};
@@ -18,12 +19,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-use crate::engine::{KeyedObjects, Pieces, RestoreState, VertexRestore};
+use crate::engine::{KeyedObjects, Pieces, RUNS_VERSION, RestoreState, VertexRestore};
 
 /// Parts read at the same time: enough to hide a store's latency, few enough for its connections.
 const PARTS_AT_ONCE: usize = 8;
 /// Keyed objects that are read ahead of the task that is built.
 const OBJECTS_AT_ONCE: usize = 4;
+
+/// Objects of which ranges are read at the same time.
+const RANGE_READS_AT_ONCE: usize = 16;
 
 /// Why a checkpoint was not read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -59,8 +63,9 @@ pub struct StoredObjects {
     store: SnapshotStore,
     runtime: Handle,
     /// By path, what was read in advance.
-    loaded: Mutex<BTreeMap<String, Result<KeyedPieces, RestoreError>>>,
+    loaded: Mutex<BTreeMap<String, Result<Bytes, RestoreError>>>,
     failure: Mutex<Option<RestoreError>>,
+    damaged_paths: Mutex<BTreeSet<String>>,
 }
 
 impl StoredObjects {
@@ -72,6 +77,7 @@ impl StoredObjects {
             runtime: Handle::current(),
             loaded: Mutex::default(),
             failure: Mutex::default(),
+            damaged_paths: Mutex::default(),
         }
     }
 
@@ -79,6 +85,36 @@ impl StoredObjects {
     #[must_use]
     pub fn failure(&self) -> Option<RestoreError> {
         self.failure.lock().clone()
+    }
+
+    /// The runs that were found missing or damaged.
+    #[must_use]
+    pub fn damaged_paths(&self) -> BTreeSet<String> {
+        self.damaged_paths.lock().clone()
+    }
+
+    fn failed(&self, path: &str, error: RestoreError) -> StateError {
+        if error.damaged {
+            self.damaged_paths.lock().insert(path.to_owned());
+        }
+        let text = StateError(error.reason.clone());
+        self.failure.lock().get_or_insert(error);
+        text
+    }
+
+    async fn ranges(&self, (object, ranges): &RangeRequest<'_>) -> Result<Vec<Bytes>, RestoreError> {
+        let loaded = self.loaded.lock().get(&object.path).cloned();
+        if let Some(body) = loaded.transpose()? {
+            return Ok(ranges
+                .iter()
+                .map(|range| body.slice(range.start as usize..range.end as usize))
+                .collect());
+        }
+        let (store, object, ranges) = (self.store.clone(), ObjectRef::clone(object), ranges.clone());
+        let read = self
+            .runtime
+            .spawn(async move { store.get_ranges(&object, &ranges).await });
+        Ok(read.await.map_err(broke_off)??)
     }
 
     /// A simulator builds tasks on the thread that would have to read for them.
@@ -91,8 +127,39 @@ impl StoredObjects {
             .filter_map(|keyed| keyed.object.clone())
             .collect::<Vec<_>>()
         {
-            let pieces = fetch_message(&self.store, &object).await;
-            self.loaded.lock().insert(object.path, pieces);
+            let body = self.store.get(&object).await.map_err(RestoreError::from);
+            self.loaded.lock().insert(object.path, body);
+        }
+    }
+}
+
+fn broke_off(error: tokio::task::JoinError) -> RestoreError {
+    RestoreError::misfit(format!("reading an object broke off: {error}"))
+}
+
+impl ObjectReader for StoredObjects {
+    fn read_ranges(&self, requests: &[RangeRequest<'_>]) -> Result<Vec<Vec<Bytes>>, StateError> {
+        let reads = stream::iter(requests).map(|request| async move {
+            self.ranges(request)
+                .await
+                .map_err(|error| self.failed(&request.0.path, error))
+        });
+        futures::executor::block_on(reads.buffered(RANGE_READS_AT_ONCE).try_collect())
+    }
+
+    fn damaged(&self, object: &ObjectRef, reason: &str) -> StateError {
+        let error = StorageError::Damaged {
+            path: object.path.clone(),
+            reason: reason.to_owned(),
+        };
+        self.failed(&object.path, error.into())
+    }
+
+    fn loading(&self) -> Loading {
+        match self.store.is_local() {
+            _ if holdfast_runtime::is_simulated() => Loading::Stepwise,
+            true => Loading::Background,
+            false => Loading::Eager,
         }
     }
 }
@@ -102,14 +169,13 @@ impl KeyedObjects for StoredObjects {
         let reads = stream::iter(objects).map(move |object| async move {
             let loaded = self.loaded.lock().get(&object.path).cloned();
             if let Some(loaded) = loaded {
-                return loaded;
+                return decode(&object, loaded?);
             }
             let store = self.store.clone();
             let read = self
                 .runtime
                 .spawn(async move { fetch_message::<KeyedPieces>(&store, &object).await });
-            read.await
-                .map_err(|error| RestoreError::misfit(format!("reading an object broke off: {error}")))?
+            read.await.map_err(broke_off)?
         });
         let objects = futures::executor::block_on_stream(Box::pin(reads.buffered(OBJECTS_AT_ONCE)));
         Box::new(objects.flat_map(|object| match object {
@@ -246,7 +312,11 @@ async fn fetch_message<M: Message + Default>(
     store: &SnapshotStore,
     object: &ObjectRef,
 ) -> Result<M, RestoreError> {
-    M::decode(store.get(object).await?).map_err(|error| RestoreError {
+    decode(object, store.get(object).await?)
+}
+
+fn decode<M: Message + Default>(object: &ObjectRef, body: Bytes) -> Result<M, RestoreError> {
+    M::decode(body).map_err(|error| RestoreError {
         reason: format!("object '{}' is damaged: {error}", object.path),
         damaged: true,
     })
@@ -258,9 +328,9 @@ async fn fetch_part(
     object: ObjectRef,
 ) -> Result<(u32, SubtaskState), RestoreError> {
     let state: SubtaskState = fetch_message(store, &object).await?;
-    if state.version > LISTING_VERSION {
+    if state.version > RUNS_VERSION {
         return Err(RestoreError::misfit(format!(
-            "object '{}' has state of version {}, and this build reads up to {LISTING_VERSION}; use the release that wrote it",
+            "object '{}' has state of version {}, and this build reads up to {RUNS_VERSION}; use the release that wrote it",
             object.path, state.version
         )));
     }

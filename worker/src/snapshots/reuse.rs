@@ -49,6 +49,11 @@ impl Reusable {
         }
     }
 
+    /// The objects of the newest snapshot.
+    pub(super) fn named(&self) -> impl Iterator<Item = &ObjectRef> {
+        self.last.1.iter().filter_map(|(_, keyed)| keyed.object.as_ref())
+    }
+
     /// The checkpoint is complete.
     pub fn settled(&mut self, checkpoint: CheckpointId) {
         if checkpoint == self.last.0 {

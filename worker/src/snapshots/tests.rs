@@ -50,14 +50,14 @@ impl Task {
         let pieces = pieces.to_vec();
         let operator = CapturedOperator {
             uid: "op".to_owned(),
-            keyed: Some(Box::new(move |write| {
+            keyed: Some(crate::state::KeyedCapture::Pieces(Box::new(move |write| {
                 pieces
                     .into_iter()
                     .try_for_each(|piece| match piece.table.is_empty() {
                         true => Err(StateError("the disk is broken".to_owned())),
                         false => write(piece),
                     })
-            })),
+            }))),
             operator: Vec::new(),
             splits: Vec::new(),
         };

@@ -1,24 +1,29 @@
 //! Writes a task's captured state. A thread for blocking work reads the state and makes objects of it, while those before
 //! are uploaded: memory holds a few objects, however large the state is. The part is written last.
 
-use super::LISTING_VERSION;
 use super::cut::{Cutter, OBJECT_BYTES};
+use super::read::StoredObjects;
 use super::reuse::{Digest, Reusable, digest};
-use crate::engine::CapturedState;
+use super::verify::Verifier;
+use crate::engine::{CapturedState, WrittenKeyed};
+use crate::state::capture::TableCapture;
+use crate::state::runs::ObjectReader;
+use crate::state::runs::write::{RunSink, write_runs};
 use crate::state::{KeyedCapture, StateError, collect};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use holdfast_common::config::{ConfigError, Configuration, options};
-use holdfast_common::features::KEYED_OBJECTS;
+use holdfast_common::features::{INCREMENTAL_RUNS, KEYED_OBJECTS};
 use holdfast_common::inject::{self, points};
 use holdfast_common::limits::KEYED_OBJECTS_TASK_MAX;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, VertexId, layout};
-use holdfast_proto::snapshot::{KeyGroupState, KeyedObject, KeyedPieces, ObjectRef, SubtaskState};
+use holdfast_proto::snapshot::{KeyGroupState, KeyedObject, KeyedPieces, ObjectRef};
 use holdfast_storage::SnapshotStore;
 use parking_lot::Mutex;
 use prost::Message;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::sync::Arc;
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -51,6 +56,8 @@ pub struct Written {
     pub part: Option<ObjectRef>,
     /// The objects that the part lists.
     pub keyed: Vec<KeyedObject>,
+    /// What was wrong with objects of the last checkpoint, which this one has written anew.
+    pub damage: Vec<String>,
 }
 
 impl Written {
@@ -62,13 +69,23 @@ impl Written {
     }
 }
 
-/// Writes the snapshots of one attempt's tasks on this worker. By default each is one part.
-#[derive(Debug, Default)]
-pub struct SnapshotWriter {
+/// How an attempt's state is stored. By default a task's is one part.
+#[derive(Debug, Clone, Copy, Default)]
+struct Format {
     /// An operator's keyed state beyond this goes into keyed objects; `None` while the cluster has builds without them.
     inline_bytes_max: Option<usize>,
+    /// Those of tables are runs.
+    has_runs: bool,
+    /// Objects of earlier checkpoints are named again.
     reuses: bool,
+}
+
+/// Writes the snapshots of one attempt's tasks on this worker.
+#[derive(Debug, Default)]
+pub struct SnapshotWriter {
+    format: Format,
     tasks: Mutex<BTreeMap<(VertexId, u32), Reusable>>,
+    verifiers: Mutex<BTreeMap<(VertexId, u32), Arc<Verifier>>>,
 }
 
 impl SnapshotWriter {
@@ -82,18 +99,22 @@ impl SnapshotWriter {
             .0
             .try_into()
             .unwrap_or(usize::MAX);
-        Ok(Self {
+        let format = Format {
             inline_bytes_max: (feature_level >= KEYED_OBJECTS).then_some(inline_bytes_max),
+            has_runs: feature_level >= INCREMENTAL_RUNS,
             reuses: settings
                 .get_optional(&options::CHECKPOINT_INCREMENTAL)?
                 .unwrap_or(true),
-            tasks: Mutex::default(),
+        };
+        Ok(Self {
+            format,
+            ..Self::default()
         })
     }
 
     /// The checkpoint is complete, so later ones may name its objects.
     pub fn settled(&self, checkpoint: CheckpointId) {
-        if self.reuses {
+        if self.format.reuses {
             self.tasks
                 .lock()
                 .values_mut()
@@ -143,37 +164,64 @@ impl SnapshotWriter {
         } else {
             1
         };
+        let reusable = self.tasks.lock().get(&task).cloned().unwrap_or_default();
+        let verifier = self.verifiers.lock().entry(task).or_default().clone();
+        let damage = match self.format.reuses {
+            true => verifier.verify(store, reusable.named()).await,
+            false => Vec::new(),
+        };
+        let reader = (!holdfast_runtime::is_simulated()).then(|| Arc::new(StoredObjects::new(store.clone())));
         let (to, made) = mpsc::channel(room);
         let mut maker = Maker {
-            inline_bytes_max: self.inline_bytes_max,
-            reusable: self.tasks.lock().get(&task).cloned().unwrap_or_default(),
+            part: path.clone(),
+            format: self.format,
+            reusable,
+            damaged: verifier.damaged(),
+            reader: reader.clone(),
+            digests: BTreeMap::new(),
             count: 0,
             to,
         };
         let making = off_thread(move || {
             inject::point(points::WORKER_UPLOAD_BEFORE).map_err(not_stored)?;
-            state
-                .write_with(|uid, capture| maker.take(uid, capture))
-                .map_err(not_stored)
+            let state = state.write_with(|uid, capture| maker.take(uid, capture));
+            Ok((state.map_err(not_stored)?, maker.digests))
         });
-        let uploads = ReceiverStream::new(made)
-            .enumerate()
-            .map(|(number, made)| made.store(store, layout::keyed(&path, number)))
-            .buffered(UPLOADS_AT_ONCE);
-        // Uploads come first: when they fail, the maker only learns that nobody listens.
-        let (objects, state): (Vec<_>, _) = futures::future::try_join(uploads.try_collect(), making).await?;
-        let keyed: Vec<KeyedObject> = objects.iter().map(|(_, keyed)| keyed.clone()).collect();
-        let state = with_list(state, &keyed);
+        let upload = |Made { path, body }| async move {
+            store.put_new(&path, body).await.map(drop).map_err(not_stored)
+        };
+        let uploads = ReceiverStream::new(made).map(upload).buffered(UPLOADS_AT_ONCE);
+        // Uploads come first: when they fail, the maker only learns that its receiver is gone.
+        let uploaded = futures::future::try_join(uploads.try_collect::<()>(), making).await;
+        verifier.add_damaged(reader.iter().flat_map(|reader| reader.damaged_paths()));
+        let ((), (state, digests)) = uploaded?;
+        let keyed: Vec<KeyedObject> = state
+            .operators
+            .iter()
+            .flat_map(|operator| operator.objects.clone())
+            .collect();
+        check_count(keyed.len()).map_err(not_stored)?;
         let body = off_thread(move || Ok(Bytes::from(state.encode_to_vec()))).await?;
         let part = store.put_new(&path, body).await.map_err(not_stored)?;
+        // A run is never found by its content.
+        let digest_of = |keyed: &KeyedObject| {
+            keyed
+                .object
+                .as_ref()
+                .and_then(|object| digests.get(&object.path).copied())
+        };
+        let objects = keyed
+            .iter()
+            .map(|keyed| (digest_of(keyed).unwrap_or_default(), keyed.clone()));
         self.tasks
             .lock()
             .entry(task)
             .or_default()
-            .acknowledge(origin.checkpoint, objects);
+            .acknowledge(origin.checkpoint, objects.collect());
         Ok(Written {
             part: Some(part),
             keyed,
+            damage,
         })
     }
 }
@@ -191,81 +239,130 @@ pub fn not_stored(reason: impl Display) -> String {
     format!("its state could not be stored: {reason}")
 }
 
-fn with_list(mut state: SubtaskState, keyed: &[KeyedObject]) -> SubtaskState {
-    for operator in &mut state.operators {
-        operator.objects = keyed
-            .iter()
-            .filter(|keyed| keyed.uid == operator.uid)
-            .cloned()
-            .collect();
-    }
-    if !keyed.is_empty() {
-        state.version = LISTING_VERSION;
-    }
-    state
-}
-
 /// A keyed object on its way.
 struct Made {
-    digest: Digest,
-    /// Names an object already if storage has the content.
-    keyed: KeyedObject,
+    path: String,
     body: Bytes,
-}
-
-impl Made {
-    async fn store(mut self, store: &SnapshotStore, path: String) -> Result<(Digest, KeyedObject), String> {
-        if self.keyed.object.is_none() {
-            self.keyed.object = Some(store.put_new(&path, self.body).await.map_err(not_stored)?);
-        }
-        Ok((self.digest, self.keyed))
-    }
 }
 
 /// Makes a task's keyed objects.
 struct Maker {
-    inline_bytes_max: Option<usize>,
+    /// The part's path.
+    part: String,
+    format: Format,
     reusable: Reusable,
+    /// Objects that must not be named again.
+    damaged: BTreeSet<String>,
+    reader: Option<Arc<StoredObjects>>,
+    /// By path, the digests of the objects that hold pieces.
+    digests: BTreeMap<String, Digest>,
     count: usize,
     to: mpsc::Sender<Made>,
 }
 
 impl Maker {
-    /// Reads an operator's keyed state. The answer is what stays in the part: all of it, or nothing.
-    fn take(&mut self, uid: &str, capture: KeyedCapture) -> Result<Vec<KeyGroupState>, StateError> {
-        let Some(inline_bytes_max) = self.inline_bytes_max else {
-            return collect(Some(capture));
+    /// Writes an operator's keyed state.
+    fn take(&mut self, uid: &str, capture: KeyedCapture) -> Result<WrittenKeyed, StateError> {
+        let Some(inline_bytes_max) = self.format.inline_bytes_max else {
+            return collect(Some(capture)).map(WrittenKeyed::Pieces);
+        };
+        let capture = match capture {
+            KeyedCapture::Table(table) if self.format.has_runs => {
+                return write_table(*table, inline_bytes_max, self);
+            }
+            other => other,
         };
         let mut cutter = Cutter::new(OBJECT_BYTES, &self.reusable.last_of(uid));
-        capture(&mut |piece| cutter.push(piece).map_or(Ok(()), |pieces| self.send(uid, pieces)))?;
+        let mut objects = Vec::new();
+        capture.write_pieces(&mut |piece| {
+            objects.extend(
+                cutter
+                    .push(piece)
+                    .map(|pieces| self.put_pieces(pieces))
+                    .transpose()?,
+            );
+            Ok(())
+        })?;
         if cutter.is_within(inline_bytes_max) {
-            return Ok(cutter.rest());
+            return Ok(WrittenKeyed::Pieces(cutter.rest()));
         }
-        self.send(uid, cutter.rest()).map(|()| Vec::new())
+        objects.push(self.put_pieces(cutter.rest())?);
+        Ok(WrittenKeyed::Objects(objects))
     }
 
-    fn send(&mut self, uid: &str, pieces: Vec<KeyGroupState>) -> Result<(), StateError> {
-        self.count += 1;
-        if self.count > KEYED_OBJECTS_TASK_MAX {
-            return Err(StateError(format!(
-                "it fills more than the {KEYED_OBJECTS_TASK_MAX} objects that one task may have; run the job with a greater \
-                 parallelism.default"
-            )));
-        }
+    fn put_pieces(&mut self, pieces: Vec<KeyGroupState>) -> Result<KeyedObject, StateError> {
         let groups = || pieces.iter().map(|piece| piece.key_group);
         let (first_group, last_group) = (groups().min().unwrap_or(0), groups().max().unwrap_or(0));
         let body = Bytes::from(KeyedPieces { pieces }.encode_to_vec());
         let digest = digest(&body);
-        let keyed = KeyedObject {
-            object: self.reusable.find(digest).cloned(),
-            uid: uid.to_owned(),
+        let object = match self
+            .reusable
+            .find(digest)
+            .filter(|object| self.may_reuse(&object.path))
+        {
+            Some(object) => object.clone(),
+            None => self.put(body)?,
+        };
+        self.digests.insert(object.path.clone(), digest);
+        Ok(KeyedObject {
+            object: Some(object),
             first_group,
             last_group,
+            ..KeyedObject::default()
+        })
+    }
+}
+
+impl RunSink for Maker {
+    fn put(&mut self, body: Bytes) -> Result<ObjectRef, StateError> {
+        check_count(self.count + 1)?;
+        let object = ObjectRef {
+            path: layout::keyed(&self.part, self.count),
+            size: body.len() as u64,
+            crc32c: crc32c::crc32c(&body),
         };
-        let is_heard = match self.to.try_send(Made { digest, keyed, body }) {
+        self.count += 1;
+        let path = object.path.clone();
+        let is_heard = match self.to.try_send(Made { path, body }) {
             Err(TrySendError::Full(made)) => self.to.blocking_send(made).is_ok(),
             sent => sent.is_ok(),
         };
-        is_heard.then_some(()).ok_or_else(|| StateError(OVER.to_owned()))
+        is_heard
+            .then_some(object)
+            .ok_or_else(|| StateError(OVER.to_owned()))
     }
+
+    fn may_reuse(&self, path: &str) -> bool {
+        self.format.reuses && !self.damaged.contains(path)
+    }
+
+    fn reader(&self) -> Option<Arc<dyn ObjectReader>> {
+        Some(self.reader.clone()?)
+    }
+}
+
+/// Writes a table as runs, or as pieces for the part if those take `inline_bytes_max` at most.
+///
+/// # Errors
+/// If the state backend or the storage fails.
+pub fn write_table(
+    mut table: TableCapture,
+    inline_bytes_max: usize,
+    sink: &mut dyn RunSink,
+) -> Result<WrittenKeyed, StateError> {
+    if let Some(pieces) = table.small_pieces(inline_bytes_max)? {
+        return Ok(WrittenKeyed::Pieces(pieces));
+    }
+    let state = table.table_state();
+    Ok(WrittenKeyed::Runs(write_runs(table, sink)?, state))
+}
+
+fn check_count(objects: usize) -> Result<(), StateError> {
+    if objects <= KEYED_OBJECTS_TASK_MAX {
+        return Ok(());
+    }
+    Err(StateError(format!(
+        "it fills more than the {KEYED_OBJECTS_TASK_MAX} objects that one task may have; run the job with a greater \
+         parallelism.default"
+    )))
 }

@@ -11,8 +11,9 @@ pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<bool, StateError>
 /// Takes the place of a key that was asked for, and its value.
 pub type Found<'a> = &'a mut dyn FnMut(usize, &[u8]) -> Result<(), StateError>;
 
-/// A disk's content at one moment. It is visited once, in the order of keys, on a thread for blocking work.
-pub type Frozen = Box<dyn FnOnce(Visit<'_>) -> Result<(), StateError> + Send>;
+/// A disk's content at one moment, read on a thread for blocking work. A call visits the keys from its first argument on and
+/// before its second, in their order.
+pub type Frozen = Box<dyn FnMut(&[u8], Option<&[u8]>, Visit<'_>) -> Result<(), StateError> + Send>;
 
 /// Makes disks.
 pub trait Disks: Send + Sync {
@@ -97,6 +98,10 @@ impl Disk for PretendedDisk {
 
     fn freeze(&mut self) -> Result<Frozen, StateError> {
         let values = self.values.clone();
-        Ok(Box::new(move |visit| visit_from(&values, &[], visit)))
+        Ok(Box::new(move |first, end, visit| {
+            visit_from(&values, first, &mut |key, value| {
+                Ok(end.is_none_or(|end| key < end) && visit(key, value)?)
+            })
+        }))
     }
 }

@@ -1,4 +1,4 @@
-//! Chooses the large values that stay in memory when a table over a disk runs short of it. A value is written and loaded as a
+//! Chooses the large values that stay in memory when a table's working set is full. A value is written and loaded as a
 //! whole, so a hot key would otherwise cost its whole state with every batch.
 
 use super::table::Slot;
@@ -123,8 +123,8 @@ mod tests {
     #[test]
     fn a_large_value_stays_in_memory_until_it_is_no_longer_used() {
         let home = Home {
-            groups: 8,
             disks: Some(Arc::new(Pretended(0))),
+            ..Home::of(&holdfast_common::config::Configuration::new(), 8).unwrap()
         };
         let mut table = Table::new("test", &home, None).unwrap();
         append(&mut table, 0, 100_000);

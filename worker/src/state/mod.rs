@@ -2,22 +2,40 @@
 //! and restored. Must not know tasks, channels or connectors.
 
 pub mod bytes;
+pub mod capture;
 pub mod disk;
 mod hot;
+mod layers;
+mod overflow;
 mod pages;
+mod record;
+mod restore;
+pub mod retained;
 #[cfg(feature = "rocksdb")]
 mod rocksdb;
+pub mod runs;
 pub mod scratch;
+mod segment;
 pub mod sequenced;
 pub mod sorted;
+mod store;
 pub mod table;
+#[cfg(test)]
+mod table_tests;
+mod timers;
+mod working_set;
 
+use capture::TableCapture;
 use disk::{Disk, Disks};
+use holdfast_common::CheckpointId;
 use holdfast_common::config::{ConfigError, Configuration, options};
-use holdfast_proto::snapshot::KeyGroupState;
+use holdfast_proto::snapshot::{KeyGroupState, KeyedObject, TableState};
+use retained::{Owner, RetainedState};
+use runs::ObjectReader;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Why state cannot be read, or a column cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -36,13 +54,60 @@ impl From<ConfigError> for StateError {
     }
 }
 
-/// The state backend of one attempt on one worker.
+/// What a task has heard of its checkpoints, for its tables.
+#[derive(Debug, Default)]
+pub struct CheckpointProgress {
+    capturing: AtomicU64,
+    completed: AtomicU64,
+    aborted: AtomicU64,
+}
+
+impl CheckpointProgress {
+    /// The task is about to capture its state for this checkpoint.
+    pub fn on_capture(&self, checkpoint: CheckpointId) {
+        self.capturing.store(checkpoint.0, Ordering::Relaxed);
+    }
+
+    /// The checkpoint is complete in the log.
+    pub fn on_complete(&self, checkpoint: CheckpointId) {
+        self.completed.store(checkpoint.0, Ordering::Relaxed);
+    }
+
+    /// The checkpoint will never complete.
+    pub fn on_abort(&self, checkpoint: CheckpointId) {
+        self.aborted.store(checkpoint.0, Ordering::Relaxed);
+    }
+
+    fn capturing(&self) -> CheckpointId {
+        CheckpointId(self.capturing.load(Ordering::Relaxed))
+    }
+
+    fn completed(&self) -> CheckpointId {
+        CheckpointId(self.completed.load(Ordering::Relaxed))
+    }
+
+    fn aborted(&self) -> CheckpointId {
+        CheckpointId(self.aborted.load(Ordering::Relaxed))
+    }
+}
+
+/// The state backend of one subtask of an operator.
 #[derive(Clone)]
 pub struct Home {
     /// The job's number of key groups.
     pub groups: u32,
     /// Where state goes that memory does not hold; `None` for `hashmap`, where memory holds all.
     pub disks: Option<Arc<dyn Disks>>,
+    /// Checkpoints name the runs of earlier ones, so a restored checkpoint stays while it is being loaded.
+    pub is_incremental: bool,
+    /// Whose state it is.
+    pub owner: Owner,
+    /// Of the operator's task.
+    pub checkpoints: Arc<CheckpointProgress>,
+    /// Where state stays when the attempt ends; `None` frees it.
+    pub retained: Option<Arc<RetainedState>>,
+    /// The memory that the operator's state takes, which the operator keeps up to date.
+    pub memory_bytes: Arc<AtomicU64>,
 }
 
 /// Lets this process's configuration take the backends that this build has. Comes before any is read.
@@ -53,7 +118,7 @@ pub fn admit_backends() {
 }
 
 impl Home {
-    /// The backend that `state.backend.type` names.
+    /// The backend that `state.backend.type` names, for a subtask that has all key groups.
     ///
     /// # Errors
     /// If this build does not have it.
@@ -64,7 +129,20 @@ impl Home {
             "rocksdb" => Some(Arc::new(rocksdb::RocksDisks::of(settings)?)),
             other => return Err(StateError(format!("this worker has no state backend '{other}'"))),
         };
-        Ok(Self { groups, disks })
+        Ok(Self {
+            groups,
+            disks,
+            is_incremental: settings
+                .get_optional(&options::CHECKPOINT_INCREMENTAL)?
+                .unwrap_or(true),
+            owner: Owner {
+                groups: 0..groups,
+                ..Owner::default()
+            },
+            checkpoints: Arc::default(),
+            retained: None,
+            memory_bytes: Arc::default(),
+        })
     }
 
     /// An empty disk for one table, if the backend has any.
@@ -79,8 +157,29 @@ impl Home {
 /// Takes the pieces of captured state. They come in the order of their key groups, and a key group may have several.
 pub type WritePiece<'a> = &'a mut dyn FnMut(KeyGroupState) -> Result<(), StateError>;
 
-/// Keyed state that was captured, and is yet to be written: runs on a thread for blocking work.
-pub type KeyedCapture = Box<dyn FnOnce(WritePiece<'_>) -> Result<(), StateError> + Send>;
+/// Writes all of an operator's keyed state as pieces.
+pub type PiecesCapture = Box<dyn FnOnce(WritePiece<'_>) -> Result<(), StateError> + Send>;
+
+/// Keyed state that was captured, and is yet to be written on a thread for blocking work.
+pub enum KeyedCapture {
+    /// State that can only be written whole.
+    Pieces(PiecesCapture),
+    /// A table, which knows what has changed.
+    Table(Box<TableCapture>),
+}
+
+impl KeyedCapture {
+    /// Writes all of it as pieces.
+    ///
+    /// # Errors
+    /// If the backend cannot be read, or `write` fails.
+    pub fn write_pieces(self, write: WritePiece<'_>) -> Result<(), StateError> {
+        match self {
+            Self::Pieces(capture) => capture(write),
+            Self::Table(capture) => capture.write_pieces(write),
+        }
+    }
+}
 
 /// All pieces of a capture, in memory.
 ///
@@ -89,7 +188,7 @@ pub type KeyedCapture = Box<dyn FnOnce(WritePiece<'_>) -> Result<(), StateError>
 pub fn collect(capture: Option<KeyedCapture>) -> Result<Vec<KeyGroupState>, StateError> {
     let mut pieces = Vec::new();
     if let Some(capture) = capture {
-        capture(&mut |piece| {
+        capture.write_pieces(&mut |piece| {
             pieces.push(piece);
             Ok(())
         })?;
@@ -97,9 +196,25 @@ pub fn collect(capture: Option<KeyedCapture>) -> Result<Vec<KeyGroupState>, Stat
     Ok(pieces)
 }
 
+/// The runs of a table that one subtask restores.
+pub struct StoredTable {
+    /// Those that hold some of its key groups, each named only for those.
+    pub runs: Vec<KeyedObject>,
+    /// Of the former subtasks that wrote them.
+    pub tables: Vec<TableState>,
+    /// Reads them.
+    pub reader: Arc<dyn ObjectReader>,
+}
+
 /// What one subtask of an operator goes on from.
 pub struct Restored<'a> {
-    /// The pieces of its key groups. All of them together may exceed memory.
+    /// The checkpoint.
+    pub checkpoint: CheckpointId,
+    /// The key groups that are stored as runs, if any are.
+    pub stored: Option<StoredTable>,
+    /// An error once the attempt is cancelled: large state takes minutes to read, for which it must not hold the memory.
+    pub check_cancelled: &'a dyn Fn() -> Result<(), StateError>,
+    /// The pieces of its other key groups. All of them together may exceed memory.
     pub keyed: &'a mut dyn Iterator<Item = Result<KeyGroupState, StateError>>,
     /// Its key groups.
     pub groups: Range<u32>,

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use std::fmt::Display;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, SyncSender, channel, sync_channel};
 use std::sync::{Arc, Weak};
 
 /// Flink's files have 0 where no job uses RocksDB.
@@ -199,44 +199,45 @@ impl Database {
         entries.status().map(|()| true).map_err(|e| self.shared.failed(e))
     }
 
-    /// Takes a snapshot, says so with an empty stretch, and sends its content until nobody listens.
-    fn send_frozen(&self, to: &SyncSender<Result<Stretch, StateError>>) {
+    /// Takes a snapshot, says so with an empty stretch, and answers requests for its content until there are no more.
+    fn serve_frozen(&self, requests: &Receiver<KeyRange>, to: &SyncSender<Result<Stretch, StateError>>) {
         let snapshot = self.db.snapshot();
-        let (mut stretch, mut first) = (Ok(Stretch::default()), Vec::new());
-        loop {
-            let goes_on = stretch.as_ref().is_ok_and(|stretch| !stretch.is_last);
-            if to.send(stretch).is_err() || !goes_on {
-                return;
-            }
+        let read = |KeyRange { first, end }| {
             let mut reading = ReadOptions::default();
             reading.fill_cache(false);
-            let mut entries = Writer {
-                out: Vec::with_capacity(STRETCH_BYTES + STRETCH_BYTES / 8),
-            };
+            if let Some(end) = end {
+                reading.set_iterate_upper_bound(end);
+            }
+            let mut stretch = Stretch::default();
             // An iterator keeps write buffers and files that were merged, so none lives while snapshot storage is waited for.
-            let ended = self.visit(
-                snapshot.raw_iterator_opt(reading),
-                &std::mem::take(&mut first),
-                &mut |key, value| {
-                    if entries.out.len() >= STRETCH_BYTES {
-                        first = key.to_vec();
-                        return Ok(false);
-                    }
-                    entries.bytes(key);
-                    entries.bytes(value);
-                    Ok(true)
-                },
-            );
-            stretch = ended.map(|is_last| Stretch { entries, is_last });
-        }
+            self.visit(snapshot.raw_iterator_opt(reading), &first, &mut |key, value| {
+                if stretch.entries.out.len() >= STRETCH_BYTES {
+                    stretch.next = Some(key.to_vec());
+                    return Ok(false);
+                }
+                stretch.entries.bytes(key);
+                stretch.entries.bytes(value);
+                Ok(true)
+            })?;
+            Ok(stretch)
+        };
+        let mut stretches = std::iter::once(Ok(Stretch::default())).chain(requests.iter().map(read));
+        let _closed = stretches.try_for_each(|stretch| to.send(stretch).map_err(drop));
     }
+}
+
+/// The keys from `first` on and before `end`.
+struct KeyRange {
+    first: Vec<u8>,
+    end: Option<Vec<u8>>,
 }
 
 /// Some keys of frozen content, each followed by its value.
 #[derive(Default)]
 struct Stretch {
     entries: Writer,
-    is_last: bool,
+    /// The key after them, if the range has more.
+    next: Option<Vec<u8>>,
 }
 
 struct RocksDisk {
@@ -315,9 +316,10 @@ impl Disk for RocksDisk {
     fn freeze(&mut self) -> Result<Frozen, StateError> {
         let (database, shared) = (self.database.clone(), self.database.shared.clone());
         let (sender, stretches) = sync_channel(0);
+        let (ask, requests) = channel();
         let thread = std::thread::Builder::new().name("rocksdb-frozen".to_owned());
         thread
-            .spawn(move || database.send_frozen(&sender))
+            .spawn(move || database.serve_frozen(&requests, &sender))
             .map_err(|e| shared.failed(e))?;
         let next = move || {
             stretches
@@ -325,19 +327,24 @@ impl Disk for RocksDisk {
                 .map_err(|_| shared.failed("the thread that reads it has ended"))?
         };
         next()?;
-        Ok(Box::new(move |visit| {
-            loop {
-                let Stretch { entries, is_last } = next()?;
-                let mut from = Reader::new(&entries.out);
+        Ok(Box::new(move |first, end, visit| {
+            let mut unread = Some(first.to_vec());
+            while let Some(first) = unread {
+                // If the thread has ended, the missing answer says so.
+                let _ = ask.send(KeyRange {
+                    first,
+                    end: end.map(<[u8]>::to_vec),
+                });
+                let stretch = next()?;
+                let mut from = Reader::new(&stretch.entries.out);
                 while from.remaining() > 0 {
                     if !visit(from.bytes()?, from.bytes()?)? {
                         return Ok(());
                     }
                 }
-                if is_last {
-                    return Ok(());
-                }
+                unread = stretch.next;
             }
+            Ok(())
         }))
     }
 }
@@ -404,7 +411,11 @@ mod tests {
             }
         }
         drop(disk);
-        read.extend(frozen.into_iter().map(|frozen| visited(usize::MAX, frozen)));
+        for mut frozen in frozen {
+            let (first, end) = (100_u32.to_be_bytes(), 900_u32.to_be_bytes());
+            read.push(visited(usize::MAX, |visit| frozen(&first, Some(&end), visit)));
+            read.push(visited(usize::MAX, |visit| frozen(&[], None, visit)));
+        }
         read
     }
 

@@ -189,6 +189,7 @@ pub(crate) fn running() -> (State, LiveView) {
         };
         let report = TaskReport {
             held_row: None,
+            repaired: None,
             vertex,
             subtask,
             status: TaskStatus::Running as i32,

@@ -75,7 +75,10 @@ pub fn problems(scene: Scene<'_>, cluster: &ClusterInfo, consensus: &Consensus) 
         }
     }
     for job in scene.state.jobs.values() {
-        found.extend(of_job(scene, cluster, job).map(|problem| Problem {
+        let of_job = of_job(scene, cluster, job)
+            .into_iter()
+            .chain(damaged_object(scene, job));
+        found.extend(of_job.map(|problem| Problem {
             jid: Some(job.id.to_string()),
             ..problem
         }));
@@ -96,6 +99,20 @@ pub fn of_event_time(scene: Scene<'_>, job: &Job, graph: &JobGraph) -> Vec<Probl
         )
     };
     stalls(scene, job, graph).into_iter().map(problem).collect()
+}
+
+/// A task has lately found an object of its checkpoints missing or damaged.
+fn damaged_object(scene: Scene<'_>, job: &Job) -> Option<Problem> {
+    let tasks = scene.live.jobs.get(&job.id)?.tasks.values();
+    let repaired = tasks
+        .filter_map(|task| task.report.repaired.as_ref())
+        .max_by_key(|repaired| repaired.at_ms)?;
+    let what = format!(
+        "job '{}' has written state again from memory: {}",
+        job.name, repaired.error
+    );
+    let advice = "newer checkpoints are whole, older ones may not be; find out what deletes or changes objects in snapshot storage";
+    (scene.now_ms < repaired.at_ms + FAILED_MS).then(|| warning("checkpoint-object-damaged", what, advice))
 }
 
 fn of_coordinators(cluster: &ClusterInfo, consensus: &Consensus) -> Vec<Problem> {

@@ -147,6 +147,9 @@ impl WindowAggregate {
         reached: &BTreeMap<u32, i64>,
     ) -> Result<(), OperatorError> {
         self.restore(Restored {
+            checkpoint: CheckpointId(0),
+            stored: None,
+            check_cancelled: &|| Ok(()),
             keyed: &mut keyed
                 .filter(|piece| range.contains(&piece.key_group))
                 .cloned()

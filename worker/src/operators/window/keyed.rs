@@ -392,7 +392,10 @@ impl Operator for KeyedWindows {
 
     fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
         self.time.on_clock(now_ms);
-        Ok(SinkTurn::Ready(self.time.wait(|| self.table.next_due_ms())))
+        let tick = self.table.tick(now_ms);
+        self.table.tidy()?;
+        let due = self.time.wait(|| self.table.next_due_ms());
+        Ok(SinkTurn::Ready(due.into_iter().chain(tick).min()))
     }
 
     fn has_more(&self) -> bool {

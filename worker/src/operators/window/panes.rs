@@ -292,7 +292,7 @@ impl Panes {
         let filled = self.memory.iter().filter(|(_, pane)| !pane.keys().is_empty());
         let panes: Vec<(i64, Pane)> = filled.map(|(start, pane)| (*start, pane.clone())).collect();
         let (plans, groups) = (self.plans.clone(), self.groups);
-        Ok(Box::new(move |write| {
+        Ok(KeyedCapture::Pieces(Box::new(move |write| {
             let sorted = panes
                 .into_iter()
                 .map(|(start, pane)| (start, ByGroup::new(pane, groups)));
@@ -303,7 +303,7 @@ impl Panes {
                     .filter_map(|group| pane::encode(&sorted, group, &plans))
                     .try_for_each(write),
             }
-        }))
+        })))
     }
 
     /// Takes over a piece of a checkpoint.

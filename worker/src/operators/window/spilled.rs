@@ -181,7 +181,7 @@ fn read(disk: &mut dyn Disk, keys: &[RunKey]) -> Result<Vec<Vec<u8>>, StateError
 /// Writes frozen runs and the later rows `in_memory` into a checkpoint. One key group of one pane is in memory at a time, and
 /// becomes a piece.
 pub fn capture(
-    frozen: Frozen,
+    mut frozen: Frozen,
     in_memory: &[(i64, ByGroup)],
     (groups, plans): (u32, &[Plan]),
     write: WritePiece<'_>,
@@ -197,7 +197,7 @@ pub fn capture(
         plans,
         write,
     };
-    frozen(&mut |key, run| {
+    frozen(&[], None, &mut |key, run| {
         let place = place_of(key)?;
         while let Some((place, run)) = later.next_if(|(later, _)| *later < place) {
             joining.add(place, run)?;

@@ -1,0 +1,99 @@
+//! Checks the stored objects that a task names again, a few with each checkpoint. The state of a missing or damaged one is
+//! written anew from the live state, before a restore needs it.
+
+use futures::StreamExt;
+use holdfast_proto::snapshot::ObjectRef;
+use holdfast_storage::{SnapshotStore, StorageError};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Every object is looked for this often. An object store charges for each request, and a task has some hundred objects.
+const EXISTS_EVERY: Duration = Duration::from_secs(20);
+/// Every object is read and its checksum compared about this often.
+const CHECKSUM_EVERY: Duration = Duration::from_secs(600);
+const CHECKS_AT_ONCE: usize = 8;
+/// A checkpoint waits for its checks no longer than this. Those that are left over come first the next time.
+const CHECKS_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone, Copy)]
+struct Checked {
+    exists_at: Instant,
+    checksum_at: Instant,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Verifier {
+    /// By path, when each object's checks are due.
+    due: Mutex<BTreeMap<String, Checked>>,
+    damaged: Mutex<BTreeSet<String>>,
+}
+
+/// The first checks of objects are spread over their periods, by the objects' checksums.
+fn first_checks(object: &ObjectRef, now: Instant) -> Checked {
+    let share = f64::from(object.crc32c) / f64::from(u32::MAX);
+    Checked {
+        exists_at: now + EXISTS_EVERY.mul_f64(share),
+        checksum_at: now + CHECKSUM_EVERY.mul_f64(share),
+    }
+}
+
+impl Verifier {
+    /// The paths of the objects that must not be named again.
+    pub(super) fn damaged(&self) -> BTreeSet<String> {
+        self.damaged.lock().clone()
+    }
+
+    pub(super) fn add_damaged(&self, paths: impl Iterator<Item = String>) {
+        self.damaged.lock().extend(paths);
+    }
+
+    /// Checks those of the last snapshot's objects that are due. The answer says what is newly found wrong. Storage that does
+    /// not answer is no damage.
+    pub(super) async fn verify(
+        &self,
+        store: &SnapshotStore,
+        named: impl Iterator<Item = &ObjectRef>,
+    ) -> Vec<String> {
+        let (now, mut checks) = (Instant::now(), Vec::new());
+        {
+            let mut due = self.due.lock();
+            let mut before = std::mem::take(&mut *due);
+            for object in named {
+                let checked = before
+                    .remove(&object.path)
+                    .unwrap_or_else(|| first_checks(object, now));
+                due.insert(object.path.clone(), checked);
+                if checked.exists_at.min(checked.checksum_at) <= now {
+                    checks.push((checked, object.clone()));
+                }
+            }
+        }
+        checks.sort_by_key(|(checked, _)| checked.exists_at);
+        let check = |(checked, object): (Checked, ObjectRef)| self.check(store, checked, object);
+        let checks = futures::stream::iter(checks)
+            .map(check)
+            .buffer_unordered(CHECKS_AT_ONCE);
+        let in_time = checks.take_until(tokio::time::sleep(CHECKS_TIMEOUT));
+        in_time.filter_map(std::future::ready).collect().await
+    }
+
+    async fn check(&self, store: &SnapshotStore, mut checked: Checked, object: ObjectRef) -> Option<String> {
+        let now = Instant::now();
+        checked.exists_at = now + EXISTS_EVERY;
+        let outcome = if checked.checksum_at <= now {
+            checked.checksum_at = now + CHECKSUM_EVERY;
+            store.get(&object).await.map(drop)
+        } else {
+            store.check_size(&object).await
+        };
+        self.due.lock().insert(object.path.clone(), checked);
+        let error = outcome
+            .err()
+            .filter(|error| matches!(error, StorageError::NotFound(_) | StorageError::Damaged { .. }))?;
+        tracing::error!(%error, "a checkpoint's object is damaged; writing its state again");
+        self.damaged.lock().insert(object.path).then(|| error.to_string())
+    }
+}

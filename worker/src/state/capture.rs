@@ -1,0 +1,194 @@
+//! A table at a barrier. It shares the table's segments, and is read on a thread for blocking work.
+
+use super::bytes::Writer;
+use super::layers::Layers;
+use super::record::{Merged, Record};
+use super::runs::DueOf;
+use super::runs::listing::{Listing, Listings};
+use super::store::FrozenStore;
+use super::{StateError, WritePiece};
+use holdfast_common::CheckpointId;
+use holdfast_proto::snapshot::{KeyGroupState, TableState};
+use parking_lot::Mutex;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Version of a piece, the format of small state and of feature levels 1 and 2: the clock, then for each key its bytes and
+/// those of its value.
+pub(super) const PIECE_VERSION: u8 = 1;
+/// Bytes from which on a key group goes on in another piece.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// Takes records in their order.
+pub type VisitRecord<'a> = &'a mut dyn FnMut(&Record<'_>) -> Result<(), StateError>;
+
+/// See the module.
+pub struct TableCapture {
+    pub(super) name: &'static str,
+    /// The job's number of key groups.
+    pub(super) groups: u32,
+    pub(super) checkpoint: CheckpointId,
+    pub(super) clock_ms: i64,
+    pub(super) expired_ms: i64,
+    /// Since the capture before, by the worker's clock.
+    pub(super) elapsed_ms: u64,
+    /// The earliest time at which a key may be due, if one may.
+    pub(super) timers_from_ms: Option<i64>,
+    pub(super) due_of: DueOf,
+    pub(super) store: FrozenStore,
+    /// As they were at the barrier: the changes are those since the confirmed one.
+    pub(super) listings: Listings,
+    pub(super) table_listings: Arc<Mutex<Listings>>,
+}
+
+impl TableCapture {
+    /// What a checkpoint holds beside the runs.
+    #[must_use]
+    pub fn table_state(&self) -> TableState {
+        TableState {
+            name: self.name.to_owned(),
+            clock_ms: self.clock_ms,
+            timers_from_ms: self.timers_from_ms,
+        }
+    }
+
+    pub(super) fn key_groups(&self) -> Range<u32> {
+        self.store.first_group..self.store.first_group + self.store.layers.len() as u32
+    }
+
+    fn layers(&self, group: u32) -> &Layers {
+        &self.store.layers[(group - self.store.first_group) as usize]
+    }
+
+    pub(super) fn is_loading(&self) -> bool {
+        self.store.stored.is_some()
+    }
+
+    /// Whether [`Self::visit_changes`] would miss some.
+    pub(super) fn must_be_rewritten(&self, group: u32) -> bool {
+        self.layers(group).must_be_rewritten()
+    }
+
+    pub(super) fn has_changes(&self, group: u32) -> bool {
+        !self.layers(group).changes().is_empty() || !self.layers(group).spilled.is_empty()
+    }
+
+    /// Frees a key group's segments, which the table may have merged meanwhile.
+    pub(super) fn release(&mut self, group: u32) {
+        self.store.layers[(group - self.store.first_group) as usize] = Layers::default();
+    }
+
+    /// The checkpoint names these runs.
+    pub(super) fn written(self, listing: Listing) {
+        self.table_listings.lock().written(self.checkpoint, listing);
+    }
+
+    /// Visits what has changed in a key group since the last complete checkpoint, tombstones included.
+    pub(super) fn visit_changes(&mut self, group: u32, visit: VisitRecord<'_>) -> Result<(), StateError> {
+        let layers = self.layers(group).clone();
+        let mut spilled = Vec::new();
+        if let Some(disk) = &mut self.store.disk {
+            for number in layers.spilled.iter().filter_map(|spilled| spilled.number) {
+                spilled.push(disk.spilled(number)?);
+            }
+        }
+        let inputs = spilled
+            .iter()
+            .map(Vec::as_slice)
+            .chain(layers.changes().iter().map(|segment| segment.data()));
+        let mut live = Merged::new(inputs).filter(|record| !record.is_expired(self.expired_ms));
+        live.try_for_each(|record| visit(&record))
+    }
+
+    /// Visits the values of a key group.
+    pub(super) fn visit_state(&mut self, group: u32, visit: VisitRecord<'_>) -> Result<(), StateError> {
+        let layers = self.layers(group).clone();
+        let stored = match self.store.stored.as_ref().filter(|_| layers.is_in_storage) {
+            Some(runs) => runs.read_groups(&[group], |_| true)?,
+            None => Vec::new(),
+        };
+        let on_disk = match self.store.disk.as_mut().filter(|_| layers.is_on_disk) {
+            Some(disk) => disk.group(group)?,
+            None => Vec::new(),
+        };
+        let inputs = stored
+            .iter()
+            .map(|segment| segment.data())
+            .chain([on_disk.as_slice()]);
+        let inputs = inputs.chain(layers.all().iter().map(|segment| segment.data()));
+        let mut live = Merged::new(inputs)
+            .filter(|record| !record.is_tombstone() && !record.is_expired(self.expired_ms));
+        live.try_for_each(|record| visit(&record))
+    }
+
+    /// All of the state as pieces, if they take `bytes_max` at most. The checkpoint then names no runs.
+    ///
+    /// # Errors
+    /// If the state backend fails.
+    pub fn small_pieces(&mut self, bytes_max: usize) -> Result<Option<Vec<KeyGroupState>>, StateError> {
+        // Runs are a little larger than their records. State that has shrunk is noticed once they have been rewritten.
+        let known_bytes = self
+            .listings
+            .confirmed
+            .base_bytes()
+            .max(self.store.changed_bytes / 2);
+        if self.is_loading() || known_bytes > bytes_max as u64 {
+            return Ok(None);
+        }
+        let (mut pieces, mut bytes) = (Vec::new(), 0);
+        for group in self.key_groups() {
+            self.group_pieces(group, &mut |piece| {
+                bytes += piece.data.len();
+                pieces.push(piece);
+                Ok(())
+            })?;
+            if bytes > bytes_max {
+                return Ok(None);
+            }
+        }
+        self.table_listings
+            .lock()
+            .written(self.checkpoint, Listing::default());
+        Ok(Some(pieces))
+    }
+
+    /// Writes all of the state as pieces.
+    ///
+    /// # Errors
+    /// If the state backend fails, or `write` does.
+    pub fn write_pieces(mut self, write: WritePiece<'_>) -> Result<(), StateError> {
+        for group in self.key_groups() {
+            self.group_pieces(group, write)?;
+            self.release(group);
+        }
+        Ok(())
+    }
+
+    fn group_pieces(&mut self, group: u32, write: WritePiece<'_>) -> Result<(), StateError> {
+        let (name, clock_ms, mut data) = (self.name, self.clock_ms, Writer::default());
+        let mut end_piece = |data: &mut Writer| {
+            write(KeyGroupState {
+                table: name.to_owned(),
+                key_group: group,
+                data: std::mem::take(&mut data.out).into(),
+            })
+        };
+        self.visit_state(group, &mut |record| {
+            if data.out.len() >= PIECE_BYTES {
+                end_piece(&mut data)?;
+            }
+            if data.out.is_empty() {
+                data.u8(PIECE_VERSION);
+                data.i64(clock_ms);
+            }
+            data.bytes(record.key);
+            data.bytes(record.value);
+            Ok(())
+        })?;
+        if data.out.is_empty() {
+            Ok(())
+        } else {
+            end_piece(&mut data)
+        }
+    }
+}

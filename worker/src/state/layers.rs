@@ -1,0 +1,175 @@
+//! The segments of one key group, oldest first, and which of them a checkpoint has covered. Pure.
+//!
+//! ```text
+//! | confirmed                           | sealed                       | open
+//! | as of the last complete checkpoint  | up to the last barrier       | since then
+//! ```
+//!
+//! Segments are merged only within one of these parts. A rollback drops the last two, and a checkpoint writes them.
+
+use super::StateError;
+use super::segment::Segment;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A segment is merged with the newer ones once they have a quarter of its size. Replaced values so take a third more memory
+/// at most, and a lookup asks a few segments.
+const SIZE_RATIO: usize = 4;
+
+/// Changes that went to the state backend's disk before a checkpoint covered them.
+#[derive(Debug, Clone, Copy)]
+pub struct Spilled {
+    /// Of the copy that the disk keeps for the checkpoint. Without one, the checkpoint rewrites the key group.
+    pub number: Option<u64>,
+    pub bytes: usize,
+    pub is_sealed: bool,
+}
+
+/// See the module.
+#[derive(Debug, Clone, Default)]
+pub struct Layers {
+    segments: Vec<Arc<Segment>>,
+    /// Where the confirmed ones end.
+    confirmed: usize,
+    /// Where the sealed ones end.
+    sealed: usize,
+    /// Oldest first; all are older than the segments.
+    pub spilled: Vec<Spilled>,
+    /// The disk has records of this key group, which are older than the segments.
+    pub is_on_disk: bool,
+    /// The restored checkpoint has records that are older than all those, and they are not loaded yet.
+    pub is_in_storage: bool,
+}
+
+impl Layers {
+    pub fn all(&self) -> &[Arc<Segment>] {
+        &self.segments
+    }
+
+    pub fn confirmed(&self) -> &[Arc<Segment>] {
+        &self.segments[..self.confirmed]
+    }
+
+    pub fn sealed(&self) -> &[Arc<Segment>] {
+        &self.segments[self.confirmed..self.sealed]
+    }
+
+    pub fn open(&self) -> &[Arc<Segment>] {
+        &self.segments[self.sealed..]
+    }
+
+    /// The sealed and the open ones.
+    pub fn changes(&self) -> &[Arc<Segment>] {
+        &self.segments[self.confirmed..]
+    }
+
+    /// Bytes of the records of all changes, spilled ones included.
+    pub fn changed_bytes(&self) -> usize {
+        let in_memory = self.changes().iter().map(|segment| segment.data().len());
+        in_memory
+            .chain(self.spilled.iter().map(|spilled| spilled.bytes))
+            .sum()
+    }
+
+    /// Whether some of its changes are on the disk without a copy.
+    pub fn must_be_rewritten(&self) -> bool {
+        self.spilled.iter().any(|spilled| spilled.number.is_none())
+    }
+
+    /// The memory that the segments take.
+    pub fn bytes(&self) -> usize {
+        self.segments.iter().map(|segment| segment.bytes()).sum()
+    }
+
+    /// Adds the newest changes.
+    pub fn push_open(&mut self, segment: Segment) {
+        self.segments.push(Arc::new(segment));
+    }
+
+    /// Adds restored records, as the oldest.
+    pub fn push_restored(&mut self, segment: Segment) {
+        self.segments.insert(0, Arc::new(segment));
+        self.confirmed += 1;
+        self.sealed += 1;
+    }
+
+    /// A barrier has come.
+    pub fn seal(&mut self) {
+        self.sealed = self.segments.len();
+        self.spilled
+            .iter_mut()
+            .for_each(|spilled| spilled.is_sealed = true);
+    }
+
+    /// The last barrier's checkpoint is complete. The answer is the spilled changes that are no longer needed.
+    pub fn confirm(&mut self) -> impl Iterator<Item = Spilled> {
+        self.confirmed = self.sealed;
+        self.spilled.extract_if(.., |spilled| spilled.is_sealed)
+    }
+
+    /// Goes back to the last complete checkpoint. Nothing may be spilled.
+    pub fn roll_back(&mut self) {
+        self.segments.truncate(self.confirmed);
+        self.sealed = self.confirmed;
+    }
+
+    /// The oldest segments have been written to the disk.
+    pub fn moved_to_disk(&mut self, count: usize) {
+        self.segments.drain(..count);
+        self.confirmed = self.confirmed.saturating_sub(count);
+        self.sealed = self.sealed.saturating_sub(count);
+        self.is_on_disk = true;
+    }
+
+    /// The segments of one part that are due to be merged, or to lose their expired values.
+    fn due_in(&self, part: Range<usize>, expired_ms: i64) -> Option<Range<usize>> {
+        let (mut newer_bytes, mut newer_records, mut first) = (0, 0, None);
+        for at in part.clone().rev() {
+            let segment = &self.segments[at];
+            // Tombstones are small beside the values that they replace, and a hot key's value is large beside its neighbours.
+            let is_small = segment.data().len() <= newer_bytes * SIZE_RATIO
+                || segment.records() <= newer_records * SIZE_RATIO;
+            if is_small || segment.is_half_expired(expired_ms) {
+                first = Some(at);
+            }
+            newer_bytes += segment.data().len();
+            newer_records += segment.records();
+        }
+        first.map(|first| first..part.end)
+    }
+
+    /// Merges segments, if that is due. The answer is `None` if not, else the bytes of the values that had expired.
+    ///
+    /// # Errors
+    /// If the key group is too large.
+    pub fn merge(&mut self, expired_ms: i64) -> Result<Option<u64>, StateError> {
+        let parts = [
+            self.sealed..self.segments.len(),
+            self.confirmed..self.sealed,
+            0..self.confirmed,
+        ];
+        let Some(due) = parts.into_iter().find_map(|part| self.due_in(part, expired_ms)) else {
+            return Ok(None);
+        };
+        // A tombstone stays until a checkpoint has it and nothing older is left.
+        let drops_tombstones =
+            due.start == 0 && due.end <= self.confirmed && !self.is_on_disk && !self.is_in_storage;
+        let mut expired_bytes = 0;
+        let merged = Segment::merge(&self.segments[due.clone()], |record| {
+            if record.is_expired(expired_ms) {
+                expired_bytes += (record.key.len() + record.value.len()) as u64;
+                return false;
+            }
+            !(drops_tombstones && record.is_tombstone())
+        })?;
+        let merged = (!merged.data().is_empty()).then(|| Arc::new(merged));
+        let removed = due.len() - usize::from(merged.is_some());
+        for end in [&mut self.confirmed, &mut self.sealed] {
+            if *end >= due.end {
+                *end -= removed;
+            }
+        }
+        self.segments.splice(due, merged);
+        Ok(Some(expired_bytes))
+    }
+}

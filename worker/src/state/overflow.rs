@@ -1,0 +1,257 @@
+//! Where a table's segments go when the state backend has a disk and memory runs short.
+//!
+//! A record's key on the disk is its position, big-endian, then its key. A tombstone is stored as an empty value while older
+//! records are still in snapshot storage. Spilled changes ([`Spilled`]) are stored under keys beyond all key groups.
+
+use super::StateError;
+use super::disk::{Disk, Found, Frozen};
+use super::layers::{Layers, Spilled};
+use super::record::{Record, Records, changed_ms, first_position, position};
+use super::segment::{Segment, merged};
+use holdfast_common::keygroup::key_hash;
+use holdfast_common::limits::BATCH_ROWS;
+use std::ops::Range;
+use std::sync::Arc;
+
+const SPILLED_PREFIX: [u8; 2] = [0xff; 2];
+/// Bytes of a live record that count as one more in the search for expired ones. Else every batch would read a hot key's.
+const SWEPT_BYTES: usize = 4096;
+
+fn spilled_key(number: u64) -> Vec<u8> {
+    [&SPILLED_PREFIX[..], &number.to_be_bytes()].concat()
+}
+
+/// The disk's keys of some records, in one buffer.
+#[derive(Default)]
+struct Keys {
+    bytes: Vec<u8>,
+    ranges: Vec<Range<usize>>,
+}
+
+impl Keys {
+    fn of<'a>(keys: impl Iterator<Item = (u64, &'a [u8])>, groups: u32) -> Self {
+        let mut this = Self::default();
+        for (hash, key) in keys {
+            let start = this.bytes.len();
+            this.bytes
+                .extend_from_slice(&position(hash, groups).to_be_bytes());
+            this.bytes.extend_from_slice(key);
+            this.ranges.push(start..this.bytes.len());
+        }
+        this
+    }
+
+    fn list(&self) -> Vec<&[u8]> {
+        self.ranges
+            .iter()
+            .map(|range| &self.bytes[range.clone()])
+            .collect()
+    }
+}
+
+/// See the module.
+pub struct Overflow {
+    disk: Box<dyn Disk>,
+    groups: u32,
+    spilled: u64,
+    /// Where the search for expired values goes on.
+    sweep_key: Vec<u8>,
+    /// By how many values large records have put that search ahead of its pace.
+    sweep_ahead: usize,
+}
+
+impl Overflow {
+    pub fn new(disk: Box<dyn Disk>, groups: u32) -> Self {
+        Self {
+            disk,
+            groups,
+            spilled: 0,
+            sweep_key: Vec::new(),
+            sweep_ahead: 0,
+        }
+    }
+
+    /// Bytes that the table may keep in memory.
+    pub fn memory_bytes_max(&self) -> usize {
+        self.disk.memory_bytes_max()
+    }
+
+    /// Reports the values of those keys, each given with its hash, that the disk has; an empty one for a tombstone.
+    pub fn get(&mut self, keys: &[(u64, &[u8])], found: Found<'_>) -> Result<(), StateError> {
+        let mut order: Vec<usize> = (0..keys.len()).collect();
+        order.sort_unstable_by_key(|at| (position(keys[*at].0, self.groups), keys[*at].1));
+        let sorted = Keys::of(order.iter().map(|at| keys[*at]), self.groups);
+        self.disk
+            .get(&sorted.list(), &mut |at, value| found(order[at], value))
+    }
+
+    fn write(&mut self, records: &[Record<'_>], keeps_tombstones: bool) -> Result<(), StateError> {
+        let keys = Keys::of(
+            records.iter().map(|record| (record.hash, record.key)),
+            self.groups,
+        );
+        let values = records
+            .iter()
+            .map(|record| (keeps_tombstones || !record.is_tombstone()).then_some(record.value));
+        self.disk
+            .write(&keys.list().into_iter().zip(values).collect::<Vec<_>>())
+    }
+
+    /// Moves a key group's confirmed segments to the disk.
+    pub fn take_confirmed(&mut self, layers: &mut Layers) -> Result<(), StateError> {
+        self.take(layers, layers.confirmed().len())
+    }
+
+    /// Moves all of a key group's segments to the disk. It cannot be rolled back until a checkpoint has covered them.
+    ///
+    /// The disk keeps a copy of the changes for that checkpoint, up to `copied_bytes_max` in all. Beyond that it is cheaper to
+    /// rewrite the key group, and keys that change again and again would fill the disk.
+    pub fn take_all(&mut self, layers: &mut Layers, copied_bytes_max: usize) -> Result<(), StateError> {
+        let has_no_copy = layers
+            .spilled
+            .last()
+            .is_some_and(|last| last.number.is_none() && !last.is_sealed);
+        if has_no_copy || layers.changes().is_empty() {
+            // The next checkpoint needs no more than it has.
+        } else if layers.changed_bytes() > copied_bytes_max {
+            layers.spilled.push(Spilled {
+                number: None,
+                bytes: layers.changes().iter().map(|segment| segment.data().len()).sum(),
+                is_sealed: false,
+            });
+        } else {
+            let sealed = self.spill(layers.sealed(), true)?;
+            let open = self.spill(layers.open(), false)?;
+            layers.spilled.extend(sealed.into_iter().chain(open));
+        }
+        self.take(layers, layers.all().len())
+    }
+
+    fn take(&mut self, layers: &mut Layers, count: usize) -> Result<(), StateError> {
+        if count == 0 {
+            return Ok(());
+        }
+        let mut records = merged(&layers.all()[..count]).peekable();
+        while records.peek().is_some() {
+            let batch: Vec<Record<'_>> = records.by_ref().take(BATCH_ROWS).collect();
+            self.write(&batch, layers.is_in_storage)?;
+        }
+        drop(records);
+        layers.moved_to_disk(count);
+        Ok(())
+    }
+
+    fn spill(&mut self, segments: &[Arc<Segment>], is_sealed: bool) -> Result<Option<Spilled>, StateError> {
+        if segments.is_empty() {
+            return Ok(None);
+        }
+        let mut data = Vec::new();
+        merged(segments).for_each(|record| record.append_to(&mut data));
+        self.spilled += 1;
+        self.disk.write(&[(&spilled_key(self.spilled), Some(&data))])?;
+        Ok(Some(Spilled {
+            number: Some(self.spilled),
+            bytes: data.len(),
+            is_sealed,
+        }))
+    }
+
+    /// Deletes spilled changes that a complete checkpoint has.
+    pub fn forget(&mut self, spilled: &[Spilled]) -> Result<(), StateError> {
+        let mut keys: Vec<Vec<u8>> = spilled
+            .iter()
+            .filter_map(|spilled| spilled.number.map(spilled_key))
+            .collect();
+        keys.sort_unstable();
+        self.disk
+            .write(&keys.iter().map(|key| (&key[..], None)).collect::<Vec<_>>())
+    }
+
+    /// Adds restored records beneath those that the disk has of their key group.
+    pub fn add_beneath(&mut self, segment: &Segment) -> Result<(), StateError> {
+        let mut records = Records(segment.data()).peekable();
+        while records.peek().is_some() {
+            let mut batch: Vec<Record<'_>> = records.by_ref().take(BATCH_ROWS).collect();
+            let keys = Keys::of(batch.iter().map(|record| (record.hash, record.key)), self.groups);
+            let mut is_replaced = vec![false; batch.len()];
+            self.disk.get(&keys.list(), &mut |at, _| {
+                is_replaced[at] = true;
+                Ok(())
+            })?;
+            let mut is_replaced = is_replaced.into_iter();
+            batch.retain(|_| is_replaced.next() == Some(false));
+            self.write(&batch, false)?;
+        }
+        Ok(())
+    }
+
+    /// Looks at the next `count` values, and deletes those that expired by `expired_ms`. The answer is their bytes.
+    pub fn sweep(&mut self, count: usize, expired_ms: i64) -> Result<u64, StateError> {
+        let (mut left, mut expired, mut bytes) = (count.saturating_sub(self.sweep_ahead), Vec::new(), 0);
+        self.sweep_ahead = self.sweep_ahead.saturating_sub(count);
+        if left == 0 {
+            return Ok(0);
+        }
+        self.disk
+            .scan(&std::mem::take(&mut self.sweep_key), &mut |key, value| {
+                if key.starts_with(&SPILLED_PREFIX) {
+                    return Ok(false);
+                }
+                let mut cost = 1 + value.len() / SWEPT_BYTES;
+                if changed_ms(value).is_some_and(|changed_ms| changed_ms <= expired_ms) {
+                    expired.push(key.to_vec());
+                    bytes += (key.len() + value.len()) as u64;
+                    cost = 1;
+                }
+                self.sweep_ahead = cost.saturating_sub(left);
+                left = left.saturating_sub(cost);
+                if left == 0 {
+                    // The least key after this one.
+                    self.sweep_key = [key, &[0]].concat();
+                }
+                Ok(left > 0)
+            })?;
+        self.disk
+            .write(&expired.iter().map(|key| (&key[..], None)).collect::<Vec<_>>())?;
+        Ok(bytes)
+    }
+
+    /// Keeps the content as it is now.
+    pub fn freeze(&mut self) -> Result<FrozenOverflow, StateError> {
+        self.disk.freeze().map(FrozenOverflow)
+    }
+}
+
+/// The disk's content at a barrier.
+pub struct FrozenOverflow(Frozen);
+
+impl FrozenOverflow {
+    /// The records of a key group in their order, encoded.
+    pub fn group(&mut self, group: u32) -> Result<Vec<u8>, StateError> {
+        let (first, end) = (
+            first_position(group).to_be_bytes(),
+            first_position(group + 1).to_be_bytes(),
+        );
+        let mut data = Vec::new();
+        (self.0)(&first, Some(&end), &mut |key, value| {
+            let key = key.get(size_of::<u64>()..).unwrap_or_default();
+            let hash = key_hash(key);
+            Record { hash, key, value }.append_to(&mut data);
+            Ok(true)
+        })?;
+        Ok(data)
+    }
+
+    /// The records of spilled changes in their order, encoded.
+    pub fn spilled(&mut self, number: u64) -> Result<Vec<u8>, StateError> {
+        let (first, end) = (spilled_key(number), spilled_key(number + 1));
+        let mut data = None;
+        (self.0)(&first, Some(&end), &mut |_, value| {
+            data = Some(value.to_vec());
+            Ok(false)
+        })?;
+        data.ok_or_else(|| {
+            StateError("the state backend has lost changes that a checkpoint needs".to_owned())
+        })
+    }
+}

@@ -1,0 +1,197 @@
+//! A key with its encoded value, as segments in memory and runs in snapshot storage hold it, and the order of keys.
+//!
+//! ```text
+//! record = length key length value      lengths are LEB128; a value of length 0 is a tombstone
+//! value  = time of the last change (8 bytes), then the operator's own encoding
+//! ```
+//!
+//! Records are sorted by [`position`], then by key. This is a stored format.
+
+use holdfast_common::keygroup::{key_group, key_hash};
+use std::cmp::{Ordering, Reverse};
+use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
+
+/// Where a key is in the order of a table: its key group, then 48 bits of its hash.
+#[inline]
+pub fn position(hash: u64, groups: u32) -> u64 {
+    first_position(key_group(hash, groups)) | hash >> 16
+}
+
+/// The least position of a key group.
+#[inline]
+pub fn first_position(group: u32) -> u64 {
+    u64::from(group) << 48
+}
+
+/// The key group of a position.
+#[inline]
+pub fn group_at(position: u64) -> u32 {
+    (position >> 48) as u32
+}
+
+/// See the module.
+#[derive(Debug, Clone, Copy)]
+pub struct Record<'a> {
+    pub hash: u64,
+    pub key: &'a [u8],
+    /// Empty for a tombstone.
+    pub value: &'a [u8],
+}
+
+impl Record<'_> {
+    /// The order within one key group.
+    #[inline]
+    pub fn order(&self, other: &Self) -> Ordering {
+        let by_hash = (self.hash >> 16).cmp(&(other.hash >> 16));
+        by_hash.then_with(|| self.key.cmp(other.key))
+    }
+
+    #[inline]
+    pub fn is_tombstone(&self) -> bool {
+        self.value.is_empty()
+    }
+
+    /// `None` for a tombstone.
+    #[inline]
+    pub fn changed_ms(&self) -> Option<i64> {
+        changed_ms(self.value)
+    }
+
+    /// Whether it has a value that was last changed at `expired_ms` or before. Older values of its key have expired too, so
+    /// it can be dropped without a tombstone.
+    #[inline]
+    pub fn is_expired(&self, expired_ms: i64) -> bool {
+        self.changed_ms()
+            .is_some_and(|changed_ms| changed_ms <= expired_ms)
+    }
+
+    #[inline]
+    pub fn append_to(&self, out: &mut Vec<u8>) {
+        append_bytes(out, self.key);
+        append_bytes(out, self.value);
+    }
+}
+
+/// When a value was last changed; `None` for a tombstone.
+#[inline]
+pub fn changed_ms(value: &[u8]) -> Option<i64> {
+    value.first_chunk().map(|bytes| i64::from_le_bytes(*bytes))
+}
+
+/// Appends a length and the bytes.
+#[inline]
+pub fn append_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    let mut len = bytes.len();
+    while len >= 0x80 {
+        out.push(len as u8 | 0x80);
+        len >>= 7;
+    }
+    out.push(len as u8);
+    out.extend_from_slice(bytes);
+}
+
+/// Takes what [`append_bytes`] wrote off the front. `None` at the end.
+#[inline]
+pub fn take_bytes<'a>(from: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (mut len, mut shift) = (0_usize, 0);
+    loop {
+        let byte = *from.split_off_first()?;
+        len |= usize::from(byte & 0x7f).checked_shl(shift)?;
+        if byte < 0x80 {
+            return from.split_off(..len);
+        }
+        shift += 7;
+    }
+}
+
+/// The value of a key among a few records; empty for a tombstone.
+#[inline]
+pub fn find<'a>(mut records: &'a [u8], key: &[u8]) -> Option<&'a [u8]> {
+    loop {
+        let found = take_bytes(&mut records)?;
+        let value = take_bytes(&mut records)?;
+        if found == key {
+            return Some(value);
+        }
+    }
+}
+
+/// The records in some bytes, which this process wrote or whose checksum is right.
+#[derive(Debug, Clone)]
+pub struct Records<'a>(pub &'a [u8]);
+
+impl<'a> Iterator for Records<'a> {
+    type Item = Record<'a>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Record<'a>> {
+        let key = take_bytes(&mut self.0)?;
+        let value = take_bytes(&mut self.0)?;
+        let hash = key_hash(key);
+        Some(Record { hash, key, value })
+    }
+}
+
+/// The next record of one of [`Merged`]'s inputs.
+struct Head<'a> {
+    record: Record<'a>,
+    age: usize,
+    rest: Records<'a>,
+}
+
+impl Ord for Head<'_> {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.record.order(&other.record).then(self.age.cmp(&other.age))
+    }
+}
+
+impl PartialOrd for Head<'_> {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Head<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Head<'_> {}
+
+/// The newest record of each key in several sorted inputs of one key group, tombstones included.
+pub struct Merged<'a>(BinaryHeap<Reverse<Head<'a>>>);
+
+impl<'a> Merged<'a> {
+    /// The inputs come oldest first.
+    pub fn new(inputs: impl DoubleEndedIterator<Item = &'a [u8]>) -> Self {
+        let heads = inputs.rev().enumerate().filter_map(|(age, bytes)| {
+            let mut rest = Records(bytes);
+            let record = rest.next()?;
+            Some(Reverse(Head { record, age, rest }))
+        });
+        Self(heads.collect())
+    }
+}
+
+impl<'a> Iterator for Merged<'a> {
+    type Item = Record<'a>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Record<'a>> {
+        let newest = self.0.peek()?.0.record;
+        while let Some(mut head) = self.0.peek_mut()
+            && head.0.record.hash == newest.hash
+            && head.0.record.key == newest.key
+        {
+            match head.0.rest.next() {
+                Some(record) => head.0.record = record,
+                None => drop(PeekMut::pop(head)),
+            }
+        }
+        Some(newest)
+    }
+}

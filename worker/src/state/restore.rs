@@ -1,0 +1,142 @@
+//! Brings a table's store to the state of a checkpoint: by a rollback if this worker still has it, else from snapshot storage.
+
+use super::bytes::Reader;
+use super::capture::PIECE_VERSION;
+use super::record::Record;
+use super::retained::free_in_background;
+use super::runs::listing::Listings;
+use super::runs::loader::Loader;
+use super::runs::read::RunSet;
+use super::runs::{DueOf, Loading};
+use super::segment::Segment;
+use super::store::{Mark, Store};
+use super::table::Short;
+use super::{Home, Restored, StateError};
+use holdfast_common::inject::{self, bugs};
+use holdfast_common::keygroup::{key_group, key_hash};
+use holdfast_proto::snapshot::KeyGroupState;
+
+/// What restoring needs to know of a table.
+pub(super) struct TableKind {
+    pub name: &'static str,
+    pub ttl_ms: Option<i64>,
+    pub due_of: DueOf,
+}
+
+impl TableKind {
+    /// What was last changed at this time or before has expired.
+    pub fn expired_ms(&self, clock_ms: i64) -> i64 {
+        self.ttl_ms
+            .map_or(i64::MIN, |ttl_ms| clock_ms.saturating_sub(ttl_ms))
+    }
+}
+
+/// Replaces or fills an empty store. The answer is the table's clock.
+pub(super) fn restore(
+    store: &mut Store,
+    kind: &TableKind,
+    home: &Home,
+    state: Restored<'_>,
+) -> Result<i64, StateError> {
+    let tables = || state.stored.iter().flat_map(|stored| &stored.tables);
+    if let Some(other) = tables().find(|table| table.name != kind.name) {
+        return Err(StateError(format!(
+            "table '{}' is not table '{}'",
+            other.name, kind.name
+        )));
+    }
+    let mut clock_ms = tables().map(|table| table.clock_ms).max().unwrap_or(0);
+    let timers_from_ms = tables().filter_map(|table| table.timers_from_ms).min();
+    let retained = home.retained.as_ref();
+    if let Some(kept) = retained.and_then(|retained| retained.take(&home.owner)) {
+        // Small state is in the part, which has been read already.
+        let fits =
+            state.stored.is_some() && kept.memory_bytes_max().is_some() == store.memory_bytes_max().is_some();
+        match if fits {
+            kept.rolled_back(state.checkpoint)
+        } else {
+            Err(Box::new(kept))
+        } {
+            Ok(kept) => {
+                *store = kept;
+                *store.listings.lock() =
+                    Listings::restored(state.stored.map(|stored| stored.runs).unwrap_or_default());
+                return Ok(clock_ms);
+            }
+            Err(kept) => {
+                let bytes = kept.bytes();
+                free_in_background(kept, bytes);
+            }
+        }
+    }
+    let lost = usize::from(inject::bug(bugs::STATE_LOST_ON_RESTORE));
+    for piece in state.keyed.skip(lost) {
+        let piece = piece?;
+        let piece_clock_ms = restore_piece(store, kind, home.groups, &piece).map_err(|error| {
+            StateError(format!(
+                "table '{}', key group {}: {error}",
+                piece.table, piece.key_group
+            ))
+        })?;
+        clock_ms = clock_ms.max(piece_clock_ms);
+    }
+    let mark = Mark {
+        checkpoint: state.checkpoint,
+        expired_ms: kind.expired_ms(clock_ms),
+    };
+    let Some(stored) = state.stored else {
+        return store.restored(mark, None).map(|()| clock_ms);
+    };
+    let has_failed = retained.is_some_and(|retained| retained.has_failed_load(home.owner.job));
+    let loading = match has_failed || !home.is_incremental {
+        true => Loading::Eager,
+        false => stored.reader.loading(),
+    };
+    let listings = Listings::restored(stored.runs);
+    let runs = RunSet::open(stored.reader, home.groups, &listings.confirmed, |_| true)?;
+    *store.listings.lock() = listings;
+    let timers = timers_from_ms.map(|from_ms| (from_ms, kind.due_of));
+    store.restored(mark, Some(Loader::new(runs, loading, mark.expired_ms, timers)))?;
+    while loading == Loading::Eager && store.is_loading() {
+        (state.check_cancelled)()?;
+        store.maintain()?;
+    }
+    Ok(clock_ms)
+}
+
+/// The answer is the table's clock.
+fn restore_piece(
+    store: &mut Store,
+    kind: &TableKind,
+    groups: u32,
+    piece: &KeyGroupState,
+) -> Result<i64, StateError> {
+    let mut from = Reader::new(&piece.data);
+    let version = from.u8()?;
+    if piece.table != kind.name || version != PIECE_VERSION {
+        let name = kind.name;
+        return Err(StateError(format!(
+            "version {version} is not version {PIECE_VERSION} of table '{name}'"
+        )));
+    }
+    let clock_ms = from.i64()?;
+    let mut records = Vec::new();
+    while from.remaining() > 0 {
+        let (key, value) = (from.bytes()?, from.bytes()?);
+        if let Some(due_ms) = (kind.due_of)(value)? {
+            store.add_timer((due_ms, Short::from_slice(key)));
+        }
+        let hash = key_hash(key);
+        records.push(Record { hash, key, value });
+    }
+    records.sort_unstable_by(Record::order);
+    let is_elsewhere = |record: &Record<'_>| key_group(record.hash, groups) != piece.key_group;
+    if records.iter().any(is_elsewhere) || records.windows(2).any(|pair| pair[0].key == pair[1].key) {
+        return Err(StateError(
+            "a key is in another key group, or there twice".to_owned(),
+        ));
+    }
+    let segment = Segment::build(records.iter().copied(), records.len(), piece.data.len())?;
+    store.push_restored(piece.key_group, segment)?;
+    Ok(clock_ms)
+}

@@ -1,0 +1,104 @@
+//! The stores of tables whose attempt has ended, kept for the job's next attempt on this worker: it rolls them back to its
+//! checkpoint and reads nothing from snapshot storage.
+
+use super::store::Store;
+use holdfast_common::{AttemptId, JobId};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// Below this, freeing takes less time than starting a thread.
+const FREED_IN_BACKGROUND_BYTES: usize = 1 << 20;
+
+/// Whose table it is.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Owner {
+    /// The job.
+    pub job: JobId,
+    /// The attempt.
+    pub attempt: AttemptId,
+    /// The operator.
+    pub uid: String,
+    /// The subtask's key groups.
+    pub groups: Range<u32>,
+}
+
+/// See the module.
+#[derive(Default)]
+pub struct RetainedState {
+    stores: Mutex<BTreeMap<JobId, Vec<(Owner, Store)>>>,
+    failed_loads: Mutex<BTreeSet<JobId>>,
+}
+
+/// Frees something of so many bytes without holding the calling thread up.
+pub(super) fn free_in_background<T: Send + 'static>(value: T, bytes: usize) {
+    if bytes >= FREED_IN_BACKGROUND_BYTES && !holdfast_runtime::is_simulated() {
+        // Without a thread the closure is dropped here, and the value with it.
+        let _ = std::thread::Builder::new()
+            .name("state-free".to_owned())
+            .spawn(move || {
+                let _ = rustix::process::nice(10);
+                drop(value);
+            });
+    }
+}
+
+impl RetainedState {
+    pub(super) fn keep(&self, owner: Owner, store: Store) {
+        self.stores
+            .lock()
+            .entry(owner.job)
+            .or_default()
+            .push((owner, store));
+    }
+
+    /// The newest store of the same operator and key groups.
+    pub(super) fn take(&self, owner: &Owner) -> Option<Store> {
+        let mut stores = self.stores.lock();
+        let of_job = stores.get_mut(&owner.job)?;
+        let index = of_job
+            .iter()
+            .rposition(|(kept, _)| kept.uid == owner.uid && kept.groups == owner.groups)?;
+        Some(of_job.remove(index).1)
+    }
+
+    /// Frees what is left of a job's attempts before `attempt`.
+    pub fn discard_before(&self, job: JobId, attempt: AttemptId) {
+        let mut stores = self.stores.lock();
+        let mut of_job = stores.remove(&job).unwrap_or_default();
+        let discarded: Vec<_> = of_job
+            .extract_if(.., |(owner, _)| owner.attempt < attempt)
+            .collect();
+        stores.extend((!of_job.is_empty()).then_some((job, of_job)));
+        drop(stores);
+        let bytes = discarded.iter().map(|(_, store)| store.bytes()).sum();
+        free_in_background(discarded, bytes);
+    }
+
+    /// The memory that the stores take.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.stores
+            .lock()
+            .values()
+            .flatten()
+            .map(|(_, store)| store.bytes())
+            .sum()
+    }
+
+    /// A table of the job failed while it was loading a checkpoint. The next deployment loads everything before it starts, so
+    /// that a damaged checkpoint is reported as such and an older one is restored.
+    pub(super) fn note_failed_load(&self, job: JobId) {
+        self.failed_loads.lock().insert(job);
+    }
+
+    pub(super) fn has_failed_load(&self, job: JobId) -> bool {
+        self.failed_loads.lock().contains(&job)
+    }
+
+    /// The job's tasks are built, with all that they restore.
+    pub fn deployed(&self, job: JobId, attempt: AttemptId) {
+        self.failed_loads.lock().remove(&job);
+        self.discard_before(job, attempt);
+    }
+}

@@ -1,0 +1,57 @@
+//! A table's state in snapshot storage, from feature level 3 on: sorted *runs* of records, each one keyed object.
+//!
+//! A *base* holds all of some key groups. A *delta* holds the keys that changed since the checkpoint before, with tombstones
+//! for deleted ones. A run's *generation* is the checkpoint whose state it shows. A key group's state is its newest base
+//! with the deltas of later generations. docs/adr/0016 has the reasons.
+//!
+//! | file | job |
+//! |---|---|
+//! | `format.rs` | the bytes of a run |
+//! | `listing.rs` | which runs a checkpoint names, and which key groups it rewrites |
+//! | `write.rs` | writes the runs of a capture |
+//! | `read.rs` | looks keys up in runs, and reads whole key groups |
+//! | `loader.rs` | loads a checkpoint behind a table that is already in use |
+
+mod format;
+pub(super) mod listing;
+pub(super) mod loader;
+pub(super) mod read;
+pub mod write;
+
+use super::StateError;
+use bytes::Bytes;
+use holdfast_proto::snapshot::ObjectRef;
+use std::fmt::Debug;
+use std::ops::Range;
+
+/// Ranges of one object.
+pub type RangeRequest<'a> = (&'a ObjectRef, Vec<Range<u64>>);
+
+/// How a table loads its runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Loading {
+    /// All of them before it takes rows: single keys would take too long to fetch.
+    Eager,
+    /// On a thread, while it fetches the keys that it needs.
+    Background,
+    /// The same without a thread, a key group each time that the table is tidied: for deterministic tests.
+    Stepwise,
+}
+
+/// Reads parts of objects in snapshot storage. Calls block.
+pub trait ObjectReader: Debug + Send + Sync {
+    /// The bytes of each range of each request, unchecked.
+    ///
+    /// # Errors
+    /// If an object is missing or too short, or the storage fails.
+    fn read_ranges(&self, requests: &[RangeRequest<'_>]) -> Result<Vec<Vec<Bytes>>, StateError>;
+
+    /// Records that an object is not as it was written. The answer says so.
+    fn damaged(&self, object: &ObjectRef, reason: &str) -> StateError;
+
+    /// What suits this storage.
+    fn loading(&self) -> Loading;
+}
+
+/// Says when an encoded value is due; an error if the bytes are damaged.
+pub type DueOf = fn(&[u8]) -> Result<Option<i64>, StateError>;

@@ -1,0 +1,335 @@
+//! Reads a checkpoint's runs: single keys, whole key groups, and timers in their order.
+
+use super::format::{self, Block, Index};
+use super::listing::{Listing, groups_of, run_of};
+use super::{ObjectReader, RangeRequest};
+use crate::state::StateError;
+use crate::state::disk::Found;
+use crate::state::record::{self, Merged, Records, first_position, group_at, position};
+use crate::state::segment::Segment;
+use crate::state::table::Short;
+use crate::state::timers::Timer;
+use bytes::Bytes;
+use holdfast_common::keygroup::key_group;
+use holdfast_proto::snapshot::{KeyedObject, ObjectRef};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Bytes that are read at once to load key groups, unless one alone has more.
+const SPAN_BYTES: u64 = 32 << 20;
+
+#[derive(Debug)]
+struct OpenRun {
+    object: ObjectRef,
+    groups: Range<u32>,
+    index: Index,
+}
+
+/// Some runs with their indexes.
+#[derive(Debug)]
+pub struct RunSet {
+    reader: Arc<dyn ObjectReader>,
+    /// The job's number of key groups.
+    groups: u32,
+    /// Oldest first.
+    runs: Vec<OpenRun>,
+    /// The runs that hold some of each key group's state, oldest first.
+    live: BTreeMap<u32, Vec<usize>>,
+}
+
+/// Consecutive blocks of one object, to be read as one range.
+struct Stretch<'a> {
+    object: &'a ObjectRef,
+    blocks: &'a [Block],
+}
+
+impl Stretch<'_> {
+    fn range(&self) -> Range<u64> {
+        self.blocks.first().map_or(0, |block| block.start)..self.blocks.last().map_or(0, |block| block.end)
+    }
+
+    /// The first block whose checksum is wrong.
+    fn damaged_block(&self, bytes: &[u8]) -> Option<&Block> {
+        let offset = self.range().start;
+        self.blocks.iter().find(|block| {
+            let found = bytes.get((block.start - offset) as usize..(block.end - offset) as usize);
+            found.is_none_or(|found| crc32c::crc32c(found) != block.crc32c)
+        })
+    }
+}
+
+/// Reads and checks some stretches, of which those of one object follow each other. A wrong checksum is read once more: a bit
+/// may have flipped on the way.
+fn read_checked(reader: &dyn ObjectReader, stretches: &[Stretch<'_>]) -> Result<Vec<Bytes>, StateError> {
+    let by_object = stretches.chunk_by(|a, b| std::ptr::eq(a.object, b.object));
+    let requests: Vec<RangeRequest<'_>> = by_object
+        .map(|same| (same[0].object, same.iter().map(Stretch::range).collect()))
+        .collect();
+    let mut answers: Vec<Bytes> = reader.read_ranges(&requests)?.into_iter().flatten().collect();
+    for (stretch, bytes) in stretches.iter().zip(&mut answers) {
+        if stretch.damaged_block(bytes).is_some() {
+            let again = reader.read_ranges(&[(stretch.object, vec![stretch.range()])])?;
+            *bytes = again.into_iter().flatten().next().unwrap_or_default();
+            if let Some(block) = stretch.damaged_block(bytes) {
+                let reason = format!("wrong checksum of bytes {} to {}", block.start, block.end);
+                return Err(reader.damaged(stretch.object, &reason));
+            }
+        }
+    }
+    Ok(answers)
+}
+
+impl RunSet {
+    /// Reads the indexes of those runs of a listing that are `wanted`.
+    ///
+    /// # Errors
+    /// If a run is missing or damaged, or the storage fails; so for all others.
+    pub fn open(
+        reader: Arc<dyn ObjectReader>,
+        groups: u32,
+        listing: &Listing,
+        wanted: impl Fn(&KeyedObject) -> bool,
+    ) -> Result<Self, StateError> {
+        let mut listed: Vec<&KeyedObject> = listing.runs.iter().filter(|keyed| wanted(keyed)).collect();
+        listed.sort_by_key(|keyed| run_of(keyed).generation);
+        let objects: Vec<ObjectRef> = listed
+            .iter()
+            .map(|keyed| keyed.object.clone().unwrap_or_default())
+            .collect();
+        let index_block = |(keyed, object): (&&KeyedObject, &ObjectRef)| {
+            [Block {
+                first: 0,
+                start: run_of(keyed).index_offset,
+                end: object.size,
+                crc32c: run_of(keyed).index_crc32c,
+            }]
+        };
+        let blocks: Vec<[Block; 1]> = listed.iter().zip(&objects).map(index_block).collect();
+        let stretches = objects
+            .iter()
+            .zip(&blocks)
+            .map(|(object, blocks)| Stretch { object, blocks });
+        let indexes = read_checked(reader.as_ref(), &stretches.collect::<Vec<_>>())?;
+        let (bases, mut live, mut runs) = (listing.bases(), BTreeMap::<u32, Vec<usize>>::new(), Vec::new());
+        for ((keyed, object), index) in listed.into_iter().zip(objects).zip(indexes) {
+            for group in groups_of(keyed).filter(|group| bases.is_live(keyed, *group)) {
+                live.entry(group).or_default().push(runs.len());
+            }
+            let index = Index::parse(&index).ok_or_else(|| {
+                StateError(format!(
+                    "object '{}' has a later format; use the release that wrote it",
+                    object.path
+                ))
+            })?;
+            let groups = groups_of(keyed);
+            runs.push(OpenRun {
+                object,
+                groups,
+                index,
+            });
+        }
+        Ok(Self {
+            reader,
+            groups,
+            runs,
+            live,
+        })
+    }
+
+    fn live(&self, group: u32) -> &[usize] {
+        self.live.get(&group).map_or(&[], Vec::as_slice)
+    }
+
+    /// The key groups that have runs.
+    pub fn groups(&self) -> impl Iterator<Item = u32> {
+        self.live.keys().copied()
+    }
+
+    /// Reports the values of those keys, each given with its hash, that have one.
+    pub fn get(&self, keys: &[(u64, &[u8])], found: Found<'_>) -> Result<(), StateError> {
+        // Each key with the runs that it has not been looked for in.
+        let mut missing: Vec<(usize, &[usize])> = (0..)
+            .zip(keys)
+            .map(|(at, (hash, _))| (at, self.live(key_group(*hash, self.groups))))
+            .collect();
+        while !missing.is_empty() {
+            let probe = |(at, runs): (usize, &'_ [usize])| {
+                let (hash, position) = (keys[at].0, position(keys[at].0, self.groups));
+                let block_in = |(older, run): (usize, &usize)| {
+                    Some(((*run, self.runs[*run].index.block_of(position, hash)?), at, older))
+                };
+                runs.iter().enumerate().rev().find_map(block_in)
+            };
+            let mut probes: Vec<((usize, usize), usize, usize)> =
+                missing.drain(..).filter_map(probe).collect();
+            probes.sort_unstable();
+            let by_block = || probes.chunk_by(|a, b| a.0 == b.0);
+            let stretches = by_block().map(|same| {
+                let (run, block) = same[0].0;
+                self.record_blocks(run, block..block + 1)
+            });
+            let blocks = read_checked(self.reader.as_ref(), &stretches.collect::<Vec<_>>())?;
+            for (same, block) in by_block().zip(blocks) {
+                for (_, at, older) in same {
+                    let (hash, key) = keys[*at];
+                    match record::find(&block, key) {
+                        Some([]) => {}
+                        Some(value) => found(*at, value)?,
+                        None => missing.push((*at, &self.live(key_group(hash, self.groups))[..*older])),
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn record_blocks(&self, run: usize, blocks: Range<usize>) -> Stretch<'_> {
+        let OpenRun { object, index, .. } = &self.runs[run];
+        let blocks = &index.records[blocks];
+        Stretch { object, blocks }
+    }
+
+    fn blocks_of(&self, run: usize, group: u32) -> Range<usize> {
+        self.runs[run]
+            .index
+            .blocks_within(&(first_position(group)..first_position(group + 1)))
+    }
+
+    /// The first of these key groups that are worth reading together: at least one.
+    pub fn span<'a>(&self, groups: &'a [u32]) -> &'a [u32] {
+        let mut bytes = 0;
+        let fits = |group: &&u32| {
+            let stretches = self
+                .live(**group)
+                .iter()
+                .map(|run| self.record_blocks(*run, self.blocks_of(*run, **group)));
+            bytes += stretches
+                .map(|stretch| stretch.range().end - stretch.range().start)
+                .sum::<u64>();
+            bytes <= SPAN_BYTES
+        };
+        &groups[..groups.iter().take_while(fits).count().max(1).min(groups.len())]
+    }
+
+    /// The newest records of some key groups, which are sorted, as far as `keep` wants them. Each run is read once.
+    pub fn read_groups(
+        &self,
+        groups: &[u32],
+        keep: impl Fn(&record::Record<'_>) -> bool,
+    ) -> Result<Vec<Segment>, StateError> {
+        let mut needed: BTreeMap<usize, Range<usize>> = BTreeMap::new();
+        for group in groups {
+            for run in self.live(*group) {
+                let blocks = self.blocks_of(*run, *group);
+                needed.entry(*run).or_insert(blocks.clone()).end = blocks.end;
+            }
+        }
+        needed.retain(|_, blocks| !Range::is_empty(blocks));
+        let stretches = needed
+            .iter()
+            .map(|(run, blocks)| self.record_blocks(*run, blocks.clone()));
+        let bytes = read_checked(self.reader.as_ref(), &stretches.collect::<Vec<_>>())?;
+        let mut unread: BTreeMap<usize, Records<'_>> = needed
+            .into_keys()
+            .zip(bytes.iter().map(|bytes| Records(bytes)))
+            .collect();
+        let read_group = |group: &u32| {
+            let (mut inputs, mut count) = (Vec::new(), 0);
+            for run in self.live(*group) {
+                if let Some(records) = unread.get_mut(run) {
+                    self.take_groups_before(records, *group);
+                    let (taken, records) = self.take_groups_before(records, group + 1);
+                    inputs.push(taken);
+                    count += records;
+                }
+            }
+            let bytes = inputs.iter().map(|input| input.len()).sum();
+            Segment::build(Merged::new(inputs.into_iter()).filter(&keep), count, bytes)
+        };
+        groups.iter().map(read_group).collect()
+    }
+
+    /// Takes the records of the key groups before `end` off the front. The answer is their bytes and their number.
+    fn take_groups_before<'a>(&self, records: &mut Records<'a>, end: u32) -> (&'a [u8], usize) {
+        let (all, mut count) = (records.0, 0);
+        let mut ahead = records.clone();
+        while ahead
+            .next()
+            .is_some_and(|record| group_at(position(record.hash, self.groups)) < end)
+        {
+            *records = ahead.clone();
+            count += 1;
+        }
+        (&all[..all.len() - records.0.len()], count)
+    }
+}
+
+/// The timers of a checkpoint that have not been read yet, a block at a time in the order of their times.
+pub struct StoredTimers {
+    /// The next block of each run, by the time of its first timer that counts.
+    next: BinaryHeap<Reverse<(i64, usize, usize)>>,
+    /// Earlier timers had fired or were stale at the checkpoint.
+    from_ms: i64,
+}
+
+impl StoredTimers {
+    /// `from_ms` is the earliest time at which a key was due at the checkpoint, if any was.
+    pub fn new(set: &RunSet, from_ms: Option<i64>) -> Self {
+        let first_block = |(run, open): (usize, &OpenRun)| {
+            let (blocks, from_ms) = (&open.index.timers, from_ms?);
+            let block = blocks
+                .partition_point(|block| block.first.cast_signed() < from_ms)
+                .saturating_sub(1);
+            Some(Reverse((
+                blocks.get(block)?.first.cast_signed().max(from_ms),
+                run,
+                block,
+            )))
+        };
+        Self {
+            next: set.runs.iter().enumerate().filter_map(first_block).collect(),
+            from_ms: from_ms.unwrap_or(i64::MAX),
+        }
+    }
+
+    /// No unread timer is earlier.
+    pub fn next_due_ms(&self) -> Option<i64> {
+        self.next.peek().map(|Reverse((due_ms, ..))| *due_ms)
+    }
+
+    /// Reads the blocks that may have timers up to `until_ms`, one of each run at most.
+    pub fn read(
+        &mut self,
+        set: &RunSet,
+        until_ms: i64,
+        mut take: impl FnMut(Timer),
+    ) -> Result<(), StateError> {
+        let mut due = Vec::new();
+        while self.next_due_ms().is_some_and(|due_ms| due_ms <= until_ms) {
+            due.extend(self.next.pop().map(|Reverse((_, run, block))| (run, block)));
+        }
+        let stretches = due.iter().map(|(run, block)| Stretch {
+            object: &set.runs[*run].object,
+            blocks: &set.runs[*run].index.timers[*block..=*block],
+        });
+        let blocks = read_checked(set.reader.as_ref(), &stretches.collect::<Vec<_>>())?;
+        for ((run, block), bytes) in due.into_iter().zip(blocks) {
+            let open = &set.runs[run];
+            for (due_ms, key) in format::timers(&bytes).filter(|(due_ms, _)| *due_ms >= self.from_ms) {
+                // After a rescale, a run has key groups of other subtasks too.
+                if open
+                    .groups
+                    .contains(&key_group(holdfast_common::keygroup::key_hash(key), set.groups))
+                {
+                    take((due_ms, Short::from_slice(key)));
+                }
+            }
+            let next = open.index.timers.get(block + 1);
+            self.next
+                .extend(next.map(|next| Reverse((next.first.cast_signed(), run, block + 1))));
+        }
+        Ok(())
+    }
+}

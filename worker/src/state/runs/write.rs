@@ -1,0 +1,267 @@
+//! Writes a table's capture as runs: a delta of its changes, and new bases for some key groups.
+//!
+//! For each byte of a delta, two bytes of the key groups with the oldest bases are rewritten from live state. A checkpoint so
+//! writes three times its change, and the deltas that are still needed add up to half of the state.
+
+use super::format::RunBuilder;
+use super::listing::{Listing, run_of};
+use super::read::RunSet;
+use super::{DueOf, ObjectReader};
+use crate::state::StateError;
+use crate::state::capture::TableCapture;
+use crate::state::record::{Record, Records, position};
+use bytes::Bytes;
+use holdfast_proto::snapshot::{KeyedObject, ObjectRef, Run};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Bytes of bases that are rewritten for each byte that changed or was deleted.
+const REWRITE_FACTOR: u64 = 2;
+/// All bases are rewritten within this time even if nothing changes, so that an older checkpoint comes to share nothing with
+/// the newest.
+const REWRITE_PERIOD_MS: u64 = 3_600_000;
+/// A run ends with its key group from an eighth of the state on, within these bounds: it stays in storage until all of its
+/// key groups are rewritten. It ends inside a key group at twice the upper bound.
+const RUN_BYTES: (usize, usize) = (64 << 10, 4 << 20);
+
+fn run_bytes(capture: &TableCapture) -> usize {
+    let state_bytes = capture
+        .listings
+        .confirmed
+        .base_bytes()
+        .max(capture.store.changed_bytes);
+    usize::try_from(state_bytes / 8)
+        .unwrap_or(usize::MAX)
+        .clamp(RUN_BYTES.0, RUN_BYTES.1)
+}
+
+/// Where runs go.
+pub trait RunSink {
+    /// Stores a run, or begins to.
+    ///
+    /// # Errors
+    /// If the checkpoint is over.
+    fn put(&mut self, body: Bytes) -> Result<ObjectRef, StateError>;
+
+    /// Whether a stored run may be named again: it is not known to be damaged, and checkpoints are incremental.
+    fn may_reuse(&self, path: &str) -> bool;
+
+    /// Reads stored runs; `None` where blocking reads are not possible.
+    fn reader(&self) -> Option<Arc<dyn ObjectReader>>;
+}
+
+/// Cuts records that come by key group into runs of one kind.
+struct Cutter<'a> {
+    sink: &'a mut dyn RunSink,
+    run: Run,
+    groups: u32,
+    run_bytes: usize,
+    due_of: Option<DueOf>,
+    builder: RunBuilder,
+    /// The first and last key group of the run that is being built.
+    open: Option<(u32, u32)>,
+    done: Vec<KeyedObject>,
+    done_bytes: u64,
+}
+
+impl<'a> Cutter<'a> {
+    fn new(capture: &TableCapture, sink: &'a mut dyn RunSink, generation: u64, is_base: bool) -> Self {
+        Self {
+            sink,
+            run: Run {
+                generation,
+                is_base,
+                ..Run::default()
+            },
+            groups: capture.groups,
+            run_bytes: run_bytes(capture),
+            due_of: capture.timers_from_ms.map(|_| capture.due_of),
+            builder: RunBuilder::default(),
+            open: None,
+            done: Vec::new(),
+            done_bytes: 0,
+        }
+    }
+
+    fn bytes(&self) -> u64 {
+        self.done_bytes + self.builder.bytes() as u64
+    }
+
+    /// A base stands for every key group of its range, so it ends at a gap.
+    fn begin_group(&mut self, group: u32) -> Result<(), StateError> {
+        let has_gap = self.run.is_base && self.open.is_some_and(|(_, last)| last + 1 != group);
+        if has_gap || self.builder.bytes() >= self.run_bytes {
+            self.end_run()?;
+        }
+        self.open = Some((self.open.map_or(group, |(first, _)| first), group));
+        Ok(())
+    }
+
+    fn push(&mut self, record: &Record<'_>) -> Result<(), StateError> {
+        let position = position(record.hash, self.groups);
+        if self.builder.bytes() >= 2 * RUN_BYTES.1 && self.builder.may_end_before(position) {
+            let group = self.open.map(|(_, last)| (last, last));
+            self.end_run()?;
+            self.open = group;
+        }
+        let due_ms = match self.due_of {
+            Some(due_of) if !record.is_tombstone() => due_of(record.value)?,
+            _ => None,
+        };
+        self.builder.push(position, record, due_ms);
+        Ok(())
+    }
+
+    fn end_run(&mut self) -> Result<(), StateError> {
+        let builder = std::mem::take(&mut self.builder);
+        // An empty base says that its key groups are empty.
+        let Some((first_group, last_group)) = self
+            .open
+            .take()
+            .filter(|_| self.run.is_base || builder.bytes() > 0)
+        else {
+            return Ok(());
+        };
+        let built = builder.finish(!self.run.is_base);
+        self.done_bytes += built.body.len() as u64;
+        self.done.push(KeyedObject {
+            object: Some(self.sink.put(built.body)?),
+            uid: String::new(),
+            first_group,
+            last_group,
+            run: Some(Run {
+                index_offset: built.index_offset,
+                index_crc32c: built.index_crc32c,
+                ..self.run
+            }),
+        });
+        Ok(())
+    }
+
+    fn finish(mut self) -> Result<Vec<KeyedObject>, StateError> {
+        self.end_run()?;
+        Ok(self.done)
+    }
+}
+
+/// Writes what has changed since the last complete checkpoint. The answer is all runs that this checkpoint names.
+///
+/// # Errors
+/// If the state backend or the storage fails.
+pub fn write_runs(mut capture: TableCapture, sink: &mut dyn RunSink) -> Result<Vec<KeyedObject>, StateError> {
+    let mut listing = capture.listings.confirmed.clone();
+    let (state_bytes, changed_bytes) = (listing.base_bytes(), capture.store.changed_bytes);
+    // Deltas and rewrites would come to more than the state. A table that is loading would have to read it all for that.
+    let is_mostly_changed = changed_bytes * (1 + REWRITE_FACTOR) >= state_bytes && !capture.is_loading();
+    let kept = capture.listings.kept();
+    let mut rewritten = match is_mostly_changed && changed_bytes > 0 {
+        true => capture.key_groups().collect(),
+        false => listing.broken_groups(capture.key_groups(), |path| {
+            kept.contains(path) && sink.may_reuse(path)
+        }),
+    };
+    rewritten.extend(
+        capture
+            .key_groups()
+            .filter(|group| capture.must_be_rewritten(*group)),
+    );
+    let by_time = state_bytes.saturating_mul(capture.elapsed_ms) / REWRITE_PERIOD_MS;
+    let earned = REWRITE_FACTOR * (changed_bytes + capture.store.freed_bytes) + by_time;
+    listing.credit = listing
+        .credit
+        .saturating_add_unsigned(earned)
+        .min(state_bytes.cast_signed());
+
+    let unusable = listing.unusable(|path| kept.contains(path) && sink.may_reuse(path));
+    let bases = write_bases(&mut capture, sink, &mut listing, &mut rewritten)?;
+    let mut delta = Cutter::new(&capture, sink, capture.checkpoint.0, false);
+    for group in capture.key_groups().filter(|group| !rewritten.contains(group)) {
+        if capture.has_changes(group) {
+            delta.begin_group(group)?;
+            capture.visit_changes(group, &mut |record| delta.push(record))?;
+        }
+        capture.release(group);
+    }
+    listing.runs.retain(|keyed| !unusable.contains(keyed));
+    listing.runs.extend(bases.into_iter().chain(delta.finish()?));
+    // A table that is loading still reads the runs that it was restored from, so the collector must keep them.
+    if !capture.is_loading() {
+        listing.drop_replaced();
+        merge_deltas(&capture, sink, &mut listing)?;
+    }
+    let runs = listing.runs.clone();
+    capture.written(listing);
+    Ok(runs)
+}
+
+/// Rewrites the key groups in `rewritten`, and as many of the oldest others as the credit pays for; those are added.
+fn write_bases(
+    capture: &mut TableCapture,
+    sink: &mut dyn RunSink,
+    listing: &mut Listing,
+    rewritten: &mut BTreeSet<u32>,
+) -> Result<Vec<KeyedObject>, StateError> {
+    let mut bases = Cutter::new(capture, sink, capture.checkpoint.0, true);
+    // Small credit is saved up, or there would be a run for each key group. A table that is loading still reads the old runs.
+    let worth_a_run = (bases.run_bytes as u64).min(listing.base_bytes()).max(1);
+    let compacts = listing.credit >= worth_a_run.cast_signed() && !capture.is_loading();
+    let required: Vec<u32> = rewritten.iter().copied().collect();
+    let optional = if compacts {
+        listing.bases().oldest_first()
+    } else {
+        Vec::new()
+    };
+    let mut rewrite = |group: u32| {
+        bases.begin_group(group)?;
+        capture.visit_state(group, &mut |record| bases.push(record))?;
+        capture.release(group);
+        Ok::<_, StateError>(bases.bytes().cast_signed())
+    };
+    let mut spent = 0;
+    for group in required {
+        spent = rewrite(group)?;
+    }
+    // Required work uses the credit up, but leaves no debt.
+    listing.credit = listing.credit.max(spent + listing.credit.min(0));
+    for group in optional {
+        if spent < listing.credit && rewritten.insert(group) {
+            spent = rewrite(group)?;
+        }
+    }
+    listing.credit = match rewritten.len() == capture.key_groups().len() {
+        true => 0,
+        false => listing.credit - spent,
+    };
+    bases.finish()
+}
+
+/// Replaces some small deltas by one, if the listing has too many.
+fn merge_deltas(
+    capture: &TableCapture,
+    sink: &mut dyn RunSink,
+    listing: &mut Listing,
+) -> Result<(), StateError> {
+    let Some((generations, reader)) = listing.deltas_to_merge().zip(sink.reader()) else {
+        return Ok(());
+    };
+    let is_merged =
+        |keyed: &KeyedObject| !run_of(keyed).is_base && generations.contains(&run_of(keyed).generation);
+    let deltas = RunSet::open(reader, capture.groups, listing, is_merged)?;
+    let mut merged = Cutter::new(capture, sink, generations.end - 1, false);
+    let groups: Vec<u32> = deltas.groups().collect();
+    let mut unread = groups.as_slice();
+    while !unread.is_empty() {
+        let span = deltas.span(unread);
+        unread = &unread[span.len()..];
+        let segments = deltas.read_groups(span, |record| !record.is_expired(capture.expired_ms))?;
+        for (group, segment) in span.iter().zip(segments) {
+            merged.begin_group(*group)?;
+            Records(segment.data()).try_for_each(|record| merged.push(&record))?;
+        }
+    }
+    let merged = merged.finish()?;
+    listing.runs.retain(|keyed| !is_merged(keyed));
+    listing.runs.extend(merged);
+    listing.drop_replaced();
+    Ok(())
+}

@@ -1,0 +1,150 @@
+//! Sorted records of one key group in memory, with a hash index. A segment never changes, so a capture shares it.
+
+use super::StateError;
+use super::record::{self, Merged, Record};
+use prefetch_index::prefetch_index;
+use std::sync::Arc;
+
+/// Records that share a bucket. The index takes 8 bytes a bucket, and a lookup reads one bucket's records.
+const RECORDS_PER_BUCKET: usize = 3;
+
+#[derive(Debug, Clone, Copy)]
+struct Bucket {
+    /// Where its records begin.
+    offset: u32,
+    /// Two bits for each of its keys: most lookups of an absent key end here.
+    tags: u32,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Segment {
+    data: Vec<u8>,
+    /// With one more at the end.
+    buckets: Vec<Bucket>,
+    records: usize,
+    /// Halfway between the oldest and the newest change, if it has values.
+    middle_ms: Option<i64>,
+}
+
+#[inline]
+fn bucket_of(hash: u64, buckets: usize) -> usize {
+    (((hash >> 32) * buckets as u64) >> 32) as usize
+}
+
+#[inline]
+fn tags_of(hash: u64) -> u32 {
+    1 << (hash >> 16 & 31) | 1 << (hash >> 21 & 31)
+}
+
+impl Segment {
+    /// Of sorted records with distinct keys. They are at most `records_max`, and take about `bytes`.
+    ///
+    /// # Errors
+    /// If they take more than 4 GiB.
+    pub fn build<'a>(
+        records: impl Iterator<Item = Record<'a>>,
+        records_max: usize,
+        bytes: usize,
+    ) -> Result<Self, StateError> {
+        let count = records_max / RECORDS_PER_BUCKET + 1;
+        let mut buckets: Vec<Bucket> = Vec::with_capacity(count + 1);
+        let mut data = Vec::with_capacity(bytes);
+        let (mut written, mut oldest_ms, mut newest_ms) = (0, i64::MAX, i64::MIN);
+        for record in records {
+            let (bucket, offset) = (bucket_of(record.hash, count), data.len() as u32);
+            while buckets.len() <= bucket {
+                buckets.push(Bucket { offset, tags: 0 });
+            }
+            buckets[bucket].tags |= tags_of(record.hash);
+            record.append_to(&mut data);
+            written += 1;
+            if let Some(changed_ms) = record.changed_ms() {
+                (oldest_ms, newest_ms) = (oldest_ms.min(changed_ms), newest_ms.max(changed_ms));
+            }
+        }
+        let offset = u32::try_from(data.len()).map_err(|_| {
+            StateError(
+                "the state of one key group exceeds 4 GiB; choose a finer key, or a greater pipeline.max-parallelism".to_owned(),
+            )
+        })?;
+        buckets.resize(count + 1, Bucket { offset, tags: 0 });
+        if data.capacity() - data.len() > data.len() / 8 {
+            // An allocator may keep the whole block when it is asked to shrink one.
+            data = data.as_slice().to_vec();
+        }
+        Ok(Self {
+            data,
+            buckets,
+            records: written,
+            middle_ms: (oldest_ms <= newest_ms).then(|| oldest_ms.midpoint(newest_ms)),
+        })
+    }
+
+    /// The newest records of some segments, which come oldest first, as far as `keep` wants them.
+    ///
+    /// # Errors
+    /// As [`Self::build`].
+    pub fn merge(segments: &[Arc<Self>], keep: impl FnMut(&Record<'_>) -> bool) -> Result<Self, StateError> {
+        let records = segments.iter().map(|segment| segment.records).sum();
+        let bytes = segments.iter().map(|segment| segment.data.len()).sum();
+        Self::build(merged(segments).filter(keep), records, bytes)
+    }
+
+    /// Its records.
+    pub fn data(&self) -> &[u8] {
+        &self.data
+    }
+
+    /// How many records it has.
+    pub fn records(&self) -> usize {
+        self.records
+    }
+
+    /// The memory that it takes.
+    pub fn bytes(&self) -> usize {
+        size_of::<Self>() + self.data.capacity() + size_of_val(self.buckets.as_slice())
+    }
+
+    /// Whether about half of its values have expired.
+    pub fn is_half_expired(&self, expired_ms: i64) -> bool {
+        self.middle_ms.is_some_and(|middle_ms| middle_ms <= expired_ms)
+    }
+
+    /// The first of two steps that prepare [`Self::get`].
+    #[inline]
+    pub fn prefetch_bucket(&self, hash: u64) {
+        prefetch_index(&self.buckets, bucket_of(hash, self.buckets.len() - 1));
+    }
+
+    /// The second. The answer is whether the key may be here.
+    #[inline]
+    pub fn prefetch_records(&self, hash: u64) -> bool {
+        let records = self.candidates(hash);
+        for offset in (0..records.len().min(384)).step_by(64) {
+            prefetch_index(records, offset);
+        }
+        !records.is_empty()
+    }
+
+    #[inline]
+    fn candidates(&self, hash: u64) -> &[u8] {
+        let at = bucket_of(hash, self.buckets.len() - 1);
+        let (bucket, tags) = (self.buckets[at], tags_of(hash));
+        if bucket.tags & tags != tags {
+            return &[];
+        }
+        &self.data[bucket.offset as usize..self.buckets[at + 1].offset as usize]
+    }
+
+    /// A key's value; empty for a tombstone.
+    #[inline]
+    pub fn get(&self, hash: u64, key: &[u8]) -> Option<&[u8]> {
+        record::find(self.candidates(hash), key)
+    }
+}
+
+/// The newest record of each key in segments that come oldest first.
+pub fn merged(segments: &[Arc<Segment>]) -> Merged<'_> {
+    Merged::new(segments.iter().map(|segment| segment.data()))
+}

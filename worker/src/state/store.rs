@@ -1,0 +1,456 @@
+//! A table's state as encoded records: what its working set loads from and writes back to.
+//!
+//! A key's newest record is in the first of these that has one: the key group's segments ([`Layers`]), the state backend's
+//! disk ([`Overflow`]), the restored checkpoint while it is being loaded ([`Loader`]). With `hashmap` there is no disk.
+
+use super::StateError;
+use super::disk::Found;
+use super::layers::Layers;
+use super::overflow::{FrozenOverflow, Overflow};
+use super::runs::listing::Listings;
+use super::runs::loader::{LoadedGroup, Loader};
+use super::runs::read::RunSet;
+use super::segment::Segment;
+use super::timers::{Timer, Timers};
+use holdfast_common::CheckpointId;
+use holdfast_common::keygroup::key_group;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Segments of a key group beyond which they are merged at once, because idle time has not sufficed.
+const SEGMENTS_MAX: usize = 12;
+/// Keys whose records are prefetched together.
+const PREFETCHED: usize = 32;
+/// Bytes that one call merges, unless one key group has more: a task does not pause for long.
+const MERGED_BYTES_MAX: usize = 4 << 20;
+
+/// A barrier that the store has seen.
+#[derive(Debug, Clone, Copy)]
+pub struct Mark {
+    pub checkpoint: CheckpointId,
+    /// What had expired by then.
+    pub expired_ms: i64,
+}
+
+/// What a capture takes from the store.
+pub struct FrozenStore {
+    pub first_group: u32,
+    pub layers: Vec<Layers>,
+    pub disk: Option<FrozenOverflow>,
+    /// The restored checkpoint, while it is being loaded.
+    pub stored: Option<Arc<RunSet>>,
+    /// Bytes of the records that were deleted or have expired since the last capture.
+    pub freed_bytes: u64,
+    /// Bytes of the changes since the last complete checkpoint. A key that changed several times may count several times.
+    pub changed_bytes: u64,
+}
+
+/// See the module.
+pub struct Store {
+    /// The job's number of key groups.
+    groups: u32,
+    first_group: u32,
+    layers: Vec<Layers>,
+    /// Of all segments.
+    bytes: usize,
+    /// Key groups, counted from the first, whose segments may be due to be merged.
+    unmerged: BTreeSet<usize>,
+    disk: Option<Overflow>,
+    loader: Option<Loader>,
+    timers: Timers,
+    /// The last complete checkpoint, which the confirmed segments show.
+    confirmed: Option<Mark>,
+    /// The last barrier, while its checkpoint is not known to be complete.
+    sealed: Option<Mark>,
+    /// Shared with the captures that are being written.
+    pub listings: Arc<Mutex<Listings>>,
+    pub freed_bytes: u64,
+    /// A change failed or panicked halfway, so the store must not be used by another attempt.
+    is_broken: bool,
+}
+
+impl Store {
+    /// An empty one for some of a job's `groups` key groups.
+    pub fn new(groups: u32, own: &Range<u32>, disk: Option<Overflow>) -> Self {
+        Self {
+            groups,
+            first_group: own.start,
+            layers: vec![Layers::default(); own.len()],
+            bytes: 0,
+            unmerged: BTreeSet::new(),
+            disk,
+            loader: None,
+            timers: Timers::default(),
+            confirmed: None,
+            sealed: None,
+            listings: Arc::default(),
+            freed_bytes: 0,
+            is_broken: false,
+        }
+    }
+
+    /// The memory that it takes.
+    pub fn bytes(&self) -> usize {
+        self.bytes + self.timers.bytes()
+    }
+
+    /// Bytes that the table may keep in memory, if there is a disk for the rest.
+    pub fn memory_bytes_max(&self) -> Option<usize> {
+        self.disk.as_ref().map(Overflow::memory_bytes_max)
+    }
+
+    pub fn is_loading(&self) -> bool {
+        self.loader.is_some()
+    }
+
+    pub fn has_failed_to_load(&self) -> bool {
+        self.is_broken && self.is_loading()
+    }
+
+    /// Whether [`Self::confirm`] has work for this checkpoint.
+    pub fn awaits(&self, checkpoint: CheckpointId) -> bool {
+        self.sealed.is_some_and(|mark| mark.checkpoint == checkpoint)
+    }
+
+    /// Whether a lookup may have to wait for a disk or for snapshot storage, so that keys are best asked for together.
+    pub fn is_slow(&self) -> bool {
+        self.disk.is_some() || self.is_loading()
+    }
+
+    fn index_of(&self, group: u32) -> Result<usize, StateError> {
+        let index = group.checked_sub(self.first_group).map(|index| index as usize);
+        let index = index.filter(|index| *index < self.layers.len());
+        index.ok_or_else(|| StateError(format!("key group {group} belongs to another subtask")))
+    }
+
+    /// Runs a change, and notes if it does not come to its end.
+    fn guarded<T>(
+        &mut self,
+        change: impl FnOnce(&mut Self) -> Result<T, StateError>,
+    ) -> Result<T, StateError> {
+        let was_broken = std::mem::replace(&mut self.is_broken, true);
+        let changed = change(self)?;
+        self.is_broken = was_broken;
+        Ok(changed)
+    }
+
+    /// Changes one key group's segments, and counts their bytes anew.
+    fn change<T>(&mut self, index: usize, change: impl FnOnce(&mut Layers, Option<&mut Overflow>) -> T) -> T {
+        let layers = &mut self.layers[index];
+        self.bytes -= layers.bytes();
+        let changed = change(layers, self.disk.as_mut());
+        self.bytes += layers.bytes();
+        changed
+    }
+
+    /// Reports the values of those keys, each given with its hash, that have one.
+    ///
+    /// # Errors
+    /// If the state backend or snapshot storage fails; so for all others.
+    pub fn get(&mut self, keys: &[(u64, &[u8])], found: Found<'_>) -> Result<(), StateError> {
+        let (mut on_disk, mut in_storage) = (Vec::new(), Vec::new());
+        for (first, some) in (0..).step_by(PREFETCHED).zip(keys.chunks(PREFETCHED)) {
+            let mut indexes = [0; PREFETCHED];
+            for ((hash, _), index) in some.iter().zip(&mut indexes) {
+                *index = self.index_of(key_group(*hash, self.groups))?;
+                self.layers[*index]
+                    .all()
+                    .iter()
+                    .for_each(|segment| segment.prefetch_bucket(*hash));
+            }
+            for ((hash, _), index) in some.iter().zip(indexes) {
+                let _newest = self.layers[index]
+                    .all()
+                    .iter()
+                    .rfind(|segment| segment.prefetch_records(*hash));
+            }
+            for ((at, (hash, key)), index) in (first..).zip(some).zip(indexes) {
+                let layers = &self.layers[index];
+                match layers
+                    .all()
+                    .iter()
+                    .rev()
+                    .find_map(|segment| segment.get(*hash, key))
+                {
+                    Some([]) => {}
+                    Some(value) => found(at, value)?,
+                    None if layers.is_on_disk => on_disk.push((at, layers.is_in_storage)),
+                    None if layers.is_in_storage => in_storage.push(at),
+                    None => {}
+                }
+            }
+        }
+        if let Some(disk) = self.disk.as_mut().filter(|_| !on_disk.is_empty()) {
+            let wanted: Vec<_> = on_disk.iter().map(|(at, _)| keys[*at]).collect();
+            let was_broken = std::mem::replace(&mut self.is_broken, true);
+            disk.get(&wanted, &mut |nth, value| {
+                let (at, is_in_storage) = &mut on_disk[nth];
+                *is_in_storage = false;
+                if value.is_empty() {
+                    Ok(())
+                } else {
+                    found(*at, value)
+                }
+            })?;
+            self.is_broken = was_broken;
+            in_storage.extend(
+                on_disk
+                    .iter()
+                    .filter(|(_, is_in_storage)| *is_in_storage)
+                    .map(|(at, _)| at),
+            );
+        }
+        if in_storage.is_empty() {
+            return Ok(());
+        }
+        let wanted: Vec<_> = in_storage.iter().map(|at| keys[*at]).collect();
+        self.guarded(|store| match &store.loader {
+            Some(loader) => loader
+                .runs
+                .get(&wanted, &mut |nth, value| found(in_storage[nth], value)),
+            None => Ok(()),
+        })
+    }
+
+    /// Takes the newest changes of a key group.
+    pub fn push(&mut self, group: u32, segment: Segment) -> Result<(), StateError> {
+        let index = self.index_of(group)?;
+        self.change(index, |layers, _| layers.push_open(segment));
+        self.added(index)
+    }
+
+    /// Takes records of the checkpoint that is being restored, in the format of feature levels 1 and 2.
+    pub fn push_restored(&mut self, group: u32, segment: Segment) -> Result<(), StateError> {
+        let index = self.index_of(group)?;
+        self.change(index, |layers, _| layers.push_restored(segment));
+        self.added(index)
+    }
+
+    fn added(&mut self, index: usize) -> Result<(), StateError> {
+        self.unmerged.insert(index);
+        self.guarded(|store| {
+            while store.layers[index].all().len() > SEGMENTS_MAX && store.merge(index)? {}
+            store.make_room()
+        })
+    }
+
+    /// A rollback must find what had not expired at the last complete checkpoint, and at the last barrier.
+    fn expired_ms(&self) -> i64 {
+        self.confirmed
+            .or(self.sealed)
+            .map_or(i64::MIN, |mark| mark.expired_ms)
+    }
+
+    fn merge(&mut self, index: usize) -> Result<bool, StateError> {
+        let expired_ms = self.expired_ms();
+        let expired_bytes = self.change(index, |layers, _| layers.merge(expired_ms))?;
+        self.freed_bytes += expired_bytes.unwrap_or(0);
+        Ok(expired_bytes.is_some())
+    }
+
+    /// Segments have half of the table's memory. Beyond it they go to the disk until half of that is free: confirmed ones
+    /// first, since the others are what a rollback drops.
+    fn make_room(&mut self) -> Result<(), StateError> {
+        let Some(bytes_max) = self
+            .memory_bytes_max()
+            .map(|bytes| bytes / 2)
+            .filter(|max| self.bytes > *max)
+        else {
+            return Ok(());
+        };
+        let mut largest_first: Vec<usize> = (0..self.layers.len()).collect();
+        largest_first.sort_by_cached_key(|index| std::cmp::Reverse(self.layers[*index].bytes()));
+        // A delta costs three times its size, with the compaction that it pays for.
+        let group_bytes = self.listings.lock().confirmed.base_bytes() / self.layers.len() as u64;
+        let copied_bytes_max = usize::try_from(group_bytes / 3).unwrap_or(usize::MAX);
+        for takes_all in [false, true] {
+            for index in &largest_first {
+                if self.bytes > bytes_max / 2 {
+                    self.change(*index, |layers, disk| match disk {
+                        Some(disk) if takes_all => disk.take_all(layers, copied_bytes_max),
+                        Some(disk) => disk.take_confirmed(layers),
+                        None => Ok(()),
+                    })?;
+                }
+            }
+            if self.bytes <= bytes_max * 3 / 4 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether [`Self::maintain`] has work.
+    pub fn needs_maintenance(&self) -> bool {
+        self.is_loading() || !self.unmerged.is_empty()
+    }
+
+    /// Does a little of the work that can wait: takes a loaded key group in, or merges segments.
+    pub fn maintain(&mut self) -> Result<(), StateError> {
+        if !self.needs_maintenance() {
+            return Ok(());
+        }
+        self.guarded(|store| {
+            if let Some(loaded) = store.loader.as_mut().map(Loader::poll).transpose()?.flatten() {
+                return store.add_loaded(loaded);
+            }
+            let mut merged_bytes = 0;
+            while let Some(index) = store
+                .unmerged
+                .first()
+                .copied()
+                .filter(|_| merged_bytes < MERGED_BYTES_MAX)
+            {
+                match store.merge(index)? {
+                    true => {
+                        merged_bytes += store.layers[index]
+                            .all()
+                            .last()
+                            .map_or(0, |segment| segment.bytes())
+                    }
+                    false => drop(store.unmerged.pop_first()),
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn add_loaded(
+        &mut self,
+        LoadedGroup {
+            group,
+            segment,
+            timers,
+        }: LoadedGroup,
+    ) -> Result<(), StateError> {
+        let index = self.index_of(group)?;
+        self.change(index, |layers, disk| {
+            layers.is_in_storage = false;
+            match disk.filter(|_| layers.is_on_disk) {
+                _ if segment.data().is_empty() => {}
+                Some(disk) => disk.add_beneath(&segment)?,
+                None => layers.push_restored(segment),
+            }
+            Ok::<_, StateError>(())
+        })?;
+        timers.into_iter().for_each(|timer| self.timers.push(timer));
+        self.loader.take_if(|loader| loader.is_done());
+        self.added(index)
+    }
+
+    /// Deletes expired values among the next `count` on the disk.
+    pub fn sweep(&mut self, count: usize) -> Result<(), StateError> {
+        let expired_ms = self.expired_ms();
+        self.freed_bytes += self.guarded(|store| {
+            store
+                .disk
+                .as_mut()
+                .map_or(Ok(0), |disk| disk.sweep(count, expired_ms))
+        })?;
+        Ok(())
+    }
+
+    pub fn add_timer(&mut self, timer: Timer) {
+        self.timers.push(timer);
+    }
+
+    /// The earliest time at which a key may be due.
+    pub fn next_due_ms(&self) -> Option<i64> {
+        let stored = self
+            .loader
+            .as_ref()
+            .and_then(|loader| loader.timers.next_due_ms());
+        stored.into_iter().chain(self.timers.next_due_ms()).min()
+    }
+
+    /// Fires the earliest timer, if it is due by `time_ms`.
+    pub fn pop_timer(&mut self, time_ms: i64) -> Result<Option<Timer>, StateError> {
+        while let Some(due_ms) = self.next_due_ms().filter(|due_ms| *due_ms <= time_ms) {
+            let unread_ms = self
+                .loader
+                .as_ref()
+                .and_then(|loader| loader.timers.next_due_ms());
+            if unread_ms != Some(due_ms) {
+                return Ok(self.timers.pop(self.confirmed.or(self.sealed).is_some()));
+            }
+            self.guarded(|Self { loader, timers, .. }| match loader {
+                Some(loader) => loader
+                    .timers
+                    .read(&loader.runs, due_ms, |timer| timers.push(timer)),
+                None => Ok(()),
+            })?;
+        }
+        Ok(None)
+    }
+
+    /// A barrier has come, and all changes before it are here.
+    pub fn freeze(&mut self, mark: Mark) -> Result<FrozenStore, StateError> {
+        self.layers.iter_mut().for_each(Layers::seal);
+        self.timers.seal();
+        self.sealed = Some(mark);
+        let uses_disk = self.layers.iter().any(|layers| layers.is_on_disk);
+        Ok(FrozenStore {
+            first_group: self.first_group,
+            layers: self.layers.clone(),
+            disk: self
+                .disk
+                .as_mut()
+                .filter(|_| uses_disk)
+                .map(Overflow::freeze)
+                .transpose()?,
+            stored: self.loader.as_ref().map(|loader| Arc::clone(&loader.runs)),
+            changed_bytes: self.layers.iter().map(Layers::changed_bytes).sum::<usize>() as u64,
+            freed_bytes: std::mem::take(&mut self.freed_bytes),
+        })
+    }
+
+    /// A checkpoint is complete. One before the last barrier changes nothing: its changes are written once more.
+    pub fn confirm(&mut self, checkpoint: CheckpointId) -> Result<(), StateError> {
+        let Some(mark) = self.sealed.take_if(|mark| mark.checkpoint == checkpoint) else {
+            return Ok(());
+        };
+        self.confirmed = Some(mark);
+        self.listings.lock().confirm(checkpoint);
+        self.timers.confirm();
+        let spilled: Vec<_> = self.layers.iter_mut().flat_map(Layers::confirm).collect();
+        self.unmerged
+            .extend((0..self.layers.len()).filter(|index| !self.layers[*index].all().is_empty()));
+        self.guarded(
+            |store| match store.disk.as_mut().filter(|_| !spilled.is_empty()) {
+                Some(disk) => disk.forget(&spilled),
+                None => Ok(()),
+            },
+        )
+    }
+
+    /// The store shows this restored checkpoint, of which `loader` has the runs if there are any.
+    pub fn restored(&mut self, mark: Mark, loader: Option<Loader>) -> Result<(), StateError> {
+        self.confirmed = Some(mark);
+        for group in loader.iter().flat_map(|loader| loader.runs.groups()) {
+            let index = self.index_of(group)?;
+            self.layers[index].is_in_storage = true;
+        }
+        self.loader = loader.filter(|loader| !loader.is_done());
+        Ok(())
+    }
+
+    /// Goes back to a complete checkpoint, if it is the last or the one of the last barrier, and no later change has gone to
+    /// the disk.
+    pub fn rolled_back(mut self, checkpoint: CheckpointId) -> Result<Self, Box<Self>> {
+        let is_possible = self.confirm(checkpoint).is_ok()
+            && !self.is_broken
+            && self.confirmed.is_some_and(|mark| mark.checkpoint == checkpoint)
+            && self.layers.iter().all(|layers| layers.spilled.is_empty());
+        if !is_possible {
+            return Err(Box::new(self));
+        }
+        for index in 0..self.layers.len() {
+            self.change(index, |layers, _| layers.roll_back());
+        }
+        self.timers.roll_back();
+        self.sealed = None;
+        Ok(self)
+    }
+}

@@ -1,0 +1,333 @@
+//! The decoded values of the keys that a table has used lately, with a hash index, and which of them have changed.
+
+use super::StateError;
+use super::bytes::{Reader, Writer};
+use super::hot::HotValues;
+use super::pages::Pages;
+use super::record::{self, Record, group_at, position};
+use super::segment::Segment;
+use super::store::Store;
+use super::table::{Short, Slot, Stored};
+use hashbrown::HashTable;
+use prefetch_index::prefetch_index;
+use std::slice::from_ref;
+
+/// No timer.
+pub(super) const NEVER: i64 = i64::MAX;
+
+/// The order of the fields is for [`Entry::prefetch`].
+#[derive(Default)]
+#[repr(C)]
+pub(super) struct Entry<V> {
+    pub key: Short,
+    pub value: V,
+    pub hash: u64,
+    pub changed_ms: i64,
+    /// The one of its timers that counts.
+    pub timer_ms: i64,
+    /// What it adds to the working set's bytes.
+    bytes: u32,
+    /// It waits for the end of the batch.
+    pub is_open: bool,
+    /// The store has another value.
+    pub is_dirty: bool,
+    /// The store has a value.
+    is_stored: bool,
+    /// How often it was found here lately.
+    pub hits: u8,
+}
+
+impl<V: Stored> Entry<V> {
+    /// Asks for each of its cache lines, if the value is no larger than one.
+    #[inline]
+    pub fn prefetch(&self) {
+        prefetch_index(from_ref(&self.key), 0);
+        prefetch_index(from_ref(&self.value), 0);
+        prefetch_index(from_ref(&self.hash), 0);
+        prefetch_index(from_ref(&self.hits), 0);
+    }
+
+    /// What is due at the end of time is due when the input ends.
+    fn due_ms(&self) -> i64 {
+        self.value.due_ms().map_or(NEVER, |due_ms| due_ms.min(NEVER - 1))
+    }
+
+    /// Takes the store's value, whose timer is set already.
+    fn decode(&mut self, value: &[u8]) -> Result<(), StateError> {
+        let mut from = Reader::new(value);
+        (self.changed_ms, self.value) = (from.i64()?, V::decode(&mut from)?);
+        (self.is_stored, self.timer_ms) = (true, self.due_ms());
+        from.finish()
+    }
+}
+
+/// When an encoded value is due.
+pub(super) fn due_of<V: Stored>(value: &[u8]) -> Result<Option<i64>, StateError> {
+    let mut entry = Entry::<V>::default();
+    entry.decode(value)?;
+    Ok(Some(entry.timer_ms).filter(|due_ms| *due_ms != NEVER))
+}
+
+/// The low bits of a hash are its key group, and a subtask has only some of them.
+#[inline]
+fn spread(hash: u64) -> u64 {
+    hash.rotate_right(16)
+}
+
+/// The usual keys are compared without a call.
+#[inline]
+pub(super) fn same(a: &[u8], b: &[u8]) -> bool {
+    match a.len() {
+        8..=16 if a.len() == b.len() => {
+            a.first_chunk::<8>() == b.first_chunk() && a.last_chunk::<8>() == b.last_chunk()
+        }
+        _ => a == b,
+    }
+}
+
+/// See the module.
+pub(super) struct WorkingSet<V> {
+    pub entries: Pages<Entry<V>>,
+    index: HashTable<Slot>,
+    free: Vec<Slot>,
+    /// The entries that wait for the end of the batch.
+    pub open: Vec<Slot>,
+    /// A bit for each slot that may be dirty.
+    dirty: Vec<u64>,
+    pub bytes: usize,
+    pub hot: HotValues,
+    /// The size of the last value that was written. It stands in for that of a deleted one.
+    value_bytes: usize,
+}
+
+impl<V> Default for WorkingSet<V> {
+    fn default() -> Self {
+        Self {
+            entries: Pages::default(),
+            index: HashTable::new(),
+            free: Vec::new(),
+            open: Vec::new(),
+            dirty: Vec::new(),
+            bytes: 0,
+            hot: HotValues::default(),
+            value_bytes: 0,
+        }
+    }
+}
+
+impl<V: Stored> WorkingSet<V> {
+    /// The first slot with the hash's tag, which is nearly always the key's.
+    #[inline]
+    pub fn likely(&self, hash: u64) -> Option<Slot> {
+        self.index.find(spread(hash), |_| true).copied()
+    }
+
+    pub fn find(&self, hash: u64, key: &[u8]) -> Option<Slot> {
+        let is_it = |slot: &Slot| same(&self.entries.get(*slot).key, key);
+        self.index.find(spread(hash), is_it).copied()
+    }
+
+    /// Adds an open entry with the default value.
+    pub fn add(&mut self, hash: u64, key: &[u8]) -> Slot {
+        let slot = self.insert(Entry {
+            key: Short::from_slice(key),
+            hash,
+            timer_ms: NEVER,
+            is_open: true,
+            ..Entry::default()
+        });
+        self.open.push(slot);
+        slot
+    }
+
+    fn insert(&mut self, entry: Entry<V>) -> Slot {
+        let hash = spread(entry.hash);
+        let slot = match self.free.pop() {
+            Some(slot) => {
+                *self.entries.get_mut(slot) = entry;
+                slot
+            }
+            None => self.entries.push(entry),
+        };
+        if slot as usize / 64 == self.dirty.len() {
+            self.dirty.push(0);
+        }
+        let entries = &self.entries;
+        self.index
+            .insert_unique(hash, slot, |slot| spread(entries.get(*slot).hash));
+        slot
+    }
+
+    fn remove(&mut self, slot: Slot) {
+        let entry = std::mem::take(self.entries.get_mut(slot));
+        self.bytes -= entry.bytes as usize;
+        self.hot.forget(slot, entry.bytes as usize);
+        if let Ok(found) = self.index.find_entry(spread(entry.hash), |known| *known == slot) {
+            found.remove();
+        }
+        self.free.push(slot);
+    }
+
+    /// Gives the entries that were opened from the `first` on their values from the store.
+    pub fn read(&mut self, first: usize, store: &mut Store) -> Result<(), StateError> {
+        let slots = &self.open[first..];
+        let mut keys = Vec::new();
+        slots
+            .iter()
+            .for_each(|slot| record::append_bytes(&mut keys, &self.entries.get(*slot).key));
+        let mut rest = keys.as_slice();
+        let with_hash = |slot: &Slot| {
+            (
+                self.entries.get(*slot).hash,
+                record::take_bytes(&mut rest).unwrap_or_default(),
+            )
+        };
+        let wanted: Vec<(u64, &[u8])> = slots.iter().map(with_hash).collect();
+        store.get(&wanted, &mut |at, value| {
+            self.entries.get_mut(slots[at]).decode(value)
+        })
+    }
+
+    /// Counts an entry's memory anew.
+    fn measure(&mut self, slot: Slot) {
+        let entry = self.entries.get_mut(slot);
+        let key_bytes = if entry.key.spilled() { entry.key.len() } else { 0 };
+        let bytes = size_of::<Entry<V>>() + 2 * size_of::<Slot>() + key_bytes + entry.value.heap_bytes();
+        let before = std::mem::replace(&mut entry.bytes, u32::try_from(bytes).unwrap_or(u32::MAX)) as usize;
+        self.bytes = self.bytes - before + entry.bytes as usize;
+        self.hot.forget(slot, before);
+        self.hot.note_use(slot, entry.bytes as usize);
+    }
+
+    /// Ends a batch: forgets open entries that are empty, and sets the timers of the others. Their memory is counted if they
+    /// are new or `measures_all`; else that waits until they are written.
+    pub fn close(&mut self, store: &mut Store, measures_all: bool) {
+        let mut open = std::mem::take(&mut self.open);
+        for slot in open.drain(..) {
+            let entry = self.entries.get_mut(slot);
+            entry.is_open = false;
+            // One that the store still has stays, to be deleted there.
+            if entry.value.is_empty() && !entry.is_stored {
+                self.remove(slot);
+                continue;
+            }
+            self.dirty[slot as usize / 64] |= u64::from(entry.is_dirty) << (slot % 64);
+            let due_ms = entry.due_ms();
+            if std::mem::replace(&mut entry.timer_ms, due_ms) != due_ms && due_ms != NEVER {
+                store.add_timer((due_ms, entry.key.clone()));
+            }
+            if measures_all || entry.bytes == 0 {
+                self.measure(slot);
+            }
+        }
+        self.open = open;
+    }
+
+    /// Writes the changed values to the store, between batches. Values are encoded in the order of their slots, which is
+    /// that of their memory, and then copied in the order of their keys.
+    pub fn flush(&mut self, store: &mut Store, groups: u32) -> Result<(), StateError> {
+        let (mut records, mut value) = (Vec::new(), Writer::default());
+        let mut order: Vec<(u64, usize)> = Vec::new();
+        for word in 0..self.dirty.len() {
+            let mut bits = std::mem::take(&mut self.dirty[word]);
+            while bits != 0 {
+                let slot = (word * 64) as Slot + bits.trailing_zeros();
+                bits &= bits - 1;
+                let entry = self.entries.get_mut(slot);
+                if !std::mem::take(&mut entry.is_dirty) {
+                    continue;
+                }
+                value.out.clear();
+                entry.is_stored = !entry.value.is_empty();
+                if entry.is_stored {
+                    value.i64(entry.changed_ms);
+                    entry.value.encode(&mut value);
+                }
+                order.push((position(entry.hash, groups), records.len()));
+                record::append_bytes(&mut records, &entry.key);
+                record::append_bytes(&mut records, &value.out);
+                if entry.is_stored {
+                    self.value_bytes = value.out.len();
+                    self.measure(slot);
+                } else {
+                    store.freed_bytes += self.value_bytes as u64;
+                    self.remove(slot);
+                }
+            }
+        }
+        let record_at = |offset: usize| record::Records(&records[offset..]).next();
+        let key_at = |offset: usize| record_at(offset).map(|record| record.key);
+        order.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| key_at(a.1).cmp(&key_at(b.1))));
+        for same in order.chunk_by(|a, b| group_at(a.0) == group_at(b.0)) {
+            let prefetched = |(nth, (_, offset)): (usize, &(u64, usize))| -> Option<Record<'_>> {
+                if let Some((_, ahead)) = same.get(nth + 8) {
+                    prefetch_index(&records, *ahead);
+                    prefetch_index(&records, ahead + 64);
+                }
+                record_at(*offset)
+            };
+            let about_bytes = records.len().div_ceil(order.len()) * same.len();
+            let segment = Segment::build(
+                same.iter().enumerate().filter_map(prefetched),
+                same.len(),
+                about_bytes,
+            )?;
+            store.push(group_at(same[0].0), segment)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the changed values to the store, and keeps only the hot ones and, up to `bytes_max`, those that were found again
+    /// lately. Hot values are not written: they would cost their whole size each time.
+    pub fn evict(&mut self, store: &mut Store, groups: u32, bytes_max: usize) -> Result<(), StateError> {
+        let mut hot = std::mem::take(&mut self.hot);
+        let take = |slot: &mut Slot| std::mem::take(self.entries.get_mut(*slot));
+        let hot_entries: Vec<Entry<V>> = hot.slots_mut().map(take).collect();
+        self.flush(store, groups)?;
+        let mut bytes_by_hits = [0; 256];
+        self.entries
+            .iter_mut()
+            .for_each(|entry| bytes_by_hits[entry.hits as usize] += entry.bytes as usize);
+        let mut kept_bytes = 0;
+        let fits = |hits: &usize| {
+            kept_bytes += bytes_by_hits[*hits];
+            kept_bytes <= bytes_max
+        };
+        let hits_min = (1..256).rev().take_while(fits).last().unwrap_or(256);
+        let before = std::mem::take(self);
+        self.value_bytes = before.value_bytes;
+        self.index.reserve(before.index.len() / 2, |_| 0);
+        for entry in before
+            .entries
+            .into_items()
+            .filter(|entry| entry.hits as usize >= hits_min)
+        {
+            self.keep(entry);
+        }
+        for (slot, entry) in hot.slots_mut().zip(hot_entries) {
+            *slot = self.keep(entry);
+        }
+        self.hot = hot;
+        Ok(())
+    }
+
+    fn keep(&mut self, mut entry: Entry<V>) -> Slot {
+        entry.hits /= 2;
+        self.bytes += entry.bytes as usize;
+        let is_dirty = entry.is_dirty;
+        let slot = self.insert(entry);
+        self.dirty[slot as usize / 64] |= u64::from(is_dirty) << (slot % 64);
+        slot
+    }
+
+    /// Bytes of the entries that were not found again since the last call.
+    pub fn unused_bytes(&mut self) -> usize {
+        let unused = self.entries.iter_mut().filter(|entry| entry.hits == 0);
+        unused.map(|entry| entry.bytes as usize).sum()
+    }
+
+    /// Begins to count hits anew.
+    pub fn forget_hits(&mut self) {
+        self.entries.iter_mut().for_each(|entry| entry.hits = 0);
+    }
+}
