@@ -6,6 +6,7 @@ pub mod etcd;
 pub mod failover;
 pub mod holdfast;
 pub mod kafka;
+pub mod large_state;
 pub mod load;
 pub mod output;
 pub mod queries;
