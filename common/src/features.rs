@@ -9,8 +9,10 @@
 //! | 1 | the first release, commit 01c8cf5 |
 //! | 2 | files are read in pieces ([`FILE_PIECES`]); large state lies in several objects ([`KEYED_OBJECTS`]) |
 //! | 2 | the log has the failover timeline ([`TIMELINE`]) |
-//! | 3 | a job records the level at which it was planned ([`PLAN_LEVELS`]); expressions and keys are exact ([`EXACT_EXPRESSIONS`]) |
-//! | 3 | NaN and the infinities can be retracted from sums ([`NON_FINITE_SUMS`]); joins keep rows with a NULL key ([`NULL_JOIN_KEYS`]) |
+//! | 3 | a job records the level at which it was planned ([`PLAN_LEVELS`]) |
+//! | 3 | expressions and keys are exact ([`EXACT_EXPRESSIONS`]) |
+//! | 3 | NaN and the infinities can be retracted from sums ([`NON_FINITE_SUMS`]) |
+//! | 3 | joins keep rows with a NULL key ([`NULL_JOIN_KEYS`]) |
 //! | 3 | the log says that a job stands still at a permanent error ([`STANDSTILL`]) |
 //! | 3 | tasks announce rounds ([`ROUNDS`]); upsert sinks delete for a lone `-U` ([`UPSERT_RETRACTIONS`]) |
 //! | 3 | new jobs keep more state for their retractions ([`EXACT_RETRACTIONS`]) |

@@ -104,9 +104,29 @@ fn build(target: &Path, binary: &Path) -> Result<()> {
 fn cargo_build(target: &Path, options: &[&str]) -> Result<()> {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command
-        .args(["build", "--release", "--locked", "-p", "holdfast", "--target-dir"])
+        .args([
+            "build",
+            "--release",
+            "--locked",
+            "--workspace",
+            "--bin",
+            "holdfast",
+            "--target-dir",
+        ])
         .arg(target)
         .args(options);
+    // Cargo describes this package to its tests. Build scripts that watch these variables would run again, and all that
+    // depends on them would be compiled again.
+    for (name, _) in std::env::vars_os() {
+        let is_of_package = |name: &str| {
+            ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"]
+                .iter()
+                .any(|start| name.starts_with(start))
+        };
+        if name.to_str().is_some_and(is_of_package) {
+            command.env_remove(name);
+        }
+    }
     command.current_dir(workspace()).stdin(Stdio::null());
     let said = run_command(command, "cargo build --release".into(), Duration::from_secs(1800))?;
     said.expect_code(0).map(drop)

@@ -390,8 +390,11 @@ fn the_harness_sees_what_users_see() {
     ];
     let mut findings = Vec::new();
     for (path, text) in sources() {
-        // Only the simulators link the product; the cluster harness and its stories go by processes and REST.
-        let ours = path.starts_with("tests/") && !path.starts_with("tests/src/sim/");
+        // Only the simulators and the test of advice link the product; the cluster harness goes by processes and REST.
+        let links_product = ["tests/src/sim/", "tests/tests/advice/"]
+            .iter()
+            .any(|folder| path.starts_with(folder));
+        let ours = path.starts_with("tests/") && !links_product;
         if ours && path != "tests/src/bin/sim.rs" && path != "tests/tests/tidy.rs" {
             let named = insides.iter().filter(|inside| text.contains(**inside));
             findings.extend(named.map(|inside| format!("{path} names {inside}")));

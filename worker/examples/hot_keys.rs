@@ -2,7 +2,8 @@
 //!
 //! Each query runs twice on one thread: with all ROWS (a million) under one key, and with the same rows under keys of 16 rows
 //! each. The table shows CPU time for each row of input and output, and the ratio of the two. It does so with state in memory,
-//! and over a simulated disk with four bytes of memory for each row. The times include the test harness, which parses and prints every row; the
+//! and over a simulated disk with four bytes of memory for each row.
+//! The times include the test harness, which parses and prints every row; the
 //! first line shows that alone.
 
 use holdfast_common::limits::BATCH_ROWS;
@@ -19,8 +20,10 @@ CREATE TABLE inserts (k INT, v INT) WITH ('connector' = 'rows', 'fed' = 'append'
 CREATE TABLE upserts (k INT, v INT, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'rows', 'fed' = 'upsert');
 CREATE TABLE s (k INT, v INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'rows', 'fed' = 'append');
 CREATE TABLE t (k INT, v INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'rows', 'fed' = 'append');
-CREATE TABLE slow (k INT, v INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts - INTERVAL '90' DAY) WITH ('connector' = 'rows', 'fed' = 'append');
-CREATE TABLE timed_changes (k INT, v INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts - INTERVAL '90' DAY) WITH ('connector' = 'rows', 'fed' = 'retract');
+CREATE TABLE slow (k INT, v INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts - INTERVAL '90' DAY)
+  WITH ('connector' = 'rows', 'fed' = 'append');
+CREATE TABLE timed_changes (k INT, v INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts - INTERVAL '90' DAY)
+  WITH ('connector' = 'rows', 'fed' = 'retract');
 CREATE TABLE keyed (k INT, v INT, PRIMARY KEY (k) NOT ENFORCED) ROWS('');
 ";
 

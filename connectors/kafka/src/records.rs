@@ -1,4 +1,5 @@
-//! Record batches of version 2, the format since Kafka 0.11; `legacy.rs` converts older ones. Pure; a record is read where it lies.
+//! Record batches of version 2, the format since Kafka 0.11; `legacy.rs` converts older ones.
+//! Pure; a record is read in place.
 
 use crate::compression::Compression;
 use crate::error::Error;

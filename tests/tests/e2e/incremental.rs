@@ -55,7 +55,8 @@ fn a_lost_object_is_written_again_and_no_key_is_lost() {
             "SET 'parallelism.default' = '2'; SET 'execution.checkpointing.interval' = '300 ms';
              CREATE TABLE t (k BIGINT) WITH ('connector' = 'filesystem', 'format' = 'csv', 'path' = '{}',
                  'source.monitor-interval' = '50 ms');
-             CREATE TABLE counts (n BIGINT, keys BIGINT) WITH ('connector' = 'filesystem', 'format' = 'debezium-json', 'path' = '{}');
+             CREATE TABLE counts (n BIGINT, keys BIGINT)
+             WITH ('connector' = 'filesystem', 'format' = 'debezium-json', 'path' = '{}');
              SET 'table.exec.mini-batch.enabled' = 'true'; SET 'table.exec.mini-batch.allow-latency' = '100 ms';
              SET 'table.exec.mini-batch.size' = '100000';
              INSERT INTO counts SELECT n, COUNT(*) FROM (SELECT k, COUNT(*) AS n FROM t GROUP BY k) GROUP BY n",

@@ -111,7 +111,8 @@ fn run(script: &str, seed: u64) -> Result<Vec<String>, Failure> {
         if attempt == 3 {
             job.rest()?;
         }
-        // Every retraction in these tables has its row, and no row is late. Equal rows do occur, and an upsert sink warns of them.
+        // Every retraction in these tables has its row, and no row is late.
+        // Equal rows do occur, and an upsert sink warns of them.
         let is_expected = |what: &str| what.starts_with("deletions after which an equal row remains");
         if let Some(note) = job.notes().iter().find(|note| !is_expected(&note.what)) {
             return Err(format!("the job warns: {note}").into());

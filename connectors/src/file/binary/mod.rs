@@ -6,7 +6,7 @@ mod parquet;
 mod reader;
 mod rows;
 #[cfg(test)]
-mod test_files;
+mod testing;
 
 pub(super) use reader::BinaryReader;
 

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::{MAGIC, put_number};
-use crate::file::binary::test_files::{TestFile, assert_refused};
+use crate::file::binary::testing::{TestFile, assert_refused};
 use crate::file::world_tests::World;
 use arrow::datatypes::DataType as D;
 use holdfast_dataflow::nested::{array, row};

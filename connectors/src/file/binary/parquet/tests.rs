@@ -1,7 +1,7 @@
 //! Parquet files with types, encodings and faults that the sink never writes.
 #![allow(clippy::unwrap_used)]
 
-use crate::file::binary::test_files::{TestFile, assert_refused};
+use crate::file::binary::testing::{TestFile, assert_refused};
 use crate::file::world_tests::World;
 use arrow::array::{
     ArrayRef, BinaryArray, Decimal128Array, Float32Array, Float64Array, Int32Array, Int64Array,
