@@ -4,6 +4,7 @@ use super::*;
 use crate::api::TimingProfile;
 use crate::cluster_for_tests::{Cluster, wait_until};
 use crate::types::{Entry, LeaderId, LogId, Membership, Payload, Vote};
+use holdfast_common::features::FEATURE_LEVEL;
 use openraft::raft::AppendEntriesRequest;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -190,7 +191,7 @@ async fn a_replacement_elsewhere_is_reached_and_the_old_disk_never_joins_again()
 }
 
 #[tokio::test]
-async fn a_build_without_the_guard_does_not_join() {
+async fn a_build_below_the_clusters_level_does_not_join() {
     let cluster = Cluster::start(1).await;
     let core = &cluster.node(cluster.leader().await).core;
     let fit = |feature_level| {
@@ -203,6 +204,7 @@ async fn a_build_without_the_guard_does_not_join() {
         core.require_fit(NodeId(2), &MemberAddr::default(), &applicant)
             .is_ok()
     };
-    assert!(!fit(0) && fit(KNOWS_ITS_DIRECTORY));
+    // A new cluster has this build's level.
+    assert!(!fit(0) && !fit(FEATURE_LEVEL - 1) && fit(FEATURE_LEVEL));
     cluster.stop().await;
 }
