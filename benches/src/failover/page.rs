@@ -125,7 +125,8 @@ fn head(results: &Results) -> String {
     let _ = writeln!(
         page,
         "- **Job**: {} numbered rows a second, parallelism 2, a checkpoint every second, a committing file sink, \
-         printed output and a keyed window. State is a few kilobytes; restoring gigabytes was not measured. \
+         printed output and a keyed window. State is a few kilobytes; \
+         [benchmarks.md](benchmarks.md#large-state) has recovery with large state. \
          Dead processes are started again at once.\n\
          - **Not served**: the longest time between two served requests of a client that sends one every 10 ms: a \
          committed write for Holdfast and etcd, for Flink a REST request that only a leading JobManager answers.\n\
