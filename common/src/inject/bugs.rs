@@ -41,6 +41,10 @@ bugs! {
     RESURRECT_CANCELLED = "resurrect-cancelled", "a cancelled job is started again by the next leader";
     SUBMIT_TWICE = "submit-twice", "the idempotency key of a submission is ignored";
     WRONG_CHECKPOINT = "wrong-checkpoint", "tasks restore the checkpoint before the one that the log says";
+    // Keyed state in runs (worker/src/state).
+    ROLLBACK_KEEPS_CHANGES = "rollback-keeps-changes", "a rollback keeps the changes of a checkpoint that never completed";
+    LAZY_LOOKUP_MISSES = "lazy-lookup-misses", "a key whose key group is not loaded yet counts as new";
+    COMPACTION_LOSES_KEY = "compaction-loses-key", "compaction leaves the first key of a key group out of its new base";
     // Workers and connectors.
     SKIP_ALIGNMENT = "skip-alignment", "the first barrier is taken for all, without waiting for the other inputs";
     STALE_ATTEMPT_ACCEPTED = "stale-attempt-accepted", "a worker obeys commands of older attempts and epochs";

@@ -90,6 +90,16 @@ points! {
     LEADER_END_JOB = "leader.end-job", Coordinator, GoesOn, "a job's end is about to be proposed";
     LEADER_CANCEL = "leader.cancel", Coordinator, GoesOn, "a cancellation is in the log, workers not yet told";
 
+    // Workers: keyed state in runs (worker/src/state).
+    STATE_DELTA = "state.delta", Worker, GoesOn, "a table's changes are written as a delta, which is not yet stored";
+    STATE_COMPACT_BETWEEN = "state.compact.between", Worker, GoesOn, "compaction has rewritten one key group, and not the next";
+    STATE_COMPACT_AFTER = "state.compact.after", Worker, GoesOn, "compaction has written its bases, the delta is not yet written";
+    STATE_ROLLBACK_BEFORE = "state.rollback.before", Worker, GoesOn, "a stopped attempt's table is about to be rolled back";
+    STATE_ROLLBACK_AFTER = "state.rollback.after", Worker, GoesOn, "a table is rolled back in place, its task does not run yet";
+    STATE_LOAD_BEFORE = "state.load.before", Worker, GoesOn, "a table has read its indexes, and is to load the rest lazily";
+    STATE_LOAD_LOOKUP = "state.load.lookup", Worker, GoesOn, "keys are about to be fetched from a checkpoint that is being loaded";
+    STATE_LOAD_BETWEEN = "state.load.between", Worker, GoesOn, "one key group of a checkpoint is loaded, and not the next";
+
     // Workers.
     WORKER_REGISTER = "worker.register", Worker, GoesOn, "a worker is about to register";
     WORKER_DEPLOY = "worker.deploy", Worker, GoesOn, "tasks are about to be built";

@@ -123,11 +123,13 @@ impl StoredObjects {
         let listed = parts
             .flat_map(|(_, part)| &part.operators)
             .flat_map(|operator| &operator.objects);
-        for object in listed
-            .filter_map(|keyed| keyed.object.clone())
-            .collect::<Vec<_>>()
-        {
-            let body = self.store.get(&object).await.map_err(RestoreError::from);
+        for keyed in listed.cloned().collect::<Vec<_>>() {
+            let object = keyed.object.unwrap_or_default();
+            // A run's blocks are checked when they are used, so that its damage shows as late as in a real lazy load.
+            let body = match self.store.get_by_path(&object.path).await {
+                Ok(body) if keyed.run.is_some() && body.len() as u64 == object.size => Ok(body),
+                _ => self.store.get(&object).await.map_err(RestoreError::from),
+            };
             self.loaded.lock().insert(object.path, body);
         }
     }

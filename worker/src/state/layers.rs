@@ -9,6 +9,7 @@
 
 use super::StateError;
 use super::segment::Segment;
+use holdfast_common::inject::{self, bugs};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -109,6 +110,9 @@ impl Layers {
 
     /// Goes back to the last complete checkpoint. Nothing may be spilled.
     pub fn roll_back(&mut self) {
+        if inject::bug(bugs::ROLLBACK_KEEPS_CHANGES) {
+            self.confirmed = self.sealed;
+        }
         self.segments.truncate(self.confirmed);
         self.sealed = self.confirmed;
     }

@@ -18,6 +18,7 @@ pub mod scratch;
 mod segment;
 pub mod sequenced;
 pub mod sorted;
+pub mod steps;
 mod store;
 pub mod table;
 #[cfg(test)]

@@ -9,10 +9,11 @@ use super::runs::loader::Loader;
 use super::runs::read::RunSet;
 use super::runs::{DueOf, Loading};
 use super::segment::Segment;
+use super::steps;
 use super::store::{Mark, Store};
 use super::table::Short;
 use super::{Home, Restored, StateError};
-use holdfast_common::inject::{self, bugs};
+use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::keygroup::{key_group, key_hash};
 use holdfast_proto::snapshot::KeyGroupState;
 
@@ -53,6 +54,7 @@ pub(super) fn restore(
         let fits =
             state.stored.is_some() && kept.memory_bytes_max().is_some() == store.memory_bytes_max().is_some();
         match if fits {
+            steps::pass(points::STATE_ROLLBACK_BEFORE, kind.name)?;
             kept.rolled_back(state.checkpoint)
         } else {
             Err(Box::new(kept))
@@ -61,6 +63,7 @@ pub(super) fn restore(
                 *store = kept;
                 *store.listings.lock() =
                     Listings::restored(state.stored.map(|stored| stored.runs).unwrap_or_default());
+                steps::pass(points::STATE_ROLLBACK_AFTER, kind.name)?;
                 return Ok(clock_ms);
             }
             Err(kept) => {
@@ -97,6 +100,9 @@ pub(super) fn restore(
     *store.listings.lock() = listings;
     let timers = timers_from_ms.map(|from_ms| (from_ms, kind.due_of));
     store.restored(mark, Some(Loader::new(runs, loading, mark.expired_ms, timers)))?;
+    if loading != Loading::Eager {
+        steps::pass(points::STATE_LOAD_BEFORE, kind.name)?;
+    }
     while loading == Loading::Eager && store.is_loading() {
         (state.check_cancelled)()?;
         store.maintain()?;

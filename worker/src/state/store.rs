@@ -11,8 +11,10 @@ use super::runs::listing::Listings;
 use super::runs::loader::{LoadedGroup, Loader};
 use super::runs::read::RunSet;
 use super::segment::Segment;
+use super::steps;
 use super::timers::{Timer, Timers};
 use holdfast_common::CheckpointId;
+use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::keygroup::key_group;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -202,9 +204,10 @@ impl Store {
                     .map(|(at, _)| at),
             );
         }
-        if in_storage.is_empty() {
+        if in_storage.is_empty() || inject::bug(bugs::LAZY_LOOKUP_MISSES) {
             return Ok(());
         }
+        steps::pass_often(points::STATE_LOAD_LOOKUP)?;
         let wanted: Vec<_> = in_storage.iter().map(|at| keys[*at]).collect();
         self.guarded(|store| match &store.loader {
             Some(loader) => loader
@@ -337,6 +340,9 @@ impl Store {
         })?;
         timers.into_iter().for_each(|timer| self.timers.push(timer));
         self.loader.take_if(|loader| loader.is_done());
+        if self.is_loading() {
+            steps::pass_often(points::STATE_LOAD_BETWEEN)?;
+        }
         self.added(index)
     }
 

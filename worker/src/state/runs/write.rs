@@ -10,7 +10,9 @@ use super::{DueOf, ObjectReader};
 use crate::state::StateError;
 use crate::state::capture::TableCapture;
 use crate::state::record::{Record, Records, position};
+use crate::state::steps;
 use bytes::Bytes;
+use holdfast_common::inject::{self, bugs, points};
 use holdfast_proto::snapshot::{KeyedObject, ObjectRef, Run};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -182,6 +184,9 @@ pub fn write_runs(mut capture: TableCapture, sink: &mut dyn RunSink) -> Result<V
         }
         capture.release(group);
     }
+    if delta.bytes() > 0 {
+        steps::pass(points::STATE_DELTA, capture.name)?;
+    }
     listing.runs.retain(|keyed| !unusable.contains(keyed));
     listing.runs.extend(bases.into_iter().chain(delta.finish()?));
     // A table that is loading still reads the runs that it was restored from, so the collector must keep them.
@@ -213,26 +218,35 @@ fn write_bases(
     };
     let mut rewrite = |group: u32| {
         bases.begin_group(group)?;
-        capture.visit_state(group, &mut |record| bases.push(record))?;
+        let mut loses_key = compacts && inject::bug(bugs::COMPACTION_LOSES_KEY);
+        capture.visit_state(group, &mut |record| match std::mem::take(&mut loses_key) {
+            true => Ok(()),
+            false => bases.push(record),
+        })?;
         capture.release(group);
         Ok::<_, StateError>(bases.bytes().cast_signed())
     };
     let mut spent = 0;
-    for group in required {
-        spent = rewrite(group)?;
+    for group in &required {
+        spent = rewrite(*group)?;
     }
     // Required work uses the credit up, but leaves no debt.
     listing.credit = listing.credit.max(spent + listing.credit.min(0));
     for group in optional {
         if spent < listing.credit && rewritten.insert(group) {
             spent = rewrite(group)?;
+            steps::pass_often(points::STATE_COMPACT_BETWEEN)?;
         }
     }
     listing.credit = match rewritten.len() == capture.key_groups().len() {
         true => 0,
         false => listing.credit - spent,
     };
-    bases.finish()
+    let bases = bases.finish()?;
+    if rewritten.len() > required.len() {
+        steps::pass(points::STATE_COMPACT_AFTER, capture.name)?;
+    }
+    Ok(bases)
 }
 
 /// Replaces some small deltas by one, if the listing has too many.
