@@ -1,6 +1,7 @@
 //! The command line: names, flags and help. Does nothing.
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use holdfast_common::config::{ConfigValue, MemorySize};
 use std::path::PathBuf;
 
 /// Where `up` keeps a cluster if nobody says otherwise.
@@ -104,6 +105,8 @@ pub enum DrillCase {
     Follower,
     /// kill -9 of a worker that has tasks
     Worker,
+    /// SIGTERM to a worker that has tasks
+    WorkerGraceful,
     /// A worker that has tasks falls silent (SIGSTOP), its connections stay open
     WorkerSilent,
     /// The leader is cut off from all coordinators and workers for 3 s
@@ -130,6 +133,10 @@ pub struct DrillArgs {
     /// Rows per second of the job that runs meanwhile
     #[arg(long, value_name = "ROWS_PER_S", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(16..=1_000_000))]
     pub load: u64,
+    /// Fill the job with about so much keyed state first, such as `100mb` or `1gb`. Output then counts only as results of
+    /// restored keys [default: a few kilobytes]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    pub state: Option<u64>,
     /// Directory of a cluster that `up` started and that nobody needs right now; partition-leader and blip need one that was
     /// started with `up --relays` [default: a cluster of its own]
     #[arg(long, value_name = "DIR")]
@@ -155,6 +162,12 @@ pub struct DrillArgs {
     /// How to answer
     #[arg(long, short, value_enum, default_value = "table")]
     pub output: Output,
+}
+
+/// Bytes, written as in a setting.
+fn size(text: &str) -> Result<u64, String> {
+    let size = MemorySize::parse(text).map_err(|error| error.to_string())?;
+    Ok(size.0)
 }
 
 /// A cluster's directory.

@@ -6,12 +6,13 @@ use holdfast_raft::TimingProfile;
 use std::time::Duration;
 
 /// All cases, in the order in which `all` runs them: those that need a cluster with cuttable links last.
-pub const ALL: [Case; 9] = [
+pub const ALL: [Case; 10] = [
     Case::Leader,
     Case::LeaderGraceful,
     Case::PauseLeader,
     Case::Follower,
     Case::Worker,
+    Case::WorkerGraceful,
     Case::WorkerSilent,
     Case::StorageOutage,
     Case::PartitionLeader,
@@ -26,6 +27,7 @@ pub fn name(case: Case) -> &'static str {
         Case::LeaderGraceful => "leader-graceful",
         Case::Follower => "follower",
         Case::Worker => "worker",
+        Case::WorkerGraceful => "worker-graceful",
         Case::WorkerSilent => "worker-silent",
         Case::PartitionLeader => "partition-leader",
         Case::PauseLeader => "pause-leader",
@@ -43,6 +45,7 @@ pub fn about(case: Case) -> &'static str {
         Case::LeaderGraceful => "SIGTERM to the leading coordinator",
         Case::Follower => "kill -9 of a coordinator that follows",
         Case::Worker => "kill -9 of a worker that has tasks",
+        Case::WorkerGraceful => "SIGTERM to a worker that has tasks",
         Case::WorkerSilent => "a worker that has tasks stands still (SIGSTOP), its connections stay open",
         Case::PartitionLeader => "the leader is cut off from all coordinators and workers for 3 s",
         Case::PauseLeader => "the leader stands still (SIGSTOP) for 3 s",
@@ -203,7 +206,7 @@ pub fn floors(case: Case, timing: Timing, write_ms: f64) -> Floors {
                 ..Floors::default()
             }
         }
-        Case::Follower | Case::StorageOutage | Case::Blip | Case::All => Floors {
+        Case::Follower | Case::WorkerGraceful | Case::StorageOutage | Case::Blip | Case::All => Floors {
             output: Some(Floor { p50: 0.0, max: 0.0 }),
             ..Floors::default()
         },
@@ -237,6 +240,6 @@ mod tests {
         let mut sorted = ALL.to_vec();
         sorted.sort();
         sorted.dedup();
-        assert_eq!(sorted.len(), 9);
+        assert_eq!(sorted.len(), 10);
     }
 }

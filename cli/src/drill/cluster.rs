@@ -17,7 +17,7 @@ use holdfast_common::clock::Random;
 use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_coordinator::api::view::checkpoints::Checkpoints;
 use holdfast_coordinator::api::view::cluster::ClusterInfo;
-use holdfast_coordinator::api::view::jobs::JobDetails;
+use holdfast_coordinator::api::view::jobs::{Exceptions, JobDetails};
 use holdfast_runtime::security::{Door, Tls};
 use hyper::Method;
 use nix::sys::statfs::TMPFS_MAGIC;
@@ -250,6 +250,13 @@ impl Cluster {
     pub async fn checkpoints(&self, id: &str) -> Result<Checkpoints, Failure> {
         let call = Call::get(format!("/v1/jobs/{id}/checkpoints"));
         Ok(self.client.read(&call).await?)
+    }
+
+    /// The job's last failure, if it had one and somebody answers.
+    pub async fn exception(&self, id: &str) -> Option<String> {
+        let call = Call::get(format!("/v1/jobs/{id}/exceptions"));
+        let exceptions: Exceptions = self.client.read(&call).await.ok()?;
+        exceptions.root_exception
     }
 
     /// Submits the job.

@@ -64,6 +64,7 @@ pub fn choose(
             signal(&cluster.coordinator(*id)?, Signal::SIGKILL)
         }
         Case::Worker => signal(&longest_running(cluster, workers)?, Signal::SIGKILL),
+        Case::WorkerGraceful => signal(&longest_running(cluster, workers)?, Signal::SIGTERM),
         Case::WorkerSilent => signal(&longest_running(cluster, workers)?, Signal::SIGSTOP),
         Case::PartitionLeader => Fault {
             victim: format!("coordinator {leader}"),

@@ -9,7 +9,7 @@ pub const CHECKPOINT_MS: u64 = 1000;
 /// Rows that are printed per second at most; above that, every so many-th block of [`SPLITS`] is.
 const PRINTED_PER_SECOND: u64 = 4000;
 /// Rows before the source ends: it never does.
-const ROWS: u64 = 1 << 40;
+pub const ROWS: u64 = 1 << 40;
 
 /// One row in how many is printed, at `load` rows per second.
 #[must_use]

@@ -2,18 +2,20 @@
 //!
 //! Faults and measurements come from outside, by signals, sockets, files and REST; the moments in between (suspicion,
 //! election) are those that the processes stamp into their logs. What is decided from them stands in pure files:
-//! [`stats`], [`rows`], [`events`], [`cases`], [`result`], [`text`], [`page`].
+//! [`stats`], [`rows`], [`state`], [`events`], [`cases`], [`result`], [`text`], [`page`].
 
 mod cases;
 mod cluster;
 mod events;
 mod fault;
+mod fill;
 mod job;
 mod page;
 mod probe;
 mod result;
 mod rows;
 mod run;
+mod state;
 mod stats;
 mod storage;
 mod svg;
@@ -31,6 +33,7 @@ use cluster::Cluster;
 use holdfast_common::config::{Configuration, options};
 use result::CaseResult;
 use run::Lab;
+use state::KeyedState;
 use time::Timebase;
 use tokio::sync::watch as flag;
 
@@ -147,7 +150,8 @@ async fn one_cluster(
     }
     let bounds = Timing::of(&cluster.settings).map_err(|e| Failure::usage(e.to_string()))?;
     *timing = Some(bounds);
-    let lab = match Lab::open(cluster, args.load, bounds, Timebase::new()).await {
+    let state = args.state.map(KeyedState::of_size);
+    let lab = match Lab::open(cluster, args.load, state, bounds, Timebase::new()).await {
         Ok(lab) => lab,
         Err((cluster, failure)) => {
             cluster.stop(true).await;
@@ -171,6 +175,10 @@ async fn measure(
     let profile = settings
         .get(&options::RAFT_PROFILE)
         .map_err(|e| Failure::usage(e.to_string()))?;
+    tokio::select! {
+        filled = lab.fill() => filled?,
+        _ = stopping.wait_for(|stop| *stop) => return Ok(Exit::Interrupted),
+    }
     for case in wanted {
         done.push(CaseResult {
             case: cases::name(*case).to_owned(),

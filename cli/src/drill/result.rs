@@ -63,6 +63,9 @@ pub struct Failure {
     pub rows_lost: u64,
     /// Rows twice in the committed files.
     pub rows_doubled: u64,
+    /// With `--state`: the size of the last checkpoint before the fault.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state_bytes: Option<u64>,
     /// For the picture: every probe and every moment of output around the fault.
     pub strip: Strip,
 }
@@ -273,7 +276,16 @@ impl CaseResult {
         for (key, count) in COUNTS {
             object[key] = self.sum(count).into();
         }
+        if let Some(bytes) = self.state_bytes() {
+            object["state_bytes"] = bytes.into();
+        }
         object
+    }
+
+    /// With `--state`: the smallest checkpoint that a failure has met.
+    #[must_use]
+    pub fn state_bytes(&self) -> Option<u64> {
+        self.failures.iter().filter_map(|f| f.state_bytes).min()
     }
 
     /// Whether every row is in the committed files, once.
@@ -341,6 +353,7 @@ pub mod fixture {
             records_replayed: 0,
             rows_lost: 0,
             rows_doubled: 0,
+            state_bytes: None,
             strip: Strip {
                 writes: vec![(-10.0, 1.5, true), (10.0, 250.0, false), (gap, 2.0, true)],
                 reads: vec![(-10.0, 1.0, true), (gap, 2.0, true)],
@@ -391,7 +404,12 @@ mod tests {
 
     #[test]
     fn a_strip_counts_rows_per_bucket() {
-        let row = |at, again| Emitted { at, number: 1, again };
+        let row = |at, again| Emitted {
+            at,
+            number: 1,
+            again,
+            subtask: None,
+        };
         let rows = [
             row(900_000, false),
             row(1_001_000, false),

@@ -2,6 +2,8 @@
 //! a split emits its rows in order. So whatever is committed must be, split by split, the first so many rows, each once.
 //! Pure.
 
+use std::cmp::Ordering;
+
 /// Splits of the source (the default of `scan.splits`); a subtask of a job with parallelism p has those whose number is
 /// its own modulo p.
 pub const SPLITS: u64 = 16;
@@ -35,6 +37,8 @@ pub struct Committed {
     /// Per split: rows, and the first number behind the greatest one.
     splits: Vec<(u64, u64)>,
     doubled: u64,
+    /// Rows whose key's state had counted too few.
+    uncounted: u64,
     strange: u64,
     modulus: u64,
 }
@@ -47,6 +51,7 @@ impl Committed {
             seen: Numbers::default(),
             splits: vec![(0, 0); usize::try_from(modulus).unwrap_or(1)],
             doubled: 0,
+            uncounted: 0,
             strange: 0,
             modulus,
         }
@@ -58,6 +63,17 @@ impl Committed {
             Ok(n) if n < ROWS_MAX => self.take(n),
             _ => self.strange += 1,
         }
+    }
+
+    /// Takes a row that came with its key's count, and how that compares with the right one.
+    pub fn counted_row(&mut self, n: u64, count: Ordering) {
+        if n >= ROWS_MAX {
+            self.strange += 1;
+            return;
+        }
+        self.take(n);
+        self.uncounted += u64::from(count.is_lt());
+        self.doubled += u64::from(count.is_gt());
     }
 
     fn take(&mut self, n: u64) {
@@ -80,7 +96,7 @@ impl Committed {
     /// for a moment.
     #[must_use]
     pub fn lost(&self) -> u64 {
-        self.splits.iter().map(|(rows, end)| end - rows).sum()
+        self.uncounted + self.splits.iter().map(|(rows, end)| end - rows).sum::<u64>()
     }
 
     /// Different rows.
@@ -105,6 +121,14 @@ pub struct Emitted {
     pub number: u64,
     /// Whether it had been emitted before.
     pub again: bool,
+    /// The subtask that printed it, counted from 0, if that is not the one that read it.
+    pub subtask: Option<u64>,
+}
+
+impl Emitted {
+    fn lane(&self, parallelism: u64) -> u64 {
+        self.subtask.unwrap_or(self.number % SPLITS % parallelism.max(1))
+    }
 }
 
 /// What the job's tasks have emitted, committed or not.
@@ -117,9 +141,19 @@ pub struct Emissions {
 impl Emissions {
     /// Takes a row; numbers that no drill reaches are not taken.
     pub fn take(&mut self, at: i64, number: u64) {
+        self.take_from(None, at, number);
+    }
+
+    /// The same for a row that may have come through an exchange.
+    pub fn take_from(&mut self, subtask: Option<u64>, at: i64, number: u64) {
         if number < ROWS_MAX {
             let again = !self.seen.insert(number);
-            self.rows.push(Emitted { at, number, again });
+            self.rows.push(Emitted {
+                at,
+                number,
+                again,
+                subtask,
+            });
         }
     }
 
@@ -142,14 +176,24 @@ pub fn printed(line: &str) -> Option<u64> {
     rest.split_once(']')?.0.trim().parse().ok()
 }
 
+/// The subtask, counted from 0, and the first column of a row that a task printed as new or updated, such as
+/// `drill:2> +U[42]`.
+#[must_use]
+pub fn printed_result(line: &str) -> Option<(u64, u64)> {
+    let (prefix, row) = line.split_once("> +")?;
+    let columns = row.strip_prefix(['I', 'U'])?.strip_prefix('[')?;
+    let number = columns.split_once([',', ']'])?.0.parse().ok()?;
+    // With one subtask the prefix has no number.
+    let subtask = prefix.rsplit(':').next()?.parse::<u64>().unwrap_or(1);
+    Some((subtask.checked_sub(1)?, number))
+}
+
 /// The longest silence of any subtask that touches `from..to`: its beginning and end.
 #[must_use]
 pub fn silence(rows: &[Emitted], parallelism: u64, from: i64, to: i64) -> (i64, i64) {
     (0..parallelism.max(1))
         .map(|lane| {
-            let own = rows
-                .iter()
-                .filter(|row| row.number % SPLITS % parallelism.max(1) == lane);
+            let own = rows.iter().filter(|row| row.lane(parallelism) == lane);
             super::stats::longest_silence(own.map(|row| row.at), from, to)
         })
         .max_by_key(|(begin, end)| end - begin)
@@ -161,7 +205,7 @@ pub fn silence(rows: &[Emitted], parallelism: u64, from: i64, to: i64) -> (i64, 
 pub fn first_out(rows: &[Emitted], parallelism: u64, from: i64) -> Option<i64> {
     (0..parallelism.max(1))
         .map(|lane| {
-            let own = |row: &&Emitted| row.number % SPLITS % parallelism.max(1) == lane && row.at >= from;
+            let own = |row: &&Emitted| row.lane(parallelism) == lane && row.at >= from;
             rows.iter().find(own).map(|row| row.at)
         })
         .try_fold(from, |latest, first| Some(latest.max(first?)))
@@ -228,6 +272,10 @@ mod tests {
         assert_eq!(printed("drill:1> +I[42]"), Some(42));
         assert_eq!(printed("2026-11-22T21:00:00Z  INFO +I am a line"), None);
         assert_eq!(printed("+I[4"), None);
+        assert_eq!(printed_result("drill:2> +U[42]"), Some((1, 42)));
+        assert_eq!(printed_result("1> +I[7, 3]"), Some((0, 7)));
+        assert_eq!(printed_result("drill> +I[7]"), Some((0, 7)));
+        assert_eq!(printed_result("drill:2> -U[42]"), None);
     }
 
     fn rows(list: &[(i64, u64)]) -> Vec<Emitted> {

@@ -5,10 +5,12 @@ use super::cases::{self, Timing};
 use super::cluster::Cluster;
 use super::events::{self, Stamps};
 use super::fault::{self, Fault};
+use super::fill;
 use super::job;
 use super::probe::{self, Kind, Probe, Sample};
 use super::result::{Failure as Measured, Moments, Strip};
 use super::rows::{self, Emitted, SPLITS};
+use super::state::KeyedState;
 use super::stats;
 use super::time::{Timebase, millis};
 use super::watch::Watch;
@@ -27,6 +29,8 @@ use tokio::time::{Instant, sleep};
 const SETTLED: Duration = Duration::from_secs(3);
 /// How long a cluster may take to become calm, or well after a failure.
 const PATIENCE: Duration = Duration::from_secs(90);
+/// And a second longer for so many keys of state, which a restore from slow storage reads before it starts.
+const KEYS_PER_SECOND: u64 = 100_000;
 /// Between two looks at the cluster.
 const LOOK: Duration = Duration::from_millis(100);
 /// A cluster that serves nobody for so long is not calm.
@@ -48,6 +52,7 @@ pub struct Lab {
     job: String,
     parallelism: u32,
     load: u64,
+    state: Option<KeyedState>,
     timing: Timing,
     out: PathBuf,
 }
@@ -61,6 +66,8 @@ struct Before {
     doubled: u64,
     /// The workers that run it.
     workers: BTreeSet<String>,
+    /// The size of its last checkpoint, if it was filled with state.
+    state_bytes: Option<u64>,
 }
 
 /// Takes a fault back when dropped: also when the drill is interrupted, nobody is left stopped or cut off.
@@ -85,11 +92,12 @@ impl Lab {
     pub async fn open(
         cluster: Cluster,
         load: u64,
+        state: Option<KeyedState>,
         timing: Timing,
         time: Timebase,
     ) -> Result<Self, (Box<Cluster>, Failure)> {
         let out = cluster.out();
-        match Self::parts(&cluster, load, &out, time).await {
+        match Self::parts(&cluster, load, state, &out, time).await {
             Ok((writes, reads, watch, job, parallelism)) => Ok(Self {
                 cluster,
                 time,
@@ -99,6 +107,7 @@ impl Lab {
                 job,
                 parallelism,
                 load,
+                state,
                 timing,
                 out,
             }),
@@ -109,6 +118,7 @@ impl Lab {
     async fn parts(
         cluster: &Cluster,
         load: u64,
+        state: Option<KeyedState>,
         out: &std::path::Path,
         time: Timebase,
     ) -> Result<(Probe, Probe, Watch, String, u32), Failure> {
@@ -119,8 +129,11 @@ impl Lab {
             return Err(Failure::error("the cluster has no free slot for the drill's job"));
         }
         let logs: Vec<PathBuf> = cluster.processes()?.into_iter().map(|p| p.log.into()).collect();
-        let watch = Watch::start(&logs, &out.join("committed"), SPLITS, time);
-        let sql = job::script(load, parallelism, &out.join("committed"));
+        let watch = Watch::start(&logs, &out.join("committed"), SPLITS, state, time);
+        let sql = match state {
+            Some(state) => state.script(load, parallelism, &out.join("committed")),
+            None => job::script(load, parallelism, &out.join("committed")),
+        };
         let job = cluster.submit(&sql).await?;
         let writes = Probe::start(Kind::Write, &cluster.rpc, cluster.tls()?, time)?;
         let reads = Probe::start(Kind::Read, &cluster.rpc, cluster.tls()?, time)?;
@@ -142,6 +155,21 @@ impl Lab {
     #[must_use]
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
+    }
+
+    fn timeout(&self) -> Duration {
+        PATIENCE + Duration::from_secs(self.state.map_or(0, |state| state.keys / KEYS_PER_SECOND))
+    }
+
+    /// Waits until the job has its state, if it is to have any.
+    ///
+    /// # Errors
+    /// As [`fill::wait`].
+    pub async fn fill(&self) -> Result<(), Failure> {
+        match self.state {
+            Some(state) => fill::wait(&self.cluster, &self.job, state, self.load, self.timeout()).await,
+            None => Ok(()),
+        }
     }
 
     /// Brings one failure about and measures it.
@@ -197,7 +225,7 @@ impl Lab {
 
     /// Waits until everything has been well for a while, and the job has a checkpoint from then.
     async fn settle(&self) -> Result<(), Failure> {
-        let give_up = Instant::now() + PATIENCE;
+        let give_up = Instant::now() + self.timeout();
         let mut calm: Option<(Instant, u32, u64)> = None;
         loop {
             let trouble = match self.calm().await {
@@ -221,7 +249,7 @@ impl Lab {
             if Instant::now() >= give_up {
                 return Err(Failure::error(format!(
                     "the cluster is not calm after {} s: {trouble}",
-                    PATIENCE.as_secs()
+                    self.timeout().as_secs()
                 )));
             }
             sleep(LOOK).await;
@@ -256,7 +284,12 @@ impl Lab {
             .watch
             .with(|seen| (seen.committed.lost(), seen.committed.doubled()));
         let tasks = job.vertices.iter().flat_map(|v| &v.subtasks);
+        let newest = match self.state {
+            Some(_) => self.cluster.checkpoints(&self.job).await?.latest.completed,
+            None => None,
+        };
         Ok(Before {
+            state_bytes: newest.map(|checkpoint| checkpoint.state_size),
             attempt: job.attempt,
             starts: starts(&job),
             lost,
@@ -273,14 +306,14 @@ impl Lab {
         at: i64,
         healed: Option<i64>,
     ) -> Result<(JobDetails, i64), Failure> {
-        let give_up = Instant::now() + PATIENCE;
+        let give_up = Instant::now() + self.timeout();
         loop {
             match self.is_well(case, lost_before, at, healed).await {
                 Ok(found) => return Ok(found),
                 Err(trouble) if Instant::now() >= give_up => {
                     return Err(Failure::error(format!(
                         "not well {} s after the fault: {trouble}",
-                        PATIENCE.as_secs()
+                        self.timeout().as_secs()
                     )));
                 }
                 Err(_) => sleep(LOOK).await,
@@ -386,6 +419,7 @@ impl Lab {
             records_replayed: replayed(&emitted, at, end, self.load),
             rows_lost: lost.saturating_sub(before.lost),
             rows_doubled: doubled - before.doubled,
+            state_bytes: before.state_bytes,
             strip: Strip::of(&writes, &reads, &emitted, &commits, (from, at, end)),
         }
     }
@@ -421,7 +455,7 @@ fn running(job: &JobDetails) -> Result<(), String> {
         .vertices
         .iter()
         .flat_map(|v| &v.subtasks)
-        .filter(|s| s.status != "RUNNING")
+        .filter(|s| s.status != "RUNNING" && s.status != "FINISHED")
         .count();
     if job.state == "RUNNING" && still == 0 && !job.vertices.is_empty() {
         return Ok(());

@@ -4,7 +4,7 @@ use super::cases::Floor;
 use super::cases::Floors;
 use super::result::{CaseResult, MEASURES, MORE, Measure};
 use super::stats;
-use crate::output::Table;
+use crate::output::{Table, bytes};
 use std::fmt::Write;
 
 /// The floor of a measure. Nobody can be served, or re-attach, before somebody leads; rows cannot catch up before any come.
@@ -68,6 +68,13 @@ pub fn case(result: &CaseResult, floors: &Floors, colours: bool) -> String {
         result.profile,
         table.render(colours)
     );
+    if let Some(size) = result.state_bytes() {
+        let _ = writeln!(
+            text,
+            "keyed state: {} in a checkpoint; output counts only as results of restored keys",
+            bytes(size)
+        );
+    }
     if let Some(name) = note {
         let _ = writeln!(
             text,

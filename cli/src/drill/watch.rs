@@ -2,7 +2,8 @@
 //! logs, and the files that the job's sink commits.
 
 use super::events::{self, Event};
-use super::rows::{Committed, Emissions, printed};
+use super::rows::{Committed, Emissions, printed, printed_result};
+use super::state::KeyedState;
 use super::time::Timebase;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -39,9 +40,15 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Watches log files from their present ends on, and a sink's directory.
+    /// Watches log files from their present ends on, and a sink's directory. `state` is that of the job, if it has any.
     #[must_use]
-    pub fn start(logs: &[PathBuf], committed: &Path, splits: u64, time: Timebase) -> Self {
+    pub fn start(
+        logs: &[PathBuf],
+        committed: &Path,
+        splits: u64,
+        state: Option<KeyedState>,
+        time: Timebase,
+    ) -> Self {
         let seen = Arc::new(Mutex::new(Seen {
             emissions: Emissions::default(),
             events: Vec::new(),
@@ -53,8 +60,13 @@ impl Watch {
             .iter()
             .enumerate()
             .map(|(process, path)| Tail::at_end(process, path));
-        tasks.spawn(follow_logs(tails.collect(), Arc::clone(&seen), time));
-        tasks.spawn(follow_commits(committed.to_owned(), Arc::clone(&seen), time));
+        tasks.spawn(follow_logs(tails.collect(), Arc::clone(&seen), state, time));
+        tasks.spawn(follow_commits(
+            committed.to_owned(),
+            Arc::clone(&seen),
+            state,
+            time,
+        ));
         Self { seen, _tasks: tasks }
     }
 
@@ -112,7 +124,12 @@ impl Tail {
     }
 }
 
-async fn follow_logs(mut tails: Vec<Tail>, seen: Arc<Mutex<Seen>>, time: Timebase) {
+async fn follow_logs(
+    mut tails: Vec<Tail>,
+    seen: Arc<Mutex<Seen>>,
+    state: Option<KeyedState>,
+    time: Timebase,
+) {
     let mut look = tokio::time::interval(LOG_LOOK);
     look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     loop {
@@ -126,7 +143,9 @@ async fn follow_logs(mut tails: Vec<Tail>, seen: Arc<Mutex<Seen>>, time: Timebas
             let now = time.now();
             let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
             for line in text.lines() {
-                if let Some(number) = printed(line) {
+                if let Some((subtask, number)) = state.and_then(|_| printed_result(line)) {
+                    seen.emissions.take_from(Some(subtask), now, number);
+                } else if let Some(number) = printed(line) {
                     seen.emissions.take(now, number);
                 } else if let Some(event) = events::parse(tail.process, line) {
                     seen.events.push(event);
@@ -136,7 +155,7 @@ async fn follow_logs(mut tails: Vec<Tail>, seen: Arc<Mutex<Seen>>, time: Timebas
     }
 }
 
-async fn follow_commits(dir: PathBuf, seen: Arc<Mutex<Seen>>, time: Timebase) {
+async fn follow_commits(dir: PathBuf, seen: Arc<Mutex<Seen>>, state: Option<KeyedState>, time: Timebase) {
     let mut known = BTreeSet::new();
     let mut look = tokio::time::interval(COMMIT_LOOK);
     look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
@@ -151,7 +170,10 @@ async fn follow_commits(dir: PathBuf, seen: Arc<Mutex<Seen>>, time: Timebase) {
             let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
             let before = seen.committed.rows();
             for line in text.lines() {
-                seen.committed.line(line);
+                match state {
+                    Some(state) => state.account(line, &mut seen.committed),
+                    None => seen.committed.line(line),
+                }
             }
             if seen.committed.rows() > before {
                 seen.commits.push(time.now());
