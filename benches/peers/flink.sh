@@ -18,7 +18,7 @@
 # FLINK_VERSION is the Flink to fetch, unless FLINK_JARS names a folder with its jars; that folder is only read.
 # WORK is where everything lies, logs in WORK/log; target/peers/flink unless it is set.
 # TUNED=1 shortens the timeouts for lost leaders and workers as far as Flink works with; CHECKPOINT is the interval.
-# MANAGED is a TaskManager's memory for RocksDB.
+# MANAGED is a TaskManager's memory for RocksDB. SETTINGS has lines `key: value` that setup-one prefers to its own.
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -97,6 +97,7 @@ setup_one() {
     rm -rf "$work/storage"
     mkdir -p "$work/storage/tmp"
     {
+        echo "${SETTINGS:-}"
         grep -v '^#\|^high-availability\|^restart-strategy' "$here/flink.yaml"
         cat <<-END
 	restart-strategy.type: none
@@ -110,7 +111,7 @@ setup_one() {
 	execution.checkpointing.interval: ${CHECKPOINT:-1s}
 	execution.checkpointing.dir: file://$work/storage/checkpoints
 	END
-    } >"$work/conf1/config.yaml"
+    } | awk -F: '!seen[$1]++' >"$work/conf1/config.yaml"
 }
 
 # The configuration of JobManager N; the TaskManagers share the first one's.

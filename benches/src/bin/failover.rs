@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use benches::failover::{self, Entry, PLAN, Results, page};
 use benches::output::Machine;
 use clap::Parser;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// The gaps that failures cause, side by side.
@@ -60,7 +60,7 @@ fn main() -> Result<()> {
     }
     if let Some(from) = &args.from {
         let results = Results::read(from)?.with_context(|| format!("there is no {}", from.display()))?;
-        return write_page(&results, &args.docs);
+        return page::write(&results, &args.docs);
     }
     let mut results = Results::read(&args.results)?.unwrap_or_default();
     results.machine = Some(Machine::this());
@@ -89,7 +89,7 @@ fn main() -> Result<()> {
         }
     }
     drop(flink);
-    write_page(&results, &args.docs)
+    page::write(&results, &args.docs)
 }
 
 fn measure(
@@ -113,14 +113,4 @@ fn measure(
         }
         _ => failover::holdfast::run(system, case, args.runs, args.load, deadline),
     }
-}
-
-fn write_page(results: &Results, docs: &Path) -> Result<()> {
-    std::fs::create_dir_all(docs)?;
-    for (name, content) in page::files(results) {
-        let path = docs.join(name);
-        std::fs::write(&path, content).with_context(|| path.display().to_string())?;
-        println!("wrote {}", path.display());
-    }
-    Ok(())
 }

@@ -1,27 +1,42 @@
-//! Checkpoints and recovery of a `GROUP BY` with large state. `HOLDFAST_BIN` names another binary to measure.
+//! Checkpoints and recovery of queries with large state, as Markdown tables. `HOLDFAST_BIN` names another binary to measure.
 //!
-//! `cargo run --release -p benches --bin large-state -- [--keys N] [--backend rocksdb] [--rounds N] [--runs N]`
+//! `cargo run --release -p benches --bin large-state -- [--query group-by,join] [--keys N] [--baseline BINARY]`
 
-use anyhow::Result;
-use benches::large_state::Workload;
-use benches::large_state::checkpoints::{self, CheckpointCosts};
-use benches::large_state::recovery::{self, Recovery};
-use benches::output::{Form, Machine, spread};
+use anyhow::{Context, Result};
+use benches::large_state::query::Query;
+use benches::large_state::table::{self, Column};
+use benches::large_state::{Workload, checkpoints, recovery};
+use benches::output::{Form, Machine};
 use clap::Parser;
 use serde::Serialize;
-use std::fmt::Write;
+use std::path::PathBuf;
 
 /// Checkpoints and recovery with large state.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Groups, of about 100 bytes each.
-    #[arg(long, default_value_t = 10_000_000)]
+    /// What keeps the state; each query gets a table.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "group-by")]
+    query: Vec<Query>,
+    /// Keys of the state; the table has its size.
+    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(100..))]
     keys: u64,
+    /// Keys of the small state whose recovery is measured beside it; 0 leaves that out [default: a hundredth]
+    #[arg(long)]
+    small_keys: Option<u64>,
+    /// Another binary that is measured beside it, with the default settings, one round and one failure of each kind.
+    #[arg(long, value_name = "BINARY")]
+    baseline: Option<PathBuf>,
     /// The state backend.
     #[arg(long, default_value = "hashmap")]
     backend: String,
+    /// A setting of the cluster and its job; may be repeated.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = setting)]
+    set: Vec<(String, String)>,
+    /// Snapshot storage: `file:///PATH` or `s3://BUCKET/PREFIX` [default: in the cluster's directory]
+    #[arg(long, value_name = "URL")]
+    storage: Option<String>,
     /// How often a hundredth of the keys changes; 0 leaves checkpoints out.
-    #[arg(long, default_value_t = 20)]
+    #[arg(long, default_value_t = 8)]
     rounds: u64,
     /// How often a worker is killed, and one is stopped; 0 leaves recovery out.
     #[arg(long, default_value_t = 3)]
@@ -31,68 +46,97 @@ struct Args {
     output: Form,
 }
 
+fn setting(text: &str) -> Result<(String, String)> {
+    let (key, value) = text.split_once('=').context("expected KEY=VALUE")?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
 #[derive(Debug, Serialize)]
 struct Report {
     benchmark: &'static str,
     machine: Machine,
-    keys: u64,
-    checkpoints: Option<CheckpointCosts>,
-    recoveries: Vec<Recovery>,
-}
-
-fn megabytes(bytes: u64) -> f64 {
-    bytes as f64 / 1e6
+    query: Query,
+    backend: String,
+    columns: Vec<Column>,
 }
 
 fn text(report: &Report) -> String {
-    let mut text = format!("{} keys", report.keys);
-    if let Some(costs) = &report.checkpoints {
-        let _ = write!(
-            text,
-            "\ncheckpoint: {:.0} MB, {:.0} MB after the changes\nresident memory: {:.0} MB at rest, {:.0} MB at the peak\n\
-             without changes: {:.3} CPU-s\n1 % of the keys changed: {:.2} CPU-s, {:.1} times the change written",
-            megabytes(costs.state_bytes),
-            megabytes(costs.final_state_bytes),
-            megabytes(costs.resident_bytes),
-            megabytes(costs.peak_bytes),
-            costs.idle_cpu_seconds,
-            costs.changed_cpu_seconds,
-            costs.written_per_changed_byte,
-        );
+    format!(
+        "{:?} on {}\n\n{}\n",
+        report.query,
+        report.backend,
+        table::markdown(&report.columns)
+    )
+}
+
+fn measure(name: String, workload: &Workload, rounds: u64, runs: u64) -> Result<Column> {
+    eprintln!("{:?}: {name}", workload.query);
+    Ok(Column {
+        name,
+        keys: workload.keys,
+        checkpoints: (rounds > 0)
+            .then(|| checkpoints::measure(workload, rounds))
+            .transpose()?,
+        recoveries: (runs > 0)
+            .then(|| recovery::measure(workload, runs))
+            .transpose()?,
+    })
+}
+
+/// The workload itself, then what it is compared with.
+fn compare(args: &Args, workload: &Workload) -> Result<Vec<Column>> {
+    let mut columns = vec![measure(
+        format!("{} keys", workload.keys),
+        workload,
+        args.rounds,
+        args.runs,
+    )?];
+    let keys = args.small_keys.unwrap_or(workload.keys / 100);
+    if keys > 0 && args.runs > 0 {
+        let small = Workload {
+            keys,
+            ..workload.clone()
+        };
+        columns.push(measure(format!("{keys} keys"), &small, 0, args.runs)?);
     }
-    for signal in ["SIGKILL", "SIGTERM"]
-        .into_iter()
-        .filter(|_| !report.recoveries.is_empty())
-    {
-        let runs = report.recoveries.iter().filter(move |run| run.signal == signal);
-        let _ = write!(
-            text,
-            "\n{signal}: checkpoint {} MB, output silent {} ms, the survivor read {} MB",
-            spread(runs.clone().map(|run| megabytes(run.state_bytes)), 0),
-            spread(runs.clone().map(|run| run.silent_ms), 0),
-            spread(runs.map(|run| megabytes(run.survivor_read_bytes)), 2),
+    if let Some(program) = &args.baseline {
+        // An older binary refuses keys that it does not know. Those of the storage it needs.
+        let mut baseline = workload.clone();
+        baseline.settings.retain(|(key, _)| key.starts_with("s3."));
+        baseline.program = Some(
+            program
+                .canonicalize()
+                .with_context(|| program.display().to_string())?,
         );
+        let name = program
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
+        columns.push(measure(name, &baseline, args.rounds.min(1), args.runs.min(1))?);
     }
-    text
+    Ok(columns)
 }
 
 fn main() -> Result<()> {
     let args = Args::parse();
-    let workload = Workload {
-        keys: args.keys,
-        backend: args.backend,
-    };
-    let report = Report {
-        benchmark: "large-state",
-        machine: Machine::this(),
-        keys: args.keys,
-        checkpoints: (args.rounds > 0)
-            .then(|| checkpoints::measure(&workload, args.rounds))
-            .transpose()?,
-        recoveries: match args.runs {
-            0 => Vec::new(),
-            runs => recovery::measure(&workload, runs)?,
-        },
-    };
-    args.output.print(&report, text)
+    for query in &args.query {
+        let workload = Workload {
+            query: *query,
+            keys: args.keys,
+            backend: args.backend.clone(),
+            settings: args.set.clone(),
+            storage: args.storage.clone(),
+            program: None,
+        };
+        let report = Report {
+            benchmark: "large-state",
+            machine: Machine::this(),
+            query: *query,
+            backend: args.backend.clone(),
+            columns: compare(&args, &workload)?,
+        };
+        args.output.print(&report, text)?;
+    }
+    Ok(())
 }

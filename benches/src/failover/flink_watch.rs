@@ -1,5 +1,5 @@
-//! Watches a Flink job from outside: the rows that its tasks print into the TaskManagers' output, and the files that its
-//! sink commits.
+//! Watches a job from outside, Flink's or Holdfast's: the rows that its tasks print into the workers' output, and the files
+//! that its sink commits.
 
 use super::probe::Since;
 use super::rows::{self, Committed, Emissions};
@@ -31,6 +31,16 @@ impl Watch {
     /// Watches logs and a sink's directory; `parallelism` is that of the job.
     #[must_use]
     pub fn start(logs: Vec<PathBuf>, dir: PathBuf, parallelism: u64, since: Since) -> Self {
+        Self::follow(logs, Some(dir), parallelism, since)
+    }
+
+    /// Watches the results that a job prints behind an exchange. It commits nothing.
+    #[must_use]
+    pub fn of_results(logs: Vec<PathBuf>, since: Since) -> Self {
+        Self::follow(logs, None, 1, since)
+    }
+
+    fn follow(logs: Vec<PathBuf>, dir: Option<PathBuf>, parallelism: u64, since: Since) -> Self {
         let seen = Arc::new(Mutex::new(Seen {
             emissions: Emissions::default(),
             committed: Committed::new(parallelism),
@@ -46,13 +56,17 @@ impl Watch {
                 for tail in &mut tails {
                     let text = appended(tail).unwrap_or_default();
                     let mut seen = thread_seen.lock().unwrap_or_else(PoisonError::into_inner);
-                    for number in text.lines().filter_map(rows::printed) {
-                        seen.emissions.take(since.now(), number);
+                    let read = |line| match dir {
+                        Some(_) => Some((None, rows::printed(line)?)),
+                        None => rows::printed_result(line).map(|(subtask, key)| (Some(subtask), key)),
+                    };
+                    for (subtask, number) in text.lines().filter_map(read) {
+                        seen.emissions.take_from(subtask, since.now(), number);
                     }
                 }
-                if look.is_multiple_of(10) {
+                if let Some(dir) = dir.as_ref().filter(|_| look.is_multiple_of(10)) {
                     let mut seen = thread_seen.lock().unwrap_or_else(PoisonError::into_inner);
-                    take_files(&dir, &mut known, &mut seen.committed);
+                    take_files(dir, &mut known, &mut seen.committed);
                 }
                 look = look.wrapping_add(1);
                 sleep(Duration::from_millis(2));

@@ -1,6 +1,7 @@
 //! The failover benchmark: the same faults on Holdfast, on Flink with ZooKeeper, and, for the bare election, on etcd.
 //! Results are kept as JSON, so that the page can be written again without measuring again.
 
+pub mod by_size;
 pub mod etcd;
 pub mod flink;
 pub mod flink_watch;
@@ -17,6 +18,7 @@ pub mod svg;
 
 use crate::output::Machine;
 use anyhow::{Context, Result};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
@@ -71,22 +73,27 @@ pub struct Entry {
     pub trouble: Option<String>,
 }
 
+/// Reads a file of results; nothing if it is not there.
+fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
+    match std::fs::read(path) {
+        Ok(bytes) => {
+            let results = serde_json::from_slice(&bytes);
+            results
+                .map(Some)
+                .with_context(|| format!("{} is damaged", path.display()))
+        }
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+    }
+}
+
 impl Results {
     /// Reads a file; nothing if it is not there.
     ///
     /// # Errors
     /// If it is damaged.
     pub fn read(path: &Path) -> Result<Option<Self>> {
-        match std::fs::read(path) {
-            Ok(bytes) => {
-                let results = serde_json::from_slice(&bytes);
-                results
-                    .map(Some)
-                    .with_context(|| format!("{} is damaged", path.display()))
-            }
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
-        }
+        read_json(path)
     }
 
     /// Writes the file whole.

@@ -1,8 +1,11 @@
-//! docs/failover.md and its plots, from the results alone. Pure.
+//! docs/failover.md and its plots, from the results alone.
 
+use super::by_size::{self, SizeResults};
 use super::svg::{self, Series};
-use super::{Entry, Results, stats};
+use super::{Entry, Results, read_json, stats};
+use anyhow::{Context, Result};
 use std::fmt::Write;
+use std::path::Path;
 
 /// A case in the page's order, with what happens in it.
 const CASES: [(&str, &str); 9] = [
@@ -32,9 +35,24 @@ fn title(system: &str) -> &str {
     }
 }
 
+/// Writes the page and its drawings into `docs`, with the results by size that lie there.
+///
+/// # Errors
+/// If a file cannot be read or written.
+pub fn write(results: &Results, docs: &Path) -> Result<()> {
+    std::fs::create_dir_all(docs)?;
+    let by_size = read_json(&docs.join(by_size::RESULTS))?;
+    for (name, content) in files(results, by_size.as_ref()) {
+        let path = docs.join(name);
+        std::fs::write(&path, content).with_context(|| path.display().to_string())?;
+        println!("wrote {}", path.display());
+    }
+    Ok(())
+}
+
 /// The page and its drawings: names and contents of the files of docs/.
 #[must_use]
-pub fn files(results: &Results) -> Vec<(String, String)> {
+pub fn files(results: &Results, by_size: Option<&SizeResults>) -> Vec<(String, String)> {
     let mut page = head(results);
     page.push_str(
         "\nTimes are milliseconds: median/longest.\n\n| failure | system | failures | not served | output silent | caught up | \
@@ -56,6 +74,7 @@ pub fn files(results: &Results) -> Vec<(String, String)> {
          66 ms of silent output over 532 killed leaders. A new leader writes to its disk before it serves, so a disk \
          that stalls for a second makes a failover a second longer.\n",
     );
+    page.push_str(&by_size::page::section(by_size));
     page.push_str("\n## Every sample\n\nThe share of failures within a time: not served, output silent.\n\n");
     let mut files = Vec::new();
     for (case, _) in CASES {
@@ -81,6 +100,7 @@ pub fn files(results: &Results) -> Vec<(String, String)> {
             let _ = writeln!(page, "- `{case}`: {}", drawn.join(" "));
         }
     }
+    files.extend(by_size.map(|results| (by_size::page::PLOT.to_owned(), by_size::page::plot(results))));
     files.insert(0, ("failover.md".to_owned(), page));
     files
 }
@@ -126,7 +146,7 @@ fn head(results: &Results) -> String {
         page,
         "- **Job**: {} numbered rows a second, parallelism 2, a checkpoint every second, a committing file sink, \
          printed output and a keyed window. State is a few kilobytes; \
-         [benchmarks.md](benchmarks.md#large-state) has recovery with large state. \
+         [a later section](#recovery-over-the-size-of-state) has large state. \
          Dead processes are started again at once.\n\
          - **Not served**: the longest time between two served requests of a client that sends one every 10 ms: a \
          committed write for Holdfast and etcd, for Flink a REST request that only a leading JobManager answers.\n\
@@ -168,7 +188,7 @@ fn row(page: &mut String, about: &str, e: &Entry) {
 }
 
 /// Milliseconds with commas between thousands.
-fn time(ms: f64) -> String {
+pub(super) fn time(ms: f64) -> String {
     match ms.round() {
         ms if ms < 1000.0 => ms.to_string(),
         ms => format!("{},{:03}", (ms / 1000.0).floor(), ms % 1000.0),
@@ -199,7 +219,7 @@ mod tests {
         };
         results.put(entry("holdfast", 200.0));
         results.put(entry("flink", 11_000.0));
-        let files = files(&results);
+        let files = files(&results, None);
         let names: Vec<&str> = files.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(
             names,
@@ -223,7 +243,7 @@ mod tests {
             rows_lost: Some(3),
             ..entry("etcd", 0.0)
         });
-        let page = &super::files(&results)[0].1;
+        let page = &super::files(&results, None)[0].1;
         assert!(
             page.contains("| etcd (election only) | none: it never came up |"),
             "{page}"
@@ -237,7 +257,8 @@ mod tests {
         let docs = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs");
         let read = |name: &str| std::fs::read_to_string(format!("{docs}/{name}")).unwrap();
         let results: Results = serde_json::from_str(&read("failover.json")).unwrap();
-        for (name, content) in files(&results) {
+        let by_size = read_json(&Path::new(docs).join(by_size::RESULTS)).unwrap();
+        for (name, content) in files(&results, by_size.as_ref()) {
             assert!(
                 read(&name) == content,
                 "docs/{name} is out of date: run `cargo run --release -p benches --bin failover -- --from docs/failover.json`"

@@ -1,50 +1,74 @@
-//! A `GROUP BY` with large state on three workers of one slot, two of which run it: what its checkpoints cost, and for how
-//! long its output is silent when a worker goes. docs/benchmarks.md has the method.
+//! A query with large state on three workers of one slot, two of which run it: what its checkpoints cost, and for how long
+//! its output is silent when a worker goes. docs/benchmarks.md has the method.
 
 pub mod checkpoints;
+pub mod query;
 pub mod recovery;
+pub mod silence;
+pub mod table;
+mod written;
 
 use anyhow::{Context, Result};
-use std::time::Duration;
+use query::{Changes, Query};
+use silence::{JobCheckpoints, STEP};
+use std::path::PathBuf;
 use tests::cluster::{Cluster, Options};
 use tests::job::JobId;
 use tests::process::Process;
 use tests::wait::{self, SOON};
 
-/// The longest that filling the state or one checkpoint may take.
-const STEP: Duration = Duration::from_secs(900);
-
 /// What is measured.
 #[derive(Debug, Clone)]
 pub struct Workload {
-    /// Groups, of about 100 bytes each.
+    /// What keeps the state.
+    pub query: Query,
+    /// Its keys.
     pub keys: u64,
     /// `state.backend.type`.
     pub backend: String,
+    /// Settings of the cluster, which are the job's defaults too.
+    pub settings: Vec<(String, String)>,
+    /// `execution.checkpointing.dir`, if it is not in the cluster's directory.
+    pub storage: Option<String>,
+    /// Another binary than the workspace's or that of `HOLDFAST_BIN`.
+    pub program: Option<PathBuf>,
 }
 
 impl Workload {
-    /// Starts a cluster, and a job that has each key once and then takes the rows of `changes`, a table's options.
-    fn start(&self, changes: impl FnOnce(&Cluster) -> Result<String>) -> Result<(Cluster, JobId)> {
-        let options = Options {
+    fn start_cluster(&self) -> Result<Cluster> {
+        let mut options = Options {
             slots: 1,
+            config: self.settings.clone(),
+            program: self.program.clone(),
             ..Options::default()
         };
-        let cluster = Cluster::start("large-state", options)?;
-        let (keys, backend, changes) = (self.keys, &self.backend, changes(&cluster)?);
-        let job = cluster.submit_running(&format!(
-            "SET 'parallelism.default' = '2'; SET 'state.backend.type' = '{backend}';
-             CREATE TABLE fill (k BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '1000000000',
-                 'fields.k.kind' = 'sequence', 'fields.k.start' = '1', 'fields.k.end' = '{keys}');
-             CREATE TABLE changes (k BIGINT) WITH ({changes});
-             CREATE TABLE sample (k BIGINT, n BIGINT, total BIGINT, newest BIGINT) WITH ('connector' = 'print');
-             INSERT INTO sample SELECT * FROM (
-                 SELECT k, COUNT(*) AS n, SUM(k) AS total, MAX(k) AS newest
-                 FROM (SELECT k FROM fill UNION ALL SELECT k FROM changes) GROUP BY k)
-             WHERE n > 1 AND MOD(newest, 10) = 0"
-        ))?;
-        wait_for_rows(&cluster, &job, keys)?;
-        Ok((cluster, job))
+        if let Some(url) = &self.storage {
+            options = options.set("execution.checkpointing.dir", url);
+        }
+        Cluster::start("large-state", options)
+    }
+
+    /// Starts a job that has each key once and takes `changes`, and waits until a checkpoint has the keys.
+    fn start_job(&self, cluster: &Cluster, changes: Changes<'_>) -> Result<JobId> {
+        let job = cluster.submit_running(&self.query.script(self.keys, &self.backend, changes))?;
+        // Only the source that fills the state ever finishes.
+        wait::until_true("the keys", STEP, || {
+            let subtasks = cluster.job(&job)?.subtasks;
+            Ok(subtasks
+                .values()
+                .filter(|subtask| subtask.status == "FINISHED")
+                .count()
+                >= 2)
+        })?;
+        checkpoints_of(cluster, &job).wait(2)?;
+        Ok(job)
+    }
+}
+
+fn checkpoints_of<'a>(cluster: &'a Cluster, job: &'a JobId) -> JobCheckpoints<'a> {
+    JobCheckpoints {
+        rest: cluster.rest(),
+        job: &job.0,
     }
 }
 
@@ -54,22 +78,7 @@ fn wait_for_rows(cluster: &Cluster, job: &JobId, rows: u64) -> Result<()> {
     wait::until_true("the rows", STEP, || {
         Ok(cluster.rest().get(&path, SOON)?["records-in"].as_u64() >= Some(rows))
     })?;
-    wait_for_checkpoints(cluster, job, 2)
-}
-
-fn wait_for_checkpoints(cluster: &Cluster, job: &JobId, more: u64) -> Result<()> {
-    let wanted = cluster.checkpoints(job)?.completed + more;
-    wait::until_true("checkpoints", STEP, || {
-        Ok(cluster.checkpoints(job)?.completed >= wanted)
-    })
-}
-
-/// The size of the newest checkpoint.
-fn state_bytes(cluster: &Cluster, job: &JobId) -> Result<u64> {
-    let checkpoints = cluster.checkpoints_json(job)?;
-    checkpoints["latest"]["completed"]["state_size"]
-        .as_u64()
-        .context("the job has no checkpoint")
+    checkpoints_of(cluster, job).wait(2)
 }
 
 /// The workers that run the job.
@@ -80,15 +89,20 @@ fn busy_workers(cluster: &Cluster, job: &JobId) -> Result<Vec<Process>> {
     Ok(workers)
 }
 
-/// A number in `/proc/PID/FILE`, added up over some processes.
+/// A number in `/proc/PID/FILE`.
+fn proc_number(pid: i32, file: &str, name: &str) -> Result<u64> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/{file}"))?;
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    let number = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
+    number.with_context(|| format!("no {name} in {file}"))
+}
+
+/// The same, added up over some processes.
 fn proc_sum(processes: &[Process], file: &str, name: &str) -> Result<u64> {
-    let read = |process: &Process| {
-        let text = std::fs::read_to_string(format!("/proc/{}/{file}", process.pid))?;
-        let line = text
-            .lines()
-            .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-        let number = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
-        number.with_context(|| format!("no {name} in {file}"))
-    };
-    processes.iter().map(read).sum()
+    processes
+        .iter()
+        .map(|process| proc_number(process.pid, file, name))
+        .sum()
 }

@@ -1,20 +1,14 @@
 //! For how long a job with large state is silent when one of its two workers is killed or stopped.
 
-use super::{STEP, Workload, busy_workers, proc_sum, state_bytes, wait_for_checkpoints};
-use anyhow::{Context, Result, bail};
+use super::query::Changes;
+use super::silence::{PrintedResults, shift_phase};
+use super::{Workload, busy_workers, checkpoints_of, proc_sum};
+use anyhow::{Context, Result};
 use nix::sys::signal::Signal;
 use serde::Serialize;
-use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
-use std::time::{Duration, Instant};
 use tests::cluster::Cluster;
-
-/// Rows a second, with uniform keys. A tenth of them is printed.
-const RATE: u64 = 10_000;
-/// Output has resumed for good once every subtask has printed this long after the restart.
-const STEADY: Duration = Duration::from_secs(2);
-/// Between failures: checkpoints, by which the replacement has loaded its state.
-const CHECKPOINTS_BETWEEN: u64 = 5;
+use tests::job::JobId;
+use tests::process;
 
 /// One failure.
 #[derive(Debug, Clone, Serialize)]
@@ -23,105 +17,65 @@ pub struct Recovery {
     pub signal: &'static str,
     /// The size of the last checkpoint before it.
     pub state_bytes: u64,
-    /// The longest time in which one of the subtasks printed no row of a key that it had seen before.
+    /// The longest time in which one of the subtasks printed no result of a restored key, until the state was loaded.
     pub silent_ms: f64,
-    /// What the surviving worker has read from files and sockets meanwhile.
+    /// What the surviving worker has read meanwhile. On RocksDB that includes its own files.
     pub survivor_read_bytes: u64,
 }
 
-/// When each subtask last printed a row, and its longest silence.
-struct Output {
-    logs: Vec<File>,
-    printed_at: [Instant; 2],
-    longest: Duration,
+/// The failures of one job.
+#[derive(Debug, Clone, Serialize)]
+pub struct Recoveries {
+    /// The longest silence of a subtask without a failure.
+    pub undisturbed_ms: f64,
+    /// In their order.
+    pub failures: Vec<Recovery>,
 }
 
-impl Output {
-    fn follow(cluster: &Cluster) -> Result<Self> {
-        let open = |path| {
-            let mut log = File::open(path)?;
-            log.seek(SeekFrom::End(0)).map(|_| log)
-        };
-        Ok(Self {
-            logs: cluster
-                .worker_logs()?
-                .into_iter()
-                .map(open)
-                .collect::<Result<_, _>>()?,
-            printed_at: [Instant::now(); 2],
-            longest: Duration::ZERO,
-        })
-    }
-
-    /// Looks every millisecond, for so long.
-    fn watch(&mut self, time: Duration) -> Result<()> {
-        let (from, mut text) = (Instant::now(), Vec::new());
-        while from.elapsed() < time {
-            text.clear();
-            for log in &mut self.logs {
-                log.read_to_end(&mut text)?;
-            }
-            for (printed_at, prefix) in self.printed_at.iter_mut().zip([b"1> +", b"2> +"]) {
-                if text.windows(prefix.len()).any(|window| window == prefix) {
-                    self.longest = self
-                        .longest
-                        .max(std::mem::replace(printed_at, Instant::now()).elapsed());
-                }
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        Ok(())
-    }
+/// Sends a signal to one of the job's workers, and watches until the job has loaded its state again.
+///
+/// # Errors
+/// If the cluster or the job fails, or output does not resume.
+pub fn fail(cluster: &Cluster, job: &JobId, output: &PrintedResults, signal: Signal) -> Result<Recovery> {
+    let checkpoints = checkpoints_of(cluster, job);
+    let state_bytes = checkpoints.state_bytes()?;
+    let mut survivors = busy_workers(cluster, job)?;
+    let victim = survivors.pop().context("no worker runs the job")?;
+    let read_before = proc_sum(&survivors, "io", "rchar")?;
+    let silent_ms = output.silence_ms(|| {
+        checkpoints.fail(|| process::send(victim.pid, signal))?;
+        let pids: Vec<i32> = cluster.workers()?.iter().map(|worker| worker.pid).collect();
+        checkpoints.wait_loaded(&pids)
+    })?;
+    let survivor_read_bytes = proc_sum(&survivors, "io", "rchar")? - read_before;
+    cluster.wait_restarted(&victim)?;
+    cluster.wait_workers(3)?;
+    Ok(Recovery {
+        signal: signal.as_str(),
+        state_bytes,
+        silent_ms,
+        survivor_read_bytes,
+    })
 }
 
 /// Sends each signal in turn to a worker of the job, so many times.
 ///
 /// # Errors
-/// If the cluster or the job fails, or output does not resume.
-pub fn measure(workload: &Workload, runs: u64) -> Result<Vec<Recovery>> {
-    let (cluster, job) = workload.start(|_| {
-        Ok(format!(
-            "'connector' = 'datagen', 'rows-per-second' = '{RATE}', 'fields.k.min' = '1', 'fields.k.max' = '{}'",
-            workload.keys
-        ))
-    })?;
-    let mut recoveries = Vec::new();
+/// As [`fail`].
+pub fn measure(workload: &Workload, runs: u64) -> Result<Recoveries> {
+    let cluster = workload.start_cluster()?;
+    let job = workload.start_job(&cluster, Changes::Steady)?;
+    let output = PrintedResults::follow(cluster.worker_logs()?);
+    let undisturbed_ms = output.undisturbed_ms()?;
+    let mut failures = Vec::new();
     for signal in (0..runs).flat_map(|_| [Signal::SIGKILL, Signal::SIGTERM]) {
-        cluster.wait_workers(3)?;
-        wait_for_checkpoints(&cluster, &job, CHECKPOINTS_BETWEEN)?;
-        let (size, restarts) = (state_bytes(&cluster, &job)?, cluster.job(&job)?.restarts);
-        let mut survivors = busy_workers(&cluster, &job)?;
-        let victim = survivors.pop().context("no worker runs the job")?;
-        let read_before = proc_sum(&survivors, "io", "rchar")?;
-        let (mut output, from) = (Output::follow(&cluster)?, Instant::now());
-        cluster.signal(&victim, signal)?;
-        // The cluster is asked only between looks, and seldom: an answer takes longer than a look.
-        loop {
-            output.watch(STEADY)?;
-            let paused = Instant::now();
-            let now = cluster.job(&job)?;
-            output.printed_at = output.printed_at.map(|at| {
-                if at.elapsed() < STEADY / 10 {
-                    at + paused.elapsed()
-                } else {
-                    at
-                }
-            });
-            let prints = output.printed_at.iter().all(|at| at.elapsed() < STEADY / 10);
-            if now.restarts > restarts && now.all_running() && prints {
-                break;
-            }
-            if from.elapsed() > STEP {
-                bail!("output has not resumed after {signal}");
-            }
-        }
-        recoveries.push(Recovery {
-            signal: signal.as_str(),
-            state_bytes: size,
-            silent_ms: output.longest.as_secs_f64() * 1000.0,
-            survivor_read_bytes: proc_sum(&survivors, "io", "rchar")? - read_before,
-        });
-        cluster.wait_restarted(&victim)?;
+        shift_phase(failures.len());
+        let recovery = fail(&cluster, &job, &output, signal)?;
+        eprintln!("  {signal}: silent for {:.0} ms", recovery.silent_ms);
+        failures.push(recovery);
     }
-    Ok(recoveries)
+    Ok(Recoveries {
+        undisturbed_ms,
+        failures,
+    })
 }

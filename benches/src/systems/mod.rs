@@ -119,6 +119,55 @@ impl System for Holdfast {
     }
 }
 
+/// `peers/flink.sh`, for one installation of Flink without ZooKeeper.
+pub struct FlinkScript {
+    environment: Vec<(&'static str, String)>,
+}
+
+impl FlinkScript {
+    /// Installs what is missing by the script's verb `install`, and configures REST on `port` and RPC on the next one.
+    /// `settings` has lines of YAML that replace the usual ones.
+    ///
+    /// # Errors
+    /// If the script fails.
+    pub fn install(
+        setup: &Setup<'_>,
+        install: &str,
+        version: &str,
+        port: u16,
+        settings: &str,
+    ) -> Result<Self> {
+        let work = setup.work.join(format!("flink-{version}"));
+        let script = Self {
+            environment: vec![
+                ("WORK", work.display().to_string()),
+                ("FLINK_VERSION", version.to_owned()),
+                ("PORT", port.to_string()),
+                ("MANAGED", format!("{}m", setup.managed_mb)),
+                ("CHECKPOINT", format!("{}ms", setup.checkpoint_ms)),
+                ("SETTINGS", settings.to_owned()),
+            ],
+        };
+        let status = script.command(install).stdout(std::io::stderr()).status()?;
+        ensure!(status.success(), "flink.sh {install}: {status}");
+        Ok(script)
+    }
+
+    fn command(&self, verb: &str) -> Command {
+        let mut command = Command::new(peer("flink.sh"));
+        command.arg(verb).envs(self.environment.iter().cloned());
+        command
+    }
+
+    /// Starts a `jobmanager`, a `taskmanager` or the `submitter`.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub fn run(&self, role: &str, log: PathBuf) -> Result<Program> {
+        Program::start(self.command("run").arg(role), log)
+    }
+}
+
 /// Flink, as `peers/flink.sh` installs and runs it.
 pub struct Flink {
     name: String,
@@ -135,25 +184,9 @@ impl Flink {
     /// # Errors
     /// If it does not come up.
     pub fn start(setup: &Setup<'_>, install: &str, version: &str, port: u16) -> Result<Self> {
-        let Setup {
-            work,
-            checkpoint_ms,
-            managed_mb,
-        } = *setup;
-        let script = |verb: &str| {
-            let mut command = Command::new(peer("flink.sh"));
-            command
-                .arg(verb)
-                .env("WORK", work.join(format!("flink-{version}")))
-                .env("FLINK_VERSION", version)
-                .env("PORT", port.to_string())
-                .env("MANAGED", format!("{managed_mb}m"))
-                .env("CHECKPOINT", format!("{checkpoint_ms}ms"));
-            command
-        };
-        let status = script(install).stdout(std::io::stderr()).status()?;
-        ensure!(status.success(), "flink.sh {install}: {status}");
-        let start = |role: &str| Program::start(script("run").arg(role), work.join(format!("{role}.log")));
+        let script = FlinkScript::install(setup, install, version, port, "")?;
+        let work = setup.work;
+        let start = |role: &str| script.run(role, work.join(format!("{role}.log")));
         let (_jobmanager, taskmanager) = (start("jobmanager")?, start("taskmanager")?);
         let mut submitter = start("submitter")?;
         let rest = Rest::new()?;

@@ -55,7 +55,9 @@ impl Program {
         serde_json::from_str(&answer).context(answer)
     }
 
-    pub(super) fn pid(&self) -> i32 {
+    /// Its process.
+    #[must_use]
+    pub fn pid(&self) -> i32 {
         self.child.id().cast_signed()
     }
 }

@@ -1,0 +1,152 @@
+//! For how long a job of two subtasks prints nothing when a worker goes, on Holdfast or on Flink. It is judged by the accounts
+//! of `holdfast drill`.
+
+use super::proc_number;
+use crate::failover::flink_watch::Watch;
+use crate::failover::probe::Since;
+use crate::failover::rows;
+use anyhow::{Context, Result};
+use std::path::PathBuf;
+use std::thread::sleep;
+use std::time::Duration;
+use tests::rest::Rest;
+use tests::wait::{self, SOON};
+
+/// The longest that filling the state, one checkpoint or one recovery may take.
+pub const STEP: Duration = Duration::from_secs(900);
+const PARALLELISM: u64 = 2;
+/// Between two questions to the cluster, which take processors from what is measured.
+const LOOK: Duration = Duration::from_millis(150);
+/// Workers that read less from one checkpoint to the next have loaded their state.
+const LOADED_BYTES: u64 = 4 << 20;
+/// Workers on RocksDB never stop reading. They count as loaded after so many checkpoints.
+const LOADING_CHECKPOINTS_MAX: u32 = 8;
+/// For which the undisturbed output is watched.
+const UNDISTURBED: Duration = Duration::from_secs(2);
+
+/// A job's checkpoints, by the REST interface that both systems have.
+#[derive(Clone, Copy)]
+pub struct JobCheckpoints<'a> {
+    /// Of the cluster.
+    pub rest: &'a Rest,
+    /// The job's id.
+    pub job: &'a str,
+}
+
+impl JobCheckpoints<'_> {
+    fn number(self, pointer: &str) -> Result<u64> {
+        let all = self
+            .rest
+            .get(&format!("/v1/jobs/{}/checkpoints", self.job), SOON)?;
+        let number = all.pointer(pointer).and_then(serde_json::Value::as_u64);
+        number.with_context(|| format!("the job's checkpoints have no {pointer}"))
+    }
+
+    /// Waits until a number of the answer has reached `wanted`.
+    fn wait_for(self, pointer: &str, wanted: u64) -> Result<()> {
+        wait::until_true(format!("{pointer} of {wanted}"), STEP, || {
+            sleep(LOOK);
+            Ok(self.number(pointer)? >= wanted)
+        })
+    }
+
+    /// The size of the newest one, with all that it shares with older ones.
+    ///
+    /// # Errors
+    /// If the cluster does not answer, or not as wanted in time; so for all others.
+    pub fn state_bytes(self) -> Result<u64> {
+        self.number("/latest/completed/state_size")
+    }
+
+    /// Waits until the newest one has so many bytes.
+    pub fn wait_state_bytes(self, bytes: u64) -> Result<()> {
+        self.wait_for("/latest/completed/state_size", bytes)
+    }
+
+    /// Waits until so many more are complete.
+    pub fn wait(self, more: u64) -> Result<()> {
+        self.wait_for("/counts/completed", self.number("/counts/completed")? + more)
+    }
+
+    /// Causes a failure, and waits until the job has been restored and has completed a checkpoint.
+    pub fn fail(self, strike: impl FnOnce() -> Result<()>) -> Result<()> {
+        let restored = self.number("/counts/restored")?;
+        strike()?;
+        self.wait_for("/counts/restored", restored + 1)?;
+        self.wait(1)
+    }
+
+    /// Waits until these processes have all but stopped reading files.
+    pub fn wait_loaded(self, pids: &[i32]) -> Result<()> {
+        // One that has gone reads nothing.
+        let read = || -> u64 { pids.iter().flat_map(|pid| proc_number(*pid, "io", "rchar")).sum() };
+        for _ in 0..LOADING_CHECKPOINTS_MAX {
+            let before = read();
+            self.wait(1)?;
+            if read() < before + LOADED_BYTES {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The results that a job prints.
+pub struct PrintedResults {
+    watch: Watch,
+    since: Since,
+}
+
+impl PrintedResults {
+    /// Follows the workers' output.
+    #[must_use]
+    pub fn follow(logs: Vec<PathBuf>) -> Self {
+        let since = Since::begin();
+        Self {
+            watch: Watch::of_results(logs, since),
+            since,
+        }
+    }
+
+    /// The longest time in milliseconds for which a subtask prints nothing while `disturb` runs, or from then until it prints.
+    ///
+    /// # Errors
+    /// If `disturb` fails, or a subtask never prints again.
+    pub fn silence_ms(&self, disturb: impl FnOnce() -> Result<()>) -> Result<f64> {
+        let from = self.wait_printing()?;
+        disturb()?;
+        let to = self.wait_printing()?;
+        let (begin, end) = self.watch.with(|seen| {
+            let silence = rows::silence(seen.emissions.rows(), PARALLELISM, from, to);
+            seen.emissions.forget_before(from);
+            silence
+        });
+        Ok((end - begin) as f64 / 1e3)
+    }
+
+    /// The same without a failure: no measured silence can be shorter.
+    ///
+    /// # Errors
+    /// If a subtask never prints.
+    pub fn undisturbed_ms(&self) -> Result<f64> {
+        self.silence_ms(|| {
+            sleep(UNDISTURBED);
+            Ok(())
+        })
+    }
+
+    /// Waits until every subtask has printed. The answer is when the last one did.
+    fn wait_printing(&self) -> Result<i64> {
+        let now = self.since.now();
+        wait::until("results of every subtask", STEP, || {
+            Ok(self
+                .watch
+                .with(|seen| rows::first_out(seen.emissions.rows(), PARALLELISM, now)))
+        })
+    }
+}
+
+/// Sleeps so that successive failures meet different phases of a checkpoint interval of a second.
+pub fn shift_phase(failure: usize) {
+    sleep(Duration::from_millis(failure as u64 * 370 % 1000));
+}

@@ -1,0 +1,103 @@
+//! Counts the bytes that checkpoints write. The workers' own counts would include what RocksDB writes to their disks.
+
+use super::{Workload, proc_number};
+use anyhow::Result;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::Duration;
+use tests::cluster::Cluster;
+
+/// Between two listings. An object stays for three checkpoints at least.
+const LOOK: Duration = Duration::from_millis(250);
+
+/// The bytes that are written to snapshot storage while `work` runs. Those of a directory are the sizes of its new objects;
+/// those of an object store are all that the workers write.
+pub(super) fn during(
+    workload: &Workload,
+    cluster: &Cluster,
+    work: impl FnOnce() -> Result<()>,
+) -> Result<u64> {
+    match &workload.storage {
+        None => in_directory(&cluster.dir(), work),
+        Some(url) => match url.strip_prefix("file://") {
+            Some(path) => in_directory(Path::new(path), work),
+            None => by_workers(cluster, work),
+        },
+    }
+}
+
+fn by_workers(cluster: &Cluster, work: impl FnOnce() -> Result<()>) -> Result<u64> {
+    let counts = || -> Result<BTreeMap<i32, u64>> {
+        let pids = cluster.workers()?.into_iter().map(|worker| worker.pid);
+        Ok(pids
+            .filter_map(|pid| Some((pid, proc_number(pid, "io", "wchar").ok()?)))
+            .collect())
+    };
+    let before = counts()?;
+    work()?;
+    Ok(counts()?
+        .iter()
+        .map(|(pid, bytes)| bytes - before.get(pid).unwrap_or(&0))
+        .sum())
+}
+
+fn in_directory(dir: &Path, work: impl FnOnce() -> Result<()>) -> Result<u64> {
+    let (mut before, mut seen) = (BTreeMap::new(), BTreeMap::new());
+    list(dir, &mut before);
+    std::thread::scope(|scope| {
+        let (working, is_over) = channel::<()>();
+        let seen = &mut seen;
+        scope.spawn(move || {
+            while is_over.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
+                list(dir, seen);
+            }
+            list(dir, seen);
+        });
+        let done = work();
+        drop(working);
+        done
+    })?;
+    seen.retain(|path, _| !before.contains_key(path));
+    Ok(seen.values().sum())
+}
+
+/// Adds the objects of checkpoints below a directory, without those that are still being written. The collector deletes
+/// directories meanwhile.
+fn list(dir: &Path, objects: &mut BTreeMap<PathBuf, u64>) {
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            list(&path, objects);
+            continue;
+        }
+        let is_object = path.ends_with("manifest")
+            || path
+                .extension()
+                .is_some_and(|kind| kind == "keyed" || kind == "part");
+        if is_object && path.iter().any(|name| name == "chk") {
+            objects.extend(entry.metadata().map(|metadata| (path, metadata.len())));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn only_new_objects_of_checkpoints_count() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("chk").join("1");
+        std::fs::create_dir_all(&dir).unwrap();
+        std::fs::write(dir.join("old.keyed"), [0; 100]).unwrap();
+        let written = in_directory(root.path(), || {
+            for (name, bytes) in [("a.keyed", 1), ("a.part", 2), ("manifest", 4), ("b.keyed#1", 8)] {
+                std::fs::write(dir.join(name), vec![0; bytes])?;
+            }
+            Ok(std::fs::write(root.path().join("other.part"), [0; 16])?)
+        });
+        assert_eq!(written.unwrap(), 7);
+    }
+}
