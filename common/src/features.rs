@@ -19,6 +19,7 @@
 //! | 3 | Kafka positions have topic id and leader epoch; transaction marks have no offset ([`KAFKA_TOPIC_IDS`]) |
 //! | 3 | a position in a compressed file has a checksum of the text before it ([`FILE_TEXT_TAIL`]) |
 //! | 3 | large state is stored as bases and deltas, which attempts share ([`INCREMENTAL_RUNS`]) |
+//! | 3 | receivers grant channels a number of rows ([`DEBLOATING`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 3;
@@ -58,6 +59,9 @@ pub const NON_FINITE_SUMS: u32 = 3;
 
 /// From this level on channels carry the rounds by which an upsert sink tells a deletion from half of an update.
 pub const ROUNDS: u32 = 3;
+
+/// From this level on receivers tell senders how many rows a channel may hold, and buffers are bounded by time.
+pub const DEBLOATING: u32 = 3;
 
 /// From this level on every upsert sink deletes the key of a `-U` that no row replaces.
 pub const UPSERT_RETRACTIONS: u32 = 3;

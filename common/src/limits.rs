@@ -38,7 +38,7 @@ pub const SLOT_STACK_BYTES: usize = 32 << 20;
 pub const REST_BODY_BYTES_MAX: usize = 1 << 20;
 /// Largest frame between workers; a batch that is larger is split before it is sent.
 pub const EXCHANGE_FRAME_BYTES_MAX: usize = 64 << 20;
-/// Credit that a receiver grants per channel. Two full batches keep a sender busy for a round trip.
+/// Bytes that a channel holds at most. Two full batches keep a sender busy for a round trip.
 pub const EXCHANGE_CREDIT_BYTES: usize = 1 << 20;
 /// Rows that a batch aims at: large enough to amortise per-batch work, small enough to stay in cache.
 pub const BATCH_ROWS: usize = 4096;

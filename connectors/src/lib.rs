@@ -3,6 +3,7 @@
 //! Sources are a pure function of their positions. Sinks make nothing visible before their committables are committed.
 //! Nothing here knows of checkpoints beyond that, nor of the cluster.
 
+mod buffer_limit;
 mod collect;
 mod file;
 mod format;

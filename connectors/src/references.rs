@@ -335,6 +335,10 @@ impl Sink for Deferred<Arc<dyn Sink>> {
         self.planned.rejects_rows()
     }
 
+    fn writes_to_server(&self) -> bool {
+        self.planned.writes_to_server()
+    }
+
     fn commit(&self, checkpoint: CheckpointId, committables: &[Committable]) -> Outcome<()> {
         self.run(|table| self.connectors.sink(table)?.commit(checkpoint, committables))
             .map(drop)
@@ -414,6 +418,10 @@ impl SourceReader for Discreet<Box<dyn SourceReader>> {
 }
 
 impl SinkWriter for Discreet<Box<dyn SinkWriter>> {
+    fn debloat(&mut self, target: Duration) {
+        self.inner.debloat(target);
+    }
+
     fn turn(&mut self, now_ms: u64) -> Outcome<SinkTurn> {
         self.resolved.hide(self.inner.turn(now_ms))
     }

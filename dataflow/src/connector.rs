@@ -344,6 +344,11 @@ pub trait Sink: Send + Sync {
         false
     }
 
+    /// Whether a server decides how fast it takes rows. The job's buffers then start small, since the server may be slow.
+    fn writes_to_server(&self) -> bool {
+        false
+    }
+
     /// Makes committables visible. Idempotent; runs on any worker, from the committables alone, after the checkpoint's
     /// log entry. May block (it runs on a thread for blocking work).
     ///
@@ -423,6 +428,9 @@ pub enum SinkTurn {
 /// Writes one subtask's share of a sink. A call never waits for anybody: what is sent over a network lies in a buffer that
 /// something else empties, and [`Self::turn`] says when that is full.
 pub trait SinkWriter: Send {
+    /// Asks the writer, before its first row, to buffer no more than its server takes in about this time.
+    fn debloat(&mut self, _target: Duration) {}
+
     /// Called before each piece of work of the task: sends what is due by time, and tells failures of what was sent.
     ///
     /// # Errors

@@ -146,6 +146,16 @@ impl Rows {
         RecordBatch::try_new(packed.clone(), columns)
     }
 
+    /// Whether a row of a batch that [`Self::pack`] has made is a `-U`.
+    #[must_use]
+    pub fn is_packed_update_before(packed: &RecordBatch, row: usize) -> bool {
+        let kinds = packed
+            .columns()
+            .last()
+            .and_then(|kinds| kinds.as_primitive_opt::<Int8Type>());
+        kinds.is_some_and(|kinds| kinds.value(row) == RowKind::UpdateBefore as i8)
+    }
+
     /// The reverse of [`Self::pack`].
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 //! Nothing here may know how Holdfast works inside: it sees what a user sees (commands, files, REST) and nothing else,
 //! so that a suite that passes says something about the product and not about the harness.
 
+pub mod back_pressure;
 pub mod binary;
 pub mod cluster;
 pub mod database;

@@ -276,6 +276,11 @@ impl SourceReader for FakeReader {
 }
 
 impl Sink for Fakes {
+    /// So that the engine's tests run with grants and divided batches.
+    fn writes_to_server(&self) -> bool {
+        true
+    }
+
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
         Ok(Box::new(FakeWriter {
             world: self.0.clone(),

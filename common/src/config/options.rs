@@ -123,6 +123,8 @@ options! {
     LOCAL_TIME_ZONE: String = "table.local-time-zone", Some("UTC"), Job, "The time zone in which a TIMESTAMP_LTZ has its date and time of day: a name like `Europe/Oslo` or an offset like `GMT+08:00`. Flink: the machine's.";
     CLIENT_TIMEOUT: Duration = "client.heartbeat.timeout", Some("30 s"), Job, "A `SELECT` whose client has not asked for rows for this long is cancelled. Flink: 3 min.";
     BUFFER_TIMEOUT: Duration = "execution.buffer-timeout.interval", Some("10 ms"), Job, "Longest time that rows wait for a batch to fill before they are sent to the next worker. Flink: 100 ms.";
+    DEBLOAT_ENABLED: bool = "taskmanager.network.memory.buffer-debloat.enabled", Some("true"), Job, "Under back pressure channels, batches and sinks' buffers shrink, so that checkpoints stay short. Flink: false.";
+    DEBLOAT_TARGET: Duration = "taskmanager.network.memory.buffer-debloat.target", None, Job, "How long the rows before a task, or in a sink's buffer, may take under back pressure. Unless it is set, a tenth of the checkpoint interval, between 100 and 500 ms. Flink: 1 s.";
 
     // Restart strategies
     RESTART_TYPE: String = "restart-strategy.type", Some("exponential-delay"), Job, "none, fixed-delay, failure-rate or exponential-delay.", Words(&["none", "off", "disable", "fixed-delay", "fixeddelay", "failure-rate", "failurerate", "exponential-delay", "exponentialdelay"], "");

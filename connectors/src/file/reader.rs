@@ -33,6 +33,8 @@ use std::time::Duration;
 
 /// Between two polls of a watched table at least so much time counts, however short its interval.
 const STEP_MS: u64 = 1_000;
+/// A poll passes over so many rejected records however few rows it wants: one without rows is followed by a pause.
+const REJECTED_PER_POLL_MIN: usize = 256;
 
 pub(super) struct FileReader {
     pub(super) table: Arc<FileTable>,
@@ -238,7 +240,7 @@ impl FileReader {
                     Err(bad) => {
                         work += skip_rejected(&self.context, stream, split, bad)?;
                         rejected += 1;
-                        if rejected >= max_rows || work >= SOURCE_POLL_BYTES_MAX {
+                        if rejected >= max_rows.max(REJECTED_PER_POLL_MIN) || work >= SOURCE_POLL_BYTES_MAX {
                             return Ok(Step::More);
                         }
                         continue;

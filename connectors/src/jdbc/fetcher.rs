@@ -65,8 +65,8 @@ pub(super) struct Split {
 }
 
 pub(super) enum Arrival {
-    /// Rows of the split with this index, and its position behind them.
-    Rows(usize, Rows, Position),
+    /// Rows of the split with this index, and its position behind each.
+    Rows(usize, Rows, Vec<Position>),
     Finished(usize),
     Failed(Error),
 }
@@ -148,19 +148,22 @@ impl Fetcher {
             return Ok(Outcome::Changed);
         }
         let mut piece = Rows::new(self.columns.len());
+        let mut positions = Vec::new();
         while let Some(row) = rows.try_next().await? {
             position.pass(&row);
+            positions.push(position);
             for value in &row {
                 piece.push(value.as_deref());
             }
             if piece.count() >= self.piece_rows || piece.bytes() >= PIECE_BYTES_MAX {
                 let full = std::mem::replace(&mut piece, Rows::new(self.columns.len()));
-                self.send(Arrival::Rows(index, full, position)).await;
+                self.send(Arrival::Rows(index, full, std::mem::take(&mut positions)))
+                    .await;
                 split.position = position;
             }
         }
         if piece.count() > 0 {
-            self.send(Arrival::Rows(index, piece, position)).await;
+            self.send(Arrival::Rows(index, piece, positions)).await;
         }
         Ok(Outcome::Finished)
     }

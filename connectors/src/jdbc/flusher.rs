@@ -2,13 +2,14 @@
 
 use super::json;
 use super::table::JdbcTable;
+use crate::buffer_limit::BufferLimit;
 use holdfast_dataflow::connector::{ConnectorError, SinkContext, Wake};
 use holdfast_dataflow::rejection::{Origin, Rejected, Verdict};
 use holdfast_jdbc::{Changes, Error, Reporter, Seat, Warning, Writer};
 use std::collections::VecDeque;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -20,6 +21,9 @@ const HOLD_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 /// It waits only while the pending rows take less memory than this.
 const PENDING_BYTES_MAX: usize = 32 << 20;
+/// A flush may take this many times its target if it merges one change in [`MERGED_ONE_IN`]: the longer it is, the more it merges.
+const MERGING_STRETCH: u32 = 4;
+const MERGED_ONE_IN: u64 = 20;
 const ROW_REMEDY: &str = "correct or filter out the row in the query, or change the database's table";
 
 pub(super) enum Flush {
@@ -34,11 +38,17 @@ pub(super) struct Progress {
     pub under_way: AtomicUsize,
     pub failure: OnceLock<ConnectorError>,
     pub wake: Wake,
+    /// The rows of a flush, if they are bounded by time.
+    pub limit: Mutex<Option<BufferLimit>>,
 }
 
 impl Progress {
     pub(super) fn failure(&self, table: &JdbcTable) -> ConnectorError {
         self.failure.get().cloned().unwrap_or_else(|| table.ended())
+    }
+
+    pub(super) fn limit(&self) -> MutexGuard<'_, Option<BufferLimit>> {
+        self.limit.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn finish_flush(&self) {
@@ -192,9 +202,35 @@ impl Flusher<'_> {
         }
     }
 
+    /// Writes as far as the database accepts rows, and fits the size of flushes to the time that it takes.
+    async fn write_timed(&mut self) -> Result<(), Error> {
+        let wants_probe = self
+            .progress
+            .limit()
+            .as_ref()
+            .is_some_and(BufferLimit::wants_probe);
+        if wants_probe && self.remaining() > 0 {
+            let (began, end) = (Instant::now(), self.next + 1);
+            self.writer
+                .write_until(&self.pending, &mut self.next, end)
+                .await?;
+            if let Some(limit) = &mut *self.progress.limit() {
+                limit.on_probe(began.elapsed());
+            }
+        }
+        let (began, rows) = (Instant::now(), self.remaining());
+        let merged_before = self.writer.merged_changes();
+        self.writer.write(&self.pending, &mut self.next).await?;
+        let merges = (self.writer.merged_changes() - merged_before) * MERGED_ONE_IN >= rows as u64;
+        if let Some(limit) = self.progress.limit().as_mut().filter(|_| rows > 0) {
+            limit.on_write(rows, began.elapsed() / if merges { MERGING_STRETCH } else { 1 });
+        }
+        Ok(())
+    }
+
     /// Writes as far as the database accepts rows, and reports the progress.
     async fn write_some(&mut self) -> Result<(), Error> {
-        let written = self.writer.write(&self.pending, &mut self.next).await;
+        let written = self.write_timed().await;
         let ordinal = self.ordinal();
         if self.held.is_some_and(|held| held < ordinal) {
             self.resume();

@@ -4,6 +4,7 @@
 use super::encode;
 use super::flusher::{self, Flush, Progress};
 use super::table::{self, JdbcTable, KEYS};
+use crate::buffer_limit::BufferLimit;
 use crate::options::Options;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::limits::BATCH_ROWS;
@@ -14,7 +15,7 @@ use holdfast_dataflow::connector::{
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_jdbc::{Changes, Seat};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
@@ -43,6 +44,11 @@ impl JdbcSink {
             retries_max: options.value("sink.max-retries")?.unwrap_or(3),
         })
     }
+
+    /// The rows to which a flush grows while the database is busy.
+    fn rows_max(&self) -> usize {
+        self.flush_rows.max(BATCH_ROWS)
+    }
 }
 
 impl Sink for JdbcSink {
@@ -63,6 +69,7 @@ impl Sink for JdbcSink {
             under_way: AtomicUsize::new(0),
             failure: OnceLock::new(),
             wake: context.wake.clone(),
+            limit: Mutex::default(),
         });
         let (flushes, mut waiting) = mpsc::unbounded_channel();
         let (sink, told) = (self.clone(), progress.clone());
@@ -80,6 +87,10 @@ impl Sink for JdbcSink {
     }
 
     fn rejects_rows(&self) -> bool {
+        true
+    }
+
+    fn writes_to_server(&self) -> bool {
         true
     }
 
@@ -140,6 +151,11 @@ impl JdbcWriter {
 }
 
 impl SinkWriter for JdbcWriter {
+    fn debloat(&mut self, target: Duration) {
+        let limit = BufferLimit::new(target, self.sink.flush_rows, 1..=self.sink.rows_max());
+        *self.progress.limit() = Some(limit);
+    }
+
     fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, ConnectorError> {
         if self.progress.failure.get().is_some() || self.flushes.is_closed() {
             return Err(self.progress.failure(&self.sink.table));
@@ -150,8 +166,9 @@ impl SinkWriter for JdbcWriter {
         }
         // A clock that was set back flushes early, never late.
         let waited = Duration::from_millis(now_ms.abs_diff(*self.waiting_since_ms.get_or_insert(now_ms)));
+        let limit = self.progress.limit().as_ref().map(BufferLimit::get);
         let is_full =
-            rows >= self.sink.flush_rows.max(BATCH_ROWS) || self.buffer.rows.bytes() >= BUFFER_BYTES_MAX;
+            rows >= limit.unwrap_or(self.sink.rows_max()) || self.buffer.rows.bytes() >= BUFFER_BYTES_MAX;
         // While the database works on one flush the next one grows, so a slow database gets fewer statements.
         match self.progress.under_way.load(Ordering::SeqCst) {
             0 => {}

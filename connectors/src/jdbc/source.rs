@@ -188,6 +188,7 @@ impl Source for JdbcSource {
             source: self.clone(),
             splits: splits.clone(),
             arrivals,
+            piece: None,
             _fetcher: super::spawn(move || fetcher.run(splits)),
         }))
     }
@@ -197,17 +198,48 @@ struct JdbcReader {
     source: JdbcSource,
     splits: Vec<Split>,
     arrivals: mpsc::Receiver<Arrival>,
+    piece: Option<Piece>,
     _fetcher: AbortOnDropHandle<()>,
 }
 
+/// Rows that have arrived, of which a poll may want only some.
+struct Piece {
+    split: usize,
+    rows: RecordBatch,
+    /// The split's position behind each row.
+    positions: Vec<Position>,
+    emitted: usize,
+}
+
+impl JdbcReader {
+    fn emit(&mut self, mut piece: Piece, max_rows: usize) -> SourcePoll {
+        let count = max_rows.max(1).min(piece.rows.num_rows() - piece.emitted);
+        let batch = SourceBatch {
+            split: piece.split,
+            rows: piece.rows.slice(piece.emitted, count),
+        };
+        piece.emitted += count;
+        self.splits[piece.split].position = piece.positions[piece.emitted - 1];
+        self.piece = (piece.emitted < piece.rows.num_rows()).then_some(piece);
+        SourcePoll::Batch(batch)
+    }
+}
+
 impl SourceReader for JdbcReader {
-    fn poll(&mut self, _max_rows: usize) -> Result<SourcePoll, ConnectorError> {
+    fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
+        if let Some(piece) = self.piece.take() {
+            return Ok(self.emit(piece, max_rows));
+        }
         let table = &self.source.table;
         match self.arrivals.try_recv() {
-            Ok(Arrival::Rows(split, rows, position)) => {
-                let rows = self.source.batch(&rows)?;
-                self.splits[split].position = position;
-                Ok(SourcePoll::Batch(SourceBatch { split, rows }))
+            Ok(Arrival::Rows(split, rows, positions)) => {
+                let piece = Piece {
+                    split,
+                    rows: self.source.batch(&rows)?,
+                    positions,
+                    emitted: 0,
+                };
+                Ok(self.emit(piece, max_rows))
             }
             Ok(Arrival::Finished(split)) => {
                 self.splits[split].finished = true;

@@ -5,6 +5,7 @@
 //! (committed offsets).
 //! Writing: `sink` (options), `writer` (slot), `outbox`, `sender` (task), and for transactions `names` and `commit`.
 
+mod backlog;
 mod client;
 mod commit;
 mod fetcher;

@@ -1,6 +1,7 @@
 //! What a sender tells its writer: how much still waits, which checkpoints' rows the brokers have, whether it holds a
 //! rejected row, and its failure.
 
+use super::backlog::Backlog;
 use super::commit::Prepared;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{ConnectorError, Wake};
@@ -19,14 +20,11 @@ pub(super) struct Outbox {
     changed: Condvar,
     wake: Wake,
     rejections: Arc<Rejections>,
-    bytes_max: usize,
 }
 
 #[derive(Default)]
 struct State {
-    bytes: usize,
-    /// Whether the writer waits for room.
-    is_full: bool,
+    backlog: Backlog,
     /// Rows and calls that were rejected and are tried again.
     holds: usize,
     /// When the last of them was accepted.
@@ -46,11 +44,13 @@ impl State {
 impl Outbox {
     pub(super) fn new(bytes_max: usize, wake: Wake, rejections: Arc<Rejections>) -> Self {
         Self {
-            state: Mutex::default(),
+            state: Mutex::new(State {
+                backlog: Backlog::new(bytes_max),
+                ..State::default()
+            }),
             changed: Condvar::new(),
             wake,
             rejections,
-            bytes_max,
         }
     }
 
@@ -63,22 +63,20 @@ impl Outbox {
         state
             .failed
             .clone()
-            .map_or(Ok(!state.is_full && state.holds == 0), Err)
+            .map_or(Ok(!state.backlog.is_full() && state.holds == 0), Err)
+    }
+
+    pub(super) fn debloat(&self, target: Duration) {
+        self.lock().backlog.debloat(target);
     }
 
     pub(super) fn charge(&self, bytes: usize) {
-        let mut state = self.lock();
-        state.bytes += bytes;
-        state.is_full |= state.bytes >= self.bytes_max;
+        self.lock().backlog.add(bytes, Instant::now());
     }
 
     pub(super) fn release(&self, bytes: usize) {
-        let mut state = self.lock();
-        state.bytes -= bytes;
-        // A writer that is woken for each batch would only fall asleep again.
-        if state.is_full && state.bytes <= self.bytes_max / 4 * 3 {
-            state.is_full = false;
-            drop(state);
+        let has_room_again = self.lock().backlog.remove(bytes, Instant::now());
+        if has_room_again {
             self.wake.wake();
         }
     }

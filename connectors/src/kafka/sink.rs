@@ -269,6 +269,10 @@ impl Sink for KafkaSink {
         true
     }
 
+    fn writes_to_server(&self) -> bool {
+        true
+    }
+
     fn commits(&self) -> bool {
         self.target.transaction_prefix.is_some()
     }

@@ -305,6 +305,13 @@ fn write_headers(out: &mut Vec<u8>, column: &ArrayRef, row: usize) -> std::ops::
 }
 
 impl SinkWriter for KafkaWriter {
+    fn debloat(&mut self, target: Duration) {
+        // Records that are meant to linger for longer need the whole buffer.
+        if self.target.linger < target {
+            self.outbox.debloat(target);
+        }
+    }
+
     fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, ConnectorError> {
         if !(self.outbox.has_room()?
             && self.value.ready()?

@@ -359,7 +359,8 @@ pub fn read(reader: &mut Box<dyn SourceReader>, enough: usize) -> Result<Vec<i64
     let (mut ids, began) = (Vec::new(), Instant::now());
     while ids.len() < enough {
         assert!(began.elapsed() < LATER, "the scan stands still");
-        match reader.poll(4096)? {
+        // Fewer rows than a piece has, so that positions fall inside pieces.
+        match reader.poll(37)? {
             SourcePoll::Batch(batch) => ids.extend(batch.rows.column(0).as_primitive::<Int64Type>().values()),
             SourcePoll::Pending(_) => std::thread::sleep(Duration::from_millis(1)),
             SourcePoll::SplitFinished(_) => {}

@@ -23,6 +23,7 @@ mod hung;
 mod idempotent_submit;
 mod incremental;
 mod jdbc;
+mod jdbc_back_pressure;
 mod jdbc_connections;
 mod jdbc_lookups;
 mod jdbc_steps;

@@ -2,6 +2,7 @@
 //! makes no connections; the links that must be dialled and those that will be are handed back. Must not know threads.
 
 use super::api::{Deployment, EngineError};
+use super::debloating::debloating;
 use super::events::EventQueue;
 use super::input::{InputChannel, InputGate};
 use super::output::{OutEdge, Outlet, Output, Target};
@@ -12,6 +13,7 @@ use super::task::{Head, Task, TaskParts};
 use crate::exchange::{InboundChannels, Link, LinkChannel, Peer, RemoteOutlet};
 use crate::flow::cell::{TaskCell, TaskId};
 use crate::flow::channel::{Credit, Inbox};
+use crate::flow::debloat::Debloating;
 use crate::flow::waker::Waker;
 use crate::operators::{
     self, BuildError, Chain, ChainNode, NO_WATERMARK, Operator, Setting, SinkOperator, SourceHead,
@@ -93,6 +95,7 @@ struct Builder<'a> {
     first_channel: BTreeMap<u32, u32>,
     /// Silence after which a peer is gone.
     silence: Duration,
+    debloating: Option<Debloating>,
 }
 
 /// Builds all tasks of the deployment's slots here.
@@ -110,6 +113,7 @@ pub fn build(d: &Deployment, site: &Site) -> Result<Built, EngineError> {
         outbound: BTreeMap::new(),
         local: BTreeMap::new(),
         first_channel: number_channels(d)?,
+        debloating: debloating(d, &*site.registry)?,
         silence: d
             .settings
             .get(&HEARTBEAT_TIMEOUT)
@@ -295,6 +299,7 @@ impl Builder<'_> {
                 .unwrap_or_default(),
             rejections,
             is_dry_run: d.errors.is_dry_run,
+            debloating: self.debloating,
             has_rounds: d.feature_level >= holdfast_common::features::ROUNDS && d.graph.has_upsert_deletes(),
         }))
     }

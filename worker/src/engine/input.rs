@@ -2,7 +2,7 @@
 
 use super::aligner::{Aligner, Verdict};
 use crate::exchange::decode_rows;
-use crate::flow::channel::{Inbox, Payload};
+use crate::flow::channel::{Grant, Inbox, Payload};
 use crate::flow::event::{Barrier, Event, batch_bytes};
 use crate::flow::rounds::Rounds;
 use crate::operators::{END_WATERMARK, NO_WATERMARK, OperatorError};
@@ -28,6 +28,8 @@ pub struct InputChannel {
     resume_ms: i64,
     /// The oldest round that may still come.
     oldest_round: u64,
+    /// What the sender was told last.
+    granted: Option<Grant>,
 }
 
 impl InputChannel {
@@ -44,6 +46,7 @@ impl InputChannel {
             silent_ms: NO_WATERMARK,
             resume_ms: NO_WATERMARK,
             oldest_round: 0,
+            granted: None,
         }
     }
 
@@ -151,6 +154,22 @@ impl InputGate {
         let open = (0..self.channels.len()).filter(|channel| !self.aligner.has_ended(*channel));
         let oldest = open.map(|channel| self.channels[channel].oldest_round).min();
         self.rounds.oldest = oldest.unwrap_or(self.rounds.oldest);
+    }
+
+    /// How many channels there are.
+    #[must_use]
+    pub fn channel_count(&self) -> usize {
+        self.channels.len()
+    }
+
+    /// Tells senders what their channels may hold, given a grant for each channel.
+    pub fn grant(&mut self, grants: impl Iterator<Item = Grant>) {
+        for (channel, grant) in self.channels.iter_mut().zip(grants) {
+            if channel.granted.is_none_or(|sent| grant.differs_from(sent)) {
+                channel.granted = Some(grant);
+                channel.inbox.grant(grant);
+            }
+        }
     }
 
     /// Gives the credit of consumed rows back.

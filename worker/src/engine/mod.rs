@@ -33,6 +33,7 @@ mod api;
 mod build;
 mod capture;
 mod dead_letters;
+mod debloating;
 mod events;
 mod input;
 mod output;
@@ -44,6 +45,8 @@ mod slot;
 pub(crate) mod stepped;
 mod task;
 
+#[cfg(test)]
+mod output_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

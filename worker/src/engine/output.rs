@@ -4,7 +4,7 @@
 use super::partition::Partitioner;
 use crate::exchange::RemoteOutlet;
 use crate::flow::cell::TaskCell;
-use crate::flow::channel::{Credit, Inbox, Payload, charge_of};
+use crate::flow::channel::{Credit, CreditReturn, Grant, Inbox, Payload};
 use crate::flow::event::{Barrier, Event, batch_bytes};
 use crate::flow::rounds::Rounds;
 use crate::operators::{Collector, OperatorError};
@@ -29,6 +29,8 @@ pub struct Outlet {
     target: Target,
     /// Events that wait for credit, in order.
     waiting: VecDeque<Event>,
+    /// Whether batches have the kinds of their rows as a last column.
+    is_packed: bool,
 }
 
 impl Outlet {
@@ -38,6 +40,7 @@ impl Outlet {
         Self {
             target,
             waiting: VecDeque::new(),
+            is_packed: false,
         }
     }
 
@@ -48,16 +51,23 @@ impl Outlet {
 
     /// Sends what credit allows; true if nothing waits any more.
     fn flush(&mut self) -> Result<bool, OperatorError> {
-        while let Some(event) = self.waiting.pop_front() {
-            let charge = match &event {
-                Event::Data(batch) => {
-                    charge_of(batch_bytes(batch) + COLUMN_BYTES * (1 + batch.num_columns()))
+        while let Some(mut event) = self.waiting.pop_front() {
+            let mut charge = 0;
+            if let Event::Data(batch) = &mut event {
+                let grant = self.credit().granted();
+                let rows = self.first_rows(batch, grant.batch_rows());
+                let rest_rows = batch.num_rows() - rows;
+                let part = (rest_rows > 0).then(|| batch.slice(0, rows));
+                let bytes = batch_bytes(part.as_ref().unwrap_or(batch));
+                charge = grant.charge(rows, bytes + COLUMN_BYTES * (1 + batch.num_columns()));
+                if !self.credit().take(charge) {
+                    self.waiting.push_front(event);
+                    return Ok(false);
                 }
-                _ => 0,
-            };
-            if charge > 0 && !self.credit().take(charge) {
-                self.waiting.push_front(event);
-                return Ok(false);
+                if let Some(part) = part {
+                    self.waiting.push_front(Event::Data(batch.slice(rows, rest_rows)));
+                    *batch = part;
+                }
             }
             match &mut self.target {
                 Target::Local(inbox, _) => {
@@ -71,6 +81,14 @@ impl Outlet {
             }
         }
         Ok(true)
+    }
+
+    /// How many of a batch's rows go first. The halves of an update stay together: an aggregation makes one change of them.
+    fn first_rows(&self, batch: &RecordBatch, rows_max: usize) -> usize {
+        if batch.num_rows() <= rows_max {
+            return batch.num_rows();
+        }
+        rows_max + usize::from(self.is_packed && Rows::is_packed_update_before(batch, rows_max - 1))
     }
 
     fn credit(&self) -> &Credit {
@@ -96,7 +114,10 @@ pub struct OutEdge {
 impl OutEdge {
     /// `outlets` in the order of the destinations that the partitioner names.
     #[must_use]
-    pub fn new(partitioner: Partitioner, outlets: Vec<Outlet>, packed: Option<SchemaRef>) -> Self {
+    pub fn new(partitioner: Partitioner, mut outlets: Vec<Outlet>, packed: Option<SchemaRef>) -> Self {
+        outlets
+            .iter_mut()
+            .for_each(|outlet| outlet.is_packed = packed.is_some());
         Self {
             partitioner,
             outlets,
@@ -115,7 +136,24 @@ impl OutEdge {
             }
         };
         self.partitioner.push(batch)?;
+        if self.partitioner.open_rows() >= self.open_rows_max() {
+            self.partitioner.close()?;
+        }
         self.send_full()
+    }
+
+    /// The rows that may wait for company: a granted batch for each destination. All may be for the slowest one.
+    fn open_rows_max(&self) -> usize {
+        let grants = self.outlets.iter().map(|outlet| outlet.credit().granted());
+        let all = grants
+            .clone()
+            .map(Grant::batch_rows)
+            .fold(0, usize::saturating_add);
+        let slow = grants
+            .filter(|grant| grant.has_back_pressure)
+            .map(Grant::batch_rows);
+        slow.map(|rows| rows.saturating_mul(self.outlets.len()))
+            .fold(all, usize::min)
     }
 
     fn send_full(&mut self) -> Result<(), OperatorError> {
@@ -192,6 +230,29 @@ impl Output {
             }
         }
         Ok(room)
+    }
+
+    /// Has every channel wait for its receiver's first grant with a single row.
+    pub fn start_small(&self) {
+        self.outlets()
+            .for_each(|outlet| outlet.credit().grant(Grant::SMALLEST));
+    }
+
+    /// Whether the task ends in a sink.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.edges.is_empty()
+    }
+
+    /// Whether rows wait for a receiver that has back pressure.
+    #[must_use]
+    pub fn has_back_pressure(&self) -> bool {
+        self.outlets()
+            .any(|outlet| !outlet.waiting.is_empty() && outlet.credit().granted().has_back_pressure)
+    }
+
+    fn outlets(&self) -> impl Iterator<Item = &Outlet> {
+        self.edges.iter().flat_map(|edge| &edge.outlets)
     }
 
     /// Milliseconds until rows have lingered long enough; none if there are none.

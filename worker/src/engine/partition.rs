@@ -155,6 +155,12 @@ impl Partitioner {
         self.full.pop_front()
     }
 
+    /// How many rows wait for company.
+    #[must_use]
+    pub fn open_rows(&self) -> usize {
+        self.open_rows
+    }
+
     /// Whether rows wait for company.
     #[must_use]
     pub fn is_collecting(&self) -> bool {

@@ -8,6 +8,7 @@ use super::input::{InputGate, InputTurn};
 use super::output::Output;
 use super::rejections::TaskRejections;
 use crate::flow::cell::{Mail, TaskCell};
+use crate::flow::debloat::{Debloater, Debloating, Wait};
 use crate::flow::event::Barrier;
 use crate::flow::meter::Stopwatch;
 use crate::flow::rounds::Rounds;
@@ -88,6 +89,7 @@ pub struct Task {
     is_dry_run: bool,
     /// The rounds that were announced last, if the job has any.
     rounds: Option<Rounds>,
+    debloater: Option<Debloater>,
 }
 
 /// What a task is made of.
@@ -116,13 +118,27 @@ pub struct TaskParts {
     pub is_dry_run: bool,
     /// Whether the job's tasks announce [`Rounds`].
     pub has_rounds: bool,
+    /// How buffers are bounded by time, if they are.
+    pub debloating: Option<Debloating>,
 }
 
 impl Task {
     /// A task that has not started.
     #[must_use]
-    pub fn new(parts: TaskParts) -> Self {
+    pub fn new(mut parts: TaskParts) -> Self {
+        let debloater = parts.debloating.map(|settings| {
+            parts.chain.debloat(Duration::from_millis(settings.target_ms));
+            if settings.starts_small {
+                parts.output.start_small();
+            }
+            let channels = match &parts.head {
+                Head::Source(..) => 0,
+                Head::Inputs(gate) => gate.channel_count(),
+            };
+            Debloater::new(settings, channels)
+        });
         Self {
+            debloater,
             cell: parts.cell,
             head: parts.head,
             chain: parts.chain,
@@ -189,15 +205,25 @@ impl Task {
 
     fn try_step(&mut self, turns: usize) -> Result<Progress, OperatorError> {
         let now_ms = self.clock.now_ms();
+        if let Some(debloater) = &mut self.debloater {
+            debloater.on_step(now_ms);
+        }
         self.read_mail()?;
         self.rejections.report_held(&self.cell, now_ms);
         for turn in 0..turns {
             let watch = self.chain.watch();
             watch.switch(watch.last());
             if !self.output.flush(now_ms)? {
+                if self.output.has_back_pressure() {
+                    self.begin_wait(Wait::BackPressure);
+                }
                 return Ok(Progress::Blocked);
             }
             let SinkTurn::Ready(sink_due) = self.chain.turn(now_ms)? else {
+                // A lookup's wait does not count: it is for round trips, which smaller batches would only multiply.
+                if self.output.is_empty() && self.chain.is_last_full() {
+                    self.begin_wait(Wait::BackPressure);
+                }
                 return Ok(Progress::Blocked);
             };
             let SinkTurn::Ready(dead_letters_due) = self.rejections.poll(now_ms)? else {
@@ -218,6 +244,7 @@ impl Task {
                 .min();
                 self.count_late();
                 return Ok(if turn == 0 {
+                    self.begin_wait(Wait::Input);
                     Progress::Idle(wait)
                 } else {
                     Progress::Busy
@@ -226,6 +253,35 @@ impl Task {
         }
         self.count_late();
         Ok(Progress::Busy)
+    }
+
+    fn begin_wait(&mut self, wait: Wait) {
+        if let Some(debloater) = &mut self.debloater {
+            debloater.on_wait(wait, self.clock.now_ms());
+        }
+    }
+
+    /// Fits the task's buffers to its back pressure, before it takes input. `Some` if it has to pause first.
+    fn debloat(&mut self, now_ms: u64) -> Option<Duration> {
+        if self.debloater.as_mut()?.update() {
+            self.apply_limit();
+        }
+        let pause_ms = self
+            .debloater
+            .as_mut()?
+            .pause_left_ms(self.chain.held_rows(), now_ms);
+        pause_ms.map(Duration::from_millis)
+    }
+
+    fn apply_limit(&mut self) {
+        let Some(debloater) = &self.debloater else {
+            return;
+        };
+        self.chain.limit_mini_batches(debloater.mini_batch_rows());
+        match &mut self.head {
+            Head::Source(_, head) => head.set_batch_rows(debloater.source_batch_rows()),
+            Head::Inputs(gate) => gate.grant(debloater.grants()),
+        }
     }
 
     fn count_late(&mut self) {
@@ -241,6 +297,7 @@ impl Task {
                 Mail::Start => {
                     if self.phase == Phase::Created {
                         self.phase = Phase::Running;
+                        self.apply_limit();
                         self.repeat_watermark();
                         if self.cell.set_status(TaskStatus::Running) {
                             self.events.status(&self.cell.id, TaskStatus::Running, None);
@@ -343,9 +400,10 @@ impl Task {
                 Some(checkpoint) => self.on_trigger(checkpoint).map(|()| None),
                 None => Ok(Some(None)),
             },
-            Phase::Created | Phase::Running => match &self.head {
-                Head::Source(..) => self.source_turn(now_ms),
-                Head::Inputs(_) => self.input_turn(now_ms),
+            Phase::Created | Phase::Running => match (self.debloat(now_ms), &self.head) {
+                (Some(pause), _) => Ok(Some(Some(pause))),
+                (None, Head::Source(..)) => self.source_turn(now_ms),
+                (None, Head::Inputs(_)) => self.input_turn(now_ms),
             },
             Phase::Failed => Ok(Some(None)),
         }
@@ -464,7 +522,7 @@ impl Task {
                 let origins = head.take_origins(rows.len());
                 if !rows.is_empty() {
                     let bytes = crate::flow::event::batch_bytes(&rows.batch);
-                    self.count_in(rows.len(), bytes);
+                    self.count_in(None, rows.len(), bytes);
                     self.chain.watch().rows(0, rows.len());
                     self.process_traced(rows, origins)?;
                 }
@@ -499,7 +557,10 @@ impl Task {
         outcome
     }
 
-    fn count_in(&self, rows: usize, bytes: usize) {
+    fn count_in(&mut self, channel: Option<usize>, rows: usize, bytes: usize) {
+        if let Some(debloater) = &mut self.debloater {
+            debloater.on_rows(channel, rows);
+        }
         let counters = &self.cell.counters;
         counters.records_in.fetch_add(rows as u64, Ordering::Relaxed);
         counters.bytes_in.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -533,7 +594,7 @@ impl Task {
                 channel,
                 charge,
             } => {
-                self.count_in(rows.len(), bytes);
+                self.count_in(Some(channel), rows.len(), bytes);
                 self.ahead_bytes += bytes;
                 let done = self.chain.process(input, rows, &mut self.output);
                 if let Head::Inputs(gate) = &self.head {

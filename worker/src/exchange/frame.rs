@@ -1,6 +1,7 @@
 //! Frames on the wire. Little endian: u32 length of what follows the header, u8 type, u32 channel, u64 sequence,
 //! u32 CRC-32C over type, channel, sequence and payload; then the payload. Must not know sockets' owners.
 
+use crate::flow::channel::Grant;
 use crate::flow::event::{Barrier, Event};
 use crate::flow::rounds::Rounds;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -23,6 +24,7 @@ const END: u8 = 8;
 const CREDIT: u8 = 9;
 const ALIVE: u8 = 10;
 const ROUNDS: u8 = 11;
+const GRANT: u8 = 12;
 
 /// The first frame of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,6 +81,13 @@ pub enum Frame {
         channel: u32,
         /// How much.
         bytes: u64,
+    },
+    /// What the receiver lets a channel hold.
+    Grant {
+        /// The channel.
+        channel: u32,
+        /// How much.
+        grant: Grant,
     },
     /// The sender has nothing to say, and lives.
     Alive,
@@ -187,6 +196,11 @@ impl Frame {
                 Signal::End => finish(END, *channel, *seq, &[]),
             },
             Self::Credit { channel, bytes } => finish(CREDIT, *channel, 0, &bytes.to_le_bytes()),
+            Self::Grant { channel, grant } => {
+                p.put_u32_le(grant.rows);
+                p.put_u8(u8::from(grant.has_back_pressure));
+                finish(GRANT, *channel, 0, &p)
+            }
             Self::Alive => finish(ALIVE, 0, 0, &[]),
         }
     }
@@ -279,6 +293,13 @@ fn decode(kind: u8, channel: u32, seq: u64, charge: u32, payload: Bytes) -> Resu
             channel,
             bytes: take_u64(&mut rest)?,
         },
+        GRANT => Frame::Grant {
+            channel,
+            grant: Grant {
+                rows: take_u32(&mut rest)?,
+                has_back_pressure: take::<1>(&mut rest)?[0] != 0,
+            },
+        },
         ALIVE => Frame::Alive,
         other => return Err(FrameError::Damaged(format!("unknown type {other}"))),
     };
@@ -361,6 +382,13 @@ mod tests {
                 channel: 5,
                 bytes: 1 << 40,
             },
+            Frame::Grant {
+                channel: 5,
+                grant: Grant {
+                    rows: 90,
+                    has_back_pressure: true,
+                },
+            },
         ];
         for event in [
             Signal::Watermark(-5),
@@ -391,7 +419,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_changed_byte_is_noticed(which in 0usize..9, at: prop::sample::Index, bit in 0u8..8) {
+        fn a_changed_byte_is_noticed(which in 0usize..10, at: prop::sample::Index, bit in 0u8..8) {
             let mut bytes = frames()[which].encode().to_vec();
             let at = at.index(bytes.len());
             bytes[at] ^= 1 << bit;

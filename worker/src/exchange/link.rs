@@ -5,7 +5,7 @@ use super::codec::encode_rows;
 use super::frame::{Frame, FrameError, Signal};
 use super::life::Heard;
 use crate::flow::cell::{Mail, TaskCell};
-use crate::flow::channel::{Credit, CreditReturn, Inbox, Payload};
+use crate::flow::channel::{Credit, CreditReturn, Grant, Inbox, Payload};
 use crate::flow::event::{Event, batch_bytes};
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
@@ -47,6 +47,8 @@ struct Outgoing {
     frames: VecDeque<Bytes>,
     /// Credit to return, summed up until the writer comes by.
     credit: BTreeMap<u32, u64>,
+    /// The newest grant of each channel that has one to send.
+    grants: BTreeMap<u32, Grant>,
 }
 
 /// See the module.
@@ -72,6 +74,13 @@ impl CreditReturn for LinkCredit {
     fn give_back(&self, charge: u32) {
         if let Some(link) = self.link.upgrade() {
             *link.outgoing.lock().credit.entry(self.channel).or_default() += u64::from(charge);
+            link.bell.notify_one();
+        }
+    }
+
+    fn grant(&self, grant: Grant) {
+        if let Some(link) = self.link.upgrade() {
+            link.outgoing.lock().grants.insert(self.channel, grant);
             link.bell.notify_one();
         }
     }
@@ -260,14 +269,12 @@ impl Link {
 
     async fn write_frames<W: AsyncWrite + Unpin>(&self, mut writer: BufWriter<W>) -> std::io::Error {
         loop {
-            let (frames, credit) = {
-                let mut outgoing = self.outgoing.lock();
-                (
-                    std::mem::take(&mut outgoing.frames),
-                    std::mem::take(&mut outgoing.credit),
-                )
-            };
-            if frames.is_empty() && credit.is_empty() {
+            let Outgoing {
+                frames,
+                credit,
+                grants,
+            } = std::mem::take(&mut *self.outgoing.lock());
+            if frames.is_empty() && credit.is_empty() && grants.is_empty() {
                 if let Err(error) = writer.flush().await {
                     return error;
                 }
@@ -277,8 +284,11 @@ impl Link {
             let credit = credit
                 .into_iter()
                 .map(|(channel, bytes)| Frame::Credit { channel, bytes }.encode());
-            // Credit first: it is what a blocked peer waits for.
-            for frame in credit.chain(frames) {
+            let grants = grants
+                .into_iter()
+                .map(|(channel, grant)| Frame::Grant { channel, grant }.encode());
+            // Credit goes before rows: it is what a blocked peer waits for, and spends by the newest grant.
+            for frame in grants.chain(credit).chain(frames) {
                 if let Err(error) = writer.write_all(&frame).await {
                     return error;
                 }
@@ -309,6 +319,13 @@ impl Link {
                     true => Ok(()),
                     false => Err(format!("more credit for channel {channel} than was used")),
                 };
+            }
+            Frame::Grant { channel, grant } => {
+                let Some(LinkChannel::Out { credit, .. }) = channels.get(&channel).map(|s| &s.channel) else {
+                    return Err(format!("a grant for channel {channel}, which does not go out"));
+                };
+                credit.grant(grant);
+                return Ok(());
             }
             Frame::Data {
                 channel,

@@ -6,7 +6,7 @@ use super::frame::{Frame, Hello, Signal};
 use super::hub::{Hub, Peer};
 use super::link::{Link, LinkChannel, RemoteOutlet};
 use crate::flow::cell::{Mail, TaskCell, TaskId};
-use crate::flow::channel::{Credit, Inbox, Payload, charge_of};
+use crate::flow::channel::{Credit, Grant, Inbox, Payload, charge_of};
 use crate::flow::event::{Event, batch_bytes};
 use crate::testing::Input;
 use arrow::record_batch::RecordBatch;
@@ -174,6 +174,23 @@ fn rows_and_events_arrive_in_order_and_credit_returns() {
             );
         }
         eventually(|| (outlet.credit().used() == 0).then_some(())).await;
+    });
+}
+
+#[test]
+fn a_grant_reaches_the_sender_and_bounds_its_rows() {
+    run(async {
+        let receiver = receiver().await;
+        let grant = Grant {
+            rows: 90,
+            has_back_pressure: true,
+        };
+        // A task may grant before its link is connected.
+        receiver.inbox.grant(grant);
+        let (_hub, outlet, _, _stop) = sender(&receiver.peer).await;
+        eventually(|| (outlet.credit().granted() == grant).then_some(())).await;
+        let batches = std::iter::repeat_with(|| outlet.credit().take(grant.charge(10, 160)));
+        assert_eq!(batches.take_while(|is_taken| *is_taken).count(), 9);
     });
 }
 

@@ -1,5 +1,7 @@
 //! Channels: the receiving end of every channel, and the credit that bounds what lies in it. Must not know sockets:
 //! a remote channel's frames are put in by the exchange, and its credit goes back through a [`CreditReturn`].
+//!
+//! The window is a constant number of bytes. A receiver that wants fewer rows sends a [`Grant`], which makes each row cost more.
 
 use super::event::Event;
 use super::waker::Waker;
@@ -8,7 +10,7 @@ use holdfast_common::limits::EXCHANGE_CREDIT_BYTES;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
 /// What a batch of `bytes` is charged: an oversized one takes the whole window, so that it passes when the channel is
 /// empty.
@@ -17,11 +19,54 @@ pub fn charge_of(bytes: usize) -> u32 {
     bytes.clamp(1, EXCHANGE_CREDIT_BYTES) as u32
 }
 
+/// What a receiver lets a channel hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Grant {
+    /// The rows that fill the window.
+    pub rows: u32,
+    /// Whether the receiver waits for a sink, so that a wait for the receiver is one for that sink.
+    pub has_back_pressure: bool,
+}
+
+impl Grant {
+    /// Only bytes count.
+    pub const UNLIMITED: Self = Self {
+        rows: u32::MAX,
+        has_back_pressure: false,
+    };
+
+    /// Of a channel that starts small, until its receiver's first grant arrives.
+    pub const SMALLEST: Self = Self {
+        rows: 1,
+        has_back_pressure: false,
+    };
+
+    /// The most rows in a batch: one batch travels while the receiver works on another.
+    #[must_use]
+    pub fn batch_rows(self) -> usize {
+        (self.rows as usize / 2).max(1)
+    }
+
+    /// What a batch is charged: its share of the window's bytes or of its rows, whichever is more.
+    #[must_use]
+    pub fn charge(self, rows: usize, bytes: usize) -> u32 {
+        charge_of(bytes.max(rows.saturating_mul(EXCHANGE_CREDIT_BYTES) / self.rows.max(1) as usize))
+    }
+
+    /// Whether it is worth a message to a sender that knows `sent`.
+    #[must_use]
+    pub fn differs_from(self, sent: Self) -> bool {
+        self.has_back_pressure != sent.has_back_pressure || self.rows.abs_diff(sent.rows) > sent.rows / 8
+    }
+}
+
 /// The sender's view of a channel's window.
 #[derive(Debug)]
 pub struct Credit {
     used: AtomicUsize,
     waiting: AtomicBool,
+    granted_rows: AtomicU32,
+    has_back_pressure: AtomicBool,
     sender: Arc<Waker>,
 }
 
@@ -32,7 +77,18 @@ impl Credit {
         Self {
             used: AtomicUsize::new(0),
             waiting: AtomicBool::new(false),
+            granted_rows: AtomicU32::new(Grant::UNLIMITED.rows),
+            has_back_pressure: AtomicBool::new(false),
             sender,
+        }
+    }
+
+    /// The receiver's last grant.
+    #[must_use]
+    pub fn granted(&self) -> Grant {
+        Grant {
+            rows: self.granted_rows.load(Ordering::Relaxed),
+            has_back_pressure: self.has_back_pressure.load(Ordering::Relaxed),
         }
     }
 
@@ -78,11 +134,21 @@ impl Credit {
 pub trait CreditReturn: Send + Sync {
     /// `charge` bytes of the channel are free again.
     fn give_back(&self, charge: u32);
+
+    /// Later rows are charged by this grant.
+    fn grant(&self, grant: Grant);
 }
 
 impl CreditReturn for Credit {
     fn give_back(&self, charge: u32) {
         let _ = self.give(charge as usize);
+    }
+
+    // A sender that waits has rows under way, and their credit wakes it.
+    fn grant(&self, grant: Grant) {
+        self.granted_rows.store(grant.rows, Ordering::Relaxed);
+        self.has_back_pressure
+            .store(grant.has_back_pressure, Ordering::Relaxed);
     }
 }
 
@@ -155,6 +221,11 @@ impl Inbox {
         if charge > 0 {
             self.credit.give_back(charge);
         }
+    }
+
+    /// Tells the sender what the channel may hold.
+    pub fn grant(&self, grant: Grant) {
+        self.credit.grant(grant);
     }
 
     /// Whether nothing waits.

@@ -3,6 +3,7 @@
 
 pub mod cell;
 pub mod channel;
+pub mod debloat;
 pub mod event;
 pub mod meter;
 mod pace;

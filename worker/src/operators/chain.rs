@@ -8,6 +8,7 @@ use crate::flow::rounds::Rounds;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{Committable, SinkTurn};
 use holdfast_dataflow::rows::Rows;
+use std::time::Duration;
 
 /// An operator with the identity of its state.
 pub struct ChainNode {
@@ -27,6 +28,7 @@ pub struct Chain {
     /// The place of the first node among the vertex's operators: a source stands before it.
     first: usize,
     watch: Stopwatch,
+    is_last_full: bool,
 }
 
 /// The rest of a chain as a collector.
@@ -81,6 +83,7 @@ impl Chain {
             nodes,
             advancing: None,
             watch: Stopwatch::new(meters),
+            is_last_full: false,
         }
     }
 
@@ -148,6 +151,32 @@ impl Chain {
     #[must_use]
     pub fn is_buffering(&self) -> bool {
         self.nodes.iter().any(|node| node.operator.is_buffering())
+    }
+
+    /// See [`Operator::debloat`].
+    pub fn debloat(&mut self, target: Duration) {
+        self.nodes
+            .iter_mut()
+            .for_each(|node| node.operator.debloat(target));
+    }
+
+    /// See [`Operator::limit_mini_batches`].
+    pub fn limit_mini_batches(&mut self, rows_max: usize) {
+        self.nodes
+            .iter_mut()
+            .for_each(|node| node.operator.limit_mini_batches(rows_max));
+    }
+
+    /// See [`Operator::held_rows`].
+    #[must_use]
+    pub fn held_rows(&self) -> usize {
+        self.nodes.last().map_or(0, |last| last.operator.held_rows())
+    }
+
+    /// After [`Self::turn`] has answered `Full`: whether that was the last operator.
+    #[must_use]
+    pub fn is_last_full(&self) -> bool {
+        self.is_last_full
     }
 
     /// See [`Operator::on_rounds`].
@@ -225,6 +254,7 @@ impl Chain {
                 .turn(now_ms)
                 .map_err(|e| e.in_operator(&node.label))?;
             let SinkTurn::Ready(again) = turn else {
+                self.is_last_full = place == self.watch.last();
                 return Ok(SinkTurn::Full);
             };
             soonest = match (soonest, again) {

@@ -58,6 +58,9 @@ pub struct GroupAggregate {
     /// Rows that are not worked yet, and how many they are.
     held: Vec<Rows>,
     held_rows: usize,
+    /// How many may be held, and how many once those are worked: the task's limit grows while rows are only collected.
+    held_rows_max: usize,
+    next_held_rows_max: usize,
     /// When the first of them came.
     since_ms: u64,
     now_ms: u64,
@@ -168,6 +171,8 @@ impl GroupAggregate {
             keys: KeyBatch::default(),
             held: Vec::new(),
             held_rows: 0,
+            held_rows_max: HELD_ROWS_MAX,
+            next_held_rows_max: HELD_ROWS_MAX,
             since_ms: 0,
             now_ms: 0,
             is_due: false,
@@ -344,11 +349,17 @@ impl Operator for GroupAggregate {
     fn on_rows(&mut self, _input: usize, rows: Rows, out: &mut dyn Collector) -> Result<(), OperatorError> {
         if self.held.is_empty() {
             self.since_ms = self.now_ms;
+            self.held_rows_max = self.next_held_rows_max;
         }
         self.held_rows += rows.len();
         self.held.push(rows);
         let mini_batch_rows = self.spec.mini_batch.map_or(0, |batch| batch.rows);
-        if self.held_rows < mini_batch_rows.max(self.awaited_rows).min(HELD_ROWS_MAX) {
+        if self.held_rows
+            < mini_batch_rows
+                .min(self.held_rows_max)
+                .max(self.awaited_rows)
+                .min(HELD_ROWS_MAX)
+        {
             return Ok(());
         }
         self.drain(out)
@@ -391,6 +402,10 @@ impl Operator for GroupAggregate {
             return Ok(());
         }
         out.emit(self.emitted(&rows, &applied)?)
+    }
+
+    fn limit_mini_batches(&mut self, rows_max: usize) {
+        self.next_held_rows_max = rows_max;
     }
 
     fn is_buffering(&self) -> bool {

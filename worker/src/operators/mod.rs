@@ -40,6 +40,7 @@ use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{Committable, PrepareJob, SinkTurn};
 use holdfast_dataflow::rows::Rows;
 use holdfast_proto::snapshot::KeyGroupState;
+use std::time::Duration;
 
 /// No watermark yet.
 pub const NO_WATERMARK: i64 = i64::MIN;
@@ -159,6 +160,17 @@ pub trait Operator: Send {
     /// Whether it holds input rows that it has not processed yet, as in a mini-batch. Their round is not over.
     fn is_buffering(&self) -> bool {
         false
+    }
+
+    /// Before any input: a sink is to buffer no more than it writes in about this time.
+    fn debloat(&mut self, _target: Duration) {}
+
+    /// Mini-batches that begin from now on collect no more rows than this.
+    fn limit_mini_batches(&mut self, _rows_max: usize) {}
+
+    /// The rows that a sink holds until more input has come.
+    fn held_rows(&self) -> usize {
+        0
     }
 
     /// The rounds of the task's input have advanced.

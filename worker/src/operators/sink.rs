@@ -14,6 +14,7 @@ use holdfast_dataflow::rows::Rows;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 /// The operator of a sink table.
 pub struct SinkOperator {
@@ -121,6 +122,14 @@ impl Operator for SinkOperator {
     fn drain(&mut self, _out: &mut dyn Collector) -> Result<(), OperatorError> {
         let ready = self.upserts.as_mut().map_or(Ok(None), UpsertBuffer::pop)?;
         ready.map_or(Ok(()), |rows| self.write(&rows))
+    }
+
+    fn debloat(&mut self, target: Duration) {
+        self.writer.debloat(target);
+    }
+
+    fn held_rows(&self) -> usize {
+        self.upserts.as_ref().map_or(0, UpsertBuffer::held_rows)
     }
 
     fn on_rounds(&mut self, rounds: Rounds) {

@@ -49,6 +49,8 @@ pub struct SourceHead {
     restored: BTreeMap<String, i64>,
     /// The index of each split that the last snapshot had, and of those since.
     numbers: BTreeMap<String, usize>,
+    /// The most rows that a poll asks for.
+    batch_rows: usize,
     interval_ms: u64,
     checked_at_ms: Option<u64>,
     emitted_ms: i64,
@@ -102,6 +104,7 @@ impl SourceHead {
                 .map(|s| (s.split_id.clone(), s.watermark_ms))
                 .collect(),
             numbers: BTreeMap::new(),
+            batch_rows: BATCH_ROWS,
             interval_ms: u64::try_from(timing.watermark_interval.as_millis()).unwrap_or(u64::MAX),
             checked_at_ms: None,
             emitted_ms: NO_WATERMARK,
@@ -139,6 +142,11 @@ impl SourceHead {
     pub fn reporting_to(mut self, slot: EventTimeSlot) -> Self {
         self.holder = HolderTracker::new(slot);
         self
+    }
+
+    /// Sets how many rows are read at once. No barrier passes between them.
+    pub fn set_batch_rows(&mut self, rows: usize) {
+        self.batch_rows = rows;
     }
 
     fn list_splits(&mut self, finished: &BTreeMap<&str, bool>) {
@@ -209,10 +217,10 @@ impl SourceHead {
 
     fn poll(&mut self) -> Result<SourcePoll, ConnectorError> {
         if self.watermark.is_none() {
-            return self.reader.poll(BATCH_ROWS);
+            return self.reader.poll(self.batch_rows);
         }
         let marks = &self.marks;
-        self.reader.poll_least(BATCH_ROWS, &|split| marks.of(split))
+        self.reader.poll_least(self.batch_rows, &|split| marks.of(split))
     }
 
     /// The watermark or the silence, when it is time for one.

@@ -61,6 +61,7 @@ pub struct Writer<'a> {
     was_connected: bool,
     /// The most changes in the next transaction. It halves with each refusal and doubles with each commit.
     window: usize,
+    merged_changes: u64,
 }
 
 impl<'a> Writer<'a> {
@@ -84,6 +85,7 @@ impl<'a> Writer<'a> {
             session: None,
             was_connected: false,
             window: usize::MAX,
+            merged_changes: 0,
         }
     }
 
@@ -107,7 +109,25 @@ impl<'a> Writer<'a> {
     /// If the database refuses or stays away. If [`Cause::is_of_row`], the change at `next` is the one that it refuses.
     /// It may be called again.
     pub async fn write(&mut self, changes: &Changes, next: &mut usize) -> Result<(), Error> {
-        let count = changes.rows.count();
+        self.write_until(changes, next, changes.rows.count()).await
+    }
+
+    /// Committed changes that were never sent, because a later change of the same key replaced them.
+    #[must_use]
+    pub fn merged_changes(&self) -> u64 {
+        self.merged_changes
+    }
+
+    /// As [`Self::write`], of the first `count` changes. It goes beyond them where a deferred constraint needs that.
+    ///
+    /// # Errors
+    /// As [`Self::write`].
+    pub async fn write_until(
+        &mut self,
+        changes: &Changes,
+        next: &mut usize,
+        count: usize,
+    ) -> Result<(), Error> {
         while *next < count {
             let end = count.min(next.saturating_add(self.window));
             let mut range = *next..end;
@@ -242,6 +262,10 @@ impl<'a> Writer<'a> {
             }
             Connection::MySql(mysql) => transaction.on_mysql(mysql).await,
         };
+        if result.is_ok() {
+            let sent: usize = batches.iter().map(|batch| batch.rows.len()).sum();
+            self.merged_changes += range.len().saturating_sub(sent) as u64;
+        }
         altered.retain(|(row, _)| range.contains(row) && !changes.deletes[*row]);
         if let (Ok(()), Some((row, column))) = (&result, altered.first()) {
             let warning = Warning {

@@ -244,7 +244,7 @@ impl BinaryReader {
             self.next_scan_ms = 0;
             return Ok(None);
         };
-        for _ in 0..max_rows.min(REJECTED_PER_POLL_MAX) {
+        for _ in 0..REJECTED_PER_POLL_MAX {
             let first_row = file.rows_before + split.position.offset + 1;
             match reading(&split.path, || file.rows.next(max_rows))? {
                 Some(Chunk::Rows(rows)) => {

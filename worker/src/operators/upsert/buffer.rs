@@ -40,6 +40,7 @@ pub struct UpsertBuffer {
     /// The batches before this number are released, whatever their round.
     flushed_before: u64,
     held_bytes: usize,
+    held_rows: usize,
     /// The retractions that wait for a replacement, by their keys.
     waiting: HashTable<Retraction>,
     rounds: Rounds,
@@ -97,6 +98,7 @@ impl UpsertBuffer {
             first_batch: 0,
             flushed_before: 0,
             held_bytes: 0,
+            held_rows: 0,
             waiting: HashTable::new(),
             rounds: Rounds::default(),
         }
@@ -119,6 +121,7 @@ impl UpsertBuffer {
         self.keys.fill(&rows.batch, &self.key)?;
         let bytes = batch_bytes(&rows.batch);
         self.held_bytes += bytes;
+        self.held_rows += rows.len();
         self.queue.push_back(HeldBatch {
             keep: vec![true; rows.len()],
             rows,
@@ -180,6 +183,12 @@ impl UpsertBuffer {
         })
     }
 
+    /// How many rows wait.
+    #[must_use]
+    pub fn held_rows(&self) -> usize {
+        self.held_rows
+    }
+
     /// Whether [`Self::pop`] has a batch.
     #[must_use]
     pub fn has_more(&self) -> bool {
@@ -212,6 +221,7 @@ impl UpsertBuffer {
         }
         self.first_batch += 1;
         self.held_bytes -= batch.bytes;
+        self.held_rows -= batch.rows.len();
         for kind in batch.rows.kinds.iter_mut().flatten().filter(|kind| !kind.adds()) {
             *kind = RowKind::Delete;
         }

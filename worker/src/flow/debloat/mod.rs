@@ -1,0 +1,207 @@
+//! Buffer debloating: bounds the rows that wait before a task by the time that they take, so that barriers pass under back
+//! pressure. Pure: the task tells the time.
+//!
+//! A task has a *limit*: the rows that it takes per target time of back pressure. Its channels share the limit, and a source
+//! reads half of it at once. Back pressure is a wait for a full sink, or for a channel whose receiver has back pressure itself.
+//! No other wait and no work lowers the limit, so a job that is bound by CPU keeps full batches.
+
+#[cfg(test)]
+mod tests;
+
+use super::channel::Grant;
+use holdfast_common::limits::BATCH_ROWS;
+
+/// A limit of this many rows limits nothing: the channels' bytes end before.
+const ROWS_MAX: usize = 1 << 20;
+/// The limit of a task that starts small, or has been idle for long. One row may become thousands.
+const ROWS_AT_START: usize = 8;
+/// What remains of the measurements after each period, in which the task takes its limit or waits for the target time.
+const KEPT_PER_PERIOD: f64 = 0.875;
+/// How much a wait for input counts beside back pressure. A burst then meets a limit that is at most ten times too high,
+/// and a sender may be ten target times away before its round trips lower the limit.
+const IDLE_WEIGHT: f64 = 0.1;
+/// Limits' worth of rows in a mini-batch under back pressure. A smaller one would emit more rows for the same input.
+const MINI_BATCH_LIMITS: usize = 4;
+/// Limits' worth of rows that an upsert buffer holds before the task slows down.
+const HELD_LIMITS: usize = 2;
+/// It always holds this many, so that a few deletions after a quiet time are not delayed.
+const HELD_ROWS_MIN: usize = 256;
+
+/// How a job debloats its buffers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Debloating {
+    /// How long the rows before a task may take.
+    pub target_ms: u64,
+    /// Whether limits start small and follow the input's rate. If not, nothing is limited before there is back pressure.
+    pub starts_small: bool,
+}
+
+/// What a task waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Wait {
+    /// Room in a sink, directly or through other tasks.
+    BackPressure,
+    /// Rows, or the end of a pause.
+    Input,
+}
+
+/// Rows that a task has taken, and the waits that they have cost, in target times.
+#[derive(Debug, Clone, Copy, Default)]
+struct Measured {
+    rows: f64,
+    back_pressure: f64,
+    idle: f64,
+}
+
+impl Measured {
+    fn waited(&self) -> f64 {
+        self.back_pressure + self.idle * IDLE_WEIGHT
+    }
+}
+
+/// One task's limit. See the module.
+#[derive(Debug)]
+pub struct Debloater {
+    settings: Debloating,
+    limit: usize,
+    /// The periods that have ended, the older the less.
+    past: Measured,
+    period: Measured,
+    /// The rows of both, by channel.
+    channel_rows: Vec<f64>,
+    /// The wait that is under way, and its start.
+    waiting: Option<(Wait, u64)>,
+    /// The most rows that an upsert buffer has held, and paused for, since it last held few.
+    held_rows_max: usize,
+    /// Start and length of the pause that is under way.
+    pause_ms: Option<(u64, u64)>,
+}
+
+impl Debloater {
+    /// For a task with so many channels; a source has none.
+    #[must_use]
+    pub fn new(settings: Debloating, channels: usize) -> Self {
+        Self {
+            settings,
+            limit: if settings.starts_small {
+                ROWS_AT_START
+            } else {
+                ROWS_MAX
+            },
+            past: Measured::default(),
+            period: Measured::default(),
+            channel_rows: vec![0.0; channels],
+            waiting: None,
+            held_rows_max: 0,
+            pause_ms: None,
+        }
+    }
+
+    /// The task has taken rows from a channel, or from its source.
+    pub fn on_rows(&mut self, channel: Option<usize>, rows: usize) {
+        self.period.rows += rows as f64;
+        if let Some(channel_rows) = channel.and_then(|channel| self.channel_rows.get_mut(channel)) {
+            *channel_rows += rows as f64;
+        }
+    }
+
+    /// The task begins to wait.
+    pub fn on_wait(&mut self, wait: Wait, now_ms: u64) {
+        self.waiting = Some((wait, now_ms));
+    }
+
+    /// The task is stepped again.
+    pub fn on_step(&mut self, now_ms: u64) {
+        let Some((wait, since_ms)) = self.waiting.take() else {
+            return;
+        };
+        let targets = now_ms.saturating_sub(since_ms) as f64 / self.settings.target_ms.max(1) as f64;
+        match wait {
+            Wait::BackPressure => self.period.back_pressure += targets,
+            Wait::Input if self.settings.starts_small => self.period.idle += targets,
+            Wait::Input => {}
+        }
+    }
+
+    /// Sets a new limit if a period has ended, and returns whether it has. The task calls it when it could take input, so that
+    /// the waits that earlier rows have caused are known.
+    pub fn update(&mut self) -> bool {
+        let limit = self.limit as f64;
+        let periods = (self.period.rows / limit).max(self.period.waited());
+        if periods < 1.0 {
+            return false;
+        }
+        let kept = KEPT_PER_PERIOD.powi(periods.min(256.0) as i32);
+        let period = std::mem::take(&mut self.period);
+        self.past = Measured {
+            rows: self.past.rows * kept + period.rows,
+            back_pressure: self.past.back_pressure * kept + period.back_pressure,
+            idle: self.past.idle * kept + period.idle,
+        };
+        self.channel_rows.iter_mut().for_each(|rows| *rows *= kept);
+        // Buffers further down take rows without a wait, so a rate is believed only step by step.
+        let grown = limit + (period.rows.min(limit) / 2.0).ceil();
+        let measured = self.past.rows / self.past.waited().max(f64::EPSILON);
+        let least = if self.has_back_pressure() {
+            1
+        } else {
+            ROWS_AT_START
+        };
+        self.limit = (grown.min(measured) as usize).clamp(least, ROWS_MAX);
+        true
+    }
+
+    /// Whether the task has had back pressure of late.
+    fn has_back_pressure(&self) -> bool {
+        self.past.back_pressure >= 1.0 - KEPT_PER_PERIOD
+    }
+
+    /// What each channel may hold: its share of the recent rows, and at least an equal share.
+    pub fn grants(&self) -> impl Iterator<Item = Grant> {
+        let all_rows = self.channel_rows.iter().sum::<f64>().max(1.0);
+        let equal_share = 1.0 / self.channel_rows.len() as f64;
+        self.channel_rows.iter().map(move |rows| Grant {
+            rows: match self.limit {
+                ROWS_MAX => Grant::UNLIMITED.rows,
+                limit => (limit as f64 * equal_share.max(rows / all_rows)).ceil() as u32,
+            },
+            has_back_pressure: self.has_back_pressure(),
+        })
+    }
+
+    /// The rows that a source reads at once.
+    #[must_use]
+    pub fn source_batch_rows(&self) -> usize {
+        (self.limit / 2).clamp(1, BATCH_ROWS)
+    }
+
+    /// The rows that a mini-batch collects at most.
+    #[must_use]
+    pub fn mini_batch_rows(&self) -> usize {
+        match self.has_back_pressure() {
+            true => self.limit * MINI_BATCH_LIMITS,
+            false => usize::MAX,
+        }
+    }
+
+    /// The milliseconds for which the task takes no input, given the rows that its upsert buffer holds. That buffer cannot be
+    /// full, since it waits for some of the next rows. So it grows by no more than the limit in each target time.
+    pub fn pause_left_ms(&mut self, held_rows: usize, now_ms: u64) -> Option<u64> {
+        let free_rows = HELD_ROWS_MIN.max(self.limit * HELD_LIMITS);
+        if self.limit == ROWS_MAX || held_rows <= free_rows {
+            (self.held_rows_max, self.pause_ms) = (0, None);
+            return None;
+        }
+        let new_rows = held_rows.saturating_sub(self.held_rows_max.max(free_rows));
+        if self.pause_ms.is_none() && new_rows > self.limit / 4 {
+            let length_ms = self.settings.target_ms * new_rows.min(self.limit) as u64 / self.limit as u64;
+            (self.held_rows_max, self.pause_ms) = (held_rows, Some((now_ms, length_ms)));
+        }
+        // A clock that was set back ends the pause early, never late.
+        self.pause_ms = self
+            .pause_ms
+            .filter(|(since_ms, length_ms)| now_ms.abs_diff(*since_ms) < *length_ms);
+        self.pause_ms
+            .map(|(since_ms, length_ms)| length_ms - now_ms.abs_diff(since_ms))
+    }
+}
