@@ -1,5 +1,6 @@
 //! Tables, numbers and times for people. Pure but for the question whether a terminal is there.
 
+pub use holdfast_common::memory::format_bytes as bytes;
 use std::io::IsTerminal;
 
 /// Characters of a line: narrower than any terminal.
@@ -126,23 +127,6 @@ pub fn count(number: u64) -> String {
 #[must_use]
 pub fn several(number: usize, thing: &str) -> String {
     format!("{number} {thing}{}", if number == 1 { "" } else { "s" })
-}
-
-/// Bytes with a binary unit.
-#[must_use]
-pub fn bytes(number: u64) -> String {
-    let mut unit = 0;
-    let mut tenths = u128::from(number) * 10;
-    while tenths >= 10_240 && unit < 4 {
-        tenths /= 1024;
-        unit += 1;
-    }
-    let name = ["B", "KiB", "MiB", "GiB", "TiB"][unit];
-    if unit == 0 {
-        format!("{number} B")
-    } else {
-        format!("{}.{} {name}", tenths / 10, tenths % 10)
-    }
 }
 
 /// A span of time, in two units at most.

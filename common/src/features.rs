@@ -20,6 +20,7 @@
 //! | 3 | a position in a compressed file has a checksum of the text before it ([`FILE_TEXT_TAIL`]) |
 //! | 3 | large state is stored as bases and deltas, which attempts share ([`INCREMENTAL_RUNS`]) |
 //! | 3 | receivers grant channels a number of rows ([`DEBLOATING`]) |
+//! | 3 | the log says that a job waits for memory, and when its workers died ([`MEMORY_FAILURES`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 3;
@@ -50,6 +51,9 @@ pub const INCREMENTAL_RUNS: u32 = 3;
 
 /// From this level on the log knows permanent errors, and a job stands still at one that repeats.
 pub const STANDSTILL: u32 = 3;
+
+/// From this level on the log knows that a job was stopped for lack of memory, and that its workers died.
+pub const MEMORY_FAILURES: u32 = 3;
 
 /// Joins of jobs that were planned at this level keep rows with a NULL key, where the retraction of one emits something.
 pub const NULL_JOIN_KEYS: u32 = 3;

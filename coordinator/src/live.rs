@@ -9,7 +9,7 @@ use crate::notes;
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::limits::LAST_REPORTS_BYTES_MAX;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, LeaderEpoch, VertexId};
-use holdfast_proto::control::{LastReport, LastReports, OperatorReport, TaskReport};
+use holdfast_proto::control::{LastReport, LastReports, MemoryReport, OperatorReport, TaskReport};
 use holdfast_proto::snapshot::Note;
 use prost::Message;
 use prost::bytes::Bytes;
@@ -39,6 +39,8 @@ pub struct LiveWorker {
     pub free_slots: u32,
     /// What it runs on.
     pub machine: Machine,
+    /// Its memory, if it knows a limit.
+    pub memory: Option<MemoryReport>,
 }
 
 /// What a worker says of its machine; 0 for what it does not know.

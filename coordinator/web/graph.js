@@ -1,7 +1,7 @@
 // A plan as a graph: a box for each vertex with its operators and, of a job, how it fares.
 
 import {changing, h} from './dom.js';
-import {compact, lag, percent, watermark} from './format.js';
+import {bytes, compact, lag, percent, watermark} from './format.js';
 import {layOut} from './layout.js';
 import {badge, hasEnded} from './parts.js';
 
@@ -46,6 +46,12 @@ function operatorFigures(vertex, operator = {}) {
     timeBar(operator),
     h('span.row', h('span', `watermark ${watermark(mark)}`), h('span', `lag ${lag(isOver ? null : mark, vertex.now)}`)),
   ];
+}
+
+/** The size of an operator's state, if it has any. */
+function stateSize({'state-memory-bytes': memory, 'state-disk-bytes': disk} = {}) {
+  const title = `State: ${bytes(memory)} in memory, ${bytes(disk)} on disk`;
+  return Number.isFinite(memory) && h('small', {title}, bytes(memory + disk));
 }
 
 function edgePath(points) {
@@ -117,7 +123,7 @@ export class Graph {
       onpointerenter: changing(() => (this.pointed = place)),
       onpointerleave: changing(() => (this.pointed = null)),
     },
-    h('span.title', h('span', name), lines.length > 0 && h('small', `line ${lines[0]}`)),
+    h('span.title', h('span', name), stateSize(vertex?.chain?.[place.index]), lines.length > 0 && h('small', `line ${lines[0]}`)),
     vertex && operatorFigures(vertex, vertex.chain?.[place.index]));
   }
 }

@@ -2,7 +2,7 @@
 
 import {Checkpoints} from './checkpoints.js';
 import {ask, h, redraw} from './dom.js';
-import {compact, count, lag, moment, percent, plural, sentence, span, watermark} from './format.js';
+import {bytes, compact, count, lag, moment, percent, plural, sentence, span, watermark} from './format.js';
 import {Graph, shares, timeBar} from './graph.js';
 import {Table, badge, card, empty, hasEnded, notice, numbers, pairs} from './parts.js';
 import {get, request} from './rest.js';
@@ -10,6 +10,13 @@ import {scriptLines, showLine} from './script.js';
 import {Timeline} from './timeline.js';
 
 const TABS = {graph: 'Graph', timeline: 'Failovers', checkpoints: 'Checkpoints', exceptions: 'Exceptions', configuration: 'Configuration'};
+
+/** The state of an operator, or of all operators of a subtask; null if there is none. */
+function stateBytes(task, where) {
+  const operators = task.isOperator ? [task] : task.chain ?? [];
+  const sizes = operators.map(operator => operator[`state-${where}-bytes`]).filter(Number.isFinite);
+  return sizes.length ? sizes.reduce((sum, size) => sum + size) : null;
+}
 
 /** Cancels a job if the user confirms it. */
 export async function cancel(jid, name) {
@@ -48,6 +55,8 @@ export class JobView {
     {title: 'Time', cell: timeBar},
     numbers('Busy', task => shares(task).busy, percent),
     numbers('Blocked', task => shares(task).blocked, percent),
+    numbers('State', task => stateBytes(task, 'memory'), bytes),
+    numbers('On disk', task => stateBytes(task, 'disk') || null, bytes),
     numbers('Watermark', task => task['current-watermark'], watermark),
     numbers('Lag', task => task['current-watermark'], ms => lag(hasEnded(this.job.state) ? null : ms, this.job.now)),
   ], 16);
@@ -100,6 +109,8 @@ export class JobView {
         h('li', h('b', count(job.restarts)), job.restarts === 1 ? ' restart' : ' restarts')),
       h('div.problems',
         problems.map(({severity, what, advice}) => notice(severity === 'error' ? 'bad' : 'warn', sentence(what), `${sentence(advice)}.`)),
+        (job.warnings ?? []).filter(({kind}) => !problems.some(problem => problem.kind === kind))
+          .map(({what, advice}) => notice('warn', sentence(what), `${sentence(advice)}.`)),
         job.notes.map(note => notice('warn', `${count(note.count)} ${note.what}`, note.first || note.advice))),
       h('nav.tabs', {'aria-label': 'Job'}, Object.entries(TABS).map(([name, label]) =>
         h('a', {href: `#/jobs/${job.jid}/${name}`, 'aria-current': name === tab && 'page'}, label))),
@@ -131,7 +142,7 @@ export class JobView {
   renderSubtasks(vertex, number) {
     const index = this.graph.chosen?.vertex === vertex.id ? this.graph.chosen.index : -1;
     const name = vertex.chain?.[index]?.name;
-    const rows = name ? vertex.subtasks.map(task => ({...task, ...task.chain[index]})) : vertex.subtasks;
+    const rows = name ? vertex.subtasks.map(task => ({...task, ...task.chain[index], isOperator: true})) : vertex.subtasks;
     return card(`Subtasks of vertex ${number}`, name ? `only ${name}` : vertex.name, this.subtasks.render(rows));
   }
 }

@@ -19,10 +19,8 @@ pub fn memory_bytes() -> u64 {
     if is_simulated() {
         return 0;
     }
-    let machine = kilobytes(&read_to_string("/proc/meminfo").unwrap_or_default(), "MemTotal:");
-    let group = read_to_string("/sys/fs/cgroup/memory.max").ok();
-    let limit = group.and_then(|text| text.trim().parse().ok());
-    limit.map_or(machine, |limit: u64| limit.min(machine))
+    let pools = crate::memory::MemoryPools::of_process().read();
+    pools.iter().map(|pool| pool.limit_bytes).min().unwrap_or(0)
 }
 
 /// Memory that this process takes.
@@ -34,8 +32,20 @@ pub fn memory_used_bytes() -> u64 {
     kilobytes(&read_to_string("/proc/self/status").unwrap_or_default(), "VmRSS:")
 }
 
+/// The part of it that is mapped from files: mostly the program's code.
+#[must_use]
+pub fn memory_mapped_bytes() -> u64 {
+    if is_simulated() {
+        return 0;
+    }
+    kilobytes(
+        &read_to_string("/proc/self/status").unwrap_or_default(),
+        "RssFile:",
+    )
+}
+
 /// The value of a line such as `VmRSS:  1234 kB`, in bytes.
-fn kilobytes(text: &str, key: &str) -> u64 {
+pub(crate) fn kilobytes(text: &str, key: &str) -> u64 {
     let value = text.lines().find_map(|line| line.strip_prefix(key));
     let number = value.and_then(|value| value.trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
     number.map_or(0, |number| number.saturating_mul(1024))

@@ -11,6 +11,7 @@ mod grpc;
 pub mod host;
 mod http;
 pub mod log_tail;
+pub mod memory;
 mod names;
 mod net;
 pub mod security;

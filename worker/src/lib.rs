@@ -8,6 +8,7 @@ pub mod engine;
 pub mod exchange;
 mod flow;
 pub mod keys;
+pub mod memory;
 pub mod operators;
 #[doc(hidden)]
 pub mod rehearsal;

@@ -117,7 +117,8 @@ fn details(job: &JobDetails) -> String {
         let error = for_terminal(&standstill.error);
         let _ = writeln!(
             text,
-            "stands still at a permanent error since {since}: {error}\n  {}",
+            "stands still {} since {since}: {error}\n  {}",
+            standstill.cause(),
             standstill.advice
         );
     }
@@ -125,6 +126,12 @@ fn details(job: &JobDetails) -> String {
         text.push_str(&for_terminal(&format!(
             "warning: {}; {}",
             stall.what, stall.advice
+        )));
+    }
+    for warning in &job.warnings {
+        text.push_str(&for_terminal(&format!(
+            "warning: {}; {}",
+            warning.what, warning.advice
         )));
     }
     text.push_str(&notes::lines(&job.notes, usize::MAX));
@@ -154,7 +161,33 @@ fn details(job: &JobDetails) -> String {
         }
     }
     text.push_str(&table.render(colours()));
-    text
+    text + &state_sizes(job)
+}
+
+/// A table of the operators with state; nothing if there are none.
+fn state_sizes(job: &JobDetails) -> String {
+    let mut table = Table::new(&["OPERATOR", "LINE", "STATE IN MEMORY", "ON DISK"]);
+    let mut has_state = false;
+    for vertex in &job.vertices {
+        let planned = job.plan.nodes.iter().find(|node| node.id == vertex.id);
+        for (index, operator) in vertex.chain.iter().enumerate() {
+            let Some(memory_bytes) = operator.state_memory_bytes else {
+                continue;
+            };
+            has_state = true;
+            let line = planned.and_then(|node| node.chain.get(index)?.lines.first());
+            table.row([
+                shortened(&operator.name, 48),
+                line.map_or_else(|| "-".to_owned(), u32::to_string),
+                bytes(memory_bytes),
+                bytes(operator.state_disk_bytes.unwrap_or(0)),
+            ]);
+        }
+    }
+    match has_state {
+        true => format!("\n{}", table.render(colours())),
+        false => String::new(),
+    }
 }
 
 /// `cancel`.

@@ -47,8 +47,10 @@ impl Causes {
         let error = for_terminal(&standstill.error);
         is_new.then(|| {
             format!(
-                "{} stands still at a permanent error: {error}\n  {}",
-                job.name, standstill.advice
+                "{} stands still {}: {error}\n  {}",
+                job.name,
+                standstill.cause(),
+                standstill.advice
             )
         })
     }

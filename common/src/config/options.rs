@@ -87,6 +87,7 @@ options! {
     TM_DATA_BIND_PORT: u16 = "taskmanager.data.bind-port", None, Process, "Port that a worker binds for data if it is not `taskmanager.data.port`.";
     TM_SLOTS: u32 = "taskmanager.numberOfTaskSlots", Some("1"), Process, "Slots of a worker. Each runs one subtask of every vertex of a job, on a thread of its own.", Numbers(1, u32::MAX as u64);
     TM_TMP_DIR: String = "io.tmp.dirs", None, Process, "A worker's directory for temporary files, S3 output that waits among them; otherwise `holdfast-NAME` in the system's. Of a list the first one is used.", Directory;
+    TM_MEMORY_LIMIT: MemorySize = "taskmanager.memory.limit", None, Process, "Resident memory that a worker may take. What its cgroup and its machine leave it is a limit too. It warns at 80 % of the least, and stops its largest job at 90 %.";
     TM_MANAGED_MEMORY: MemorySize = "taskmanager.memory.managed.size", Some("512 mb"), Process, "Memory for the state of all of a worker's jobs with `rocksdb`, 1 mb at least. Half holds the values that operators used lately, half is RocksDB's. It does not bound `hashmap`. Flink: 40 % of the process.";
     ROCKSDB_DIR: String = "state.backend.rocksdb.localdir", None, Process, "A worker's directory for RocksDB's files; otherwise `io.tmp.dirs`, or the system's. Of a list the first one is used.", Directory;
     ROCKSDB_WRITE_BUFFER_RATIO: f64 = "state.backend.rocksdb.memory.write-buffer-ratio", Some("0.5"), Process, "The share of RocksDB's memory that buffers writes, held between 0.1 and 0.9. The rest caches filters, indexes and blocks.";

@@ -140,7 +140,7 @@ pub enum Command {
         excused: bool,
         /// The job was healthy for so long before this failure that the restart strategy forgets those before it.
         counts_anew: bool,
-        /// Whether the failure begins or ends a standstill.
+        /// What follows for the job's next attempts.
         cause: FailureCause,
         /// When the restart strategy wants the next attempt, ms since the epoch.
         restart_at_ms: UnixMillis,
@@ -328,7 +328,7 @@ pub enum Rejection {
     },
 }
 
-/// What a failure means for a job's standstill ([`crate::state::Job::standstill`]).
+/// What a failure means for a job's next attempts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum FailureCause {
     /// Nothing.
@@ -338,4 +338,14 @@ pub enum FailureCause {
     Permanent,
     /// A dry run has got past the error.
     Resolved,
+    /// A worker has stopped the attempt for lack of memory.
+    OutOfMemory {
+        /// The room that each slot of the next attempt needs.
+        slot_bytes: u64,
+    },
+    /// A worker of the attempt has died.
+    WorkerDied {
+        /// It was at its memory limit, and this job was its largest or only one.
+        was_full: bool,
+    },
 }

@@ -7,13 +7,14 @@
 
 use crate::apply::{Outcome, bounded};
 use crate::command::{Command, FailureCause, Rejection, Response};
-use crate::state::{Attempt, Failure, Job, JobStatus, SlotAssignment, State};
+use crate::state::{Attempt, Failure, Job, JobStatus, OutOfMemory, SlotAssignment, State};
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::{
     ACTIVE_JOBS_MAX, ENDED_JOBS_MAX, EXCEPTION_TEXT_BYTES_MAX, EXCEPTIONS_PER_JOB, FAILURE_TIMES_PER_JOB,
     LAST_REPORTS_BYTES_MAX, MAX_PARALLELISM_MAX, NAME_BYTES_MAX, SQL_TEXT_BYTES_MAX,
 };
+use holdfast_common::memory::WORKER_DEATHS_PER_JOB;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use prost::bytes::Bytes;
 use std::collections::VecDeque;
@@ -166,6 +167,9 @@ fn submit(state: &mut State, command: &Command) -> Outcome {
         failure_times_ms: VecDeque::new(),
         failures_forgotten: 0,
         standstill: None,
+        out_of_memory: None,
+        worker_deaths_ms: VecDeque::new(),
+        full_worker_deaths: 0,
         exceptions: VecDeque::new(),
         next_checkpoint: CheckpointId(1),
         checkpoints: std::collections::BTreeMap::new(),
@@ -306,6 +310,7 @@ fn attempt_running(state: &mut State, id: JobId, attempt: AttemptId) -> Outcome 
         )));
     }
     current.running_ms = Some(now_ms);
+    job.out_of_memory = None;
     set_status(job, JobStatus::Running, now_ms);
     Ok(Response::Done)
 }
@@ -348,7 +353,7 @@ fn count_failure(job: &mut Job, counts: Counts, now_ms: UnixMillis) {
 /// Begins or ends a standstill. True if the failure only confirms it, which is not worth another exception.
 fn update_standstill(job: &mut Job, failure: &Failure, cause: FailureCause) -> bool {
     match cause {
-        FailureCause::Other => {}
+        FailureCause::Other | FailureCause::OutOfMemory { .. } | FailureCause::WorkerDied { .. } => {}
         FailureCause::Permanent if job.has_failed_with(&failure.message) => {
             let since_ms = job.standstill.as_ref().map(|earlier| earlier.at_ms);
             job.standstill = Some(Failure {
@@ -363,6 +368,26 @@ fn update_standstill(job: &mut Job, failure: &Failure, cause: FailureCause) -> b
     false
 }
 
+/// Keeps what the placement of the next attempts goes by.
+fn note_for_placement(job: &mut Job, failure: &Failure, cause: FailureCause, now_ms: UnixMillis) {
+    match cause {
+        FailureCause::OutOfMemory { slot_bytes } => {
+            let failure = failure.clone();
+            job.out_of_memory = Some(OutOfMemory { failure, slot_bytes });
+        }
+        FailureCause::WorkerDied { was_full } => {
+            job.full_worker_deaths = job.full_worker_deaths.saturating_add(u32::from(was_full));
+            job.worker_deaths_ms.push_back(now_ms);
+            if job.worker_deaths_ms.len() > WORKER_DEATHS_PER_JOB {
+                job.worker_deaths_ms.pop_front();
+            }
+        }
+        // A job in a dry run never comes to run in the log.
+        FailureCause::Permanent | FailureCause::Resolved => job.out_of_memory = None,
+        FailureCause::Other => {}
+    }
+}
+
 fn attempt_failed(
     state: &mut State,
     id: JobId,
@@ -375,6 +400,9 @@ fn attempt_failed(
     require_current(job, attempt)?;
     let failure = bounded_failure(failure);
     let repeated = job.exceptions.back() == Some(&failure);
+    if !repeated {
+        note_for_placement(job, &failure, cause, now_ms);
+    }
     if !repeated && !update_standstill(job, &failure, cause) {
         push_exception(job, failure);
         count_failure(job, counts, now_ms);

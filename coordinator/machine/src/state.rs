@@ -147,6 +147,12 @@ pub struct Job {
     /// The permanent error at which the job stands still. Its attempts are dry runs until one gets past the error; they
     /// share the number of the attempt that failed.
     pub standstill: Option<Failure>,
+    /// Why it waits for workers with more memory, until an attempt runs.
+    pub out_of_memory: Option<OutOfMemory>,
+    /// When workers died under it, newest last; bounded by [`holdfast_common::memory::WORKER_DEATHS_PER_JOB`].
+    pub worker_deaths_ms: VecDeque<UnixMillis>,
+    /// Workers that died at their memory limit while it was their largest or only job.
+    pub full_worker_deaths: u32,
     /// Next checkpoint number that nobody has reserved.
     pub next_checkpoint: CheckpointId,
     /// Completed checkpoints that are retained or retired but not yet collected.
@@ -158,6 +164,15 @@ pub struct Job {
     /// What workers had reported of its tasks when it ended, for people; empty until then, and if it was longer than
     /// [`holdfast_common::limits::LAST_REPORTS_BYTES_MAX`].
     pub last_reports: Bytes,
+}
+
+/// A worker has stopped a job for lack of memory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OutOfMemory {
+    /// With the operator and its size.
+    pub failure: Failure,
+    /// The room that each slot of the next attempt needs.
+    pub slot_bytes: u64,
 }
 
 /// Where a job stands; Flink's words.

@@ -199,6 +199,10 @@ fn command(state: &State, step: &Step) -> Command {
             cause: match at % 7 {
                 0..=2 => FailureCause::Permanent,
                 3 => FailureCause::Resolved,
+                4 => FailureCause::OutOfMemory { slot_bytes: at },
+                5 => FailureCause::WorkerDied {
+                    was_full: at % 2 == 0,
+                },
                 _ => FailureCause::Other,
             },
             restart_at_ms: at,

@@ -55,6 +55,8 @@ metrics! {
     TaskManagers = "gauge" "holdfast_numRegisteredTaskManagers" "Registered workers.";
     SlotsTotal = "gauge" "holdfast_taskSlotsTotal" "Slots of all registered workers.";
     SlotsAvailable = "gauge" "holdfast_taskSlotsAvailable" "Slots without a task.";
+    WorkerMemoryUsed = "gauge" "holdfast_taskmanager_memoryUsedBytes" "Resident memory of a worker.";
+    WorkerMemoryLimit = "gauge" "holdfast_taskmanager_memoryLimitBytes" "A worker's memory limit. At 90 % of it the worker stops its largest job.";
     RunningJobs = "gauge" "holdfast_numRunningJobs" "Jobs that have not ended.";
     JobState = "gauge" "holdfast_job_state" "1 for the state in which the job is.";
     JobAttempt = "gauge" "holdfast_job_attempt" "Current attempt of the job, from 1.";
@@ -80,6 +82,8 @@ metrics! {
     OperatorRecordsOut = "counter" "holdfast_operator_numRecordsOut" "Rows out of an operator since its attempt started.";
     OperatorBusyTime = "counter" "holdfast_operator_accumulatedBusyTimeMs" "Milliseconds of an operator's own work in all subtasks.";
     OperatorWatermark = "gauge" "holdfast_operator_currentOutputWatermark" "Least watermark that an operator has passed on, milliseconds of event time.";
+    OperatorStateMemory = "gauge" "holdfast_operator_stateMemoryBytes" "Bytes of an operator's state in memory, in all subtasks.";
+    OperatorStateDisk = "gauge" "holdfast_operator_stateDiskBytes" "Bytes of an operator's state in RocksDB's files, in all subtasks.";
 }
 
 /// Samples by metric: Prometheus wants those of one metric together.
@@ -171,6 +175,13 @@ fn cluster(page: &mut Page, scene: Scene<'_>) {
     page.add(Metric::SlotsTotal, &[], counts.slots_total);
     page.add(Metric::SlotsAvailable, &[], counts.slots_available);
     page.add(Metric::RunningJobs, &[], counts.jobs_running);
+    for (name, worker) in &scene.live.workers {
+        if let Some(memory) = &worker.memory {
+            let labels = [("tm_id", name.as_str())];
+            page.add(Metric::WorkerMemoryUsed, &labels, memory.used_bytes);
+            page.add(Metric::WorkerMemoryLimit, &labels, memory.limit_bytes);
+        }
+    }
 }
 
 /// The state of a job that runs or has ended: an alert on `FAILED` needs the latter.
@@ -265,6 +276,10 @@ fn vertex(page: &mut Page, job: &Job, vertex: &VertexInfo) {
         page.add(Metric::OperatorBusyTime, &labels, operator.accumulated_busy_time);
         if let Some(watermark) = operator.current_watermark {
             page.add(Metric::OperatorWatermark, &labels, watermark);
+        }
+        if let Some((memory_bytes, disk_bytes)) = operator.state_memory_bytes.zip(operator.state_disk_bytes) {
+            page.add(Metric::OperatorStateMemory, &labels, memory_bytes);
+            page.add(Metric::OperatorStateDisk, &labels, disk_bytes);
         }
     }
 }

@@ -189,6 +189,7 @@ impl Core {
                     heartbeat_ms: e.heard_wall_ms,
                     free_slots: e.slots.saturating_sub(self.slots.used(e.incarnation)),
                     machine: e.machine,
+                    memory: e.memory.clone(),
                 };
                 (e.resource_id.clone(), live)
             })
@@ -268,9 +269,11 @@ impl Core {
                 reports,
                 sequence,
                 memory_used_bytes,
+                memory,
             } => {
                 let mut concerned = self.registry.jobs_of(worker);
                 self.registry.reported(worker, reports, memory_used_bytes);
+                self.registry.reported_memory(worker, memory);
                 concerned.extend(self.registry.jobs_of(worker));
                 // Now and then, for a worker that was away when the command was sent.
                 if sequence.is_multiple_of(STALE_LOOK)

@@ -106,6 +106,7 @@ impl Core {
                 incarnation: worker.incarnation,
                 reason: "it went before it was registered".to_owned(),
                 excused: true,
+                memory: None,
             })
             .collect();
         for worker in lost {

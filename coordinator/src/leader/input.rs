@@ -6,7 +6,7 @@ use holdfast_common::clock::UnixMillis;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_machine::command::{Command, Response};
 use holdfast_proto::control::coordinator_message::Body;
-use holdfast_proto::control::{TaskReport, TaskStatus};
+use holdfast_proto::control::{MemoryReport, TaskReport, TaskStatus};
 use holdfast_proto::snapshot::{KeyedObject, Manifest, ObjectRef, SinkCommittables};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -128,6 +128,8 @@ pub struct Hello {
     pub pid: u32,
     /// What it runs on.
     pub machine: Machine,
+    /// Its memory, if it knows a limit.
+    pub memory: Option<MemoryReport>,
     /// For how long its process has run; 0 if it does not say.
     pub age_ms: u64,
     /// It waits to leave.
@@ -164,6 +166,8 @@ pub enum FromWorker {
         sequence: u64,
         /// Memory that its process takes.
         memory_used_bytes: u64,
+        /// Its limit and its room, if it knows them.
+        memory: Option<MemoryReport>,
     },
     /// Its share of the attempt could run.
     Deployed {

@@ -9,8 +9,10 @@ use super::input::{Hello, Report, SessionId};
 use crate::live::Machine;
 use crate::notes;
 use holdfast_common::clock::UnixMillis;
+use holdfast_common::memory::{format_bytes, format_usage};
 use holdfast_common::{AttemptId, Incarnation, JobId};
 use holdfast_machine::state::Worker;
+use holdfast_proto::control::MemoryReport;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Incarnations remembered as replaced by another process under the same name.
@@ -56,6 +58,8 @@ pub struct Entry {
     pub pid: u32,
     /// What it runs on.
     pub machine: Machine,
+    /// Its memory, if it knows a limit.
+    pub memory: Option<MemoryReport>,
     /// When its process started, by this leader's wall clock; 0 if it does not say.
     pub started_ms: UnixMillis,
     /// It is being stopped, and waits until its jobs have moved.
@@ -71,7 +75,7 @@ pub struct Entry {
 }
 
 /// What follows from an event.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum Change {
     /// It is attached on this stream now (again).
     Attached(Incarnation, SessionId),
@@ -88,7 +92,7 @@ pub enum Change {
 }
 
 /// A worker that is gone.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct LostWorker {
     /// Stable name.
     pub resource_id: String,
@@ -98,6 +102,8 @@ pub struct LostWorker {
     pub reason: String,
     /// It was stopped in order, or was gone before this leader came: no failure of the job's.
     pub excused: bool,
+    /// What it reported last.
+    pub memory: Option<MemoryReport>,
 }
 
 /// All workers.
@@ -155,6 +161,7 @@ impl Registry {
             version: worker.version.clone(),
             pid: worker.pid,
             machine: Machine::default(),
+            memory: None,
             started_ms: 0,
             leaving: false,
             link: Link::Expected,
@@ -219,6 +226,7 @@ impl Registry {
             version: hello.version,
             pid: hello.pid,
             machine: hello.machine,
+            memory: hello.memory,
             started_ms: match hello.age_ms {
                 0 => 0,
                 age_ms => wall_ms.saturating_sub(age_ms),
@@ -263,6 +271,13 @@ impl Registry {
                 }
                 entry.reports.insert(report.job, report);
             }
+        }
+    }
+
+    /// A worker's memory limit and room, from its heartbeat.
+    pub fn reported_memory(&mut self, incarnation: Incarnation, memory: Option<MemoryReport>) {
+        if let Some(entry) = self.workers.get_mut(&incarnation) {
+            entry.memory = memory;
         }
     }
 
@@ -458,10 +473,11 @@ impl Registry {
             self.sessions.remove(&session);
         }
         vec![Change::Lost(Box::new(LostWorker {
+            reason: format!("{reason}{}", last_memory(&entry)),
             resource_id: entry.resource_id,
             incarnation,
-            reason: reason.to_owned(),
             excused: entry.leaving || entry.link == Link::Expected,
+            memory: entry.memory,
         }))]
     }
 
@@ -530,6 +546,17 @@ impl Registry {
     pub fn awaits_any(&self) -> bool {
         self.workers.values().any(|e| e.link == Link::Expected)
     }
+}
+
+/// For the message about a lost worker: one that the kernel kills for its memory logs nothing.
+fn last_memory(entry: &Entry) -> String {
+    let usage = match (&entry.memory, entry.machine.memory_used_bytes) {
+        _ if entry.leaving => return String::new(),
+        (Some(memory), _) => format_usage(memory.used_bytes, memory.limit_bytes, &memory.limit_source),
+        (None, 0) => return String::new(),
+        (None, used_bytes) => format_bytes(used_bytes),
+    };
+    format!("; its last reported memory was {usage}")
 }
 
 /// A heartbeat tells only notes that are new.

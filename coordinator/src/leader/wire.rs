@@ -35,6 +35,7 @@ pub fn hello(session: SessionId, register: Register) -> Result<Hello, WireError>
             memory_bytes: register.memory_bytes,
             memory_used_bytes: 0,
         },
+        memory: register.memory,
         age_ms: register.age_ms,
         leaving: register.leaving,
         reports: reports(register.attempts)?,
@@ -55,6 +56,7 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WireError> {
             reports: reports(m.attempts)?,
             sequence: m.sequence,
             memory_used_bytes: m.memory_used_bytes,
+            memory: m.memory,
         },
         Body::Deployed(m) => FromWorker::Deployed {
             job: job(&m.job_id)?,

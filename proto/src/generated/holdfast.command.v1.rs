@@ -218,6 +218,9 @@ pub struct AttemptFailed {
     /// From feature level 3 on.
     #[prost(enumeration = "FailureCause", tag = "9")]
     pub cause: i32,
+    /// With FAILURE_CAUSE_OUT_OF_MEMORY: the room that each slot of the next attempt needs.
+    #[prost(uint64, tag = "45")]
+    pub slot_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReserveCheckpoints {
@@ -580,6 +583,21 @@ pub struct Job {
     /// The permanent error at which it stands still; from feature level 3 on.
     #[prost(message, optional, tag = "30")]
     pub standstill: ::core::option::Option<Failure>,
+    /// From feature level 3 on, as the next two.
+    #[prost(message, optional, tag = "45")]
+    pub out_of_memory: ::core::option::Option<OutOfMemory>,
+    #[prost(uint64, repeated, tag = "46")]
+    pub worker_deaths_ms: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint32, tag = "47")]
+    pub full_worker_deaths: u32,
+}
+/// Why a job waits for workers with more memory.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OutOfMemory {
+    #[prost(message, optional, tag = "1")]
+    pub failure: ::core::option::Option<Failure>,
+    #[prost(uint64, tag = "2")]
+    pub slot_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SessionResponse {
@@ -717,6 +735,12 @@ pub enum FailureCause {
     Permanent = 1,
     /// A dry run has got past the error at which the job stood still.
     Resolved = 2,
+    /// A worker has stopped the attempt for lack of memory.
+    OutOfMemory = 45,
+    /// A worker of the attempt has died.
+    WorkerDied = 46,
+    /// The same, at its memory limit, with this job as its largest or only one.
+    WorkerDiedFull = 47,
 }
 impl FailureCause {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -728,6 +752,9 @@ impl FailureCause {
             Self::Other => "FAILURE_CAUSE_OTHER",
             Self::Permanent => "FAILURE_CAUSE_PERMANENT",
             Self::Resolved => "FAILURE_CAUSE_RESOLVED",
+            Self::OutOfMemory => "FAILURE_CAUSE_OUT_OF_MEMORY",
+            Self::WorkerDied => "FAILURE_CAUSE_WORKER_DIED",
+            Self::WorkerDiedFull => "FAILURE_CAUSE_WORKER_DIED_FULL",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -736,6 +763,9 @@ impl FailureCause {
             "FAILURE_CAUSE_OTHER" => Some(Self::Other),
             "FAILURE_CAUSE_PERMANENT" => Some(Self::Permanent),
             "FAILURE_CAUSE_RESOLVED" => Some(Self::Resolved),
+            "FAILURE_CAUSE_OUT_OF_MEMORY" => Some(Self::OutOfMemory),
+            "FAILURE_CAUSE_WORKER_DIED" => Some(Self::WorkerDied),
+            "FAILURE_CAUSE_WORKER_DIED_FULL" => Some(Self::WorkerDiedFull),
             _ => None,
         }
     }

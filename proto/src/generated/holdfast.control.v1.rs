@@ -111,6 +111,58 @@ pub struct Register {
     /// Of the worker's build; absent in the first release.
     #[prost(uint32, tag = "15")]
     pub feature_level: u32,
+    #[prost(message, optional, tag = "45")]
+    pub memory: ::core::option::Option<MemoryReport>,
+}
+/// A worker's memory and its limit. Absent if it knows no limit.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemoryReport {
+    #[prost(uint64, tag = "1")]
+    pub used_bytes: u64,
+    /// Of a cgroup or machine, what other processes leave this one.
+    #[prost(uint64, tag = "2")]
+    pub limit_bytes: u64,
+    /// Where the limit comes from, for people.
+    #[prost(string, tag = "3")]
+    pub limit_source: ::prost::alloc::string::String,
+    /// What another job may take here.
+    #[prost(uint64, tag = "4")]
+    pub room_bytes: u64,
+    /// Workers that name the same cgroup or machine have only this much room together.
+    #[prost(string, tag = "5")]
+    pub shared_id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "6")]
+    pub shared_room_bytes: u64,
+    /// Absent unless jobs' state is a notable part of the memory.
+    #[prost(message, optional, tag = "7")]
+    pub largest: ::core::option::Option<LargestState>,
+    /// The attempts that it has stopped lately.
+    #[prost(message, repeated, tag = "8")]
+    pub stopped: ::prost::alloc::vec::Vec<StoppedAttempt>,
+}
+/// The job with most state in a worker's memory, and its largest operator.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LargestState {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub job_id: ::prost::bytes::Bytes,
+    /// With its script lines.
+    #[prost(string, tag = "2")]
+    pub operator: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub operator_bytes: u64,
+}
+/// An attempt that a worker has stopped, or refused to restore, for lack of memory.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoppedAttempt {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub job_id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub attempt: u64,
+    #[prost(string, tag = "3")]
+    pub error: ::prost::alloc::string::String,
+    /// The room that the attempt's slots on that worker need together.
+    #[prost(uint64, tag = "4")]
+    pub needed_bytes: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AttemptReport {
@@ -253,6 +305,18 @@ pub struct OperatorReport {
     /// These counters alone, over the span of the subtask's.
     #[prost(message, optional, tag = "5")]
     pub pace: ::core::option::Option<Pace>,
+    /// Absent if it has no state.
+    #[prost(message, optional, tag = "45")]
+    pub state: ::core::option::Option<StateSize>,
+}
+/// Bytes of an operator's state in one subtask.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StateSize {
+    #[prost(uint64, tag = "1")]
+    pub memory_bytes: u64,
+    /// In the state backend's files.
+    #[prost(uint64, tag = "2")]
+    pub disk_bytes: u64,
 }
 /// How a subtask has fared of late.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -317,6 +381,8 @@ pub struct Heartbeat {
     pub log: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "31")]
     pub log_end: u64,
+    #[prost(message, optional, tag = "45")]
+    pub memory: ::core::option::Option<MemoryReport>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeartbeatReply {

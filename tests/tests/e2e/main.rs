@@ -38,6 +38,7 @@ mod kill_everything;
 mod leader_kill;
 mod leader_sigterm;
 mod members;
+mod memory;
 mod moved;
 mod operators;
 mod partitions;

@@ -266,12 +266,13 @@ impl Agent {
                 attempts,
                 leader_epoch_seen: epoch.0,
                 cpu_cores: host::cpu_cores(),
-                memory_bytes: host::memory_bytes(),
+                memory_bytes: crate::memory::limit_bytes(&config.settings),
                 age_ms: u64::try_from(started.elapsed().as_millis())
                     .unwrap_or(u64::MAX)
                     .max(1),
                 leaving,
                 feature_level: holdfast_common::features::FEATURE_LEVEL,
+                memory: engine.memory_report(),
             }
         })
     }
@@ -373,6 +374,7 @@ impl Agent {
             sent_ms,
             sequence: attached.sequence,
             memory_used_bytes: host::memory_used_bytes(),
+            memory: self.engine.memory_report(),
         });
         self.send(body);
     }
@@ -468,6 +470,10 @@ impl Agent {
             // The last counters of a short job would otherwise never be heard.
             self.heartbeat();
         }
+        if failed && self.engine.is_out_of_memory(job, attempt) {
+            // The leader learns the cause from it.
+            self.heartbeat();
+        }
         if failed { self.say(body) } else { self.send(body) }
     }
 
@@ -515,8 +521,8 @@ impl Agent {
                 if let Err(error) = &result {
                     tracing::warn!(%job, %attempt, reason = error.reason, "deployment has failed");
                 }
-                if attempt.0 < self.ledger.epoch().0 {
-                    // An earlier leader began it: this one goes by reports.
+                if attempt.0 < self.ledger.epoch().0 || self.engine.is_out_of_memory(job, attempt) {
+                    // The leader goes by reports for an attempt that an earlier one began, and for a lack of memory.
                     self.heartbeat();
                 }
                 self.say(deploy::answer(job, attempt, result));

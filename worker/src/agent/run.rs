@@ -5,6 +5,7 @@ use super::health;
 use super::holds::Holds;
 use super::results::Collecting;
 use crate::engine::{Engine, EngineConfig, EngineError};
+use crate::memory::ResidentMemory;
 use futures::future::LocalBoxFuture;
 use holdfast_common::Incarnation;
 use holdfast_common::clock::{SharedClock, SharedRandom};
@@ -167,6 +168,9 @@ async fn run_until(
         runtime,
     )
     .await?;
+    let memory_limit = config.get_optional(&options::TM_MEMORY_LIMIT)?;
+    let memory = ResidentMemory::new(memory_limit.map(|size| size.0));
+    engine.0.guard_memory(Box::new(memory), resource_id.clone())?;
     tracing::info!(
         worker = resource_id,
         data = engine.0.data_addr(),

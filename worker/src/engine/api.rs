@@ -226,6 +226,9 @@ pub enum EngineError {
     /// The state does not fit the job, or is damaged.
     #[error("cannot restore: {0}")]
     Restore(String),
+    /// The restored state does not fit in memory.
+    #[error("{0}")]
+    OutOfMemory(String),
     /// A connector could not be opened.
     #[error("cannot open a connector: {0}")]
     Connector(String),

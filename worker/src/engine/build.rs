@@ -15,6 +15,7 @@ use crate::flow::cell::{TaskCell, TaskId};
 use crate::flow::channel::{Credit, Inbox};
 use crate::flow::debloat::Debloating;
 use crate::flow::waker::Waker;
+use crate::memory::AttemptMemory;
 use crate::operators::{
     self, BuildError, Chain, ChainNode, NO_WATERMARK, Operator, Setting, SinkOperator, SourceHead,
     SourceTiming, WindowEnds, operator_label,
@@ -57,6 +58,8 @@ pub struct Site {
     pub disks: Option<Arc<dyn Disks>>,
     /// State that earlier attempts have left here.
     pub retained: Arc<RetainedState>,
+    /// Where the attempt's operators account their state.
+    pub memory: Arc<AttemptMemory>,
     /// The waker of the thread that will run a slot of the job.
     pub wakers: BTreeMap<u32, Arc<Waker>>,
     /// Ends the attempt's links.
@@ -205,6 +208,9 @@ impl Builder<'_> {
                 };
                 let is_sink = self.d.graph.outputs(vertex.id).next().is_none();
                 let cell = TaskCell::new(id, vertex.chain.len(), is_sink, self.waker(subtask), now_ms);
+                for (node, meter) in vertex.chain.iter().zip(cell.meters.iter()) {
+                    meter.report_state(self.site.memory.operator(&node.uid, subtask));
+                }
                 self.cells.insert((vertex.id, subtask), Arc::new(cell));
             }
         }
@@ -410,6 +416,7 @@ impl Builder<'_> {
         }
         let (subtask, groups) = (cell.id.subtask, self.d.graph.max_parallelism);
         let range = range_of(subtask, groups, vertex.parallelism);
+        let memory = self.site.memory.operator(&node.uid, subtask).unwrap_or_default();
         let home = Home {
             owner: Owner {
                 job: self.d.job,
@@ -419,7 +426,8 @@ impl Builder<'_> {
             },
             checkpoints: cell.checkpoints.clone(),
             retained: Some(self.site.retained.clone()),
-            memory_bytes: Arc::default(),
+            memory_bytes: memory.gauge(),
+            memory,
             ..self.home.clone()
         };
         let setting = Setting {

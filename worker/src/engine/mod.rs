@@ -36,6 +36,7 @@ mod dead_letters;
 mod debloating;
 mod events;
 mod input;
+mod memory;
 mod output;
 mod partition;
 mod placing;
@@ -64,6 +65,7 @@ pub(crate) use restore::VertexState;
 
 use crate::exchange::{Hub, Peer};
 use crate::flow::cell::{LeaderNews, Mail, TaskCell};
+use crate::memory::AttemptMemory;
 use crate::state::retained::RetainedState;
 use build::{Built, Site, build};
 use events::EventQueue;
@@ -77,7 +79,7 @@ use parking_lot::Mutex;
 use placing::{Placed, Threads};
 use slot::Slot;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -106,6 +108,7 @@ struct Inner {
     attempts: Mutex<BTreeMap<(JobId, AttemptId), Attempt>>,
     gone: Arc<Notify>,
     retained: Arc<RetainedState>,
+    memory: OnceLock<memory::Guarded>,
 }
 
 /// An attempt's tasks here.
@@ -121,6 +124,7 @@ struct Attempt {
     checkpoint_seen: CheckpointId,
     /// The plan's fingerprint.
     plan: String,
+    memory: Arc<AttemptMemory>,
 }
 
 impl Engine {
@@ -178,6 +182,7 @@ impl Engine {
             attempts: Mutex::default(),
             gone,
             retained: Arc::default(),
+            memory: OnceLock::new(),
         };
         Ok((
             Self {
@@ -200,6 +205,7 @@ impl Engine {
     /// The attempt is not deployed; nothing of it remains.
     pub async fn deploy(&self, deployment: Deployment) -> Result<(), EngineError> {
         let key = (deployment.job, deployment.attempt);
+        let memory = Arc::new(memory::accounts(&deployment));
         let stop = CancellationToken::new();
         {
             let mut attempts = self.inner.attempts.lock();
@@ -221,11 +227,12 @@ impl Engine {
                 finished: false,
                 checkpoint_seen,
                 plan: deployment.plan.clone(),
+                memory: memory.clone(),
             };
             attempts.insert(key, attempt);
         }
         let result = tokio::select! {
-            result = self.try_deploy(deployment, stop.clone()) => result,
+            result = self.try_deploy(deployment, stop.clone(), memory.clone()) => result,
             () = stop.cancelled() => Err(EngineError::Invalid("the attempt was cancelled meanwhile".to_owned())),
         };
         if result.is_err() {
@@ -234,16 +241,23 @@ impl Engine {
             self.inner.hub.forget(key.0, key.1);
             self.inner.attempts.lock().remove(&key);
         }
-        result
+        result.map_err(|error| memory::out_of_memory(&memory).unwrap_or(error))
     }
 
-    async fn try_deploy(&self, d: Deployment, stop: CancellationToken) -> Result<(), EngineError> {
+    async fn try_deploy(
+        &self,
+        d: Deployment,
+        stop: CancellationToken,
+        memory: Arc<AttemptMemory>,
+    ) -> Result<(), EngineError> {
+        self.inner.admit(&memory)?;
         let inner = self.inner.clone();
         let (job, attempt) = (d.job, d.attempt);
         let placed = inner.threads.place(&d.my_slots);
         let site = Site {
             disks: None,
             retained: inner.retained.clone(),
+            memory,
             incarnation: inner.me.incarnation,
             registry: inner.registry.clone(),
             clock: inner.clock.clone(),
@@ -284,6 +298,7 @@ impl Engine {
                 ));
             };
             entry.cells = cells.clone();
+            entry.memory.set_deployed();
             // Under the lock, so that a cancel finds the tasks either not at all or in their slots.
             let mut by_thread: BTreeMap<usize, Vec<task::Task>> = BTreeMap::new();
             for (slot, task) in tasks {

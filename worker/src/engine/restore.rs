@@ -161,6 +161,20 @@ impl<'a> VertexState<'a> {
         }))
     }
 
+    /// About how many bytes of the checkpoint hold an operator's state of these key groups.
+    #[must_use]
+    pub fn stored_bytes(&self, uid: &'a str, groups: &Range<u32>) -> u64 {
+        let part_of = |keyed: &KeyedObject| {
+            let end = keyed.last_group.saturating_add(1);
+            let wanted = end
+                .min(groups.end)
+                .saturating_sub(keyed.first_group.max(groups.start));
+            let all = end.saturating_sub(keyed.first_group).max(1);
+            keyed.object.as_ref().map_or(0, |object| object.size) / u64::from(all) * u64::from(wanted)
+        };
+        self.operators(uid).flat_map(|o| &o.objects).map(part_of).sum()
+    }
+
     /// Splits of a source, of all former subtasks.
     #[must_use]
     pub fn splits(&self, uid: &'a str) -> Vec<SplitState> {

@@ -53,6 +53,7 @@ impl Stepped {
         };
         let site = Site {
             retained,
+            memory: Arc::default(),
             incarnation,
             registry,
             clock: world.clock,

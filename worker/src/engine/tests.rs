@@ -118,6 +118,7 @@ impl Sim {
         };
         let site = Site {
             retained: Arc::default(),
+            memory: Arc::default(),
             disks: None,
             incarnation: me,
             registry: self.world.registry(),

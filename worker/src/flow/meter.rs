@@ -1,9 +1,10 @@
 //! What each operator of a task has done: the rows and the watermark that it was given, and its part of the task's time. What
 //! an operator emits is what the next one is given, so that is not counted twice.
 
+use crate::memory::OperatorMemory;
 use holdfast_proto::control::OperatorReport;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// Counters of one operator since the start of its task.
@@ -13,6 +14,7 @@ pub struct Meter {
     watermark_ms: AtomicI64,
     busy_ns: AtomicU64,
     blocked_ns: AtomicU64,
+    state: OnceLock<Option<Arc<OperatorMemory>>>,
 }
 
 /// Those of a vertex's operators, in their order.
@@ -26,11 +28,17 @@ pub fn meters(operators: usize) -> Meters {
         watermark_ms: AtomicI64::new(i64::MIN),
         busy_ns: AtomicU64::new(0),
         blocked_ns: AtomicU64::new(0),
+        state: OnceLock::new(),
     };
     (0..operators).map(fresh).collect()
 }
 
 impl Meter {
+    /// Reports have the size of this state, if the operator has any.
+    pub fn report_state(&self, state: Option<Arc<OperatorMemory>>) {
+        self.state.get_or_init(|| state);
+    }
+
     pub(super) fn report(&self) -> OperatorReport {
         OperatorReport {
             records_in: self.records_in.load(Relaxed),
@@ -38,6 +46,7 @@ impl Meter {
             busy_ms: self.busy_ns.load(Relaxed) / 1_000_000,
             backpressured_ms: self.blocked_ns.load(Relaxed) / 1_000_000,
             pace: None,
+            state: self.state.get().and_then(|state| Some(state.as_ref()?.size())),
         }
     }
 }

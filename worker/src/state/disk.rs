@@ -26,6 +26,11 @@ pub trait Disk: Send {
     /// Bytes that the disk's owner may keep in memory beside it.
     fn memory_bytes_max(&self) -> usize;
 
+    /// The size of its files.
+    fn file_bytes(&self) -> u64 {
+        0
+    }
+
     /// Tells the values of those `keys` that have one. The keys are sorted.
     fn get(&mut self, keys: &[&[u8]], found: Found<'_>) -> Result<(), StateError>;
 

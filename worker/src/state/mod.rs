@@ -26,6 +26,7 @@ mod table_tests;
 mod timers;
 mod working_set;
 
+use crate::memory::OperatorMemory;
 use capture::TableCapture;
 use disk::{Disk, Disks};
 use holdfast_common::CheckpointId;
@@ -107,7 +108,9 @@ pub struct Home {
     pub checkpoints: Arc<CheckpointProgress>,
     /// Where state stays when the attempt ends; `None` frees it.
     pub retained: Option<Arc<RetainedState>>,
-    /// The memory that the operator's state takes, which the operator keeps up to date.
+    /// The operator's account with the worker's memory guard.
+    pub memory: Arc<OperatorMemory>,
+    /// Of that account: the memory that the operator's state takes, which the operator keeps up to date.
     pub memory_bytes: Arc<AtomicU64>,
 }
 
@@ -130,6 +133,7 @@ impl Home {
             "rocksdb" => Some(Arc::new(rocksdb::RocksDisks::of(settings)?)),
             other => return Err(StateError(format!("this worker has no state backend '{other}'"))),
         };
+        let memory = Arc::<OperatorMemory>::default();
         Ok(Self {
             groups,
             disks,
@@ -142,7 +146,8 @@ impl Home {
             },
             checkpoints: Arc::default(),
             retained: None,
-            memory_bytes: Arc::default(),
+            memory_bytes: memory.gauge(),
+            memory,
         })
     }
 

@@ -71,6 +71,10 @@ impl Overflow {
         }
     }
 
+    pub fn disk_bytes(&self) -> u64 {
+        self.disk.file_bytes()
+    }
+
     /// Bytes that the table may keep in memory.
     pub fn memory_bytes_max(&self) -> usize {
         self.disk.memory_bytes_max()

@@ -75,6 +75,12 @@ impl RetainedState {
         free_in_background(discarded, bytes);
     }
 
+    /// Frees all stores before it returns. The answer is whether there were any.
+    pub fn discard_all(&self) -> bool {
+        let stores = std::mem::take(&mut *self.stores.lock());
+        stores.values().any(|of_job| !of_job.is_empty())
+    }
+
     /// The memory that the stores take.
     #[must_use]
     pub fn bytes(&self) -> usize {

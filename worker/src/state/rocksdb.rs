@@ -267,6 +267,14 @@ impl RocksDisk {
 }
 
 impl Disk for RocksDisk {
+    fn file_bytes(&self) -> u64 {
+        let bytes = self
+            .database
+            .db
+            .property_int_value("rocksdb.total-sst-files-size");
+        bytes.ok().flatten().unwrap_or(0)
+    }
+
     fn memory_bytes_max(&self) -> usize {
         let shared = &self.database.shared;
         shared.share_of(shared.budget.working_bytes)

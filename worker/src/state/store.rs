@@ -98,6 +98,11 @@ impl Store {
         self.bytes + self.timers.bytes()
     }
 
+    /// The size of the state backend's files.
+    pub fn disk_bytes(&self) -> u64 {
+        self.disk.as_ref().map_or(0, Overflow::disk_bytes)
+    }
+
     /// Bytes that the table may keep in memory, if there is a disk for the rest.
     pub fn memory_bytes_max(&self) -> Option<usize> {
         self.disk.as_ref().map(Overflow::memory_bytes_max)

@@ -19,7 +19,6 @@ use crate::keys::canonical::KeyBatch;
 use holdfast_common::limits::BATCH_ROWS;
 use smallvec::SmallVec;
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How often a table without input looks for expired values on its disk.
@@ -154,8 +153,21 @@ impl<V: Stored> Table<V> {
             }
             self.working.forget_hits();
         }
-        let bytes = self.working.bytes + self.store.bytes();
-        self.home.memory_bytes.store(bytes as u64, Ordering::Relaxed);
+        self.account()
+    }
+
+    /// Reports the table's size, and shrinks its working set to what the worker can spare.
+    fn account(&mut self) -> Result<(), StateError> {
+        let large_value_bytes = self.working.hot.bytes_in_use();
+        let bytes_max = self.home.memory.working_set_bytes_max();
+        if self.working.bytes.saturating_sub(large_value_bytes) > bytes_max && self.working.open.is_empty() {
+            self.evict(bytes_max / 2)?;
+        }
+        let memory = &self.home.memory;
+        memory.set_bytes(self.working.bytes + self.store.bytes());
+        memory.set_large_value_bytes(large_value_bytes);
+        memory.set_loading(self.store.is_loading());
+        memory.update_disk_bytes(self.ticked_ms.unwrap_or(0), || self.store.disk_bytes());
         Ok(())
     }
 
@@ -284,7 +296,8 @@ impl<V: Stored> Table<V> {
         }
         // Over a disk, the store's segments have the other half.
         let budget = self.store.memory_bytes_max().map(|bytes| bytes / 2);
-        self.working.close(&mut self.store, budget.is_some());
+        let measures_all = budget.is_some() || self.home.memory.measures_batch();
+        self.working.close(&mut self.store, measures_all);
         let bytes_max = budget.unwrap_or(WORKING_SET_BYTES);
         if self.working.bytes.saturating_sub(self.working.hot.bytes_in_use()) > bytes_max {
             self.evict(bytes_max / 2)?;
@@ -337,6 +350,8 @@ impl<V: Stored> Table<V> {
 
     /// Captures a settled table. It takes time in proportion to what has changed since the last capture.
     pub fn capture(&mut self) -> Result<KeyedCapture, StateError> {
+        // Their copies are about to be resident, and must not count twice.
+        self.home.memory.set_large_value_bytes(0);
         let checkpoints = &self.home.checkpoints;
         self.store.confirm(checkpoints.completed())?;
         self.store.listings.lock().aborted(checkpoints.aborted());

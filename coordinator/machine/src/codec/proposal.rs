@@ -196,8 +196,15 @@ fn job_command_to(command: &Command) -> Wire {
                 FailureCause::Other => pb::FailureCause::Other,
                 FailureCause::Permanent => pb::FailureCause::Permanent,
                 FailureCause::Resolved => pb::FailureCause::Resolved,
+                FailureCause::OutOfMemory { .. } => pb::FailureCause::OutOfMemory,
+                FailureCause::WorkerDied { was_full: false } => pb::FailureCause::WorkerDied,
+                FailureCause::WorkerDied { was_full: true } => pb::FailureCause::WorkerDiedFull,
             }
             .into(),
+            slot_bytes: match cause {
+                FailureCause::OutOfMemory { slot_bytes } => *slot_bytes,
+                _ => 0,
+            },
             restart_at_ms: *restart_at_ms,
             last_reports: last_reports.clone(),
         }),
@@ -360,6 +367,11 @@ fn command_from(epoch: LeaderEpoch, wire: Wire) -> Result<Command> {
                 pb::FailureCause::Other => FailureCause::Other,
                 pb::FailureCause::Permanent => FailureCause::Permanent,
                 pb::FailureCause::Resolved => FailureCause::Resolved,
+                pb::FailureCause::OutOfMemory => FailureCause::OutOfMemory {
+                    slot_bytes: c.slot_bytes,
+                },
+                pb::FailureCause::WorkerDied => FailureCause::WorkerDied { was_full: false },
+                pb::FailureCause::WorkerDiedFull => FailureCause::WorkerDied { was_full: true },
             },
             restart_at_ms: c.restart_at_ms,
             last_reports: c.last_reports,

@@ -3,8 +3,8 @@
 use super::response::{response_from, response_to};
 use super::{CodecError, Result, status_from, status_to, unknown, wide, wide_bytes};
 use crate::state::{
-    Attempt, Checkpoint, CheckpointOutcome, CheckpointStats, Cluster, Failure, Job, LeaderClaim, Session,
-    SlotAssignment, Worker,
+    Attempt, Checkpoint, CheckpointOutcome, CheckpointStats, Cluster, Failure, Job, LeaderClaim, OutOfMemory,
+    Session, SlotAssignment, Worker,
 };
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_proto::command as pb;
@@ -230,6 +230,12 @@ pub(super) fn job_to(job: &Job) -> pb::Job {
         failure_times_ms: job.failure_times_ms.iter().copied().collect(),
         failures_forgotten: job.failures_forgotten,
         standstill: job.standstill.as_ref().map(failure_to),
+        out_of_memory: job.out_of_memory.as_ref().map(|stop| pb::OutOfMemory {
+            failure: Some(failure_to(&stop.failure)),
+            slot_bytes: stop.slot_bytes,
+        }),
+        worker_deaths_ms: job.worker_deaths_ms.iter().copied().collect(),
+        full_worker_deaths: job.full_worker_deaths,
         exceptions: job.exceptions.iter().map(failure_to).collect(),
         next_checkpoint: job.next_checkpoint.0,
         checkpoints: job.checkpoints.values().map(checkpoint_to).collect(),
@@ -263,6 +269,12 @@ pub(super) fn job_from(wire: pb::Job) -> Result<Job> {
         failure_times_ms: wire.failure_times_ms.into(),
         failures_forgotten: wire.failures_forgotten,
         standstill: wire.standstill.map(failure_from),
+        out_of_memory: wire.out_of_memory.map(|stop| OutOfMemory {
+            failure: failure_from(stop.failure.unwrap_or_default()),
+            slot_bytes: stop.slot_bytes,
+        }),
+        worker_deaths_ms: wire.worker_deaths_ms.into(),
+        full_worker_deaths: wire.full_worker_deaths,
         exceptions: wire.exceptions.into_iter().map(failure_from).collect(),
         next_checkpoint: CheckpointId(wire.next_checkpoint),
         checkpoints,

@@ -146,6 +146,8 @@ fn of_operator(operator: &OperatorInfo) -> Metrics {
         "backPressuredTimeMsPerSecond": operator.rates.map(|r| r.backpressured_time),
         "currentInputWatermark": operator.input_watermark.unwrap_or(i64::MIN),
         "currentOutputWatermark": operator.current_watermark.unwrap_or(i64::MIN),
+        "stateMemoryBytes": operator.state_memory_bytes,
+        "stateDiskBytes": operator.state_disk_bytes,
     }))
 }
 

@@ -125,6 +125,9 @@ fn job() -> Job {
         failure_times_ms: VecDeque::from([9_500]),
         failures_forgotten: 0,
         standstill: None,
+        out_of_memory: None,
+        worker_deaths_ms: Default::default(),
+        full_worker_deaths: 0,
         exceptions: VecDeque::from([Failure {
             at_ms: 9_500,
             attempt_number: 1,
@@ -211,6 +214,10 @@ pub(crate) fn running() -> (State, LiveView) {
                 busy_ms: 5,
                 backpressured_ms: 1,
                 pace: Some(pace),
+                state: Some(holdfast_proto::control::StateSize {
+                    memory_bytes: 1000,
+                    disk_bytes: 30,
+                }),
             }],
             notes: vec![Note {
                 what: "rows left out since they could not be read".into(),
@@ -234,6 +241,7 @@ pub(crate) fn running() -> (State, LiveView) {
                 incarnation: Incarnation(5),
                 heartbeat_ms: 10_000,
                 free_slots: 0,
+                memory: None,
                 machine: Machine {
                     cpu_cores: 4,
                     memory_bytes: 8 << 30,

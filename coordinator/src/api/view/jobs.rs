@@ -1,5 +1,6 @@
 //! `/v1/jobs…`: lists, details, configuration and exceptions of jobs.
 
+use super::memory::{self, Warning};
 use super::notes::{self, NoteInfo};
 use super::plan::Plan;
 use super::stalls::{self, EventTimeStall};
@@ -125,9 +126,12 @@ pub struct JobDetails {
     /// What else people should know of its rows.
     #[serde(default)]
     pub notes: Vec<NoteInfo>,
-    /// The permanent error at which it stands still, if it does.
+    /// The error at which it stands still, if it does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standstill: Option<Standstill>,
+    /// Its workers that run short of memory, and why it is isolated.
+    #[serde(default)]
+    pub warnings: Vec<Warning>,
     /// The tables that hold its event time back.
     #[serde(default)]
     pub event_time_stalls: Vec<EventTimeStall>,
@@ -258,6 +262,7 @@ pub fn details(scene: Scene<'_>, job: &Job, graph: Option<&JobGraph>) -> JobDeta
             .map(|g| notes::notes(scene, job, g, &vertices))
             .unwrap_or_default(),
         standstill: standstill(scene, job),
+        warnings: memory::of_job(scene, job),
         event_time_stalls: graph.map(|g| stalls::stalls(scene, job, g)).unwrap_or_default(),
         vertices,
         plan,

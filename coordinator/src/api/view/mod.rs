@@ -6,6 +6,7 @@
 pub mod checkpoints;
 pub mod cluster;
 pub mod jobs;
+pub mod memory;
 pub mod notes;
 pub mod operators;
 pub mod plan;

@@ -26,6 +26,12 @@ pub struct OperatorInfo {
     pub input_watermark: Option<i64>,
     /// The one that it has passed on.
     pub current_watermark: Option<i64>,
+    /// Bytes of its state in memory; null if it has no state.
+    #[serde(default)]
+    pub state_memory_bytes: Option<u64>,
+    /// Bytes of its state in RocksDB's files; null if it has no state.
+    #[serde(default)]
+    pub state_disk_bytes: Option<u64>,
 }
 
 /// As [`Rates`]. Between operators there are no bytes to count.
@@ -82,6 +88,8 @@ pub(super) fn of_subtask(vertex: &Vertex, report: &TaskReport, runs: bool) -> Ve
             rates: rates.map(OperatorRates::from),
             input_watermark: own.input_watermark_ms,
             current_watermark: next.map_or(task_watermark, |next| next.input_watermark_ms),
+            state_memory_bytes: own.state.map(|state| state.memory_bytes),
+            state_disk_bytes: own.state.map(|state| state.disk_bytes),
         }
     });
     infos.collect()
@@ -104,6 +112,8 @@ pub(super) fn of_vertex(vertex: &Vertex, subtasks: &[SubtaskInfo]) -> Vec<Operat
             rates: rates_over(&parts),
             input_watermark: least(|o| o.input_watermark),
             current_watermark: least(|o| o.current_watermark),
+            state_memory_bytes: parts.iter().map(|o| o.state_memory_bytes).sum(),
+            state_disk_bytes: parts.iter().map(|o| o.state_disk_bytes).sum(),
         })
     };
     (0..vertex.chain.len()).map_while(summed).collect()
@@ -183,6 +193,10 @@ mod tests {
         );
         let rates = operator.rates.map(|r| (r.read_records, r.backpressured_time));
         assert_eq!(rates, Some((600.0, 300.0)));
+        assert_eq!(
+            (operator.state_memory_bytes, operator.state_disk_bytes),
+            (Some(2000), Some(60))
+        );
         vertex.subtasks[1].chain.clear();
         assert_eq!(of_vertex(&graph.vertices[0], &vertex.subtasks), []);
     }

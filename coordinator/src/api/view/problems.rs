@@ -2,6 +2,7 @@
 
 use super::Scene;
 use super::cluster::ClusterInfo;
+use super::memory;
 use super::stalls::{EventTimeStall, stalls};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::state::{Job, JobStatus};
@@ -72,6 +73,12 @@ pub fn problems(scene: Scene<'_>, cluster: &ClusterInfo, consensus: &Consensus) 
             let what = format!("worker {} does not report", worker.resource_id);
             let advice = "look at its process and its network; after heartbeat.timeout its jobs restart on other workers";
             found.push(warning("worker-silent", what, advice));
+        }
+        if let Some((short, job)) = memory::of_worker(scene, &worker.resource_id) {
+            found.push(Problem {
+                jid: job.map(|job| job.to_string()),
+                ..warning(memory::MEMORY_SHORT, short.what, short.advice)
+            });
         }
     }
     for job in scene.state.jobs.values() {
@@ -179,21 +186,25 @@ fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<Problem>
     let name = &job.name;
     if let Some(standstill) = super::standstill::standstill(scene, job) {
         let what = format!(
-            "job '{name}' stands still at a permanent error: {}",
+            "job '{name}' stands still {}: {}",
+            standstill.cause(),
             standstill.error
         );
-        return Some(error("job-stands-still", what, standstill.advice));
+        let kind = match standstill.is_out_of_memory {
+            true => "job-out-of-memory",
+            false => "job-stands-still",
+        };
+        return Some(error(kind, what, standstill.advice));
     }
     let failure = job
         .exceptions
         .back()
         .map_or("", |failure| first_line(&failure.message));
     let free: u32 = cluster.workers.iter().map(|worker| worker.free_slots).sum();
-    let is_placed = job
-        .attempt
-        .as_ref()
-        .is_some_and(|attempt| attempt.running_ms.is_none());
-    let waits = !is_placed && scene.now_ms > job.restart_at_ms.max(job.status_ms) + 1000;
+    let waits = waits(scene, job);
+    if let Some(isolated) = memory::isolation(scene, job, true).filter(|_| waits && free >= job.parallelism) {
+        return Some(error(memory::ISOLATED, isolated.what, isolated.advice));
+    }
     let failed = job.checkpoint_stats.failed_in_a_row;
     Some(match job.status {
         JobStatus::Created | JobStatus::Restarting if waits && free < job.parallelism => {
@@ -248,6 +259,16 @@ fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<Problem>
         }
         _ => return None,
     })
+}
+
+/// Its next attempt is overdue.
+pub(super) fn waits(scene: Scene<'_>, job: &Job) -> bool {
+    let is_placed = job
+        .attempt
+        .as_ref()
+        .is_some_and(|attempt| attempt.running_ms.is_none());
+    let needs_attempt = matches!(job.status, JobStatus::Created | JobStatus::Restarting) && !is_placed;
+    needs_attempt && scene.now_ms > job.restart_at_ms.max(job.status_ms) + 1000
 }
 
 /// Flink calls back pressure high from a half on. A job over files is always as fast as its slowest task, so this asks for more.

@@ -1,6 +1,7 @@
-//! A job that stands still at a permanent error: the log says so, or a sink reports that it holds a row.
+//! A job that stands still at a permanent error or for lack of memory: the log says so, or a sink reports that it holds a row.
 
 use super::Scene;
+use holdfast_common::memory::format_bytes;
 use holdfast_machine::state::{Job, JobStatus};
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +14,20 @@ pub struct Standstill {
     pub error: String,
     /// What happens next, and what a person can do.
     pub advice: String,
+    /// It waits for workers with more memory.
+    #[serde(default, rename = "out-of-memory")]
+    pub is_out_of_memory: bool,
+}
+
+impl Standstill {
+    /// The words after "stands still".
+    #[must_use]
+    pub fn cause(&self) -> &'static str {
+        match self.is_out_of_memory {
+            true => "for lack of memory",
+            false => "at a permanent error",
+        }
+    }
 }
 
 const DRY_RUN_ADVICE: &str = "it keeps its checkpoint, writes nothing, and goes on by itself once the cause is gone: \
@@ -29,11 +44,27 @@ pub fn standstill(scene: Scene<'_>, job: &Job) -> Option<Standstill> {
     if !matches!(job.status, JobStatus::Running | JobStatus::Restarting) {
         return None;
     }
+    // A dry run that was placed has found room.
+    let is_dry_running =
+        job.standstill.is_some() && job.attempt.as_ref().is_some_and(|a| a.running_ms.is_none());
+    if let Some(stop) = job.out_of_memory.as_ref().filter(|_| !is_dry_running) {
+        return Some(Standstill {
+            since: stop.failure.at_ms,
+            error: stop.failure.message.clone(),
+            advice: format!(
+                "it keeps its checkpoint, and goes on by itself once workers have {} of room for each of its slots: 90 % of \
+                 their memory limit, less the state of other jobs",
+                format_bytes(stop.slot_bytes)
+            ),
+            is_out_of_memory: true,
+        });
+    }
     if let Some(failure) = &job.standstill {
         return Some(Standstill {
             since: failure.at_ms,
             error: failure.message.clone(),
             advice: DRY_RUN_ADVICE.to_owned(),
+            is_out_of_memory: false,
         });
     }
     let attempt = job.attempt.as_ref()?.id;
@@ -50,5 +81,6 @@ pub fn standstill(scene: Scene<'_>, job: &Job) -> Option<Standstill> {
         since: row.since_ms,
         error: row.error.clone(),
         advice: HELD_ROW_ADVICE.to_owned(),
+        is_out_of_memory: false,
     })
 }

@@ -169,6 +169,7 @@ impl Supervisor {
                 message: format!("worker '{}' is lost: {}", lost.resource_id, lost.reason),
                 immediate: lost.excused || self.has_not_run(),
                 worker_lost: true,
+                worker_was_full: super::memory::has_filled(ctx, job, lost),
                 ..FailureNote::default()
             });
         }

@@ -11,8 +11,10 @@ mod commits;
 mod context;
 mod events;
 mod leftovers;
+mod memory;
 mod phase;
 mod plans;
+mod separation;
 mod settings;
 mod slots;
 mod standstill;
@@ -57,6 +59,8 @@ pub struct Supervisor {
     cleanup: Cleanup,
     /// How often workers could not build their share of an attempt since one ran.
     unfit: BTreeMap<Incarnation, u32>,
+    /// How often in a row workers have stopped the job for lack of memory.
+    memory_stops: u32,
 }
 
 impl Supervisor {
@@ -77,6 +81,7 @@ impl Supervisor {
             leftovers: Leftovers::default(),
             cleanup: Cleanup::default(),
             unfit: BTreeMap::new(),
+            memory_stops: 0,
             settings,
         }
     }

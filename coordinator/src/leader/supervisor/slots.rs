@@ -57,6 +57,11 @@ impl Slots {
         self.jobs.contains_key(&job)
     }
 
+    /// What a job holds.
+    pub(super) fn held(&self, job: JobId) -> Option<&Held> {
+        self.jobs.get(&job)
+    }
+
     /// Slots of a worker that are taken.
     #[must_use]
     pub fn used(&self, worker: Incarnation) -> u32 {

@@ -28,6 +28,8 @@ pub(super) struct FailureNote {
     pub(super) terminal: bool,
     /// A worker went, which is not the job's doing.
     pub(super) worker_lost: bool,
+    /// That worker was at its memory limit, and this job is the likely cause.
+    pub(super) worker_was_full: bool,
     /// When it may be recorded: a task's failure is often the first sign of a lost worker, which is the better reason.
     pub(super) not_before_ms: u64,
 }
@@ -149,6 +151,7 @@ impl Supervisor {
         note.message
             .truncate(floor_char_boundary(&note.message, MESSAGE_BYTES_MAX));
         let note = self.with_standstill(ctx, job, note);
+        let note = self.with_memory(ctx, job, note);
         let now_ms = ctx.now.wall_ms;
         let earlier: Vec<u64> = job.failure_times_ms.iter().copied().collect();
         let failures = job.failures_forgotten + earlier.len() as u64 + 1;

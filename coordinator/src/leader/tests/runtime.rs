@@ -444,6 +444,7 @@ async fn a_worker_that_does_not_take_its_messages_is_let_go_and_may_come_back() 
             reports: Vec::new(),
             sequence: 1,
             memory_used_bytes: 0,
+            memory: None,
         };
         // Its answer finds no room behind the greeting.
         let message = Box::new(heartbeat);

@@ -17,7 +17,7 @@ use holdfast_dataflow::identity::Identity;
 use holdfast_machine::command::{Command, Proposal, Response};
 use holdfast_machine::state::{Job, JobStatus, State};
 use holdfast_proto::control::coordinator_message::Body;
-use holdfast_proto::control::{TaskReport, TaskStatus};
+use holdfast_proto::control::{MemoryReport, TaskReport, TaskStatus};
 use holdfast_proto::snapshot::{Committable, Manifest, ObjectRef, SinkCommittables};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -48,6 +48,7 @@ pub struct FakeWorker {
     pub outbox: VecDeque<FromWorker>,
     pub epoch: u64,
     pub next_heartbeat_ms: u64,
+    pub memory: Option<MemoryReport>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -421,6 +422,7 @@ impl World {
                 pid: 1,
                 age_ms: self.now_ms - worker.started_ms + 1,
                 leaving: worker.leaving,
+                memory: worker.memory.clone(),
                 reports: worker.reports(),
                 ..Hello::default()
             };
@@ -645,6 +647,7 @@ impl World {
                 reports: worker.reports(),
                 sequence: now_ms / 200,
                 memory_used_bytes: 0,
+                memory: worker.memory.clone(),
             };
             worker.outbox.push_back(heartbeat);
         }

@@ -4,9 +4,12 @@ use super::Phase;
 use crate::leader::input::{Level, Now};
 use crate::leader::placement::{Candidate, Prefer, place};
 use crate::leader::registry::Entry;
+use crate::leader::supervisor::memory::limit_to_room;
 use crate::leader::supervisor::plans::Plan;
+use crate::leader::supervisor::separation::separate;
 use crate::leader::supervisor::{Ctx, Purpose, RETRY_MS, Supervisor, leaving_slot};
 use holdfast_common::AttemptId;
+use holdfast_common::memory::format_bytes;
 use holdfast_machine::command::{Command, Response};
 use holdfast_machine::state::{Job, SlotAssignment};
 
@@ -30,6 +33,8 @@ const UNFIT_AFTER: u32 = 2;
 pub(crate) struct Waiting {
     pub(crate) since_ms: u64,
     shortage: Option<Shortfall>,
+    /// Since when there are slots for it, but only beside other jobs.
+    isolated_since_ms: Option<u64>,
 }
 
 /// There were too few slots.
@@ -52,6 +57,7 @@ impl Waiting {
         Self {
             since_ms,
             shortage: None,
+            isolated_since_ms: None,
         }
     }
 
@@ -78,6 +84,8 @@ impl Supervisor {
     pub(crate) fn slots_owed(&self, waiting: &Waiting, job: &Job) -> u32 {
         let cannot_run = matches!(self.plans.own, Plan::Unknown { trouble: Some(_), .. })
             || self.always_fails(job)
+            || job.out_of_memory.is_some()
+            || waiting.isolated_since_ms.is_some()
             || waiting.shortage.as_ref().is_some_and(|short| short.is_long);
         if job.attempt.is_none() || cannot_run {
             0
@@ -135,6 +143,17 @@ impl Supervisor {
         }
         let mut candidates = candidates(ctx, job);
         keep_free(&mut candidates, kept);
+        let waited_ms = waiting
+            .isolated_since_ms
+            .map_or(0, |since_ms| ctx.now.mono_ms.saturating_sub(since_ms));
+        let Some(candidates) = separate(ctx, job, candidates, waited_ms) else {
+            if waiting.isolated_since_ms.is_none() {
+                waiting.isolated_since_ms = Some(ctx.now.mono_ms);
+                let text = "the job waits for workers of its own, since workers have died under it";
+                ctx.note(Level::Warn, job.id, text.to_owned());
+            }
+            return;
+        };
         let previous = job.attempt.as_ref().map_or(&[][..], |a| &a.assignment);
         let is_fit = |c: &&Candidate| {
             let failed = self.unfit.get(&c.incarnation);
@@ -145,8 +164,14 @@ impl Supervisor {
         let placed = place(job.parallelism, &others, previous, prefer);
         match placed.or_else(|_| place(job.parallelism, &candidates, previous, prefer)) {
             Err(shortage) => {
-                let text = match kept {
-                    0 => shortage.to_string(),
+                let text = match (&job.out_of_memory, kept) {
+                    (Some(stop), _) => format!(
+                        "it needs {} with {} of memory each, and {} have that room",
+                        shortage.needed,
+                        format_bytes(stop.slot_bytes),
+                        shortage.free
+                    ),
+                    (None, 0) => shortage.to_string(),
                     _ => format!("{shortage}; {kept} are kept for jobs that start again"),
                 };
                 ctx.note(Level::Warn, job.id, format!("the job waits for slots: {text}"));
@@ -242,10 +267,13 @@ fn fit<'c>(ctx: &'c Ctx<'_>, job: &'c Job) -> impl Iterator<Item = (&'c Entry, u
             && !entry.leaving
             && logged.is_some_and(|w| w.incarnation == entry.incarnation)
     });
-    entries.map(|entry| {
+    let with_free_slots = |entry: &'c Entry| {
         let used = ctx.slots.used_beside(job.id, entry.incarnation);
         (entry, entry.slots.saturating_sub(used))
-    })
+    };
+    let mut workers: Vec<_> = entries.map(with_free_slots).collect();
+    limit_to_room(job, &mut workers);
+    workers.into_iter()
 }
 
 fn free(ctx: &Ctx<'_>, job: &Job) -> u64 {

@@ -1,0 +1,108 @@
+//! Warnings about workers whose memory runs short, and about jobs that are isolated.
+
+use super::Scene;
+use crate::isolation::Isolation;
+use holdfast_common::JobId;
+use holdfast_common::memory::{REMEDY, format_bytes, format_usage, warning_bytes};
+use holdfast_machine::state::Job;
+use serde::{Deserialize, Serialize};
+
+/// Something that may soon stop a job, or that decides where it runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Warning {
+    /// As in `/problems`.
+    pub kind: String,
+    /// What is the case.
+    pub what: String,
+    /// What happens next, and what a person can do.
+    pub advice: String,
+}
+
+/// The kind of a warning about a worker's memory.
+pub const MEMORY_SHORT: &str = "worker-memory-short";
+/// The kind of a warning about an isolated job.
+pub const ISOLATED: &str = "job-isolated";
+
+/// `None` unless the worker is above 80 % of its limit. With the warning comes the job that it would stop.
+#[must_use]
+pub fn of_worker(scene: Scene<'_>, name: &str) -> Option<(Warning, Option<JobId>)> {
+    let memory = scene.live.workers.get(name)?.memory.as_ref()?;
+    if memory.used_bytes < warning_bytes(memory.limit_bytes) {
+        return None;
+    }
+    let usage = format_usage(memory.used_bytes, memory.limit_bytes, &memory.limit_source);
+    let largest = memory.largest.as_ref().and_then(|largest| {
+        let job = scene.state.jobs.get(&JobId::from_bytes(&largest.job_id).ok()?)?;
+        Some((largest, job))
+    });
+    let (state, advice) = match largest {
+        Some((largest, job)) => (
+            format!(
+                "{} of job '{}' holds {} of state",
+                largest.operator,
+                job.name,
+                format_bytes(largest.operator_bytes)
+            ),
+            format!("at 90 % the worker stops that job; {REMEDY}"),
+        ),
+        None => (
+            "little of it is the state of jobs".to_owned(),
+            "give the worker more memory, or fewer slots".to_owned(),
+        ),
+    };
+    let warning = Warning {
+        kind: MEMORY_SHORT.to_owned(),
+        what: format!("worker '{name}' runs short of memory: it uses {usage}, and {state}"),
+        advice,
+    };
+    Some((warning, largest.map(|(_, job)| job.id)))
+}
+
+/// `None` unless the job is isolated and there is another one. `is_waiting` says that it has no attempt now.
+#[must_use]
+pub fn isolation(scene: Scene<'_>, job: &Job, is_waiting: bool) -> Option<Warning> {
+    let isolation = Isolation::of(job, scene.now_ms).filter(|_| !job.status.is_terminal())?;
+    let mut others = scene.state.jobs.values();
+    others.find(|other| other.id != job.id && !other.status.is_terminal())?;
+    let (why, next) = match isolation {
+        Isolation::Required { deaths } => (
+            format!("{deaths} workers died at their memory limit while it was their largest or only job"),
+            "it is never placed beside another job; start a worker for it, with more memory".to_owned(),
+        ),
+        Isolation::Preferred { deaths, wait_ms } => (
+            format!("{deaths} workers died under it within an hour"),
+            match wait_ms / 1000 {
+                0 => "it shares a worker only if no others are free; its exceptions say how the workers were lost".to_owned(),
+                seconds => format!(
+                    "it has completed no checkpoint since, so it waits {seconds} s before it shares a worker; start a worker \
+                     for it, and look at the logs of those that died"
+                ),
+            },
+        ),
+    };
+    let state = if is_waiting {
+        "waits for workers of its own"
+    } else {
+        "is isolated"
+    };
+    Some(Warning {
+        kind: ISOLATED.to_owned(),
+        what: format!("job '{}' {state}: {why}", job.name),
+        advice: next,
+    })
+}
+
+/// The warnings about a job and its workers.
+#[must_use]
+pub fn of_job(scene: Scene<'_>, job: &Job) -> Vec<Warning> {
+    let live = scene.live.jobs.get(&job.id);
+    let has_task_on =
+        |name: &&String| live.is_some_and(|live| live.tasks.values().any(|task| task.worker == **name));
+    let short = scene.live.workers.keys().filter_map(|name| {
+        let (warning, _) = of_worker(scene, name)?;
+        has_task_on(&name).then_some(warning)
+    });
+    short
+        .chain(isolation(scene, job, super::problems::waits(scene, job)))
+        .collect()
+}

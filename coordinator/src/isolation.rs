@@ -1,0 +1,65 @@
+//! Which jobs are kept apart from others because workers have died under them. Pure: the leader places jobs by it, and REST
+//! says why.
+//!
+//! A job that kills its workers and a job that ran beside it have seen the same deaths, and so has any job in a chaos test.
+//! Deaths alone therefore only make a job prefer workers of its own. How long it waits for them grows with the evidence.
+
+use holdfast_common::clock::UnixMillis;
+use holdfast_machine::state::Job;
+
+/// Deaths from which on a job is isolated. Two in a row are what a zone or a rack causes.
+const DEATHS: usize = 3;
+/// Older deaths do not count.
+const RECENT_MS: u64 = 3_600_000;
+/// The wait after [`DEATHS`] deaths without a checkpoint between them, which doubles with each further one, and its limit.
+const WAIT_MS: (u64, u64) = (1_000, 600_000);
+/// Deaths at the memory limit from which on a job never goes beside others.
+const FULL_DEATHS: u32 = 2;
+
+/// Why a job gets workers of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Isolation {
+    /// Workers have died under it lately.
+    Preferred {
+        /// For how long it waits for such workers before it shares others.
+        wait_ms: u64,
+        /// How many have died.
+        deaths: usize,
+    },
+    /// Workers have died at their memory limit while it was their largest or only job.
+    Required {
+        /// How many.
+        deaths: u32,
+    },
+}
+
+impl Isolation {
+    /// `None` for a job that is placed as any other.
+    #[must_use]
+    pub fn of(job: &Job, now_ms: UnixMillis) -> Option<Self> {
+        if job.full_worker_deaths >= FULL_DEATHS {
+            let deaths = job.full_worker_deaths;
+            return Some(Self::Required { deaths });
+        }
+        let recent = job.worker_deaths_ms.iter();
+        let recent = recent.filter(|at_ms| now_ms.saturating_sub(**at_ms) < RECENT_MS);
+        let deaths = Some(recent.clone().count()).filter(|deaths| *deaths >= DEATHS)?;
+        let progress_ms = job
+            .latest_restorable()
+            .map_or(0, |checkpoint| checkpoint.completed_ms);
+        let without_progress = recent.filter(|at_ms| **at_ms > progress_ms).count();
+        let wait_ms = without_progress
+            .checked_sub(DEATHS)
+            .map_or(0, |further| (WAIT_MS.0 << further.min(16)).min(WAIT_MS.1));
+        Some(Self::Preferred { wait_ms, deaths })
+    }
+
+    /// For how long the job waits for workers of its own.
+    #[must_use]
+    pub fn wait_ms(self) -> u64 {
+        match self {
+            Self::Preferred { wait_ms, .. } => wait_ms,
+            Self::Required { .. } => u64::MAX,
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! A job that a worker has stopped for lack of memory waits until workers have more room for it. It keeps its checkpoint, and
+//! no attempt fills a worker to find out: workers report their room, and the log says how much each slot needs.
+
+use super::trouble::FailureNote;
+use super::{Ctx, Phase, Supervisor, worker_name, workers_of};
+use crate::leader::registry::{Entry, LostWorker};
+use holdfast_common::features::MEMORY_FAILURES;
+use holdfast_common::memory::stop_bytes;
+use holdfast_machine::command::FailureCause;
+use holdfast_machine::state::{Attempt, Job};
+use holdfast_proto::control::{MemoryReport, StoppedAttempt};
+use std::collections::BTreeMap;
+
+/// The pause after a stop, in which the job's memory is freed, and its limit. It doubles if the job is soon stopped again:
+/// other processes may take and free a machine's memory in turns.
+const PAUSE_MS: (u64, u64) = (1_000, 600_000);
+
+fn stop_of<'a>(memory: &'a MemoryReport, job: &Job, attempt: &Attempt) -> Option<&'a StoppedAttempt> {
+    let mut stopped = memory.stopped.iter();
+    stopped.find(|stop| stop.attempt == attempt.id.0 && stop.job_id[..] == job.id.to_bytes())
+}
+
+/// Whether a worker that has died was at its memory limit, and this job is the likely cause.
+pub(super) fn has_filled(ctx: &Ctx<'_>, job: &Job, lost: &LostWorker) -> bool {
+    let (Some(memory), Some(attempt)) = (&lost.memory, &job.attempt) else {
+        return false;
+    };
+    let is_cause = match &memory.largest {
+        // The largest of the others is not why the worker was full.
+        _ if !memory.stopped.is_empty() => stop_of(memory, job, attempt).is_some(),
+        Some(largest) => largest.job_id[..] == job.id.to_bytes(),
+        None => ctx.slots.used_beside(job.id, lost.incarnation) == 0,
+    };
+    is_cause && memory.used_bytes >= stop_bytes(memory.limit_bytes)
+}
+
+/// Lowers the free slots of workers to those that have room for a job that waits for memory.
+pub(super) fn limit_to_room(job: &Job, workers: &mut [(&Entry, u32)]) {
+    let Some(slot_bytes) = job.out_of_memory.as_ref().map(|stop| stop.slot_bytes.max(1)) else {
+        return;
+    };
+    let slots_in = |bytes: u64| u32::try_from(bytes / slot_bytes).unwrap_or(u32::MAX);
+    let mut shared: BTreeMap<&str, u32> = BTreeMap::new();
+    for (entry, free_slots) in workers {
+        let Some(memory) = &entry.memory else {
+            continue;
+        };
+        *free_slots = slots_in(memory.room_bytes).min(*free_slots);
+        if !memory.shared_id.is_empty() {
+            let left = shared.entry(&memory.shared_id);
+            let left = left.or_insert(slots_in(memory.shared_room_bytes));
+            *free_slots = (*left).min(*free_slots);
+            *left -= *free_slots;
+        }
+    }
+}
+
+impl Supervisor {
+    /// Applies what workers report of their memory to a failure that is about to be recorded. Whatever failed first, an attempt
+    /// that a worker has stopped has failed for that reason.
+    pub(super) fn with_memory(&mut self, ctx: &Ctx<'_>, job: &Job, mut note: FailureNote) -> FailureNote {
+        let is_logged = ctx.state.feature_level >= MEMORY_FAILURES;
+        if is_logged && note.worker_lost && !note.immediate {
+            let was_full = note.worker_was_full;
+            note.cause = FailureCause::WorkerDied { was_full };
+        }
+        let is_open = !note.terminal && !note.worker_lost && !matches!(self.phase, Phase::Waiting(_));
+        let Some(attempt) = job.attempt.as_ref().filter(|_| is_open) else {
+            return note;
+        };
+        let stop_on = |worker| {
+            let stop = stop_of(ctx.registry.get(worker)?.memory.as_ref()?, job, attempt)?;
+            let slots = attempt
+                .assignment
+                .iter()
+                .filter(|slot| slot.incarnation == worker);
+            Some((stop.needed_bytes / slots.count() as u64, worker, stop))
+        };
+        let stops = workers_of(&attempt.assignment).into_iter().filter_map(stop_on);
+        let Some((slot_bytes, worker, stop)) = stops.max_by_key(|(slot_bytes, ..)| *slot_bytes) else {
+            return note;
+        };
+        if ctx.now.wall_ms.saturating_sub(attempt.started_ms) > PAUSE_MS.1 {
+            self.memory_stops = 0;
+        }
+        let pause_ms = (PAUSE_MS.0 << self.memory_stops.min(16)).min(PAUSE_MS.1);
+        self.memory_stops += 1;
+        FailureNote {
+            worker: worker_name(&attempt.assignment, worker),
+            message: stop.error.clone(),
+            cause: match is_logged {
+                true => FailureCause::OutOfMemory { slot_bytes },
+                false => FailureCause::Other,
+            },
+            immediate: self.settings.has_default_restarts,
+            restart_after_ms: pause_ms,
+            ..FailureNote::default()
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Keeps isolated jobs ([`Isolation`]) and the others on different workers. Only an isolated job ever waits for that: another one
+//! goes beside it if there is no other room, and goes first when both restart.
+
+use super::Ctx;
+use crate::isolation::Isolation;
+use crate::leader::placement::Candidate;
+use holdfast_common::Incarnation;
+use holdfast_machine::state::Job;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+/// For how long an isolated job waits for its dead worker to be started again, rather than going beside others.
+const RETURN_WAIT_MS: u64 = 3_000;
+
+fn other_jobs<'a>(ctx: &'a Ctx<'_>, job: &'a Job) -> impl Iterator<Item = &'a Job> {
+    let all = ctx.state.jobs.values().map(|other| &**other);
+    all.filter(|other| other.id != job.id && !other.status.is_terminal())
+}
+
+fn has_room(job: &Job, candidates: &[Candidate]) -> bool {
+    let free: u64 = candidates.iter().map(|c| u64::from(c.free_slots)).sum();
+    free >= u64::from(job.parallelism)
+}
+
+/// The workers that a job may be placed on, of those that have free slots. `None` if it goes on waiting for workers of its own,
+/// as it has for `waited_ms`.
+pub(super) fn separate(
+    ctx: &Ctx<'_>,
+    job: &Job,
+    all: Vec<Candidate>,
+    waited_ms: u64,
+) -> Option<Vec<Candidate>> {
+    if !has_room(job, &all) {
+        return Some(all);
+    }
+    if let Some(isolation) = Isolation::of(job, ctx.now.wall_ms) {
+        if waited_ms < isolation.wait_ms() && must_yield(ctx, job, isolation) {
+            return None;
+        }
+        let own = own_workers(ctx, job, &all);
+        if has_room(job, &own) {
+            return Some(own);
+        }
+        let mut previous = job.attempt.iter().flat_map(|attempt| &attempt.assignment);
+        let are_back = previous.all(|slot| all.iter().any(|c| c.resource_id == slot.resource_id));
+        if waited_ms < isolation.wait_ms() || (waited_ms < RETURN_WAIT_MS && !are_back) {
+            return None;
+        }
+    }
+    let isolated = other_jobs(ctx, job).filter(|other| Isolation::of(other, ctx.now.wall_ms).is_some());
+    let avoided: BTreeSet<Incarnation> = isolated
+        .filter_map(|other| ctx.slots.held(other.id))
+        .flat_map(|held| held.workers.iter().copied())
+        .collect();
+    let others = all.iter().filter(|c| !avoided.contains(&c.incarnation));
+    let others: Vec<Candidate> = others.cloned().collect();
+    Some(if has_room(job, &others) { others } else { all })
+}
+
+/// Whether a job with less against it is about to restart.
+fn must_yield(ctx: &Ctx<'_>, job: &Job, isolation: Isolation) -> bool {
+    other_jobs(ctx, job)
+        .filter(|other| Isolation::of(other, ctx.now.wall_ms) < Some(isolation))
+        .filter_map(|other| ctx.slots.held(other.id))
+        .any(|held| held.owed > 0 || held.workers.iter().any(|w| ctx.registry.get(*w).is_none()))
+}
+
+/// Workers without another job, its previous ones first. It takes its share of them, or as many as it needs: spread over all,
+/// it would leave none to the others.
+fn own_workers(ctx: &Ctx<'_>, job: &Job, all: &[Candidate]) -> Vec<Candidate> {
+    let is_empty = |c: &&Candidate| ctx.slots.used_beside(job.id, c.incarnation) == 0;
+    let mut empty: Vec<&Candidate> = all.iter().filter(is_empty).collect();
+    let previous = job.attempt.iter().flat_map(|attempt| &attempt.assignment);
+    let previous: BTreeSet<Incarnation> = previous.map(|slot| slot.incarnation).collect();
+    empty.sort_by_key(|c| {
+        (
+            Reverse((previous.contains(&c.incarnation), c.free_slots)),
+            &c.resource_id,
+        )
+    });
+    let share = all.len() / (1 + other_jobs(ctx, job).count());
+    let mut own = Vec::new();
+    for candidate in empty {
+        if own.len() >= share && has_room(job, &own) {
+            break;
+        }
+        own.push(candidate.clone());
+    }
+    own
+}

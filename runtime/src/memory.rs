@@ -1,0 +1,162 @@
+//! The memory that a process shares with others: that of its machine, and of each cgroup (v1 or v2) above it that has a limit.
+//!
+//! Page cache counts as free. The kernel charges it to a cgroup, so a worker that reads files always seems to be at its limit,
+//! but reclaims it before it kills anything. Files in a tmpfs cannot be reclaimed and count as used. Swap does not count.
+
+use crate::host::kilobytes;
+use crate::is_simulated;
+use std::fs::read_to_string;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// Memory that several processes may share.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemoryPool {
+    /// The same in every process that shares it, and in no other.
+    pub id: String,
+    /// It is a cgroup's, not the machine's.
+    pub is_cgroup: bool,
+    /// Its size.
+    pub limit_bytes: u64,
+    /// What can be allocated before the kernel kills a process.
+    pub free_bytes: u64,
+}
+
+/// The names in one version of cgroups.
+#[derive(Debug)]
+struct CgroupFiles {
+    /// The least of them counts: above `memory.high` the kernel all but stops a process.
+    limits: &'static [&'static str],
+    /// Lines of `memory.stat` with what cannot be reclaimed.
+    unreclaimable: &'static [&'static str],
+}
+
+const V1: CgroupFiles = CgroupFiles {
+    limits: &["memory.limit_in_bytes"],
+    unreclaimable: &["total_rss", "total_shmem"],
+};
+
+const V2: CgroupFiles = CgroupFiles {
+    limits: &["memory.max", "memory.high"],
+    unreclaimable: &[
+        "anon",
+        "shmem",
+        "sock",
+        "kernel_stack",
+        "pagetables",
+        "slab_unreclaimable",
+    ],
+};
+
+/// Where a process's pools are read. Limits are read anew each time: a container can be resized.
+#[derive(Debug, Default)]
+pub struct MemoryPools {
+    /// `None` in a simulator.
+    meminfo: Option<PathBuf>,
+    boot_id: String,
+    cgroups: Vec<(PathBuf, &'static CgroupFiles)>,
+}
+
+impl MemoryPools {
+    /// Those of this process. There are none where Linux's files are missing.
+    #[must_use]
+    pub fn of_process() -> Self {
+        match is_simulated() {
+            true => Self::default(),
+            false => Self::below(Path::new("/")),
+        }
+    }
+
+    fn below(root: &Path) -> Self {
+        let read = |path: &str| read_to_string(root.join(path)).unwrap_or_default();
+        let (memberships, mounts) = (read("proc/self/cgroup"), read("proc/self/mountinfo"));
+        let mut cgroups = Vec::new();
+        for (mount_point, own, files) in mounts.lines().filter_map(|mount| own_cgroup(mount, &memberships)) {
+            let top = root.join(mount_point.trim_start_matches('/'));
+            cgroups.extend(own.ancestors().map(|group| (top.join(group), files)));
+        }
+        cgroups.retain(|(directory, files)| directory.join(files.limits[0]).exists());
+        Self {
+            meminfo: Some(root.join("proc/meminfo")),
+            boot_id: read("proc/sys/kernel/random/boot_id").trim().to_owned(),
+            cgroups,
+        }
+    }
+
+    /// The machine, and the cgroups whose limit is less than its memory.
+    #[must_use]
+    pub fn read(&self) -> Vec<MemoryPool> {
+        let meminfo = self.meminfo.as_ref().and_then(|path| read_to_string(path).ok());
+        let meminfo = meminfo.unwrap_or_default();
+        let machine = meminfo.contains("MemAvailable:").then(|| MemoryPool {
+            id: self.boot_id.clone(),
+            is_cgroup: false,
+            limit_bytes: kilobytes(&meminfo, "MemTotal:"),
+            free_bytes: kilobytes(&meminfo, "MemAvailable:"),
+        });
+        // Version 1 writes a number near this for no limit.
+        let machine_bytes = machine.as_ref().map_or(1 << 62, |machine| machine.limit_bytes);
+        let cgroup = |(directory, files): &(PathBuf, &CgroupFiles)| {
+            let number = |name: &&str| {
+                read_to_string(directory.join(name))
+                    .ok()?
+                    .trim()
+                    .parse::<u64>()
+                    .ok()
+            };
+            let limits = files.limits.iter().filter_map(number);
+            let limit_bytes = limits.min().filter(|limit| *limit < machine_bytes)?;
+            let stat = read_to_string(directory.join("memory.stat")).ok()?;
+            let used_bytes: u64 = stat
+                .lines()
+                .filter_map(|line| line.split_once(' '))
+                .filter(|(name, _)| files.unreclaimable.contains(name))
+                .filter_map(|(_, bytes)| bytes.parse::<u64>().ok())
+                .sum();
+            Some(MemoryPool {
+                // In a container every cgroup's path is `/`.
+                id: format!("{}/{}", self.boot_id, directory.metadata().ok()?.ino()),
+                is_cgroup: true,
+                limit_bytes,
+                free_bytes: limit_bytes.saturating_sub(used_bytes),
+            })
+        };
+        self.cgroups.iter().filter_map(cgroup).chain(machine).collect()
+    }
+}
+
+/// If a line of `mountinfo` is a hierarchy that may limit memory: its mount point, and the process's cgroup below that.
+fn own_cgroup<'a>(mount: &'a str, memberships: &'a str) -> Option<(&'a str, &'a Path, &'static CgroupFiles)> {
+    let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
+    let (place, kind) = mount.split_once(" - ")?;
+    let mut place = place.split(' ').skip(3);
+    let (mounted_group, mount_point) = (place.next()?, place.next()?);
+    let (is_v2, files) = match kind.split(' ').collect::<Vec<_>>()[..] {
+        ["cgroup2", ..] => (true, &V2),
+        ["cgroup", _, options] if has_memory(options) => (false, &V1),
+        _ => return None,
+    };
+    let own = memberships.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        let is_it = if is_v2 {
+            controllers.is_empty()
+        } else {
+            has_memory(controllers)
+        };
+        is_it.then_some(path)
+    })?;
+    let below = Path::new(own)
+        .strip_prefix(mounted_group)
+        .unwrap_or(Path::new(""));
+    Some((mount_point, below, files))
+}
+
+/// Returns freed memory to the kernel now. By itself the allocator does so after a second or more.
+#[allow(unsafe_code)] // The allocator's crate does not export this function of its library.
+pub fn release_freed() {
+    // SAFETY: this is the declaration in mimalloc.h. The function has no precondition, and any thread may call it.
+    unsafe extern "C" {
+        safe fn mi_collect(force: bool);
+    }
+    mi_collect(true);
+}
