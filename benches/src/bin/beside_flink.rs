@@ -5,7 +5,7 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use benches::output::{Form, Machine, spread};
-use benches::stateful::{CASES, Case, MANAGED_MB};
+use benches::stateful::{CASES, Case};
 use benches::systems::{Flink, Holdfast, Setup, System};
 use clap::{Parser, value_parser};
 use serde::Serialize;
@@ -14,7 +14,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tests::process::cpu_time;
-use tests::rest::Call;
 use tests::wait::SOON;
 
 /// Rows whose results both systems print, to be compared.
@@ -40,7 +39,7 @@ struct Args {
     /// Holdfast alone, for a profiler.
     #[arg(long)]
     alone: bool,
-    /// Holdfast's binary; by default the workspace's. The case `rocksdb` needs one with that feature.
+    /// Holdfast's binary; by default the workspace's.
     #[arg(long)]
     binary: Option<PathBuf>,
     /// The Flink to fetch, unless FLINK_JARS names a folder with its jars.
@@ -79,7 +78,6 @@ struct Measured {
 struct Report {
     machine: Machine,
     systems: Vec<String>,
-    managed_mb: u64,
     cases: Vec<Measured>,
 }
 
@@ -102,7 +100,7 @@ fn run(system: &mut dyn System, case: &Case, files: &Files, prints: bool) -> Res
     let (name, pid) = (system.name().to_owned(), system.worker_pid());
     let is_flink = name.starts_with("flink");
     let (before, start) = (cpu_time(pid)?, Instant::now());
-    let id = system.submit(&case.script(files.directory.path(), is_flink, prints))?;
+    let id = system.submit(&case.script(files.directory.path(), prints))?;
     let get = |what: &str| system.rest().get(&format!("/v1/jobs/{id}{what}"), SOON);
     let job = loop {
         let job = get("")?;
@@ -195,21 +193,10 @@ fn measure(systems: &mut [Box<dyn System>], case: &Case, args: &Args, work: &Pat
     })
 }
 
-/// A binary without the feature would run the script's `SET` on `hashmap`; the same setting in a request it refuses.
-fn has_rocksdb(holdfast: &dyn System) -> Result<bool> {
-    let method = "POST".parse().context("a method")?;
-    let call = Call::new(method, "/v1/sql/explain?state.backend.type=rocksdb").body("SELECT 1");
-    Ok(!holdfast
-        .rest()
-        .call(&call, SOON)?
-        .text()
-        .contains("state.backend.type' is"))
-}
-
 fn table(report: &Report) -> String {
     let Report { machine, systems, .. } = report;
     let mut text = format!(
-        "{} processors ({}), {MANAGED_MB} MB for RocksDB; rows per CPU-second, median (least to greatest)\n\n\
+        "{} processors ({}); rows per CPU-second, median (least to greatest)\n\n\
          | | rows | rounds | {} | ratio | checkpoints a turn | largest in MB |\n|{}",
         machine.cpus,
         machine.model,
@@ -252,7 +239,7 @@ fn main() -> Result<()> {
     let setup = Setup {
         work: &work,
         checkpoint_ms: 1000,
-        managed_mb: MANAGED_MB,
+        managed_mb: 64,
     };
     let binary = args
         .binary
@@ -271,7 +258,6 @@ fn main() -> Result<()> {
     let mut report = Report {
         machine: Machine::this(),
         systems: systems.iter().map(|system| system.name().to_owned()).collect(),
-        managed_mb: MANAGED_MB,
         cases: Vec::new(),
     };
     let mut failure = Ok(());
@@ -279,13 +265,6 @@ fn main() -> Result<()> {
         .iter()
         .filter(|case| args.only.is_empty() || args.only.iter().any(|name| name == case.name))
     {
-        if case.needs_rocksdb() && !has_rocksdb(systems[0].as_ref())? {
-            eprintln!(
-                "{} is left out: name a binary that was built with `--features rocksdb` with --binary",
-                case.name
-            );
-            continue;
-        }
         match measure(&mut systems, case, &args, &work) {
             Ok(measured) => report.cases.push(measured),
             // What was measured is printed all the same. A job may still run, so nothing more is.

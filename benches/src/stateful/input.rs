@@ -19,8 +19,6 @@ pub enum Input {
     PeopleAndAuctions,
     /// Nexmark's auctions and bids.
     AuctionsAndBids,
-    /// Two long texts for each bidder, half of the input apart.
-    Notes,
 }
 
 struct Table {
@@ -93,22 +91,8 @@ const BID: Table = Table {
     },
 };
 
-const NOTES: Table = Table {
-    name: "notes",
-    columns: "bidder BIGINT, note STRING",
-    weight: 1,
-    row: |out, n, rows| {
-        writeln!(
-            out,
-            "{},{}",
-            roll(n % (rows / 2).max(1), 12, 1 << 62),
-            Letters(n, 150)
-        )
-    },
-};
-
 /// A number below `end` for a row and a column: the last step of SplitMix64.
-fn roll(row: u64, column: u64, end: u64) -> u64 {
+pub(super) fn roll(row: u64, column: u64, end: u64) -> u64 {
     let mut mixed = ((row << 16) + column + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -142,7 +126,6 @@ impl Input {
             Self::Bids => &[SHORT_BID],
             Self::PeopleAndAuctions => &[PERSON, AUCTION],
             Self::AuctionsAndBids => &[AUCTION, BID],
-            Self::Notes => &[NOTES],
         }
     }
 

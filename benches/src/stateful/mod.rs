@@ -1,13 +1,11 @@
 //! Queries with state over CSV files, as Holdfast and Flink both run them: the scripts, their input, and their results.
 
 pub mod input;
+pub mod notes;
 
 use input::Input;
 use std::collections::BTreeMap;
 use std::path::Path;
-
-/// The memory of both systems for state on RocksDB.
-pub const MANAGED_MB: u64 = 64;
 
 /// A measured query.
 pub struct Case {
@@ -19,13 +17,10 @@ pub struct Case {
     pub rows: u64,
     /// Settings of both systems.
     settings: &'static [(&'static str, &'static str)],
-    /// What else Flink needs to do its best.
-    flink_settings: &'static [(&'static str, &'static str)],
     results: &'static str,
     select: &'static str,
 }
 
-const BACKEND: &str = "state.backend.type";
 const INTERVAL: &str = "execution.checkpointing.interval";
 
 const GROUP_BY: Case = Case {
@@ -33,13 +28,12 @@ const GROUP_BY: Case = Case {
     input: Input::Bids,
     rows: 5_000_000,
     settings: &[(INTERVAL, "1 s")],
-    flink_settings: &[],
     results: "bidder BIGINT, bids BIGINT, total BIGINT, highest BIGINT",
     select: "SELECT bidder, COUNT(*), SUM(price), MAX(price) FROM bid GROUP BY bidder",
 };
 
 /// All of them. Checkpoints are rarer where state is large: else the slower system would write its state without a pause.
-pub const CASES: [Case; 5] = [
+pub const CASES: [Case; 4] = [
     GROUP_BY,
     Case {
         name: "group-by-mini-batch",
@@ -56,7 +50,6 @@ pub const CASES: [Case; 5] = [
         input: Input::PeopleAndAuctions,
         rows: 3_000_000,
         settings: &[(INTERVAL, "1 s")],
-        flink_settings: &[],
         results: "name STRING, city STRING, state STRING, id BIGINT",
         select: "SELECT P.name, P.city, P.state, A.id FROM auction AS A INNER JOIN person AS P ON A.seller = P.id \
                  WHERE A.category = 10 AND (P.state = 'OR' OR P.state = 'ID' OR P.state = 'CA')",
@@ -66,7 +59,6 @@ pub const CASES: [Case; 5] = [
         input: Input::AuctionsAndBids,
         rows: 1_960_000,
         settings: &[(INTERVAL, "5 s")],
-        flink_settings: &[],
         results: "auction BIGINT, bidder BIGINT, price BIGINT, channel STRING, url STRING, bid_time TIMESTAMP(3), \
                   bid_extra STRING, item STRING, description STRING, initial_bid BIGINT, reserve BIGINT, \
                   auction_time TIMESTAMP(3), expires TIMESTAMP(3), seller BIGINT, category BIGINT, auction_extra STRING",
@@ -74,39 +66,15 @@ pub const CASES: [Case; 5] = [
                  A.date_time, expires, seller, category, A.extra \
                  FROM bid AS B INNER JOIN auction AS A ON B.auction = A.id WHERE A.category = 10",
     },
-    // Each of 2,200,000 keys keeps two texts of 150 letters, which is ten times `MANAGED_MB`.
-    Case {
-        name: "rocksdb",
-        input: Input::Notes,
-        rows: 4_400_000,
-        settings: &[(INTERVAL, "10 s"), (BACKEND, "rocksdb")],
-        flink_settings: &[
-            ("execution.checkpointing.incremental", "true"),
-            ("state.backend.rocksdb.use-bloom-filter", "true"),
-            ("state.backend.rocksdb.memory.partitioned-index-filters", "true"),
-            // Its default of 64 MB allocates in blocks that alone exceed a slot's share.
-            ("state.backend.rocksdb.writebuffer.size", "8 mb"),
-        ],
-        results: "bidder BIGINT, notes BIGINT, first_note STRING, last_note STRING",
-        select: "SELECT bidder, COUNT(*), MIN(note), MAX(note) FROM notes GROUP BY bidder",
-    },
 ];
 
 impl Case {
-    /// Whether its state lies on RocksDB.
-    #[must_use]
-    pub fn needs_rocksdb(&self) -> bool {
-        self.settings.contains(&(BACKEND, "rocksdb"))
-    }
-
     /// Its script, in one line, over what [`Input::write`] has put below `files`. Results are dropped unless it `prints`.
     #[must_use]
-    pub fn script(&self, files: &Path, is_flink: bool, prints: bool) -> String {
-        let settings = self
+    pub fn script(&self, files: &Path, prints: bool) -> String {
+        let mut statements: Vec<String> = self
             .settings
             .iter()
-            .chain(self.flink_settings.iter().filter(|_| is_flink));
-        let mut statements: Vec<String> = settings
             .map(|(key, value)| format!("SET '{key}' = '{value}'"))
             .collect();
         statements.extend(self.input.tables(files));
