@@ -80,12 +80,6 @@ struct Group {
 }
 
 impl Group {
-    /// Asks the processor for the aggregates, up to their end.
-    #[inline]
-    fn prefetch(&self) {
-        (0..=self.running.len()).for_each(|at| prefetch_index(&self.running, at));
-    }
-
     /// How many values its lists have together.
     fn list_len(&self, lists: &[usize]) -> usize {
         let running = lists.iter().filter_map(|list| self.running.get(*list));
@@ -435,6 +429,12 @@ impl Stored for Group {
             .iter()
             .map(|running| size_of::<Running>() + running.heap_bytes())
             .sum()
+    }
+
+    /// Asks the processor for the aggregates, up to their end.
+    #[inline]
+    fn prefetch(&self) {
+        (0..=self.running.len()).for_each(|at| prefetch_index(&self.running, at));
     }
 
     fn encode(&self, out: &mut Writer) {

@@ -86,12 +86,8 @@ impl TableCapture {
     /// Visits what has changed in a key group since the last complete checkpoint, tombstones included.
     pub(super) fn visit_changes(&mut self, group: u32, visit: VisitRecord<'_>) -> Result<(), StateError> {
         let layers = self.layers(group).clone();
-        let mut spilled = Vec::new();
-        if let Some(disk) = &mut self.store.disk {
-            for number in layers.spilled.iter().filter_map(|spilled| spilled.number) {
-                spilled.push(disk.spilled(number)?);
-            }
-        }
+        let copies = layers.spilled.iter().filter_map(|spilled| spilled.copy.as_ref());
+        let spilled: Vec<_> = copies.map(|copy| copy.read()).collect::<Result<_, _>>()?;
         let inputs = spilled
             .iter()
             .map(Vec::as_slice)

@@ -2,7 +2,10 @@
 //! owner; checkpoints are in snapshot storage, in a form that does not depend on the backend.
 
 use super::StateError;
+use holdfast_common::config::options;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::sync::Arc;
 
 /// Takes a key and its value; the answer is whether to go on.
@@ -42,6 +45,63 @@ pub trait Disk: Send {
 
     /// Keeps the content as it is now, whatever is written afterwards.
     fn freeze(&mut self) -> Result<Frozen, StateError>;
+
+    /// An empty file beside the values.
+    fn spill_file(&self) -> Result<Arc<dyn SpillFile>, StateError>;
+}
+
+/// Bytes that are written once and read once. The file ends with its last owner.
+pub trait SpillFile: Debug + Send + Sync {
+    /// The answer is the offset of the bytes.
+    fn append(&self, bytes: &[u8]) -> Result<u64, StateError>;
+
+    /// Reads bytes that were appended.
+    fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>, StateError>;
+}
+
+/// Some bytes in a [`SpillFile`].
+#[derive(Debug, Clone)]
+pub struct SpilledCopy {
+    file: Arc<dyn SpillFile>,
+    offset: u64,
+    len: usize,
+    crc32c: u32,
+}
+
+impl SpilledCopy {
+    /// Appends the bytes to the file.
+    pub fn write(file: &Arc<dyn SpillFile>, bytes: &[u8]) -> Result<Self, StateError> {
+        Ok(Self {
+            file: file.clone(),
+            offset: file.append(bytes)?,
+            len: bytes.len(),
+            crc32c: crc32c::crc32c(bytes),
+        })
+    }
+
+    /// The bytes as they were written, or an error.
+    pub fn read(&self) -> Result<Vec<u8>, StateError> {
+        let bytes = self.file.read(self.offset, self.len)?;
+        if crc32c::crc32c(&bytes) != self.crc32c {
+            return Err(StateError(format!(
+                "checksum mismatch in spilled state; check the disk of '{}'",
+                options::ROCKSDB_DIR.info.key
+            )));
+        }
+        Ok(bytes)
+    }
+}
+
+impl SpillFile for Mutex<Vec<u8>> {
+    fn append(&self, bytes: &[u8]) -> Result<u64, StateError> {
+        let mut all = self.lock();
+        all.extend_from_slice(bytes);
+        Ok((all.len() - bytes.len()) as u64)
+    }
+
+    fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>, StateError> {
+        Ok(self.lock()[offset as usize..][..len].to_vec())
+    }
 }
 
 /// Disks for tests, in memory. Their owners may keep this many bytes, so that few rows make them write and load.
@@ -108,5 +168,9 @@ impl Disk for PretendedDisk {
                 Ok(end.is_none_or(|end| key < end) && visit(key, value)?)
             })
         }))
+    }
+
+    fn spill_file(&self) -> Result<Arc<dyn SpillFile>, StateError> {
+        Ok(Arc::new(Mutex::new(Vec::new())))
     }
 }

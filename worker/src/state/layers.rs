@@ -8,20 +8,25 @@
 //! Segments are merged only within one of these parts. A rollback drops the last two, and a checkpoint writes them.
 
 use super::StateError;
+use super::disk::SpilledCopy;
 use super::segment::Segment;
 use holdfast_common::inject::{self, bugs};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A segment is merged with the newer ones once they have a quarter of its size. Replaced values so take a third more memory
-/// at most, and a lookup asks a few segments.
-const SIZE_RATIO: usize = 4;
+/// All segments of a part are merged once so many bytes of them have one obsolete byte.
+const BYTES_PER_OBSOLETE: usize = 5;
+/// A segment is merged with the newer ones once they have so many times its size. State that only grows is so copied once
+/// each time that it triples.
+const GROWTH: usize = 2;
+/// Segments of a part, which a lookup may have to ask, beyond which the small ones are merged in any case.
+const PART_SEGMENTS_MAX: usize = 6;
 
 /// Changes that went to the state backend's disk before a checkpoint covered them.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Spilled {
-    /// Of the copy that the disk keeps for the checkpoint. Without one, the checkpoint rewrites the key group.
-    pub number: Option<u64>,
+    /// Their copy for the checkpoint. Without one, the checkpoint rewrites the key group.
+    pub copy: Option<SpilledCopy>,
     pub bytes: usize,
     pub is_sealed: bool,
 }
@@ -74,7 +79,7 @@ impl Layers {
 
     /// Whether some of its changes are on the disk without a copy.
     pub fn must_be_rewritten(&self) -> bool {
-        self.spilled.iter().any(|spilled| spilled.number.is_none())
+        self.spilled.iter().any(|spilled| spilled.copy.is_none())
     }
 
     /// The memory that the segments take.
@@ -102,10 +107,10 @@ impl Layers {
             .for_each(|spilled| spilled.is_sealed = true);
     }
 
-    /// The last barrier's checkpoint is complete. The answer is the spilled changes that are no longer needed.
-    pub fn confirm(&mut self) -> impl Iterator<Item = Spilled> {
+    /// The last barrier's checkpoint is complete.
+    pub fn confirm(&mut self) {
         self.confirmed = self.sealed;
-        self.spilled.extract_if(.., |spilled| spilled.is_sealed)
+        self.spilled.retain(|spilled| !spilled.is_sealed);
     }
 
     /// Goes back to the last complete checkpoint. Nothing may be spilled.
@@ -127,17 +132,19 @@ impl Layers {
 
     /// The segments of one part that are due to be merged, or to lose their expired values.
     fn due_in(&self, part: Range<usize>, expired_ms: i64) -> Option<Range<usize>> {
-        let (mut newer_bytes, mut newer_records, mut first) = (0, 0, None);
+        let (mut newer_bytes, mut obsolete_bytes, mut first) = (0, 0, None);
         for at in part.clone().rev() {
             let segment = &self.segments[at];
-            // Tombstones are small beside the values that they replace, and a hot key's value is large beside its neighbours.
-            let is_small = segment.data().len() <= newer_bytes * SIZE_RATIO
-                || segment.records() <= newer_records * SIZE_RATIO;
-            if is_small || segment.is_half_expired(expired_ms) {
+            let bytes = segment.data().len();
+            let is_outgrown = bytes * GROWTH <= newer_bytes;
+            let is_surplus =
+                part.len() > PART_SEGMENTS_MAX && (at + 2 == part.end || bytes <= newer_bytes * GROWTH);
+            let frees_much = at == part.start && obsolete_bytes * BYTES_PER_OBSOLETE > bytes + newer_bytes;
+            if is_outgrown || is_surplus || frees_much || segment.is_half_expired(expired_ms) {
                 first = Some(at);
             }
-            newer_bytes += segment.data().len();
-            newer_records += segment.records();
+            newer_bytes += bytes;
+            obsolete_bytes += segment.obsolete_bytes();
         }
         first.map(|first| first..part.end)
     }

@@ -1,10 +1,10 @@
 //! Where a table's segments go when the state backend has a disk and memory runs short.
 //!
 //! A record's key on the disk is its position, big-endian, then its key. A tombstone is stored as an empty value while older
-//! records are still in snapshot storage. Spilled changes ([`Spilled`]) are stored under keys beyond all key groups.
+//! records are still in snapshot storage. Spilled changes ([`Spilled`]) are copied to a file for each checkpoint.
 
 use super::StateError;
-use super::disk::{Disk, Found, Frozen};
+use super::disk::{Disk, Found, Frozen, SpillFile, SpilledCopy};
 use super::layers::{Layers, Spilled};
 use super::record::{Record, Records, changed_ms, first_position, position};
 use super::segment::{Segment, merged};
@@ -13,13 +13,8 @@ use holdfast_common::limits::BATCH_ROWS;
 use std::ops::Range;
 use std::sync::Arc;
 
-const SPILLED_PREFIX: [u8; 2] = [0xff; 2];
 /// Bytes of a live record that count as one more in the search for expired ones. Else every batch would read a hot key's.
 const SWEPT_BYTES: usize = 4096;
-
-fn spilled_key(number: u64) -> Vec<u8> {
-    [&SPILLED_PREFIX[..], &number.to_be_bytes()].concat()
-}
 
 /// The disk's keys of some records, in one buffer.
 #[derive(Default)]
@@ -53,7 +48,8 @@ impl Keys {
 pub struct Overflow {
     disk: Box<dyn Disk>,
     groups: u32,
-    spilled: u64,
+    /// Takes the copies of changes until the next barrier.
+    spill_file: Option<Arc<dyn SpillFile>>,
     /// Where the search for expired values goes on.
     sweep_key: Vec<u8>,
     /// By how many values large records have put that search ahead of its pace.
@@ -65,7 +61,7 @@ impl Overflow {
         Self {
             disk,
             groups,
-            spilled: 0,
+            spill_file: None,
             sweep_key: Vec::new(),
             sweep_ahead: 0,
         }
@@ -114,12 +110,12 @@ impl Overflow {
         let has_no_copy = layers
             .spilled
             .last()
-            .is_some_and(|last| last.number.is_none() && !last.is_sealed);
+            .is_some_and(|last| last.copy.is_none() && !last.is_sealed);
         if has_no_copy || layers.changes().is_empty() {
             // The next checkpoint needs no more than it has.
         } else if layers.changed_bytes() > copied_bytes_max {
             layers.spilled.push(Spilled {
-                number: None,
+                copy: None,
                 bytes: layers.changes().iter().map(|segment| segment.data().len()).sum(),
                 is_sealed: false,
             });
@@ -149,26 +145,23 @@ impl Overflow {
         if segments.is_empty() {
             return Ok(None);
         }
-        let mut data = Vec::new();
-        merged(segments).for_each(|record| record.append_to(&mut data));
-        self.spilled += 1;
-        self.disk.write(&[(&spilled_key(self.spilled), Some(&data))])?;
+        let merged;
+        let data = match segments {
+            [only] => only.data(),
+            _ => {
+                merged = Segment::merge(segments, |_| true)?;
+                merged.data()
+            }
+        };
+        let file = match &self.spill_file {
+            Some(file) => file,
+            None => self.spill_file.insert(self.disk.spill_file()?),
+        };
         Ok(Some(Spilled {
-            number: Some(self.spilled),
+            copy: Some(SpilledCopy::write(file, data)?),
             bytes: data.len(),
             is_sealed,
         }))
-    }
-
-    /// Deletes spilled changes that a complete checkpoint has.
-    pub fn forget(&mut self, spilled: &[Spilled]) -> Result<(), StateError> {
-        let mut keys: Vec<Vec<u8>> = spilled
-            .iter()
-            .filter_map(|spilled| spilled.number.map(spilled_key))
-            .collect();
-        keys.sort_unstable();
-        self.disk
-            .write(&keys.iter().map(|key| (&key[..], None)).collect::<Vec<_>>())
     }
 
     /// Adds restored records beneath those that the disk has of their key group.
@@ -198,9 +191,6 @@ impl Overflow {
         }
         self.disk
             .scan(&std::mem::take(&mut self.sweep_key), &mut |key, value| {
-                if key.starts_with(&SPILLED_PREFIX) {
-                    return Ok(false);
-                }
                 let mut cost = 1 + value.len() / SWEPT_BYTES;
                 if changed_ms(value).is_some_and(|changed_ms| changed_ms <= expired_ms) {
                     expired.push(key.to_vec());
@@ -222,6 +212,7 @@ impl Overflow {
 
     /// Keeps the content as it is now.
     pub fn freeze(&mut self) -> Result<FrozenOverflow, StateError> {
+        self.spill_file = None;
         self.disk.freeze().map(FrozenOverflow)
     }
 }
@@ -244,18 +235,5 @@ impl FrozenOverflow {
             Ok(true)
         })?;
         Ok(data)
-    }
-
-    /// The records of spilled changes in their order, encoded.
-    pub fn spilled(&mut self, number: u64) -> Result<Vec<u8>, StateError> {
-        let (first, end) = (spilled_key(number), spilled_key(number + 1));
-        let mut data = None;
-        (self.0)(&first, Some(&end), &mut |_, value| {
-            data = Some(value.to_vec());
-            Ok(false)
-        })?;
-        data.ok_or_else(|| {
-            StateError("the state backend has lost changes that a checkpoint needs".to_owned())
-        })
     }
 }

@@ -79,6 +79,13 @@ pub fn changed_ms(value: &[u8]) -> Option<i64> {
     value.first_chunk().map(|bytes| i64::from_le_bytes(*bytes))
 }
 
+/// Bytes of a record.
+#[inline]
+pub fn encoded_len(key: &[u8], value: &[u8]) -> usize {
+    let with_length = |bytes: &[u8]| (bytes.len() | 1).ilog2() as usize / 7 + 1 + bytes.len();
+    with_length(key) + with_length(value)
+}
+
 /// Appends a length and the bytes.
 #[inline]
 pub fn append_bytes(out: &mut Vec<u8>, bytes: &[u8]) {

@@ -11,7 +11,7 @@
 
 use super::StateError;
 use super::bytes::{Reader, Writer};
-use super::disk::{Disk, Disks, Found, Frozen, Visit};
+use super::disk::{Disk, Disks, Found, Frozen, SpillFile, Visit};
 use super::scratch::{self, Scratch};
 use ::rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompactionStyle, DBCompressionType, DBRawIterator,
@@ -20,8 +20,10 @@ use ::rocksdb::{
 use holdfast_common::config::{Configuration, options};
 use parking_lot::Mutex;
 use std::fmt::Display;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, channel, sync_channel};
 use std::sync::{Arc, Weak};
 
@@ -33,6 +35,8 @@ const BUFFER_BYTES: (usize, usize) = (64 << 10, 64 << 20);
 const KEYS_AT_ONCE: usize = 128;
 /// Bytes of frozen content that are read ahead at a time.
 const STRETCH_BYTES: usize = 1 << 20;
+/// Bytes of each file that a scan reads with one system call.
+const READAHEAD_BYTES: usize = 64 << 10;
 
 /// What a process has configured.
 #[derive(Clone, PartialEq)]
@@ -139,7 +143,7 @@ impl RocksDisks {
             .find(|shared| shared.budget == budget);
         Ok(Self(known.unwrap_or_else(|| {
             let shared = Arc::new(Shared {
-                cache: Cache::new_lru_cache(budget.cache_bytes),
+                cache: Cache::new_hyper_clock_cache(budget.cache_bytes, 0),
                 budget,
                 open: AtomicUsize::new(0),
             });
@@ -165,7 +169,7 @@ impl Disks for RocksDisks {
         Ok(Box::new(RocksDisk {
             database: Arc::new(Database {
                 db,
-                _directory: directory,
+                directory,
                 shared,
             }),
             writing,
@@ -177,7 +181,7 @@ impl Disks for RocksDisks {
 /// Lives until its disk and all that was frozen of it are gone. The database closes before its directory is removed.
 struct Database {
     db: DB,
-    _directory: Scratch,
+    directory: Scratch,
     shared: Arc<Shared>,
 }
 
@@ -205,6 +209,7 @@ impl Database {
         let read = |KeyRange { first, end }| {
             let mut reading = ReadOptions::default();
             reading.fill_cache(false);
+            reading.set_readahead_size(READAHEAD_BYTES);
             if let Some(end) = end {
                 reading.set_iterate_upper_bound(end);
             }
@@ -354,6 +359,51 @@ impl Disk for RocksDisk {
             }
             Ok(())
         }))
+    }
+
+    fn spill_file(&self) -> Result<Arc<dyn SpillFile>, StateError> {
+        let Database {
+            directory, shared, ..
+        } = &*self.database;
+        let path = directory.path().join("spilled");
+        let file = File::options()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .open(&path);
+        let file = file.and_then(|file| std::fs::remove_file(&path).map(|()| file));
+        Ok(Arc::new(UnlinkedFile {
+            file: file.map_err(|e| shared.failed(e))?,
+            len: AtomicU64::new(0),
+            shared: shared.clone(),
+        }))
+    }
+}
+
+/// In the database these bytes would pass through a write buffer and compactions. Here they seldom leave the page cache.
+struct UnlinkedFile {
+    file: File,
+    len: AtomicU64,
+    shared: Arc<Shared>,
+}
+
+impl std::fmt::Debug for UnlinkedFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.file.fmt(f)
+    }
+}
+
+impl SpillFile for UnlinkedFile {
+    fn append(&self, bytes: &[u8]) -> Result<u64, StateError> {
+        let offset = self.len.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        let written = self.file.write_all_at(bytes, offset);
+        written.map(|()| offset).map_err(|e| self.shared.failed(e))
+    }
+
+    fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>, StateError> {
+        let mut bytes = vec![0; len];
+        let read = self.file.read_exact_at(&mut bytes, offset);
+        read.map(|()| bytes).map_err(|e| self.shared.failed(e))
     }
 }
 

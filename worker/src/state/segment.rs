@@ -23,6 +23,8 @@ pub struct Segment {
     /// With one more at the end.
     buckets: Vec<Bucket>,
     records: usize,
+    /// What a merge with all older segments would free: the records that it replaces there, and its tombstones.
+    obsolete_bytes: usize,
     /// Halfway between the oldest and the newest change, if it has values.
     middle_ms: Option<i64>,
 }
@@ -77,6 +79,7 @@ impl Segment {
             data,
             buckets,
             records: written,
+            obsolete_bytes: 0,
             middle_ms: (oldest_ms <= newest_ms).then(|| oldest_ms.midpoint(newest_ms)),
         })
     }
@@ -88,17 +91,28 @@ impl Segment {
     pub fn merge(segments: &[Arc<Self>], keep: impl FnMut(&Record<'_>) -> bool) -> Result<Self, StateError> {
         let records = segments.iter().map(|segment| segment.records).sum();
         let bytes = segments.iter().map(|segment| segment.data.len()).sum();
-        Self::build(merged(segments).filter(keep), records, bytes)
+        let obsolete_bytes: usize = segments.iter().map(|segment| segment.obsolete_bytes).sum();
+        let merged = Self::build(merged(segments).filter(keep), records, bytes)?;
+        let freed_bytes = bytes - merged.data.len();
+        Ok(merged.with_obsolete_bytes(obsolete_bytes.saturating_sub(freed_bytes)))
+    }
+
+    /// Says what a merge with all older segments would free.
+    pub fn with_obsolete_bytes(self, obsolete_bytes: usize) -> Self {
+        Self {
+            obsolete_bytes,
+            ..self
+        }
+    }
+
+    /// What a merge with all older segments would free.
+    pub fn obsolete_bytes(&self) -> usize {
+        self.obsolete_bytes
     }
 
     /// Its records.
     pub fn data(&self) -> &[u8] {
         &self.data
-    }
-
-    /// How many records it has.
-    pub fn records(&self) -> usize {
-        self.records
     }
 
     /// The memory that it takes.

@@ -418,22 +418,16 @@ impl Store {
     }
 
     /// A checkpoint is complete. One before the last barrier changes nothing: its changes are written once more.
-    pub fn confirm(&mut self, checkpoint: CheckpointId) -> Result<(), StateError> {
+    pub fn confirm(&mut self, checkpoint: CheckpointId) {
         let Some(mark) = self.sealed.take_if(|mark| mark.checkpoint == checkpoint) else {
-            return Ok(());
+            return;
         };
         self.confirmed = Some(mark);
         self.listings.lock().confirm(checkpoint);
         self.timers.confirm();
-        let spilled: Vec<_> = self.layers.iter_mut().flat_map(Layers::confirm).collect();
+        self.layers.iter_mut().for_each(Layers::confirm);
         self.unmerged
             .extend((0..self.layers.len()).filter(|index| !self.layers[*index].all().is_empty()));
-        self.guarded(
-            |store| match store.disk.as_mut().filter(|_| !spilled.is_empty()) {
-                Some(disk) => disk.forget(&spilled),
-                None => Ok(()),
-            },
-        )
     }
 
     /// The store shows this restored checkpoint, of which `loader` has the runs if there are any.
@@ -450,8 +444,8 @@ impl Store {
     /// Goes back to a complete checkpoint, if it is the last or the one of the last barrier, and no later change has gone to
     /// the disk.
     pub fn rolled_back(mut self, checkpoint: CheckpointId) -> Result<Self, Box<Self>> {
-        let is_possible = self.confirm(checkpoint).is_ok()
-            && !self.is_broken
+        self.confirm(checkpoint);
+        let is_possible = !self.is_broken
             && self.confirmed.is_some_and(|mark| mark.checkpoint == checkpoint)
             && self.layers.iter().all(|layers| layers.spilled.is_empty());
         if !is_possible {

@@ -50,6 +50,9 @@ pub trait Stored: Default + Clone + Send + Sync + 'static {
         None
     }
 
+    /// Asks the processor for the memory that it points to.
+    fn prefetch(&self) {}
+
     /// Appends it, in the form that checkpoints keep for ever.
     fn encode(&self, out: &mut Writer);
 
@@ -138,7 +141,7 @@ impl<V: Stored> Table<V> {
 
     /// Between batches: does a little of the work that can wait.
     pub fn tidy(&mut self) -> Result<(), StateError> {
-        self.store.confirm(self.home.checkpoints.completed())?;
+        self.store.confirm(self.home.checkpoints.completed());
         self.store.maintain()?;
         if self.expires() && self.clock_ms - self.swept_ms >= SWEEP_EVERY.as_millis() as i64 {
             self.swept_ms = self.clock_ms;
@@ -353,7 +356,7 @@ impl<V: Stored> Table<V> {
         // Their copies are about to be resident, and must not count twice.
         self.home.memory.set_large_value_bytes(0);
         let checkpoints = &self.home.checkpoints;
-        self.store.confirm(checkpoints.completed())?;
+        self.store.confirm(checkpoints.completed());
         self.store.listings.lock().aborted(checkpoints.aborted());
         self.working.close(&mut self.store, false);
         self.working.flush(&mut self.store, self.home.groups)?;

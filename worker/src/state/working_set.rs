@@ -14,6 +14,8 @@ use std::slice::from_ref;
 
 /// No timer.
 pub(super) const NEVER: i64 = i64::MAX;
+/// A flush asks for a value so many records before its turn, and for its entry twice as early.
+const ENCODED_AHEAD: usize = 8;
 
 /// The order of the fields is for [`Entry::prefetch`].
 #[derive(Default)]
@@ -27,12 +29,12 @@ pub(super) struct Entry<V> {
     pub timer_ms: i64,
     /// What it adds to the working set's bytes.
     bytes: u32,
+    /// Of its record in the store; 0 if the store has no value.
+    stored_bytes: u32,
     /// It waits for the end of the batch.
     pub is_open: bool,
     /// The store has another value.
     pub is_dirty: bool,
-    /// The store has a value.
-    is_stored: bool,
     /// How often it was found here lately.
     pub hits: u8,
 }
@@ -56,8 +58,40 @@ impl<V: Stored> Entry<V> {
     fn decode(&mut self, value: &[u8]) -> Result<(), StateError> {
         let mut from = Reader::new(value);
         (self.changed_ms, self.value) = (from.i64()?, V::decode(&mut from)?);
-        (self.is_stored, self.timer_ms) = (true, self.due_ms());
+        self.stored_bytes = record_bytes(&self.key, value);
+        self.timer_ms = self.due_ms();
         from.finish()
+    }
+}
+
+fn record_bytes(key: &[u8], value: &[u8]) -> u32 {
+    u32::try_from(record::encoded_len(key, value)).unwrap_or(u32::MAX)
+}
+
+/// The changed values of one key group on their way into a segment. The buffers serve all key groups of a flush, so that they
+/// stay in the processor's cache.
+#[derive(Default)]
+struct Encoded {
+    /// Each key, followed by its value.
+    bytes: Writer,
+    /// For each record its hash, and where its key and its value end.
+    ends: Vec<(u64, usize, usize)>,
+    segment_bytes: usize,
+    obsolete_bytes: usize,
+}
+
+impl Encoded {
+    fn take_segment(&mut self) -> Result<Segment, StateError> {
+        let (bytes, mut start) = (&self.bytes.out, 0);
+        let records = self.ends.iter().map(|&(hash, key_end, end)| Record {
+            hash,
+            key: &bytes[std::mem::replace(&mut start, end)..key_end],
+            value: &bytes[key_end..end],
+        });
+        let segment = Segment::build(records, self.ends.len(), std::mem::take(&mut self.segment_bytes))?;
+        self.bytes.out.clear();
+        self.ends.clear();
+        Ok(segment.with_obsolete_bytes(std::mem::take(&mut self.obsolete_bytes)))
     }
 }
 
@@ -96,8 +130,6 @@ pub(super) struct WorkingSet<V> {
     dirty: Vec<u64>,
     pub bytes: usize,
     pub hot: HotValues,
-    /// The size of the last value that was written. It stands in for that of a deleted one.
-    value_bytes: usize,
 }
 
 impl<V> Default for WorkingSet<V> {
@@ -110,7 +142,6 @@ impl<V> Default for WorkingSet<V> {
             dirty: Vec::new(),
             bytes: 0,
             hot: HotValues::default(),
-            value_bytes: 0,
         }
     }
 }
@@ -207,7 +238,7 @@ impl<V: Stored> WorkingSet<V> {
             let entry = self.entries.get_mut(slot);
             entry.is_open = false;
             // One that the store still has stays, to be deleted there.
-            if entry.value.is_empty() && !entry.is_stored {
+            if entry.value.is_empty() && entry.stored_bytes == 0 {
                 self.remove(slot);
                 continue;
             }
@@ -223,58 +254,73 @@ impl<V: Stored> WorkingSet<V> {
         self.open = open;
     }
 
-    /// Writes the changed values to the store, between batches. Values are encoded in the order of their slots, which is
-    /// that of their memory, and then copied in the order of their keys.
+    /// Writes the changed values to the store, between batches.
     pub fn flush(&mut self, store: &mut Store, groups: u32) -> Result<(), StateError> {
-        let (mut records, mut value) = (Vec::new(), Writer::default());
-        let mut order: Vec<(u64, usize)> = Vec::new();
-        for word in 0..self.dirty.len() {
-            let mut bits = std::mem::take(&mut self.dirty[word]);
+        let order = self.take_dirty(groups);
+        let mut encoded = Encoded::default();
+        for same in order.chunk_by(|a, b| group_at(a.0) == group_at(b.0)) {
+            for (nth, (_, slot)) in same.iter().enumerate() {
+                if let Some((_, later)) = same.get(nth + 2 * ENCODED_AHEAD) {
+                    self.entries.get(*later).prefetch();
+                }
+                if let Some((_, later)) = same.get(nth + ENCODED_AHEAD) {
+                    self.entries.get(*later).value.prefetch();
+                }
+                store.freed_bytes += self.encode(*slot, &mut encoded);
+            }
+            store.push(group_at(same[0].0), encoded.take_segment()?)?;
+        }
+        Ok(())
+    }
+
+    /// The position and slot of each changed value, in the order of records.
+    fn take_dirty(&mut self, groups: u32) -> Vec<(u64, Slot)> {
+        let count: u32 = self.dirty.iter().map(|word| word.count_ones()).sum();
+        let mut order = Vec::with_capacity(count as usize);
+        for (first, word) in (0..).step_by(64).zip(&mut self.dirty) {
+            let mut bits = std::mem::take(word);
             while bits != 0 {
-                let slot = (word * 64) as Slot + bits.trailing_zeros();
+                let slot: Slot = first + bits.trailing_zeros();
                 bits &= bits - 1;
                 let entry = self.entries.get_mut(slot);
-                if !std::mem::take(&mut entry.is_dirty) {
-                    continue;
-                }
-                value.out.clear();
-                entry.is_stored = !entry.value.is_empty();
-                if entry.is_stored {
-                    value.i64(entry.changed_ms);
-                    entry.value.encode(&mut value);
-                }
-                order.push((position(entry.hash, groups), records.len()));
-                record::append_bytes(&mut records, &entry.key);
-                record::append_bytes(&mut records, &value.out);
-                if entry.is_stored {
-                    self.value_bytes = value.out.len();
-                    self.measure(slot);
-                } else {
-                    store.freed_bytes += self.value_bytes as u64;
-                    self.remove(slot);
+                if std::mem::take(&mut entry.is_dirty) {
+                    order.push((position(entry.hash, groups), slot));
                 }
             }
         }
-        let record_at = |offset: usize| record::Records(&records[offset..]).next();
-        let key_at = |offset: usize| record_at(offset).map(|record| record.key);
-        order.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| key_at(a.1).cmp(&key_at(b.1))));
-        for same in order.chunk_by(|a, b| group_at(a.0) == group_at(b.0)) {
-            let prefetched = |(nth, (_, offset)): (usize, &(u64, usize))| -> Option<Record<'_>> {
-                if let Some((_, ahead)) = same.get(nth + 8) {
-                    prefetch_index(&records, *ahead);
-                    prefetch_index(&records, ahead + 64);
-                }
-                record_at(*offset)
-            };
-            let about_bytes = records.len().div_ceil(order.len()) * same.len();
-            let segment = Segment::build(
-                same.iter().enumerate().filter_map(prefetched),
-                same.len(),
-                about_bytes,
-            )?;
-            store.push(group_at(same[0].0), segment)?;
+        order.sort_unstable_by_key(|(position, _)| *position);
+        for same in order
+            .chunk_by_mut(|a, b| a.0 == b.0)
+            .filter(|same| same.len() > 1)
+        {
+            same.sort_unstable_by_key(|(_, slot)| &self.entries.get(*slot).key);
         }
-        Ok(())
+        order
+    }
+
+    /// Encodes a changed value, or the tombstone of an empty one. The answer is the bytes by which the state has shrunk.
+    #[inline]
+    fn encode(&mut self, slot: Slot, to: &mut Encoded) -> u64 {
+        let entry = self.entries.get_mut(slot);
+        to.bytes.out.extend_from_slice(&entry.key);
+        let key_end = to.bytes.out.len();
+        let is_deleted = entry.value.is_empty();
+        if !is_deleted {
+            to.bytes.i64(entry.changed_ms);
+            entry.value.encode(&mut to.bytes);
+        }
+        to.ends.push((entry.hash, key_end, to.bytes.out.len()));
+        let bytes = record_bytes(&entry.key, &to.bytes.out[key_end..]);
+        let replaced_bytes = std::mem::replace(&mut entry.stored_bytes, bytes);
+        to.segment_bytes += bytes as usize;
+        to.obsolete_bytes += replaced_bytes as usize;
+        if is_deleted {
+            to.obsolete_bytes += bytes as usize;
+            self.remove(slot);
+        } else {
+            self.measure(slot);
+        }
+        replaced_bytes.saturating_sub(bytes).into()
     }
 
     /// Writes the changed values to the store, and keeps only the hot ones and, up to `bytes_max`, those that were found again
@@ -295,7 +341,6 @@ impl<V: Stored> WorkingSet<V> {
         };
         let hits_min = (1..256).rev().take_while(fits).last().unwrap_or(256);
         let before = std::mem::take(self);
-        self.value_bytes = before.value_bytes;
         self.index.reserve(before.index.len() / 2, |_| 0);
         for entry in before
             .entries

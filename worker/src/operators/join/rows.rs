@@ -414,6 +414,14 @@ impl Stored for KeyRows {
         self.due_ms
     }
 
+    fn prefetch(&self) {
+        for side in &self.sides {
+            for offset in (0..side.bytes.len().min(256)).step_by(64) {
+                prefetch_index(&side.bytes, offset);
+            }
+        }
+    }
+
     fn encode(&self, out: &mut Writer) {
         out.time(self.due_ms);
         self.sides.iter().for_each(|side| side.encode(out));

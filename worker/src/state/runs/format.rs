@@ -68,6 +68,11 @@ impl RunBuilder {
         self.body.len()
     }
 
+    /// Makes room for so many bytes of records and their index: a buffer that grows touches twice the memory.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.body.reserve(bytes + bytes / 8);
+    }
+
     /// Whether a block or the run may end before a record at this position.
     pub fn may_end_before(&self, position: u64) -> bool {
         position != self.last_position

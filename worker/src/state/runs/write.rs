@@ -58,6 +58,8 @@ struct Cutter<'a> {
     run: Run,
     groups: u32,
     run_bytes: usize,
+    /// About how large a run becomes.
+    expected_bytes: usize,
     due_of: Option<DueOf>,
     builder: RunBuilder,
     /// The first and last key group of the run that is being built.
@@ -68,7 +70,15 @@ struct Cutter<'a> {
 
 impl<'a> Cutter<'a> {
     fn new(capture: &TableCapture, sink: &'a mut dyn RunSink, generation: u64, is_base: bool) -> Self {
+        let changed_bytes = capture.store.changed_bytes;
+        let state_bytes = capture.listings.confirmed.base_bytes() + changed_bytes;
+        let all_bytes = if is_base { state_bytes } else { changed_bytes };
+        let all_bytes = usize::try_from(all_bytes).unwrap_or(usize::MAX);
+        let group_bytes = all_bytes / capture.key_groups().len().max(1);
         Self {
+            expected_bytes: (run_bytes(capture) + group_bytes)
+                .min(2 * RUN_BYTES.1)
+                .min(all_bytes),
             sink,
             run: Run {
                 generation,
@@ -110,6 +120,9 @@ impl<'a> Cutter<'a> {
             Some(due_of) if !record.is_tombstone() => due_of(record.value)?,
             _ => None,
         };
+        if self.builder.bytes() == 0 {
+            self.builder.reserve(self.expected_bytes);
+        }
         self.builder.push(position, record, due_ms);
         Ok(())
     }
