@@ -21,6 +21,7 @@
 //! | 3 | large state is stored as bases and deltas, which attempts share ([`INCREMENTAL_RUNS`]) |
 //! | 3 | receivers grant channels a number of rows ([`DEBLOATING`]) |
 //! | 3 | the log says that a job waits for memory, and when its workers died ([`MEMORY_FAILURES`]) |
+//! | 3 | workers keep copies of checkpoints for local recovery and as standbys ([`LOCAL_COPIES`]) |
 
 /// The level of this build. Raised by one whenever a release writes what its predecessor does not understand.
 pub const FEATURE_LEVEL: u32 = 3;
@@ -48,6 +49,9 @@ pub const KEYED_OBJECTS: u32 = 2;
 pub const KAFKA_TOPIC_IDS: u32 = 3;
 /// From this level on a table's large state is stored as sorted runs, and a checkpoint writes only what has changed.
 pub const INCREMENTAL_RUNS: u32 = 3;
+
+/// From this level on the leader tells workers to follow checkpoints with copies on their disks.
+pub const LOCAL_COPIES: u32 = 3;
 
 /// From this level on the log knows permanent errors, and a job stands still at one that repeats.
 pub const STANDSTILL: u32 = 3;

@@ -116,6 +116,25 @@ pub fn parse_checkpoint_path(
     Some((CheckpointId(checkpoint), AttemptId(attempt)))
 }
 
+/// The name of the file that holds a copy of a checkpoint's object on a worker's disk: `<job>_<checkpoint>_a<attempt>_<name>`.
+#[must_use]
+pub fn local_copy(path: &str) -> Option<String> {
+    match path.split('/').collect::<Vec<_>>()[..] {
+        [_, "jobs", job, "chk", checkpoint, attempt, name] => {
+            Some(format!("{job}_{checkpoint}_{attempt}_{name}"))
+        }
+        _ => None,
+    }
+}
+
+/// The job and the checkpoint that wrote the object of a [`local_copy`].
+#[must_use]
+pub fn parse_local_copy(name: &str) -> Option<(JobId, CheckpointId)> {
+    let mut parts = name.split('_');
+    let job = parts.next()?.parse().ok()?;
+    Some((job, CheckpointId(parts.next()?.parse().ok()?)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -130,5 +149,8 @@ mod tests {
         );
         assert_eq!(parse_checkpoint_path(cluster, JobId(8), &path), None);
         assert_eq!(mark_beside(&path), Some(mark(cluster)));
+        let copy = local_copy(&path).and_then(|name| parse_local_copy(&name));
+        assert_eq!(copy, Some((job, CheckpointId(12))));
+        assert_eq!(local_copy(&mark(cluster)), None);
     }
 }

@@ -9,7 +9,9 @@ use crate::notes;
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::limits::LAST_REPORTS_BYTES_MAX;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, LeaderEpoch, VertexId};
-use holdfast_proto::control::{LastReport, LastReports, MemoryReport, OperatorReport, TaskReport};
+use holdfast_proto::control::{
+    LastReport, LastReports, LocalState, MemoryReport, OperatorReport, TaskReport,
+};
 use holdfast_proto::snapshot::Note;
 use prost::Message;
 use prost::bytes::Bytes;
@@ -63,6 +65,17 @@ pub struct LiveJob {
     pub tasks: LiveTasks,
     /// The checkpoint in flight.
     pub pending: Option<PendingCheckpoint>,
+    /// For each slot its standby, if it has one; empty if the job asks for none.
+    pub standbys: Vec<Option<LiveStandby>>,
+}
+
+/// The standby of a slot.
+#[derive(Debug, Clone)]
+pub struct LiveStandby {
+    /// The worker.
+    pub worker: String,
+    /// What it has of the job's checkpoints.
+    pub local: LocalState,
 }
 
 /// Subtasks by vertex and index.

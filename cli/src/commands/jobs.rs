@@ -11,6 +11,7 @@ use crate::output::{
 };
 use holdfast_coordinator::api::view::checkpoints::{CheckpointInfo, Checkpoints};
 use holdfast_coordinator::api::view::jobs::{Exceptions, JobDetails, JobIds, JobsOverview};
+use holdfast_coordinator::api::view::standbys::Standby;
 use hyper::Method;
 use std::fmt::Write;
 
@@ -134,6 +135,7 @@ fn details(job: &JobDetails) -> String {
             warning.what, warning.advice
         )));
     }
+    text.extend(job.standbys.iter().map(standby_line));
     text.push_str(&notes::lines(&job.notes, usize::MAX));
     text.push('\n');
     let mut table = Table::new(&[
@@ -188,6 +190,28 @@ fn state_sizes(job: &JobDetails) -> String {
         true => format!("\n{}", table.render(colours())),
         false => String::new(),
     }
+}
+
+fn standby_line(standby: &Standby) -> String {
+    let slot = standby.slot + 1;
+    let Some(worker) = &standby.worker else {
+        return format!("slot {slot} has no standby: no other worker has a free slot\n");
+    };
+    let mut text = match standby.checkpoint.zip(standby.lag_ms) {
+        Some((id, 0)) => format!("standby of slot {slot}: {worker}, at checkpoint {id}, no lag"),
+        Some((id, lag_ms)) => format!(
+            "standby of slot {slot}: {worker}, at checkpoint {id}, lag {}",
+            span(lag_ms)
+        ),
+        None => format!("standby of slot {slot}: {worker}, no checkpoint yet"),
+    };
+    if standby.missing_bytes > 0 {
+        let _ = write!(text, ", {} to copy", bytes(standby.missing_bytes));
+    }
+    if let Some(error) = &standby.error {
+        let _ = write!(text, "; {error}");
+    }
+    for_terminal(&text)
 }
 
 /// `cancel`.

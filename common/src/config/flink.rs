@@ -185,9 +185,14 @@ pub(super) fn translate<'v>(info: &OptionInfo, value: &'v str) -> Option<Cow<'v,
     if is_other || is_shared || is_many {
         return None;
     }
+    let directories = [
+        &options::TM_TMP_DIR,
+        &options::ROCKSDB_DIR,
+        &options::LOCAL_BACKUP_DIR,
+    ];
     Some(if key == options::CHECKPOINT_DIR.info.key {
         storage_url(value)
-    } else if key == options::TM_TMP_DIR.info.key || key == options::ROCKSDB_DIR.info.key {
+    } else if directories.iter().any(|option| option.info.key == key) {
         Cow::Borrowed(first_directory(value))
     } else if info.type_name == <u16 as ConfigValue>::NAME {
         // A range or a list of ports; the first one does.

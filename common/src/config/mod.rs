@@ -15,6 +15,7 @@ pub mod kubernetes;
 pub mod load;
 pub mod options;
 pub mod peers;
+pub mod recovery;
 pub mod sound;
 pub mod yarn;
 

@@ -57,6 +57,8 @@ pub fn rule_for_job(key: &str, value: &str) -> Result<Ruling, ConfigError> {
         options::CHECKPOINT_STORAGE.info.key,
         options::CHECKPOINT_INLINE.info.key,
         options::TM_MANAGED_MEMORY.info.key,
+        options::LOCAL_BACKUP_DIR.info.key,
+        options::LOCAL_BACKUP_SIZE.info.key,
         options::ROCKSDB_DIR.info.key,
         options::ROCKSDB_WRITE_BUFFER_RATIO.info.key,
         options::ROCKSDB_THREADS.info.key,

@@ -54,6 +54,7 @@ bugs! {
     PREPARE_NOT_SYNCED = "prepare-not-synced", "a sink's file is acknowledged before it is written out";
     COMMIT_NOT_IDEMPOTENT = "commit-not-idempotent", "a repeated commit writes the rows again";
     STATE_LOST_ON_RESTORE = "state-lost-on-restore", "one key group's state is not restored";
+    STALE_LOCAL_COPY = "stale-local-copy", "a worker keeps its copies of the first checkpoint that it has followed, and restores that one in place of the log's";
     TIMER_LOST_ON_RESTORE = "timer-lost-on-restore", "open windows are not fired after a restore";
     BARRIER_OVERTAKES = "barrier-overtakes", "a barrier is sent before the rows that wait in the output buffer";
     PENDING_DROPPED = "pending-dropped", "what a sink had prepared for an aborted checkpoint is dropped";

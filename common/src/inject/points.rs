@@ -104,6 +104,9 @@ points! {
     WORKER_REGISTER = "worker.register", Worker, GoesOn, "a worker is about to register";
     WORKER_DEPLOY = "worker.deploy", Worker, GoesOn, "tasks are about to be built";
     WORKER_RESTORE = "worker.restore", Worker, GoesOn, "state is about to be read for a restore";
+    WORKER_FOLLOW = "worker.follow", Worker, GoesOn, "a complete checkpoint is about to be copied to the local disk";
+    WORKER_COPY_WRITE = "worker.local-copy.write", Worker, GoesOn, "a local copy's file is created, not yet written";
+    WORKER_COPY_READ = "worker.local-copy.read", Worker, GoesOn, "a restore is about to read a local copy";
     WORKER_RUNNING = "worker.running", Worker, GoesOn, "tasks begin to run";
     WORKER_TRIGGER = "worker.trigger", Worker, GoesOn, "a checkpoint's trigger has arrived";
     WORKER_BARRIER = "worker.barrier", Worker, GoesOn, "a task has aligned a barrier, not yet captured its state";

@@ -11,7 +11,7 @@ use holdfast_common::{ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_machine::command::{Rejection, Response};
 use holdfast_machine::state::State;
 use holdfast_proto::control::coordinator_message::Body;
-use holdfast_proto::control::{HeartbeatReply, Refused, Released, TaskReport};
+use holdfast_proto::control::{Follow, HeartbeatReply, Refused, Released, TaskReport};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Every so many heartbeats a worker's attempts are compared with the log.
@@ -268,9 +268,11 @@ impl Core {
             FromWorker::Heartbeat {
                 reports,
                 sequence,
+                local_states,
                 memory_used_bytes,
                 memory,
             } => {
+                self.registry.reported_copies(worker, local_states);
                 let mut concerned = self.registry.jobs_of(worker);
                 self.registry.reported(worker, reports, memory_used_bytes);
                 self.registry.reported_memory(worker, memory);
@@ -281,6 +283,7 @@ impl Core {
                 {
                     self.ensure_registered(state, &entry, out);
                     self.cancel_stale(state, &entry, session, out);
+                    self.remove_copies(state, &entry, session, out);
                 }
                 out.push(Effect::Send {
                     session,
@@ -341,6 +344,25 @@ impl Core {
             | FromWorker::CommitFailed { job, .. } => job,
         };
         self.with_job(now, state, job, out, |s, ctx| s.heard(ctx, worker, message));
+    }
+
+    /// Has a worker remove the copies of checkpoints that no job will restore there.
+    fn remove_copies(&self, state: &State, entry: &Entry, session: SessionId, out: &mut Vec<Effect>) {
+        for (id, local) in &entry.local_states {
+            let job = state.jobs.get(id).filter(|job| !job.status.is_terminal());
+            let is_needed = job.is_some_and(|job| {
+                let supervisor = self.jobs.get(id);
+                supervisor.is_none_or(|s| s.needs_copies(job, entry.incarnation, local))
+            });
+            if !is_needed && state.feature_level >= holdfast_common::features::LOCAL_COPIES {
+                let body = Box::new(Body::Follow(Follow {
+                    leader_epoch: self.config.epoch.0,
+                    job_id: local.job_id.clone(),
+                    ..Follow::default()
+                }));
+                out.push(Effect::Send { session, body });
+            }
+        }
     }
 
     /// A worker was still busy with a job that was done: what it wrote meanwhile has to go.

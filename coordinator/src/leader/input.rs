@@ -6,7 +6,7 @@ use holdfast_common::clock::UnixMillis;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_machine::command::{Command, Response};
 use holdfast_proto::control::coordinator_message::Body;
-use holdfast_proto::control::{MemoryReport, TaskReport, TaskStatus};
+use holdfast_proto::control::{LocalState, MemoryReport, TaskReport, TaskStatus};
 use holdfast_proto::snapshot::{KeyedObject, Manifest, ObjectRef, SinkCommittables};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub type SessionId = u64;
 /// One subtask of one vertex.
 pub type TaskKey = (VertexId, u32);
+/// The copies of checkpoints on a worker's disk, by job.
+pub type LocalStates = BTreeMap<JobId, LocalState>;
 
 /// Time and randomness of one step, handed in.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -136,6 +138,8 @@ pub struct Hello {
     pub leaving: bool,
     /// What it runs.
     pub reports: Vec<Report>,
+    /// The copies of checkpoints on its disk.
+    pub local_states: LocalStates,
 }
 
 /// What a worker runs of an attempt.
@@ -164,6 +168,8 @@ pub enum FromWorker {
         reports: Vec<Report>,
         /// To be echoed.
         sequence: u64,
+        /// The copies of checkpoints on its disk.
+        local_states: LocalStates,
         /// Memory that its process takes.
         memory_used_bytes: u64,
         /// Its limit and its room, if it knows them.

@@ -26,6 +26,7 @@ pub mod registry;
 pub mod restart;
 pub mod services;
 pub mod shape;
+pub mod standby;
 pub mod supervisor;
 mod time;
 pub mod tracker;

@@ -5,7 +5,7 @@
 //! A worker that was given up and replaced under its name, and returns after the leader has changed, evicts its replacement:
 //! only the leader that gave it up remembers which incarnation came first.
 
-use super::input::{Hello, Report, SessionId};
+use super::input::{Hello, LocalStates, Report, SessionId};
 use crate::live::Machine;
 use crate::notes;
 use holdfast_common::clock::UnixMillis;
@@ -72,6 +72,8 @@ pub struct Entry {
     pub heard_wall_ms: UnixMillis,
     /// What it said that it runs.
     pub reports: BTreeMap<JobId, Report>,
+    /// The copies of checkpoints on its disk.
+    pub local_states: LocalStates,
 }
 
 /// What follows from an event.
@@ -168,6 +170,7 @@ impl Registry {
             heard_ms: now_ms,
             heard_wall_ms: 0,
             reports: BTreeMap::new(),
+            local_states: LocalStates::new(),
         };
         self.workers.insert(entry.incarnation, entry);
         vec![
@@ -232,6 +235,7 @@ impl Registry {
                 age_ms => wall_ms.saturating_sub(age_ms),
             },
             leaving: hello.leaving,
+            local_states: hello.local_states,
             link: Link::Attached(hello.session),
             heard_ms: now_ms,
             heard_wall_ms: wall_ms,
@@ -278,6 +282,13 @@ impl Registry {
     pub fn reported_memory(&mut self, incarnation: Incarnation, memory: Option<MemoryReport>) {
         if let Some(entry) = self.workers.get_mut(&incarnation) {
             entry.memory = memory;
+        }
+    }
+
+    /// The copies of checkpoints that a worker has, from its heartbeat.
+    pub fn reported_copies(&mut self, incarnation: Incarnation, local_states: LocalStates) {
+        if let Some(entry) = self.workers.get_mut(&incarnation) {
+            entry.local_states = local_states;
         }
     }
 

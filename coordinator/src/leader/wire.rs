@@ -1,10 +1,10 @@
 //! From the wire's records to checked inputs. A record that makes no sense is refused here, with the reason.
 
-use super::input::{CommitPart, FromWorker, Hello, Report, SessionId, TaskAck, TaskKey};
+use super::input::{CommitPart, FromWorker, Hello, LocalStates, Report, SessionId, TaskAck, TaskKey};
 use crate::live::Machine;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_proto::control::worker_message::Body;
-use holdfast_proto::control::{AttemptReport, Register, TaskStatus, WorkerMessage};
+use holdfast_proto::control::{AttemptReport, LocalState, Register, TaskStatus, WorkerMessage};
 
 /// A record that makes no sense.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -38,6 +38,7 @@ pub fn hello(session: SessionId, register: Register) -> Result<Hello, WireError>
         memory: register.memory,
         age_ms: register.age_ms,
         leaving: register.leaving,
+        local_states: local_states(register.local_states)?,
         reports: reports(register.attempts)?,
     })
 }
@@ -55,6 +56,7 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WireError> {
         Body::Heartbeat(m) => FromWorker::Heartbeat {
             reports: reports(m.attempts)?,
             sequence: m.sequence,
+            local_states: local_states(m.local_states)?,
             memory_used_bytes: m.memory_used_bytes,
             memory: m.memory,
         },
@@ -152,6 +154,11 @@ fn reports(attempts: Vec<AttemptReport>) -> Result<Vec<Report>, WireError> {
             })
         })
         .collect()
+}
+
+fn local_states(states: Vec<LocalState>) -> Result<LocalStates, WireError> {
+    let by_job = |state: LocalState| Ok((job(&state.job_id)?, state));
+    states.into_iter().map(by_job).collect()
 }
 
 fn job(bytes: &[u8]) -> Result<JobId, WireError> {

@@ -36,7 +36,7 @@ pub mod worker_message {
 pub struct CoordinatorMessage {
     #[prost(
         oneof = "coordinator_message::Body",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 70"
     )]
     pub body: ::core::option::Option<coordinator_message::Body>,
 }
@@ -70,6 +70,8 @@ pub mod coordinator_message {
         Members(super::Members),
         #[prost(message, tag = "13")]
         Released(super::Released),
+        #[prost(message, tag = "70")]
+        Follow(super::Follow),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -113,6 +115,8 @@ pub struct Register {
     pub feature_level: u32,
     #[prost(message, optional, tag = "45")]
     pub memory: ::core::option::Option<MemoryReport>,
+    #[prost(message, repeated, tag = "70")]
+    pub local_states: ::prost::alloc::vec::Vec<LocalState>,
 }
 /// A worker's memory and its limit. Absent if it knows no limit.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -383,6 +387,8 @@ pub struct Heartbeat {
     pub log_end: u64,
     #[prost(message, optional, tag = "45")]
     pub memory: ::core::option::Option<MemoryReport>,
+    #[prost(message, repeated, tag = "70")]
+    pub local_states: ::prost::alloc::vec::Vec<LocalState>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeartbeatReply {
@@ -637,6 +643,39 @@ pub struct Restore {
     pub manifest_path: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "4")]
     pub manifest_sha256: ::prost::bytes::Bytes,
+}
+/// Keep copies of a complete checkpoint's objects on the local disk, in place of the job's earlier ones. From feature level 3 on.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Follow {
+    #[prost(uint64, tag = "1")]
+    pub leader_epoch: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub job_id: ::prost::bytes::Bytes,
+    /// Absent if all copies of the job are to be removed.
+    #[prost(message, optional, tag = "3")]
+    pub checkpoint: ::core::option::Option<Restore>,
+    /// Whose objects: the worker runs these slots, or is their standby.
+    #[prost(uint32, repeated, tag = "4")]
+    pub slots: ::prost::alloc::vec::Vec<u32>,
+}
+/// The copies of one job's checkpoints on a worker's disk.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LocalState {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub job_id: ::prost::bytes::Bytes,
+    /// The last checkpoint that was copied whole for these slots, and when it was triggered; 0 if none was.
+    #[prost(uint64, tag = "2")]
+    pub checkpoint: u64,
+    #[prost(uint64, tag = "3")]
+    pub triggered_ms: u64,
+    #[prost(uint32, repeated, tag = "4")]
+    pub slots: ::prost::alloc::vec::Vec<u32>,
+    /// Of the checkpoint that is being copied.
+    #[prost(uint64, tag = "5")]
+    pub missing_bytes: u64,
+    /// Why the last checkpoint was not copied whole; empty if it was.
+    #[prost(string, tag = "6")]
+    pub error: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Start {

@@ -51,6 +51,7 @@ mod secrets;
 mod security;
 mod sql_client;
 mod stalled_event_time;
+mod standby;
 mod standstill;
 mod storage_outage;
 mod timeline;

@@ -20,14 +20,16 @@ const SIGNED: &str =
     "AWS4-HMAC-SHA256 Credential=test/20260101/us-east-1/s3/aws4_request, SignedHeaders=host, Signature=00";
 
 /// A running server; killed when dropped.
-struct Server {
+pub(crate) struct Server {
     child: Child,
     address: String,
     rest: Rest,
 }
 
 impl Server {
-    fn start(program: &Path, log: &Path) -> Result<Self> {
+    pub(crate) fn start(log: &Path) -> Result<Self> {
+        let program = std::env::var_os(SERVER_VARIABLE).map(PathBuf::from);
+        let program = &program.ok_or_else(|| anyhow!("{SERVER_VARIABLE} names no S3 server"))?;
         let port = crate::members::free_port()?;
         let log = std::fs::File::create(log)?;
         let child = Command::new(program)
@@ -47,6 +49,19 @@ impl Server {
             Ok(true)
         })?;
         Ok(server)
+    }
+
+    /// A cluster whose snapshot storage is here.
+    pub(crate) fn as_storage(&self, options: Options) -> Options {
+        options
+            .set(
+                "execution.checkpointing.dir",
+                &format!("s3://{BUCKET}/checkpoints"),
+            )
+            .set("s3.endpoint", &format!("http://{}", self.address))
+            .set("s3.access-key", "test")
+            .set("s3.secret-key", "test")
+            .set("s3.path.style.access", "true")
     }
 
     fn call(&self, method: Method, path: &str, body: &[u8]) -> Result<tests::rest::Reply> {
@@ -111,20 +126,9 @@ impl Drop for Server {
 #[test]
 #[ignore = "needs an S3 server"]
 fn s3_holds_snapshots_and_output_through_a_workers_death() -> Result<()> {
-    let program = std::env::var_os(SERVER_VARIABLE).map(PathBuf::from);
-    let program = program.ok_or_else(|| anyhow::anyhow!("{SERVER_VARIABLE} names no S3 server"))?;
     let log = tempfile::NamedTempFile::new()?;
-    let server = Server::start(&program, log.path())?;
-    let options = Options::default()
-        .set(
-            "execution.checkpointing.dir",
-            &format!("s3://{BUCKET}/checkpoints"),
-        )
-        .set("s3.endpoint", &format!("http://{}", server.address))
-        .set("s3.access-key", "test")
-        .set("s3.secret-key", "test")
-        .set("s3.path.style.access", "true");
-    let mut cluster = Cluster::start("s3", options)?;
+    let server = Server::start(log.path())?;
+    let mut cluster = Cluster::start("s3", server.as_storage(Options::default()))?;
     let mut local = Numbers::lasting(20, &cluster.home().join("out"));
     local.checkpoint = Duration::from_millis(500);
     let remote = Numbers {

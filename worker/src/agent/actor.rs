@@ -14,6 +14,8 @@ use super::{deploy, run::RunError};
 use crate::engine::{Engine, EngineEvent, EngineEvents};
 use crate::flow::cell::LeaderNews;
 use crate::operators::{ErrorKind, OperatorError};
+use crate::snapshots::follow::Followers;
+use crate::snapshots::local::LocalCopies;
 use crate::snapshots::write::Origin;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::inject::{self, points};
@@ -99,6 +101,8 @@ pub struct AgentConfig {
     pub stop_timeout: Duration,
     /// Holds the readers that the engine's connectors make.
     pub holds: Holds,
+    /// Copies of checkpoints on this worker's disk.
+    pub copies: Arc<LocalCopies>,
     /// The worker's own settings; a job's lie on top.
     pub settings: holdfast_common::config::Configuration,
     /// Is told the RPC address of each leader that the agent attaches to, and `None` while it has none.
@@ -124,6 +128,7 @@ pub struct Agent {
     pub(super) committing: BTreeSet<CommitKey>,
     pub(super) triggered: BTreeMap<(JobId, AttemptId), CheckpointId>,
     pub(super) uploads: Uploads,
+    pub(super) followers: Followers,
     alone: Alone,
     started: Instant,
     departure: Option<Departure>,
@@ -145,6 +150,7 @@ impl Agent {
     ) -> Self {
         let (engine, events) = engine;
         let mut agent = Self {
+            followers: Followers::new(store.clone(), config.copies.clone()),
             config: Arc::new(config),
             engine,
             events,
@@ -273,6 +279,7 @@ impl Agent {
                 leaving,
                 feature_level: holdfast_common::features::FEATURE_LEVEL,
                 memory: engine.memory_report(),
+                local_states: config.copies.report(),
             }
         })
     }
@@ -373,6 +380,7 @@ impl Agent {
             attempts,
             sent_ms,
             sequence: attached.sequence,
+            local_states: self.config.copies.report(),
             memory_used_bytes: host::memory_used_bytes(),
             memory: self.engine.memory_report(),
         });

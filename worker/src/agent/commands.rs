@@ -5,11 +5,12 @@ use super::commits::{CommitWork, commit};
 use super::deploy;
 use super::offsets::commit_offsets;
 use crate::snapshots::write::SnapshotWriter;
+use holdfast_common::config::recovery::Recovery;
 use holdfast_common::inject::{self, points};
 use holdfast_common::{AttemptId, CheckpointId, JobId, LeaderEpoch};
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::worker_message::Body as Said;
-use holdfast_proto::control::{Commit, CommitDone, CommitFailed, Deploy};
+use holdfast_proto::control::{Commit, CommitDone, CommitFailed, Deploy, Follow};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -44,6 +45,7 @@ impl Agent {
             Body::Refused(refused) => return Some(refused.reason),
             Body::Deploy(deploy) => self.deploy(deploy),
             Body::Commit(commit) => self.commit(commit),
+            Body::Follow(follow) => self.follow(follow),
             Body::Start(m) => {
                 let of = (m.leader_epoch, &m.job_id[..], m.attempt);
                 self.with_current("start", of, |agent, job, attempt| {
@@ -159,7 +161,9 @@ impl Agent {
         if let Ok(writer) =
             settings.and_then(|settings| SnapshotWriter::new(&settings, command.feature_level))
         {
-            self.uploads.begin(job, attempt, writer);
+            let keeps_copies = Recovery::of(&command.config, command.feature_level) != Recovery::Remote;
+            let copies = keeps_copies.then(|| self.followers.copies());
+            self.uploads.begin(job, attempt, writer.with_copies(copies));
         }
         let stop = CancellationToken::new();
         for (_, older) in self.deploying.range((job, AttemptId(0))..(job, attempt)) {
@@ -170,6 +174,7 @@ impl Agent {
             engine: self.engine.clone(),
             planner: self.planner.clone(),
             store: self.store.clone(),
+            copies: self.followers.copies(),
             config: Arc::clone(&self.config),
             old,
             command,
@@ -178,6 +183,15 @@ impl Agent {
             let result = deploy::deploy(work, job, attempt, stop).await;
             Done::Deployed(job, attempt, result)
         });
+        Ok(())
+    }
+
+    fn follow(&mut self, command: Follow) -> Result<(), String> {
+        self.ledger
+            .obey(LeaderEpoch(command.leader_epoch))
+            .map_err(|e| e.to_string())?;
+        let job = JobId::from_bytes(&command.job_id).map_err(|e| e.to_string())?;
+        self.followers.follow(job, command);
         Ok(())
     }
 

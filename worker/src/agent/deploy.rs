@@ -3,10 +3,11 @@
 use super::actor::AgentConfig;
 use super::plans::{self, PlanError};
 use crate::engine::{Deployment, Engine, EngineError, ErrorHandling, SlotPlace};
+use crate::snapshots::local::LocalCopies;
 use crate::snapshots::read::{RestoreError, StoredObjects, fetch};
 use holdfast_common::config::{ConfigError, Configuration};
-use holdfast_common::inject::{self, points};
-use holdfast_common::{AttemptId, Incarnation, JobId, VertexId};
+use holdfast_common::inject::{self, bugs, points};
+use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_planner::Planner;
 use holdfast_proto::control::worker_message::Body;
@@ -71,6 +72,8 @@ pub struct DeployWork {
     pub planner: Planner,
     /// Holds the state.
     pub store: SnapshotStore,
+    /// Hold some of it too.
+    pub copies: Arc<LocalCopies>,
     /// This worker.
     pub config: Arc<AgentConfig>,
     /// The attempt that runs here and is replaced.
@@ -114,8 +117,19 @@ async fn place(work: DeployWork, job: JobId, attempt: AttemptId) -> Result<(), D
     )
     .await?;
     let (slots, my_slots) = slots(command, work.config.incarnation)?;
-    let objects = Arc::new(StoredObjects::new(work.store.clone()));
-    let restore = match &command.restore {
+    let objects = Arc::new(StoredObjects::new(work.store.clone()).with_copies(work.copies.clone()));
+    let mut restore = command.restore.clone();
+    if let Some(restore) = &mut restore {
+        work.copies.note_complete(job, CheckpointId(restore.checkpoint));
+        if let Some(held) = work
+            .copies
+            .held(job)
+            .filter(|held| *held != *restore && inject::bug(bugs::STALE_LOCAL_COPY))
+        {
+            *restore = held;
+        }
+    }
+    let restore = match &restore {
         Some(restore) => Some(fetch(&objects, restore, &graph, &vertices_here(&graph, &my_slots)).await?),
         None => None,
     };

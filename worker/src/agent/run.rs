@@ -6,6 +6,7 @@ use super::holds::Holds;
 use super::results::Collecting;
 use crate::engine::{Engine, EngineConfig, EngineError};
 use crate::memory::ResidentMemory;
+use crate::snapshots::local::LocalCopies;
 use futures::future::LocalBoxFuture;
 use holdfast_common::Incarnation;
 use holdfast_common::clock::{SharedClock, SharedRandom};
@@ -185,6 +186,7 @@ async fn run_until(
         incarnation,
         slots,
         stop_timeout: config.get(&options::TM_STOP_TIMEOUT)?,
+        copies: Arc::new(LocalCopies::open(config)?),
         holds,
         settings: config.clone(),
         leader,

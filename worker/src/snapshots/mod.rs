@@ -9,12 +9,19 @@
 //! each with a range of one operator's key groups. The part lists them for a restore, the manifest for the collector.
 //! From feature level 3 on, a table's keyed objects are runs ([`crate::state::runs`]), of which a checkpoint writes only those
 //! with changes. `verify.rs` checks the objects that are named again.
+//!
+//! For local recovery and standbys, `local.rs` keeps copies of objects on the worker's disk, and `follow.rs` keeps them current.
 
 mod cut;
+pub mod follow;
+pub mod local;
+mod ranges;
 pub mod read;
 pub mod reuse;
 mod verify;
 pub mod write;
 
+#[cfg(test)]
+mod local_tests;
 #[cfg(test)]
 mod tests;

@@ -3,6 +3,8 @@
 //!
 //! State is found by operators' uids alone. Another version may have chained them into other vertices.
 
+use super::local::LocalCopies;
+use super::ranges::RangeReader;
 use crate::state::StateError;
 use crate::state::runs::{Loading, ObjectReader, RangeRequest};
 use bytes::Bytes;
@@ -22,12 +24,11 @@ use tokio::runtime::Handle;
 use crate::engine::{KeyedObjects, Pieces, RUNS_VERSION, RestoreState, VertexRestore};
 
 /// Parts read at the same time: enough to hide a store's latency, few enough for its connections.
-const PARTS_AT_ONCE: usize = 8;
+const PARTS_AT_ONCE: usize = 16;
+/// Vertices whose parts are read at the same time.
+const VERTICES_AT_ONCE: usize = 8;
 /// Keyed objects that are read ahead of the task that is built.
 const OBJECTS_AT_ONCE: usize = 4;
-
-/// Objects of which ranges are read at the same time.
-const RANGE_READS_AT_ONCE: usize = 16;
 
 /// Why a checkpoint was not read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -57,11 +58,13 @@ impl From<StorageError> for RestoreError {
     }
 }
 
-/// The keyed objects of snapshot storage, for one deployment.
+/// The objects of snapshot storage, for one deployment. A local copy is read in place of its object, unless it is damaged.
 #[derive(Debug)]
 pub struct StoredObjects {
     store: SnapshotStore,
     runtime: Handle,
+    ranges: RangeReader,
+    copies: Option<Arc<LocalCopies>>,
     /// By path, what was read in advance.
     loaded: Mutex<BTreeMap<String, Result<Bytes, RestoreError>>>,
     failure: Mutex<Option<RestoreError>>,
@@ -73,12 +76,21 @@ impl StoredObjects {
     #[must_use]
     pub fn new(store: SnapshotStore) -> Self {
         Self {
+            ranges: RangeReader::new(store.clone()),
+            copies: None,
             store,
             runtime: Handle::current(),
             loaded: Mutex::default(),
             failure: Mutex::default(),
             damaged_paths: Mutex::default(),
         }
+    }
+
+    /// Prefers the worker's copies.
+    #[must_use]
+    pub fn with_copies(mut self, copies: Arc<LocalCopies>) -> Self {
+        self.copies = Some(copies);
+        self
     }
 
     /// Why an object was not read. The engine tells it as text only.
@@ -102,19 +114,36 @@ impl StoredObjects {
         text
     }
 
-    async fn ranges(&self, (object, ranges): &RangeRequest<'_>) -> Result<Vec<Bytes>, RestoreError> {
+    /// The ranges, if they need no call to the storage. It blocks.
+    fn ranges_at_hand(
+        &self,
+        (object, ranges): &RangeRequest<'_>,
+    ) -> Result<Option<Vec<Bytes>>, RestoreError> {
         let loaded = self.loaded.lock().get(&object.path).cloned();
         if let Some(body) = loaded.transpose()? {
-            return Ok(ranges
-                .iter()
-                .map(|range| body.slice(range.start as usize..range.end as usize))
-                .collect());
+            let slice = |range: &std::ops::Range<u64>| body.slice(range.start as usize..range.end as usize);
+            return Ok(Some(ranges.iter().map(slice).collect()));
         }
-        let (store, object, ranges) = (self.store.clone(), ObjectRef::clone(object), ranges.clone());
-        let read = self
-            .runtime
-            .spawn(async move { store.get_ranges(&object, &ranges).await });
-        Ok(read.await.map_err(broke_off)??)
+        Ok(self
+            .copies
+            .as_ref()
+            .and_then(|copies| copies.read_ranges(&object.path, ranges)))
+    }
+
+    /// Reads an object and checks it.
+    fn get(&self, object: ObjectRef) -> impl Future<Output = Result<Bytes, RestoreError>> + use<> {
+        let (store, copies) = (self.store.clone(), self.copies.clone());
+        async move {
+            let check = |body: Bytes| {
+                (body.len() as u64 == object.size && crc32c::crc32c(&body) == object.crc32c).then_some(body)
+            };
+            if let Some(copies) = copies
+                && let Some(body) = copies.read_checked(&object.path, check).await
+            {
+                return Ok(body);
+            }
+            Ok(store.get(&object).await?)
+        }
     }
 
     /// A simulator builds tasks on the thread that would have to read for them.
@@ -128,7 +157,7 @@ impl StoredObjects {
             // A run's blocks are checked when they are used, so that its damage shows as late as in a real lazy load.
             let body = match self.store.get_by_path(&object.path).await {
                 Ok(body) if keyed.run.is_some() && body.len() as u64 == object.size => Ok(body),
-                _ => self.store.get(&object).await.map_err(RestoreError::from),
+                _ => self.get(object.clone()).await,
             };
             self.loaded.lock().insert(object.path, body);
         }
@@ -141,12 +170,39 @@ fn broke_off(error: tokio::task::JoinError) -> RestoreError {
 
 impl ObjectReader for StoredObjects {
     fn read_ranges(&self, requests: &[RangeRequest<'_>]) -> Result<Vec<Vec<Bytes>>, StateError> {
-        let reads = stream::iter(requests).map(|request| async move {
-            self.ranges(request)
-                .await
-                .map_err(|error| self.failed(&request.0.path, error))
-        });
-        futures::executor::block_on(reads.buffered(RANGE_READS_AT_ONCE).try_collect())
+        let (mut answers, mut remote) = (Vec::with_capacity(requests.len()), Vec::new());
+        for (at, request) in requests.iter().enumerate() {
+            let found = self.ranges_at_hand(request);
+            let found = found.map_err(|error| self.failed(&request.0.path, error))?;
+            if found.is_none() {
+                remote.push(at);
+            }
+            answers.push(found.unwrap_or_default());
+        }
+        if remote.is_empty() {
+            return Ok(answers);
+        }
+        let wanted = remote
+            .iter()
+            .map(|at| (requests[*at].0.clone(), requests[*at].1.clone()));
+        let read = self.runtime.spawn(self.ranges.clone().read(wanted.collect()));
+        let found = futures::executor::block_on(read)
+            .map_err(|error| self.failed("", broke_off(error)))?
+            .map_err(|(path, error)| self.failed(&path, error.into()))?;
+        for (at, found) in remote.into_iter().zip(found) {
+            answers[at] = found;
+        }
+        Ok(answers)
+    }
+
+    fn has_found_damage(&self) -> bool {
+        !self.damaged_paths.lock().is_empty()
+    }
+
+    fn discard_copy(&self, object: &ObjectRef) {
+        if let Some(copies) = &self.copies {
+            copies.discard(&object.path, "wrong checksum");
+        }
     }
 
     fn damaged(&self, object: &ObjectRef, reason: &str) -> StateError {
@@ -161,7 +217,7 @@ impl ObjectReader for StoredObjects {
         match self.store.is_local() {
             _ if holdfast_runtime::is_simulated() => Loading::Stepwise,
             true => Loading::Background,
-            false => Loading::Eager,
+            false => Loading::Remote,
         }
     }
 }
@@ -173,10 +229,10 @@ impl KeyedObjects for StoredObjects {
             if let Some(loaded) = loaded {
                 return decode(&object, loaded?);
             }
-            let store = self.store.clone();
+            let get = self.get(object.clone());
             let read = self
                 .runtime
-                .spawn(async move { fetch_message::<KeyedPieces>(&store, &object).await });
+                .spawn(async move { decode::<KeyedPieces>(&object, get.await?) });
             read.await.map_err(broke_off)?
         });
         let objects = futures::executor::block_on_stream(Box::pin(reads.buffered(OBJECTS_AT_ONCE)));
@@ -201,12 +257,11 @@ pub async fn fetch(
     graph: &JobGraph,
     vertices: &BTreeSet<VertexId>,
 ) -> Result<RestoreState, RestoreError> {
-    let store = &objects.store;
     inject::point(points::WORKER_RESTORE).map_err(|error| RestoreError {
         reason: error.to_string(),
         damaged: false,
     })?;
-    let manifest = fetch_manifest(store, restore).await?;
+    let manifest = fetch_manifest(objects, restore).await?;
     let mut state = RestoreState {
         checkpoint: CheckpointId(restore.checkpoint),
         vertices: Default::default(),
@@ -214,12 +269,27 @@ pub async fn fetch(
     };
     let operators = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
     let known: BTreeSet<&str> = operators.map(|operator| operator.uid.as_str()).collect();
-    for vertex in graph.vertices.iter().filter(|v| vertices.contains(&v.id)) {
-        let mut restored = match former(&manifest, vertex)? {
-            Some(former) => fetch_vertex(store, former).await?,
-            // It keeps nothing, and had no counterpart.
-            None => VertexRestore::default(),
-        };
+    let here: Vec<&Vertex> = graph
+        .vertices
+        .iter()
+        .filter(|v| vertices.contains(&v.id))
+        .collect();
+    let mut reads = Vec::new();
+    for vertex in &here {
+        let former = former(&manifest, vertex)?;
+        reads.push(async move {
+            match former {
+                Some(former) => fetch_vertex(objects, former).await,
+                // It keeps nothing, and had no counterpart.
+                None => Ok(VertexRestore::default()),
+            }
+        });
+    }
+    let fetched: Vec<VertexRestore> = stream::iter(reads)
+        .buffered(VERTICES_AT_ONCE)
+        .try_collect()
+        .await?;
+    for (vertex, mut restored) in here.into_iter().zip(fetched) {
         // What other vertices have now is theirs; what nobody has is refused when the task is built.
         let is_elsewhere = |uid: &str| known.contains(uid) && vertex.chain.iter().all(|node| node.uid != uid);
         for (_, part) in &mut restored.parts {
@@ -242,18 +312,19 @@ pub async fn fetch_splits(
     checkpoint: &Restore,
     uid: &str,
 ) -> Result<Vec<SplitState>, RestoreError> {
-    let manifest = fetch_manifest(store, checkpoint).await?;
+    let objects = &StoredObjects::new(store.clone());
+    let manifest = fetch_manifest(objects, checkpoint).await?;
     let mut vertices = manifest.vertices.iter();
     let Some(vertex) = vertices.find(|vertex| vertex.operator_uids.iter().any(|known| known == uid)) else {
         return Ok(Vec::new());
     };
-    let parts = fetch_vertex(store, vertex).await?.parts;
+    let parts = fetch_vertex(objects, vertex).await?.parts;
     let operators = parts.into_iter().flat_map(|(_, part)| part.operators);
     let sources = operators.filter(|operator| operator.uid == uid);
     Ok(sources.flat_map(|source| source.splits).collect())
 }
 
-async fn fetch_manifest(store: &SnapshotStore, restore: &Restore) -> Result<Manifest, RestoreError> {
+async fn fetch_manifest(objects: &StoredObjects, restore: &Restore) -> Result<Manifest, RestoreError> {
     let sha256: [u8; 32] = restore
         .manifest_sha256
         .as_ref()
@@ -262,11 +333,28 @@ async fn fetch_manifest(store: &SnapshotStore, restore: &Restore) -> Result<Mani
             reason: "the manifest's digest in the log is not 32 bytes long".to_owned(),
             damaged: false,
         })?;
+    let check = |body: Bytes| manifest_decode(&body, Some(sha256)).ok();
+    if let Some(copies) = &objects.copies
+        && let Some(manifest) = copies.read_checked(&restore.manifest_path, check).await
+    {
+        return Ok(manifest);
+    }
+    Ok(read_manifest(&objects.store, &restore.manifest_path, sha256)
+        .await?
+        .0)
+}
+
+/// A manifest in snapshot storage, and its bytes.
+pub(super) async fn read_manifest(
+    store: &SnapshotStore,
+    path: &str,
+    sha256: [u8; 32],
+) -> Result<(Manifest, Bytes), StorageError> {
     let read = || async {
-        let bytes = store.get_by_path(&restore.manifest_path).await?;
-        manifest_decode(&bytes, Some(sha256))
+        let body = store.get_by_path(path).await?;
+        Ok((manifest_decode(&body, Some(sha256))?, body))
     };
-    Ok(read_twice(read).await?)
+    read_twice(read).await
 }
 
 /// The vertex of a checkpoint that a vertex goes on from: the one that had its operators with state, else any that had one
@@ -293,10 +381,10 @@ fn former<'m>(manifest: &'m Manifest, vertex: &Vertex) -> Result<Option<&'m Vert
     Ok(found.or_else(|| vertex.chain.iter().find_map(|node| vertex_of(&node.uid))))
 }
 
-async fn fetch_vertex(store: &SnapshotStore, vertex: &VertexState) -> Result<VertexRestore, RestoreError> {
+async fn fetch_vertex(objects: &StoredObjects, vertex: &VertexState) -> Result<VertexRestore, RestoreError> {
     let reads = vertex.parts.iter().filter_map(|part| {
         let object = part.part.clone()?;
-        Some(fetch_part(store, part.subtask, object))
+        Some(fetch_part(objects, part.subtask, object))
     });
     let reads: Vec<_> = reads.collect();
     let mut parts: Vec<(u32, SubtaskState)> = stream::iter(reads)
@@ -310,13 +398,6 @@ async fn fetch_vertex(store: &SnapshotStore, vertex: &VertexState) -> Result<Ver
     })
 }
 
-async fn fetch_message<M: Message + Default>(
-    store: &SnapshotStore,
-    object: &ObjectRef,
-) -> Result<M, RestoreError> {
-    decode(object, store.get(object).await?)
-}
-
 fn decode<M: Message + Default>(object: &ObjectRef, body: Bytes) -> Result<M, RestoreError> {
     M::decode(body).map_err(|error| RestoreError {
         reason: format!("object '{}' is damaged: {error}", object.path),
@@ -325,11 +406,11 @@ fn decode<M: Message + Default>(object: &ObjectRef, body: Bytes) -> Result<M, Re
 }
 
 async fn fetch_part(
-    store: &SnapshotStore,
+    objects: &StoredObjects,
     subtask: u32,
     object: ObjectRef,
 ) -> Result<(u32, SubtaskState), RestoreError> {
-    let state: SubtaskState = fetch_message(store, &object).await?;
+    let state: SubtaskState = decode(&object, objects.get(object.clone()).await?)?;
     if state.version > RUNS_VERSION {
         return Err(RestoreError::misfit(format!(
             "object '{}' has state of version {}, and this build reads up to {RUNS_VERSION}; use the release that wrote it",

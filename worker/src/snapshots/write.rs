@@ -2,6 +2,7 @@
 //! are uploaded: memory holds a few objects, however large the state is. The part is written last.
 
 use super::cut::{Cutter, OBJECT_BYTES};
+use super::local::LocalCopies;
 use super::read::StoredObjects;
 use super::reuse::{Digest, Reusable, digest};
 use super::verify::Verifier;
@@ -84,6 +85,8 @@ struct Format {
 #[derive(Debug, Default)]
 pub struct SnapshotWriter {
     format: Format,
+    /// Get a copy of each object that is written.
+    copies: Option<Arc<LocalCopies>>,
     tasks: Mutex<BTreeMap<(VertexId, u32), Reusable>>,
     verifiers: Mutex<BTreeMap<(VertexId, u32), Arc<Verifier>>>,
 }
@@ -110,6 +113,24 @@ impl SnapshotWriter {
             format,
             ..Self::default()
         })
+    }
+
+    /// For a job with local recovery.
+    #[must_use]
+    pub fn with_copies(mut self, copies: Option<Arc<LocalCopies>>) -> Self {
+        self.copies = copies;
+        self
+    }
+
+    /// Stores an object, and meanwhile its copy.
+    async fn put(&self, store: &SnapshotStore, path: &str, body: Bytes) -> Result<ObjectRef, String> {
+        let copy = self
+            .copies
+            .as_ref()
+            .map(|copies| copies.write_through(path, body.clone()));
+        let copy = futures::future::OptionFuture::from(copy);
+        let (stored, _) = futures::future::join(store.put_new(path, body), copy).await;
+        stored.map_err(not_stored)
     }
 
     /// The checkpoint is complete, so later ones may name its objects.
@@ -187,9 +208,7 @@ impl SnapshotWriter {
             let state = state.write_with(|uid, capture| maker.take(uid, capture));
             Ok((state.map_err(not_stored)?, maker.digests))
         });
-        let upload = |Made { path, body }| async move {
-            store.put_new(&path, body).await.map(drop).map_err(not_stored)
-        };
+        let upload = |Made { path, body }| async move { self.put(store, &path, body).await.map(drop) };
         let uploads = ReceiverStream::new(made).map(upload).buffered(UPLOADS_AT_ONCE);
         // Uploads come first: when they fail, the maker only learns that its receiver is gone.
         let uploaded = futures::future::try_join(uploads.try_collect::<()>(), making).await;
@@ -202,7 +221,7 @@ impl SnapshotWriter {
             .collect();
         check_count(keyed.len()).map_err(not_stored)?;
         let body = off_thread(move || Ok(Bytes::from(state.encode_to_vec()))).await?;
-        let part = store.put_new(&path, body).await.map_err(not_stored)?;
+        let part = self.put(store, &path, body).await?;
         // A run is never found by its content.
         let digest_of = |keyed: &KeyedObject| {
             keyed

@@ -99,7 +99,11 @@ pub(super) fn restore(
     let runs = RunSet::open(stored.reader, home.groups, &listings.confirmed, |_| true)?;
     *store.listings.lock() = listings;
     let timers = timers_from_ms.map(|from_ms| (from_ms, kind.due_of));
-    store.restored(mark, Some(Loader::new(runs, loading, mark.expired_ms, timers)))?;
+    let mut loader = Loader::new(runs, loading, mark.expired_ms, timers);
+    if store.memory_bytes_max().is_none() {
+        loader = loader.in_memory();
+    }
+    store.restored(mark, Some(loader))?;
     if loading != Loading::Eager {
         steps::pass(points::STATE_LOAD_BEFORE, kind.name)?;
     }

@@ -92,7 +92,7 @@ impl RetainedState {
             .sum()
     }
 
-    /// A table of the job failed while it was loading a checkpoint. The next deployment loads everything before it starts, so
+    /// A table of the job met damage while it was loading a checkpoint. The next deployment loads everything before it starts, so
     /// that a damaged checkpoint is reported as such and an older one is restored.
     pub(super) fn note_failed_load(&self, job: JobId) {
         self.failed_loads.lock().insert(job);

@@ -113,7 +113,11 @@ impl Store {
     }
 
     pub fn has_failed_to_load(&self) -> bool {
-        self.is_broken && self.is_loading()
+        self.is_broken
+            && self
+                .loader
+                .as_ref()
+                .is_some_and(|loader| loader.runs.has_found_damage())
     }
 
     /// Whether [`Self::confirm`] has work for this checkpoint.
@@ -301,8 +305,9 @@ impl Store {
             return Ok(());
         }
         self.guarded(|store| {
-            if let Some(loaded) = store.loader.as_mut().map(Loader::poll).transpose()?.flatten() {
-                return store.add_loaded(loaded);
+            let loaded = store.loader.as_mut().map(Loader::poll).transpose()?;
+            if let Some(loaded) = loaded.filter(|loaded| !loaded.is_empty()) {
+                return loaded.into_iter().try_for_each(|group| store.add_loaded(group));
             }
             let mut merged_bytes = 0;
             while let Some(index) = store

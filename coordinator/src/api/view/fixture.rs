@@ -255,6 +255,7 @@ pub(crate) fn running() -> (State, LiveView) {
                 attempt: AttemptId(77),
                 tasks: [task(0, 0), task(0, 1), task(1, 0), task(1, 1)].into(),
                 pending: None,
+                standbys: Vec::new(),
             },
         )]),
     };

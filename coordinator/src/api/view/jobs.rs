@@ -4,6 +4,7 @@ use super::memory::{self, Warning};
 use super::notes::{self, NoteInfo};
 use super::plan::Plan;
 use super::stalls::{self, EventTimeStall};
+use super::standbys::{Standby, standbys};
 use super::standstill::{Standstill, standstill};
 use super::tasks::{self, VertexInfo};
 use super::{Scene, time_or_minus_one};
@@ -132,6 +133,9 @@ pub struct JobDetails {
     /// Its workers that run short of memory, and why it is isolated.
     #[serde(default)]
     pub warnings: Vec<Warning>,
+    /// One for each slot, if the job asks for standbys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standbys: Vec<Standby>,
     /// The tables that hold its event time back.
     #[serde(default)]
     pub event_time_stalls: Vec<EventTimeStall>,
@@ -263,6 +267,7 @@ pub fn details(scene: Scene<'_>, job: &Job, graph: Option<&JobGraph>) -> JobDeta
             .unwrap_or_default(),
         standstill: standstill(scene, job),
         warnings: memory::of_job(scene, job),
+        standbys: standbys(scene, job),
         event_time_stalls: graph.map(|g| stalls::stalls(scene, job, g)).unwrap_or_default(),
         vertices,
         plan,

@@ -13,6 +13,7 @@ pub mod plan;
 pub mod problems;
 pub mod results;
 pub mod stalls;
+pub mod standbys;
 pub mod standstill;
 pub mod tasks;
 pub mod timeline;

@@ -9,6 +9,7 @@ mod checkpoint;
 mod cleanup;
 mod commits;
 mod context;
+mod copies;
 mod events;
 mod leftovers;
 mod memory;
@@ -26,6 +27,7 @@ use super::tracker::Tracker;
 use cleanup::Cleanup;
 use commits::Commits;
 pub use context::{Ctx, Purpose, Tickets};
+use copies::Copies;
 use holdfast_common::{Incarnation, JobId};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Attempt, Checkpoint, Job, JobStatus, SlotAssignment};
@@ -57,6 +59,7 @@ pub struct Supervisor {
     dry_runs: DryRuns,
     leftovers: Leftovers,
     cleanup: Cleanup,
+    copies: Copies,
     /// How often workers could not build their share of an attempt since one ran.
     unfit: BTreeMap<Incarnation, u32>,
     /// How often in a row workers have stopped the job for lack of memory.
@@ -80,6 +83,7 @@ impl Supervisor {
             dry_runs: DryRuns::default(),
             leftovers: Leftovers::default(),
             cleanup: Cleanup::default(),
+            copies: Copies::default(),
             unfit: BTreeMap::new(),
             memory_stops: 0,
             settings,
@@ -99,6 +103,7 @@ impl Supervisor {
         self.ensure_plan(ctx, job);
         self.drive_commit(ctx, job);
         self.drive_cleanup(ctx, job);
+        self.drive_copies(ctx, job);
         if self.pending || ctx.now.mono_ms < self.backoff_until_ms || self.record_damage(ctx, job) {
             return;
         }

@@ -4,6 +4,7 @@ use super::millis;
 use crate::leader::cleaner::Retention;
 use crate::leader::restart::RestartStrategy;
 use crate::leader::tracker::TrackerSettings;
+use holdfast_common::config::recovery::Recovery;
 use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_machine::state::Job;
 
@@ -14,6 +15,8 @@ pub(super) struct JobSettings {
     pub(super) tolerable: u32,
     pub(super) retention: Retention,
     pub(super) restart: RestartStrategy,
+    /// As the job asks for it, whatever the feature level.
+    pub(super) recovery: Recovery,
     /// Neither the job nor the cluster sets a restart strategy or a number of attempts.
     pub(super) has_default_restarts: bool,
 }
@@ -39,6 +42,7 @@ pub(super) fn job_settings(job: &Job) -> JobSettings {
                 keep_on_cancel: false,
             },
             restart: RestartStrategy::None,
+            recovery: Recovery::Remote,
             has_default_restarts: false,
         })
 }
@@ -57,6 +61,7 @@ fn read_settings(config: &Configuration) -> Result<JobSettings, ConfigError> {
             keep_on_cancel: keep.eq_ignore_ascii_case("RETAIN_ON_CANCELLATION"),
         },
         restart: RestartStrategy::from_config(config)?,
+        recovery: Recovery::from_config(config)?,
         has_default_restarts: !config.is_set(options::RESTART_TYPE.info.key)
             && !config.is_set(options::RESTART_EXP_ATTEMPTS.info.key),
     })

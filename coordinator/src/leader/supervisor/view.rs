@@ -50,6 +50,7 @@ impl Supervisor {
             attempt: attempt.id,
             tasks,
             pending,
+            standbys: self.live_standbys(registry, job),
         })
     }
 }

@@ -8,6 +8,7 @@ mod random;
 mod returning;
 mod runtime;
 mod scenarios;
+mod standbys;
 mod stops;
 mod sweeps;
 mod upgrade;

@@ -443,6 +443,7 @@ async fn a_worker_that_does_not_take_its_messages_is_let_go_and_may_come_back() 
         let heartbeat = FromWorker::Heartbeat {
             reports: Vec::new(),
             sequence: 1,
+            local_states: Default::default(),
             memory_used_bytes: 0,
             memory: None,
         };

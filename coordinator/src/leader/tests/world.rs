@@ -49,6 +49,8 @@ pub struct FakeWorker {
     pub epoch: u64,
     pub next_heartbeat_ms: u64,
     pub memory: Option<MemoryReport>,
+    /// They outlive the process.
+    pub local_states: crate::leader::input::LocalStates,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -423,6 +425,7 @@ impl World {
                 age_ms: self.now_ms - worker.started_ms + 1,
                 leaving: worker.leaving,
                 memory: worker.memory.clone(),
+                local_states: worker.local_states.clone(),
                 reports: worker.reports(),
                 ..Hello::default()
             };
@@ -646,6 +649,7 @@ impl World {
             let heartbeat = FromWorker::Heartbeat {
                 reports: worker.reports(),
                 sequence: now_ms / 200,
+                local_states: worker.local_states.clone(),
                 memory_used_bytes: 0,
                 memory: worker.memory.clone(),
             };
@@ -671,6 +675,7 @@ impl World {
         let storage_up = self.storage_up;
         let worker = &mut self.workers[i];
         match body {
+            Body::Follow(m) => super::standbys::follow(worker, m),
             Body::Deploy(_) if worker.is_slow => {}
             Body::Deploy(m) => {
                 let (job, attempt) = (JOB, AttemptId(m.attempt));

@@ -378,6 +378,8 @@ impl World {
         }
         match body {
             Body::Welcome(_) | Body::HeartbeatReply(_) | Body::NotLeader(_) | Body::Members(_) => {}
+            // These workers have no disks: as standbys they lag for ever.
+            Body::Follow(_) => {}
             Body::Refused(_) => self.replace(worker),
             Body::Released(_) => {
                 self.count("released workers");

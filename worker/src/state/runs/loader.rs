@@ -10,6 +10,12 @@ use crate::state::timers::Timer;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
+use std::time::Duration;
+
+/// Key groups that the thread reads ahead of a table that does not keep all of them in memory, or whose lookups are quick.
+const GROUPS_AHEAD: usize = 2;
+/// The thread's pause after a read that the storage did not answer.
+const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
 
 /// A key group's state at the checkpoint.
 pub struct LoadedGroup {
@@ -28,13 +34,29 @@ struct Groups {
     expired_ms: i64,
     /// `None` if no key has a timer.
     due_of: Option<DueOf>,
+    /// Set on the thread, which waits for an outage of the storage to pass while another holds this too.
+    wanted: Option<Arc<()>>,
 }
 
 impl Groups {
     fn read_span(&mut self) -> Result<(), StateError> {
         let span = self.runs.span(self.unread.make_contiguous());
         let expired_ms = self.expired_ms;
-        let segments = self.runs.read_groups(span, |record| {
+        let is_wanted = || {
+            self.wanted
+                .as_ref()
+                .is_some_and(|wanted| Arc::strong_count(wanted) > 1)
+        };
+        let fetched = loop {
+            match self.runs.fetch_groups(span) {
+                Err(error) if !self.runs.has_found_damage() && is_wanted() => {
+                    tracing::warn!(%error, "cannot load state from snapshot storage; retrying");
+                    std::thread::sleep(OUTAGE_PAUSE);
+                }
+                fetched => break fetched?,
+            }
+        };
+        let segments = self.runs.merge_groups(span, &fetched, |record| {
             !record.is_tombstone() && !record.is_expired(expired_ms)
         })?;
         self.read
@@ -85,7 +107,10 @@ pub struct Loader {
     pub timers: StoredTimers,
     /// `None` until a thread is started.
     source: Option<Source>,
-    wants_thread: bool,
+    loading: Loading,
+    groups_ahead: usize,
+    /// Tells the thread that the table is still there.
+    wanted: Arc<()>,
     left: usize,
 }
 
@@ -99,30 +124,53 @@ impl Loader {
             runs: Arc::clone(&runs),
             expired_ms,
             due_of: timers.map(|(_, due_of)| due_of),
+            wanted: None,
         };
         Self {
             timers: StoredTimers::new(&runs, timers.map(|(from_ms, _)| from_ms)),
             runs,
             left: groups.unread.len(),
             source: Some(Source::Here(groups)),
-            wants_thread: loading == Loading::Background,
+            loading,
+            groups_ahead: GROUPS_AHEAD,
+            wanted: Arc::default(),
         }
+    }
+
+    /// For a table that keeps all its state in memory. While its task waits for remote storage, the thread loads on.
+    pub fn in_memory(mut self) -> Self {
+        if self.loading == Loading::Remote {
+            self.groups_ahead = self.left;
+        }
+        self
     }
 
     pub fn is_done(&self) -> bool {
         self.left == 0
     }
 
-    /// The next key group, if it is ready. A thread is started by the first call, when the task runs.
+    /// The next key group, if it is ready; from remote storage all that are, since each spares slow lookups. A thread is started
+    /// by the first call, when the task runs.
     ///
     /// # Errors
-    /// If a run is missing or damaged, or the storage fails.
-    pub fn poll(&mut self) -> Result<Option<LoadedGroup>, StateError> {
-        if std::mem::take(&mut self.wants_thread)
-            && let Some(Source::Here(groups)) = self.source.take()
-        {
-            self.source = Some(Source::Thread(spawn(groups)?));
+    /// If a run is missing or damaged, or the storage fails and there is no thread to wait for it.
+    pub fn poll(&mut self) -> Result<Vec<LoadedGroup>, StateError> {
+        let wants_thread = matches!(self.loading, Loading::Background | Loading::Remote);
+        let unstarted = self
+            .source
+            .take_if(|source| wants_thread && matches!(source, Source::Here(_)));
+        if let Some(Source::Here(mut groups)) = unstarted {
+            groups.wanted = Some(Arc::clone(&self.wanted));
+            self.source = Some(Source::Thread(spawn(groups, self.groups_ahead)?));
         }
+        let most = match self.loading {
+            Loading::Remote => self.groups_ahead.min(self.left),
+            _ => 1,
+        };
+        (0..most).map_while(|_| self.next_ready().transpose()).collect()
+    }
+
+    fn next_ready(&mut self) -> Result<Option<LoadedGroup>, StateError> {
         let loaded = match &mut self.source {
             Some(Source::Here(groups)) => groups.next(),
             Some(Source::Thread(receiver)) => match receiver.try_recv() {
@@ -138,8 +186,8 @@ impl Loader {
     }
 }
 
-fn spawn(groups: Groups) -> Result<Receiver<Loaded>, StateError> {
-    let (sender, receiver) = sync_channel(2);
+fn spawn(groups: Groups, groups_ahead: usize) -> Result<Receiver<Loaded>, StateError> {
+    let (sender, receiver) = sync_channel(groups_ahead);
     let load = move || {
         // Tasks that catch up come first. Linux applies this to the calling thread.
         let _ = rustix::process::nice(10);

@@ -15,6 +15,8 @@
 mod format;
 pub(super) mod listing;
 pub(super) mod loader;
+#[cfg(test)]
+mod loader_tests;
 pub(super) mod read;
 pub mod write;
 
@@ -30,10 +32,12 @@ pub type RangeRequest<'a> = (&'a ObjectRef, Vec<Range<u64>>);
 /// How a table loads its runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loading {
-    /// All of them before it takes rows: single keys would take too long to fetch.
+    /// All of them before it takes rows.
     Eager,
     /// On a thread, while it fetches the keys that it needs.
     Background,
+    /// The same from storage that takes milliseconds for each answer, so that it pays to read ahead.
+    Remote,
     /// The same without a thread, a key group each time that the table is tidied: for deterministic tests.
     Stepwise,
 }
@@ -48,6 +52,14 @@ pub trait ObjectReader: Debug + Send + Sync {
 
     /// Records that an object is not as it was written. The answer says so.
     fn damaged(&self, object: &ObjectRef, reason: &str) -> StateError;
+
+    /// Whether an object was found missing or damaged. Any other failure of a read is an outage, which may pass.
+    fn has_found_damage(&self) -> bool {
+        true
+    }
+
+    /// A checksum was wrong: the next read of the object must not come from a local copy.
+    fn discard_copy(&self, _object: &ObjectRef) {}
 
     /// What suits this storage.
     fn loading(&self) -> Loading;

@@ -2,7 +2,7 @@
 
 use super::format::{self, Block, Index};
 use super::listing::{Listing, groups_of, run_of};
-use super::{ObjectReader, RangeRequest};
+use super::{Loading, ObjectReader, RangeRequest};
 use crate::state::StateError;
 use crate::state::disk::Found;
 use crate::state::record::{self, Merged, Records, first_position, group_at, position};
@@ -19,6 +19,8 @@ use std::sync::Arc;
 
 /// Bytes that are read at once to load key groups, unless one alone has more.
 const SPAN_BYTES: u64 = 32 << 20;
+/// Blocks of timers that are read together from remote storage, due or not: each run has its own first one.
+const REMOTE_TIMER_BLOCKS: usize = 128;
 
 #[derive(Debug)]
 struct OpenRun {
@@ -61,22 +63,31 @@ impl Stretch<'_> {
 }
 
 /// Reads and checks some stretches, of which those of one object follow each other. A wrong checksum is read once more: a bit
-/// may have flipped on the way.
+/// may have flipped on the way, or in a local copy.
 fn read_checked(reader: &dyn ObjectReader, stretches: &[Stretch<'_>]) -> Result<Vec<Bytes>, StateError> {
     let by_object = stretches.chunk_by(|a, b| std::ptr::eq(a.object, b.object));
     let requests: Vec<RangeRequest<'_>> = by_object
         .map(|same| (same[0].object, same.iter().map(Stretch::range).collect()))
         .collect();
     let mut answers: Vec<Bytes> = reader.read_ranges(&requests)?.into_iter().flatten().collect();
-    for (stretch, bytes) in stretches.iter().zip(&mut answers) {
-        if stretch.damaged_block(bytes).is_some() {
-            let again = reader.read_ranges(&[(stretch.object, vec![stretch.range()])])?;
-            *bytes = again.into_iter().flatten().next().unwrap_or_default();
-            if let Some(block) = stretch.damaged_block(bytes) {
-                let reason = format!("wrong checksum of bytes {} to {}", block.start, block.end);
-                return Err(reader.damaged(stretch.object, &reason));
-            }
+    let wrong: Vec<usize> = (0..stretches.len())
+        .filter(|at| stretches[*at].damaged_block(&answers[*at]).is_some())
+        .collect();
+    if wrong.is_empty() {
+        return Ok(answers);
+    }
+    let requests = wrong.iter().map(|at| {
+        let stretch = &stretches[*at];
+        reader.discard_copy(stretch.object);
+        (stretch.object, vec![stretch.range()])
+    });
+    let again = reader.read_ranges(&requests.collect::<Vec<_>>())?;
+    for (at, bytes) in wrong.into_iter().zip(again.into_iter().flatten()) {
+        if let Some(block) = stretches[at].damaged_block(&bytes) {
+            let reason = format!("wrong checksum of bytes {} to {}", block.start, block.end);
+            return Err(reader.damaged(stretches[at].object, &reason));
         }
+        answers[at] = bytes;
     }
     Ok(answers)
 }
@@ -136,6 +147,11 @@ impl RunSet {
             runs,
             live,
         })
+    }
+
+    /// Whether a read has failed for damage, as opposed to an outage of the storage.
+    pub fn has_found_damage(&self) -> bool {
+        self.reader.has_found_damage()
     }
 
     fn live(&self, group: u32) -> &[usize] {
@@ -219,6 +235,11 @@ impl RunSet {
         groups: &[u32],
         keep: impl Fn(&record::Record<'_>) -> bool,
     ) -> Result<Vec<Segment>, StateError> {
+        self.merge_groups(groups, &self.fetch_groups(groups)?, keep)
+    }
+
+    /// The first half of [`Self::read_groups`], which needs the storage: by run, the blocks of the key groups.
+    pub fn fetch_groups(&self, groups: &[u32]) -> Result<BTreeMap<usize, Bytes>, StateError> {
         let mut needed: BTreeMap<usize, Range<usize>> = BTreeMap::new();
         for group in groups {
             for run in self.live(*group) {
@@ -231,9 +252,19 @@ impl RunSet {
             .iter()
             .map(|(run, blocks)| self.record_blocks(*run, blocks.clone()));
         let bytes = read_checked(self.reader.as_ref(), &stretches.collect::<Vec<_>>())?;
-        let mut unread: BTreeMap<usize, Records<'_>> = needed
-            .into_keys()
-            .zip(bytes.iter().map(|bytes| Records(bytes)))
+        Ok(needed.into_keys().zip(bytes).collect())
+    }
+
+    /// The second half.
+    pub fn merge_groups(
+        &self,
+        groups: &[u32],
+        fetched: &BTreeMap<usize, Bytes>,
+        keep: impl Fn(&record::Record<'_>) -> bool,
+    ) -> Result<Vec<Segment>, StateError> {
+        let mut unread: BTreeMap<usize, Records<'_>> = fetched
+            .iter()
+            .map(|(run, bytes)| (*run, Records(bytes)))
             .collect();
         let read_group = |group: &u32| {
             let (mut inputs, mut count) = (Vec::new(), 0);
@@ -307,7 +338,14 @@ impl StoredTimers {
         mut take: impl FnMut(Timer),
     ) -> Result<(), StateError> {
         let mut due = Vec::new();
-        while self.next_due_ms().is_some_and(|due_ms| due_ms <= until_ms) {
+        let blocks_min = match set.reader.loading() {
+            Loading::Remote => REMOTE_TIMER_BLOCKS,
+            _ => 0,
+        };
+        while self
+            .next_due_ms()
+            .is_some_and(|due_ms| due_ms <= until_ms || due.len() < blocks_min)
+        {
             due.extend(self.next.pop().map(|Reverse((_, run, block))| (run, block)));
         }
         let stretches = due.iter().map(|(run, block)| Stretch {

@@ -4,6 +4,7 @@ use super::Phase;
 use crate::leader::input::{Level, Now};
 use crate::leader::placement::{Candidate, Prefer, place};
 use crate::leader::registry::Entry;
+use crate::leader::standby::place_warm;
 use crate::leader::supervisor::memory::limit_to_room;
 use crate::leader::supervisor::plans::Plan;
 use crate::leader::supervisor::separation::separate;
@@ -161,7 +162,10 @@ impl Supervisor {
         };
         let others: Vec<Candidate> = candidates.iter().filter(is_fit).cloned().collect();
         let prefer = preference(ctx, job);
-        let placed = place(job.parallelism, &others, previous, prefer);
+        let placed = match self.copies.warm_slots(ctx, job, self.settings.recovery) {
+            Some(warm) => place_warm(&warm, &others, prefer),
+            None => place(job.parallelism, &others, previous, prefer),
+        };
         match placed.or_else(|_| place(job.parallelism, &candidates, previous, prefer)) {
             Err(shortage) => {
                 let text = match (&job.out_of_memory, kept) {

@@ -1,0 +1,180 @@
+//! Local recovery and standbys of one job: which workers follow its checkpoints with copies on their disks.
+//!
+//! Nothing of it is in the log. Workers report their copies, and a new leader prefers those that have some, so it chooses the
+//! same standbys again.
+
+use super::{Ctx, Phase, Supervisor};
+use crate::leader::input::SessionId;
+use crate::leader::placement::Candidate;
+use crate::leader::registry::{Entry, Registry};
+use crate::leader::standby::{WarmSlot, choose_standbys};
+use crate::live::LiveStandby;
+use holdfast_common::config::recovery::Recovery;
+use holdfast_common::{CheckpointId, Incarnation};
+use holdfast_machine::state::{Checkpoint, Job};
+use holdfast_proto::control::coordinator_message::Body;
+use holdfast_proto::control::{Follow, LocalState, Restore};
+use std::collections::BTreeMap;
+
+/// A restarted job has the disks and the storage to itself for this long, or until its first checkpoint.
+const RESTART_GRACE_MS: u64 = 1_000;
+/// Between checkpoints, standbys are chosen anew this often. The leader's ticks come at least once a heartbeat.
+const CHOOSE_EVERY_MS: u64 = 200;
+
+/// What a worker was last told.
+#[derive(Debug, PartialEq, Eq)]
+struct Told {
+    session: SessionId,
+    checkpoint: CheckpointId,
+    slots: Vec<u32>,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Copies {
+    /// By slot; empty for a job without standbys.
+    standbys: Vec<Option<Incarnation>>,
+    told: BTreeMap<Incarnation, Told>,
+    /// When standbys were last chosen, and the newest checkpoint then.
+    chosen: Option<(u64, Option<CheckpointId>)>,
+}
+
+impl Copies {
+    /// Where the state of each slot is; `None` if the job has not run, or its workers keep no copies.
+    pub(super) fn warm_slots(&self, ctx: &Ctx<'_>, job: &Job, asked: Recovery) -> Option<Vec<WarmSlot>> {
+        let recovery = asked.at_level(ctx.state.feature_level);
+        let attempt = job.attempt.as_ref().filter(|_| recovery != Recovery::Remote)?;
+        let warm = attempt
+            .assignment
+            .iter()
+            .enumerate()
+            .map(|(slot, owner)| WarmSlot {
+                owner: owner.clone(),
+                standby: self.standbys.get(slot).copied().flatten(),
+                copies: BTreeMap::new(),
+            });
+        let mut slots: Vec<WarmSlot> = warm.collect();
+        for entry in ctx.registry.iter() {
+            let Some(local) = entry.local_states.get(&job.id) else {
+                continue;
+            };
+            for slot in &local.slots {
+                if let Some(slot) = slots.get_mut(*slot as usize) {
+                    slot.copies.insert(entry.incarnation, local.checkpoint);
+                }
+            }
+        }
+        Some(slots)
+    }
+}
+
+impl Supervisor {
+    /// Chooses standbys, and tells them and the job's workers of the newest checkpoint.
+    pub(super) fn drive_copies(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
+        let (Phase::Running(_), Some(attempt)) = (&self.phase, &job.attempt) else {
+            return;
+        };
+        let newest = job.latest_restorable();
+        let running_for_ms = attempt
+            .running_ms
+            .map_or(0, |at_ms| ctx.now.wall_ms.abs_diff(at_ms));
+        let is_restoring =
+            newest.is_some_and(|c| c.attempt != attempt.id) && running_for_ms < RESTART_GRACE_MS;
+        let is_recent = self.copies.chosen.is_some_and(|(at_ms, checkpoint)| {
+            checkpoint == newest.map(|c| c.id) && ctx.now.mono_ms < at_ms + CHOOSE_EVERY_MS
+        });
+        // A standby that has yet to come to a new leader is not replaced.
+        if is_restoring || is_recent || ctx.registry.awaits_any() {
+            return;
+        }
+        self.copies.chosen = Some((ctx.now.mono_ms, newest.map(|c| c.id)));
+        let Some(slots) = self.copies.warm_slots(ctx, job, self.settings.recovery) else {
+            return;
+        };
+        if self.settings.recovery == Recovery::Standby {
+            let candidate = |entry: &Entry| Candidate {
+                resource_id: entry.resource_id.clone(),
+                incarnation: entry.incarnation,
+                data_addr: entry.data_addr.clone(),
+                started_ms: entry.started_ms,
+                free_slots: entry
+                    .slots
+                    .saturating_sub(ctx.slots.used_beside(job.id, entry.incarnation)),
+            };
+            let staying = ctx.registry.iter().filter(|entry| !entry.leaving);
+            self.copies.standbys = choose_standbys(&slots, &staying.map(candidate).collect::<Vec<_>>());
+        }
+        let mut followed: BTreeMap<Incarnation, Vec<u32>> = BTreeMap::new();
+        for (number, slot) in (0..).zip(&slots) {
+            let standby = self.copies.standbys.get(number as usize).copied().flatten();
+            for worker in standby.into_iter().chain([slot.owner.incarnation]) {
+                followed.entry(worker).or_default().push(number);
+            }
+        }
+        self.copies.told.retain(|worker, _| followed.contains_key(worker));
+        if let Some(checkpoint) = newest {
+            for (worker, slots) in followed {
+                self.send_follow(ctx, worker, checkpoint, slots);
+            }
+        }
+    }
+
+    fn send_follow(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        worker: Incarnation,
+        checkpoint: &Checkpoint,
+        slots: Vec<u32>,
+    ) {
+        let Some(session) = ctx.registry.session(worker) else {
+            return;
+        };
+        let told = Told {
+            session,
+            checkpoint: checkpoint.id,
+            slots,
+        };
+        if self.copies.told.get(&worker) == Some(&told) {
+            return;
+        }
+        let body = Body::Follow(Follow {
+            leader_epoch: ctx.epoch.0,
+            job_id: self.job.to_bytes().to_vec().into(),
+            checkpoint: Some(Restore {
+                checkpoint: checkpoint.id.0,
+                attempt: checkpoint.attempt.0,
+                manifest_path: checkpoint.manifest_path.clone(),
+                manifest_sha256: checkpoint.manifest_sha256.to_vec().into(),
+            }),
+            slots: told.slots.clone(),
+        });
+        ctx.send(worker, body);
+        self.copies.told.insert(worker, told);
+    }
+
+    /// Whether a worker keeps its copies. One that neither runs nor follows the job keeps them while their checkpoint is retained.
+    #[must_use]
+    pub fn needs_copies(&self, job: &Job, worker: Incarnation, local: &LocalState) -> bool {
+        let is_decided = matches!(self.phase, Phase::Running(_)) && self.copies.chosen.is_some();
+        let mut slots = job.attempt.iter().flat_map(|attempt| &attempt.assignment);
+        let checkpoint = job.checkpoints.get(&CheckpointId(local.checkpoint));
+        !is_decided
+            || slots.any(|slot| slot.incarnation == worker)
+            || self.copies.standbys.contains(&Some(worker))
+            || self.copies.told.contains_key(&worker)
+            || checkpoint.is_some_and(|c| !c.retired)
+    }
+
+    /// The standby of each slot, for people. One that has taken its slot over is none.
+    pub(super) fn live_standbys(&self, registry: &Registry, job: &Job) -> Vec<Option<LiveStandby>> {
+        let owners = job.attempt.iter().flat_map(|attempt| &attempt.assignment);
+        let live = self.copies.standbys.iter().zip(owners).map(|(standby, owner)| {
+            let entry = registry.get(standby.filter(|standby| *standby != owner.incarnation)?)?;
+            Some(LiveStandby {
+                worker: entry.resource_id.clone(),
+                local: entry.local_states.get(&job.id).cloned().unwrap_or_default(),
+            })
+        });
+        live.collect()
+    }
+}

@@ -1,0 +1,193 @@
+//! Follows jobs' complete checkpoints with copies on the local disk, for the slots that this worker runs or is the standby of.
+//!
+//! Each job has one task. It copies one checkpoint to its end and then takes the newest, so a slow standby skips checkpoints
+//! and holds nobody up. What the worker's own tasks have written is there already.
+
+use super::local::LocalCopies;
+use super::read::read_manifest;
+use crate::state::steps;
+use futures::StreamExt;
+use holdfast_common::inject::{self, bugs, points};
+use holdfast_common::{CheckpointId, JobId};
+use holdfast_proto::control::{Follow, LocalState, Restore};
+use holdfast_proto::snapshot::{Manifest, ObjectRef};
+use holdfast_storage::SnapshotStore;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+/// Objects of one job that are downloaded at the same time, each of 8 MB at most as a rule.
+const DOWNLOADS_AT_ONCE: usize = 8;
+/// The pause after a checkpoint that was not copied whole, unless another one comes.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// See the module.
+#[derive(Debug)]
+pub struct Followers {
+    store: SnapshotStore,
+    copies: Arc<LocalCopies>,
+    commands: BTreeMap<JobId, watch::Sender<Follow>>,
+    tasks: JoinSet<()>,
+}
+
+impl Followers {
+    /// None yet.
+    #[must_use]
+    pub fn new(store: SnapshotStore, copies: Arc<LocalCopies>) -> Self {
+        Self {
+            store,
+            copies,
+            commands: BTreeMap::new(),
+            tasks: JoinSet::new(),
+        }
+    }
+
+    /// What they fill.
+    #[must_use]
+    pub fn copies(&self) -> Arc<LocalCopies> {
+        self.copies.clone()
+    }
+
+    /// Replaces the job's earlier command.
+    pub fn follow(&mut self, job: JobId, command: Follow) {
+        while self.tasks.try_join_next().is_some() {}
+        let Some(checkpoint) = &command.checkpoint else {
+            // The job's task ends with its sender. What it still writes is reported, and so removed the next time.
+            self.commands.remove(&job);
+            let copies = self.copies();
+            self.tasks.spawn(async move {
+                let _ = holdfast_runtime::blocking(move || copies.remove_job(job)).await;
+            });
+            return;
+        };
+        // From here on the leader hears of the job, and so tells when it is over.
+        self.copies.update(job, |_| {});
+        self.copies
+            .note_complete(job, CheckpointId(checkpoint.checkpoint));
+        if let Some(sender) = self.commands.get(&job) {
+            sender.send_replace(command);
+            return;
+        }
+        let (sender, commands) = watch::channel(command);
+        self.commands.insert(job, sender);
+        let follower = Follower {
+            job,
+            store: self.store.clone(),
+            copies: self.copies(),
+        };
+        self.tasks.spawn(follower.run(commands));
+    }
+}
+
+/// The objects that the subtasks of some slots have in a checkpoint.
+fn objects_of(manifest: &Manifest, slots: &[u32]) -> Vec<ObjectRef> {
+    let parts = manifest.vertices.iter().flat_map(|vertex| &vertex.parts);
+    let mut objects = BTreeMap::new();
+    for part in parts.filter(|part| slots.contains(&part.subtask)) {
+        let keyed = part.keyed.iter().filter_map(|keyed| keyed.object.as_ref());
+        objects.extend(keyed.chain(&part.part).map(|object| (&object.path, object)));
+    }
+    // The newest first: compaction replaces the oldest.
+    objects.into_values().rev().cloned().collect()
+}
+
+struct Follower {
+    job: JobId,
+    store: SnapshotStore,
+    copies: Arc<LocalCopies>,
+}
+
+impl Follower {
+    async fn run(self, mut commands: watch::Receiver<Follow>) {
+        let (mut ends, mut has_failed) = (commands.clone(), false);
+        loop {
+            let command = commands.borrow_and_update().clone();
+            let checkpoint = command.checkpoint.unwrap_or_default();
+            let copied = tokio::select! {
+                biased;
+                () = async { while ends.changed().await.is_ok() {} } => return,
+                copied = self.copy(checkpoint, command.slots) => copied,
+            };
+            let had_failed = std::mem::replace(&mut has_failed, copied.is_err());
+            if let Err(error) = copied {
+                if !had_failed {
+                    tracing::warn!(job = %self.job, error, "cannot copy a checkpoint to the local disk; retrying");
+                }
+                self.copies.update(self.job, |state| state.error = error);
+            }
+            tokio::select! {
+                biased;
+                changed = commands.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(RETRY_PAUSE), if has_failed => {}
+            }
+        }
+    }
+
+    async fn on_disk(
+        &self,
+        work: impl FnOnce(&LocalCopies) -> Result<(), String> + Send + 'static,
+    ) -> Result<(), String> {
+        let copies = self.copies.clone();
+        let done = holdfast_runtime::blocking(move || work(&copies)).await;
+        done.map_err(|panic| panic.to_string())?
+    }
+
+    async fn copy(&self, checkpoint: Restore, slots: Vec<u32>) -> Result<(), String> {
+        let job = self.job;
+        self.on_disk(|_| steps::pass_often(points::WORKER_FOLLOW).map_err(|error| error.to_string()))
+            .await?;
+        if self.copies.held(job).is_some() && inject::bug(bugs::STALE_LOCAL_COPY) {
+            return Ok(());
+        }
+        let sha256 = checkpoint.manifest_sha256.as_ref().try_into();
+        let sha256 = sha256.map_err(|_| "the manifest's digest is not 32 bytes long".to_owned())?;
+        let read = read_manifest(&self.store, &checkpoint.manifest_path, sha256).await;
+        let (manifest, body) = read.map_err(|error| error.to_string())?;
+        let named = objects_of(&manifest, &slots);
+        let mut missing = named.clone();
+        missing.retain(|object| self.copies.size_of(&object.path) != Some(object.size));
+        let missing_bytes = missing.iter().map(|object| object.size).sum();
+        self.copies
+            .update(job, |state| state.missing_bytes = missing_bytes);
+        let (id, manifest_path) = (
+            CheckpointId(checkpoint.checkpoint),
+            checkpoint.manifest_path.clone(),
+        );
+        self.on_disk(move |copies| {
+            let paths = named.iter().map(|object| object.path.as_str());
+            copies.retain(job, id, paths.chain([manifest_path.as_str()]));
+            copies.write(&manifest_path, &body)
+        })
+        .await?;
+        // All are tried: a part of the state saves a part of the time.
+        let mut downloads = Vec::new();
+        for object in missing {
+            downloads.push(self.download(object));
+        }
+        let downloads = futures::stream::iter(downloads).buffer_unordered(DOWNLOADS_AT_ONCE);
+        let outcomes: Vec<Result<(), String>> = downloads.collect().await;
+        outcomes.into_iter().collect::<Result<(), String>>()?;
+        let state = LocalState {
+            checkpoint: id.0,
+            triggered_ms: manifest.triggered_ms,
+            slots,
+            ..LocalState::default()
+        };
+        self.on_disk(move |copies| copies.record(job, checkpoint, state))
+            .await
+    }
+
+    async fn download(&self, object: ObjectRef) -> Result<(), String> {
+        let bytes = object.size;
+        self.on_disk(move |copies| copies.check_room(bytes)).await?;
+        let body = self.store.get(&object).await.map_err(|error| error.to_string())?;
+        self.on_disk(move |copies| copies.write(&object.path, &body))
+            .await?;
+        self.copies.update(self.job, |state| {
+            state.missing_bytes = state.missing_bytes.saturating_sub(bytes);
+        });
+        Ok(())
+    }
+}
