@@ -15,6 +15,7 @@ mod options;
 mod plain;
 mod references;
 mod registry;
+mod snapshot_rows;
 mod steady;
 
 pub use file::{first_rows, is_result_of};

@@ -5,7 +5,7 @@
 //! ([`crate::adopt`]).
 
 use crate::operator::OperatorSpec;
-use crate::retractions::RetractionRule;
+use crate::retractions::{RepeatedRows, RetractionRule};
 use arrow::datatypes::{Schema, SchemaRef};
 use holdfast_common::VertexId;
 use sha2::{Digest, Sha256};
@@ -97,6 +97,8 @@ pub struct TableSpec {
     /// For a source of changes: the plan needs nothing but the primary key of a retraction, so a format may pass on a
     /// `before` image that lacks the other columns.
     pub retracts_by_key: bool,
+    /// For a source of changes: what the plan does with a snapshot that is sent twice.
+    pub repeated_rows: RepeatedRows,
     /// Columns of PARTITIONED BY in its order, by their places in the schema.
     pub partitioned_by: Vec<usize>,
     /// METADATA columns: by their places in the schema what Flink calls the metadata, like `timestamp` or `value.source.table`.
@@ -124,6 +126,7 @@ impl Default for TableSpec {
             unread: Vec::new(),
             primary_key: Vec::new(),
             retracts_by_key: false,
+            repeated_rows: RepeatedRows::Harmless,
             partitioned_by: Vec::new(),
             metadata: BTreeMap::new(),
             lengths: BTreeMap::new(),

@@ -20,6 +20,10 @@
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+/// The pause before a sink tries a row again that it holds.
+pub const HOLD_RETRY: Duration = Duration::from_secs(2);
 
 /// For the index of a row in a source's batch: where it came from, such as `topic 'orders', partition 2, offset 17` or
 /// `in/a.csv, line 3`. Called only after an error, from any thread.
@@ -57,8 +61,8 @@ pub enum Verdict {
     DeadLettered,
     /// Return [`crate::connector::ConnectorError::Data`].
     Fail,
-    /// Sinks only. Keep the row, write nothing after it and try it again every few seconds. Call [`Rejections::resume`]
-    /// once it is accepted.
+    /// Sinks only. Keep the row, write nothing after it and try it again after [`HOLD_RETRY`]. Call
+    /// [`Rejections::resume`] once it is accepted.
     Hold,
 }
 

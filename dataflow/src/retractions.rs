@@ -30,6 +30,9 @@ pub enum RetractionRule {
     },
     /// A ChangelogNormalize before joins that forward deletions to an upsert sink: the `-D` of an unknown key goes on to them.
     NormalizeBeforeJoin,
+    /// A ChangelogNormalize whose rows expire while the state behind it may still count them: every change of an unknown key
+    /// goes on as it is.
+    NormalizeWhileKnown,
     /// A SinkMaterializer whose input has one row for each key: a row replaces it, and any retraction deletes it.
     MaterializeByKey,
     /// A SinkMaterializer that gets a source's rows through operators without state.
@@ -70,6 +73,22 @@ impl InexactRetractions {
             Self::All => !kind.adds(),
         }
     }
+}
+
+/// What a plan does with a row that a source of changes inserts a second time, as a repeated snapshot does. From the best to
+/// the worst.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RepeatedRows {
+    /// The row replaces the one with its key, or no operator keeps it.
+    #[default]
+    Harmless,
+    /// It replaces the one with its key, unless that has expired. Then it counts twice.
+    CountAfterTtl {
+        /// `table.exec.state.ttl`.
+        ttl_ms: i64,
+    },
+    /// It counts twice.
+    Count,
 }
 
 impl JobGraph {

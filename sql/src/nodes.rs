@@ -275,7 +275,7 @@ pub(crate) fn plain_column(expr: &Expr) -> Option<&Column> {
     match expr {
         Expr::Column(column) => Some(column),
         Expr::Alias(alias) => plain_column(&alias.expr),
-        _ => None,
+        _ => plain_column(crate::functions::cast::widened_value(expr)?),
     }
 }
 

@@ -47,6 +47,19 @@ impl SqlType {
             length: None,
         }
     }
+
+    /// Text or bytes of exactly or at most this length.
+    fn limited(data: DataType, count: u64, is_fixed: bool) -> Self {
+        let length = if is_fixed {
+            Length::Fixed(count)
+        } else {
+            Length::Max(count)
+        };
+        SqlType {
+            length: Some(length),
+            ..Self::plain(data)
+        }
+    }
 }
 
 /// The type of `TIMESTAMP(p)` or `TIMESTAMP_LTZ(p)`.
@@ -254,14 +267,7 @@ fn text(length: Option<CharacterLength>, fixed: bool, pos: Pos) -> Result<SqlTyp
         );
         return Err(PlanError::new(pos, reason));
     }
-    Ok(SqlType {
-        length: Some(if fixed {
-            Length::Fixed(count)
-        } else {
-            Length::Max(count)
-        }),
-        ..SqlType::plain(DataType::Utf8)
-    })
+    Ok(SqlType::limited(DataType::Utf8, count, fixed))
 }
 
 fn bytes(count: u64, fixed: bool, pos: Pos) -> Result<SqlType> {
@@ -271,14 +277,7 @@ fn bytes(count: u64, fixed: bool, pos: Pos) -> Result<SqlType> {
         );
         return Err(PlanError::new(pos, reason));
     }
-    Ok(SqlType {
-        length: Some(if fixed {
-            Length::Fixed(count)
-        } else {
-            Length::Max(count)
-        }),
-        ..SqlType::plain(DataType::Binary)
-    })
+    Ok(SqlType::limited(DataType::Binary, count, fixed))
 }
 
 /// A type as Flink writes it, with its declared length or precision.
@@ -424,11 +423,12 @@ pub(crate) fn compared(a: &DataType, b: &DataType) -> Option<DataType> {
     common_keeping(a, b, Keep::Scale)
 }
 
-/// Whether an exact number of one type may have more digits before the point than a DECIMAL has room for.
+/// Whether an exact number of one type may have more digits before the point than a DECIMAL has room for, also inside of rows,
+/// arrays and maps.
 pub(crate) fn may_overflow(from: &DataType, to: &DataType) -> bool {
     match (as_decimal(from), to) {
         (Some((p1, s1)), DataType::Decimal128(p2, s2)) => p1 as i8 - s1 > *p2 as i8 - s2,
-        _ => false,
+        _ => inner_pairs(from, to).is_some_and(|pairs| pairs.iter().any(|(from, to)| may_overflow(from, to))),
     }
 }
 

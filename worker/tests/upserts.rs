@@ -18,6 +18,7 @@ CREATE VIEW timed_orders AS SELECT *, PROCTIME() AS now FROM orders;
 ";
 /// Jobs that an earlier release has submitted keep their plan.
 const PLAN_LEVELS: [u32; 2] = [2, FEATURE_LEVEL];
+const TTL: &str = "SET 'table.exec.state.ttl' = '1 min';";
 const LOOKUP: &str = "timed_orders o JOIN customers FOR SYSTEM_TIME AS OF o.now AS c ON o.customer = c.id";
 
 /// A job that takes no checkpoints, so that no barrier releases a deletion.
@@ -194,6 +195,8 @@ fn a_sink_with_another_key_loses_the_rows_that_the_source_has_lost() {
     let other_key = "INSERT INTO numbers SELECT customer, id FROM orders";
     let union =
         "INSERT INTO numbers SELECT * FROM orders WHERE customer > 0 UNION ALL SELECT id, 0 FROM customers";
+    let beside_groups =
+        "INSERT INTO numbers SELECT id, COUNT(*) FROM customers GROUP BY id UNION ALL SELECT * FROM orders";
     // An earlier job has written `9 9`.
     let cases: &[(&str, &[&str], &[&str])] = &[
         (other_key, &["1 5, 2 6", "-D 1 null, -D 2 0"], &["9 9"]),
@@ -202,6 +205,7 @@ fn a_sink_with_another_key_loses_the_rows_that_the_source_has_lost() {
         (other_key, &["1 5, 2 5", "-D 2 null"], &["5 1", "9 9"]),
         (other_key, &["-U 9 9, +U 9 8"], &["8 9"]),
         (other_key, &["-D 9 9"], &[]),
+        (beside_groups, &["-D 9 9"], &[]),
         (union, &["1 5, 2 5", "2 5", "-D 1 null, -D 2 5, -D 9 9"], &[]),
     ];
     for (query, batches, wanted) in cases {
@@ -237,6 +241,42 @@ fn a_repeated_snapshot_counts_once_without_an_upsert_sink() {
         changes.extend(job.feed("orders", "1 7"));
         assert_eq!(fold(&changes, None).unwrap(), [wanted], "{query}");
     }
+}
+
+#[test]
+fn a_repeated_snapshot_counts_once_with_a_time_to_live() {
+    for (query, key, wanted) in [
+        ("SELECT SUM(customer) FROM orders", None, &["13"][..]),
+        (
+            "SELECT o.id, c.name FROM orders o JOIN customers c ON o.customer = c.id",
+            None,
+            &["1 ann"],
+        ),
+        (
+            "INSERT INTO numbers SELECT customer, id FROM orders",
+            Some(1),
+            &["6 2", "7 1"],
+        ),
+    ] {
+        let mut job = Job::start(&format!("{TTL} {query}"), FEATURE_LEVEL, 2, 0);
+        let mut changes = job.feed("customers", "7 ann");
+        changes.extend(job.feed("orders", "1 7, 2 5"));
+        changes.extend(job.feed("orders", "1 7, 2 6"));
+        assert_eq!(fold(&changes, key).unwrap(), wanted, "{query}");
+    }
+}
+
+#[test]
+fn a_row_that_has_expired_is_still_retracted_from_a_group_that_lives() {
+    let query = format!("{TTL} SELECT SUM(customer), COUNT(*) FROM orders");
+    let mut job = Job::start(&query, FEATURE_LEVEL, 2, 0);
+    let mut changes = job.feed("orders", "1 100, 2 200");
+    for id in 3..7 {
+        job.0.wait(40_000);
+        changes.extend(job.feed("orders", &format!("{id} 1")));
+    }
+    changes.extend(job.feed("orders", "-U 1 100, +U 1 10, -D 2 200"));
+    assert_eq!(fold(&changes, None).unwrap(), ["14 5"]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Walks over the records that a fetch brought of one partition, without those of aborted transactions. Pure.
 
 use crate::error::Error;
-use crate::records::{Batch, Record, next_batch, whole_batches};
+use crate::records::{Batch, BatchesEnd, Record, next_batch, whole_batches};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 #[derive(Debug)]
 pub struct Cursor {
     rest: Bytes,
-    end: Option<(i64, Option<i32>)>,
+    end: Option<BatchesEnd>,
     /// The batch that is being read, and the place of its next record.
     current: Option<(Batch, usize)>,
     /// Aborted transactions that are still to come, as producer and first offset, the nearest last.
@@ -33,13 +33,13 @@ impl Cursor {
     /// Where the next fetch begins; `None` if this one brought no batch.
     #[must_use]
     pub fn end_offset(&self) -> Option<i64> {
-        self.end.map(|(offset, _)| offset)
+        self.end.map(|end| end.offset)
     }
 
-    /// The leader epoch of the last batch, if there is one and it has one.
+    /// The leader epoch of the last batch, if there is one and it has one, and the first offset that the fetch has of it.
     #[must_use]
-    pub fn end_epoch(&self) -> Option<i32> {
-        self.end?.1
+    pub fn end_epoch(&self) -> Option<(i32, i64)> {
+        self.end?.epoch
     }
 
     /// Bytes of the batches that have not had their turn.

@@ -30,7 +30,7 @@ pub use groups::Committed;
 pub use kafka_protocol::ResponseError;
 pub use oauth::TokenSource;
 pub use produce::{Outbound, Produced, partition_of};
-pub use read::{At, FetchLimits, FetchResult, Fetched, Start};
+pub use read::{At, EpochEnd, FetchLimits, FetchResult, Fetched, Start};
 pub use records::{Batch, BatchBuilder, Producer, Record, batches, put_headers};
 pub use sasl::Sasl;
 pub use security::{Store, Tls};

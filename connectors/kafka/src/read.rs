@@ -1,6 +1,6 @@
 //! Reading: where partitions and their leader epochs begin and end, and fetches.
 
-use crate::cluster::{Cluster, TopicId, topic_name};
+use crate::cluster::{Cluster, Partition, TopicId, topic_name};
 use crate::cursor::Cursor;
 use crate::error::Error;
 use kafka_protocol::ResponseError;
@@ -36,6 +36,15 @@ pub struct Start {
     /// The current leader epoch. With it the broker refuses to serve the partition after another election.
     pub leader_epoch: Option<i32>,
     /// The next offset to read.
+    pub offset: i64,
+}
+
+/// Where a leader epoch ends in a leader's log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EpochEnd {
+    /// The epoch that was asked for. If the log has nothing of that one, the newest before it.
+    pub epoch: i32,
+    /// The first offset of a later epoch.
     pub offset: i64,
 }
 
@@ -92,13 +101,10 @@ impl Cluster {
     ) -> Result<BTreeMap<i32, i64>, Error> {
         self.patiently(async || {
             let known = self.topics(Some(&[topic.to_owned()]), false).await?;
-            let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+            let mut by_leader: BTreeMap<i32, Vec<Partition>> = BTreeMap::new();
             for partition in known.iter().flat_map(|t| &t.partitions) {
                 if partitions.contains(&partition.index) {
-                    by_leader
-                        .entry(partition.leader)
-                        .or_default()
-                        .push(partition.index);
+                    by_leader.entry(partition.leader).or_default().push(*partition);
                 }
             }
             let mut found = BTreeMap::new();
@@ -133,7 +139,7 @@ impl Cluster {
         &self,
         leader: i32,
         topic: &str,
-        partitions: &[i32],
+        partitions: &[Partition],
         at: At,
         committed_only: bool,
     ) -> Result<Vec<(i32, i64)>, Error> {
@@ -142,10 +148,11 @@ impl Cluster {
             At::Latest => -1,
             At::Time(ms) => ms,
         };
-        let partition = |index: &i32| {
+        // With the epoch, a broker that has missed an election does not answer from the log that it had before.
+        let partition = |partition: &Partition| {
             ListOffsetsPartition::default()
-                .with_partition_index(*index)
-                .with_current_leader_epoch(-1)
+                .with_partition_index(partition.index)
+                .with_current_leader_epoch(partition.leader_epoch.unwrap_or(-1))
                 .with_timestamp(timestamp)
         };
         let wanted = ListOffsetsTopic::default()
@@ -178,7 +185,7 @@ impl Cluster {
         &self,
         leader: i32,
         positions: &[(Start, i32)],
-    ) -> Result<Vec<Result<Option<i64>, Error>>, Error> {
+    ) -> Result<Vec<Result<Option<EpochEnd>, Error>>, Error> {
         if !self.supports::<OffsetForLeaderEpochRequest>(leader).await? {
             return Ok(vec![Ok(None); positions.len()]);
         }
@@ -217,7 +224,11 @@ impl Cluster {
             let found =
                 found.ok_or_else(|| Error::Unreachable(format!("Kafka's answer lacks {}", what())))?;
             Error::check(found.error_code, what)?;
-            Ok((found.leader_epoch >= 0 && found.end_offset >= 0).then_some(found.end_offset))
+            let end = EpochEnd {
+                epoch: found.leader_epoch,
+                offset: found.end_offset,
+            };
+            Ok((end.epoch >= 0 && end.offset >= 0).then_some(end))
         };
         Ok(positions.iter().map(end).collect())
     }

@@ -76,25 +76,37 @@ pub(crate) fn next_batch(rest: &mut Bytes) -> Option<Result<Batch, Error>> {
     Some(Batch::read(rest.split_to(bytes)).inspect_err(|_| rest.clear()))
 }
 
-/// The offset behind the last whole batch and its leader epoch, from headers alone. Damage shows when the batch is read.
-pub(crate) fn whole_batches(mut rest: &[u8]) -> Option<(i64, Option<i32>)> {
-    let mut last = None;
+/// Where the whole batches of a fetch end.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct BatchesEnd {
+    /// The offset behind the last one.
+    pub offset: i64,
+    /// Its leader epoch, and the offset of the first of the batches with that epoch.
+    pub epoch: Option<(i32, i64)>,
+}
+
+/// From headers alone. Damage shows when a batch is read.
+pub(crate) fn whole_batches(mut rest: &[u8]) -> Option<BatchesEnd> {
+    let mut end: Option<BatchesEnd> = None;
     while let Some(bytes) = first_bytes(rest) {
-        last = rest.split_off(..bytes);
+        let batch = rest.split_off(..bytes)?;
+        let offset = i64::from_be_bytes(fixed(batch, 0));
+        let field = |at: usize| {
+            let bytes = batch.get(at..at + 4).filter(|_| !legacy::is_legacy(batch));
+            bytes.map(|bytes| i32::from_be_bytes(fixed(bytes, 0)))
+        };
+        let epoch = field(12).filter(|epoch| *epoch >= 0).map(|epoch| {
+            let same = end
+                .and_then(|end| end.epoch)
+                .filter(|(before, _)| *before == epoch);
+            same.unwrap_or((epoch, offset))
+        });
+        end = Some(BatchesEnd {
+            offset: offset.saturating_add(i64::from(field(23).unwrap_or(0)) + 1),
+            epoch,
+        });
     }
-    let last = last?;
-    let offset = i64::from_be_bytes(fixed(last, 0));
-    if legacy::is_legacy(last) {
-        return Some((offset.saturating_add(1), None));
-    }
-    let epoch = last.get(12..16).map(|bytes| i32::from_be_bytes(fixed(bytes, 0)));
-    let delta = last
-        .get(23..)
-        .map_or(0, |rest| i32::from_be_bytes(fixed(rest, 0)));
-    Some((
-        offset.saturating_add(i64::from(delta) + 1),
-        epoch.filter(|epoch| *epoch >= 0),
-    ))
+    end
 }
 
 fn fixed<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {

@@ -1,14 +1,11 @@
 //! What lies between the socket and the protocol: nothing, or TLS.
 
 use crate::error::Error;
+use holdfast_runtime::security::client::{self, ServerCheck};
 use holdfast_runtime::security::keystore::{self, Contents};
 use holdfast_runtime::{Io, Stream};
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::sign::SingleCertAndKey;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::ClientConfig;
+use rustls::pki_types::{CertificateDer, ServerName};
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
 
@@ -63,54 +60,41 @@ impl Tls {
     /// # Errors
     /// If one cannot be opened, or lacks what it is there for.
     pub fn load(&self) -> Result<ClientConfig, Error> {
-        let provider = Arc::new(ring::default_provider());
-        let roots = roots(self.truststore.as_ref(), self.truststore.is_none())?;
-        if roots.is_empty() {
+        let trusted = trusted(self.truststore.as_ref(), self.truststore.is_none())?;
+        if trusted.is_empty() {
             return Err(Error::Settings(
                 "there are no trusted certificates: install the system's ca-certificates, or name a file with some in \
                  'properties.ssl.truststore.location'"
                     .to_owned(),
             ));
         }
-        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
-            .build()
-            .map_err(|e| wrong("the trusted certificates", e))?;
-        let builder = match self.any_host {
-            false => builder()?.with_webpki_verifier(verifier),
-            true => builder()?
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::new(AnyHost { verifier, provider })),
+        let check = match self.any_host {
+            true => ServerCheck::Chain,
+            false => ServerCheck::ChainAndHost,
         };
-        let Some(store) = &self.keystore else {
-            return Ok(builder.with_no_client_auth());
-        };
-        let contents = store.open("keystore", Some(&self.key_password))?;
-        let identity = SingleCertAndKey::from(contents.identity().map_err(|e| wrong("the keystore", e))?);
-        Ok(builder.with_client_cert_resolver(Arc::new(identity)))
+        let identity = self.keystore.as_ref().map(|store| {
+            let contents = store.open("keystore", Some(&self.key_password))?;
+            contents.identity().map_err(|e| wrong("the keystore", e))
+        });
+        client::config(check, trusted, identity.transpose()?).map_err(|e| wrong("TLS", e))
     }
-}
-
-fn builder() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, Error> {
-    ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|e| wrong("TLS", e))
 }
 
 /// An authorisation server has a public certificate, or one of the brokers' authority.
 pub(crate) fn for_token_endpoint(tls: Option<&Tls>) -> Result<ClientConfig, Error> {
-    let roots = roots(tls.and_then(|tls| tls.truststore.as_ref()), true)?;
-    Ok(builder()?.with_root_certificates(roots).with_no_client_auth())
+    let trusted = trusted(tls.and_then(|tls| tls.truststore.as_ref()), true)?;
+    client::config(ServerCheck::ChainAndHost, trusted, None).map_err(|e| wrong("TLS", e))
 }
 
-fn roots(truststore: Option<&Store>, of_machine: bool) -> Result<RootCertStore, Error> {
-    let mut roots = RootCertStore::empty();
-    if let Some(store) = truststore {
-        roots.add_parsable_certificates(store.open("truststore", None)?.certificates);
-    }
+fn trusted(truststore: Option<&Store>, of_machine: bool) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let mut trusted = match truststore {
+        Some(store) => store.open("truststore", None)?.certificates,
+        None => Vec::new(),
+    };
     if of_machine {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        trusted.extend(client::machine_authorities());
     }
-    Ok(roots)
+    Ok(trusted)
 }
 
 /// Whether one side does not accept the other's certificate or ciphers, which is no passing trouble.
@@ -139,59 +123,5 @@ pub(crate) async fn wrap(
         Err(error) => Err(Error::Unreachable(format!(
             "no TLS with Kafka at {address}: {error}; does it speak TLS ('properties.security.protocol')?"
         ))),
-    }
-}
-
-/// For an empty `ssl.endpoint.identification.algorithm`: the certificate must be good, whatever host it names.
-#[derive(Debug)]
-struct AnyHost {
-    verifier: Arc<WebPkiServerVerifier>,
-    provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for AnyHost {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let verdict =
-            self.verifier
-                .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        match verdict {
-            Err(rustls::Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) => Ok(ServerCertVerified::assertion()),
-            verdict => verdict,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier
-            .verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier
-            .verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider
-            .signature_verification_algorithms
-            .supported_schemes()
     }
 }

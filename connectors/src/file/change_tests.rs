@@ -1,14 +1,16 @@
 //! Files of changes: written with their kinds, and read in their order.
 #![allow(clippy::unwrap_used)]
 
+use super::FileSource;
 use super::sink_tests::{self, COLUMNS, objects, prepare};
 use super::world_tests::{World, append, source};
 use crate::options::test_table;
 use arrow::array::{AsArray, Int64Array, StringArray};
-use arrow::datatypes::Int64Type;
+use arrow::datatypes::{DataType, Int64Type};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{Changelog, RowKind, SourcePoll, SourceReader};
+use holdfast_dataflow::retractions::RepeatedRows;
 use std::sync::Arc;
 use tempfile::TempDir;
 
@@ -92,4 +94,42 @@ fn kinds_stay_with_their_rows_on_the_way_to_partitions() {
         texts.map(|(_, text)| text.clone()).collect::<Vec<_>>(),
         [deletes(2), [adds(1), deletes(1), adds(3)].concat()]
     );
+}
+
+#[test]
+fn snapshot_rows_that_could_count_twice_are_reported() {
+    for (format, snapshot_row, other) in [
+        (
+            "debezium-json",
+            r#"{"op":"r","after":{"id":1}}"#,
+            r#"{"op":"c","after":{"id":2}}"#,
+        ),
+        (
+            "maxwell-json",
+            r#"{"type":"bootstrap-insert","data":{"id":1}}"#,
+            r#"{"type":"insert","data":{"id":2}}"#,
+        ),
+        (
+            "canal-json",
+            r#"{"type":"INSERT","data":[{"id":1}]}"#,
+            r#"{"type":"DELETE","data":[{"id":2}]}"#,
+        ),
+    ] {
+        let dir = TempDir::new().unwrap();
+        let path = dir.path().join("changes");
+        append(&path, &format!("{snapshot_row}\n{other}\n{snapshot_row}\n"));
+        let options = [("path", path.to_str().unwrap()), ("format", format)];
+        let mut table = test_table("filesystem", &options, &[("id", DataType::Int64)]);
+        table.repeated_rows = RepeatedRows::Count;
+        let world = World::new();
+        let mut reader = world
+            .open(&FileSource::new(&table).unwrap(), (0, 1), &[])
+            .unwrap();
+        assert_eq!(changes(&mut *reader, 9).len(), 3);
+        let notes = world.notes.list();
+        assert!(
+            matches!(&notes[..], [note] if note.count == 2 && note.example.contains("PRIMARY KEY")),
+            "{format}: {notes:?}"
+        );
+    }
 }

@@ -18,6 +18,7 @@ use super::source::{FileTable, Files};
 use super::split::{Split, millis};
 use super::stream::{Stamp, Stream, is_gone};
 use crate::format::{BadRecord, Decoded, Decoder, Format, ParseFailure};
+use crate::snapshot_rows::SnapshotWarning;
 use crate::steady::SteadyTime;
 use holdfast_common::features::FILE_TEXT_TAIL;
 use holdfast_common::limits::{SOURCE_FILES_OPEN_MAX, SOURCE_POLL_BYTES_MAX};
@@ -49,6 +50,7 @@ pub(super) struct FileReader {
     /// Open files by their place in `splits`.
     pub(super) open: BTreeMap<usize, Stream>,
     pub(super) decoder: Decoder,
+    snapshot_warning: SnapshotWarning,
     /// Numbers of finished splits that were not reported yet.
     pub(super) finished: VecDeque<usize>,
     /// The table is one file. Once it was read, it may go.
@@ -86,6 +88,7 @@ impl FileReader {
         let decoder = format.decoder(&table.origins.content, &table.origins.unread);
         let mut reader = Self {
             is_one_file: table.is_one_file(&restored),
+            snapshot_warning: table.snapshot_risk.warning(&context, !restored.is_empty()),
             format,
             table,
             context,
@@ -286,6 +289,9 @@ impl FileReader {
         for remark in self.decoder.remarks() {
             tell(&self.context.notes, &self.splits[index], remark);
         }
+        let origin = || self.splits[index].path.display().to_string();
+        self.snapshot_warning
+            .count(self.decoder.take_snapshot_rows(), &self.context, origin);
         if rows.num_rows() == 0 {
             return Ok(None);
         }

@@ -8,6 +8,7 @@ use super::pieces::{PIECE_BYTES, file_of};
 use super::reader::FileReader;
 use super::stream::{Stamp, io_error, is_gone, stamp_of};
 use super::table::{FileFormat, TableOptions};
+use crate::snapshot_rows::SnapshotRisk;
 use holdfast_common::limits::SOURCE_FILES_MAX;
 use holdfast_dataflow::connector::{
     Changelog, ConnectorError, Source, SourceContext, SourceReader, SplitState,
@@ -39,6 +40,7 @@ pub(super) struct FileTable {
     /// Size at which a file is cut.
     pub(super) piece_bytes: u64,
     pattern: Option<Regex>,
+    pub(super) snapshot_risk: SnapshotRisk,
 }
 
 /// A file that is there.
@@ -74,6 +76,7 @@ impl FileSource {
                 monitor,
                 piece_bytes: PIECE_BYTES,
                 pattern,
+                snapshot_risk: SnapshotRisk::of(table),
             }),
             format,
         })

@@ -62,6 +62,8 @@ pub(super) struct Columns {
     rows: usize,
     /// One for each row, in a format that carries changes.
     pub(super) kinds: Vec<RowKind>,
+    /// Rows that may belong to a database's snapshot, since the reader last asked.
+    pub(super) snapshot_rows: u64,
     /// Line of the current record, for remarks.
     pub(super) line: u64,
     /// Of a file's rows.
@@ -87,6 +89,7 @@ impl Columns {
             ignore_errors,
             rows: 0,
             kinds: Vec::new(),
+            snapshot_rows: 0,
             line: 1,
             row_lines: RowLines::default(),
             damaged: false,

@@ -76,6 +76,8 @@ pub(super) struct Envelope {
     /// The field that names the action, and its words. The first word of an action is the one that is written.
     pub action_field: &'static str,
     pub actions: &'static [(&'static str, Action)],
+    /// The word with which the rows of a snapshot come. Canal and GoldenGate have none apart from that of any insert.
+    pub snapshot_word: &'static str,
     pub metadata: &'static [Metadata],
     /// Options beside those of `json`.
     own_keys: &'static [&'static str],
@@ -92,6 +94,7 @@ pub(super) const DEBEZIUM: Envelope = Envelope {
         ("u", Action::Update),
         ("d", Action::Delete),
     ],
+    snapshot_word: "r",
     metadata: &[
         ("schema", "schema", "", Form::Text),
         ("ingestion-timestamp", "ts_ms", "", Form::Time(1)),
@@ -119,6 +122,7 @@ const CANAL: Envelope = Envelope {
         ("DINDEX", Action::Nothing),
         ("QUERY", Action::Nothing),
     ],
+    snapshot_word: "INSERT",
     metadata: &[
         ("database", "database", "", Form::Text),
         ("table", "table", "", Form::Text),
@@ -147,6 +151,7 @@ const MAXWELL: Envelope = Envelope {
         ("table-create", Action::Nothing),
         ("table-alter", Action::Nothing),
     ],
+    snapshot_word: "bootstrap-insert",
     metadata: &[
         ("database", "database", "", Form::Text),
         ("table", "table", "", Form::Text),
@@ -166,6 +171,7 @@ const OGG: Envelope = Envelope {
         ("U", Action::Update),
         ("D", Action::Delete),
     ],
+    snapshot_word: "I",
     metadata: &[
         ("table", "table", "", Form::Text),
         ("primary-keys", "primary_keys", "", Form::Texts),

@@ -193,7 +193,13 @@ impl EnvelopeReader {
         let old = object(old).filter(|old| !inner(old).is_empty());
         match (action, old) {
             (Action::Nothing, _) => Ok(()),
-            (Action::Insert, _) => self.after(new?, None, opened, rows),
+            (Action::Insert, _) => {
+                self.after(new?, None, opened, rows)?;
+                let snapshot_word = self.options.envelope.snapshot_word.as_bytes();
+                let is_snapshot = matches!(opened[ACTION], Some(Value::Text(word)) if word == snapshot_word);
+                rows.columns.snapshot_rows += u64::from(is_snapshot);
+                Ok(())
+            }
             (Action::Delete, _) if !has_images => self.before(new?, RowKind::Delete, opened, rows),
             (Action::Delete, old) => self.before(old.ok_or_else(no_before)?, RowKind::Delete, opened, rows),
             // Without `before` the key has not changed: Debezium sends that as a delete and an insert.

@@ -244,6 +244,11 @@ impl MessageDecoder {
         }
     }
 
+    /// As [`Decoder::take_snapshot_rows`].
+    pub(crate) fn take_snapshot_rows(&mut self) -> u64 {
+        std::mem::take(&mut self.columns().snapshot_rows)
+    }
+
     /// The gathered rows, and how many records had errors that were passed over.
     pub(crate) fn flush(&mut self) -> Result<(RecordBatch, u64), ConnectorError> {
         let (records, bad) = self.columns().finish()?;

@@ -316,6 +316,14 @@ impl Decoder {
         }
     }
 
+    /// How many rows since the last call may belong to a database's snapshot.
+    pub(crate) fn take_snapshot_rows(&mut self) -> u64 {
+        match self {
+            Self::Json(json) => std::mem::take(&mut json.columns.snapshot_rows),
+            Self::Csv(_) | Self::Raw(_) => 0,
+        }
+    }
+
     /// The gathered rows, and how many records had errors that were passed over.
     pub(crate) fn flush(&mut self) -> Result<(RecordBatch, u64), ConnectorError> {
         match self {

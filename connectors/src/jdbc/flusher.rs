@@ -4,7 +4,7 @@ use super::json;
 use super::table::JdbcTable;
 use crate::buffer_limit::BufferLimit;
 use holdfast_dataflow::connector::{ConnectorError, SinkContext, Wake};
-use holdfast_dataflow::rejection::{Origin, Rejected, Verdict};
+use holdfast_dataflow::rejection::{HOLD_RETRY, Origin, Rejected, Verdict};
 use holdfast_jdbc::{Changes, Error, Reporter, Seat, Warning, Writer};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,8 +14,6 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// The pause before a held row is tried again.
-const HOLD_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a change that conflicts with other rows waits for the changes that may complete or replace it: twice the default
 /// flush interval.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
@@ -327,7 +325,7 @@ impl Flusher<'_> {
             Verdict::Hold => {
                 self.held = Some(self.ordinal());
                 self.wait = None;
-                sleep(HOLD_RETRY_INTERVAL).await;
+                sleep(HOLD_RETRY).await;
                 // The fix may be a changed table or a setting that only new connections see.
                 self.writer.disconnect();
             }

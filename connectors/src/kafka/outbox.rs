@@ -12,8 +12,6 @@ use tokio::time::Instant;
 
 /// How long a checkpoint waits for rows that brokers do not take. Then it is given up, and the next one has them.
 const CHECKPOINT_PATIENCE: Duration = Duration::from_secs(30);
-/// Between two tries of what is held.
-pub(super) const HOLD_RETRY: Duration = Duration::from_secs(3);
 
 pub(super) struct Outbox {
     state: Mutex<State>,

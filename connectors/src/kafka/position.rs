@@ -3,9 +3,9 @@
 use bytes::Buf;
 use holdfast_common::features::KAFKA_TOPIC_IDS;
 use holdfast_dataflow::connector::{ConnectorError, SplitState};
-use holdfast_kafka::TopicId;
+use holdfast_kafka::{EpochEnd, TopicId};
 
-/// Version 1 has the two offsets. Version 2 adds the leader epoch (-1 for none) and the topic id (zeros for none).
+/// Version 1 has the two offsets. Version 2 adds the leader epoch and its start (-1 for none), and the topic id (zeros for none).
 const OFFSETS_ONLY: u8 = 1;
 const WITH_TOPIC_ID: u8 = 2;
 
@@ -57,6 +57,8 @@ pub(super) struct Position {
     pub(super) topic_id: Option<TopicId>,
     /// The leader epoch of the record before `next`, or of a leader whose log has reached `next`.
     pub(super) epoch: Option<i32>,
+    /// From this offset on, all records that were read have that epoch. `None` if none was read in it.
+    pub(super) epoch_start: Option<i64>,
 }
 
 impl Position {
@@ -66,7 +68,35 @@ impl Position {
             stop,
             topic_id: None,
             epoch: None,
+            epoch_start: None,
         }
+    }
+
+    /// Sets an epoch in which no record was read.
+    pub(super) fn assume_epoch(&mut self, epoch: Option<i32>) {
+        self.epoch = epoch;
+        self.epoch_start = None;
+    }
+
+    /// The records from the offset `first` on were written in `epoch`, and the leader that has served them is in `leader_epoch`.
+    #[inline]
+    pub(super) fn read_in_epoch(&mut self, epoch: i32, first: i64, leader_epoch: Option<i32>) {
+        if Some(epoch) > leader_epoch {
+            // Servers that are not Apache Kafka may have other epochs in records than in metadata.
+            self.assume_epoch(leader_epoch);
+        } else if self.epoch != Some(epoch) || self.epoch_start.is_none() {
+            self.epoch = Some(epoch);
+            self.epoch_start = Some(first);
+        }
+    }
+
+    /// The first offset at which a log differs from what was read, given where the position's epoch ends in it.
+    pub(super) fn divergence(self, end: EpochEnd) -> Option<i64> {
+        // A log without that epoch has other records in the place of all that were read in it, however long it is.
+        let lacks_epoch = Some(end.epoch) < self.epoch;
+        let replaced_from = self.epoch_start.filter(|_| lacks_epoch);
+        let offset = replaced_from.map_or(end.offset, |start| start.min(end.offset));
+        (offset < self.next).then_some(offset)
     }
 
     /// The beginning of whichever topic has the name next.
@@ -81,6 +111,7 @@ impl Position {
         out.extend_from_slice(&self.stop.to_le_bytes());
         if has_topic_id {
             out.extend_from_slice(&self.epoch.unwrap_or(-1).to_le_bytes());
+            out.extend_from_slice(&self.epoch_start.unwrap_or(-1).to_le_bytes());
             out.extend_from_slice(self.topic_id.unwrap_or_default().as_bytes());
         }
         out
@@ -91,6 +122,7 @@ impl Position {
         let mut position = Self::new(bytes.try_get_i64_le().ok()?, bytes.try_get_i64_le().ok()?);
         if version == WITH_TOPIC_ID {
             position.epoch = Some(bytes.try_get_i32_le().ok()?).filter(|epoch| *epoch >= 0);
+            position.epoch_start = Some(bytes.try_get_i64_le().ok()?).filter(|start| *start >= 0);
             position.topic_id =
                 Some(TopicId::from_u128(bytes.try_get_u128().ok()?)).filter(|id| !id.is_nil());
         }
@@ -136,6 +168,22 @@ mod tests {
         assert_eq!(three, [0, 1, 2]);
     }
 
+    #[test]
+    fn only_an_epoch_whose_records_were_read_can_be_missing() {
+        let end = |epoch, offset| EpochEnd { epoch, offset };
+        let mut position = Position::new(7, i64::MAX);
+        position.assume_epoch(Some(2));
+        assert_eq!(position.divergence(end(1, 7)), None);
+        position.read_in_epoch(2, 7, Some(2));
+        position.read_in_epoch(2, 8, Some(2));
+        position.next = 9;
+        let ends = [end(2, 9), end(2, 8), end(1, 20), end(1, 4)];
+        assert_eq!(
+            ends.map(|end| position.divergence(end)),
+            [None, Some(8), Some(7), Some(4)]
+        );
+    }
+
     /// From a checkpoint of release c9aec77, after five records.
     const RELEASED: &[u8] = b"\x01\x05\0\0\0\0\0\0\0\xff\xff\xff\xff\xff\xff\xff\x7f";
 
@@ -146,6 +194,7 @@ mod tests {
         let full = Position {
             topic_id: Some(TopicId::from_u128(0x0102_0304)),
             epoch: Some(0),
+            epoch_start: Some(3),
             ..offsets
         };
         assert_eq!(full.encode(1), RELEASED);

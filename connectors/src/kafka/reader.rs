@@ -211,10 +211,10 @@ impl KafkaReader {
             work += rows.max(1);
             bytes += record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
             bytes += record.header_bytes() * rows;
-            position.next = record.offset + 1;
             if batch.leader_epoch >= 0 {
-                position.epoch = Some(batch.leader_epoch).min(end.epoch);
+                position.read_in_epoch(batch.leader_epoch, position.next, end.epoch);
             }
+            position.next = record.offset + 1;
             true
         });
         match walked {
@@ -222,6 +222,7 @@ impl KafkaReader {
                 // The last offsets may be markers, or records that were aborted or compacted away.
                 position.next = position.next.max(end.next.min(position.stop));
                 position.epoch = end.epoch;
+                position.epoch_start = end.epoch_start;
                 self.portions.swap_remove(index);
                 if position.is_at_end() {
                     self.finished.push(split);

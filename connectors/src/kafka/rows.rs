@@ -4,6 +4,7 @@ use super::metadata::{Metadata, cast};
 use super::position::Place;
 use super::table::{Part, RecordLayout};
 use crate::format::message::MessageDecoder;
+use crate::snapshot_rows::SnapshotWarning;
 use arrow::array::{
     ArrayBuilder, ArrayRef, BinaryBuilder, Int32Array, Int64Array, ListArray, MapArray, StringArray,
     StringBuilder, StructArray, TimestampMillisecondArray, UInt64Array, make_array, new_null_array,
@@ -57,10 +58,16 @@ pub(super) struct Rows {
     headers: BTreeMap<usize, Headers>,
     /// Records that gave no row since their key gave none, as in Flink.
     keyless: u64,
+    snapshot_warning: SnapshotWarning,
 }
 
 impl Rows {
-    pub(super) fn new(layout: &RecordLayout, unread: &[usize], wake: &Wake) -> Self {
+    pub(super) fn new(
+        layout: &RecordLayout,
+        unread: &[usize],
+        wake: &Wake,
+        snapshot_warning: SnapshotWarning,
+    ) -> Self {
         let decoder = |part: &Part| {
             let places = (0..part.columns.len()).filter(|place| unread.contains(&part.columns[*place]));
             part.format.decoder(&places.collect::<Vec<_>>(), wake.clone())
@@ -79,6 +86,7 @@ impl Rows {
             offsets: Vec::new(),
             headers: headers.collect(),
             keyless: 0,
+            snapshot_warning,
         }
     }
 
@@ -166,6 +174,9 @@ impl Rows {
             }
             Ok(rows)
         };
+        let origin = || format!("{place}, before offset {next}");
+        self.snapshot_warning
+            .count(self.value.take_snapshot_rows(), context, origin);
         let kinds = self.value.take_kinds();
         let values = flush(&mut self.value)?;
         if self.has_values_only() {

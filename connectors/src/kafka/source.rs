@@ -5,6 +5,7 @@ use super::rows::Rows;
 use super::table::{self, RecordLayout, Topics};
 use super::{client, group};
 use crate::options::Options;
+use crate::snapshot_rows::SnapshotRisk;
 use holdfast_dataflow::connector::{
     Changelog, ConnectorError, Source, SourceContext, SourceReader, SplitState,
 };
@@ -71,6 +72,7 @@ pub(crate) struct KafkaSource {
     pub(super) reading: Arc<Reading>,
     pub(super) layout: RecordLayout,
     unread: Vec<usize>,
+    snapshot_risk: SnapshotRisk,
     idle_timeout: Option<Duration>,
     on_event: bool,
 }
@@ -157,6 +159,7 @@ impl KafkaSource {
         };
         Ok(Self {
             reading: Arc::new(reading),
+            snapshot_risk: SnapshotRisk::of(table),
             layout,
             unread: table.unread.clone(),
             idle_timeout: options.value("scan.watermark.idle-timeout")?,
@@ -199,7 +202,8 @@ impl Source for KafkaSource {
         context: SourceContext,
         restored: Vec<SplitState>,
     ) -> Result<Box<dyn SourceReader>, ConnectorError> {
-        let rows = Rows::new(&self.layout, &self.unread, &context.wake);
+        let snapshot_warning = self.snapshot_risk.warning(&context, !restored.is_empty());
+        let rows = Rows::new(&self.layout, &self.unread, &context.wake, snapshot_warning);
         Ok(Box::new(KafkaReader::new(
             &self.reading,
             rows,

@@ -2,8 +2,10 @@
 //!
 //! [`Security::install`] switches the whole process. Without it, as in the simulators, every connection is plain.
 
+pub mod client;
 pub(crate) mod handshakes;
 pub mod keystore;
+mod plain_certificate;
 mod tls;
 mod tokens;
 mod trust;

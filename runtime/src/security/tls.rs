@@ -166,7 +166,7 @@ impl InForce {
                     keys.truststore.info.key
                 )));
             }
-            None => (rustls_native_certs::load_native_certs().certs, true),
+            None => (super::client::machine_authorities(), true),
         };
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let own = identity.as_ref().and_then(|own| own.cert.first().cloned());

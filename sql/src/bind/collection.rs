@@ -152,10 +152,11 @@ pub(super) fn bind(name: &str, args: Vec<Typed>, pos: Pos) -> Result<Typed> {
         ));
     };
     types::check_size(&result, pos)?;
-    let args = args
-        .into_iter()
-        .zip(&wanted)
-        .map(|(arg, ty)| operator::coerce(arg, ty));
+    let convert = match takes {
+        ArrayAndWanted => operator::comparand,
+        _ => operator::coerce,
+    };
+    let args = args.into_iter().zip(&wanted).map(|(arg, ty)| convert(arg, ty));
     let function = Native::new(name, result, *eval).fallible(matches!(*name, "ELEMENT" | "MAP_FROM_ARRAYS"));
     Ok(Typed::call(function, args.collect::<Result<_>>()?, pos))
 }

@@ -8,6 +8,7 @@ use crate::functions::decimal::Op;
 use crate::functions::{Native, cast, math, pattern, time};
 use crate::level;
 use crate::lookup::Columns;
+use crate::lower::precision;
 use crate::types;
 use arrow::datatypes::DataType;
 use datafusion_common::tree_node::{Transformed, TreeNode};
@@ -621,9 +622,15 @@ impl Scope<'_> {
             return operator::coerce(value, &target.data);
         }
         if value.ty == target.data && target.length.is_none() {
-            return Ok(Typed { pos, ..value });
+            let input = self.pending.map(|pending| pending.plan);
+            let is_widened =
+                matches!(value.ty, DataType::Timestamp(..)) && precision::is_declared(&value.expr, input);
+            return Ok(match is_widened {
+                true => Typed::new(cast::widened(value.expr, &value.ty), value.ty, pos),
+                false => Typed { pos, ..value },
+            });
         }
-        let digits = spelled_digits(expr, &value.ty, pos).filter(|_| level::has_exact_expressions());
+        let digits = spelled_digits(expr).filter(|_| level::has_exact_expressions());
         let mut cast = operator::cast_to(value, &target, is_try);
         if let Some(digits) = digits {
             cast.expr = cast::with_source_digits(cast.expr, digits);
@@ -660,18 +667,14 @@ impl Scope<'_> {
     }
 }
 
-/// The precision of a time that only its spelling shows: that of a constant, or of a cast that changes no value and is left out.
-fn spelled_digits(expr: &ast::Expr, ty: &DataType, pos: Pos) -> Option<u64> {
-    match (expr, ty) {
-        (ast::Expr::Nested(inner), _) => spelled_digits(inner, ty, pos),
-        (ast::Expr::TypedString(typed), _) => match &typed.value.value {
+/// The precision of a constant time, which only its spelling shows.
+fn spelled_digits(expr: &ast::Expr) -> Option<u64> {
+    match expr {
+        ast::Expr::Nested(inner) => spelled_digits(inner),
+        ast::Expr::TypedString(typed) => match &typed.value.value {
             Value::SingleQuotedString(text) => Some(text.rsplit_once('.')?.1.len() as u64),
             _ => None,
         },
-        (ast::Expr::Cast { data_type, .. }, DataType::Timestamp(unit, _)) => {
-            let is_full = types::from_ast(data_type, pos).ok()?.length.is_none();
-            is_full.then(|| types::precision(*unit).into())
-        }
         _ => None,
     }
 }

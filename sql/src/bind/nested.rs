@@ -141,7 +141,7 @@ fn item(of: Typed, index: Typed) -> Result<Typed> {
         let map = nested::map(key.clone(), value.clone());
         return Ok(Typed::call(
             function,
-            vec![operator::coerce(of, &map)?, operator::coerce(index, &key)?],
+            vec![operator::comparand(of, &map)?, operator::comparand(index, &key)?],
             pos,
         ));
     }

@@ -82,9 +82,9 @@ fn comparable(left: Typed, right: Typed, pos: Pos) -> Result<(Typed, Typed)> {
     Ok((comparand(left, &ty)?, comparand(right, &ty)?))
 }
 
-/// A column of texts is compared with a time where it names one, and is NULL elsewhere: one row must not end the job. A
-/// constant that names none is a mistake in the statement.
-fn comparand(typed: Typed, to: &DataType) -> Result<Typed> {
+/// A value in the type in which it is compared. A column of texts is compared with a time where it names one, and is NULL
+/// elsewhere: one row must not end the job. A constant that names none is a mistake in the statement.
+pub(super) fn comparand(typed: Typed, to: &DataType) -> Result<Typed> {
     if typed.ty == DataType::Utf8 && types::is_temporal(to) && typed.as_literal().is_none() {
         let target = SqlType {
             data: to.clone(),
@@ -101,7 +101,7 @@ fn comparand(typed: Typed, to: &DataType) -> Result<Typed> {
 }
 
 /// Whether a number may be too large for the DECIMAL in which it is compared.
-fn saturates(typed: &Typed, to: &DataType) -> bool {
+pub(super) fn saturates(typed: &Typed, to: &DataType) -> bool {
     level::has_exact_expressions()
         && types::may_overflow(&typed.ty, to)
         && typed.as_literal().is_none_or(|value| value.cast_to(to).is_err())

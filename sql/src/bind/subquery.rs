@@ -296,7 +296,12 @@ impl<'a> Test<'a> {
         };
         // In the type of the comparison, two different values cannot both be equal to the outer one.
         let common = crate::types::compared(&value.ty, &column.ty).unwrap_or_else(|| column.ty.clone());
-        let mut equal = distinct(vec![operator::coerce(column.clone(), &common)?.expr])?;
+        // Nor can two that may be too large for that type, which would make them NULL.
+        let key = match operator::saturates(column, &common) {
+            true => column.clone(),
+            false => operator::coerce(column.clone(), &common)?,
+        };
+        let mut equal = distinct(vec![key.expr])?;
         equal
             .conditions
             .extend(self.compare(&values, &equal.outputs[1..], pos)?);

@@ -41,6 +41,25 @@ pub(crate) fn cast(from: &DataType, to: &SqlType, is_try: bool) -> Native {
     .fallible(!is_try && (*from == DataType::Utf8 || from.is_nested()) && to.data != DataType::Utf8)
 }
 
+/// Stands in a cast's parameters where the kind of its length does, and marks [`widened`].
+const WIDENED: i64 = 4;
+
+/// The cast of a timestamp to all digits of the Arrow type that it has already. It changes no value, only the precision with
+/// which that is written.
+pub(crate) fn widened(value: Expr, ty: &DataType) -> Expr {
+    let function = cast(ty, &SqlType::plain(ty.clone()), false);
+    function.params(vec![0, WIDENED, 0]).call(vec![value])
+}
+
+/// The argument of [`widened`], if the expression is one.
+pub(crate) fn widened_value(expr: &Expr) -> Option<&Expr> {
+    let (Expr::ScalarFunction(call), Some(function)) = (expr, Native::of(expr)) else {
+        return None;
+    };
+    let is_widened = function.name == "CAST" && function.params.get(1) == Some(&WIDENED);
+    call.args.first().filter(|_| is_widened)
+}
+
 /// The digits of a second that a cast keeps, if its type says so.
 pub(crate) fn target_digits(function: &Native) -> Option<u64> {
     match (function.name, function.params.as_slice()) {

@@ -21,7 +21,18 @@ pub(super) fn convert(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone)
 }
 
 fn strictly(array: &ArrayRef, to: &DataType, zone: Zone) -> Evaluated {
-    let inner = |array: &ArrayRef, to: &DataType| cast::convert(array, to, false, zone);
+    if !to.is_nested() {
+        return to_text(array, zone);
+    }
+    map_inner(array, to, &|array, to| cast::convert(array, to, false, zone))
+}
+
+/// Rows, arrays or maps of the type `to`, with each field, element, key and value converted by `inner`.
+pub(super) fn map_inner(
+    array: &ArrayRef,
+    to: &DataType,
+    inner: &dyn Fn(&ArrayRef, &DataType) -> Evaluated,
+) -> Evaluated {
     match (to, map_types(to)) {
         (DataType::Struct(fields), _) => {
             let columns = fields
@@ -39,7 +50,7 @@ fn strictly(array: &ArrayRef, to: &DataType, zone: Zone) -> Evaluated {
             let (keys, values) = maps.entries();
             maps.with(inner(keys, key)?).maps(&inner(values, value)?, to)
         }
-        _ => to_text(array, zone),
+        _ => Err(format!("{to} is no ROW, ARRAY or MAP")),
     }
 }
 

@@ -1,11 +1,12 @@
 //! Exact arithmetic on decimals, with Flink's result types and rounding. A result that does not fit is NULL, as in
 //! Flink; a division by zero fails.
 
-use super::{Call, Evaluated, Native, cast};
+use super::{Call, Evaluated, Native, cast, cast_nested};
 use crate::types::{self, DECIMAL_MAX, SqlType};
-use arrow::array::{Array, AsArray, Decimal128Array};
+use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};
 use arrow::datatypes::{DataType, Decimal128Type, i256};
 use datafusion_expr::Expr;
+use holdfast_dataflow::zone::Zone;
 use std::sync::Arc;
 
 /// Operators on decimals.
@@ -158,21 +159,32 @@ fn arithmetic(call: &Call<'_>, op: Op) -> Evaluated {
 /// The name of [`saturate`] in plans.
 const SATURATE: &str = "SATURATE";
 
-/// Brings an exact number to the scale of the DECIMAL that it is compared with. A number that has too many digits for that
-/// becomes ±10³⁸, which is beyond every DECIMAL, so that the comparison is still exact. Such a value must not be stored.
+/// Brings an exact number to the scale of the DECIMAL that it is compared with, also inside of rows, arrays and maps. A number
+/// that has too many digits for that becomes ±10³⁸, which is beyond every DECIMAL, so that the comparison is still exact. Such a
+/// value must not be stored.
 pub(crate) fn saturate(to: &DataType) -> Native {
     Native::new(SATURATE, to.clone(), |call| {
-        let from_scale = scale_of(call.args[0].data_type());
-        let wide = DataType::Decimal128(DECIMAL_MAX, from_scale as i8);
-        let values = arrow::compute::cast(&call.args[0], &wide).map_err(|e| e.to_string())?;
-        let factor = 10i128.pow((scale_of(call.result) - from_scale).unsigned_abs());
-        let beyond = 10i128.pow(u32::from(DECIMAL_MAX));
-        let scaled: Decimal128Array = values
-            .as_primitive::<Decimal128Type>()
-            .unary(|value| value.saturating_mul(factor).clamp(-beyond, beyond));
-        Ok(Arc::new(scaled.with_data_type(call.result.clone())))
+        saturated(&call.args[0], call.result, call.zone)
     })
     .text(types::name(to))
+}
+
+fn saturated(array: &ArrayRef, to: &DataType, zone: Zone) -> Evaluated {
+    if !types::may_overflow(array.data_type(), to) {
+        return cast::convert(array, to, false, zone);
+    }
+    if to.is_nested() {
+        return cast_nested::map_inner(array, to, &|array, to| saturated(array, to, zone));
+    }
+    let from_scale = scale_of(array.data_type());
+    let wide = DataType::Decimal128(DECIMAL_MAX, from_scale as i8);
+    let values = arrow::compute::cast(array, &wide).map_err(|e| e.to_string())?;
+    let factor = 10i128.pow((scale_of(to) - from_scale).unsigned_abs());
+    let beyond = 10i128.pow(u32::from(DECIMAL_MAX));
+    let scaled: Decimal128Array = values
+        .as_primitive::<Decimal128Type>()
+        .unary(|value| value.saturating_mul(factor).clamp(-beyond, beyond));
+    Ok(Arc::new(scaled.with_data_type(to.clone())))
 }
 
 /// The CAST that stands for a call of [`saturate`] where its value is stored, as the key of a join is. It gives NULL for a

@@ -173,7 +173,10 @@ impl<'a> Lowering<'a> {
             }
             LogicalPlan::Union(union) => {
                 let mut all = Vec::new();
+                let path = self.path;
                 for input in &union.inputs {
+                    // An operator with state in one input does not lie between the next input and the sink.
+                    self.path = path;
                     all.extend(self.flow(input, pos)?);
                 }
                 Ok(all)

@@ -4,10 +4,15 @@
 //! sink with that key then comes from the deleted row, and no aggregate sees a retraction of what was never emitted.
 
 use super::dag::{Dag, Exchange};
-use crate::sqltext::identifier;
-use arrow::datatypes::Schema;
+use super::retractions::Lineage;
+use super::upsert_key::keeps_apart;
+use crate::functions::Native;
+use crate::lookup::Columns;
+use datafusion_common::DFSchema;
+use datafusion_expr::Expr;
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_dataflow::operator::{CalcSpec, ForwardedDeletes, OperatorSpec};
+use holdfast_dataflow::operator::{ForwardedDeletes, OperatorSpec};
+use std::sync::Arc;
 
 /// A side of a join that the sink's key passes.
 struct Passage {
@@ -48,9 +53,12 @@ fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>) -> Option<Vec<Passage>> {
         inputs = &node.inputs;
         match &node.spec {
             OperatorSpec::Materialize(_) | OperatorSpec::Recall(_) => {}
-            OperatorSpec::Calc(calc) => {
-                pads &= !refuses_nulls(calc, &key);
-                key = input_columns(calc, input_schema()?, &key)?;
+            OperatorSpec::Calc(_) if let Lineage::Calc { columns, .. } = dag.lineage(id) => {
+                pads &= !refuses_nulls(columns, &key);
+                let schema = DFSchema::try_from(Arc::clone(input_schema()?)).ok()?;
+                let input = Columns::new(&schema);
+                let copied = key.iter().map(|column| copied_column(&columns[*column], &input));
+                key = copied.collect::<Option<_>>()?;
             }
             OperatorSpec::Join(join) if join.time.is_none() => {
                 let Exchange::Sides { left_inputs, .. } = node.exchange else {
@@ -90,27 +98,19 @@ fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>) -> Option<Vec<Passage>> {
 }
 
 /// Whether a projection fails on NULL in a column outside the key, as it does before a sink's `NOT NULL` column.
-fn refuses_nulls(calc: &CalcSpec, key: &[usize]) -> bool {
-    let mut columns = calc.projection.iter().flatten().enumerate();
-    columns.any(|(column, expr)| !key.contains(&column) && expr.describe().starts_with("NOT_NULL("))
+fn refuses_nulls(columns: &[Expr], key: &[usize]) -> bool {
+    let is_check = |expr: &Expr| Native::of(expr).is_some_and(|function| function.name == "NOT_NULL");
+    let mut columns = columns.iter().enumerate();
+    columns.any(|(column, expr)| !key.contains(&column) && is_check(expr))
 }
 
-/// The input's columns that some output columns copy, if they all do. A check for NULL or a wider integer is still a copy.
-fn input_columns(calc: &CalcSpec, input: &Schema, columns: &[usize]) -> Option<Vec<usize>> {
-    let Some(projection) = &calc.projection else {
-        return Some(columns.to_vec());
-    };
-    let copied = |column: &usize| {
-        let text = projection[*column].describe();
-        input.fields().iter().position(|field| {
-            let name = identifier(field.name());
-            let widened = field
-                .data_type()
-                .is_integer()
-                .then(|| format!("CAST({name} AS BIGINT)"));
-            let mut copies = widened.into_iter().chain([name]);
-            copies.any(|copy| text == copy || text.starts_with(&format!("NOT_NULL({copy}, ")))
-        })
-    };
-    columns.iter().map(copied).collect()
+/// The input's column that an expression copies. A check for NULL or a cast without loss is still a copy.
+fn copied_column(expr: &Expr, input: &Columns<'_>) -> Option<usize> {
+    match expr {
+        Expr::Column(column) => input.index_of(column),
+        Expr::ScalarFunction(call) if keeps_apart(expr, &call.args, input) => {
+            copied_column(&call.args[0], input)
+        }
+        _ => None,
+    }
 }

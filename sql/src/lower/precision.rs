@@ -33,6 +33,13 @@ pub(crate) fn computed(expr: Expr, table: &Table, pos: Pos) -> Result<Expr> {
     told.map(|expr| expr.data).map_err(error::at(pos))
 }
 
+/// Whether a value over the columns of `input` may be declared with another precision than its Arrow type has. Without a
+/// plan, any column may be.
+pub(crate) fn is_declared(value: &Expr, input: Option<&LogicalPlan>) -> bool {
+    let of_column = |column: &Column| input.map_or(Some(0), |input| in_inputs([input], column));
+    level::has_exact_expressions() && digits(value, &of_column).is_some()
+}
+
 /// The precision of a column, where it is known.
 type OfColumn<'a> = &'a dyn Fn(&Column) -> Option<u64>;
 

@@ -14,7 +14,7 @@ use datafusion_common::DFSchema;
 use datafusion_expr::Expr;
 use holdfast_dataflow::connector::Changelog;
 use holdfast_dataflow::operator::OperatorSpec;
-use holdfast_dataflow::retractions::{CalcByKey, InexactRetractions, RetractionRule};
+use holdfast_dataflow::retractions::{CalcByKey, InexactRetractions, RepeatedRows, RetractionRule};
 use std::sync::Arc;
 
 /// What the lowering knows of an operator beyond its specification.
@@ -36,6 +36,11 @@ pub(super) enum Lineage {
     /// A ChangelogNormalize that the planner has added for an upsert sink with another key than the source's. It passes on
     /// the retraction of an unknown row, whose values name the sink's key, so the source must still check those values.
     NormalizeForOtherKey,
+    /// A ChangelogNormalize with a time to live that the planner has added before other state. It passes on the retraction of
+    /// an expired row, so the source must still check its values.
+    ExpiringNormalize,
+    /// The operator that assigns sessions, with the columns of its PARTITION BY. Its keys may be canonical copies of those.
+    Sessions { partitioned_by: Vec<usize> },
 }
 
 /// The changes that an operator emits.
@@ -86,15 +91,42 @@ pub(super) fn choose_rules(dag: &mut Dag) -> Result<()> {
         });
         needs[id] = of_all.unwrap_or_default();
     }
+    let repeated_rows = repeated_rows(dag, &changes);
     for (id, needs) in needs.into_iter().enumerate() {
         if let OperatorSpec::Source(source) = &mut dag.nodes[id].spec {
             source.table.retracts_by_key = needs.key_only;
+            source.table.repeated_rows = repeated_rows[id];
         } else if dag.changes(&dag.nodes[id].inputs).is_some() {
             let rule = rule_of(dag, id, &changes, needs)?;
             dag.set_retractions(id, rule);
         }
     }
     Ok(())
+}
+
+/// For each operator: the worst that its consumers do with a row that it inserts twice.
+fn repeated_rows(dag: &Dag, changes: &[Changes]) -> Vec<RepeatedRows> {
+    let mut all = vec![RepeatedRows::Harmless; dag.nodes.len()];
+    for (id, node) in dag.nodes.iter().enumerate().rev() {
+        let behind = all[id];
+        let here = match &node.spec {
+            OperatorSpec::Sink(_) => RepeatedRows::Harmless,
+            OperatorSpec::Materialize(spec) if has_key(&input_of(node, changes), &spec.keys) => {
+                RepeatedRows::Harmless
+            }
+            OperatorSpec::Normalize(spec) => match spec.ttl_ms {
+                Some(ttl_ms) if behind != RepeatedRows::Harmless => RepeatedRows::CountAfterTtl { ttl_ms },
+                _ => RepeatedRows::Harmless,
+            },
+            OperatorSpec::Recall(_) => behind,
+            spec if spec.is_stateful() => RepeatedRows::Count,
+            _ => behind,
+        };
+        for input in &node.inputs {
+            all[*input] = all[*input].max(here);
+        }
+    }
+    all
 }
 
 /// The changes that reach an operator. Those of a union have no key.
@@ -223,7 +255,7 @@ fn needs_of(dag: &Dag, id: usize, input: usize, changes: &[Changes], behind: Nee
     match (&node.spec, dag.lineage(id)) {
         (OperatorSpec::Sink(table), Lineage::UpsertSink) => ends_at(&table.primary_key),
         (OperatorSpec::Materialize(spec), _) => ends_at(&spec.keys),
-        (_, Lineage::NormalizeForOtherKey) => Needs::default(),
+        (_, Lineage::NormalizeForOtherKey | Lineage::ExpiringNormalize) => Needs::default(),
         (OperatorSpec::Normalize(_), _) => Needs {
             key_only: true,
             ..Needs::default()
@@ -297,6 +329,7 @@ fn rule_of(dag: &Dag, id: usize, changes: &[Changes], needs: Needs) -> Result<Re
         (OperatorSpec::Normalize(_), _) if needs.by_key => RetractionRule::NormalizeByKey {
             is_filtered: !needs.key_only,
         },
+        (_, Lineage::ExpiringNormalize) => RetractionRule::NormalizeWhileKnown,
         (_, Lineage::NormalizeForOtherKey) if needs.takes_unknown => {
             RetractionRule::NormalizeByKey { is_filtered: true }
         }

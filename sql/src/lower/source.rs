@@ -46,12 +46,7 @@ impl Lowering<'_> {
             Changelog::Upsert => true,
             Changelog::Retract if self.tuning.has_duplicate_changes => true,
             Changelog::Retract => {
-                let is_needed = match self.path {
-                    SinkPath::FilteredByKey => true,
-                    // With a TTL, a row could expire here while the state behind still counts it.
-                    SinkPath::ThroughState | SinkPath::OtherKey => ttl_ms.is_none(),
-                    SinkPath::ByKey | SinkPath::ByValue => false,
-                };
+                let is_needed = !matches!(self.path, SinkPath::ByKey | SinkPath::ByValue);
                 let normalizes = is_needed && crate::level::reached(EXACT_RETRACTIONS) && !key.is_empty();
                 self.has_added_normalize |= normalizes;
                 normalizes
@@ -109,9 +104,13 @@ impl Lowering<'_> {
             self.dag.note(table.declared.line);
             base = self.by_key(spec, base, &keys);
             let is_added = source.changelog() == Changelog::Retract && !self.tuning.has_duplicate_changes;
-            if normalizes && is_added && self.path == SinkPath::OtherKey {
-                self.dag
-                    .set_lineage(base.inputs[0], Lineage::NormalizeForOtherKey);
+            let lineage = match (self.path, ttl_ms) {
+                (SinkPath::ThroughState | SinkPath::OtherKey, Some(_)) => Some(Lineage::ExpiringNormalize),
+                (SinkPath::OtherKey, None) => Some(Lineage::NormalizeForOtherKey),
+                _ => None,
+            };
+            if let Some(lineage) = lineage.filter(|_| normalizes && is_added) {
+                self.dag.set_lineage(base.inputs[0], lineage);
             }
         }
         let columns = read

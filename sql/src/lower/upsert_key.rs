@@ -117,7 +117,7 @@ impl UpsertKey {
 }
 
 /// Whether a call has different results for different arguments.
-fn keeps_apart(call: &Expr, args: &[Expr], input: &Columns<'_>) -> bool {
+pub(super) fn keeps_apart(call: &Expr, args: &[Expr], input: &Columns<'_>) -> bool {
     let (Some(function), [value]) = (Native::of(call), args) else {
         return false;
     };

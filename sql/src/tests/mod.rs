@@ -11,6 +11,7 @@ mod invariants;
 mod levels;
 mod lines;
 mod reference;
+mod repeated_rows;
 mod sessions;
 mod stable;
 mod uids;

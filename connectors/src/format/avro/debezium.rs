@@ -90,6 +90,7 @@ impl Unwrapping {
             _ => &[],
         };
         let action = DEBEZIUM.action(word)?;
+        let is_snapshot = word == DEBEZIUM.snapshot_word.as_bytes();
         let image = |half: usize| match &envelopes.columns[half].values {
             Values::Nested(row) if !images::is_null(&envelopes.columns[half], newest) => Some(Image {
                 columns: &row.columns,
@@ -126,6 +127,7 @@ impl Unwrapping {
         if looks_partial {
             envelopes.remark(images::PARTIAL_BEFORE, images::partial_before);
         }
+        envelopes.snapshot_rows += u64::from(is_snapshot);
         self.places.extend(halves.iter().map(|(half, _)| (*half, newest)));
         self.kinds.extend(halves.iter().map(|(_, kind)| kind));
         Ok(())

@@ -3,6 +3,7 @@
 use super::Misfit;
 use crate::format::avro::SQL_MILLIS;
 use crate::format::column::sql_name;
+use crate::format::connect::unscaled;
 use crate::format::time;
 use arrow::array::{Array, ArrayRef, AsArray, Decimal256Array, Int64Array, StringArray};
 use arrow::compute::{CastOptions, cast_with_options};
@@ -175,13 +176,10 @@ fn int96_timestamps(array: &ArrayRef, unit: TimeUnit, to: &DataType) -> Option<A
 
 /// Avro's decimals: big-endian two's complements.
 fn wide_decimals(array: &ArrayRef, to: &DataType) -> Option<ArrayRef> {
-    let number = |bytes: &[u8]| {
-        let mut padded = [if *bytes.first()? < 0x80 { 0 } else { 0xff }; 32];
-        padded[32usize.checked_sub(bytes.len())?..].copy_from_slice(bytes);
-        Some(i256::from_be_bytes(padded))
-    };
     let stored = array.as_binary::<i32>();
-    let numbers = stored.iter().map(|bytes| bytes.map_or(Some(i256::ZERO), number));
+    let numbers = stored
+        .iter()
+        .map(|bytes| bytes.map_or(Some(i256::ZERO), unscaled));
     let numbers: Vec<i256> = numbers.collect::<Option<_>>()?;
     let decimals = Decimal256Array::new(numbers.into(), stored.nulls().cloned());
     Some(Arc::new(decimals.with_data_type(to.clone())))

@@ -11,7 +11,7 @@ mod value;
 
 pub(super) use json::put_json;
 pub(super) use schema::{Schemas, unwrap};
-pub(super) use value::{put_bits, put_count, put_decimal, put_iso, put_tiny_boolean};
+pub(super) use value::{put_bits, put_count, put_decimal, put_iso, put_tiny_boolean, unscaled};
 
 use super::column::{Column, Values};
 use arrow::datatypes::TimeUnit;

@@ -92,7 +92,7 @@ pub(in crate::format) fn put_iso(column: &mut Column, text: &[u8]) -> Option<()>
 }
 
 /// The number that big-endian two's complement stands for, if it has at most 32 bytes.
-pub(super) fn unscaled(bytes: &[u8]) -> Option<i256> {
+pub(in crate::format) fn unscaled(bytes: &[u8]) -> Option<i256> {
     let mut extended = [if *bytes.first()? < 0x80 { 0 } else { 0xff }; 32];
     let start = extended.len().checked_sub(bytes.len())?;
     extended[start..].copy_from_slice(bytes);

@@ -151,8 +151,9 @@ impl Fetcher {
         for ((mut start, _), end) in positions.into_iter().zip(ends.unwrap_or_default()) {
             let Some(end) = self.tolerate(end)? else { continue };
             let place = place_of(&start);
-            if let Some(end) = end.filter(|end| *end < start.offset) {
-                let mut stop = self.update(&place, |followed| followed.position.stop)?;
+            let position = self.update(&place, |followed| followed.position)?;
+            if let Some((epoch, end)) = end.and_then(|end| Some((end.epoch, position.divergence(end)?))) {
+                let mut stop = position.stop;
                 if self.reading.end.is_some() {
                     // The log may never grow to its former end again.
                     let Some(latest) = self.tolerate(self.offset(&place, At::Latest).await)? else {
@@ -172,6 +173,7 @@ impl Fetcher {
                 self.update(&place, |followed| {
                     followed.position.next = end;
                     followed.position.stop = stop;
+                    followed.position.assume_epoch(Some(epoch));
                 })?;
             }
             self.update(&place, |followed| followed.validated_in = start.leader_epoch)?;
@@ -211,21 +213,19 @@ impl Fetcher {
             let position = &mut followed.position;
             if let Some(offset) = reset {
                 position.next = offset;
-                position.epoch = None;
+                position.assume_epoch(None);
             }
             let from = *position;
             position.next = fetched
                 .records
                 .end_offset()
                 .map_or(from.next, |end| end.max(from.next));
-            // Before the first record the epoch of the leader that has accepted the position stands in.
-            let epoch = fetched
-                .records
-                .end_epoch()
-                .or(from.epoch)
-                .or(fetched.leader_epoch);
-            // Servers that are not Apache Kafka may have other epochs in records than in metadata.
-            position.epoch = epoch.min(fetched.leader_epoch);
+            if let Some((epoch, first)) = fetched.records.end_epoch() {
+                position.read_in_epoch(epoch, first.max(from.next), fetched.leader_epoch);
+            } else if from.epoch.is_none() || fetched.leader_epoch.is_none() {
+                // Before the first record the epoch of the leader that has accepted the position stands in.
+                position.assume_epoch(fetched.leader_epoch);
+            }
             followed.validated_in = fetched.leader_epoch;
             followed.last_fetch = LastFetch::Served;
             followed.wants_oldest &= reset.is_some();

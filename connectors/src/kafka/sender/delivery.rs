@@ -4,10 +4,9 @@
 use super::route::REQUEST_OVERHEAD;
 use super::transactions::Transaction;
 use super::{Event, LOOK_INTERVAL, LOOK_PAUSE, LaneId, Sender, table_rejection};
-use crate::kafka::outbox::HOLD_RETRY;
 use crate::kafka::threads::{classify, with_advice};
 use holdfast_dataflow::connector::ConnectorError;
-use holdfast_dataflow::rejection::{Origin, Rejected, Verdict};
+use holdfast_dataflow::rejection::{HOLD_RETRY, Origin, Rejected, Verdict};
 use holdfast_kafka::{Error, Outbound, Produced, ResponseError as Code, pause};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -10,7 +10,7 @@ mod route;
 mod transactions;
 
 use super::names::Names;
-use super::outbox::{HOLD_RETRY, Outbox};
+use super::outbox::Outbox;
 use super::outgoing::Outgoing;
 use super::sink::{Partitioner, Target};
 use super::threads::{classify, report_throttle};
@@ -18,7 +18,7 @@ use futures::future::{LocalBoxFuture, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{ConnectorError, SinkContext};
-use holdfast_dataflow::rejection::{Origin, Rejected, Verdict};
+use holdfast_dataflow::rejection::{HOLD_RETRY, Origin, Rejected, Verdict};
 use holdfast_kafka::{Cluster, Error, Identity, Topic, TopicConfig};
 use route::{Parcel, Route};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

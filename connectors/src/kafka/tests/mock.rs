@@ -62,6 +62,8 @@ pub(super) struct State {
     /// The next fetches are answered with these errors, and after them so many are throttled.
     pub(super) fetch_errors: Vec<ResponseError>,
     pub(super) throttled: u32,
+    /// The next request for the end is answered by a broker that has missed an election, and whose log ends here.
+    pub(super) stale_end: Option<i64>,
     pub(super) produce_error: Option<ResponseError>,
     pub(super) batch_bytes_max: Option<usize>,
     pub(super) largest_request: usize,
@@ -212,15 +214,23 @@ impl State {
             .with_topics(vec![topic])
     }
 
-    fn offsets(&self, request: &ListOffsetsRequest) -> ListOffsetsResponse {
+    fn offsets(&mut self, request: &ListOffsetsRequest) -> ListOffsetsResponse {
+        let asks_for_end = request.topics[0].partitions[0].timestamp == -1;
+        let stale_end = self.stale_end.take_if(|_| asks_for_end);
         let partitions = request.topics[0].partitions.iter().map(|asked| {
             let end = self
                 .logs
                 .get(asked.partition_index as usize)
                 .map_or(0, |log| log.records.len());
+            let is_fenced = stale_end.is_some() && asked.current_leader_epoch >= 0;
             ListOffsetsPartitionResponse::default()
                 .with_partition_index(asked.partition_index)
-                .with_offset(if asked.timestamp == -2 { 0 } else { end as i64 })
+                .with_error_code(code(is_fenced.then_some(ResponseError::UnknownLeaderEpoch)))
+                .with_offset(if asked.timestamp == -2 {
+                    0
+                } else {
+                    stale_end.unwrap_or(end as i64)
+                })
         });
         let topic = ListOffsetsTopicResponse::default().with_name(self.name());
         ListOffsetsResponse::default().with_topics(vec![topic.with_partitions(partitions.collect())])
@@ -229,10 +239,15 @@ impl State {
     fn epoch_ends(&self, request: &OffsetForLeaderEpochRequest) -> OffsetForLeaderEpochResponse {
         let partitions = request.topics[0].partitions.iter().map(|asked| {
             let records = &self.logs[asked.partition as usize].records;
+            let end = records.partition_point(|record| record.epoch <= asked.leader_epoch);
             EpochEndOffset::default()
                 .with_partition(asked.partition)
-                .with_leader_epoch(asked.leader_epoch)
-                .with_end_offset(records.partition_point(|record| record.epoch <= asked.leader_epoch) as i64)
+                .with_leader_epoch(
+                    records[..end]
+                        .last()
+                        .map_or(asked.leader_epoch, |record| record.epoch),
+                )
+                .with_end_offset(end as i64)
         });
         let topic = OffsetForLeaderTopicResult::default().with_topic(self.name());
         OffsetForLeaderEpochResponse::default().with_topics(vec![topic.with_partitions(partitions.collect())])

@@ -6,6 +6,7 @@ use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;
 use holdfast_dataflow::connector::{ConnectorError, SourcePoll, SourceReader, SplitState};
 use holdfast_dataflow::rejection::Origin;
+use holdfast_dataflow::retractions::RepeatedRows;
 use holdfast_kafka::ResponseError;
 
 const EARLIEST: &str = "scan.startup.mode=earliest-offset";
@@ -39,9 +40,16 @@ fn failure(reader: &mut Box<dyn SourceReader>) -> String {
 
 /// Reads five records, lets `fault` happen under the reader and between a checkpoint and its restore, and reads on.
 fn after(fault: impl Fn(&Mock), expected: &[i64], warning: &str) {
+    after_epochs(5, fault, expected, warning);
+}
+
+/// As [`after`], where the records from `second_epoch_start` on have been written after an election.
+fn after_epochs(second_epoch_start: i64, fault: impl Fn(&Mock), expected: &[i64], warning: &str) {
     for restores in [false, true] {
         let (world, mock) = World::mocked(1);
-        mock.state().append(0, 0..5);
+        mock.state().append(0, 0..second_epoch_start);
+        mock.state().epoch += i32::from(second_epoch_start < 5);
+        mock.state().append(0, second_epoch_start..5);
         let mut reader = open(&world, Vec::new());
         assert_eq!(read(&mut reader, 5), [0, 1, 2, 3, 4]);
         let checkpoint = reader.snapshot().unwrap();
@@ -82,6 +90,80 @@ fn a_truncated_log_is_read_from_where_it_differs() {
             &Vec::from_iter(10..10 + count),
             "has lost the offsets 2 to 4",
         );
+    }
+}
+
+/// After a second unclean election the first leader is back, with records that its successor never had.
+#[test]
+fn a_log_without_the_epoch_that_was_read_is_read_from_where_that_epoch_began() {
+    for count in [1, 2, 6] {
+        let return_to_first_leader = |mock: &Mock| {
+            let mut state = mock.state();
+            state.logs[0].records.truncate(3);
+            state.epoch = 0;
+            state.append(0, 10..10 + count);
+            state.epoch = 2;
+        };
+        let expected = Vec::from_iter(10..10 + count);
+        after_epochs(
+            3,
+            return_to_first_leader,
+            &expected,
+            "has lost the offsets 3 to 4",
+        );
+    }
+}
+
+#[test]
+fn the_end_of_a_bounded_read_is_not_taken_from_a_broker_that_has_missed_an_election() {
+    let (world, mock) = World::mocked(1);
+    mock.state().append(0, 0..5);
+    let table = world.table(&format!("{EARLIEST}|scan.bounded.mode=latest-offset"));
+    mock.state().stale_end = Some(2);
+    assert_eq!(read(&mut world.reader(&table), 5), [0, 1, 2, 3, 4]);
+}
+
+#[test]
+fn snapshot_rows_are_counted_where_they_could_count_twice() {
+    let ttl = |ttl_ms| RepeatedRows::CountAfterTtl { ttl_ms };
+    let hour_ms = 3_600_000;
+    for (repeated_rows, is_restored, remedy) in [
+        (RepeatedRows::Harmless, true, None),
+        (
+            RepeatedRows::Count,
+            false,
+            Some("declare the table's PRIMARY KEY"),
+        ),
+        (ttl(hour_ms), false, None),
+        (ttl(hour_ms), true, Some("table.exec.state.ttl")),
+        (ttl(0), false, Some("table.exec.state.ttl")),
+    ] {
+        let (world, mock) = World::mocked(1);
+        let mut table = world.table(&format!("{EARLIEST}|value.format=debezium-json"));
+        table.repeated_rows = repeated_rows;
+        let mut reader = world.reader(&table);
+        if is_restored {
+            reader = world.restored_reader(&table, reader.snapshot().unwrap());
+        }
+        for op in ["r", "c", "r"] {
+            mock.state()
+                .append_value(0, &format!(r#"{{"op":"{op}","after":{{"id":1}}}}"#));
+        }
+        let mut rows = 0;
+        until("the rows", || {
+            if let SourcePoll::Changes(batch, _) = reader.poll(100).unwrap() {
+                rows += batch.rows.num_rows();
+            }
+            rows == 3
+        });
+        let warnings = world.warnings();
+        match remedy {
+            Some(remedy) => assert!(
+                warnings.contains("sent again: 2") && warnings.contains(remedy),
+                "{warnings}"
+            ),
+            None => assert_eq!(warnings, ""),
+        }
     }
 }
 

@@ -29,6 +29,8 @@ pub struct Normalize {
     is_filtered: bool,
     /// See [`RetractionRule::NormalizeBeforeJoin`].
     is_before_join: bool,
+    /// See [`RetractionRule::NormalizeWhileKnown`].
+    passes_unknown_keys: bool,
     /// The kind in which the deletion of a known row goes on. A filter lets every `-D` pass, since it may hold only the key, and
     /// tests `-U`: this spares the sink deletions of rows that it never had.
     known_delete: RowKind,
@@ -42,6 +44,7 @@ impl Normalize {
             by_key: matches!(rule, RetractionRule::NormalizeByKey { .. }),
             is_filtered,
             is_before_join: matches!(rule, RetractionRule::NormalizeBeforeJoin),
+            passes_unknown_keys: matches!(rule, RetractionRule::NormalizeWhileKnown),
             known_delete: match is_filtered && feature_level >= UPSERT_RETRACTIONS {
                 true => RowKind::UpdateBefore,
                 false => RowKind::Delete,
@@ -70,6 +73,7 @@ impl Rule for Normalize {
             let forwards_unknown = self.by_key || self.is_before_join && kind == RowKind::Delete;
             match (old, kind.adds()) {
                 (Some(old), false) => state.emit(&old, self.known_delete)?,
+                (None, _) if self.passes_unknown_keys => state.emit(&values, kind)?,
                 (None, false) if forwards_unknown => state.emit(&values, RowKind::Delete)?,
                 (None, false) => self.notes.tell(UNKNOWN_KEYS, 1, || {
                     let key = describe_key(&rows.batch, &state.key, row);
