@@ -51,7 +51,7 @@ struct Run {
     checkpoints_ms: Vec<u32>,
     /// The age of the one that was under way at the end.
     unfinished_ms: u32,
-    /// By how many rows a second the table has grown.
+    /// By how many rows a second the table has grown. That of the shape `deletions` stays empty.
     rows_per_second: f64,
 }
 

@@ -22,6 +22,8 @@ const KEPT_PER_PERIOD: f64 = 0.875;
 const IDLE_WEIGHT: f64 = 0.1;
 /// Limits' worth of rows in a mini-batch under back pressure. A smaller one would emit more rows for the same input.
 const MINI_BATCH_LIMITS: usize = 4;
+/// The first mini-batch of a task that starts small. Each later one may be as large as all before it.
+const MINI_BATCH_ROWS_AT_START: usize = 256;
 /// Limits' worth of rows that an upsert buffer holds before the task slows down.
 const HELD_LIMITS: usize = 2;
 /// It always holds this many, so that a few deletions after a quiet time are not delayed.
@@ -64,6 +66,8 @@ impl Measured {
 pub struct Debloater {
     settings: Debloating,
     limit: usize,
+    /// All rows that the task has taken.
+    rows_taken: usize,
     /// The periods that have ended, the older the less.
     past: Measured,
     period: Measured,
@@ -88,6 +92,7 @@ impl Debloater {
             } else {
                 ROWS_MAX
             },
+            rows_taken: 0,
             past: Measured::default(),
             period: Measured::default(),
             channel_rows: vec![0.0; channels],
@@ -99,6 +104,7 @@ impl Debloater {
 
     /// The task has taken rows from a channel, or from its source.
     pub fn on_rows(&mut self, channel: Option<usize>, rows: usize) {
+        self.rows_taken = self.rows_taken.saturating_add(rows);
         self.period.rows += rows as f64;
         if let Some(channel_rows) = channel.and_then(|channel| self.channel_rows.get_mut(channel)) {
             *channel_rows += rows as f64;
@@ -180,6 +186,7 @@ impl Debloater {
     pub fn mini_batch_rows(&self) -> usize {
         match self.has_back_pressure() {
             true => self.limit * MINI_BATCH_LIMITS,
+            false if self.settings.starts_small => self.rows_taken.max(MINI_BATCH_ROWS_AT_START),
             false => usize::MAX,
         }
     }

@@ -198,7 +198,7 @@ proptest! {
         job.cpu_rate = rate;
         job.run(5000);
         prop_assert!(job.has_full_batches());
-        prop_assert!(job.stages.iter().all(|stage| stage.debloater.mini_batch_rows() == usize::MAX));
+        prop_assert!(job.stages.iter().all(|stage| stage.debloater.mini_batch_rows() >= 10 * BATCH_ROWS));
     }
 }
 
@@ -220,6 +220,15 @@ fn a_quiet_task_meets_a_burst_with_a_small_limit() {
         debloater.on_wait(Wait::Input, second * 1000);
     }
     assert!((45..=55).contains(&debloater.source_batch_rows()));
+}
+
+#[test]
+fn mini_batches_start_small_before_a_server_only() {
+    let mut debloater = Debloater::new(settings(true), 1);
+    assert_eq!(debloater.mini_batch_rows(), 256);
+    debloater.on_rows(Some(0), 1000);
+    assert_eq!(debloater.mini_batch_rows(), 1000);
+    assert_eq!(Debloater::new(settings(false), 1).mini_batch_rows(), usize::MAX);
 }
 
 #[test]
