@@ -108,8 +108,17 @@ fn draw(runner: &Runner, recipe: &Recipe, seed: u64) -> Result<Plan> {
     if recipe.keeps_workers {
         keep_workers(&mut plan);
     }
-    if let Some(inject) = recipe.workers_inject {
-        for number in 1..=plan.swarm.workers {
+    if recipe.has_standby {
+        plan.swarm.add_standbys();
+    }
+    if recipe.has_runs {
+        plan.swarm.keep_state_in_runs();
+    }
+    for number in 1..=plan.swarm.workers {
+        if let Some(inject) = recipe
+            .workers_inject
+            .or(recipe.first_worker_injects.filter(|_| number == 1))
+        {
             let environment = BTreeMap::from([("HOLDFAST_INJECT".to_owned(), inject.to_owned())]);
             plan.first_start.insert(format!("w{number}"), environment);
         }

@@ -2,6 +2,7 @@
 
 use crate::check::faults::{Band, bands};
 use crate::check::results::{CHANGES, DEBEZIUM, RESTORES, ROWS};
+use crate::check::steps::{COUNTED, STATE_STEPS};
 use crate::cli::{Total, tell};
 use crate::history::Verdict;
 use crate::plan::rounds::{self, Density};
@@ -25,6 +26,9 @@ pub(crate) struct Campaign {
     /// The state backend of each run; the list repeats.
     #[arg(long, value_delimiter = ',', default_value = "hashmap,rocksdb")]
     backends: Vec<StateBackend>,
+    /// Jobs have warm standbys in every run, and not only in every second turn of the backends.
+    #[arg(long)]
+    standby: bool,
     /// How many runs; with --until-faults at most so many.
     #[arg(long, default_value_t = 2)]
     runs: usize,
@@ -62,8 +66,14 @@ impl Campaign {
             if enough || runner.interrupted.load(Ordering::SeqCst) {
                 break;
             }
-            let mut plan =
-                rounds::draw_stateful(self.seed.wrapping_add(n), &self.workloads, *backend, &density)?;
+            let standby = self.standby || n / self.backends.len() as u64 % 2 == 1;
+            let mut plan = rounds::draw_stateful(
+                self.seed.wrapping_add(n),
+                &self.workloads,
+                *backend,
+                standby,
+                &density,
+            )?;
             plan.environment
                 .extend(self.bug.clone().map(|bug| ("HOLDFAST_BUG".to_owned(), bug)));
             let outcome = runner.run(&plan)?;
@@ -110,6 +120,8 @@ struct Sums {
     faults: u64,
     by_fault: BTreeMap<String, ByWorkload>,
     totals: BTreeMap<String, ByWorkload>,
+    /// The steps that tables have taken, over all workloads.
+    steps: BTreeMap<String, u64>,
 }
 
 fn add(lines: &mut BTreeMap<String, ByWorkload>, line: &str, workload: &str, count: u64) {
@@ -128,6 +140,16 @@ impl Sums {
             for workload in plan.workloads.iter().filter(is_met) {
                 add(&mut self.by_fault, &band.name, workload, 1);
                 add(&mut self.totals, &format!("{backend}: faults"), workload, 1);
+            }
+        }
+        for finding in outcome
+            .findings
+            .iter()
+            .filter(|finding| finding.checker == STATE_STEPS)
+        {
+            for (_, name) in COUNTED {
+                *self.steps.entry(format!("{backend}: {name}")).or_default() +=
+                    finding.counts.get(name).unwrap_or(&0);
             }
         }
         for finding in &outcome.findings {
@@ -155,6 +177,9 @@ impl Sums {
         print_line("with an effect, in valid runs", &String::clone);
         for (name, counts) in self.by_fault.iter().chain(&self.totals) {
             print_line(name, &|workload| counts.get(workload).unwrap_or(&0).to_string());
+        }
+        for (name, count) in &self.steps {
+            println!("{name:32}{count:12}");
         }
         println!("{:32}{:12}", "all faults", self.faults);
     }

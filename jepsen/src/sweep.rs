@@ -8,7 +8,7 @@ use crate::report;
 use crate::runner::{Outcome, Runner, inject};
 use crate::seed::Stream;
 use anyhow::{Context, Result, ensure};
-use holdfast_common::inject::points::{POINTS, Point, Role};
+use holdfast_common::inject::points::{self, POINTS, Point, Role};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
@@ -21,7 +21,7 @@ const DELAY_MS: u64 = 3_000;
 /// Which passage fires.
 const HITS: [u64; 3] = [1, 2, 5];
 /// Parts of the names of points that a process passes once, or a few times in a run: they fire at the first passage.
-const RARE: [&str; 13] = [
+const RARE: [&str; 16] = [
     "bootstrap",
     "register",
     "claim",
@@ -35,6 +35,9 @@ const RARE: [&str; 13] = [
     "welcome",
     "restore",
     "reattach",
+    "local-copy.read",
+    "state.rollback",
+    "state.load.before",
 ];
 
 /// A point and what happens there.
@@ -95,12 +98,15 @@ pub fn choose(
 fn plan(runner: &Runner, combination: &Combination, time: Duration) -> Plan {
     let seed =
         xxhash_rust::xxh3::xxh3_64(format!("{}{}", combination.point.name, combination.action).as_bytes());
+    let is_of_state = combination.point.name.starts_with("state.");
+    let workloads: &[&str] = match is_of_state {
+        true => &["join", "aggregates"],
+        false => &["register", "jobs", "eos", "catalogue"],
+    };
     let wishes = Wishes {
         faults: Vec::new(),
         swarm: false,
-        workloads: ["register", "jobs", "eos", "catalogue"]
-            .map(str::to_owned)
-            .to_vec(),
+        workloads: workloads.iter().map(|name| (*name).to_owned()).collect(),
         fault_phase_ms: time.as_millis() as u64,
         mode: runner.preflight.mode(),
         object_storage: false,
@@ -109,6 +115,17 @@ fn plan(runner: &Runner, combination: &Combination, time: Duration) -> Plan {
     plan.swarm.voters = 3;
     plan.swarm.workers = 2;
     plan.swarm.storage = Storage::File;
+    if is_of_state {
+        plan.swarm.keep_state_in_runs();
+    }
+    let of_copies = [
+        points::WORKER_FOLLOW,
+        points::WORKER_COPY_WRITE,
+        points::WORKER_COPY_READ,
+    ];
+    if of_copies.contains(&combination.point.name) {
+        plan.swarm.add_standbys();
+    }
     // A short log: whoever lags gets a snapshot. It would take the place of cutting entries off.
     plan.swarm.snapshot_after_logs = match combination.point.name.contains("truncate") {
         true => 8192,

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use std::path::Path;
 
 /// What a key takes in a checkpoint, about.
-const KEY_BYTES: u64 = 68;
+const KEY_BYTES: u64 = 60;
 
 /// The keyed state of a drill's job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

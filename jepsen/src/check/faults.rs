@@ -5,6 +5,10 @@ use crate::plan::FLIP_CHECKPOINT;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The harness's note that a keyed object of a `job` was damaged for a while, in which the checkpoints from `first` to `last`
+/// may have named it.
+pub(crate) const DAMAGED_OBJECT: &str = "damaged-object";
+
 /// A fault while it lasted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Band {
@@ -136,7 +140,11 @@ pub fn flipped_checkpoints(history: &[Event], job: &str) -> BTreeSet<u64> {
         let (_, rest) = flip.text("detail")?.split_once(&dir)?;
         rest.split('/').next()?.parse().ok()
     };
-    flips.filter_map(number).collect()
+    let objects = history
+        .iter()
+        .filter(|e| e.f == DAMAGED_OBJECT && e.text("job") == Some(job));
+    let naming = objects.filter_map(|object| Some(object.number("first")?..=object.number("last")?));
+    flips.filter_map(number).chain(naming.flatten()).collect()
 }
 
 /// How faults are called that keep a process from going on without ending it.

@@ -25,6 +25,7 @@ pub mod receivers;
 pub mod register;
 pub mod results;
 pub mod service;
+pub mod steps;
 pub mod undisturbed;
 pub mod versioned;
 pub mod visible;

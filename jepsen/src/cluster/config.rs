@@ -88,6 +88,9 @@ pub fn yaml(env: &Env, swarm: &Swarm, place: &Place, ids: &Ids, relayed: bool) -
                 "high-availability.storageDir",
                 env.data_dir(&place.name).display().to_string(),
             );
+            if swarm.standby {
+                set("execution.state-recovery.standby.enabled", "true".into());
+            }
             set("rest.address", place.rest.ip().to_string());
             set("rest.port", place.rest.port().to_string());
             set(

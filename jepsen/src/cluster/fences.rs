@@ -1,19 +1,22 @@
-//! What a worker's log says of the commands that it has accepted and of its attempts' tasks: the lines of one target, as
-//! values of an event.
+//! What a worker's log says of the commands that it has accepted and of its attempts' tasks, and of the steps that its
+//! tables take: the lines of two targets, as events.
 
+use crate::check::steps::STEP;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The target of those lines, `holdfast_worker::FENCE_TARGET`, as the log has it before them.
-const TARGET: &str = "holdfast::fence: ";
+/// The targets of those lines as the log has them, the worker's `FENCE_TARGET` and `STATE_TARGET`, each with its event.
+const TARGETS: [(&str, &str); 2] = [("holdfast::fence: ", "fence"), ("holdfast::state: ", STEP)];
 
 /// What workers log: what everybody does, and those lines. A filter is taken as it is, so that libraries which speak of
 /// every heartbeat have to be held back here too.
-pub(super) const FILTER: &str = "info,h2=warn,hyper=warn,tonic=warn,object_store=warn,holdfast::fence=debug";
+pub(super) const FILTER: &str =
+    "info,h2=warn,hyper=warn,tonic=warn,object_store=warn,holdfast::fence=debug,holdfast::state=debug";
 
-/// The values of such a line; `None` if it is another.
-pub(super) fn read(line: &str) -> Option<BTreeMap<String, Value>> {
-    let (_, said) = line.split_once(TARGET)?;
+/// The event and the values of such a line; `None` if it is another.
+pub(super) fn read(line: &str) -> Option<(&'static str, BTreeMap<String, Value>)> {
+    let after = |(target, event): (&str, &'static str)| Some((event, line.split_once(target)?.1));
+    let (event, said) = TARGETS.into_iter().find_map(after)?;
     let fields = said.split_whitespace().filter_map(|word| word.split_once('='));
     let values: BTreeMap<String, Value> = fields
         .map(|(name, value)| {
@@ -24,7 +27,7 @@ pub(super) fn read(line: &str) -> Option<BTreeMap<String, Value>> {
             (name.to_owned(), value)
         })
         .collect();
-    values.contains_key("what").then_some(values)
+    values.contains_key("what").then_some((event, values))
 }
 
 #[cfg(test)]
@@ -37,7 +40,8 @@ mod tests {
         let line = "2025-12-17T09:41:00.123456Z DEBUG holdfast::fence: accepted what=\"deploy\" \
                     worker=00000000000000000000000000000001 epoch=7 job=00000000000000000000000000000002 attempt=31 \
                     checkpoint=4";
-        let values = read(line).unwrap();
+        let (event, values) = read(line).unwrap();
+        assert_eq!(event, "fence");
         assert_eq!(values["what"], "deploy");
         assert_eq!(values["worker"], "00000000000000000000000000000001");
         assert_eq!((&values["epoch"], &values["attempt"]), (&7.into(), &31.into()));
@@ -48,7 +52,8 @@ mod tests {
 
     #[test]
     fn workers_are_asked_for_the_lines_that_are_read() {
-        let (target, _) = TARGET.split_once(": ").unwrap();
-        assert!(FILTER.ends_with(&format!(",{target}=debug")));
+        for (target, _) in TARGETS {
+            assert!(FILTER.contains(&target.replace(": ", "=debug")));
+        }
     }
 }

@@ -83,8 +83,8 @@ fn hear(shared: &Shared, mut node: MutexGuard<'_, Node>) {
     for line in lines {
         let now = shared.world.now();
         shared.world.record(match fences::read(&line) {
-            Some(values) => {
-                let mut event = note(now, &process, "cluster", "fence");
+            Some((f, values)) => {
+                let mut event = note(now, &process, "cluster", f);
                 event.value = values;
                 event
             }

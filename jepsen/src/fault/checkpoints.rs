@@ -106,7 +106,7 @@ fn workers_of(job: &Value) -> BTreeSet<String> {
 
 /// The number and the manifest of a job's newest whole checkpoint, if the one before it is whole as well: with nothing to go back
 /// to, the job would begin anew.
-fn newest(list: &Value, damaged: &BTreeSet<String>) -> Option<(u64, String)> {
+pub(super) fn newest(list: &Value, damaged: &BTreeSet<String>) -> Option<(u64, String)> {
     let history = list["history"].as_array().into_iter().flatten();
     let kept =
         history.filter(|c| c["status"] == "COMPLETED" && c["discarded"] == false && c["damaged"] != true);
@@ -131,7 +131,7 @@ fn damage(dir: &Path, random: &mut Stream) -> Result<Option<Flipped>> {
     }
 }
 
-fn is_missing(error: &anyhow::Error) -> bool {
+pub(super) fn is_missing(error: &anyhow::Error) -> bool {
     let io = error.downcast_ref::<std::io::Error>();
     io.is_some_and(|error| error.kind() == std::io::ErrorKind::NotFound)
 }

@@ -14,6 +14,7 @@ mod process;
 mod recovery;
 mod resolve;
 mod rounds;
+mod state;
 mod storage;
 
 use crate::check::words::note;
@@ -315,6 +316,9 @@ fn install(tools: &Tools, step: &Step) -> Result<Outcome> {
         } => process::kill(tools, target, *again_after_ms),
         Fault::KillNextLeader { after_ms } => recovery::next_leader(tools, *after_ms),
         Fault::KillNextWorker { target, after_ms } => recovery::next_worker(tools, target, *after_ms),
+        Fault::KillAtPoint { target, point, hit } => state::kill_at_point(tools, target, point, *hit),
+        Fault::DamageLoading { target, at } => state::damage_loading(tools, target, *at),
+        Fault::LagStandby { target } => state::lag_standby(tools, target),
         Fault::Term { target } => process::term(tools, target),
         Fault::Rolling { pause_ms, upgrade } => process::rolling(tools, *pause_ms, *upgrade),
         Fault::Pause { target } => process::pause(tools, target),

@@ -17,8 +17,8 @@ const LOOK: Duration = Duration::from_millis(5);
 const ANSWER: Duration = Duration::from_secs(1);
 
 /// Looks until there is something to see, the phase ends, or nobody would wait any longer.
-fn wait<T>(tools: &Tools, look: impl Fn() -> Option<T>) -> Option<T> {
-    let end = Instant::now() + RECOVERY;
+pub(super) fn wait<T>(tools: &Tools, longest: Duration, look: impl Fn() -> Option<T>) -> Option<T> {
+    let end = Instant::now() + longest;
     while !tools.stopping() && Instant::now() < end {
         if let Some(seen) = look() {
             return Some(seen);
@@ -43,7 +43,9 @@ pub(super) fn next_leader(tools: &Tools, after_ms: u64) -> Result<Outcome> {
         let status = tools.cluster.status(name);
         status.is_some_and(|status| status.role == "leader" && status.term > term)
     };
-    let next = wait(tools, || others.iter().find(|name| leads(name)).copied());
+    let next = wait(tools, RECOVERY, || {
+        others.iter().find(|name| leads(name)).copied()
+    });
     kill_next(tools, first, next.cloned(), after_ms, lease)
 }
 
@@ -59,7 +61,9 @@ pub(super) fn next_worker(tools: &Tools, target: &Target, after_ms: u64) -> Resu
         return skipped("no worker has a task");
     };
     tools.cluster.kill(&first)?;
-    let restarted = wait(tools, || attempts(tools).filter(|now| has_newer(&before, now)));
+    let restarted = wait(tools, RECOVERY, || {
+        attempts(tools).filter(|now| has_newer(&before, now))
+    });
     let others: Vec<&String> = all.iter().filter(|name| **name != first).collect();
     let next = restarted.and_then(|_| others.get(after_ms as usize % others.len()).copied());
     kill_next(tools, first, next.cloned(), after_ms, lease)

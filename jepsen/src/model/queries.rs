@@ -8,6 +8,10 @@ use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Of the hopping windows.
+const SLIDE_MS: u64 = 10_000;
+const SLIDES: u64 = 3;
+
 /// The source tables after their last change.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Tables {
@@ -30,11 +34,19 @@ pub enum Query {
     TopN,
     /// Session windows.
     Sessions,
+    /// Hopping windows with many keys.
+    Windows,
 }
 
 impl Query {
     /// All of them.
-    pub const ALL: [Self; 4] = [Self::Join, Self::Aggregates, Self::TopN, Self::Sessions];
+    pub const ALL: [Self; 5] = [
+        Self::Join,
+        Self::Aggregates,
+        Self::TopN,
+        Self::Sessions,
+        Self::Windows,
+    ];
 
     /// Its name.
     #[must_use]
@@ -44,7 +56,14 @@ impl Query {
             Self::Aggregates => "aggregates",
             Self::TopN => "top-n",
             Self::Sessions => "sessions",
+            Self::Windows => "windows",
         }
+    }
+
+    /// Whether it reads `clicks`, and not the changelogs.
+    #[must_use]
+    pub fn reads_clicks(self) -> bool {
+        matches!(self, Self::Sessions | Self::Windows)
     }
 
     /// The query of a name.
@@ -62,7 +81,9 @@ impl Query {
                 "bucket BIGINT, sizes BIGINT, products BIGINT, total BIGINT, least_top BIGINT, buyers BIGINT"
             }
             Self::TopN => "customer BIGINT, id BIGINT, product STRING, amount BIGINT, n BIGINT",
-            Self::Sessions => "visitor BIGINT, first_ms BIGINT, last_ms BIGINT, clicks BIGINT, page STRING",
+            Self::Sessions | Self::Windows => {
+                "visitor BIGINT, first_ms BIGINT, last_ms BIGINT, clicks BIGINT, page STRING"
+            }
         }
     }
 
@@ -92,6 +113,13 @@ FROM TABLE(SESSION(TABLE clicks PARTITION BY visitor, DESCRIPTOR(ts), INTERVAL '
 GROUP BY visitor, window_start, window_end",
                 GAP_MS / 1000
             ),
+            Self::Windows => format!(
+                "SELECT visitor, MIN(ms), MAX(ms), COUNT(*), MAX(page)
+FROM TABLE(HOP(TABLE clicks, DESCRIPTOR(ts), INTERVAL '{}' SECOND, INTERVAL '{}' SECOND))
+GROUP BY visitor, window_start, window_end",
+                SLIDE_MS / 1000,
+                SLIDES * SLIDE_MS / 1000
+            ),
         }
     }
 
@@ -103,6 +131,7 @@ GROUP BY visitor, window_start, window_end",
             Self::Aggregates => aggregates(&tables.orders),
             Self::TopN => top_n(&tables.orders),
             Self::Sessions => sessions(&tables.clicks),
+            Self::Windows => windows(&tables.clicks),
         })
     }
 }
@@ -199,19 +228,41 @@ fn sessions(clicks: &[Click]) -> Vec<Value> {
     for (visitor, mut clicks) in group_by(clicks, |click| click.visitor) {
         clicks.sort_by_key(|click| click.ms);
         for session in clicks.chunk_by(|a, b| b.ms - a.ms <= GAP_MS) {
-            let times = session.iter().map(|click| click.ms);
-            if times.clone().all(|ms| ms + GAP_MS + DELAY_MS <= newest_ms) {
-                rows.push(json!({
-                    "visitor": visitor,
-                    "first_ms": times.clone().min(),
-                    "last_ms": times.max(),
-                    "clicks": session.len(),
-                    "page": session.iter().map(|click| &click.page).max(),
-                }));
+            if session
+                .iter()
+                .all(|click| click.ms + GAP_MS + DELAY_MS <= newest_ms)
+            {
+                rows.push(summary(visitor, session));
             }
         }
     }
     rows
+}
+
+/// The hopping windows that the last watermark has ended.
+fn windows(clicks: &[Click]) -> Vec<Value> {
+    let newest_ms = clicks.iter().map(|click| click.ms).max().unwrap_or(0);
+    let mut by_end: BTreeMap<(u64, u64), Vec<&Click>> = BTreeMap::new();
+    for click in clicks {
+        let ends = (1..=SLIDES).map(|slides| (click.ms / SLIDE_MS + slides) * SLIDE_MS);
+        for end_ms in ends.filter(|end_ms| end_ms + DELAY_MS <= newest_ms) {
+            by_end.entry((click.visitor, end_ms)).or_default().push(click);
+        }
+    }
+    by_end
+        .iter()
+        .map(|((visitor, _), clicks)| summary(*visitor, clicks))
+        .collect()
+}
+
+fn summary(visitor: u64, clicks: &[&Click]) -> Value {
+    json!({
+        "visitor": visitor,
+        "first_ms": clicks.iter().map(|click| click.ms).min(),
+        "last_ms": clicks.iter().map(|click| click.ms).max(),
+        "clicks": clicks.len(),
+        "page": clicks.iter().map(|click| &click.page).max(),
+    })
 }
 
 /// Small tables whose results the tests spell out.
@@ -280,7 +331,15 @@ mod tests {
             json!({"visitor": 1, "first_ms": 0, "last_ms": 60_000, "clicks": 3, "page": "c"}),
             json!({"visitor": 1, "first_ms": 110_000, "last_ms": 110_000, "clicks": 1, "page": "d"}),
         ];
-        for (query, rows) in Query::ALL.into_iter().zip([join, aggregates, top_n, sessions]) {
+        // No two of them share a window, and each is in three.
+        let alone = [(0, "a"), (30_000, "b"), (60_000, "c"), (110_000, "d")].map(
+            |(ms, page)| json!({"visitor": 1, "first_ms": ms, "last_ms": ms, "clicks": 1, "page": page}),
+        );
+        let windows = alone.iter().cycle().take(12).cloned().collect();
+        for (query, rows) in Query::ALL
+            .into_iter()
+            .zip([join, aggregates, top_n, sessions, windows])
+        {
             assert_eq!(
                 query.evaluate(&example()),
                 Multiset::of_objects(rows),

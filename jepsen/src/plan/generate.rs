@@ -139,6 +139,7 @@ fn draw_swarm(seed: u64, faults: &[&str], wishes: &Wishes) -> Swarm {
         brokers: 0,
         state_backend: StateBackend::default(),
         inline_threshold_kb: None,
+        standby: false,
     }
 }
 

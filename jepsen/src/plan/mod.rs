@@ -183,9 +183,26 @@ pub struct Swarm {
     /// `execution.checkpointing.data-inline-threshold` in KiB, if not the default.
     #[serde(default)]
     pub inline_threshold_kb: Option<u64>,
+    /// `execution.state-recovery.standby.enabled`.
+    #[serde(default)]
+    pub standby: bool,
 }
 
 impl Swarm {
+    /// Gives jobs warm standbys, each of which takes a slot.
+    pub fn add_standbys(&mut self) {
+        self.standby = true;
+        self.slots *= 2;
+    }
+
+    /// Makes the stateful workloads take the steps of large state: runs in a directory, which is loaded lazily, on a cluster
+    /// that can run a job of several subtasks without one of its workers.
+    pub fn keep_state_in_runs(&mut self) {
+        self.inline_threshold_kb = Some(0);
+        self.storage = Storage::File;
+        self.slots = self.slots.max(6);
+    }
+
     /// Whether anything goes to an object server.
     #[must_use]
     pub fn has_objects(&self) -> bool {
@@ -290,6 +307,28 @@ pub enum Fault {
         target: Target,
         /// So many milliseconds after the new attempt.
         after_ms: u64,
+    },
+    /// `SIGKILL` to all workers. They start again at once, and one of them dies a second time at a crash point.
+    KillAtPoint {
+        /// Whom the second time.
+        target: Target,
+        /// The crash point's name.
+        point: String,
+        /// At which passage.
+        hit: u64,
+    },
+    /// A bit of a keyed object is flipped, and the worker that wrote it is killed, so that its replacement finds the damage
+    /// while it loads. The bit is flipped back afterwards.
+    DamageLoading {
+        /// Whom.
+        target: Target,
+        /// Chooses job and object.
+        at: u64,
+    },
+    /// A worker is started anew and stalls while it follows a checkpoint as a standby. Meanwhile the others are killed.
+    LagStandby {
+        /// Who stalls.
+        target: Target,
     },
     /// `SIGTERM`, and started again when the process has ended.
     Term {

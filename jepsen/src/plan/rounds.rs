@@ -6,6 +6,7 @@ use crate::check::results::DEBEZIUM;
 use crate::kafka::TOOLS;
 use crate::seed::Stream;
 use anyhow::{Result, ensure};
+use holdfast_common::inject::points;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -56,9 +57,15 @@ const STATEFUL_OPENING: &Weights = &[
     ("power-loss-worker", 2),
     ("pause-worker-long", 3),
     ("partition-worker-long", 3),
+    ("kill-loading", 3),
+    ("kill-compacting", 2),
+    ("damage-loading", 3),
     ("kill-broker", 1),
     ("pause-broker", 1),
 ];
+
+/// More of those, where jobs have standbys.
+const STANDBY_OPENING: &Weights = &[("lag-standby", 4)];
 
 /// Faults that follow in a round of stateful workloads, beside [`FOLLOWING`].
 const STATEFUL_FOLLOWING: &Weights = &[("partition-worker-database", 2)];
@@ -140,14 +147,19 @@ pub fn draw_stateful(
     seed: u64,
     workloads: &[String],
     backend: StateBackend,
+    standby: bool,
     density: &Density<'_>,
 ) -> Result<Plan> {
     let brokers = u8::from(workloads.iter().any(|name| name == DEBEZIUM));
     let following = [FOLLOWING, STATEFUL_FOLLOWING].concat();
-    let steps = draw_steps(seed, STATEFUL_OPENING, &following, brokers, density)?;
+    let opening = [STATEFUL_OPENING, if standby { STANDBY_OPENING } else { &[] }].concat();
+    let steps = draw_steps(seed, &opening, &following, brokers, density)?;
     let mut plan = plan(seed, brokers, workloads.to_vec(), steps, density);
-    // Two workers can run five jobs of three subtasks, so state is restored on other workers too.
-    plan.swarm.slots = 8;
+    // Two workers can run six jobs of three subtasks, so state is restored on other workers too.
+    plan.swarm.slots = 9;
+    if standby {
+        plan.swarm.add_standbys();
+    }
     plan.swarm.checkpoint_ms = Stream::new(seed, "swarm").between(200, 400);
     plan.swarm.state_backend = backend;
     // The larger tables then lie in keyed objects of their own, and the others in their subtasks' parts.
@@ -172,6 +184,7 @@ fn plan(seed: u64, brokers: u8, workloads: Vec<String>, steps: Vec<Step>, densit
         brokers,
         state_backend: StateBackend::default(),
         inline_threshold_kb: None,
+        standby: false,
     };
     Plan {
         version: 1,
@@ -262,7 +275,21 @@ fn parameters(name: &str, random: &mut Stream) -> (Fault, u64) {
         )
     };
     let late = |request| (Fault::Late { request }, dead);
+    let kill_at = |point: &str, hit| {
+        let (target, point) = (Worker(n), point.to_owned());
+        (Fault::KillAtPoint { target, point, hit }, dead)
+    };
     match name {
+        "kill-loading" => kill_at(points::STATE_LOAD_BETWEEN, 1 + n),
+        "kill-compacting" => kill_at(points::STATE_COMPACT_BETWEEN, 1 + n % 4),
+        "damage-loading" => (
+            Fault::DamageLoading {
+                target: Worker(n),
+                at: long,
+            },
+            0,
+        ),
+        "lag-standby" => (Fault::LagStandby { target: Worker(n) }, dead),
         "late-commit" => late(Request::EndTxn),
         "late-init" => late(Request::InitProducerId),
         "late-begin" => late(Request::AddPartitionsToTxn),
@@ -343,8 +370,14 @@ mod tests {
     #[test]
     fn only_a_plan_with_debezium_has_a_broker_and_faults_of_services() {
         for (workload, has_services) in [("join", false), (DEBEZIUM, true)] {
-            let plan =
-                draw_stateful(7, &[workload.to_owned()], StateBackend::Rocksdb, &density(&[])).unwrap();
+            let plan = draw_stateful(
+                7,
+                &[workload.to_owned()],
+                StateBackend::Rocksdb,
+                false,
+                &density(&[]),
+            )
+            .unwrap();
             assert_eq!(plan.swarm.brokers, u8::from(has_services));
             let names: BTreeSet<&str> = plan.steps.iter().map(|step| step.name.as_str()).collect();
             for (name, _) in STATEFUL_OPENING.iter().chain(STATEFUL_FOLLOWING) {

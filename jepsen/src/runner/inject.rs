@@ -28,7 +28,13 @@ pub fn fired(plan: &Plan, logs: &Path) -> Option<u64> {
 /// Whether a node has come to its armed point.
 #[must_use]
 pub fn has_fired(logs: &Path, node: &str) -> bool {
-    count(&logs.join(format!("{node}.inject")), |_| true) > 0
+    times_fired(logs, node) > 0
+}
+
+/// How often a node has come to an armed point, over all its starts.
+#[must_use]
+pub fn times_fired(logs: &Path, node: &str) -> u64 {
+    count(&logs.join(format!("{node}.inject")), |_| true)
 }
 
 /// Keeps a node from coming to its armed point from now on.

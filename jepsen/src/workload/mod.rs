@@ -55,7 +55,7 @@ pub trait Workload: Send {
 }
 
 /// The workloads of `jepsen stateful`. `debezium` comes first: its servers start before any job runs.
-pub const STATEFUL: [&str; 5] = ["debezium", "join", "aggregates", "top-n", "sessions"];
+pub const STATEFUL: [&str; 6] = ["debezium", "join", "aggregates", "top-n", "sessions", "windows"];
 
 /// All workloads but `kafka` and `debezium`, whose plans need brokers.
 /// `rescale` is missing: the product cannot change a running job's parallelism yet.
@@ -64,7 +64,7 @@ pub const STATEFUL: [&str; 5] = ["debezium", "join", "aggregates", "top-n", "ses
 /// - `eos` runs jobs of numbered rows, plain and in windows; `files` reads them from sixteen growing files and cancels jobs at
 ///   their end or midway; `bank` runs jobs over transfers that cancel out.
 /// - `catalogue` watches the checkpoints of one endless job, `attempts` which attempt wrote a result.
-/// - `join`, `aggregates`, `top-n` and `sessions` each run one endless job of a [`Query`].
+/// - `join`, `aggregates`, `top-n`, `sessions` and `windows` each run one endless job of a [`Query`].
 /// - `control` has no faults, and so no failures.
 pub const NAMES: &[&str] = &[
     "register",
@@ -78,6 +78,7 @@ pub const NAMES: &[&str] = &[
     "aggregates",
     "top-n",
     "sessions",
+    "windows",
     "control",
 ];
 

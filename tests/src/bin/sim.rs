@@ -8,7 +8,7 @@
 //! sim --seeds 0..500                    the full stack, a process per seed
 //! sim --core --seeds 0..50 --check-determinism
 //! sim --core --mutants                  every seeded bug that it reaches must be noticed
-//! sim --mutants                         the same in the full stack, for bugs of consensus and its disk
+//! sim --mutants                         the same in the full stack, for bugs of consensus, its disk and keyed state
 //! ```
 
 // Randomness and time of a full-stack seed's process come from the seed.

@@ -1,5 +1,6 @@
 //! The command line of the `sim` binary: which seeds, on how many threads or processes, and the verdict.
 
+use super::full::{state_faults, steps};
 use super::{Options, Outcome, Violation};
 use clap::Parser;
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,8 @@ use std::time::{Duration, Instant};
 
 /// Failing seeds that are told in full. Of every other one the command is told that replays it.
 const TOLD_MAX: usize = 5;
+/// Seeds of the full stack from which on each step of keyed state, and each fault in one, must have happened.
+const SEEDS_FOR_EVERY_STEP: u64 = 100;
 /// How often progress is told.
 const PROGRESS: Duration = Duration::from_secs(10);
 
@@ -291,9 +294,22 @@ fn replay(command: &Command, seed: u64) -> String {
     format!("replay: cargo run --release -p tests --bin sim --{core} --seed {seed}{length} --trace")
 }
 
+/// What many seeds of the full stack should have met, and have not.
+fn never_met(command: &Command, tally: &Tally) -> Vec<&'static str> {
+    let required = steps::REQUIRED.into_iter().chain(state_faults::REQUIRED);
+    let is_due = !command.core && tally.done >= SEEDS_FOR_EVERY_STEP;
+    required
+        .filter(|what| is_due && tally.counts.get(what).is_none_or(|count| *count == 0))
+        .collect()
+}
+
 fn verdict(command: &Command, tally: &Tally, took: Duration) -> ExitCode {
+    let never_met = never_met(command, tally);
+    if !never_met.is_empty() {
+        eprintln!("no seed has met these: {}", never_met.join(", "));
+    }
     let (word, code) = match (tally.failures, tally.broken.len()) {
-        (0, 0) if tally.done > 0 => ("valid", 0),
+        (0, 0) if tally.done > 0 && never_met.is_empty() => ("valid", 0),
         (0, _) => ("unknown", 2),
         _ => ("INVALID", 1),
     };
@@ -371,6 +387,22 @@ mod tests {
         assert_eq!(line(&["--seeds", "0..9"]), format!("{sim} --seed 7 --trace"));
         let core = line(&["--core", "--until-stopped", "--virtual-seconds", "3"]);
         assert_eq!(core, format!("{sim} --core --seed 7 --virtual-seconds 3 --trace"));
+    }
+
+    #[test]
+    fn many_seeds_without_a_step_of_keyed_state_give_no_verdict() {
+        let command = Command::parse_from(["sim", "--until-stopped"]);
+        let met = steps::REQUIRED.into_iter().chain(state_faults::REQUIRED).skip(1);
+        let tally = |done| Tally {
+            done,
+            counts: met.clone().map(|what| (what, 1)).collect(),
+            ..Tally::default()
+        };
+        assert!(never_met(&command, &tally(1)).is_empty());
+        assert_eq!(
+            never_met(&command, &tally(SEEDS_FOR_EVERY_STEP)),
+            [steps::REQUIRED[0]]
+        );
     }
 
     #[test]

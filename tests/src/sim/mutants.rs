@@ -2,6 +2,7 @@
 //! must break within a range of seeds. A bug is on for a whole process, so each is hunted in a child of this one.
 
 use super::command::Finding;
+use super::full::KEYED_RESULTS;
 use holdfast_common::inject;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -16,7 +17,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub struct Mutant {
     /// As in [`inject::bugs`].
     pub bug: &'static str,
-    /// As in [`super::core::INVARIANTS`], or in [`super::full::logs::INVARIANTS`].
+    /// As in [`super::core::INVARIANTS`], or in [`super::full::logs::INVARIANTS`], or [`KEYED_RESULTS`].
     pub caught_by: &'static [&'static str],
 }
 
@@ -78,11 +79,15 @@ pub const MUTANTS: &[Mutant] = &[
 ];
 
 /// Bugs of consensus and its disk, which the full stack reaches: each breaks a promise of Raft's before anybody outside can
-/// see it.
+/// see it. And bugs of keyed state in runs.
 pub const FULL_MUTANTS: &[Mutant] = &[
     mutant("ack-before-fsync", &["committed-is-durable"]),
     mutant("vote-not-saved", &["leaders-have-durable-votes"]),
     mutant("fsync-error-ignored", &["committed-is-durable"]),
+    mutant("rollback-keeps-changes", &[KEYED_RESULTS]),
+    mutant("lazy-lookup-misses", &[KEYED_RESULTS]),
+    mutant("compaction-loses-key", &[KEYED_RESULTS]),
+    mutant("stale-local-copy", &[KEYED_RESULTS]),
 ];
 
 /// What came of one bug.
@@ -255,7 +260,9 @@ mod tests {
                 assert!(inject::bugs::BUGS.iter().any(|b| b.name == *bug), "{bug}");
                 assert!(!caught_by.is_empty(), "{bug}");
                 for name in *caught_by {
-                    assert!(invariants.iter().any(|(known, _)| known == name), "{bug}: {name}");
+                    let is_known =
+                        *name == KEYED_RESULTS || invariants.iter().any(|(known, _)| known == name);
+                    assert!(is_known, "{bug}: {name}");
                 }
             }
         }

@@ -144,7 +144,7 @@ impl Pipeline for FilePipeline {
         for table in TABLES {
             std::fs::create_dir_all(self.input.join(table))?;
         }
-        if self.query == Query::Sessions {
+        if self.query.reads_clicks() {
             self.write(FIRST_CLICKS).await?;
         } else {
             let rows = self.shop.fill();
@@ -157,7 +157,7 @@ impl Pipeline for FilePipeline {
     }
 
     async fn write(&mut self, count: usize) -> Result<()> {
-        if self.query == Query::Sessions {
+        if self.query.reads_clicks() {
             let clicks = (0..count).map(|_| self.visitors.draw()).collect();
             return self.append_clicks(clicks);
         }
@@ -166,7 +166,7 @@ impl Pipeline for FilePipeline {
     }
 
     async fn end_input(&mut self) -> Result<Multiset> {
-        if self.query == Query::Sessions {
+        if self.query.reads_clicks() {
             let last = self.visitors.last();
             self.append_clicks(vec![last])?;
         }

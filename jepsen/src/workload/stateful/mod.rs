@@ -14,6 +14,7 @@ use super::process::ClientProcess;
 use super::{Workload, judges};
 use crate::check::backend::{BACKEND, BackendInUse};
 use crate::check::results::{BatchResult, RESULT};
+use crate::check::steps::StateSteps;
 use crate::check::words::{UNENDED, note};
 use crate::history::{Checker, Event};
 use crate::model::changelog::Multiset;
@@ -27,7 +28,7 @@ use tokio::time::{Instant, sleep};
 /// The input grows this often, so that nearly every checkpoint has changes.
 const TICK: Duration = Duration::from_millis(100);
 const CHANGES_PER_TICK: usize = 5;
-/// The observer's period. Five observers at the usual one would take more processor time than the jobs.
+/// The observer's period. Six observers at the usual one would take more processor time than the jobs.
 const OBSERVE_MS: u64 = 400;
 /// For the job to be accepted, and to end after its cancel.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -165,6 +166,7 @@ impl<P: Pipeline> Workload for StatefulWorkload<P> {
         let mut checkers = judges(&["commands", "catalogue"]);
         checkers.push(Box::new(BatchResult(self.name())));
         checkers.push(Box::new(BackendInUse));
+        checkers.push(Box::new(StateSteps));
         checkers
     }
 

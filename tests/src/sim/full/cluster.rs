@@ -142,7 +142,7 @@ impl Cluster {
         let mut config = Configuration::new();
         config.set("high-availability.raft.profile", shape.profile())?;
         config.set("high-availability.raft.peers", &self.peers())?;
-        config.set("execution.checkpointing.dir", "memory://simulated")?;
+        config.set("execution.checkpointing.dir", super::state_faults::STORAGE)?;
         // The little state that there is takes the road of large state.
         config.set("execution.checkpointing.data-inline-threshold", "0")?;
         Ok(config)
@@ -309,16 +309,32 @@ impl Cluster {
             self.undo(&planned.fault);
         }
         while self.plan.last().is_some_and(|p| p.at_ms <= now_ms) {
-            if let Some(planned) = self.plan.pop()
-                && self.make(&planned.fault)
-            {
-                trace::event(&format!("FAULT {:?} for {} ms", planned.fault, planned.for_ms));
-                trace::count(kind(&planned.fault), 1);
-                self.active.push(planned);
+            if let Some(planned) = self.plan.pop() {
+                self.begin(planned);
             }
         }
         self.go_on_replacing(now_ms);
         self.supervise(now_ms);
+    }
+
+    /// Begins a fault; false if it cannot be made now.
+    pub fn begin(&mut self, planned: Planned) -> bool {
+        let is_made = self.make(&planned.fault);
+        if is_made {
+            trace::event(&format!("FAULT {:?} for {} ms", planned.fault, planned.for_ms));
+            trace::count(kind(&planned.fault), 1);
+            trace::count("faults", 1);
+            self.active.push(planned);
+        }
+        is_made
+    }
+
+    /// Whether a fault of snapshot storage lasts.
+    #[must_use]
+    pub fn is_storage_failing(&self) -> bool {
+        self.active
+            .iter()
+            .any(|planned| matches!(planned.fault, Fault::Storage(_)))
     }
 
     fn go_on_replacing(&mut self, now_ms: u64) {

@@ -2,6 +2,8 @@
 
 use super::checks::Observer;
 use super::determinism::Dice;
+use super::keyed::KeyedQueries;
+use super::shape::Shape;
 use super::trace;
 use crate::script::Numbers;
 use holdfast_common::config::Configuration;
@@ -19,6 +21,8 @@ type Answer = oneshot::Receiver<Result<Applied, ProposeError>>;
 pub struct Submission {
     /// What it computes.
     pub numbers: Numbers,
+    /// And beside that, in some seeds.
+    pub keyed: Option<KeyedQueries>,
     command: Command,
     job: JobId,
     waiting: Option<Answer>,
@@ -32,7 +36,7 @@ impl Submission {
     ///
     /// # Errors
     /// If it cannot be planned.
-    pub fn new(seed: u64, dir: &Path, seconds: u64) -> Result<Self, String> {
+    pub fn new(seed: u64, shape: &Shape, dir: &Path, seconds: u64) -> Result<Self, String> {
         let mut dice = Dice::new(seed, "job");
         let rate = 400;
         let numbers = Numbers {
@@ -50,7 +54,15 @@ impl Submission {
             .set("restart-strategy.fixed-delay.attempts", "1000000")
             .set("restart-strategy.fixed-delay.delay", "50 ms")
             .set("execution.checkpointing.timeout", "3 s");
-        let sql = numbers.sql();
+        let numbers = match shape.has_standby {
+            true => numbers.set("execution.state-recovery.standby.enabled", "true"),
+            false => numbers,
+        };
+        let keyed = shape.has_many_keys.then(|| KeyedQueries::below(dir));
+        let sql = match &keyed {
+            Some(keyed) => keyed.add_to(&numbers.sql()),
+            None => numbers.sql(),
+        };
         let registry = holdfast_connectors::registry();
         let graph = holdfast_sql::plan(&sql, &Configuration::new(), registry.as_ref())
             .map_err(|error| error.to_string())?;
@@ -67,6 +79,7 @@ impl Submission {
         };
         Ok(Self {
             numbers,
+            keyed,
             command,
             job,
             waiting: None,

@@ -12,12 +12,15 @@ pub mod determinism;
 pub mod faults;
 pub mod history;
 pub mod jobs;
+pub mod keyed;
 pub mod logs;
 mod net;
 pub mod output;
 pub mod process;
 mod replacing;
 pub mod shape;
+pub mod state_faults;
+pub mod steps;
 pub mod trace;
 pub mod upgrade;
 
@@ -32,6 +35,7 @@ use holdfast_raft::testing;
 use jobs::Submission;
 use output::Reader;
 use shape::Shape;
+use state_faults::StateFaults;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -47,11 +51,15 @@ const LOOK_MS: u64 = 150;
 /// A healthy cluster answers so many questions of clients before the seed is over.
 const ANSWERS_AFTER_HEAL: usize = 10;
 
+/// The invariant that the results of [`keyed`] are exact.
+pub const KEYED_RESULTS: &str = "keyed-results-are-exact";
+
 /// A seed's life.
 struct Life {
     cluster: Cluster,
     observer: Observer,
     submission: Submission,
+    state_faults: StateFaults,
     reader: Reader,
     shared: clients::Shared,
     looked_ms: u64,
@@ -73,6 +81,7 @@ pub fn live(seed: u64, options: &Options, dir: &Path) -> Result<Outcome, String>
     while life.now_ms() < faults_ms {
         life.step()?;
     }
+    life.state_faults.heal();
     life.cluster.heal();
     life.stay_alive()?;
     let outcome = life.outcome(seed);
@@ -114,12 +123,14 @@ impl Life {
         let (coordinators, workers) = cluster.names();
         let plan = faults::plan(seed, coordinators, workers, CALM_MS, faults_ms);
         cluster.set_plan(plan);
-        let submission = Submission::new(seed, &dir.join("out"), faults_ms / 1000)?;
+        let submission = Submission::new(seed, &shape, &dir.join("out"), faults_ms / 1000)?;
+        let state_faults_from_ms = if shape.has_many_keys { CALM_MS } else { faults_ms };
         trace::event(&format!("seed {seed}: {shape:?}"));
         Ok(Self {
             observer: Observer::new(cluster.logs()),
             cluster,
             submission,
+            state_faults: StateFaults::new(seed, state_faults_from_ms, shape.has_standby),
             reader: Reader::default(),
             shared,
             looked_ms: 0,
@@ -145,6 +156,9 @@ impl Life {
         determinism::set_elapsed(self.cluster.elapsed());
         let cluster = &self.cluster;
         self.observer.look(&ids, |id| cluster.may_fail(id));
+        let state = self.observer.newest().map(Arc::as_ref);
+        self.state_faults.act(now_ms, &mut self.cluster, state);
+        self.reader.may_go_back = self.state_faults.has_damaged();
         if now_ms >= self.looked_ms + LOOK_MS {
             self.looked_ms = now_ms;
             self.observer.add(self.reader.look(&self.submission.numbers));
@@ -174,6 +188,10 @@ impl Life {
         } else {
             self.observer.add(self.reader.look(&self.submission.numbers));
             self.observer.add(Reader::check_whole(&self.submission.numbers));
+            let rows = self.submission.numbers.rows;
+            if let Some(Err(error)) = self.submission.keyed.as_ref().map(|keyed| keyed.check(rows)) {
+                self.observer.violate(KEYED_RESULTS, format!("{error:#}"));
+            }
         }
         self.shared.stop.set(true);
         self.observer.add(self.shared.history.borrow().check());

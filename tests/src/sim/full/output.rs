@@ -7,6 +7,7 @@ use crate::oracle;
 use crate::output::{visible_files, visible_lines};
 use crate::script::Numbers;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 /// Splits of the generated table: row `n` belongs to split `n` modulo this.
 const SPLITS: u64 = 16;
@@ -17,6 +18,8 @@ pub struct Reader {
     numbers: BTreeSet<u64>,
     windows: BTreeSet<String>,
     files: BTreeMap<String, usize>,
+    /// A checkpoint was damaged, so the job may take back what it had committed.
+    pub may_go_back: bool,
 }
 
 fn violation(invariant: &str, detail: String) -> Violation {
@@ -30,6 +33,10 @@ fn violation(invariant: &str, detail: String) -> Violation {
 impl Reader {
     /// Looks at both directories.
     pub fn look(&mut self, job: &Numbers) -> Vec<Violation> {
+        if self.may_go_back && self.files.keys().any(|path| !Path::new(path).exists()) {
+            trace::event("output is taken back");
+            (self.numbers, self.windows, self.files) = Default::default();
+        }
         let mut found = Vec::new();
         let mut present = BTreeSet::new();
         for (dir, windows) in [(&job.raw, false), (&job.windows, true)] {

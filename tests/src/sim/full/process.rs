@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::{EnvFilter, Layer};
 
 /// Set for the child: `seed,virtual seconds,trace`.
 const SEED: &str = "HOLDFAST_SIM_SEED";
@@ -128,11 +130,20 @@ pub fn child_main() -> bool {
         trace: parts.next() == Some("true"),
     };
     determinism::enable(seed);
-    if options.trace && std::env::var_os("RUST_LOG").is_some() {
-        // What the product itself says, between the simulator's events.
-        let filter = tracing_subscriber::EnvFilter::from_default_env();
-        let log = tracing_subscriber::fmt().with_env_filter(filter).without_time();
-        log.with_ansi(false).with_writer(std::io::stderr).init();
+    // What the product itself says, between the simulator's events.
+    let log = (options.trace && std::env::var_os("RUST_LOG").is_some()).then(|| {
+        let log = tracing_subscriber::fmt::layer().without_time().with_ansi(false);
+        log.with_writer(std::io::stderr)
+            .with_filter(EnvFilter::from_default_env())
+    });
+    let subscriber = tracing_subscriber::registry().with(super::steps::layer());
+    let installed = match log {
+        Some(log) => tracing::subscriber::set_global_default(subscriber.with(log)),
+        None => tracing::subscriber::set_global_default(subscriber),
+    };
+    if let Err(error) = installed {
+        eprintln!("seed {seed}: {error}");
+        return true;
     }
     std::thread::spawn(move || watch_time(seed));
     // Hash keys are drawn once per thread: this one has drawn some already.

@@ -25,6 +25,10 @@ pub struct Shape {
     pub snapshot_after: u64,
     /// Least and most time that a message takes, unless a fault slows it.
     pub latency: (Duration, Duration),
+    /// The job has the queries of [`super::keyed`] too, and meets [`super::state_faults`].
+    pub has_many_keys: bool,
+    /// The job has warm standbys.
+    pub has_standby: bool,
 }
 
 impl Shape {
@@ -33,7 +37,11 @@ impl Shape {
     pub fn draw(seed: u64) -> Self {
         let mut dice = Dice::new(seed, "shape");
         let (workers, slots) = *dice.choose(&[(2, 2), (3, 1), (2, 2)]);
+        let mut state = Dice::new(seed, "state");
+        let has_many_keys = state.percent(50);
         Self {
+            has_many_keys,
+            has_standby: has_many_keys && state.percent(40),
             coordinators: if dice.percent(20) { 5 } else { 3 },
             workers,
             slots,
