@@ -173,30 +173,33 @@ impl FlinkCluster {
         let port = port.context("no two ports are free")?;
         let script = FlinkScript::install(&setup, "setup-one", version, port, FLINK_SETTINGS)?;
         let _jobmanager = script.run("jobmanager", work.join("jobmanager.log"))?;
-        let start = |number: usize| {
+        let _storage = RemovedOnDrop(work.join(format!("flink-{version}")).join("storage"));
+        let rest = client(vec![format!("127.0.0.1:{port}")])?;
+        // One after the other: a JVM gives up if it gets too little of the processors while it starts.
+        let mut taskmanagers = Vec::new();
+        for number in 0..WORKERS {
+            wait_slots(&rest, number)?;
             let log = work.join(format!("taskmanager-{number}.log"));
-            Ok((script.run("taskmanager", log.clone())?, log))
-        };
-        let taskmanagers = (0..WORKERS).map(start).collect::<Result<_>>()?;
+            taskmanagers.push((script.run("taskmanager", log.clone())?, log));
+        }
+        wait_slots(&rest, WORKERS)?;
         let mut submitter = script.run("submitter", work.join("submitter.log"))?;
-        let flink = Self {
+        Ok(Self {
             version: submitter.ask("version")?,
             script,
-            rest: client(vec![format!("127.0.0.1:{port}")])?,
+            rest,
             submitter,
             taskmanagers,
             _jobmanager,
-            _storage: RemovedOnDrop(work.join(format!("flink-{version}")).join("storage")),
-        };
-        flink.wait_slots()?;
-        Ok(flink)
-    }
-
-    fn wait_slots(&self) -> Result<()> {
-        wait::until_true("Flink's slots", LATER, || {
-            Ok(self.rest.get("/overview", SOON)?["slots-total"] == WORKERS)
+            _storage,
         })
     }
+}
+
+fn wait_slots(flink: &Rest, slots: usize) -> Result<()> {
+    wait::until_true(format!("Flink with {slots} slots"), LATER, || {
+        Ok(flink.get("/overview", SOON)?["slots-total"] == slots)
+    })
 }
 
 impl ThreeWorkers for FlinkCluster {
@@ -244,6 +247,6 @@ impl ThreeWorkers for FlinkCluster {
             .find(|(program, _)| program.pid() == pid);
         let (program, log) = dead.context("no such TaskManager")?;
         *program = self.script.run("taskmanager", log.clone())?;
-        self.wait_slots()
+        wait_slots(&self.rest, WORKERS)
     }
 }

@@ -60,7 +60,11 @@ impl Input {
 
     /// A directory for one job to read.
     pub fn empty_directory(&self) -> Result<PathBuf> {
-        Ok(tempfile::tempdir_in(self.dir.path())?.keep())
+        // Flink skips a directory whose name begins with a dot.
+        let dir = tempfile::Builder::new()
+            .prefix("fill-")
+            .tempdir_in(self.dir.path())?;
+        Ok(dir.keep())
     }
 
     /// Lets the files of a size appear in a job's directory.
