@@ -21,4 +21,5 @@ pub mod scenario;
 pub mod script;
 pub mod sim;
 pub mod stats;
+pub mod timeline;
 pub mod wait;

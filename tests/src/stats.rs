@@ -74,14 +74,6 @@ impl Samples {
         self.quantile(1.0)
     }
 
-    /// The largest but one; 0 if there are fewer than two.
-    #[must_use]
-    pub fn max_but_one(&self) -> f64 {
-        let mut sorted = self.millis.clone();
-        sorted.sort_by(f64::total_cmp);
-        sorted.iter().rev().nth(1).copied().unwrap_or(0.0)
-    }
-
     /// The arithmetic mean; 0 without samples.
     #[must_use]
     pub fn mean(&self) -> f64 {

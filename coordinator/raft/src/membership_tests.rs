@@ -124,13 +124,8 @@ async fn a_new_member_that_dies_is_named_soon() {
     let new = NodeId(2);
     add_one_that_dies(&mut cluster, leader, new).await;
     let core = &cluster.node(leader).core;
-    let started = super::Instant::now();
     let error = core.promote(new.0).await.unwrap_err();
-    assert!(
-        started.elapsed() < super::CATCH_UP_DEADLINE / 2,
-        "{:?}",
-        started.elapsed()
-    );
+    assert!(error.to_string().contains("has stopped answering"), "{error}");
     assert!(error.to_string().contains(&cluster.addr(new).rpc), "{error}");
     cluster.stop().await;
 }

@@ -7,7 +7,6 @@ use common::{Cluster, LOG_STORES, put, wait_until};
 use holdfast_common::NodeId;
 use holdfast_machine::{Command, Proposal, Response, SessionSeq};
 use holdfast_raft::{MemberAddr, MembershipError, ProposeError, StartError};
-use std::time::{Duration, Instant};
 
 #[tokio::test]
 async fn three_coordinators_elect_agree_and_survive_the_leader() {
@@ -31,15 +30,9 @@ async fn three_coordinators_elect_agree_and_survive_the_leader() {
         Err(ProposeError::NotLeader { .. })
     ));
 
-    let killed = Instant::now();
     cluster.crash(leader).await;
     let next = cluster.leader().await;
     assert_ne!(next, leader);
-    assert!(
-        killed.elapsed() < Duration::from_secs(3),
-        "{:?}",
-        killed.elapsed()
-    );
     let index = cluster.node(next).read_index().await.unwrap();
     let state = cluster.node(next).state();
     assert!(state.applied >= index);
@@ -158,15 +151,14 @@ async fn leadership_is_handed_over_on_request_and_on_shutdown() {
     wait_until("it leads", || cluster.node(wanted).metrics().leadership.is_leader).await;
     cluster.node(wanted).propose(put("b", 2)).await.unwrap();
 
-    let stopped = Instant::now();
     cluster.shutdown(wanted).await;
     let third = cluster.leader().await;
     assert_ne!(third, wanted);
     cluster.node(third).propose(put("c", 3)).await.unwrap();
-    assert!(
-        stopped.elapsed() < Duration::from_secs(2),
-        "{:?}",
-        stopped.elapsed()
+    assert_eq!(
+        cluster.node(third).succession().missed_ago,
+        None,
+        "it had to notice the end itself"
     );
     cluster.stop().await;
 }

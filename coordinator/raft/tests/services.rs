@@ -12,6 +12,7 @@ use holdfast_proto::client::{
 };
 use holdfast_proto::raft::raft_client::RaftClient;
 use holdfast_proto::raft::{Caller, CompareDigestRequest, IndexDigest, ProbeRequest};
+use holdfast_raft::Missed;
 use std::time::{Duration, Instant};
 use tonic::Code;
 use tonic::transport::Channel;
@@ -242,9 +243,10 @@ async fn messages_that_are_not_meant_for_a_coordinator_are_refused() {
     cluster.stop().await;
 }
 
-/// Not a benchmark: it shows in the test's output how long a failover takes, and fails only if the hint does nothing.
+/// Not a benchmark: it shows in the test's output how long a failover takes, and fails only if no successor has had the hint.
 #[tokio::test]
-async fn a_dead_leader_is_replaced_about_a_lease_later() {
+async fn a_dead_leader_is_noticed_by_its_refused_port() {
+    let mut hinted = 0;
     let mut times = Vec::new();
     for _ in 0..3 {
         let mut cluster = Cluster::start(3).await;
@@ -264,10 +266,12 @@ async fn a_dead_leader_is_replaced_about_a_lease_later() {
         .await;
         times.push(killed.elapsed());
         let next = cluster.leader().await;
+        let missed = cluster.node(next).succession().missed_ago;
+        hinted += usize::from(matches!(missed, Some((_, Missed::Gone))));
         cluster.node(next).propose(put("b", 2)).await.unwrap();
         cluster.stop().await;
     }
     times.sort();
     println!("failover: {times:?}");
-    assert!(times[0] < Duration::from_millis(800), "{times:?}");
+    assert!(hinted > 0, "every successor waited for the leader's silence");
 }

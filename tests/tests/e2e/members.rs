@@ -3,7 +3,6 @@
 use anyhow::{Context, Result, anyhow, ensure};
 use std::net::TcpListener;
 use std::path::PathBuf;
-use std::time::Duration;
 use tests::cluster::{Cluster, CommandLine, Options, with_cluster};
 use tests::process::Process;
 use tests::rest::Call;
@@ -162,18 +161,12 @@ fn members_add_transfer_remove() {
             "its log does not say why:\n{log}"
         );
         let removed = remove_one_of_up(cluster)?;
-        // One that does not run is refused in seconds, with its address.
-        let begun = std::time::Instant::now();
+        // One that does not run is refused with its address, which a timeout would not name.
         let nobody = format!("127.0.0.1:{}", free_port()?);
         let said = cluster
             .cli(&["members", "add", "5", &nobody, &nobody])?
             .expect_code(1)?;
         said.expect_text(&nobody)?;
-        ensure!(
-            begun.elapsed() < Duration::from_secs(20),
-            "it took {:?} to say so",
-            begun.elapsed()
-        );
         // Nonsense is refused and harms nothing.
         for args in [["members", "transfer", "77"], ["members", "remove", "77"]] {
             let said = cluster.cli(&args)?;

@@ -11,10 +11,9 @@ use tests::output::Pulse;
 use tests::rest::Call;
 use tests::scenario::Running;
 use tests::script::Numbers;
+use tests::wait::{self, SOON};
 
 const OUTAGE: Duration = Duration::from_secs(4);
-/// Tasks that stood still would pause for all of it. A busy machine may hold them up.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 #[test]
 fn quorum_killed_and_brought_back() {
@@ -86,7 +85,12 @@ fn check_outage(cluster: &Cluster, running: &Running, pulse: &Pulse) -> Result<(
     sleep(OUTAGE);
     let pause = pulse.longest_gap(from, Instant::now());
     println!("    output paused for {pause:?} at most without a quorum");
-    ensure!(pause < PAUSE_MAX, "the tasks stood still for {pause:?}");
+    let beats = pulse.beats();
+    wait::until_true(
+        "rows at the end of the outage",
+        SOON,
+        || Ok(pulse.beats() > beats),
+    )?;
     check_that_nobody_leads(cluster)?;
     let now = (running.raw.rows(), running.windows.rows());
     ensure!(

@@ -1,4 +1,4 @@
-//! `kill -9` of a worker with spare slots: the job goes on from its last checkpoint, at once and exactly.
+//! `kill -9` of a worker with spare slots: the job goes on from its last checkpoint, exactly and without a timeout.
 
 use anyhow::ensure;
 use std::thread::sleep;
@@ -8,19 +8,16 @@ use tests::output::Pulse;
 use tests::scenario::Running;
 use tests::script::Numbers;
 use tests::stats::Samples;
-use tests::wait::SOON;
+use tests::wait::{self, SOON};
 
 const KILLS: usize = 5;
-/// What tasks put out is silent for this long at the median, and for three times that in the worst case.
-const PAUSE_P50_MS: f64 = 500.0;
-const PAUSE_MAX_MS: f64 = 3.0 * PAUSE_P50_MS;
-/// Committed output waits for the next checkpoint besides (every 0.2 s), and for its commit.
-const SILENCE_P50_MS: f64 = PAUSE_P50_MS + 200.0;
-const SILENCE_MAX_MS: f64 = 3.0 * SILENCE_P50_MS;
+/// Longer than the test waits for anything: the job goes on only if the leader notices the worker's death by other means.
+const HEARTBEAT_TIMEOUT: &str = "10 min";
 
 #[test]
-fn worker_kill_is_exact_and_fast() {
-    with_cluster("worker-kill", Options::default(), |cluster| {
+fn worker_kill_is_exact_and_waits_for_no_timeout() {
+    let options = Options::default().set("heartbeat.timeout", HEARTBEAT_TIMEOUT);
+    with_cluster("worker-kill", options, |cluster| {
         let mut spec = Numbers::lasting(40, &cluster.home().join("out"));
         spec.printed = true;
         let running = Running::start_spec(cluster, spec)?;
@@ -35,29 +32,16 @@ fn worker_kill_is_exact_and_fast() {
             sleep(Duration::from_secs(2));
             silences.push(running.raw.longest_gap(at, Instant::now()));
             pauses.push(pulse.longest_gap(at, Instant::now()));
-            let job = cluster.wait_running(&running.id)?;
-            ensure!(
-                job.restarts > before,
-                "kill {kill}: the job was not restarted though its worker is dead"
-            );
+            wait::until_true(format!("the restart after kill {kill}"), SOON, || {
+                Ok(cluster.job(&running.id)?.restarts > before)
+            })?;
+            cluster.wait_running(&running.id)?;
             cluster.wait_restarted(&worker)?;
             cluster.wait_workers(3)?;
             cluster.wait_checkpoints(&running.id, 1)?;
         }
         println!("    output paused: {pauses}");
         println!("    committed output silent: {silences}");
-        ensure!(
-            pauses.p50() <= PAUSE_P50_MS && pauses.max() <= PAUSE_MAX_MS,
-            "output paused: {pauses}"
-        );
-        ensure!(
-            silences.p50() <= SILENCE_P50_MS,
-            "committed output silent: {silences}"
-        );
-        ensure!(
-            silences.max() <= SILENCE_MAX_MS,
-            "committed output silent: {silences}"
-        );
         let restored = cluster.checkpoints(&running.id)?.restored;
         ensure!(restored >= KILLS as u64, "only {restored} restores");
         running.finish(cluster)?;

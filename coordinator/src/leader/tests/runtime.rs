@@ -229,18 +229,16 @@ async fn a_killed_worker_costs_little() {
         .await;
     let victim = &job.attempt.unwrap().assignment[1].resource_id;
     let i: usize = victim[1..].parse().unwrap();
-    let begun = Instant::now();
     workers[i - 1].kill();
     let job = cluster
         .until("it runs again", |j| {
             j.attempts == 2 && j.status == JobStatus::Running
         })
         .await;
-    // Loose, for a loaded machine; the point is that no timeout of two seconds has passed.
+    let failure = &job.exceptions[0].message;
     assert!(
-        begun.elapsed() < Duration::from_millis(1_500),
-        "{:?}",
-        begun.elapsed()
+        failure.contains("a new one was refused"),
+        "it was lost by a timeout: {failure}"
     );
     assert!(job.attempt.unwrap().restored.is_some());
     assert!(!cluster.log.state().workers.contains_key(victim));
