@@ -64,6 +64,9 @@ pub struct TableState {
     /// No key is due before this time, so earlier timers in the runs are stale. Absent if no key has a timer.
     #[prost(int64, optional, tag = "3")]
     pub timers_from_ms: ::core::option::Option<i64>,
+    /// Of a table of blobs: what blobs there are, in the operator's own form.
+    #[prost(bytes = "bytes", tag = "40")]
+    pub directory: ::prost::bytes::Bytes,
 }
 /// An object with a range of one operator's key groups. An earlier checkpoint may have written it: of the same attempt, or
 /// of any attempt if it is a run.

@@ -46,6 +46,37 @@ fn keyed_objects(directory: &Path, found: &mut Vec<(u64, PathBuf)>) {
     }
 }
 
+/// Kills a worker, deletes the largest keyed object, waits until that is noticed, and kills all processes.
+fn disturb(cluster: &mut Cluster, job: &JobId) -> Result<()> {
+    let worker = busy_worker(cluster, job)?;
+    cluster.kill_9(&worker)?;
+    cluster.wait_restarted(&worker)?;
+    cluster.wait_checkpoints(job, 5)?;
+
+    let mut objects = Vec::new();
+    keyed_objects(&cluster.dir(), &mut objects);
+    let (_, largest) = objects
+        .into_iter()
+        .max()
+        .context("the state is in no keyed object")?;
+    std::fs::remove_file(&largest)?;
+    let name = largest
+        .file_name()
+        .context("a name")?
+        .to_string_lossy()
+        .into_owned();
+    wait::until_true("the problem", LATER, || {
+        let problems = cluster.rest().get("/v1/problems", SOON)?.to_string();
+        Ok(problems.contains("checkpoint-object-damaged") && problems.contains(&name))
+    })?;
+    cluster.wait_checkpoints(job, 2)?;
+
+    cluster.kill_all()?;
+    cluster.up()?;
+    cluster.wait_checkpoints(job, 2)?;
+    Ok(())
+}
+
 #[test]
 fn a_lost_object_is_written_again_and_no_key_is_lost() {
     with_cluster("incremental", Options::default(), |cluster| {
@@ -66,32 +97,7 @@ fn a_lost_object_is_written_again_and_no_key_is_lost() {
         feed(cluster, &job, "all.csv", 1)?;
         feed(cluster, &job, "some.csv", 100)?;
 
-        let worker = busy_worker(cluster, &job)?;
-        cluster.kill_9(&worker)?;
-        cluster.wait_restarted(&worker)?;
-        cluster.wait_checkpoints(&job, 5)?;
-
-        let mut objects = Vec::new();
-        keyed_objects(&cluster.dir(), &mut objects);
-        let (_, largest) = objects
-            .into_iter()
-            .max()
-            .context("the state is in no keyed object")?;
-        std::fs::remove_file(&largest)?;
-        let name = largest
-            .file_name()
-            .context("a name")?
-            .to_string_lossy()
-            .into_owned();
-        wait::until_true("the problem", LATER, || {
-            let problems = cluster.rest().get("/v1/problems", SOON)?.to_string();
-            Ok(problems.contains("checkpoint-object-damaged") && problems.contains(&name))
-        })?;
-        cluster.wait_checkpoints(&job, 2)?;
-
-        cluster.kill_all()?;
-        cluster.up()?;
-        cluster.wait_checkpoints(&job, 2)?;
+        disturb(cluster, &job)?;
         feed(cluster, &job, "again.csv", 1)?;
         let exceptions = cluster.exceptions(&job)?.to_string();
         ensure!(!exceptions.contains("damaged"), "{exceptions}");
@@ -109,6 +115,42 @@ fn a_lost_object_is_written_again_and_no_key_is_lost() {
         counts.retain(|_, count| *count != 0);
         let wanted = BTreeMap::from([([Some(2), Some(198_000)], 1), ([Some(3), Some(2_000)], 1)]);
         ensure!(counts == wanted, "{counts:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn windows_outlast_kills_and_a_lost_object() {
+    with_cluster("incremental-windows", Options::default(), |cluster| {
+        let (input, output) = (cluster.home().join("in"), cluster.out("counts"));
+        std::fs::create_dir_all(&input)?;
+        // Every key is in the first minute. A negative one ends all windows.
+        let job = cluster.submit_running(&format!(
+            "SET 'parallelism.default' = '2'; SET 'execution.checkpointing.interval' = '300 ms';
+             SET 'table.exec.source.idle-timeout' = '200 ms';
+             CREATE TABLE t (k BIGINT, ts AS TO_TIMESTAMP_LTZ(IF(k < 0, 3600000, MOD(k, 60000)), 3),
+                 WATERMARK FOR ts AS ts - INTERVAL '5' MINUTE)
+             WITH ('connector' = 'filesystem', 'format' = 'csv', 'path' = '{}', 'source.monitor-interval' = '50 ms');
+             CREATE TABLE counts (n BIGINT) WITH ('connector' = 'filesystem', 'format' = 'csv', 'path' = '{}');
+             INSERT INTO counts SELECT COUNT(*)
+             FROM TABLE(HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '30' SECOND, INTERVAL '1' MINUTE))
+             GROUP BY k, window_start, window_end",
+            input.display(),
+            output.display()
+        ))?;
+        feed(cluster, &job, "all.csv", 1)?;
+        feed(cluster, &job, "some.csv", 100)?;
+        disturb(cluster, &job)?;
+        feed(cluster, &job, "again.csv", 100)?;
+        std::fs::write(input.join(".staged"), "-1\n")?;
+        std::fs::rename(input.join(".staged"), input.join("end.csv"))?;
+        let lines = wait::until("the windows", LATER, || {
+            let lines = visible_lines(&output)?;
+            Ok((lines.len() >= 2 * KEYS).then_some(lines))
+        })?;
+        let count = |n: &str| lines.iter().filter(|line| *line == n).count();
+        let found = [lines.len(), count("1"), count("3")];
+        ensure!(found == [400_000, 396_000, 4_000], "{found:?}");
         Ok(())
     });
 }

@@ -98,8 +98,7 @@ pub fn build(spec: &OperatorSpec, setting: Setting<'_>) -> Result<Box<dyn Operat
             )?)
         }
         OperatorSpec::WindowAggregate(spec) => {
-            let disk = home.disk().map_err(OperatorError::from)?;
-            Box::new(WindowAggregate::new(spec, input(0)?, output, home.groups)?.on(disk))
+            Box::new(WindowAggregate::new(spec, input(0)?, output, home.groups)?.on(home, feature_level)?)
         }
         OperatorSpec::GroupAggregate(spec) => Box::new(GroupAggregate::new(
             spec,

@@ -199,6 +199,8 @@ pub trait Operator: Send {
 }
 
 #[cfg(test)]
+mod recovery_tests;
+#[cfg(test)]
 mod rescale_tests;
 #[cfg(test)]
 mod tests;

@@ -1,19 +1,22 @@
 //! Scripts run in one thread, for tests and for the examples that open the operators' files. Planner, tasks, channels and state
 //! are the real ones; tables are texts ([`tables`]), and a seed decides which task is next.
 
+mod checkpoints;
 mod example;
 pub mod objects;
 pub mod tables;
 
+pub use checkpoints::Outcome;
 pub use example::Example;
 
 use crate::engine::stepped::Stepped;
-use crate::engine::{CapturedState, EngineEvent, RestoreState, VertexRestore};
+use crate::engine::{CapturedState, EngineEvent, RestoreState};
 use crate::flow::cell::Mail;
 use crate::state::disk::{Disks, Pretended};
 use crate::state::retained::RetainedState;
 use holdfast_common::clock::{Clock, Random};
 use holdfast_common::config::Configuration;
+use holdfast_common::config::options::CHECKPOINT_INLINE;
 use holdfast_common::keygroup::key_hash;
 use holdfast_common::{CheckpointId, VertexId};
 use holdfast_dataflow::connector::Committable;
@@ -21,7 +24,6 @@ use holdfast_dataflow::expr::World;
 use holdfast_dataflow::notes::Note;
 use holdfast_proto::control::TaskStatus;
 use objects::InMemoryObjects;
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -70,7 +72,8 @@ pub struct Rehearsal {
     captured: Vec<(VertexId, u32, CapturedState)>,
     prepared: Vec<Committable>,
     completed: Option<RestoreState>,
-    objects: Arc<InMemoryObjects>,
+    /// Its snapshot storage.
+    pub objects: Arc<InMemoryObjects>,
     /// What earlier attempts have left on the worker.
     retained: Arc<RetainedState>,
     /// What sinks wrote before the barrier of the last complete checkpoint, a change a line.
@@ -113,10 +116,20 @@ impl Rehearsal {
     /// Kills the attempt that runs, and starts one from the last complete checkpoint: on the same worker or, as the seed
     /// decides, on another one.
     pub fn start(&mut self, parallelism: usize, backend: Backend) -> Result<(), Failure> {
+        self.start_on(parallelism, backend, self.roll(3) != 0)
+    }
+
+    /// The same on the worker of the last attempt, or on another one.
+    pub fn start_on(
+        &mut self,
+        parallelism: usize,
+        backend: Backend,
+        is_same_worker: bool,
+    ) -> Result<(), Failure> {
         (self.attempt, self.finished) = (None, 0);
         self.captured.clear();
         self.prepared.clear();
-        if self.roll(3) == 0 {
+        if !is_same_worker {
             self.retained = Arc::default();
         }
         let (name, disks) = match backend {
@@ -131,7 +144,12 @@ impl Rehearsal {
         ])?;
         base.merge(&self.settings);
         let registry = Registry(self.tables.clone());
-        let graph = holdfast_sql::plan(&self.script, &base, &registry)?;
+        let mut graph = holdfast_sql::plan(&self.script, &base, &registry)?;
+        // A setting of the worker, which a plan leaves out.
+        let inline_bytes_max = base.get(&CHECKPOINT_INLINE)?.0.to_string();
+        graph
+            .settings
+            .insert(CHECKPOINT_INLINE.info.key.to_owned(), inline_bytes_max);
         let restore = self.completed.as_ref().map(|state| tables::by_uid(state, &graph));
         let world = World {
             clock: self.clock.clone(),
@@ -215,39 +233,6 @@ impl Rehearsal {
         Ok(worked)
     }
 
-    /// Takes a checkpoint while the tasks go on, and commits it.
-    pub fn checkpoint(&mut self) -> Result<(), Failure> {
-        let checkpoint = CheckpointId(self.last.0 + 1);
-        self.last = checkpoint;
-        self.attempt()?.tell(|| Mail::Trigger(checkpoint));
-        let tasks = self.attempt()?.tasks();
-        self.until("a checkpoint", |job| job.captured.len() == tasks)?;
-        // State is written while its tasks change it, as on a worker.
-        (0..self.roll(20)).try_for_each(|_| self.step())?;
-        let mut vertices: BTreeMap<VertexId, VertexRestore> = BTreeMap::new();
-        for (vertex, subtask, state) in std::mem::take(&mut self.captured) {
-            // As a rule in runs, however small the state is.
-            let inline_bytes_max = if self.roll(8) == 0 { usize::MAX } else { 0 };
-            let parts = vertices.entry(vertex).or_default();
-            parts.old_parallelism += 1;
-            parts
-                .parts
-                .push((subtask, self.objects.write(state, inline_bytes_max)?));
-        }
-        let completed = self.completed.insert(RestoreState {
-            checkpoint,
-            vertices,
-            objects: Some(self.objects.clone()),
-        });
-        self.objects.collect(completed)?;
-        for committable in self.prepared.drain(..) {
-            self.committed
-                .extend(String::from_utf8(committable.data)?.lines().map(str::to_owned));
-        }
-        self.attempt()?.tell(|| Mail::Settled(checkpoint));
-        Ok(())
-    }
-
     /// What sinks wrote before the barrier of the last complete checkpoint.
     #[must_use]
     pub fn committed(&self) -> &[String] {
@@ -281,6 +266,13 @@ impl Rehearsal {
                 1 + (seed as usize + attempt) % 3,
                 backends[job.roll(backends.len())],
             );
+            // Windows choose the form of their state themselves.
+            let threshold = if (seed as usize + attempt) % 4 == 3 {
+                "1 mb"
+            } else {
+                "0 b"
+            };
+            job.settings.set(CHECKPOINT_INLINE.info.key, threshold)?;
             for _ in 0..1 + job.roll(2) {
                 job.start(parallelism, backend)?;
                 (0..job.roll(25)).try_for_each(|_| job.step())?;

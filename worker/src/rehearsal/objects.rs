@@ -10,17 +10,21 @@ use holdfast_proto::snapshot::{ObjectRef, SubtaskState};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// See the module.
 #[derive(Debug, Default)]
 pub struct InMemoryObjects {
     objects: Mutex<BTreeMap<String, Bytes>>,
+    /// Objects whose loss a worker has noticed.
+    lost: Mutex<BTreeSet<String>>,
     count: AtomicU64,
     /// Bytes of all objects that were ever written.
     pub bytes_written: AtomicU64,
     /// Bytes that were read.
     pub bytes_read: AtomicU64,
+    /// Whether a restore loads everything before it starts.
+    pub is_eager: AtomicBool,
 }
 
 impl InMemoryObjects {
@@ -76,6 +80,13 @@ impl InMemoryObjects {
         self.objects.lock().values().map(|body| body.len() as u64).sum()
     }
 
+    /// Deletes the `nth` object, counted round, and lets workers notice. False if there is none.
+    pub fn lose(&self, nth: usize) -> bool {
+        let mut objects = self.objects.lock();
+        let path = objects.keys().cycle().nth(nth).cloned();
+        path.is_some_and(|path| objects.remove(&path).is_some() && self.lost.lock().insert(path))
+    }
+
     /// Changes one bit of an object.
     pub fn flip_bit(&self, path: &str, offset: usize) {
         if let Some(body) = self.objects.lock().get_mut(path) {
@@ -98,8 +109,8 @@ impl RunSink for Arc<InMemoryObjects> {
         Ok(object)
     }
 
-    fn may_reuse(&self, _path: &str) -> bool {
-        true
+    fn may_reuse(&self, path: &str) -> bool {
+        !self.lost.lock().contains(path)
     }
 
     fn reader(&self) -> Option<Arc<dyn ObjectReader>> {
@@ -131,7 +142,10 @@ impl ObjectReader for InMemoryObjects {
     }
 
     fn loading(&self) -> Loading {
-        Loading::Stepwise
+        match self.is_eager.load(Ordering::Relaxed) {
+            true => Loading::Eager,
+            false => Loading::Stepwise,
+        }
     }
 }
 

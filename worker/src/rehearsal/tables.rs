@@ -45,6 +45,11 @@ impl Tables {
             .extend(split(rows));
     }
 
+    /// Removes the rows that were fed after the first `len`.
+    pub fn truncate(&self, table: &str, len: usize) {
+        self.fed.lock().entry(table.to_owned()).or_default().truncate(len);
+    }
+
     /// Replaces all rows of a table that is only looked up.
     pub fn replace(&self, table: &str, rows: &str) {
         self.fed.lock().insert(table.to_owned(), split(rows).collect());

@@ -10,6 +10,7 @@ use super::{StateError, WritePiece};
 use holdfast_common::CheckpointId;
 use holdfast_proto::snapshot::{KeyGroupState, TableState};
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -19,8 +20,18 @@ pub(super) const PIECE_VERSION: u8 = 1;
 /// Bytes from which on a key group goes on in another piece.
 const PIECE_BYTES: usize = 1 << 20;
 
+/// About so many empty key groups of a job have a piece with nothing but the clock.
+const CLOCK_PIECES_MAX: u32 = 128;
+
 /// Takes records in their order.
 pub type VisitRecord<'a> = &'a mut dyn FnMut(&Record<'_>) -> Result<(), StateError>;
+
+/// What a table of blobs adds. Its operator compacts it, and writes small state in a form of its own.
+pub(super) struct OwnState {
+    pub directory: Vec<u8>,
+    /// The key groups that were compacted since the last complete checkpoint.
+    pub compacted: BTreeSet<u32>,
+}
 
 /// See the module.
 pub struct TableCapture {
@@ -35,6 +46,7 @@ pub struct TableCapture {
     /// The earliest time at which a key may be due, if one may.
     pub(super) timers_from_ms: Option<i64>,
     pub(super) due_of: DueOf,
+    pub(super) own: Option<OwnState>,
     pub(super) store: FrozenStore,
     /// As they were at the barrier: the changes are those since the confirmed one.
     pub(super) listings: Listings,
@@ -49,6 +61,11 @@ impl TableCapture {
             name: self.name.to_owned(),
             clock_ms: self.clock_ms,
             timers_from_ms: self.timers_from_ms,
+            directory: self
+                .own
+                .iter()
+                .flat_map(|own| own.directory.iter().copied())
+                .collect(),
         }
     }
 
@@ -64,9 +81,13 @@ impl TableCapture {
         self.store.stored.is_some()
     }
 
-    /// Whether [`Self::visit_changes`] would miss some.
+    /// Whether [`Self::visit_changes`] would miss some, or visit most of the key group.
     pub(super) fn must_be_rewritten(&self, group: u32) -> bool {
-        self.layers(group).must_be_rewritten()
+        let is_compacted = self
+            .own
+            .as_ref()
+            .is_some_and(|own| own.compacted.contains(&group));
+        is_compacted || self.layers(group).must_be_rewritten()
     }
 
     pub(super) fn has_changes(&self, group: u32) -> bool {
@@ -128,7 +149,7 @@ impl TableCapture {
             .confirmed
             .base_bytes()
             .max(self.store.changed_bytes / 2);
-        if self.is_loading() || known_bytes > bytes_max as u64 {
+        if self.own.is_some() || self.is_loading() || known_bytes > bytes_max as u64 {
             return Ok(None);
         }
         let (mut pieces, mut bytes) = (Vec::new(), 0);
@@ -181,6 +202,14 @@ impl TableCapture {
             data.bytes(record.value);
             Ok(())
         })?;
+        // Empty key groups state the clock too. A subtask that began at zero would lose its values to another one's clock
+        // at the next change of parallelism.
+        let states_clock =
+            group == self.store.first_group || group.is_multiple_of(self.groups.div_ceil(CLOCK_PIECES_MAX));
+        if data.out.is_empty() && clock_ms != 0 && states_clock {
+            data.u8(PIECE_VERSION);
+            data.i64(clock_ms);
+        }
         if data.out.is_empty() {
             Ok(())
         } else {

@@ -1,6 +1,7 @@
 //! Where operators keep their state: tables by key group, in memory or over a disk, and the pieces in which state is captured
 //! and restored. Must not know tasks, channels or connectors.
 
+pub mod blobs;
 pub mod bytes;
 pub mod capture;
 pub mod disk;
@@ -102,6 +103,8 @@ pub struct Home {
     pub disks: Option<Arc<dyn Disks>>,
     /// Checkpoints name the runs of earlier ones, so a restored checkpoint stays while it is being loaded.
     pub is_incremental: bool,
+    /// State up to this size is stored in a checkpoint's part.
+    pub inline_bytes_max: usize,
     /// Whose state it is.
     pub owner: Owner,
     /// Of the operator's task.
@@ -140,6 +143,8 @@ impl Home {
             is_incremental: settings
                 .get_optional(&options::CHECKPOINT_INCREMENTAL)?
                 .unwrap_or(true),
+            inline_bytes_max: usize::try_from(settings.get(&options::CHECKPOINT_INLINE)?.0)
+                .unwrap_or(usize::MAX),
             owner: Owner {
                 groups: 0..groups,
                 ..Owner::default()

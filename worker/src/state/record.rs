@@ -12,6 +12,18 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
+/// Begins the key of a blob, whose next eight bytes are its hash. No canonical key begins so.
+pub const HASH_FOLLOWS: u8 = 0xff;
+
+/// The hash of a record's key.
+#[inline]
+pub fn hash_of(key: &[u8]) -> u64 {
+    match key.first_chunk::<9>() {
+        Some([HASH_FOLLOWS, hash @ ..]) => u64::from_le_bytes(*hash),
+        _ => key_hash(key),
+    }
+}
+
 /// Where a key is in the order of a table: its key group, then 48 bits of its hash.
 #[inline]
 pub fn position(hash: u64, groups: u32) -> u64 {
@@ -135,7 +147,7 @@ impl<'a> Iterator for Records<'a> {
     fn next(&mut self) -> Option<Record<'a>> {
         let key = take_bytes(&mut self.0)?;
         let value = take_bytes(&mut self.0)?;
-        let hash = key_hash(key);
+        let hash = hash_of(key);
         Some(Record { hash, key, value })
     }
 }

@@ -32,6 +32,17 @@ impl TableKind {
     }
 }
 
+/// Leaves the store of a table that is dropped for the job's next attempt.
+pub(super) fn retain(store: &mut Store, home: &Home) {
+    if let Some(retained) = &home.retained {
+        let store = std::mem::replace(store, Store::new(0, &(0..0), None));
+        if store.has_failed_to_load() {
+            retained.note_failed_load(home.owner.job);
+        }
+        retained.keep(home.owner.clone(), store);
+    }
+}
+
 /// Replaces or fills an empty store. The answer is the table's clock.
 pub(super) fn restore(
     store: &mut Store,
@@ -138,6 +149,9 @@ fn restore_piece(
         }
         let hash = key_hash(key);
         records.push(Record { hash, key, value });
+    }
+    if records.is_empty() {
+        return Ok(clock_ms);
     }
     records.sort_unstable_by(Record::order);
     let is_elsewhere = |record: &Record<'_>| key_group(record.hash, groups) != piece.key_group;

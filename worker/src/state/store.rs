@@ -66,6 +66,8 @@ pub struct Store {
     confirmed: Option<Mark>,
     /// The last barrier, while its checkpoint is not known to be complete.
     sealed: Option<Mark>,
+    /// What has expired by now.
+    expired_now_ms: i64,
     /// Shared with the captures that are being written.
     pub listings: Arc<Mutex<Listings>>,
     pub freed_bytes: u64,
@@ -87,6 +89,7 @@ impl Store {
             timers: Timers::default(),
             confirmed: None,
             sealed: None,
+            expired_now_ms: i64::MIN,
             listings: Arc::default(),
             freed_bytes: 0,
             is_broken: false,
@@ -248,11 +251,16 @@ impl Store {
         })
     }
 
+    /// Values that were last changed at this time or before have expired.
+    pub fn expire(&mut self, expired_ms: i64) {
+        self.expired_now_ms = expired_ms;
+    }
+
     /// A rollback must find what had not expired at the last complete checkpoint, and at the last barrier.
     fn expired_ms(&self) -> i64 {
         self.confirmed
             .or(self.sealed)
-            .map_or(i64::MIN, |mark| mark.expired_ms)
+            .map_or(self.expired_now_ms, |mark| mark.expired_ms)
     }
 
     fn merge(&mut self, index: usize) -> Result<bool, StateError> {

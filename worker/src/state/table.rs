@@ -142,6 +142,7 @@ impl<V: Stored> Table<V> {
     /// Between batches: does a little of the work that can wait.
     pub fn tidy(&mut self) -> Result<(), StateError> {
         self.store.confirm(self.home.checkpoints.completed());
+        self.store.expire(self.kind.expired_ms(self.clock_ms));
         self.store.maintain()?;
         if self.expires() && self.clock_ms - self.swept_ms >= SWEEP_EVERY.as_millis() as i64 {
             self.swept_ms = self.clock_ms;
@@ -379,6 +380,7 @@ impl<V: Stored> Table<V> {
                 .map_or(0, |(now, before)| now.saturating_sub(before)),
             timers_from_ms: self.store.next_due_ms(),
             due_of: self.kind.due_of,
+            own: None,
             store,
             listings,
             table_listings: self.store.listings.clone(),
@@ -399,12 +401,6 @@ impl<V: Stored> Drop for Table<V> {
         let working = std::mem::take(&mut self.working);
         let bytes = working.bytes;
         free_in_background(working, bytes);
-        if let Some(retained) = &self.home.retained {
-            let store = std::mem::replace(&mut self.store, Store::new(0, &(0..0), None));
-            if store.has_failed_to_load() {
-                retained.note_failed_load(self.home.owner.job);
-            }
-            retained.keep(self.home.owner.clone(), store);
-        }
+        restore::retain(&mut self.store, &self.home);
     }
 }

@@ -230,11 +230,7 @@ impl Subject {
             watermark_ms: 0,
             reached: BTreeMap::new(),
         })?;
-        // An empty table in pieces has no clock, and needs none.
-        self.model.clock_ms = self.table.clock_ms();
-        if self.model.clock_ms != model.clock_ms {
-            self.model.values.clear();
-        }
+        assert_eq!(self.table.clock_ms(), model.clock_ms);
         Ok(())
     }
 

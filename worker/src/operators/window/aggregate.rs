@@ -22,8 +22,7 @@ use crate::aggregates::accumulator::Plan;
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::operators::time::from_millis;
 use crate::operators::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
-use crate::state::Restored;
-use crate::state::disk::Disk;
+use crate::state::{Home, Restored};
 use arrow::array::ArrayRef;
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Schema, SchemaRef};
@@ -128,11 +127,13 @@ impl WindowAggregate {
         })
     }
 
-    /// The same with a disk for what memory does not hold, if the backend has one.
-    #[must_use]
-    pub fn on(mut self, disk: Option<Box<dyn Disk>>) -> Self {
-        disk.into_iter().for_each(|disk| self.panes.use_disk(disk));
-        self
+    /// The same with a state backend, in a cluster of this feature level. Without one all state stays in its columns.
+    ///
+    /// # Errors
+    /// If the backend fails.
+    pub fn on(mut self, home: &Home, feature_level: u32) -> Result<Self, OperatorError> {
+        self.panes.use_backend(home, feature_level)?;
+        Ok(self)
     }
 
     /// [`Operator::restore`] from pieces in memory, of which those in `range` count.
@@ -160,40 +161,46 @@ impl WindowAggregate {
         })
     }
 
+    /// Windows up to this end are done.
+    fn close(&mut self, end_ms: Option<i64>) {
+        self.closed = self.closed.max(end_ms);
+        self.panes.on_fired(self.closed);
+    }
+
     /// Finds the next window that time has closed and that has rows. Panes without further windows are dropped.
-    fn find_due(&mut self) -> Result<(), OperatorError> {
+    fn find_due(&mut self) {
         let (windows, watermark_ms) = (self.windows, self.time.watermark_ms);
         let next = loop {
             let Some(start_ms) = self.panes.starts().next() else {
                 break None;
             };
             match windows.next_end(start_ms, self.closed) {
-                None => self.panes.forget_first()?,
+                None => self.panes.forget_first(),
                 next => break next,
             }
         };
         self.due = next.filter(|end_ms| end_ms.saturating_sub(1) <= windows.passed(watermark_ms));
         if self.due.is_none() {
             // Windows without rows are done too. A key group ahead counts until now: it may have fired some of them.
-            self.closed = self.closed.max(windows.closed_end(watermark_ms));
+            self.close(windows.closed_end(watermark_ms));
             self.time.ahead.advance(watermark_ms);
             self.settled_ms = watermark_ms;
         }
-        Ok(())
     }
 
     /// Time has advanced, or rows have come.
-    fn look_for_due(&mut self) -> Result<(), OperatorError> {
-        if self.due.is_some() || self.panes.is_spilling() {
-            Ok(())
-        } else {
-            self.find_due()
+    fn look_for_due(&mut self) {
+        if self.due.is_none() && !self.panes.is_flushing() {
+            self.find_due();
         }
     }
 
     /// Goes on with the window that ends at `end_ms`, until it is done or the piece is full. The answer is whether it is done.
     fn fire(&mut self, end_ms: i64, piece: &mut Piece) -> Result<bool, OperatorError> {
-        let mut window = self.gathering.take().unwrap_or_else(|| self.panes.open(end_ms));
+        let mut window = self
+            .gathering
+            .take()
+            .map_or_else(|| self.panes.open(end_ms), Ok)?;
         while piece.room > 0 && piece.rows < BATCH_ROWS {
             let Some(mut firing) = self.firing.take() else {
                 match self.panes.gather(&mut window, &mut piece.room)? {
@@ -214,7 +221,7 @@ impl WindowAggregate {
                         .push(self.results(end_ms, &firing.merging.pane, &keys)?);
                 }
                 FiringStep::Done => {
-                    self.panes.emitted(&window, firing.merging.pane)?;
+                    self.panes.emitted(&window, firing.merging.pane);
                     continue;
                 }
             }
@@ -311,8 +318,7 @@ impl WindowAggregate {
                 all.try_for_each(|((plan, column), argument)| plan.update(column, argument, rows, numbers))
             })?;
         }
-        self.panes.settle();
-        Ok(())
+        Ok(self.panes.settle()?)
     }
 
     /// Between two windows that are due: a watermark that closes the first and not the second. There is none where clocks
@@ -332,30 +338,32 @@ impl Operator for WindowAggregate {
 
     fn on_watermark(&mut self, watermark_ms: i64) -> Result<(), OperatorError> {
         if self.time.on_watermark(watermark_ms) {
-            self.look_for_due()?;
+            self.look_for_due();
         }
         Ok(())
     }
 
     fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
         if self.time.on_clock(now_ms) {
-            self.look_for_due()?;
+            self.look_for_due();
         }
+        let tick = self.panes.tidy(now_ms)?;
         let next_end = || self.windows.next_end(self.panes.starts().next()?, self.closed);
-        Ok(SinkTurn::Ready(
-            self.time
-                .wait(|| next_end().map(|end_ms| self.windows.rowtime(end_ms))),
-        ))
+        let due = self
+            .time
+            .wait(|| next_end().map(|end_ms| self.windows.rowtime(end_ms)));
+        Ok(SinkTurn::Ready(due.into_iter().chain(tick).min()))
     }
 
     fn has_more(&self) -> bool {
-        self.due.is_some() || self.panes.is_spilling()
+        self.due.is_some() || self.panes.is_flushing()
     }
 
     fn drain(&mut self, out: &mut dyn Collector) -> Result<(), OperatorError> {
-        if self.panes.is_spilling() {
-            self.panes.spill()?;
-            return self.look_for_due();
+        if self.panes.is_flushing() {
+            self.panes.flush()?;
+            self.look_for_due();
+            return Ok(());
         }
         let mut piece = Piece {
             batches: Vec::new(),
@@ -367,8 +375,8 @@ impl Operator for WindowAggregate {
         while let Some(end_ms) = self.due
             && self.fire(end_ms, &mut piece)?
         {
-            self.closed = Some(end_ms);
-            self.find_due()?;
+            self.close(Some(end_ms));
+            self.find_due();
             piece.room = piece.room.saturating_sub(WINDOW_KEYS);
             is_last |= piece.room < FIRING_KEYS_PER_STEP / 2 || piece.rows > BATCH_ROWS / 4;
             if is_last {
@@ -386,7 +394,7 @@ impl Operator for WindowAggregate {
     }
 
     fn can_pause(&self) -> bool {
-        let is_between = self.gathering.is_none() && self.held.is_none() && !self.panes.is_spilling();
+        let is_between = self.gathering.is_none() && self.held.is_none() && !self.panes.is_flushing();
         is_between && self.between_windows_ms().is_some()
     }
 
@@ -403,15 +411,10 @@ impl Operator for WindowAggregate {
     }
 
     fn restore(&mut self, state: Restored<'_>) -> Result<(), OperatorError> {
-        for piece in state
-            .keyed
-            .skip(usize::from(inject::bug(bugs::STATE_LOST_ON_RESTORE)))
-        {
-            self.panes.restore(&piece?)?;
-        }
         self.time.restore(state.watermark_ms, &state.reached);
         self.settled_ms = state.watermark_ms;
-        self.closed = self.windows.closed_end(state.watermark_ms);
+        self.close(self.windows.closed_end(state.watermark_ms));
+        self.panes.restore(state)?;
         if inject::bug(bugs::TIMER_LOST_ON_RESTORE)
             && let Some(last) = self.panes.starts().next_back()
         {

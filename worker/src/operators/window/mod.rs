@@ -3,7 +3,7 @@
 //! | operator | keeps |
 //! |---|---|
 //! | `assign` | nothing |
-//! | `aggregate` | `panes`: a `pane` of columns for each slide, `blocks` of them, and what is `spilled`; `firing` emits them |
+//! | `aggregate` | `panes`: a `pane` of columns for each slide, `blocks` of them, and what is `stored`; `firing` emits them |
 //! | `keyed` | `key_windows` in a table |
 //!
 //! `bounds` is their arithmetic. `progress` and `group_times` say what time it is, and `ends` when a source must tell it.
@@ -20,7 +20,7 @@ mod keyed;
 mod pane;
 mod panes;
 mod progress;
-mod spilled;
+mod stored;
 
 pub use aggregate::WindowAggregate;
 pub use assign::WindowAssign;

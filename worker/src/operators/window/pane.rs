@@ -8,11 +8,10 @@
 use crate::aggregates::accumulator::{Accumulator, Plan};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::interner::Interner;
-use crate::state::StateError;
 use crate::state::bytes::{Reader, Writer};
+use crate::state::{KeyedCapture, StateError};
 use holdfast_common::keygroup::{key_group, key_hash};
 use holdfast_proto::snapshot::KeyGroupState;
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -105,17 +104,12 @@ impl Pane {
     }
 
     /// Appends some keys as a run: how many they are, the keys, then accumulator by accumulator.
-    fn put(&self, numbers: impl ExactSizeIterator<Item = u32> + Clone, out: &mut Writer) {
+    pub fn put(&self, numbers: impl ExactSizeIterator<Item = u32> + Clone, out: &mut Writer) {
         out.u32(numbers.len() as u32);
         numbers.clone().for_each(|n| out.bytes(self.keys.get(n)));
         for accumulator in self.accumulators() {
             numbers.clone().for_each(|n| accumulator.encode(n as usize, out));
         }
-    }
-
-    /// Appends all keys as a run.
-    pub fn put_all(&self, out: &mut Writer) {
-        self.put(0..self.keys.len() as u32, out);
     }
 
     /// Adds a run of keys that it does not have yet, and whose hashes must `belong`.
@@ -146,12 +140,17 @@ impl Pane {
     /// # Errors
     /// If the bytes are damaged.
     pub fn merge_run(&mut self, run: &[u8], plans: &[Plan]) -> Result<(), StateError> {
-        let (mut later, mut from) = (Self::new(plans), Reader::new(run));
-        later.read(&mut from, |_| true)?;
-        if self.keys.is_empty() {
-            *self = later;
-        } else {
-            self.merge(&later, 0..later.keys.len() as u32, plans)?;
+        let mut from = Reader::new(run);
+        let (interner, mut numbers) = (Arc::make_mut(&mut self.keys), Vec::new());
+        for _ in 0..from.u32()? {
+            let key = from.bytes()?;
+            numbers.push(interner.intern(key_hash(key), key).0);
+        }
+        for (plan, mine) in plans.iter().zip(self.accumulators_mut()) {
+            let mut theirs = plan.accumulator();
+            theirs.resize(numbers.len());
+            (0..numbers.len()).try_for_each(|number| theirs.decode(number, &mut from))?;
+            plan.merge(mine, &theirs, 0, &numbers)?;
         }
         from.finish()
     }
@@ -195,14 +194,25 @@ impl ByGroup {
         &self.numbers[self.begins[group] as usize..self.begins[group + 1] as usize]
     }
 
-    /// One group's keys as a run, if it has any.
-    pub fn run(&self, group: u32) -> Option<Vec<u8>> {
-        let numbers = self.group(group);
-        (!numbers.is_empty()).then(|| {
-            let mut out = Writer::default();
-            self.pane.put(numbers.iter().copied(), &mut out);
-            out.out
-        })
+    /// The pane.
+    pub fn pane(&self) -> &Pane {
+        &self.pane
+    }
+}
+
+/// Numbers that stand for the stored forms of these aggregates.
+pub fn codes(plans: &[Plan]) -> Vec<u8> {
+    plans.iter().map(Plan::code).collect()
+}
+
+/// Compares stored [`codes`] with those of these aggregates.
+///
+/// # Errors
+/// If they differ.
+pub fn check_codes(stored: &[u8], plans: &[Plan]) -> Result<(), StateError> {
+    match stored == codes(plans) {
+        true => Ok(()),
+        false => Err(StateError("the state belongs to other aggregates".to_owned())),
     }
 }
 
@@ -210,7 +220,7 @@ impl ByGroup {
 pub fn piece(group: u32, plans: &[Plan], count: usize, put: impl FnOnce(&mut Writer)) -> KeyGroupState {
     let mut out = Writer::default();
     out.u8(VERSION);
-    out.bytes(&plans.iter().map(Plan::code).collect::<Vec<_>>());
+    out.bytes(&codes(plans));
     out.u32(count as u32);
     put(&mut out);
     KeyGroupState {
@@ -221,7 +231,7 @@ pub fn piece(group: u32, plans: &[Plan], count: usize, put: impl FnOnce(&mut Wri
 }
 
 /// One key group of these panes, if it has keys. Equal state has equal bytes up to the order in which keys came.
-pub fn encode(panes: &[(i64, ByGroup)], group: u32, plans: &[Plan]) -> Option<KeyGroupState> {
+fn encode(panes: &[(i64, ByGroup)], group: u32, plans: &[Plan]) -> Option<KeyGroupState> {
     let present: Vec<_> = panes
         .iter()
         .filter(|(_, pane)| !pane.group(group).is_empty())
@@ -235,17 +245,32 @@ pub fn encode(panes: &[(i64, ByGroup)], group: u32, plans: &[Plan]) -> Option<Ke
     (!present.is_empty()).then(|| piece(group, plans, present.len(), put))
 }
 
+/// These panes, by their starts, as a piece for each key group.
+pub fn capture(panes: Vec<(i64, Pane)>, plans: Arc<[Plan]>, groups: u32) -> KeyedCapture {
+    KeyedCapture::Pieces(Box::new(move |write| {
+        let sort = |(start, pane)| (start, ByGroup::new(pane, groups));
+        let sorted: Vec<_> = panes.into_iter().map(sort).collect();
+        (0..groups)
+            .filter_map(|group| encode(&sorted, group, &plans))
+            .try_for_each(write)
+    }))
+}
+
+/// Has a function change the pane with this start.
+pub type ChangePane<'a> =
+    &'a mut dyn FnMut(i64, &mut dyn FnMut(&mut Pane) -> Result<(), StateError>) -> Result<(), StateError>;
+
 /// Reads a piece into the panes.
 ///
 /// # Errors
 /// If the bytes are damaged, of another version or of other aggregates.
 pub fn decode(
     state: &KeyGroupState,
-    panes: &mut BTreeMap<i64, Pane>,
     plans: &[Plan],
     groups: u32,
+    change: ChangePane<'_>,
 ) -> Result<(), StateError> {
-    read_piece(state, panes, plans, groups).map_err(|e| {
+    read_piece(state, plans, groups, change).map_err(|e| {
         StateError(format!(
             "key group {} of table '{}': {e}",
             state.key_group, state.table
@@ -255,9 +280,9 @@ pub fn decode(
 
 fn read_piece(
     state: &KeyGroupState,
-    panes: &mut BTreeMap<i64, Pane>,
     plans: &[Plan],
     groups: u32,
+    change: ChangePane<'_>,
 ) -> Result<(), StateError> {
     if state.table != TABLE {
         return Err(StateError("this operator has no such table".to_owned()));
@@ -272,13 +297,12 @@ fn read_piece(
             "state version {version}; this program reads {VERSION}"
         )));
     }
-    let codes: Vec<u8> = plans.iter().map(Plan::code).collect();
-    if from.bytes()? != codes {
-        return Err(StateError("the state belongs to other aggregates".to_owned()));
-    }
+    check_codes(from.bytes()?, plans)?;
     for _ in 0..from.u32()? {
-        let pane = panes.entry(from.i64()?).or_insert_with(|| Pane::new(plans));
-        pane.read(&mut from, |hash| key_group(hash, groups) == state.key_group)?;
+        let start_ms = from.i64()?;
+        change(start_ms, &mut |pane| {
+            pane.read(&mut from, |hash| key_group(hash, groups) == state.key_group)
+        })?;
     }
     from.finish()
 }

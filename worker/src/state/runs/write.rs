@@ -181,7 +181,10 @@ pub fn write_runs(mut capture: TableCapture, sink: &mut dyn RunSink) -> Result<V
             .filter(|group| capture.must_be_rewritten(*group)),
     );
     let by_time = state_bytes.saturating_mul(capture.elapsed_ms) / REWRITE_PERIOD_MS;
-    let earned = REWRITE_FACTOR * (changed_bytes + capture.store.freed_bytes) + by_time;
+    let earned = match capture.own {
+        Some(_) => by_time,
+        None => REWRITE_FACTOR * (changed_bytes + capture.store.freed_bytes) + by_time,
+    };
     listing.credit = listing
         .credit
         .saturating_add_unsigned(earned)

@@ -1,0 +1,71 @@
+//! The tables that the queries read, and random steps of input for them.
+
+use crate::rehearsal::Rehearsal;
+use std::collections::BTreeMap;
+
+const KEYS: usize = 40;
+
+/// Defines all tables, with this type of key. Their names say what they take.
+pub fn tables(key_type: &str) -> String {
+    let table = |(name, more, mode): (&str, &str, &str)| {
+        format!(
+            "CREATE TABLE {name} (k {key_type}, v INT, s STRING, ts TIMESTAMP(3){more}) WITH ('connector' = 'rows', 'fed' = '{mode}');\n"
+        )
+    };
+    let watermark = ", WATERMARK FOR ts AS ts - INTERVAL '8' SECOND";
+    let all = [
+        ("events", watermark, "append"),
+        ("other_events", watermark, "append"),
+        ("changes", "", "retract"),
+        ("other_changes", "", "retract"),
+        ("timed_changes", watermark, "retract"),
+        ("upserts", ", PRIMARY KEY (k) NOT ENFORCED", "upsert"),
+    ];
+    all.map(table).concat()
+}
+
+/// What a job is given between two rests.
+#[derive(Debug)]
+pub enum Input {
+    /// Rows of a table.
+    Rows(&'static str, Vec<String>),
+    /// Milliseconds of processing time.
+    Wait(u64),
+}
+
+/// The first input of each table is large, so that later ones change a small part of the state. Some rows are late. The last
+/// inputs end all windows.
+pub fn random(dice: &Rehearsal, tables: &[&'static str], count: usize) -> Vec<Input> {
+    let mut present: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let (mut inputs, mut now_s) = (Vec::new(), -20);
+    for nth in 0..count {
+        let is_first = nth < tables.len();
+        if !is_first && dice.roll(5) == 0 {
+            inputs.push(Input::Wait(dice.roll(4000) as u64));
+            continue;
+        }
+        let table = tables[if is_first { nth } else { dice.roll(tables.len()) }];
+        let present = present.entry(table).or_default();
+        now_s += dice.roll(7) as i64;
+        let row = |_| {
+            if table.ends_with("changes") && !present.is_empty() && dice.roll(3) == 0 {
+                let back = dice.roll(present.len().min(30));
+                return format!("-D {}", present.remove(present.len() - 1 - back));
+            }
+            let behind_s = dice.roll(if dice.roll(6) == 0 { 40 } else { 8 }) as i64;
+            let (key, text) = (dice.roll(KEYS), "x".repeat(dice.roll(20)));
+            let row = format!("{key} {} {nth}{text} {}", dice.roll(6), now_s - behind_s);
+            present.push(row.clone());
+            match table {
+                "upserts" if dice.roll(4) == 0 => format!("-D {row}"),
+                "upserts" => format!("+U {row}"),
+                _ => row,
+            }
+        };
+        let len = if is_first { 60 } else { 1 + dice.roll(6) };
+        inputs.push(Input::Rows(table, (0..len).map(row).collect()));
+    }
+    let last = |table: &&'static str| Input::Rows(table, vec![format!("0 0 last {}", now_s + 1000)]);
+    inputs.extend(tables.iter().map(last));
+    inputs
+}

@@ -1,0 +1,157 @@
+//! Every stateful operator through checkpoints and recoveries: any sequence of rows, checkpoints (completed or aborted), lost
+//! objects, rollbacks and restores gives the rows of an undisturbed run. `costs` has what these may write and read.
+//!
+//! `HOLDFAST_TEST_CASES=N` runs N seeds for each query in place of a few, and `HOLDFAST_TEST_SEED=S` begins at S.
+#![allow(clippy::unwrap_used)]
+
+mod costs;
+mod driver;
+mod inputs;
+
+use driver::{Query, check};
+
+const AGGREGATES: &str = "COUNT(*), SUM(v), MIN(v), MAX(s), COUNT(DISTINCT v), FIRST_VALUE(v), LAST_VALUE(s)";
+
+/// Checks a query without a TTL and with one.
+fn check_with_ttl(query: Query<'_>) {
+    check(query);
+    check(Query {
+        has_ttl: true,
+        ..query
+    });
+}
+
+fn windows(table: &'static str, function: &str, arguments: &str) {
+    let partition = if function == "SESSION" {
+        " PARTITION BY k"
+    } else {
+        ""
+    };
+    let intervals = arguments
+        .split(' ')
+        .map(|seconds| format!(", INTERVAL '{seconds}' SECOND"));
+    let sql = format!(
+        "SELECT k, window_start, window_end, {AGGREGATES}
+         FROM TABLE({function}(TABLE {table}{partition}, DESCRIPTOR(ts){})) GROUP BY k, window_start, window_end",
+        intervals.collect::<String>()
+    );
+    check(Query::of(&sql, &[table]));
+}
+
+#[test]
+fn group_aggregate() {
+    for table in ["events", "changes"] {
+        let sql = format!("SELECT k, {AGGREGATES} FROM {table} GROUP BY k");
+        check_with_ttl(Query::of(&sql, &[table]));
+    }
+}
+
+#[test]
+fn regular_join() {
+    for kind in ["INNER", "FULL"] {
+        let sql = format!(
+            "SELECT a.k, a.v, b.s FROM changes a {kind} JOIN other_changes b ON a.k = b.k AND a.v <= b.v"
+        );
+        check_with_ttl(Query::of(&sql, &["changes", "other_changes"]));
+    }
+}
+
+#[test]
+fn semi_and_anti_join() {
+    for condition in [
+        "EXISTS (SELECT * FROM other_changes b WHERE a.k = b.k)",
+        "NOT EXISTS (SELECT * FROM other_changes b WHERE a.k = b.k AND a.v < b.v)",
+    ] {
+        let sql = format!("SELECT k, v, s FROM changes a WHERE {condition}");
+        check_with_ttl(Query::of(&sql, &["changes", "other_changes"]));
+    }
+}
+
+#[test]
+fn interval_and_window_join() {
+    let tumbled =
+        |table| format!("(SELECT * FROM TABLE(TUMBLE(TABLE {table}, DESCRIPTOR(ts), INTERVAL '20' SECOND)))");
+    let interval = "SELECT a.k, a.v, b.s FROM events a FULL JOIN other_events b
+                    ON a.k = b.k AND b.ts BETWEEN a.ts - INTERVAL '10' SECOND AND a.ts + INTERVAL '25' SECOND";
+    let window = format!(
+        "SELECT a.k, a.v, b.s FROM {} a LEFT JOIN {} b
+         ON a.k = b.k AND a.window_start = b.window_start AND a.window_end = b.window_end",
+        tumbled("events"),
+        tumbled("other_events")
+    );
+    for sql in [interval, &window] {
+        check(Query::of(sql, &["events", "other_events"]));
+    }
+}
+
+#[test]
+fn rank() {
+    for table in ["events", "changes"] {
+        let sql = format!(
+            "SELECT k, v, n FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC) AS n FROM {table}) WHERE n <= 3"
+        );
+        check_with_ttl(Query::of(&sql, &[table]));
+    }
+    let window = "SELECT k, v, n FROM (
+                    SELECT *, ROW_NUMBER() OVER (PARTITION BY window_start, window_end, k ORDER BY v) AS n
+                    FROM TABLE(TUMBLE(TABLE events, DESCRIPTOR(ts), INTERVAL '30' SECOND))) WHERE n <= 2";
+    check(Query::of(window, &["events"]));
+}
+
+#[test]
+fn deduplication() {
+    for order in ["ts", "ts DESC"] {
+        let sql = format!(
+            "SELECT k, v, s FROM (SELECT *, ROW_NUMBER() OVER (PARTITION BY k, v ORDER BY {order}) AS n FROM events) WHERE n = 1"
+        );
+        check_with_ttl(Query::of(&sql, &["events"]));
+    }
+}
+
+#[test]
+fn tumble() {
+    windows("events", "TUMBLE", "30");
+    windows("events", "TUMBLE", "2");
+}
+
+#[test]
+fn hop() {
+    windows("events", "HOP", "15 45");
+    windows("events", "HOP", "5 60");
+}
+
+#[test]
+fn cumulate() {
+    windows("events", "CUMULATE", "5 60");
+    windows("events", "CUMULATE", "20 40");
+}
+
+#[test]
+fn sessions() {
+    windows("events", "SESSION", "15");
+    let rows = "SELECT k, v, window_start, window_end
+                FROM TABLE(SESSION(TABLE events PARTITION BY k, DESCRIPTOR(ts), INTERVAL '15' SECOND))";
+    check(Query::of(rows, &["events"]));
+}
+
+#[test]
+fn windows_over_changelogs() {
+    windows("timed_changes", "TUMBLE", "30");
+    windows("timed_changes", "HOP", "15 45");
+    windows("timed_changes", "CUMULATE", "20 40");
+}
+
+#[test]
+fn changelog_normalize() {
+    check_with_ttl(Query::of("SELECT k, v, s FROM upserts", &["upserts"]));
+}
+
+#[test]
+fn upsert_materializer() {
+    let sql = "CREATE TABLE sink (k INT, v INT, s STRING, PRIMARY KEY (k) NOT ENFORCED) ROWS('');
+               INSERT INTO sink SELECT k, v, s FROM changes";
+    check_with_ttl(Query {
+        upsert_key_len: Some(1),
+        ..Query::of(sql, &["changes"])
+    });
+}

@@ -1,0 +1,360 @@
+//! All panes of one subtask. `gather` puts those of a window together. Must not know what time it is.
+//!
+//! Rows go into columns in memory. Small state stays there, and a checkpoint shares the columns. Large state is *flushed* to
+//! [`StoredPanes`] at each barrier, and when memory runs short. A pane is then in one of three states:
+//!
+//! | state | `memory` has | new rows go to | its windows are merged |
+//! |---|---|---|---|
+//! | not stored | all of it | `memory` | in memory |
+//! | stored | no keys | `fresh` | from the store, one key group after the other |
+//! | cached | what is stored | `fresh` | in memory |
+//!
+//! Only panes of hopping windows are cached, since each is merged many times.
+
+mod gather;
+
+pub use gather::{Gathered, Gathering};
+
+use super::blocks::Blocks;
+use super::bounds::Windows;
+use super::pane::{self, ByGroup, Pane};
+use super::stored::{Label, StoredPanes};
+use crate::aggregates::accumulator::Plan;
+use crate::state::{Home, KeyedCapture, Restored, StateError};
+use holdfast_common::features::INCREMENTAL_RUNS;
+use holdfast_common::inject::{self, bugs};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Range, RangeBounds};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Panes in a window from which on blocks of them pay.
+const PANES_FOR_BLOCKS: i64 = 8;
+/// Keys after which flushing goes on in another step.
+const FLUSHED_KEYS_PER_STEP: usize = 1 << 15;
+/// Bytes of cached panes with `hashmap`, as for a table's working set. Windows with blocks have no limit: without its blocks a
+/// window costs all of its panes.
+const CACHED_BYTES_MAX: usize = 192 << 20;
+/// Columns take about so many times the size of their checkpoint.
+const COLUMN_BYTES_FACTOR: usize = 2;
+/// More panes than this are measured only every [`MEASURE_EVERY`].
+const PANES_MEASURED_ALWAYS: usize = 16;
+const MEASURE_EVERY: Duration = Duration::from_millis(500);
+
+/// See the module.
+pub struct Panes {
+    windows: Windows,
+    plans: Arc<[Plan]>,
+    groups: u32,
+    /// All panes, by start.
+    memory: BTreeMap<i64, Pane>,
+    /// Later rows of stored panes.
+    fresh: BTreeMap<i64, Pane>,
+    /// Stored panes that are not cached.
+    uncached: BTreeSet<i64>,
+    /// Whether they are the exception, and so are cached when a window needs them.
+    has_cache: bool,
+    /// Of hopping windows with many panes.
+    blocks: Option<Blocks>,
+    /// `None` for an operator without a state backend.
+    stored: Option<StoredPanes>,
+    /// State beyond this size is checkpointed as runs; `None` if none is.
+    inline_bytes_max: Option<usize>,
+    /// What the columns took when they were last measured and, with a disk, what they have grown by since.
+    bytes: usize,
+    /// When that was by the worker's clock, and whether they have changed since.
+    measured_ms: u64,
+    is_measured: bool,
+    /// Bytes of the chunks of the last window that was merged from the store.
+    window_bytes: usize,
+    flush: Option<Flush>,
+    /// Where the memory of columns and store is reported.
+    memory_bytes: Arc<AtomicU64>,
+}
+
+/// Rows on their way to the store.
+struct Flush {
+    panes: Vec<(Label, ByGroup)>,
+    groups: Range<u32>,
+    /// Whether the compaction that they pay for follows.
+    compacts: bool,
+}
+
+impl Panes {
+    /// None yet, in a job of so many key groups.
+    pub fn new(windows: Windows, plans: Arc<[Plan]>, groups: u32) -> Self {
+        let is_wide = !windows.cumulates && windows.per_row() >= PANES_FOR_BLOCKS;
+        Self {
+            blocks: is_wide.then(|| Blocks::new(&windows)),
+            windows,
+            plans,
+            groups,
+            memory: BTreeMap::new(),
+            fresh: BTreeMap::new(),
+            uncached: BTreeSet::new(),
+            has_cache: false,
+            stored: None,
+            inline_bytes_max: None,
+            bytes: 0,
+            measured_ms: 0,
+            is_measured: true,
+            window_bytes: 0,
+            flush: None,
+            memory_bytes: Arc::default(),
+        }
+    }
+
+    /// Gives it a state backend, in a cluster of this feature level.
+    ///
+    /// # Errors
+    /// If the state backend or snapshot storage fails; so for all others.
+    pub fn use_backend(&mut self, home: &Home, feature_level: u32) -> Result<(), StateError> {
+        self.stored = Some(StoredPanes::new(self.windows, self.plans.clone(), home)?);
+        let has_runs = home.is_incremental && feature_level >= INCREMENTAL_RUNS;
+        self.inline_bytes_max = has_runs.then_some(home.inline_bytes_max);
+        self.memory_bytes = home.memory_bytes.clone();
+        Ok(())
+    }
+
+    /// The starts of all panes, the earliest first.
+    pub fn starts(&self) -> impl DoubleEndedIterator<Item = i64> {
+        self.memory.keys().copied()
+    }
+
+    /// Windows up to this end have come out.
+    pub fn on_fired(&mut self, end_ms: Option<i64>) {
+        if let Some((stored, end_ms)) = self.stored.as_mut().zip(end_ms) {
+            stored.on_fired(end_ms);
+        }
+    }
+
+    /// Bytes that the columns may take, if there is a disk for the rest.
+    fn bytes_max(&self) -> Option<usize> {
+        self.stored.as_ref()?.table.working_bytes_max()
+    }
+
+    fn cached_bytes_max(&self) -> usize {
+        match (self.bytes_max(), &self.blocks) {
+            _ if self.windows.cumulates || self.windows.per_row() == 1 => 0,
+            (Some(bytes_max), _) => bytes_max / 4 * 3,
+            (None, Some(_)) => usize::MAX,
+            (None, None) => CACHED_BYTES_MAX,
+        }
+    }
+
+    fn measure(&mut self) -> usize {
+        let panes = self.memory.values().chain(self.fresh.values());
+        self.bytes = self.blocks.as_ref().map_or(0, Blocks::bytes) + panes.map(Pane::bytes).sum::<usize>();
+        self.is_measured = true;
+        self.bytes
+    }
+
+    /// Changes a pane, or a new one. `has_fired`: whether a window that holds it may have come out.
+    pub fn change(
+        &mut self,
+        start_ms: i64,
+        has_fired: bool,
+        change: impl FnOnce(&mut Pane) -> Result<(), StateError>,
+    ) -> Result<(), StateError> {
+        if let Some(blocks) = self.blocks.as_mut().filter(|_| has_fired) {
+            blocks.forget(start_ms);
+        }
+        self.is_measured = false;
+        let has_disk = self.bytes_max().is_some();
+        let panes = match &self.stored {
+            Some(stored) if stored.starts.contains(&start_ms) => &mut self.fresh,
+            _ => &mut self.memory,
+        };
+        let pane = panes.entry(start_ms).or_insert_with(|| Pane::new(&self.plans));
+        if !has_disk {
+            return change(pane);
+        }
+        let before = pane.bytes();
+        change(pane)?;
+        self.bytes += pane.bytes().saturating_sub(before);
+        Ok(())
+    }
+
+    /// After changes: sends all panes on their way to the store if memory runs short.
+    pub fn settle(&mut self) -> Result<(), StateError> {
+        // With some room to spare, or it would measure after every batch.
+        match self.bytes_max() {
+            Some(bytes_max) if self.bytes > bytes_max && self.measure() > bytes_max / 4 * 3 => {
+                self.flush_all(false)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Sends all rows that are not stored on their way.
+    fn flush_all(&mut self, keeps_cache: bool) -> Result<(), StateError> {
+        self.finish_flush()?;
+        if !keeps_cache {
+            self.blocks.iter_mut().for_each(Blocks::clear);
+            self.uncached.extend(self.memory.keys());
+            self.bytes = 0;
+            self.has_cache = false;
+        }
+        self.begin_flush(.., true)?;
+        let empty = Pane::new(&self.plans);
+        for (_, pane) in self.memory.iter_mut().filter(|_| !keeps_cache) {
+            *pane = empty.clone();
+        }
+        self.flush.iter_mut().for_each(|flush| flush.compacts = true);
+        Ok(())
+    }
+
+    /// Sends the fresh rows of some panes on their way, and with `takes_all` also those of the panes that are not stored.
+    fn begin_flush(
+        &mut self,
+        starts: impl RangeBounds<i64> + Clone,
+        takes_all: bool,
+    ) -> Result<(), StateError> {
+        let Some(stored) = &mut self.stored else {
+            return Ok(());
+        };
+        let mut leaving: BTreeMap<i64, Pane> = self.fresh.extract_if(starts.clone(), |_, _| true).collect();
+        for (start_ms, fresh) in leaving
+            .iter()
+            .filter(|(start, _)| !self.uncached.contains(*start))
+        {
+            self.blocks.iter_mut().for_each(|blocks| blocks.forget(*start_ms));
+            if let Some(cached) = self.memory.get_mut(start_ms) {
+                cached.merge(fresh, 0..fresh.keys().len() as u32, &self.plans)?;
+            }
+        }
+        if takes_all {
+            let new = self.memory.range(starts);
+            let new = new.filter(|(start_ms, _)| stored.starts.insert(**start_ms));
+            leaving.extend(new.map(|(start_ms, pane)| (*start_ms, pane.clone())));
+        }
+        self.is_measured = false;
+        let sort = |(start_ms, pane)| (stored.label(start_ms), ByGroup::new(pane, self.groups));
+        self.flush = (!leaving.is_empty()).then(|| Flush {
+            panes: leaving.into_iter().map(sort).collect(),
+            groups: stored.table.key_groups(),
+            compacts: false,
+        });
+        Ok(())
+    }
+
+    /// Whether [`Self::flush`] has work. Nothing else is done meanwhile.
+    pub fn is_flushing(&self) -> bool {
+        self.flush.is_some()
+    }
+
+    /// Stores some of the rows that are on their way. The answer is about how many keys that has cost.
+    pub fn flush(&mut self) -> Result<usize, StateError> {
+        let mut keys = 0;
+        while let Some((flush, stored)) = self.flush.as_mut().zip(self.stored.as_mut())
+            && keys < FLUSHED_KEYS_PER_STEP
+        {
+            if let Some(group) = flush.groups.next() {
+                keys += stored.add(group, &flush.panes)?;
+                continue;
+            }
+            flush.panes.clear();
+            match if flush.compacts { stored.compact()? } else { None } {
+                Some(merged) => keys += merged,
+                None => self.flush = None,
+            }
+        }
+        Ok(keys)
+    }
+
+    fn finish_flush(&mut self) -> Result<(), StateError> {
+        while self.is_flushing() {
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    /// Does a little of the work that can wait, and reports the state's memory. The answer is when it wants the next call.
+    pub fn tidy(&mut self, now_ms: u64) -> Result<Option<Duration>, StateError> {
+        let has_waited = now_ms.abs_diff(self.measured_ms) >= MEASURE_EVERY.as_millis() as u64;
+        if !self.is_measured && (has_waited || self.memory.len() <= PANES_MEASURED_ALWAYS) {
+            self.measured_ms = now_ms;
+            self.measure();
+        }
+        let Some(stored) = &mut self.stored else {
+            return Ok(None);
+        };
+        let again = stored.table.tidy(now_ms)?;
+        let bytes = self.bytes + stored.table.bytes();
+        self.memory_bytes.store(bytes as u64, Ordering::Relaxed);
+        Ok(again.or((!self.is_measured).then_some(MEASURE_EVERY)))
+    }
+
+    /// Forgets the earliest pane.
+    pub fn forget_first(&mut self) {
+        if let Some((start_ms, _)) = self.memory.pop_first() {
+            self.blocks.iter_mut().for_each(|blocks| blocks.forget(start_ms));
+            self.fresh.remove(&start_ms);
+            self.uncached.remove(&start_ms);
+            self.stored.iter_mut().for_each(|stored| stored.forget(start_ms));
+            self.is_measured = false;
+        }
+    }
+
+    /// Captures all panes. Small state takes a time that depends on the number of panes alone, and large state one in
+    /// proportion to what has changed.
+    pub fn capture(&mut self) -> Result<KeyedCapture, StateError> {
+        let bytes = self.measure();
+        let is_large = self
+            .inline_bytes_max
+            .is_some_and(|bytes_max| bytes / COLUMN_BYTES_FACTOR > bytes_max);
+        let is_loading = self
+            .stored
+            .as_ref()
+            .is_some_and(|stored| stored.table.is_loading());
+        let is_from_store = is_large || is_loading || !self.uncached.is_empty();
+        if is_from_store {
+            self.flush_all(bytes < self.cached_bytes_max())?;
+        } else {
+            self.begin_flush(.., false)?;
+        }
+        self.finish_flush()?;
+        if let Some(stored) = &mut self.stored {
+            if is_from_store {
+                // Expired state may be due for compaction, though no row has come.
+                while stored.compact()?.is_some() {}
+                return match self.inline_bytes_max {
+                    Some(_) => stored.capture_runs(),
+                    None => stored.capture_pieces(),
+                };
+            }
+            stored.skip_capture()?;
+        }
+        let filled = self.memory.iter().filter(|(_, pane)| !pane.keys().is_empty());
+        let panes = filled.map(|(start, pane)| (*start, pane.clone())).collect();
+        Ok(pane::capture(panes, self.plans.clone(), self.groups))
+    }
+
+    /// Takes over a checkpoint. Runs are loaded lazily, and pieces at once.
+    pub fn restore(&mut self, mut state: Restored<'_>) -> Result<(), StateError> {
+        let lost = usize::from(inject::bug(bugs::STATE_LOST_ON_RESTORE));
+        if let Some(stored) = &mut self.stored {
+            stored.restore(&mut state)?;
+            (0..lost).for_each(|_| _ = stored.starts.pop_first());
+            self.uncached = stored.starts.clone();
+            let empty = Pane::new(&self.plans);
+            self.memory = stored
+                .starts
+                .iter()
+                .map(|start| (*start, empty.clone()))
+                .collect();
+        } else if state.stored.is_some() {
+            return Err(StateError("panes in runs need a state backend".to_owned()));
+        }
+        let (plans, groups) = (self.plans.clone(), self.groups);
+        for piece in state.keyed.skip(lost) {
+            pane::decode(&piece?, &plans, groups, &mut |start_ms, read| {
+                self.change(start_ms, false, read)
+            })?;
+            self.settle()?;
+            self.finish_flush()?;
+        }
+        Ok(())
+    }
+}
