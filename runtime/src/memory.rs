@@ -160,3 +160,72 @@ pub fn release_freed() {
     }
     mi_collect(true);
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    const MEMINFO: (&str, &str) = (
+        "proc/meminfo",
+        "MemTotal: 100 kB\nMemFree: 1 kB\nMemAvailable: 60 kB\n",
+    );
+
+    /// Whether each pool is a cgroup, its limit, and what is free.
+    fn pools(name: &str, files: &[(&str, &str)]) -> Vec<(bool, u64, u64)> {
+        let root = std::env::temp_dir().join(format!("holdfast-pools-{name}-{}", std::process::id()));
+        for (path, text) in files {
+            std::fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
+            std::fs::write(root.join(path), text).unwrap();
+        }
+        let pools = MemoryPools::below(&root).read().into_iter();
+        std::fs::remove_dir_all(root).unwrap();
+        pools
+            .map(|pool| (pool.is_cgroup, pool.limit_bytes, pool.free_bytes))
+            .collect()
+    }
+
+    #[test]
+    fn a_limit_above_the_own_cgroup_counts_and_page_cache_is_free() {
+        let files = [
+            MEMINFO,
+            ("proc/self/cgroup", "0::/pod/worker\n"),
+            (
+                "proc/self/mountinfo",
+                "30 24 0:26 / /cg rw shared:4 - cgroup2 cgroup2 rw\n",
+            ),
+            ("cg/pod/worker/memory.max", "max\n"),
+            ("cg/pod/memory.max", "9000\n"),
+            ("cg/pod/memory.high", "8000\n"),
+            (
+                "cg/pod/memory.stat",
+                "anon 1000\nfile 7000\nshmem 500\nanon_thp 900\n",
+            ),
+        ];
+        assert_eq!(
+            pools("v2", &files),
+            [(true, 8000, 6500), (false, 102_400, 61_440)]
+        );
+    }
+
+    #[test]
+    fn a_container_of_version_1_has_its_own_cgroup_mounted() {
+        let mounts = "37 36 0:33 /docker/a /cg/cpu rw - cgroup cgroup rw,cpu\n\
+                      40 36 0:36 /docker/a /cg/memory rw - cgroup cgroup rw,memory\n";
+        let with_limit = |limit| {
+            let files = [
+                MEMINFO,
+                ("proc/self/cgroup", "4:memory:/docker/a\n1:cpu:/other\n0::/\n"),
+                ("proc/self/mountinfo", mounts),
+                ("cg/memory/memory.limit_in_bytes", limit),
+                (
+                    "cg/memory/memory.stat",
+                    "rss 1\ntotal_cache 5000\ntotal_rss 3000\ntotal_shmem 0\n",
+                ),
+            ];
+            pools("v1", &files)
+        };
+        assert_eq!(with_limit("8000\n")[0], (true, 8000, 5000));
+        assert_eq!(with_limit("9223372036854771712\n"), [(false, 102_400, 61_440)]);
+    }
+}

@@ -4,6 +4,8 @@
 
 mod account;
 mod guard;
+#[cfg(test)]
+mod guard_tests;
 mod limit;
 
 pub use account::{AttemptMemory, OperatorAccount, OperatorMemory};

@@ -4,6 +4,7 @@
 
 mod failures;
 pub(crate) mod fakes;
+mod memory;
 mod random;
 mod returning;
 mod runtime;
