@@ -4,6 +4,7 @@
 
 use anyhow::{Context, Result};
 use benches::large_state::query::Query;
+use benches::large_state::s3::{STANDBY, SlowS3};
 use benches::large_state::table::{self, Column};
 use benches::large_state::{Workload, checkpoints, recovery};
 use benches::output::{Form, Machine};
@@ -35,6 +36,12 @@ struct Args {
     /// Snapshot storage: `file:///PATH` or `s3://BUCKET/PREFIX` [default: in the cluster's directory]
     #[arg(long, value_name = "URL")]
     storage: Option<String>,
+    /// Snapshot storage is this MinIO server, started on the loopback behind a proxy that adds 20 ms.
+    #[arg(long, value_name = "MINIO", conflicts_with = "storage")]
+    s3: Option<PathBuf>,
+    /// The idle worker is the standby of both slots, and has a recent checkpoint before each failure.
+    #[arg(long)]
+    standby: bool,
     /// How often a hundredth of the keys changes; 0 leaves checkpoints out.
     #[arg(long, default_value_t = 8)]
     rounds: u64,
@@ -119,7 +126,15 @@ fn compare(args: &Args, workload: &Workload) -> Result<Vec<Column>> {
 }
 
 fn main() -> Result<()> {
-    let args = Args::parse();
+    let mut args = Args::parse();
+    let s3 = args.s3.as_deref().map(SlowS3::start).transpose()?;
+    if let Some(s3) = &s3 {
+        args.storage = Some(s3.url());
+        args.set.extend(s3.settings());
+    }
+    if args.standby {
+        args.set.push((STANDBY.to_owned(), "true".to_owned()));
+    }
     for query in &args.query {
         let workload = Workload {
             query: *query,

@@ -4,6 +4,7 @@
 pub mod checkpoints;
 pub mod query;
 pub mod recovery;
+pub mod s3;
 pub mod silence;
 pub mod table;
 mod written;

@@ -1,6 +1,7 @@
 //! For how long a job with large state is silent when one of its two workers is killed or stopped.
 
 use super::query::Changes;
+use super::s3::{wait_for_loaders, wait_for_standbys};
 use super::silence::{PrintedResults, shift_phase};
 use super::{Workload, busy_workers, checkpoints_of, proc_sum};
 use anyhow::{Context, Result};
@@ -45,6 +46,7 @@ pub fn fail(cluster: &Cluster, job: &JobId, output: &PrintedResults, signal: Sig
     let silent_ms = output.silence_ms(|| {
         checkpoints.fail(|| process::send(victim.pid, signal))?;
         let pids: Vec<i32> = cluster.workers()?.iter().map(|worker| worker.pid).collect();
+        wait_for_loaders(&pids)?;
         checkpoints.wait_loaded(&pids)
     })?;
     let survivor_read_bytes = proc_sum(&survivors, "io", "rchar")? - read_before;
@@ -69,6 +71,7 @@ pub fn measure(workload: &Workload, runs: u64) -> Result<Recoveries> {
     let undisturbed_ms = output.undisturbed_ms()?;
     let mut failures = Vec::new();
     for signal in (0..runs).flat_map(|_| [Signal::SIGKILL, Signal::SIGTERM]) {
+        wait_for_standbys(&cluster, &job)?;
         shift_phase(failures.len());
         let recovery = fail(&cluster, &job, &output, signal)?;
         eprintln!("  {signal}: silent for {:.0} ms", recovery.silent_ms);
