@@ -45,8 +45,8 @@ pub enum Command {
     Job(ShowJobArgs),
     /// Cancel a job
     Cancel(JobArgs),
-    /// Show a job's checkpoints
-    Checkpoints(JobArgs),
+    /// Show a job's checkpoints, check their objects, or go back past damaged ones
+    Checkpoints(CheckpointsArgs),
     /// Show what went wrong with a job
     Exceptions(JobArgs),
     /// Show the plan of a script without running it
@@ -301,6 +301,44 @@ pub struct JobArgs {
     pub target: Target,
 }
 
+/// Of `checkpoints`.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub struct CheckpointsArgs {
+    /// What to do instead of showing them
+    #[command(subcommand)]
+    pub command: Option<CheckpointsCommand>,
+    /// The job's id, or enough of its beginning
+    #[arg(value_name = "ID", required = true)]
+    pub id: Option<String>,
+    /// Which cluster
+    #[command(flatten)]
+    pub target: Target,
+}
+
+/// Of `checkpoints`.
+#[derive(Debug, Subcommand)]
+pub enum CheckpointsCommand {
+    /// Read all retained checkpoints, and list missing, corrupt and orphaned objects (exit code 6; 7 for orphans alone)
+    Fsck {
+        /// The job's id, or enough of its beginning [default: all jobs]
+        #[arg(value_name = "ID")]
+        id: Option<String>,
+        /// Which cluster
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Let a job that waits with damaged checkpoints go back, although its result will not be exact
+    Restore {
+        /// The checkpoint that `holdfast job` names, or 'nothing' to start without state
+        #[arg(long, value_name = "CHECKPOINT|nothing")]
+        from: String,
+        /// Which job
+        #[command(flatten)]
+        job: JobArgs,
+    },
+}
+
 /// Of `job`.
 #[derive(Debug, Args)]
 pub struct ShowJobArgs {
@@ -409,6 +447,10 @@ mod tests {
             "job abc --dir d --output json",
             "cancel abc",
             "checkpoints abc --output json",
+            "checkpoints --dir d -o json abc",
+            "checkpoints fsck",
+            "checkpoints fsck abc --dir d --output json",
+            "checkpoints restore abc --from nothing",
             "exceptions abc",
             "explain a.sql",
             "status --output json",

@@ -10,6 +10,8 @@ pub const CODES: &str = "Exit codes:
   3    refused by the cluster: another cluster, a version or identity that does not fit
   4    a followed job was CANCELED
   5    this coordinator was removed from the cluster
+  6    `checkpoints fsck` found missing or corrupt objects
+  7    `checkpoints fsck` found orphaned objects only
   130  interrupted while jobs were followed";
 
 /// How a command ended.
@@ -27,6 +29,10 @@ pub enum Exit {
     Canceled,
     /// This coordinator was removed from the cluster: its work is done, and it never takes part again.
     Removed,
+    /// `checkpoints fsck` found missing or corrupt objects.
+    Damaged,
+    /// `checkpoints fsck` found orphaned objects, and nothing worse.
+    Orphans,
     /// Ctrl-C or SIGTERM while jobs were followed; 128 + SIGINT, as shells count.
     Interrupted,
 }
@@ -42,6 +48,8 @@ impl Exit {
             Self::Refused => 3,
             Self::Canceled => 4,
             Self::Removed => 5,
+            Self::Damaged => 6,
+            Self::Orphans => 7,
             Self::Interrupted => 130,
         }
     }
@@ -107,6 +115,8 @@ mod tests {
             Exit::Refused,
             Exit::Canceled,
             Exit::Removed,
+            Exit::Damaged,
+            Exit::Orphans,
             Exit::Interrupted,
         ];
         let named: Vec<_> = CODES

@@ -40,10 +40,16 @@ pub fn address(cluster_name: &str, host: &str) -> String {
     format!("addresses/{}/{}", part(cluster_name), part(host))
 }
 
+/// Everything of all jobs.
+#[must_use]
+pub fn jobs_prefix(cluster: ClusterId) -> String {
+    format!("{cluster}/jobs")
+}
+
 /// Everything of one job.
 #[must_use]
 pub fn job_prefix(cluster: ClusterId, job: JobId) -> String {
-    format!("{cluster}/jobs/{job}")
+    format!("{}/{job}", jobs_prefix(cluster))
 }
 
 /// Everything of one checkpoint by one attempt.
@@ -135,6 +141,13 @@ pub fn parse_local_copy(name: &str) -> Option<(JobId, CheckpointId)> {
     Some((job, CheckpointId(parts.next()?.parse().ok()?)))
 }
 
+/// The checkpoint that wrote an object, if it lies under a checkpoint of any job.
+#[must_use]
+pub fn writer_of(path: &str) -> Option<CheckpointId> {
+    let (_, rest) = path.split_once("/chk/")?;
+    rest.split_once('/')?.0.parse().ok().map(CheckpointId)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -152,5 +165,6 @@ mod tests {
         let copy = local_copy(&path).and_then(|name| parse_local_copy(&name));
         assert_eq!(copy, Some((job, CheckpointId(12))));
         assert_eq!(local_copy(&mark(cluster)), None);
+        assert_eq!(writer_of(&path), Some(CheckpointId(12)));
     }
 }

@@ -127,6 +127,10 @@ impl BlackholeSink {
 }
 
 impl Sink for BlackholeSink {
+    fn retracts_output(&self) -> bool {
+        true
+    }
+
     fn changelog(&self) -> Changelog {
         Changelog::Retract
     }

@@ -302,6 +302,11 @@ impl Source for Deferred<Arc<dyn Source>> {
             .map(drop)
     }
 
+    fn check_replay(&self, replay: &holdfast_dataflow::connector::Replay) -> Outcome<()> {
+        self.run(|table| self.connectors.source(table)?.check_replay(replay))
+            .map(drop)
+    }
+
     fn has_lookup(&self) -> Outcome<bool> {
         self.planned.has_lookup()
     }
@@ -325,6 +330,10 @@ impl Sink for Deferred<Arc<dyn Sink>> {
 
     fn commits(&self) -> bool {
         self.planned.commits()
+    }
+
+    fn retracts_output(&self) -> bool {
+        self.planned.retracts_output()
     }
 
     fn stages_output(&self) -> bool {

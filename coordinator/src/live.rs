@@ -65,6 +65,10 @@ pub struct LiveJob {
     pub tasks: LiveTasks,
     /// The checkpoint in flight.
     pub pending: Option<PendingCheckpoint>,
+    /// The last object of a retained checkpoint that the leader has found missing.
+    pub missing_object: Option<holdfast_proto::control::RepairedObject>,
+    /// The leader is about to delete what aborted checkpoints have left.
+    pub is_sweep_due: bool,
     /// For each slot its standby, if it has one; empty if the job asks for none.
     pub standbys: Vec<Option<LiveStandby>>,
 }

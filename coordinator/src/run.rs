@@ -92,7 +92,7 @@ async fn run_until(
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), RunError> {
     let settings = Settings::read(config, &random)?;
-    let snapshots = LateStorage::new(&settings.checkpoint_dir, config);
+    let snapshots = Arc::new(LateStorage::new(&settings.checkpoint_dir, config));
     let is_new = !was_started(&settings.raft.data_dir);
     snapshots.begin(is_new).await.map_err(|error| match error {
         StorageError::Invalid(reason) => setting(
@@ -123,7 +123,7 @@ async fn run_until(
     let deps = LeaderDeps {
         log: Arc::new(handle.clone()),
         hub,
-        snapshots: Arc::new(snapshots),
+        snapshots: snapshots.clone(),
         planner: Arc::new(planner.clone()),
         dialer: Arc::new(TcpDialer),
         clock: clock.clone(),
@@ -139,6 +139,7 @@ async fn run_until(
     let api_deps = ApiDeps {
         handle: handle.clone(),
         planner,
+        snapshots,
         live: live_reader,
         relay,
         workers,

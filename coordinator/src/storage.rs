@@ -77,6 +77,10 @@ impl Snapshots for LateStorage {
         Snapshots::get(self.open().await?, path).await
     }
 
+    async fn verify(&self, object: &holdfast_proto::snapshot::ObjectRef) -> Result<(), StorageError> {
+        Snapshots::verify(self.open().await?, object).await
+    }
+
     async fn list(&self, prefix: &str) -> Result<Vec<String>, StorageError> {
         Snapshots::list(self.open().await?, prefix).await
     }

@@ -121,6 +121,14 @@ pub trait Source: Send + Sync {
         Ok(())
     }
 
+    /// Checks that the rows which a job would read again are still there, and the same. Runs on the leader, and may block.
+    ///
+    /// # Errors
+    /// Why that is not so, or not certain.
+    fn check_replay(&self, _replay: &Replay) -> Result<(), ConnectorError> {
+        Err(ConnectorError::Conflict("its rows may have changed".to_owned()))
+    }
+
     /// Whether it has [`Self::lookup`]. Planning asks this of the table of a lookup join.
     ///
     /// # Errors
@@ -137,6 +145,27 @@ pub trait Source: Send + Sync {
         Err(ConnectorError::Definition(
             "only a table of connector 'jdbc' can be looked up".to_owned(),
         ))
+    }
+}
+
+/// The input that a job reads again when it goes back past damaged checkpoints.
+#[derive(Debug, Clone, Default)]
+pub struct Replay {
+    /// The splits in the checkpoint that is restored; `None` if the job starts from nothing.
+    pub from: Option<Vec<SplitState>>,
+    /// The splits in the newest checkpoint; `None` if they are among what is damaged.
+    pub to: Option<Vec<SplitState>>,
+}
+
+impl Replay {
+    /// [`Self::to`].
+    ///
+    /// # Errors
+    /// If they are unknown.
+    pub fn known_end(&self) -> Result<&[SplitState], ConnectorError> {
+        let unknown = "the record of what was read is damaged too, so deleted input would go unnoticed";
+        let splits = self.to.as_deref();
+        splits.ok_or_else(|| ConnectorError::Conflict(unknown.to_owned()))
     }
 }
 
@@ -337,6 +366,11 @@ pub trait Sink: Send + Sync {
     /// Whether no reader can see what a writer was given before it is committed.
     fn stages_output(&self) -> bool {
         false
+    }
+
+    /// Whether [`Self::recover`] removes all output after the restored checkpoint, committed output included.
+    fn retracts_output(&self) -> bool {
+        self.stages_output()
     }
 
     /// Whether writers pass rows to [`SinkContext::rejections`]. The task then remembers where its recent rows came from.

@@ -11,6 +11,7 @@ pub mod nested;
 pub mod notes;
 pub mod operator;
 pub mod rejection;
+pub mod replay;
 pub mod retractions;
 pub mod rows;
 pub mod zone;

@@ -118,6 +118,12 @@ impl Planner {
         self.run(&self.job_turns, work).await?
     }
 
+    /// The connectors that it plans with.
+    #[must_use]
+    pub fn registry(&self) -> Arc<dyn ConnectorRegistry> {
+        Arc::clone(&self.registry)
+    }
+
     fn entry(&self, sql: &str, settings: &BTreeMap<String, String>) -> Arc<Kept> {
         let mut all = self.kept.lock();
         let known = all

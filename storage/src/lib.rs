@@ -21,6 +21,6 @@ pub use error::{StorageError, is_certain};
 pub use location::{ObjectLocation, check};
 pub use manifest::{MANIFEST_VERSION, manifest_decode, manifest_encode, manifest_sha256};
 pub use s3::S3Settings;
-pub use store::{SnapshotStore, read_twice};
+pub use store::{SnapshotStore, check_body, checksum, read_twice};
 
 pub use object_store;

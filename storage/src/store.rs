@@ -27,6 +27,38 @@ where
     }
 }
 
+/// The checksum that an [`ObjectRef`] holds.
+#[must_use]
+pub fn checksum(body: &[u8]) -> u32 {
+    crc32c::crc32c(body)
+}
+
+/// Checks that an object's bytes are those that were written.
+///
+/// # Errors
+/// [`StorageError::Damaged`].
+pub fn check_body(object: &ObjectRef, body: &[u8]) -> Result<(), StorageError> {
+    let damaged = |reason: String| StorageError::Damaged {
+        path: object.path.clone(),
+        reason,
+    };
+    if body.len() as u64 != object.size {
+        return Err(damaged(format!(
+            "{} bytes instead of {}",
+            body.len(),
+            object.size
+        )));
+    }
+    let crc = checksum(body);
+    if crc != object.crc32c {
+        return Err(damaged(format!(
+            "checksum {crc:08x} instead of {:08x}",
+            object.crc32c
+        )));
+    }
+    Ok(())
+}
+
 /// Shared storage for snapshots.
 #[derive(Clone)]
 pub struct SnapshotStore {
@@ -132,24 +164,7 @@ impl SnapshotStore {
 
     async fn get_once(&self, object: &ObjectRef) -> Result<Bytes, StorageError> {
         let body = self.read(&object.path, object.size).await?;
-        let damaged = |reason: String| StorageError::Damaged {
-            path: object.path.clone(),
-            reason,
-        };
-        if body.len() as u64 != object.size {
-            return Err(damaged(format!(
-                "{} bytes instead of {}",
-                body.len(),
-                object.size
-            )));
-        }
-        let crc = crc32c::crc32c(&body);
-        if crc != object.crc32c {
-            return Err(damaged(format!(
-                "checksum {crc:08x} instead of {:08x}",
-                object.crc32c
-            )));
-        }
+        check_body(object, &body)?;
         Ok(body)
     }
 

@@ -81,6 +81,7 @@ pub struct Call {
     safety: Safety,
     deadline: Duration,
     retry_for: Duration,
+    is_slow: bool,
 }
 
 impl Call {
@@ -99,6 +100,7 @@ impl Call {
             safety,
             deadline: Duration::from_secs(10),
             retry_for: Duration::MAX,
+            is_slow: false,
         }
     }
 
@@ -124,6 +126,13 @@ impl Call {
         self
     }
 
+    /// A read that keeps the coordinator busy for seconds.
+    #[must_use]
+    pub fn slow(mut self) -> Self {
+        self.is_slow = true;
+        self.deadline(2 * ONE_ANSWER)
+    }
+
     /// Whether a second one would do what the first may have done already, if it were not for its key.
     fn is_keyed(&self) -> bool {
         self.headers.iter().any(|(name, _)| name == "idempotency-key")
@@ -136,7 +145,9 @@ impl Call {
         let share = self.deadline / u32::try_from(coordinators).unwrap_or(1).clamp(1, 3);
         match self.safety {
             Safety::Once => left,
-            Safety::Repeatable if self.method == Method::GET => left.min(ONE_READ).min(share),
+            Safety::Repeatable if self.method == Method::GET && !self.is_slow => {
+                left.min(ONE_READ).min(share)
+            }
             Safety::Repeatable => left.min(ONE_ANSWER),
         }
     }

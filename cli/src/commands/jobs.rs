@@ -1,7 +1,7 @@
 //! `jobs`, `job`, `cancel`, `checkpoints`, `exceptions`.
 
 use super::{print, show};
-use crate::args::{JobArgs, Output, ShowJobArgs, Target};
+use crate::args::{CheckpointsArgs, CheckpointsCommand, JobArgs, Output, ShowJobArgs, Target};
 use crate::client::{Call, Client, Safety, target};
 use crate::exit::{Exit, Failure};
 use crate::follow::notes;
@@ -42,7 +42,7 @@ pub async fn jobs(args: &Target) -> Result<Exit, Failure> {
 }
 
 /// The whole id of the one job whose id starts so.
-async fn resolve(client: &Client, text: &str) -> Result<String, Failure> {
+pub(super) async fn resolve(client: &Client, text: &str) -> Result<String, Failure> {
     let text = text.trim().to_lowercase();
     if text.is_empty() {
         return Err(Failure::usage(
@@ -122,6 +122,10 @@ fn details(job: &JobDetails) -> String {
             standstill.cause(),
             standstill.advice
         );
+    }
+    if let Some(damage) = &job.damage {
+        let summary = for_terminal(&damage.summary(usize::MAX));
+        let _ = writeln!(text, "{}\n  {}", summary.trim_end(), damage.advice);
     }
     for stall in &job.event_time_stalls {
         text.push_str(&for_terminal(&format!(
@@ -233,9 +237,16 @@ pub async fn cancel(args: &JobArgs) -> Result<Exit, Failure> {
 }
 
 /// `checkpoints`.
-pub async fn checkpoints(args: &JobArgs) -> Result<Exit, Failure> {
+pub async fn checkpoints(args: &CheckpointsArgs) -> Result<Exit, Failure> {
+    match &args.command {
+        Some(CheckpointsCommand::Fsck { id, target }) => {
+            return super::damage::fsck(id.as_deref(), target).await;
+        }
+        Some(CheckpointsCommand::Restore { from, job }) => return super::damage::restore(job, from).await,
+        None => {}
+    }
     let client = target::connect(&args.target)?;
-    let id = resolve(&client, &args.id).await?;
+    let id = resolve(&client, args.id.as_deref().unwrap_or_default()).await?;
     show(
         &client,
         &args.target,
@@ -260,6 +271,14 @@ fn checkpoint_table(answer: &Checkpoints) -> String {
             .map(|r| format!(" (the last from checkpoint {})", r.id))
             .unwrap_or_default(),
     );
+    if let Some(independent) = &answer.latest.independent {
+        let triggered = moment(i64::try_from(independent.trigger_timestamp).unwrap_or(0));
+        let id = independent.id;
+        let _ = writeln!(
+            text,
+            "checkpoint {id} of {triggered} is retained and shares no object with the newest"
+        );
+    }
     let mut table = Table::new(&["ID", "STATE", "TRIGGERED", "DURATION", "SIZE", "RETAINED", "NOTE"]);
     for checkpoint in &answer.history {
         table.row([

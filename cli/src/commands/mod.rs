@@ -1,5 +1,6 @@
 //! The client commands: ask the cluster, show the answer.
 
+mod damage;
 pub mod explain;
 mod features;
 mod jobs;

@@ -18,6 +18,8 @@ pub struct Causes {
     told_of_slots: bool,
     /// When the standstill began that was reported last.
     standstill_since: Option<u64>,
+    /// The same of a wait with damaged checkpoints.
+    damage_since: Option<u64>,
 }
 
 impl Causes {
@@ -53,6 +55,14 @@ impl Causes {
                 standstill.advice
             )
         })
+    }
+
+    /// Why a job waits with damaged checkpoints, and what to do; said once for each wait.
+    pub fn damage(&mut self, job: &Progress) -> Option<String> {
+        let damage = job.damage.as_ref()?;
+        let is_new = self.damage_since.replace(damage.since) != Some(damage.since);
+        let summary = for_terminal(&damage.summary(1));
+        is_new.then(|| format!("{} {}\n  {}", job.name, summary.trim_end(), damage.advice))
     }
 
     /// Takes the newest exception; answers the line that tells of it, if it is another than before.

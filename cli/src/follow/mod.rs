@@ -241,6 +241,7 @@ async fn restarted(
         let causes = causes.entry(id.clone()).or_default();
         lines.extend(causes.slots(progress).map(|line| line + "\n"));
         lines.extend(causes.standstill(progress).map(|line| line + "\n"));
+        lines.extend(causes.damage(progress).map(|line| line + "\n"));
         if !causes.is_due(progress) {
             continue;
         }

@@ -3,6 +3,7 @@
 use crate::output::{LINE_CHARS, bytes, count, painted, several, span, watermark};
 use holdfast_coordinator::api::view::checkpoints::Checkpoints;
 use holdfast_coordinator::api::view::cluster::ClusterInfo;
+use holdfast_coordinator::api::view::damage::DamageInfo;
 use holdfast_coordinator::api::view::jobs::JobDetails;
 use holdfast_coordinator::api::view::notes::NoteInfo;
 use holdfast_coordinator::api::view::standstill::Standstill;
@@ -41,6 +42,8 @@ pub struct Progress {
     pub notes: Vec<NoteInfo>,
     /// The permanent error at which it stands still.
     pub standstill: Option<Standstill>,
+    /// The damaged checkpoints with which it waits.
+    pub damage: Option<DamageInfo>,
 }
 
 /// A completed checkpoint.
@@ -70,6 +73,7 @@ impl Progress {
             attempt: job.attempt,
             restarts: job.restarts,
             standstill: job.standstill.clone(),
+            damage: job.damage.clone(),
             records_in: job.records_in,
             records_out: job.records_out,
             rate,
@@ -175,6 +179,7 @@ mod tests {
             attempt: 1,
             restarts: 0,
             standstill: None,
+            damage: None,
             records_in: 1_234_567,
             records_out: 42,
             rate: Some(250_000),

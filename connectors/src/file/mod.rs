@@ -27,6 +27,7 @@ mod path;
 mod pieces;
 mod position;
 mod reader;
+mod replay;
 #[cfg(test)]
 mod s3_tests;
 mod shares;

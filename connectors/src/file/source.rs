@@ -97,6 +97,10 @@ impl Source for FileSource {
         self.table.monitor.is_none()
     }
 
+    fn check_replay(&self, replay: &holdfast_dataflow::connector::Replay) -> Result<(), ConnectorError> {
+        super::replay::check(&self.table, replay)
+    }
+
     fn changelog(&self) -> Changelog {
         self.format.changelog()
     }

@@ -49,6 +49,10 @@ impl Source for GeneratedSource {
         self.generator.rows().is_some()
     }
 
+    fn check_replay(&self, _: &holdfast_dataflow::connector::Replay) -> Result<(), ConnectorError> {
+        Ok(())
+    }
+
     fn reader(
         &self,
         context: SourceContext,

@@ -16,6 +16,7 @@ mod outbox;
 mod outgoing;
 mod position;
 mod reader;
+mod replay;
 mod rows;
 mod sender;
 mod sink;

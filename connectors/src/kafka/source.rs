@@ -190,6 +190,10 @@ impl Source for KafkaSource {
         self.reading.commit_group().is_some()
     }
 
+    fn check_replay(&self, replay: &holdfast_dataflow::connector::Replay) -> Result<(), ConnectorError> {
+        super::replay::check(&self.reading, replay)
+    }
+
     fn commit_offsets(&self, splits: &[SplitState]) -> Result<(), ConnectorError> {
         let group = self.reading.commit_group();
         group.map_or(Ok(()), |name| {

@@ -3,7 +3,7 @@
 
 use crate::command::{Command, Proposal, Rejection, Response};
 use crate::state::State;
-use crate::{checkpoints, jobs, kv, sessions, workers};
+use crate::{checkpoints, damage, jobs, kv, sessions, workers};
 use holdfast_common::LeaderEpoch;
 use holdfast_common::inject::{self, bugs};
 
@@ -74,6 +74,7 @@ impl State {
             | Command::RetireCheckpoints { .. }
             | Command::ForgetCheckpoints { .. }
             | Command::CheckpointDamaged { .. } => checkpoints::dispatch(self, command),
+            Command::RecordDamage { .. } | Command::AcceptRestore { .. } => damage::dispatch(self, command),
             Command::KvPut {
                 key,
                 value,

@@ -6,6 +6,7 @@ use crate::command::{Command, Rejection, Response};
 use crate::jobs::{find, find_live, push_exception, require_current};
 use crate::state::{Checkpoint, CheckpointOutcome, Failure, Job, State};
 use holdfast_common::clock::UnixMillis;
+use holdfast_common::features::DAMAGE_RECOVERY;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::{
     CHECKPOINT_HISTORY, CHECKPOINT_RESERVE_MAX, CHECKPOINTS_PER_JOB_MAX, EXCEPTION_TEXT_BYTES_MAX,
@@ -41,7 +42,14 @@ pub(crate) fn dispatch(state: &mut State, command: &Command) -> Outcome {
             checkpoint,
             reason,
             ..
-        } => damaged(find(state, *job)?, *checkpoint, reason, now_ms),
+        } => {
+            let may_wait = state.feature_level >= DAMAGE_RECOVERY;
+            let job = find(state, *job)?;
+            if may_wait {
+                crate::damage::begin(job, *checkpoint, reason, now_ms);
+            }
+            damaged(job, *checkpoint, reason, now_ms)
+        }
         other => unreachable!("not a command of this module: {other:?}"),
     }
 }
@@ -121,6 +129,7 @@ fn complete(state: &mut State, id: JobId, attempt: AttemptId, checkpoint: &Check
         failure: None,
     };
     job.checkpoints.insert(number, record);
+    job.damage = None;
     job.checkpoint_stats.newest_completed = number;
     job.checkpoint_stats.completed += 1;
     job.checkpoint_stats.failed_in_a_row = 0;
@@ -224,13 +233,18 @@ fn damaged(job: &mut Job, id: CheckpointId, reason: &str, now_ms: UnixMillis) ->
         return Ok(Response::Done);
     }
     checkpoint.damaged = true;
+    let outcome = if job.damage.is_some() {
+        ""
+    } else {
+        " and is passed over"
+    };
     let failure = Failure {
         at_ms: now_ms,
         attempt_number: job.attempts,
         task: String::new(),
         worker: String::new(),
         message: bounded(
-            &format!("checkpoint {id} cannot be restored and is passed over: {reason}"),
+            &format!("checkpoint {id} cannot be restored{outcome}: {reason}"),
             EXCEPTION_TEXT_BYTES_MAX,
         ),
     };

@@ -218,6 +218,28 @@ pub enum Command {
         /// What was found.
         reason: String,
     },
+    /// What the leader has found in the checkpoints of a job with [`crate::state::Damage`]. From feature level 3 on.
+    RecordDamage {
+        /// Current leader's epoch.
+        epoch: LeaderEpoch,
+        /// Which job.
+        job: JobId,
+        /// Further checkpoints that cannot be restored.
+        damaged: Vec<CheckpointId>,
+        /// Damaged checkpoints whose objects are back.
+        restorable: Vec<CheckpointId>,
+        /// See [`crate::state::Damage::objects`].
+        objects: Vec<String>,
+        /// See [`crate::state::Damage::obstacles`].
+        obstacles: Vec<String>,
+    },
+    /// A user lets a job that waits with damaged checkpoints go back. From feature level 3 on.
+    AcceptRestore {
+        /// Which job.
+        job: JobId,
+        /// Its newest restorable checkpoint, or `None` to start from nothing.
+        checkpoint: Option<CheckpointId>,
+    },
     /// The job is over.
     EndJob {
         /// Current leader's epoch.

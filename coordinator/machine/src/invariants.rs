@@ -298,7 +298,7 @@ pub const STEP_INVARIANTS: &[StepInvariant] = &[
     },
     StepInvariant {
         name: "checkpoints-do-not-change",
-        sentence: "a checkpoint's record keeps its content, and committed, retired and damaged stay so",
+        sentence: "a checkpoint's record keeps its content, and committed and retired stay so; damaged too, once the job has gone back",
         check: |a, b| {
             b.jobs.values().find_map(|new| {
                 let old = a.jobs.get(&new.id)?;
@@ -307,8 +307,10 @@ pub const STEP_INVARIANTS: &[StepInvariant] = &[
                     let same = o.manifest_sha256 == c.manifest_sha256
                         && o.manifest_path == c.manifest_path
                         && o.attempt == c.attempt;
-                    let forward =
-                        o.committed <= c.committed && o.retired <= c.retired && o.damaged <= c.damaged;
+                    let may_return = old.damage.as_ref().is_some_and(|d| d.checkpoints.contains(&c.id));
+                    let forward = o.committed <= c.committed
+                        && o.retired <= c.retired
+                        && (o.damaged <= c.damaged || may_return);
                     (!same || !forward).then(|| format!("job {} checkpoint {}", new.id, c.id))
                 })
             })

@@ -170,6 +170,8 @@ fn submit(state: &mut State, command: &Command) -> Outcome {
         out_of_memory: None,
         worker_deaths_ms: VecDeque::new(),
         full_worker_deaths: 0,
+        damage: None,
+        output_kept_through: CheckpointId(0),
         exceptions: VecDeque::new(),
         next_checkpoint: CheckpointId(1),
         checkpoints: std::collections::BTreeMap::new(),
@@ -266,6 +268,7 @@ fn start_attempt(
             format!("job {id} must be restored from {newest:?}, its newest checkpoint, not {restore:?}");
         return Err(Rejection::Conflict(text));
     }
+    crate::damage::go_back(job, now_ms)?;
     let is_dry_run = job.standstill.is_some();
     job.attempts = job.attempts.saturating_add(u32::from(!is_dry_run));
     job.attempt = Some(Attempt {
@@ -492,6 +495,7 @@ fn finish(job: &mut Job, status: JobStatus, now_ms: UnixMillis, last_reports: &B
     job.ended_ms = Some(now_ms);
     job.restart_at_ms = 0;
     job.standstill = None;
+    job.damage = None;
 }
 
 /// Drops the oldest ended job beyond the limit; first one of which nothing waits to be collected, since a job's record is what

@@ -7,6 +7,7 @@ mod apply;
 mod checkpoints;
 mod codec;
 pub mod command;
+mod damage;
 pub mod invariants;
 mod jobs;
 mod kv;

@@ -4,7 +4,7 @@ use holdfast_common::clock::UnixMillis;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use imbl::OrdMap;
 use prost::bytes::Bytes;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// Everything that is replicated. A copy takes next to no time, however much there is: the large maps share what they
@@ -153,6 +153,10 @@ pub struct Job {
     pub worker_deaths_ms: VecDeque<UnixMillis>,
     /// Workers that died at their memory limit while it was their largest or only job.
     pub full_worker_deaths: u32,
+    /// Its newest checkpoint is damaged, and no attempt has gone back yet.
+    pub damage: Option<Damage>,
+    /// A user has accepted that a sink which cannot retract output keeps that of the checkpoints up to this one; 0 if none has.
+    pub output_kept_through: CheckpointId,
     /// Next checkpoint number that nobody has reserved.
     pub next_checkpoint: CheckpointId,
     /// Completed checkpoints that are retained or retired but not yet collected.
@@ -249,6 +253,46 @@ pub struct Checkpoint {
     pub retired: bool,
     /// Found unreadable.
     pub damaged: bool,
+    /// What it shares with earlier ones; `None` before feature level 3.
+    pub sharing: Option<Sharing>,
+}
+
+/// What a checkpoint shares with earlier ones.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Sharing {
+    /// The oldest checkpoint that wrote an object which it names. It shares nothing with those before.
+    pub oldest_writer: CheckpointId,
+    /// Set if it is a *candidate*, which is retained until it is independent of the newest checkpoint: its bytes that the
+    /// candidate before does not name.
+    pub added_bytes: Option<u64>,
+    /// The next checkpoint is to name no object that a checkpoint before this one wrote.
+    pub rewrite_before: CheckpointId,
+}
+
+/// The damage of a job's newest checkpoints. Until an attempt goes back, their output is visible and they can become
+/// restorable again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Damage {
+    /// When it was found.
+    pub since_ms: UnixMillis,
+    /// The checkpoint that the job would restore without it.
+    pub newest: CheckpointId,
+    /// The checkpoints that it has spoiled.
+    pub checkpoints: BTreeSet<CheckpointId>,
+    /// What is wrong with which objects, for people.
+    pub objects: Vec<String>,
+    /// Why going back would not give the exact result. The job waits while there are any.
+    pub obstacles: Vec<String>,
+    /// A user has chosen to go back all the same.
+    pub is_accepted: bool,
+}
+
+impl Damage {
+    /// Whether the job waits for its objects or for a user.
+    #[must_use]
+    pub fn is_waiting(&self) -> bool {
+        !self.obstacles.is_empty() && !self.is_accepted
+    }
 }
 
 /// Counters and history of a job's checkpoints.

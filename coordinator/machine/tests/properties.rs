@@ -239,6 +239,7 @@ fn command(state: &State, step: &Step) -> Command {
                     is_final: last,
                     retired: false,
                     damaged: false,
+                    sharing: None,
                 },
             }
         }

@@ -121,6 +121,7 @@ impl Log {
             is_final,
             retired: true,
             damaged: true,
+            sharing: None,
         };
         self.put(Command::CompleteCheckpoint {
             epoch: self.epoch(),

@@ -6,6 +6,7 @@
 mod access;
 mod browsers;
 mod config;
+mod damage;
 mod error;
 mod flink;
 mod forward;
@@ -54,6 +55,8 @@ pub struct ApiDeps {
     pub workers: crate::features::WorkerLevels,
     /// Plans scripts.
     pub planner: Planner,
+    /// Snapshot storage, for `fsck`.
+    pub snapshots: Arc<dyn crate::leader::ports::Snapshots>,
     /// What workers have said to this leader.
     pub witness: crate::timeline::SharedWitness,
     /// Tells where sinks write.

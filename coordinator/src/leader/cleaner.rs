@@ -8,7 +8,7 @@ use holdfast_machine::state::{Checkpoint, Job, JobStatus};
 /// A job's settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retention {
-    /// Completed checkpoints that are kept while the job lives.
+    /// Newest checkpoints that are kept while the job lives, beside the [independent](super::independent) one.
     pub retained: u32,
     /// Keep them when the job is cancelled.
     pub keep_on_cancel: bool,
@@ -40,8 +40,9 @@ pub fn to_retire(job: &Job, retention: Retention) -> Vec<CheckpointId> {
         .as_ref()
         .filter(|a| a.running_ms.is_none())
         .and_then(|a| a.restored);
+    let independent = super::independent::retained(job);
     live()
-        .filter(|c| c.id < oldest_kept && Some(c.id) != restoring)
+        .filter(|c| c.id < oldest_kept && Some(c.id) != restoring && !independent.contains(&c.id))
         .map(|c| c.id)
         .collect()
 }
@@ -61,7 +62,9 @@ pub fn to_collect(job: &Job, orphans_below: Option<CheckpointId>) -> Option<Coll
     })
 }
 
-fn stored(checkpoint: &Checkpoint) -> StoredCheckpoint {
+/// Where a checkpoint lies.
+#[must_use]
+pub fn stored(checkpoint: &Checkpoint) -> StoredCheckpoint {
     StoredCheckpoint {
         id: checkpoint.id,
         attempt: checkpoint.attempt,

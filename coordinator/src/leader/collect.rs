@@ -6,6 +6,7 @@
 
 use super::cleaner::is_orphan;
 use super::input::{CollectWork, StoredCheckpoint};
+use super::inventory::objects_of;
 use super::io::{ManifestCache, read_manifest};
 use super::ports::Snapshots;
 use holdfast_common::inject::{self, bugs};
@@ -120,7 +121,7 @@ async fn referenced(
     let mut needed = Needed::nothing(cluster, job);
     for checkpoint in kept.iter().filter(|c| !c.damaged) {
         match read_manifest(store, manifests, job, checkpoint).await {
-            Ok(manifest) => needed.paths.extend(objects(&manifest)),
+            Ok(manifest) => needed.paths.extend(paths_of(&manifest)),
             Err(StorageError::NotFound(_) | StorageError::Damaged { .. }) => {
                 tracing::error!(%job, checkpoint = %checkpoint.id, path = checkpoint.manifest_path, "manifest of a retained checkpoint is damaged");
                 needed.unknown = needed.unknown.max(Some(checkpoint.attempt));
@@ -145,7 +146,7 @@ async fn delete_checkpoint(
     let mut paths: BTreeSet<String> = listed.into_iter().collect();
     if !checkpoint.damaged {
         match read_manifest(store, manifests, job, checkpoint).await {
-            Ok(manifest) => paths.extend(objects(&manifest)),
+            Ok(manifest) => paths.extend(paths_of(&manifest)),
             Err(StorageError::NotFound(_) | StorageError::Damaged { .. }) => {}
             Err(error) => return Err(error.to_string()),
         }
@@ -166,15 +167,8 @@ async fn delete_all(store: &dyn Snapshots, paths: Vec<String>) -> Result<(), Str
     Ok(())
 }
 
-fn objects(manifest: &Manifest) -> impl Iterator<Item = String> {
-    let parts = manifest.vertices.iter().flat_map(|vertex| &vertex.parts);
-    let objects = parts.flat_map(|part| {
-        part.keyed
-            .iter()
-            .flat_map(|keyed| &keyed.object)
-            .chain(&part.part)
-    });
-    objects.map(|object| object.path.clone())
+fn paths_of(manifest: &Manifest) -> impl Iterator<Item = String> {
+    objects_of(manifest).map(|object| object.path.clone())
 }
 
 #[cfg(test)]

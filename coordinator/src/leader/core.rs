@@ -117,6 +117,9 @@ impl Core {
             Input::Collected { job, result } => {
                 self.with_job(now, state, job, &mut out, |s, ctx| s.collected(ctx, result));
             }
+            Input::Inspected { job, result } => {
+                self.with_job(now, state, job, &mut out, |s, ctx| s.inspected(ctx, *result));
+            }
             Input::Applied => self.reconcile_all(now, state, &mut out),
             Input::Tick => {
                 let changes = self.registry.tick(now.mono_ms);

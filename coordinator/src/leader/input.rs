@@ -1,5 +1,6 @@
 //! What reaches the leader's core, and what it wants done. Data only: no IO, no decisions.
 
+use super::inspect::{Inspected, Inspection};
 use super::shape::Planned;
 use crate::live::Machine;
 use holdfast_common::clock::UnixMillis;
@@ -95,6 +96,13 @@ pub enum Input {
         job: JobId,
         /// Retired checkpoints whose objects are gone, or what hindered it.
         result: Result<BTreeSet<CheckpointId>, String>,
+    },
+    /// Checkpoints were inspected.
+    Inspected {
+        /// Whose.
+        job: JobId,
+        /// What was found.
+        result: Box<Inspected>,
     },
     /// The log has gone on.
     Applied,
@@ -375,6 +383,13 @@ pub enum Effect {
         job: JobId,
         /// Which.
         work: Box<CollectWork>,
+    },
+    /// Compare checkpoints with what snapshot storage has.
+    Inspect {
+        /// Whose.
+        job: JobId,
+        /// How.
+        inspection: Box<Inspection>,
     },
     /// Tell people.
     Note {

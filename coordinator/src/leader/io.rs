@@ -20,8 +20,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Manifests kept in memory so that retention need not read them again; more are read from storage.
-const MANIFESTS_MAX: usize = 256;
+/// Manifests kept in memory so that retention need not read them again; more are read from storage. A job with large state
+/// retains some twenty.
+const MANIFESTS_MAX: usize = 1024;
 /// Checkpoints by which a storage without a mark is recognised.
 const KNOWN_MAX: usize = 16;
 /// Wait before a storage that could not be marked is looked at again.
@@ -278,6 +279,10 @@ impl Io {
                 Box::pin(self.read_committables(job, stored))
             }
             Effect::Collect { job, work } => Box::pin(self.collect(job, *work)),
+            Effect::Inspect { job, inspection } => Box::pin(async move {
+                let result = Box::new(super::inspect::inspect(&self, job, *inspection).await);
+                Some(Input::Inspected { job, result })
+            }),
             other => return Err(other),
         })
     }

@@ -6,9 +6,16 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use holdfast_common::ClusterId;
 use holdfast_common::limits::CONNECT_DEADLINE;
+use holdfast_dataflow::operator::OperatorSpec;
+use holdfast_dataflow::replay::{self, Rewind};
 use holdfast_machine::state::Job;
-use holdfast_storage::{SnapshotStore, StorageError};
+use holdfast_proto::snapshot::ObjectRef;
+use holdfast_storage::{SnapshotStore, StorageError, check_body};
 use std::io::ErrorKind;
+use std::time::Duration;
+
+/// For all sources of a job together: each lists its files or asks its brokers.
+const REPLAY_CHECK_DEADLINE: Duration = Duration::from_secs(120);
 
 /// Snapshot storage as the leader uses it.
 #[async_trait]
@@ -23,6 +30,13 @@ pub trait Snapshots: Send + Sync + 'static {
     /// # Errors
     /// If it is missing, or the storage does not answer.
     async fn get(&self, path: &str) -> Result<Bytes, StorageError>;
+    /// Reads an object and compares its size and checksum.
+    ///
+    /// # Errors
+    /// As [`Self::get`], and if they differ.
+    async fn verify(&self, object: &ObjectRef) -> Result<(), StorageError> {
+        check_body(object, &self.get(&object.path).await?)
+    }
     /// Every object below a prefix.
     ///
     /// # Errors
@@ -50,6 +64,10 @@ impl Snapshots for SnapshotStore {
         self.get_by_path(path).await
     }
 
+    async fn verify(&self, object: &ObjectRef) -> Result<(), StorageError> {
+        Self::get(self, object).await.map(drop)
+    }
+
     async fn list(&self, prefix: &str) -> Result<Vec<String>, StorageError> {
         Self::list(self, prefix).await
     }
@@ -71,6 +89,12 @@ pub trait Shapes: Send + Sync + 'static {
     /// # Errors
     /// Why there is none, with the position in the script.
     async fn shape(&self, job: &Job) -> Result<Shape, String>;
+    /// The uids of the job's sources.
+    async fn source_uids(&self, _job: &Job) -> Vec<String> {
+        Vec::new()
+    }
+    /// See [`replay::obstacles`].
+    async fn obstacles(&self, job: &Job, rewind: Rewind) -> Vec<String>;
 }
 
 #[async_trait]
@@ -78,6 +102,34 @@ impl Shapes for holdfast_planner::Planner {
     async fn shape(&self, job: &Job) -> Result<Shape, String> {
         let planned = self.of_job(&job.sql, &job.settings).await;
         Ok(Shape::of(&planned.map_err(|error| error.to_string())?.graph))
+    }
+
+    async fn source_uids(&self, job: &Job) -> Vec<String> {
+        let planned = self.of_job(&job.sql, &job.settings).await;
+        let nodes = planned
+            .iter()
+            .flat_map(|planned| &planned.graph.vertices)
+            .flat_map(|vertex| &vertex.chain);
+        let sources = nodes.filter(|node| matches!(node.spec, OperatorSpec::Source(_)));
+        sources.map(|node| node.uid.clone()).collect()
+    }
+
+    async fn obstacles(&self, job: &Job, rewind: Rewind) -> Vec<String> {
+        let graph = match self.of_job(&job.sql, &job.settings).await {
+            Ok(planned) => planned.graph,
+            Err(error) => return vec![format!("the script cannot be planned: {error}")],
+        };
+        let registry = self.registry();
+        let asking =
+            holdfast_runtime::blocking(move || replay::obstacles(&graph, registry.as_ref(), &rewind));
+        match tokio::time::timeout(REPLAY_CHECK_DEADLINE, asking).await {
+            Ok(Ok(obstacles)) => obstacles,
+            Ok(Err(panic)) => vec![format!("the check of its sources has failed: {panic}")],
+            Err(_) => vec![format!(
+                "its sources did not answer within {} s",
+                REPLAY_CHECK_DEADLINE.as_secs()
+            )],
+        }
     }
 }
 

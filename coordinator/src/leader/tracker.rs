@@ -150,6 +150,8 @@ pub struct Tracker {
     rested_ms: (u64, u64),
     last_failed: Option<CheckpointId>,
     stop: Option<Stop>,
+    /// A checkpoint is wanted before the interval has passed.
+    is_requested: bool,
 }
 
 impl Tracker {
@@ -170,6 +172,7 @@ impl Tracker {
             rested_ms: (now_ms, now_ms),
             last_failed: None,
             stop: None,
+            is_requested: false,
         }
     }
 
@@ -184,6 +187,7 @@ impl Tracker {
         self.preparing.clear();
         self.last_failed = None;
         self.stop = None;
+        self.is_requested = false;
         // A stop's checkpoint that is committed only now was the old attempt's: it must not make this one hold its sources.
         if let Some(old) = &mut self.in_flight {
             old.holds_sources = false;
@@ -196,6 +200,11 @@ impl Tracker {
             at_ms: now_ms,
             failures: 0,
         })
+    }
+
+    /// Has the next checkpoint taken as soon as none is in flight and the least pause has passed.
+    pub fn request(&mut self) {
+        self.is_requested = true;
     }
 
     /// An earlier leader's checkpoint will never be.
@@ -301,6 +310,7 @@ impl Tracker {
         }
         let id = CheckpointId(self.ids.0);
         self.ids.0 += 1;
+        self.is_requested = false;
         self.advance_grid(now_ms);
         // Who is busy still says so again.
         self.preparing.clear();
@@ -329,7 +339,8 @@ impl Tracker {
         if all_finished {
             return now_ms >= self.final_earliest_ms;
         }
-        self.settings.interval_ms > 0 && now_ms >= self.grid_ms && now_ms >= self.earliest_ms
+        let is_time = self.settings.interval_ms > 0 && now_ms >= self.grid_ms;
+        (is_time || self.is_requested) && now_ms >= self.earliest_ms
     }
 
     /// The phase of the interval is kept: a late checkpoint does not shift those after it.
@@ -531,6 +542,7 @@ impl Tracker {
             _ if self.ids.0 >= self.ids.1 => None,
             Some(Stop::Due { at_ms, .. }) => Some(at_ms),
             _ if all_finished => Some(self.final_earliest_ms),
+            _ if self.is_requested => Some(self.earliest_ms),
             _ if self.settings.interval_ms > 0 => Some(self.grid_ms.max(self.earliest_ms)),
             _ => None,
         }

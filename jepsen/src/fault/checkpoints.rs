@@ -1,10 +1,10 @@
 //! Damage at rest: a bit of a job's newest checkpoint is flipped while everybody runs, and one of the job's workers is killed, so
-//! that the next attempt comes upon it. Output that is committed is never touched.
+//! that the next attempt comes upon it. The bit is flipped back afterwards. Output that is committed is never touched.
 
 use super::process::installed;
 use super::{Outcome, Tools, skipped};
 use crate::cluster::Start;
-use crate::env::disk::{Flipped, files_below, flip_in};
+use crate::env::disk::{self, Flipped, files_below, flip_in};
 use crate::env::{OBJECTS, SHARED};
 use crate::plan::Target;
 use crate::seed::Stream;
@@ -60,7 +60,12 @@ pub(super) fn flip(tools: &Tools, target: &Target, at: u64) -> Result<Outcome> {
     let own = tools.clone();
     let heal = move || {
         own.cluster.start_node(&victim.worker, Start::default())?;
-        Ok(was_found(&own, &victim.job, victim.checkpoint))
+        let was_found = was_found(&own, &victim.job, victim.checkpoint);
+        // A job that cannot go back exactly waits for this. One that has gone back may have deleted the file.
+        match disk::flip(&flipped) {
+            Err(error) if !is_missing(&error) => Err(error),
+            _ => Ok(was_found),
+        }
     };
     Ok(installed(targets, detail, heal, Some(lease)))
 }
@@ -105,7 +110,7 @@ fn workers_of(job: &Value) -> BTreeSet<String> {
 }
 
 /// The number and the manifest of a job's newest whole checkpoint, if the one before it is whole as well: with nothing to go back
-/// to, the job would begin anew.
+/// to, the job would begin anew or wait.
 pub(super) fn newest(list: &Value, damaged: &BTreeSet<String>) -> Option<(u64, String)> {
     let history = list["history"].as_array().into_iter().flatten();
     let kept =

@@ -10,7 +10,7 @@ pub struct Proposal {
     pub epoch: u64,
     #[prost(
         oneof = "proposal::Command",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 40, 60, 61"
     )]
     pub command: ::core::option::Option<proposal::Command>,
 }
@@ -63,6 +63,11 @@ pub mod proposal {
         /// From feature level 2 on.
         #[prost(message, tag = "40")]
         RecordTimeline(super::RecordTimeline),
+        /// From feature level 3 on.
+        #[prost(message, tag = "60")]
+        RecordDamage(super::RecordDamage),
+        #[prost(message, tag = "61")]
+        AcceptRestore(super::AcceptRestore),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -255,6 +260,22 @@ pub struct Checkpoint {
     pub retired: bool,
     #[prost(bool, tag = "12")]
     pub damaged: bool,
+    /// From feature level 3 on.
+    #[prost(message, optional, tag = "60")]
+    pub sharing: ::core::option::Option<Sharing>,
+}
+/// What a checkpoint shares with earlier ones.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Sharing {
+    /// The oldest checkpoint that wrote an object which it names.
+    #[prost(uint64, tag = "1")]
+    pub oldest_writer: u64,
+    /// Present if it is retained as a later independent checkpoint: its bytes that the previous such one does not name.
+    #[prost(uint64, optional, tag = "2")]
+    pub added_bytes: ::core::option::Option<u64>,
+    /// The next checkpoint names no object that a checkpoint before this one wrote.
+    #[prost(uint64, tag = "3")]
+    pub rewrite_before: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CompleteCheckpoint {
@@ -298,6 +319,42 @@ pub struct CheckpointDamaged {
     pub checkpoint: u64,
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
+}
+/// A job's newest checkpoint is damaged, and no attempt has gone back yet.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Damage {
+    #[prost(uint64, tag = "1")]
+    pub since_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub newest: u64,
+    #[prost(uint64, repeated, tag = "3")]
+    pub checkpoints: ::prost::alloc::vec::Vec<u64>,
+    #[prost(string, repeated, tag = "4")]
+    pub objects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "5")]
+    pub obstacles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "6")]
+    pub is_accepted: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordDamage {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub job: ::prost::bytes::Bytes,
+    #[prost(uint64, repeated, tag = "2")]
+    pub damaged: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "3")]
+    pub restorable: ::prost::alloc::vec::Vec<u64>,
+    #[prost(string, repeated, tag = "4")]
+    pub objects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "5")]
+    pub obstacles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcceptRestore {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub job: ::prost::bytes::Bytes,
+    #[prost(uint64, optional, tag = "2")]
+    pub checkpoint: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EndJob {
@@ -583,6 +640,11 @@ pub struct Job {
     /// The permanent error at which it stands still; from feature level 3 on.
     #[prost(message, optional, tag = "30")]
     pub standstill: ::core::option::Option<Failure>,
+    /// From feature level 3 on.
+    #[prost(message, optional, tag = "60")]
+    pub damage: ::core::option::Option<Damage>,
+    #[prost(uint64, tag = "61")]
+    pub output_kept_through: u64,
     /// From feature level 3 on, as the next two.
     #[prost(message, optional, tag = "45")]
     pub out_of_memory: ::core::option::Option<OutOfMemory>,

@@ -702,6 +702,11 @@ pub struct Trigger {
     /// The attempt ends after this checkpoint: sources read nothing more.
     #[prost(bool, tag = "6")]
     pub hold_sources: bool,
+    /// Objects that must not be named again: those that a checkpoint before this one wrote, and those with these paths.
+    #[prost(uint64, tag = "60")]
+    pub rewrite_before: u64,
+    #[prost(string, repeated, tag = "61")]
+    pub missing_objects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AbortCheckpoint {
@@ -766,6 +771,9 @@ pub struct Commit {
     /// The job ends with this checkpoint: after the sinks, its sources commit their offsets. Only in the last slice.
     #[prost(message, optional, tag = "13")]
     pub last_checkpoint: ::core::option::Option<Restore>,
+    /// A user has accepted that a sink which cannot retract output keeps that of the checkpoints up to this one.
+    #[prost(uint64, tag = "60")]
+    pub output_kept_through: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Cancel {

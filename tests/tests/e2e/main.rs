@@ -13,6 +13,7 @@ mod commands;
 mod connectors;
 mod container;
 mod corrupt_snapshot;
+mod damage;
 mod dead_letters;
 mod drawn;
 mod first_run;

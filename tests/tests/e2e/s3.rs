@@ -142,6 +142,16 @@ fn s3_holds_snapshots_and_output_through_a_workers_death() -> Result<()> {
         !server.list("checkpoints/")?.is_empty(),
         "no snapshot lies in the bucket"
     );
+    let stray = server.list("checkpoints/")?.into_iter().find_map(|name| {
+        let (job, _) = name.split_once("/chk/")?;
+        Some(format!("/{BUCKET}/{job}/stray"))
+    });
+    cluster.cli(&["checkpoints", "fsck"])?.expect_code(0)?;
+    server.call(Method::PUT, &stray.context("no checkpoint in the bucket")?, b"x")?;
+    cluster
+        .cli(&["checkpoints", "fsck"])?
+        .expect_code(7)?
+        .expect_text("/stray")?;
     for _ in 0..2 {
         let before = cluster.job(&id)?.restarts;
         let busy = cluster.job(&id)?.by_worker();

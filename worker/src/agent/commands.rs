@@ -67,6 +67,8 @@ impl Agent {
                     if m.hold_sources {
                         agent.config.holds.hold(job);
                     }
+                    let writer = agent.uploads.writer(job, attempt);
+                    writer.exclude(CheckpointId(m.rewrite_before), &m.missing_objects);
                     agent.engine.trigger(job, attempt, checkpoint, m.r#final);
                 })
             }
@@ -236,6 +238,8 @@ impl Agent {
                         checkpoint: (checkpoint.0 > 0).then_some(checkpoint),
                         sinks: command.sinks,
                         recover,
+                        output_kept_through: Some(CheckpointId(command.output_kept_through))
+                            .filter(|id| id.0 > 0),
                     };
                     let mut result = commit(Arc::clone(&graph), Arc::clone(&registry), work).await;
                     // After the sinks: a job that continues from the offsets skips the records before them.

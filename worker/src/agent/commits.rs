@@ -22,6 +22,8 @@ pub struct CommitWork {
     pub sinks: Vec<SinkCommittables>,
     /// Undo what later checkpoints and abandoned attempts left behind.
     pub recover: bool,
+    /// Sinks that cannot retract output keep that of the checkpoints up to this one, as a user has accepted.
+    pub output_kept_through: Option<CheckpointId>,
 }
 
 /// Why a commit failed.
@@ -98,7 +100,8 @@ fn commit_blocking(
     if work.recover {
         crash_point(points::WORKER_RECOVER)?;
         for (name, sink) in sinks.values() {
-            sink.recover(work.job, work.attempt, work.checkpoint)
+            let kept = work.output_kept_through.filter(|_| !sink.retracts_output());
+            sink.recover(work.job, work.attempt, work.checkpoint.max(kept))
                 .map_err(|e| failed(name, &e))?;
         }
     }
@@ -216,6 +219,7 @@ mod tests {
                 committables: vec![holdfast_proto::snapshot::Committable::default()],
             }],
             recover,
+            output_kept_through: None,
         }
     }
 
@@ -232,6 +236,22 @@ mod tests {
                 "a recovers to Some(CheckpointId(4)) for 9",
                 "b recovers to Some(CheckpointId(4)) for 9"
             ]
+        );
+    }
+
+    #[tokio::test]
+    async fn a_sink_that_cannot_retract_keeps_the_output_that_a_user_has_accepted() {
+        let recorder = Arc::<Recorder>::default();
+        let accepted = CommitWork {
+            output_kept_through: Some(CheckpointId(7)),
+            ..work("b", true)
+        };
+        commit(graph(), Arc::new(Registry(Arc::clone(&recorder))), accepted)
+            .await
+            .unwrap();
+        assert_eq!(
+            recorder.seen.lock().unwrap()[1],
+            "a recovers to Some(CheckpointId(7)) for 9"
         );
     }
 

@@ -4,7 +4,7 @@
 //! task may not have heard yet which one that is: the last that it knows to be complete, or any that it has acknowledged
 //! since. An object is therefore named again only if all of these name it. Nothing is carried into another attempt.
 
-use holdfast_common::CheckpointId;
+use holdfast_common::{CheckpointId, layout};
 use holdfast_proto::snapshot::{KeyedObject, ObjectRef};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +15,21 @@ pub type Digest = u128;
 #[must_use]
 pub fn digest(body: &[u8]) -> Digest {
     xxhash_rust::xxh3::xxh3_128(body)
+}
+
+/// Stored objects whose state is written again although they would stay.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Excluded {
+    /// Those that a checkpoint before this one wrote, so that such a checkpoint shares nothing with the next.
+    pub(super) written_before: CheckpointId,
+    /// Those that are missing or damaged.
+    pub(super) paths: BTreeSet<String>,
+}
+
+impl Excluded {
+    pub(super) fn is_too_old(&self, path: &str) -> bool {
+        layout::writer_of(path).is_some_and(|writer| writer < self.written_before)
+    }
 }
 
 /// See the module.

@@ -50,12 +50,13 @@ impl Verifier {
         self.damaged.lock().extend(paths);
     }
 
-    /// Checks those of the last snapshot's objects that are due. The answer says what is newly found wrong. Storage that does
-    /// not answer is no damage.
+    /// Checks those of the last snapshot's objects that are due, and the `suspects`. The answer says what is newly found wrong.
+    /// Storage that does not answer is no damage.
     pub(super) async fn verify(
         &self,
         store: &SnapshotStore,
         named: impl Iterator<Item = &ObjectRef>,
+        suspects: &BTreeSet<String>,
     ) -> Vec<String> {
         let (now, mut checks) = (Instant::now(), Vec::new());
         {
@@ -66,7 +67,7 @@ impl Verifier {
                     .remove(&object.path)
                     .unwrap_or_else(|| first_checks(object, now));
                 due.insert(object.path.clone(), checked);
-                if checked.exists_at.min(checked.checksum_at) <= now {
+                if checked.exists_at.min(checked.checksum_at) <= now || suspects.contains(&object.path) {
                     checks.push((checked, object.clone()));
                 }
             }

@@ -4,7 +4,7 @@
 use super::cut::{Cutter, OBJECT_BYTES};
 use super::local::LocalCopies;
 use super::read::StoredObjects;
-use super::reuse::{Digest, Reusable, digest};
+use super::reuse::{Digest, Excluded, Reusable, digest};
 use super::verify::Verifier;
 use crate::engine::{CapturedState, WrittenKeyed};
 use crate::state::capture::TableCapture;
@@ -22,7 +22,7 @@ use holdfast_proto::snapshot::{KeyGroupState, KeyedObject, KeyedPieces, ObjectRe
 use holdfast_storage::SnapshotStore;
 use parking_lot::Mutex;
 use prost::Message;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 use tokio::sync::mpsc::{self, error::TrySendError};
@@ -89,6 +89,7 @@ pub struct SnapshotWriter {
     copies: Option<Arc<LocalCopies>>,
     tasks: Mutex<BTreeMap<(VertexId, u32), Reusable>>,
     verifiers: Mutex<BTreeMap<(VertexId, u32), Arc<Verifier>>>,
+    excluded: Mutex<Excluded>,
 }
 
 impl SnapshotWriter {
@@ -143,6 +144,14 @@ impl SnapshotWriter {
         }
     }
 
+    /// Later checkpoints name no object that a checkpoint before `written_before` wrote, and none of the `missing` ones. A
+    /// barrier may come before the trigger that says so; the leader then says it again.
+    pub fn exclude(&self, written_before: CheckpointId, missing: &[String]) {
+        let mut excluded = self.excluded.lock();
+        excluded.written_before = excluded.written_before.max(written_before);
+        excluded.paths.extend(missing.iter().cloned());
+    }
+
     /// Makes the state durable. Once its checkpoint or its attempt is `over` no upload goes on.
     ///
     /// # Errors
@@ -187,17 +196,20 @@ impl SnapshotWriter {
         };
         let reusable = self.tasks.lock().get(&task).cloned().unwrap_or_default();
         let verifier = self.verifiers.lock().entry(task).or_default().clone();
+        let mut excluded = self.excluded.lock().clone();
         let damage = match self.format.reuses {
-            true => verifier.verify(store, reusable.named()).await,
+            true => verifier.verify(store, reusable.named(), &excluded.paths).await,
             false => Vec::new(),
         };
         let reader = (!holdfast_runtime::is_simulated()).then(|| Arc::new(StoredObjects::new(store.clone())));
+        excluded.paths.extend(verifier.damaged());
         let (to, made) = mpsc::channel(room);
         let mut maker = Maker {
             part: path.clone(),
             format: self.format,
             reusable,
-            damaged: verifier.damaged(),
+            excluded,
+            is_loading: false,
             reader: reader.clone(),
             digests: BTreeMap::new(),
             count: 0,
@@ -270,8 +282,9 @@ struct Maker {
     part: String,
     format: Format,
     reusable: Reusable,
-    /// Objects that must not be named again.
-    damaged: BTreeSet<String>,
+    excluded: Excluded,
+    /// The operator that is being written still loads its state. It reads the old objects, so they stay whatever their age.
+    is_loading: bool,
     reader: Option<Arc<StoredObjects>>,
     /// By path, the digests of the objects that hold pieces.
     digests: BTreeMap<String, Digest>,
@@ -285,6 +298,7 @@ impl Maker {
         let Some(inline_bytes_max) = self.format.inline_bytes_max else {
             return collect(Some(capture)).map(WrittenKeyed::Pieces);
         };
+        self.is_loading = matches!(&capture, KeyedCapture::Table(table) if table.is_loading());
         let capture = match capture {
             KeyedCapture::Table(table) if self.format.has_runs => {
                 return write_table(*table, inline_bytes_max, self);
@@ -352,7 +366,8 @@ impl RunSink for Maker {
     }
 
     fn may_reuse(&self, path: &str) -> bool {
-        self.format.reuses && !self.damaged.contains(path)
+        let is_too_old = self.excluded.is_too_old(path) && !self.is_loading;
+        self.format.reuses && !is_too_old && !self.excluded.paths.contains(path)
     }
 
     fn reader(&self) -> Option<Arc<dyn ObjectReader>> {

@@ -77,7 +77,7 @@ impl TableCapture {
         &self.store.layers[(group - self.store.first_group) as usize]
     }
 
-    pub(super) fn is_loading(&self) -> bool {
+    pub(crate) fn is_loading(&self) -> bool {
         self.store.stored.is_some()
     }
 

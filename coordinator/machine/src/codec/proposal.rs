@@ -56,6 +56,7 @@ impl Command {
             | Self::OpenSession { .. }
             | Self::SubmitJob { .. }
             | Self::CancelJob { .. }
+            | Self::AcceptRestore { .. }
             | Self::KvPut { .. }
             | Self::KvDelete { .. } => None,
             Self::SetFeatureLevel { epoch, .. }
@@ -71,6 +72,7 @@ impl Command {
             | Self::RetireCheckpoints { epoch, .. }
             | Self::ForgetCheckpoints { epoch, .. }
             | Self::CheckpointDamaged { epoch, .. }
+            | Self::RecordDamage { epoch, .. }
             | Self::RecordTimeline { epoch, .. }
             | Self::EndJob { epoch, .. } => Some(*epoch),
         }
@@ -272,6 +274,24 @@ fn checkpoint_command_to(command: &Command) -> Wire {
             job: job(*id),
             checkpoints: ids(checkpoints),
         }),
+        Command::RecordDamage {
+            job: id,
+            damaged,
+            restorable,
+            objects,
+            obstacles,
+            ..
+        } => Wire::RecordDamage(pb::RecordDamage {
+            job: job(*id),
+            damaged: ids(damaged),
+            restorable: ids(restorable),
+            objects: objects.clone(),
+            obstacles: obstacles.clone(),
+        }),
+        Command::AcceptRestore { job: id, checkpoint } => Wire::AcceptRestore(pb::AcceptRestore {
+            job: job(*id),
+            checkpoint: checkpoint.map(|id| id.0),
+        }),
         Command::CheckpointDamaged {
             job: id,
             checkpoint,
@@ -434,6 +454,18 @@ fn checkpoint_command_from(epoch: LeaderEpoch, wire: Wire) -> Result<Command> {
                 checkpoints,
             }
         }
+        Wire::RecordDamage(c) => Command::RecordDamage {
+            epoch,
+            job: job_from(&c.job)?,
+            damaged: c.damaged.into_iter().map(CheckpointId).collect(),
+            restorable: c.restorable.into_iter().map(CheckpointId).collect(),
+            objects: c.objects,
+            obstacles: c.obstacles,
+        },
+        Wire::AcceptRestore(c) => Command::AcceptRestore {
+            job: job_from(&c.job)?,
+            checkpoint: c.checkpoint.map(CheckpointId),
+        },
         Wire::CheckpointDamaged(c) => Command::CheckpointDamaged {
             epoch,
             job: job_from(&c.job)?,

@@ -3,8 +3,8 @@
 use super::response::{response_from, response_to};
 use super::{CodecError, Result, status_from, status_to, unknown, wide, wide_bytes};
 use crate::state::{
-    Attempt, Checkpoint, CheckpointOutcome, CheckpointStats, Cluster, Failure, Job, LeaderClaim, OutOfMemory,
-    Session, SlotAssignment, Worker,
+    Attempt, Checkpoint, CheckpointOutcome, CheckpointStats, Cluster, Damage, Failure, Job, LeaderClaim,
+    OutOfMemory, Session, Sharing, SlotAssignment, Worker,
 };
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_proto::command as pb;
@@ -83,6 +83,11 @@ pub(super) fn checkpoint_to(checkpoint: &Checkpoint) -> pb::Checkpoint {
         is_final: checkpoint.is_final,
         retired: checkpoint.retired,
         damaged: checkpoint.damaged,
+        sharing: checkpoint.sharing.map(|sharing| pb::Sharing {
+            oldest_writer: sharing.oldest_writer.0,
+            added_bytes: sharing.added_bytes,
+            rewrite_before: sharing.rewrite_before.0,
+        }),
     }
 }
 
@@ -108,7 +113,34 @@ pub(super) fn checkpoint_from(wire: pb::Checkpoint) -> Result<Checkpoint> {
         is_final: wire.is_final,
         retired: wire.retired,
         damaged: wire.damaged,
+        sharing: wire.sharing.map(|sharing| Sharing {
+            oldest_writer: CheckpointId(sharing.oldest_writer),
+            added_bytes: sharing.added_bytes,
+            rewrite_before: CheckpointId(sharing.rewrite_before),
+        }),
     })
+}
+
+fn damage_to(damage: &Damage) -> pb::Damage {
+    pb::Damage {
+        since_ms: damage.since_ms,
+        newest: damage.newest.0,
+        checkpoints: damage.checkpoints.iter().map(|id| id.0).collect(),
+        objects: damage.objects.clone(),
+        obstacles: damage.obstacles.clone(),
+        is_accepted: damage.is_accepted,
+    }
+}
+
+fn damage_from(wire: pb::Damage) -> Damage {
+    Damage {
+        since_ms: wire.since_ms,
+        newest: CheckpointId(wire.newest),
+        checkpoints: wire.checkpoints.into_iter().map(CheckpointId).collect(),
+        objects: wire.objects,
+        obstacles: wire.obstacles,
+        is_accepted: wire.is_accepted,
+    }
 }
 
 pub(super) fn cluster_to(cluster: &Cluster) -> pb::ClusterRecord {
@@ -236,6 +268,8 @@ pub(super) fn job_to(job: &Job) -> pb::Job {
         }),
         worker_deaths_ms: job.worker_deaths_ms.iter().copied().collect(),
         full_worker_deaths: job.full_worker_deaths,
+        damage: job.damage.as_ref().map(damage_to),
+        output_kept_through: job.output_kept_through.0,
         exceptions: job.exceptions.iter().map(failure_to).collect(),
         next_checkpoint: job.next_checkpoint.0,
         checkpoints: job.checkpoints.values().map(checkpoint_to).collect(),
@@ -275,6 +309,8 @@ pub(super) fn job_from(wire: pb::Job) -> Result<Job> {
         }),
         worker_deaths_ms: wire.worker_deaths_ms.into(),
         full_worker_deaths: wire.full_worker_deaths,
+        damage: wire.damage.map(damage_from),
+        output_kept_through: CheckpointId(wire.output_kept_through),
         exceptions: wire.exceptions.into_iter().map(failure_from).collect(),
         next_checkpoint: CheckpointId(wire.next_checkpoint),
         checkpoints,

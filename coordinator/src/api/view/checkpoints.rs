@@ -3,6 +3,7 @@
 //! All of it comes from the log, so it survives every change of the leader; only the checkpoint in flight is live.
 
 use super::{Scene, precise};
+use crate::leader::independent::independent;
 use crate::live::PendingCheckpoint;
 use holdfast_common::config::{ConfigValue, OptionInfo, options};
 use holdfast_machine::state::{Checkpoint, CheckpointOutcome, Job};
@@ -87,6 +88,9 @@ pub struct Latest {
     pub failed: Option<CheckpointInfo>,
     /// From which the current attempt was restored.
     pub restored: Option<Restored>,
+    /// The retained one that shares no object with the newest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub independent: Option<CheckpointInfo>,
 }
 
 /// The restored checkpoint.
@@ -190,6 +194,7 @@ pub fn checkpoints(scene: Scene<'_>, job: &Job) -> Checkpoints {
             savepoint: None,
             failed: newest("FAILED"),
             restored: restored(job),
+            independent: independent(job).map(|record| of_record(job, record)),
         },
         history,
     }
@@ -217,7 +222,10 @@ impl Checkpoints {
 
 /// The newest completed one, when failures have pushed it out of the history.
 fn newest_in_catalogue(job: &Job) -> Option<CheckpointInfo> {
-    let record = job.checkpoints.values().next_back()?;
+    Some(of_record(job, job.checkpoints.values().next_back()?))
+}
+
+fn of_record(job: &Job, record: &Checkpoint) -> CheckpointInfo {
     let outcome = CheckpointOutcome {
         id: record.id,
         triggered_ms: record.triggered_ms,
@@ -225,7 +233,7 @@ fn newest_in_catalogue(job: &Job) -> Option<CheckpointInfo> {
         state_bytes: record.state_bytes,
         failure: None,
     };
-    Some(info(job, &outcome))
+    info(job, &outcome)
 }
 
 fn restored(job: &Job) -> Option<Restored> {

@@ -84,6 +84,7 @@ pub(crate) fn checkpoint() -> Checkpoint {
         is_final: false,
         retired: false,
         damaged: false,
+        sharing: None,
     }
 }
 
@@ -128,6 +129,8 @@ fn job() -> Job {
         out_of_memory: None,
         worker_deaths_ms: Default::default(),
         full_worker_deaths: 0,
+        damage: None,
+        output_kept_through: CheckpointId(0),
         exceptions: VecDeque::from([Failure {
             at_ms: 9_500,
             attempt_number: 1,
@@ -256,6 +259,8 @@ pub(crate) fn running() -> (State, LiveView) {
                 tasks: [task(0, 0), task(0, 1), task(1, 0), task(1, 1)].into(),
                 pending: None,
                 standbys: Vec::new(),
+                missing_object: None,
+                is_sweep_due: false,
             },
         )]),
     };

@@ -1,5 +1,6 @@
 //! `/v1/jobs…`: lists, details, configuration and exceptions of jobs.
 
+use super::damage::{DamageInfo, damage};
 use super::memory::{self, Warning};
 use super::notes::{self, NoteInfo};
 use super::plan::Plan;
@@ -136,6 +137,9 @@ pub struct JobDetails {
     /// One for each slot, if the job asks for standbys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub standbys: Vec<Standby>,
+    /// The damaged checkpoints with which it waits, if it does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<DamageInfo>,
     /// The tables that hold its event time back.
     #[serde(default)]
     pub event_time_stalls: Vec<EventTimeStall>,
@@ -268,6 +272,7 @@ pub fn details(scene: Scene<'_>, job: &Job, graph: Option<&JobGraph>) -> JobDeta
         standstill: standstill(scene, job),
         warnings: memory::of_job(scene, job),
         standbys: standbys(scene, job),
+        damage: damage(job),
         event_time_stalls: graph.map(|g| stalls::stalls(scene, job, g)).unwrap_or_default(),
         vertices,
         plan,

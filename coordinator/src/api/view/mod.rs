@@ -5,6 +5,7 @@
 
 pub mod checkpoints;
 pub mod cluster;
+pub mod damage;
 pub mod jobs;
 pub mod memory;
 pub mod notes;

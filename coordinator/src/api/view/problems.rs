@@ -13,6 +13,8 @@ use serde::Serialize;
 const FAILED_MS: u64 = 15 * 60_000;
 /// Entries by which a coordinator that answers may be behind.
 const BEHIND_ENTRIES: u64 = 10_000;
+/// Damaged objects that a problem names.
+const OBJECTS_SHOWN: usize = 3;
 /// A worker reports several times a second.
 const WORKER_SILENT_MS: u64 = 1000;
 
@@ -108,14 +110,17 @@ pub fn of_event_time(scene: Scene<'_>, job: &Job, graph: &JobGraph) -> Vec<Probl
     stalls(scene, job, graph).into_iter().map(problem).collect()
 }
 
-/// A task has lately found an object of its checkpoints missing or damaged.
+/// A task or the leader has lately found an object of its checkpoints missing or damaged.
 fn damaged_object(scene: Scene<'_>, job: &Job) -> Option<Problem> {
-    let tasks = scene.live.jobs.get(&job.id)?.tasks.values();
-    let repaired = tasks
+    let live = scene.live.jobs.get(&job.id)?;
+    let repaired = live
+        .tasks
+        .values()
         .filter_map(|task| task.report.repaired.as_ref())
+        .chain(&live.missing_object)
         .max_by_key(|repaired| repaired.at_ms)?;
     let what = format!(
-        "job '{}' has written state again from memory: {}",
+        "job '{}' replaces damaged checkpoints from its live state: {}",
         job.name, repaired.error
     );
     let advice = "newer checkpoints are whole, older ones may not be; find out what deletes or changes objects in snapshot storage";
@@ -184,6 +189,10 @@ fn of_coordinators(cluster: &ClusterInfo, consensus: &Consensus) -> Vec<Problem>
 
 fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<Problem> {
     let name = &job.name;
+    if let Some(damage) = super::damage::damage(job) {
+        let what = format!("job '{name}' {}", damage.summary(OBJECTS_SHOWN));
+        return Some(error("checkpoints-damaged", what, damage.advice));
+    }
     if let Some(standstill) = super::standstill::standstill(scene, job) {
         let what = format!(
             "job '{name}' stands still {}: {}",

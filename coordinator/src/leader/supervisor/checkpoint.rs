@@ -2,8 +2,10 @@
 
 use super::trouble::FailureNote;
 use super::{Ctx, Purpose, Supervisor};
+use crate::leader::independent;
 use crate::leader::input::{Effect, Level};
 use crate::leader::tracker::{Decided, InFlight, Phase as CheckpointPhase, Step};
+use holdfast_common::features::DAMAGE_RECOVERY;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::{CHECKPOINT_ID_BLOCK, COMMITTABLES_JOB_BYTES_MAX};
 use holdfast_common::{CheckpointId, Incarnation, VertexId, keygroup, keys, layout};
@@ -86,6 +88,7 @@ impl Supervisor {
                     checkpoint: checkpoint.0,
                     r#final: is_final,
                     hold_sources: self.tracker.in_flight().is_some_and(|c| c.holds_sources),
+                    ..self.exclusions(ctx, job)
                 });
                 ctx.broadcast(job, &body);
             }
@@ -213,6 +216,11 @@ impl Supervisor {
             .is_some_and(|(id, sinks)| *id == c.id && !sinks.is_empty());
         let has_offsets = self.plans.shape().is_some_and(|shape| shape.commits_offsets);
         let needs_commit = has_output || (c.is_final && has_offsets);
+        let sharing = (ctx.state.feature_level >= DAMAGE_RECOVERY).then(|| {
+            let vertices = self.plans.shape().into_iter().flat_map(|shape| &shape.vertices);
+            let parts: Vec<SubtaskPart> = vertices.flat_map(|vertex| parts_of(c, vertex.id)).collect();
+            independent::sharing(job, c.id, &parts, ctx.now.wall_ms)
+        });
         let checkpoint = Checkpoint {
             id: c.id,
             attempt: c.attempt,
@@ -226,6 +234,7 @@ impl Supervisor {
             is_final: c.is_final,
             retired: false,
             damaged: false,
+            sharing,
         };
         let (id, attempt) = (c.id, c.attempt);
         if inject::bug(bugs::COMMIT_BEFORE_ENTRY) {
@@ -300,6 +309,7 @@ impl Supervisor {
                 checkpoint: c.id.0,
                 r#final: c.is_final,
                 hold_sources: c.holds_sources,
+                ..self.exclusions(ctx, job)
             });
             ctx.send(worker, body);
         }

@@ -38,6 +38,11 @@ impl Cleanup {
         self.sweep_wanted = true;
     }
 
+    /// Whether a sweep is asked for or under way, so that objects of aborted checkpoints may still be there.
+    pub(super) fn is_sweep_due(&self) -> bool {
+        self.sweep_wanted || self.sweeping.is_some()
+    }
+
     fn is_idle(&self) -> bool {
         !self.proposing && !self.collecting
     }
@@ -82,7 +87,14 @@ impl Supervisor {
         if !self.cleanup.is_idle() || ctx.now.mono_ms < self.cleanup.retry_at_ms {
             return;
         }
-        let retire = to_retire(job, self.settings.retention);
+        if job.damage.is_some() {
+            // The collector would not keep what only the damaged checkpoints name, and those may become restorable again.
+            return;
+        }
+        let mut retire = to_retire(job, self.settings.retention);
+        if retire.is_empty() && matches!(self.phase, Phase::Running(_)) {
+            retire = self.audits.to_retire(job);
+        }
         if !retire.is_empty() {
             self.cleanup.proposing = true;
             let command = Command::RetireCheckpoints {

@@ -82,6 +82,10 @@ impl Supervisor {
     /// What has to be committed now, if anything.
     fn commit_wanted(&self, job: &Job) -> Option<Want> {
         let attempt = job.attempt.as_ref().filter(|_| !self.commits.given_up)?;
+        if job.damage.is_some() {
+            // Sinks would retract output that no attempt may ever replay.
+            return None;
+        }
         let newest = job.latest_restorable();
         let uncommitted = newest.filter(|c| !c.committed).map(|c| Want {
             checkpoint: Some(c.id),
@@ -197,6 +201,7 @@ impl Supervisor {
             slice: part.slice,
             slices: part.slices,
             last_checkpoint: last_checkpoint(job, task),
+            output_kept_through: job.output_kept_through.0,
         })
     }
 
@@ -320,9 +325,7 @@ impl Supervisor {
             self.fail(FailureNote {
                 task: String::new(),
                 worker: String::new(),
-                message: format!(
-                    "checkpoint {checkpoint} is damaged, the one before it is restored: {reason}"
-                ),
+                message: format!("checkpoint {checkpoint} is damaged: {reason}"),
                 immediate: true,
                 ..FailureNote::default()
             });

@@ -5,11 +5,13 @@
 //!
 //! `phase/` has what holds in one phase only. The files beside it have what outlasts phases, each with its data.
 
+mod audit;
 mod checkpoint;
 mod cleanup;
 mod commits;
 mod context;
 mod copies;
+mod damage;
 mod events;
 mod leftovers;
 mod memory;
@@ -24,10 +26,12 @@ mod view;
 
 use super::input::{Effect, Now};
 use super::tracker::Tracker;
+use audit::Audits;
 use cleanup::Cleanup;
 use commits::Commits;
 pub use context::{Ctx, Purpose, Tickets};
 use copies::Copies;
+use damage::Searches;
 use holdfast_common::{Incarnation, JobId};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Attempt, Checkpoint, Job, JobStatus, SlotAssignment};
@@ -60,6 +64,8 @@ pub struct Supervisor {
     leftovers: Leftovers,
     cleanup: Cleanup,
     copies: Copies,
+    audits: Audits,
+    searches: Searches,
     /// How often workers could not build their share of an attempt since one ran.
     unfit: BTreeMap<Incarnation, u32>,
     /// How often in a row workers have stopped the job for lack of memory.
@@ -84,6 +90,8 @@ impl Supervisor {
             leftovers: Leftovers::default(),
             cleanup: Cleanup::default(),
             copies: Copies::default(),
+            audits: Audits::new(now.mono_ms),
+            searches: Searches::default(),
             unfit: BTreeMap::new(),
             memory_stops: 0,
             settings,
@@ -104,6 +112,7 @@ impl Supervisor {
         self.drive_commit(ctx, job);
         self.drive_cleanup(ctx, job);
         self.drive_copies(ctx, job);
+        self.drive_audit(ctx, job);
         if self.pending || ctx.now.mono_ms < self.backoff_until_ms || self.record_damage(ctx, job) {
             return;
         }
@@ -147,6 +156,8 @@ impl Supervisor {
             self.commits.next_deadline(),
             self.leftovers.next_deadline(),
             self.cleanup.next_deadline(),
+            self.audit_deadline(),
+            self.search_deadline(job),
             self.phase_deadline(job, now),
         ];
         deadlines.into_iter().flatten().min()

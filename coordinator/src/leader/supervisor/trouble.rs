@@ -122,7 +122,7 @@ impl Supervisor {
         ctx.note(
             Level::Error,
             job.id,
-            format!("checkpoint {checkpoint} cannot be restored and is passed over: {reason}"),
+            format!("checkpoint {checkpoint} cannot be restored: {reason}"),
         );
         let command = Command::CheckpointDamaged {
             epoch: ctx.epoch,

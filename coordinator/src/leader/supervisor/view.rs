@@ -51,6 +51,8 @@ impl Supervisor {
             tasks,
             pending,
             standbys: self.live_standbys(registry, job),
+            missing_object: self.audits.last_fault.clone(),
+            is_sweep_due: self.cleanup.is_sweep_due(),
         })
     }
 }

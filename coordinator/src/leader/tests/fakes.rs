@@ -154,6 +154,10 @@ pub struct FixedPlan;
 
 #[async_trait]
 impl Shapes for FixedPlan {
+    async fn obstacles(&self, _: &Job, _: holdfast_dataflow::replay::Rewind) -> Vec<String> {
+        Vec::new()
+    }
+
     async fn shape(&self, job: &Job) -> Result<Shape, String> {
         Ok(Shape {
             commits_offsets: false,

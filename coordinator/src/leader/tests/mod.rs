@@ -2,6 +2,7 @@
 //! workers that attach over gRPC.
 #![allow(clippy::unwrap_used)]
 
+mod damage;
 mod failures;
 pub(crate) mod fakes;
 mod memory;

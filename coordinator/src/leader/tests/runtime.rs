@@ -311,6 +311,9 @@ async fn a_damaged_checkpoint_falls_back_and_storage_may_fail() {
     let victim = &job.attempt.unwrap().assignment[0].resource_id;
     let i: usize = victim[1..].parse().unwrap();
     workers[i - 1].kill();
+    // The leader reads a checkpoint before the job goes back to it.
+    cluster.until("the damage is found", |j| j.damage.is_some()).await;
+    cluster.store.down.store(false, Ordering::SeqCst);
     let job = cluster
         .until("it runs again", |j| {
             j.attempts == 3 && j.status == JobStatus::Running
@@ -318,7 +321,6 @@ async fn a_damaged_checkpoint_falls_back_and_storage_may_fail() {
         .await;
     assert_eq!(job.attempt.unwrap().restored.map(|c| c.0), Some(second));
     assert!(job.exceptions.iter().any(|e| e.message.contains("passed over")));
-    cluster.store.down.store(false, Ordering::SeqCst);
     let done = job.checkpoint_stats.completed;
     cluster
         .until("they resume", |j| j.checkpoint_stats.completed > done)

@@ -9,6 +9,8 @@ use crate::leader::input::{
     CollectWork, CommitPart, Effect, FromWorker, Hello, Input, Now, ReadFailure, Report, SessionId, TaskAck,
     TaskKey,
 };
+use crate::leader::inspect::{Audit, Finding, Inspected, Inspection};
+use crate::leader::inventory::ObjectFault;
 use crate::leader::shape::{Planned, Shape, VertexShape};
 use holdfast_common::{
     AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId, VertexId,
@@ -79,6 +81,10 @@ pub struct World {
     pub sweeps: Vec<(u64, CheckpointId)>,
     pub manifests: BTreeMap<String, Manifest>,
     pub damaged: BTreeSet<String>,
+    /// Why the job cannot go back past a damaged checkpoint.
+    pub obstacles: Vec<String>,
+    /// The missing objects that each trigger has named.
+    pub excluded: Vec<Vec<String>>,
     pub ends: bool,
     pub shape: Shape,
     /// What the leader's version makes of the script, if not that.
@@ -144,6 +150,8 @@ impl World {
             sweeps: Vec::new(),
             manifests: BTreeMap::new(),
             damaged: BTreeSet::new(),
+            obstacles: Vec::new(),
+            excluded: Vec::new(),
             ends: false,
             shape,
             planned: None,
@@ -523,6 +531,10 @@ impl World {
                     });
                 }
                 Effect::Collect { job, work } => self.collect(job, &work),
+                Effect::Inspect { job, inspection } => {
+                    let result = Box::new(self.inspect(*inspection));
+                    self.inputs.push_back(Input::Inspected { job, result });
+                }
                 Effect::Note { message, .. } => self.notes.push(format!("{} {message}", self.now_ms)),
             }
         }
@@ -552,6 +564,48 @@ impl World {
             Err("no route to storage".to_owned())
         };
         self.storage_says(Input::Collected { job, result });
+    }
+
+    fn inspect(&self, inspection: Inspection) -> Inspected {
+        let faults = |path: &String| -> Vec<ObjectFault> {
+            let missing = self.damaged.get(path).cloned().into_iter();
+            missing
+                .map(|path| ObjectFault {
+                    path,
+                    corruption: None,
+                })
+                .collect()
+        };
+        let search = match inspection {
+            Inspection::Search(search) => search,
+            Inspection::Audit(checkpoints) => {
+                return Inspected::Audit(Ok(Audit {
+                    faults: checkpoints
+                        .iter()
+                        .map(|c| (c.id, faults(&c.manifest_path)))
+                        .collect(),
+                    ..Audit::default()
+                }));
+            }
+        };
+        let mut finding = Finding {
+            newest: search.newest,
+            ..Finding::default()
+        };
+        for checkpoint in search.checkpoints.iter().rev() {
+            if self.damaged.contains(&checkpoint.manifest_path) {
+                finding
+                    .faults
+                    .insert(checkpoint.id, faults(&checkpoint.manifest_path));
+            } else if !search.distrusted.contains(&checkpoint.id) {
+                finding.restorable = Some(checkpoint.id);
+                break;
+            }
+        }
+        if finding.restorable != Some(search.newest) {
+            finding.obstacles.clone_from(&self.obstacles);
+        }
+        Inspected::Search(Ok(finding))
     }
 
     fn sweep(&mut self, work: &CollectWork) {
@@ -746,6 +800,7 @@ impl World {
                     return;
                 }
                 a.seen = m.checkpoint;
+                self.excluded.push(m.missing_objects.clone());
                 a.held = a.held.or(m.hold_sources.then_some(m.checkpoint));
                 let said: Vec<FromWorker> = a
                     .tasks

@@ -55,6 +55,11 @@ impl ReplicatedLog for Absent {
 
 #[async_trait]
 impl Shapes for Absent {
+    /// Its sources are generators, and its sinks retract files.
+    async fn obstacles(&self, _: &Job, _: holdfast_dataflow::replay::Rewind) -> Vec<String> {
+        Vec::new()
+    }
+
     async fn shape(&self, _: &Job) -> Result<Shape, String> {
         Err("the simulator plans itself".to_owned())
     }

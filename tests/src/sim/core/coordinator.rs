@@ -480,5 +480,6 @@ fn input_kind(input: &Input) -> u64 {
         Input::Applied => 9,
         Input::Tick => 10,
         Input::Listens { .. } => 11,
+        Input::Inspected { .. } => 60,
     }
 }

@@ -12,6 +12,7 @@ use holdfast_proto::control::{
     Ack, Commit, CommitDone, CommitFailed, Declined, Deploy, Restore, TaskState, TaskStatus,
 };
 use holdfast_proto::snapshot::{self, KeyedObject, Manifest, ObjectRef, SinkCommittables};
+pub(super) use holdfast_storage::checksum;
 use holdfast_storage::{StorageError, manifest_decode};
 use holdfast_worker::operators::Operator;
 use holdfast_worker::snapshots::reuse::{Reusable, digest};
@@ -19,11 +20,6 @@ use std::collections::BTreeMap;
 
 /// The sink's uid in manifests.
 const UID: &str = "sink-operator";
-
-/// A checksum for simulated objects.
-pub(super) fn checksum(bytes: &[u8]) -> u32 {
-    (xxhash_rust::xxh3::xxh3_64(bytes) >> 32) as u32
-}
 
 /// The task that has keyed objects.
 const KEYED_TASK: TaskKey = (SOURCE, 0);

@@ -98,6 +98,18 @@ impl World {
                     c.damaged = true;
                 }
             }
+            Command::RecordDamage {
+                job,
+                damaged,
+                restorable,
+                ..
+            } if !refused => {
+                let record = self.checks.jobs.entry(*job).or_default();
+                for (id, c) in &mut record.completed {
+                    let id = CheckpointId(*id);
+                    c.damaged = (c.damaged || damaged.contains(&id)) && !restorable.contains(&id);
+                }
+            }
             Command::EndJob {
                 job,
                 status: JobStatus::Failed,

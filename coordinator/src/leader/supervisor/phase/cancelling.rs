@@ -1,7 +1,6 @@
 //! Cancelling: tasks are stopped, what the log calls complete is committed, and what is unfinished goes.
 //!
-//! A cancel just after the newest checkpoint was found damaged removes that checkpoint's output, although nobody replays its
-//! rows.
+//! A job with damaged checkpoints keeps all its output if it is cancelled before an attempt has gone back.
 
 use super::Phase;
 use crate::leader::input::Level;
@@ -59,6 +58,9 @@ impl Supervisor {
         };
         if !self.is_stopped(ctx) {
             return;
+        }
+        if job.damage.is_some() {
+            return self.propose_end(ctx, JobStatus::Canceled);
         }
         self.drive_commit(ctx, job);
         let newest = job.latest_restorable();

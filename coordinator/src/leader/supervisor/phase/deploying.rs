@@ -162,7 +162,7 @@ impl Supervisor {
             worker: name_in(job, worker),
             message: match restored.filter(|_| damaged) {
                 Some(checkpoint) => {
-                    format!("checkpoint {checkpoint} is damaged, the one before it is restored: {reason}")
+                    format!("checkpoint {checkpoint} is damaged: {reason}")
                 }
                 None => format!("deployment failed: {reason}"),
             },

@@ -42,6 +42,14 @@ impl Supervisor {
         let Some(attempt) = job.attempt.as_ref() else {
             return;
         };
+        if let Some(damage) = &job.damage {
+            // An earlier leader has recorded the damage, and not the failure that follows from it.
+            self.fail(FailureNote {
+                message: format!("checkpoint {} is damaged", damage.newest),
+                immediate: true,
+                ..FailureNote::default()
+            });
+        }
         let healthy = self.check_workers(ctx, attempt) && self.check_tasks(ctx, attempt);
         if !healthy || self.trouble.failure.is_some() {
             self.record_trouble(ctx, job);

@@ -12,7 +12,7 @@ use crate::leader::supervisor::{Ctx, Purpose, RETRY_MS, Supervisor, leaving_slot
 use holdfast_common::AttemptId;
 use holdfast_common::memory::format_bytes;
 use holdfast_machine::command::{Command, Response};
-use holdfast_machine::state::{Job, SlotAssignment};
+use holdfast_machine::state::{Damage, Job, SlotAssignment};
 
 /// How long a job that has run may lack a worker before jobs that never ran get what is left. Workers come back.
 const SLOTS_OWED_MS: u64 = 60_000;
@@ -87,6 +87,7 @@ impl Supervisor {
             || self.always_fails(job)
             || job.out_of_memory.is_some()
             || waiting.isolated_since_ms.is_some()
+            || job.damage.as_ref().is_some_and(Damage::is_waiting)
             || waiting.shortage.as_ref().is_some_and(|short| short.is_long);
         if job.attempt.is_none() || cannot_run {
             0
@@ -119,6 +120,9 @@ impl Supervisor {
     }
 
     pub(super) fn drive_waiting(&mut self, ctx: &mut Ctx<'_>, job: &Job) {
+        if !self.drive_damage(ctx, job) {
+            return;
+        }
         let Phase::Waiting(waiting) = &mut self.phase else {
             return;
         };
@@ -243,6 +247,7 @@ impl Supervisor {
             ),
         );
         self.commits.forget();
+        self.searches.forget();
         self.plans.running = None;
         self.trouble.failure = None;
         self.tracker.restart(ctx.now.mono_ms);

@@ -1,0 +1,111 @@
+//! `checkpoints fsck` and `checkpoints restore`.
+
+use super::jobs::resolve;
+use super::{print, print_json};
+use crate::args::{JobArgs, Output, Target};
+use crate::client::{Call, Client, Safety, encode, target};
+use crate::exit::{Exit, Failure};
+use crate::output::{Table, bytes, colours, count};
+use holdfast_coordinator::api::view::damage::{FsckKind, FsckObject, FsckPage};
+use holdfast_coordinator::api::view::jobs::JobIds;
+use hyper::Method;
+use serde_json::json;
+
+/// `checkpoints fsck`.
+pub(super) async fn fsck(id: Option<&str>, args: &Target) -> Result<Exit, Failure> {
+    let client = target::connect(args)?;
+    let (jobs, mut found): (Vec<String>, FsckPage) = match id {
+        Some(id) => (vec![resolve(&client, id).await?], FsckPage::default()),
+        None => {
+            let all: JobIds = client.read(&Call::get("/v1/jobs")).await?;
+            let forgotten = client.read(&Call::get("/v1/checkpoints/fsck").slow()).await?;
+            (all.jobs.into_iter().map(|job| job.id).collect(), forgotten)
+        }
+    };
+    for job in &jobs {
+        check_job(&client, job, &mut found).await?;
+    }
+    found.objects.sort();
+    let of_kind = |kind: FsckKind| found.objects.iter().filter(|object| object.kind == kind).count();
+    let [missing, corrupt, orphaned] =
+        [FsckKind::Missing, FsckKind::Corrupt, FsckKind::Orphaned].map(of_kind);
+    match args.output {
+        Output::Json => print_json(&json!({
+            "jobs": jobs.len(),
+            "checked_objects": found.checked_objects,
+            "checked_bytes": found.checked_bytes,
+            "missing": missing,
+            "corrupt": corrupt,
+            "orphaned": orphaned,
+            "objects": found.objects,
+        }))?,
+        Output::Table => print(&format!(
+            "{}checked {} objects ({}) of {} job{}: {missing} missing, {corrupt} corrupt, {orphaned} orphaned\n",
+            table(&found.objects),
+            count(found.checked_objects),
+            bytes(found.checked_bytes),
+            jobs.len(),
+            if jobs.len() == 1 { "" } else { "s" },
+        )),
+    }
+    Ok(match (missing + corrupt, orphaned) {
+        (0, 0) => Exit::Ok,
+        (0, _) => Exit::Orphans,
+        _ => Exit::Damaged,
+    })
+}
+
+async fn check_job(client: &Client, job: &str, found: &mut FsckPage) -> Result<(), Failure> {
+    let mut query = String::new();
+    loop {
+        let call = Call::get(format!("/v1/jobs/{job}/checkpoints/fsck{query}")).slow();
+        let page: FsckPage = client.read(&call).await?;
+        found.checked_objects += page.checked_objects;
+        found.checked_bytes += page.checked_bytes;
+        found.objects.extend(page.objects);
+        match page.next {
+            Some(path) => query = format!("?after={}", encode(&path)),
+            None => return Ok(()),
+        }
+    }
+}
+
+fn table(objects: &[FsckObject]) -> String {
+    if objects.is_empty() {
+        return String::new();
+    }
+    let mut table = Table::new(&["PROBLEM", "OBJECT", "CHECKPOINTS", "NOTE"]);
+    for object in objects {
+        let kind = match object.kind {
+            FsckKind::Missing => "missing",
+            FsckKind::Corrupt => "corrupt",
+            FsckKind::Orphaned => "orphaned",
+        };
+        let checkpoints = match object.checkpoints.as_slice() {
+            [] => "-".to_owned(),
+            [only] => only.to_string(),
+            [first, .., last] => format!("{first} to {last}"),
+        };
+        table.row([
+            kind.to_owned(),
+            object.path.clone(),
+            checkpoints,
+            object.reason.clone().unwrap_or_default(),
+        ]);
+    }
+    table.render(colours()) + "\n"
+}
+
+/// `checkpoints restore`.
+pub(super) async fn restore(args: &JobArgs, from: &str) -> Result<Exit, Failure> {
+    let client = target::connect(&args.target)?;
+    let id = resolve(&client, &args.id).await?;
+    let path = format!("/v1/jobs/{id}/checkpoints/restore?from={}", encode(from));
+    client.call(&Call::new(Method::POST, path, Safety::Once)).await?;
+    match args.target.output {
+        Output::Json => print_json(&json!({ "jobid": id, "from": from }))?,
+        Output::Table if from == "nothing" => print(&format!("job {id} starts from nothing\n")),
+        Output::Table => print(&format!("job {id} goes back to checkpoint {from}\n")),
+    }
+    Ok(Exit::Ok)
+}

@@ -1,0 +1,150 @@
+//! A job whose newest checkpoint is damaged ([`Damage`]): what the leader finds, what a user accepts, and the attempt that goes
+//! back. Sinks retract output after that attempt's entry, so from then on the damaged checkpoints never return.
+
+use crate::apply::{Outcome, bounded};
+use crate::command::{Command, Rejection, Response};
+use crate::jobs::{find_live, push_exception};
+use crate::state::{Damage, Failure, Job, State};
+use holdfast_common::CheckpointId;
+use holdfast_common::clock::UnixMillis;
+use std::collections::BTreeSet;
+
+/// Lines of each list of a [`Damage`], and their bytes. `holdfast checkpoints fsck` lists all objects.
+const LINES_MAX: usize = 32;
+const LINE_BYTES_MAX: usize = 1024;
+
+pub(crate) fn dispatch(state: &mut State, command: &Command) -> Outcome {
+    let now_ms = state.now_ms;
+    match command {
+        Command::RecordDamage {
+            job,
+            damaged,
+            restorable,
+            objects,
+            obstacles,
+            ..
+        } => {
+            let job = find_live(state, *job)?;
+            let Some(damage) = job.damage.as_mut().filter(|damage| !damage.is_accepted) else {
+                return Err(does_not_wait(job));
+            };
+            damage.objects = Damage::lines(objects.iter().cloned());
+            damage.obstacles = Damage::lines(obstacles.iter().cloned());
+            mark(job, damaged, restorable, now_ms);
+            Ok(Response::Done)
+        }
+        Command::AcceptRestore { job, checkpoint } => accept(find_live(state, *job)?, *checkpoint),
+        other => unreachable!("not a command of this module: {other:?}"),
+    }
+}
+
+impl Damage {
+    /// What the log keeps of one of its lists.
+    #[must_use]
+    pub fn lines(lines: impl Iterator<Item = String>) -> Vec<String> {
+        let first = lines.take(LINES_MAX);
+        first.map(|line| bounded(&line, LINE_BYTES_MAX)).collect()
+    }
+}
+
+fn does_not_wait(job: &Job) -> Rejection {
+    Rejection::Conflict(format!("job {} does not wait with damaged checkpoints", job.id))
+}
+
+fn report(job: &mut Job, message: String, now_ms: UnixMillis) {
+    let failure = Failure {
+        at_ms: now_ms,
+        attempt_number: job.attempts,
+        task: String::new(),
+        worker: String::new(),
+        message,
+    };
+    push_exception(job, failure);
+}
+
+/// A checkpoint is about to be marked as damaged.
+pub(crate) fn begin(job: &mut Job, id: CheckpointId, reason: &str, now_ms: UnixMillis) {
+    if job.status.is_terminal() || job.latest_restorable().is_none_or(|newest| newest.id != id) {
+        return;
+    }
+    let damage = job.damage.get_or_insert_with(|| Damage {
+        since_ms: now_ms,
+        newest: id,
+        checkpoints: BTreeSet::new(),
+        objects: vec![bounded(reason, LINE_BYTES_MAX)],
+        obstacles: Vec::new(),
+        is_accepted: false,
+    });
+    damage.checkpoints.insert(id);
+    damage.is_accepted = false;
+}
+
+fn mark(job: &mut Job, damaged: &[CheckpointId], restorable: &[CheckpointId], now_ms: UnixMillis) {
+    let Some(damage) = &mut job.damage else {
+        return;
+    };
+    for checkpoint in job.checkpoints.values_mut().filter(|c| !c.retired) {
+        if !checkpoint.damaged && damaged.contains(&checkpoint.id) {
+            checkpoint.damaged = true;
+            damage.checkpoints.insert(checkpoint.id);
+        } else if restorable.contains(&checkpoint.id) && damage.checkpoints.remove(&checkpoint.id) {
+            checkpoint.damaged = false;
+        }
+    }
+    let newest = damage.newest;
+    if !damage.checkpoints.contains(&newest) {
+        job.damage = None;
+        let message = format!("the objects of checkpoint {newest} are back; the job goes on from it");
+        report(job, message, now_ms);
+    }
+}
+
+fn accept(job: &mut Job, checkpoint: Option<CheckpointId>) -> Outcome {
+    let restorable = job.latest_restorable().map(|c| c.id);
+    let Some(damage) = job.damage.as_mut().filter(|damage| !damage.obstacles.is_empty()) else {
+        return Err(does_not_wait(job));
+    };
+    if let Some(id) = checkpoint.filter(|_| checkpoint != restorable) {
+        let choice = restorable.map_or_else(String::new, |id| format!("checkpoint {id} or from "));
+        return Err(Rejection::Conflict(format!(
+            "job {} cannot be restored from checkpoint {id}; it can go on from {choice}nothing",
+            job.id
+        )));
+    }
+    damage.is_accepted = true;
+    job.output_kept_through = job.output_kept_through.max(damage.newest);
+    if checkpoint.is_none() {
+        let whole = job.checkpoints.values_mut().filter(|c| !c.damaged);
+        whole.for_each(|c| c.retired = true);
+    }
+    Ok(Response::Done)
+}
+
+/// An attempt is about to start from the newest restorable checkpoint.
+pub(crate) fn go_back(job: &mut Job, now_ms: UnixMillis) -> Result<(), Rejection> {
+    if job.damage.as_ref().is_some_and(Damage::is_waiting) {
+        let text = format!("job {} waits with damaged checkpoints", job.id);
+        return Err(Rejection::Conflict(text));
+    }
+    let Some(damage) = job.damage.take() else {
+        return Ok(());
+    };
+    let from = match job.latest_restorable() {
+        Some(checkpoint) => {
+            let seconds = now_ms.saturating_sub(checkpoint.triggered_ms) / 1000;
+            format!(
+                "goes back to checkpoint {}, which is {seconds} s old",
+                checkpoint.id
+            )
+        }
+        None => "starts from nothing".to_owned(),
+    };
+    let how = match damage.is_accepted {
+        true => format!("a user has accepted that {}", damage.obstacles.join("; ")),
+        false => "its sinks retract the later output, and its sources read that input again".to_owned(),
+    };
+    let newest = damage.newest;
+    let message = format!("damaged checkpoint {newest} is passed over, and the job {from}: {how}");
+    report(job, bounded(&message, 4 * LINE_BYTES_MAX), now_ms);
+    Ok(())
+}

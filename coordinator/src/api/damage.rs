@@ -1,0 +1,230 @@
+//! `fsck` of a job's checkpoints, and the choice to go back past damaged ones.
+//!
+//! Jobs run on during a check. It compares storage with the catalogue as it was before, and reports only what the catalogue
+//! afterwards still contradicts.
+
+use super::handlers::find_job;
+use super::view::damage::{FsckKind, FsckObject, FsckPage};
+use super::{Api, ApiError, Moment};
+use crate::leader::cleaner::stored;
+use crate::leader::input::{EVERYTHING, StoredCheckpoint};
+use crate::leader::inventory::{self, Inventory, ObjectFault, READS_AT_ONCE};
+use crate::leader::io::ManifestCache;
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use holdfast_common::limits::LATE_SWEEP_AFTER;
+use holdfast_common::{CheckpointId, ClusterId, JobId, layout};
+use holdfast_machine::command::Command;
+use holdfast_machine::state::{Checkpoint, Job, JobStatus};
+use holdfast_proto::snapshot::ObjectRef;
+use holdfast_storage::StorageError;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// An answer reads objects for this long, and names where the next one goes on.
+const PAGE_TIME: Duration = Duration::from_secs(3);
+
+#[derive(Deserialize)]
+pub(super) struct FsckQuery {
+    after: Option<String>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct RestoreQuery {
+    from: Option<String>,
+}
+
+impl From<StorageError> for ApiError {
+    fn from(error: StorageError) -> Self {
+        Self::new(
+            StatusCode::BAD_GATEWAY,
+            format!("snapshot storage cannot be checked: {error}"),
+        )
+    }
+}
+
+fn cluster_of(moment: &Moment) -> Result<ClusterId, ApiError> {
+    let cluster = moment.state.cluster.as_ref().map(|cluster| cluster.id);
+    cluster.ok_or_else(|| ApiError::unavailable("the leader has not taken up its work yet"))
+}
+
+/// Whether a checkpoint may still be restored, now or once its objects are back.
+fn is_needed(job: &Job, checkpoint: &Checkpoint) -> bool {
+    let may_return = job
+        .damage
+        .as_ref()
+        .is_some_and(|damage| damage.checkpoints.contains(&checkpoint.id));
+    !checkpoint.retired && (!checkpoint.damaged || may_return)
+}
+
+/// Whether the leader is yet to delete what aborted checkpoints have left.
+fn is_sweep_due(moment: &Moment, job: &Job) -> bool {
+    if let Some(ended_ms) = job.ended_ms {
+        let age = Duration::from_millis(moment.now_ms.saturating_sub(ended_ms));
+        return age < 2 * LATE_SWEEP_AFTER;
+    }
+    job.status != JobStatus::Running || moment.live.jobs.get(&job.id).is_none_or(|live| live.is_sweep_due)
+}
+
+/// `GET /v1/jobs/:id/checkpoints/fsck[?after=PATH]`. The first answer also has the manifests' faults and the orphans.
+pub(super) async fn fsck(
+    State(api): State<Arc<Api>>,
+    Path(id): Path<String>,
+    Query(query): Query<FsckQuery>,
+) -> Result<Json<FsckPage>, ApiError> {
+    let (before, store) = (api.moment(), api.deps.snapshots.as_ref());
+    let job = find_job(&before, &id)?;
+    let checkpoints: Vec<StoredCheckpoint> = job.checkpoints.values().map(stored).collect();
+    let inventory = Inventory::read(store, &ManifestCache::default(), job.id, &checkpoints).await?;
+    let mut page = FsckPage::default();
+    let mut faults: Vec<(ObjectFault, Vec<CheckpointId>)> = Vec::new();
+    let mut orphans = Vec::new();
+    if query.after.is_none() {
+        orphans = find_orphans(&api, &before, job, &inventory, &checkpoints).await?;
+        for (id, manifest) in &inventory.manifests {
+            faults.extend(manifest.as_ref().err().map(|fault| (fault.clone(), vec![*id])));
+        }
+    }
+
+    let named = inventory.named();
+    let is_wanted = |path: &str, ids: &[CheckpointId]| {
+        let mut records = ids.iter().filter_map(|id| job.checkpoints.get(id));
+        Some(path) > query.after.as_deref() && records.any(|c| is_needed(job, c))
+    };
+    let wanted = named.iter().filter(|(path, (_, ids))| is_wanted(path, ids));
+    let wanted: Vec<ObjectRef> = wanted.map(|(_, (object, _))| ObjectRef::clone(object)).collect();
+    let until = Instant::now() + PAGE_TIME;
+    for objects in wanted.chunks(READS_AT_ONCE) {
+        for fault in inventory::verify(store, objects.to_vec()).await? {
+            let ids = named.get(fault.path.as_str()).map(|(_, ids)| ids.clone());
+            faults.push((fault, ids.unwrap_or_default()));
+        }
+        page.checked_objects += objects.len() as u64;
+        page.checked_bytes += objects.iter().map(|object| object.size).sum::<u64>();
+        if Instant::now() >= until && page.checked_objects < wanted.len() as u64 {
+            page.next = objects.last().map(|object| object.path.clone());
+            break;
+        }
+    }
+
+    // Another leader may have retired and collected checkpoints meanwhile.
+    api.deps.handle.read_index().await?;
+    let after = api.moment();
+    let job = find_job(&after, &id)?;
+    page.objects.extend(
+        faults
+            .into_iter()
+            .filter_map(|(fault, ids)| reported(job, fault, &ids)),
+    );
+    page.objects
+        .extend(orphans.into_iter().map(|path| orphaned(job.id.to_string(), path)));
+    Ok(Json(page))
+}
+
+/// `None` if none of the checkpoints that name the object is needed any more.
+fn reported(job: &Job, fault: ObjectFault, named_by: &[CheckpointId]) -> Option<FsckObject> {
+    let records = named_by.iter().filter_map(|id| job.checkpoints.get(id));
+    let checkpoints: Vec<u64> = records.filter(|c| is_needed(job, c)).map(|c| c.id.0).collect();
+    (!checkpoints.is_empty()).then(|| FsckObject {
+        kind: if fault.corruption.is_some() {
+            FsckKind::Corrupt
+        } else {
+            FsckKind::Missing
+        },
+        jid: job.id.to_string(),
+        path: fault.path,
+        checkpoints,
+        reason: fault.corruption,
+    })
+}
+
+fn orphaned(jid: String, path: String) -> FsckObject {
+    FsckObject {
+        kind: FsckKind::Orphaned,
+        jid,
+        path,
+        checkpoints: Vec::new(),
+        reason: None,
+    }
+}
+
+/// A checkpoint after the newest complete one names only objects of its own and of that one, so none of them is taken for an
+/// orphan.
+async fn find_orphans(
+    api: &Api,
+    before: &Moment,
+    job: &Job,
+    inventory: &Inventory,
+    checkpoints: &[StoredCheckpoint],
+) -> Result<Vec<String>, ApiError> {
+    let (store, cluster) = (api.deps.snapshots.as_ref(), cluster_of(before)?);
+    let undecided = match job.status.is_terminal() {
+        true => EVERYTHING,
+        false => CheckpointId(job.checkpoint_stats.newest_completed.0 + 1),
+    };
+    let listed = inventory::list(store, cluster, job.id).await?;
+    let mut orphans = inventory.unreferenced((cluster, job.id), checkpoints, &listed, undecided);
+    if orphans.is_empty() {
+        return Ok(orphans);
+    }
+    if is_sweep_due(before, job) || is_sweep_due(&api.moment(), job) {
+        orphans.retain(|path| layout::parse_checkpoint_path(cluster, job.id, path).is_none());
+    }
+    // A sweep may have come and gone during the first listing.
+    let listed = inventory::list(store, cluster, job.id).await?;
+    orphans.retain(|path| listed.contains(path));
+    Ok(orphans)
+}
+
+/// `GET /v1/checkpoints/fsck`: the objects of jobs that the cluster does not know any more.
+pub(super) async fn fsck_forgotten(State(api): State<Arc<Api>>) -> Result<Json<FsckPage>, ApiError> {
+    let before = api.moment();
+    let prefix = layout::jobs_prefix(cluster_of(&before)?);
+    let listed = api.deps.snapshots.list(&prefix).await?;
+    api.deps.handle.read_index().await?;
+    let after = api.moment();
+    let jobs = before.state.jobs.keys().chain(after.state.jobs.keys());
+    let known: BTreeSet<String> = jobs.map(JobId::to_string).collect();
+    let forgotten = listed.into_iter().filter_map(|path| {
+        let jid = path.strip_prefix(&prefix)?.split('/').nth(1)?.to_owned();
+        (!known.contains(&jid)).then(|| orphaned(jid, path))
+    });
+    Ok(Json(FsckPage {
+        objects: forgotten.collect(),
+        ..FsckPage::default()
+    }))
+}
+
+/// `POST /v1/jobs/:id/checkpoints/restore?from=CHECKPOINT|nothing`.
+pub(super) async fn restore(
+    State(api): State<Arc<Api>>,
+    Path(id): Path<String>,
+    Query(query): Query<RestoreQuery>,
+) -> Result<(StatusCode, Json<Value>), ApiError> {
+    let checkpoint = match query.from.as_deref().unwrap_or_default() {
+        "nothing" => None,
+        number => Some(CheckpointId(number.parse().map_err(|_| {
+            ApiError::bad_request(format!(
+                "invalid value '{number}' of 'from'; expected a checkpoint's number or 'nothing'"
+            ))
+        })?)),
+    };
+    let moment = api.moment();
+    let job = find_job(&moment, &id)?;
+    // Below feature level 3 no job has damage, and older coordinators could not read the entry.
+    if job.damage.is_none() {
+        let text = format!("job {} does not wait with damaged checkpoints", job.id);
+        return Err(ApiError::new(StatusCode::CONFLICT, text));
+    }
+    api.propose(Command::AcceptRestore {
+        job: job.id,
+        checkpoint,
+    })
+    .await?;
+    Ok((StatusCode::ACCEPTED, Json(json!({}))))
+}

@@ -1,0 +1,220 @@
+//! The leader's two looks at a job's checkpoints: the *audit* of a running job, which costs one listing, and the *search* for a
+//! checkpoint to restore after damage, which reads what it needs.
+
+use super::input::StoredCheckpoint;
+use super::inventory::{Inventory, ObjectFault, list, verify};
+use super::io::{Io, ManifestCache};
+use super::ports::Snapshots;
+use holdfast_common::{CheckpointId, JobId, layout};
+use holdfast_dataflow::connector::{Replay, SplitState};
+use holdfast_dataflow::replay::Rewind;
+use holdfast_machine::state::Job;
+use holdfast_proto::snapshot::{Manifest, ObjectRef, SubtaskState};
+use holdfast_storage::{StorageError, check_body};
+use prost::Message;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Going back by up to this long repeats no more than a restart with a common checkpoint interval does.
+const SHORT_REWIND_MS: u64 = 60_000;
+
+/// What the leader wants to know.
+#[derive(Debug, Clone)]
+pub enum Inspection {
+    /// Whether these retained checkpoints, oldest first, have all their objects.
+    Audit(Vec<StoredCheckpoint>),
+    /// Which checkpoint a job with damage can restore.
+    Search(Search),
+}
+
+/// See [`Inspection::Search`].
+#[derive(Debug, Clone)]
+pub struct Search {
+    /// The job.
+    pub job: Arc<Job>,
+    /// The checkpoint that it would restore without the damage.
+    pub newest: CheckpointId,
+    /// Those that come into question, oldest first.
+    pub checkpoints: Vec<StoredCheckpoint>,
+    /// Of these, the ones that are not chosen even if they look whole.
+    pub distrusted: BTreeSet<CheckpointId>,
+    /// What the search before has found: its faults are looked at first, and its choice is not read again.
+    pub before: Option<Finding>,
+}
+
+/// The answer to an [`Inspection`].
+#[derive(Debug, Clone)]
+pub enum Inspected {
+    /// To an audit.
+    Audit(Result<Audit, String>),
+    /// To a search.
+    Search(Result<Finding, String>),
+}
+
+/// What an audit has found.
+#[derive(Debug, Clone, Default)]
+pub struct Audit {
+    /// For each checkpoint, its missing objects.
+    pub faults: BTreeMap<CheckpointId, Vec<ObjectFault>>,
+    /// The newest checkpoint names keyed objects, which later ones may share.
+    pub has_keyed_objects: bool,
+    /// Storage has objects that a sweep would delete.
+    pub has_orphans: bool,
+}
+
+/// What a search has found.
+#[derive(Debug, Clone, Default)]
+pub struct Finding {
+    /// As in the search.
+    pub newest: CheckpointId,
+    /// The checkpoints after `restorable` that have faults, with some or all of them.
+    pub faults: BTreeMap<CheckpointId, Vec<ObjectFault>>,
+    /// The newest checkpoint that can be restored.
+    pub restorable: Option<CheckpointId>,
+    /// Why the result would not be exact after going back to that one, or to nothing.
+    pub obstacles: Vec<String>,
+}
+
+/// Carries an inspection out.
+pub async fn inspect(io: &Io, job: JobId, inspection: Inspection) -> Inspected {
+    let text = |error: StorageError| error.to_string();
+    match inspection {
+        Inspection::Audit(checkpoints) => Inspected::Audit(audit(io, job, &checkpoints).await.map_err(text)),
+        Inspection::Search(wanted) => Inspected::Search(search(io, &wanted).await.map_err(text)),
+    }
+}
+
+async fn audit(io: &Io, job: JobId, checkpoints: &[StoredCheckpoint]) -> Result<Audit, StorageError> {
+    let store = io.snapshots.as_ref();
+    let listed = list(store, io.cluster, job).await?;
+    let mut inventory = Inventory::read(store, &io.manifests, job, checkpoints).await?;
+    let missing = inventory.missing(store, &listed).await?;
+    // The cache outlives a manifest that is deleted.
+    let unlisted = checkpoints.iter().filter(|c| !listed.contains(&c.manifest_path));
+    let unlisted: Vec<StoredCheckpoint> = unlisted.cloned().collect();
+    let stored = Inventory::read(store, &ManifestCache::default(), job, &unlisted).await?;
+    inventory.manifests.extend(stored.manifests);
+
+    let newest = checkpoints.last().map(|c| c.id).unwrap_or_default();
+    let unreferenced = inventory.unreferenced((io.cluster, job), checkpoints, &listed, newest);
+    let is_swept = |path: &String| {
+        let owner = layout::parse_checkpoint_path(io.cluster, job, path);
+        owner.is_some_and(|owner| checkpoints.iter().all(|c| (c.id, c.attempt) != owner))
+    };
+    let faults = checkpoints
+        .iter()
+        .map(|c| (c.id, inventory.faults_of(c.id, &missing)));
+    let has_keyed_objects = inventory
+        .objects(newest)
+        .any(|object| layout::is_keyed(&object.path));
+    Ok(Audit {
+        faults: faults.collect(),
+        has_keyed_objects,
+        has_orphans: unreferenced.iter().any(is_swept),
+    })
+}
+
+async fn search(io: &Io, search: &Search) -> Result<Finding, StorageError> {
+    let (store, job) = (io.snapshots.as_ref(), search.job.id);
+    let listed = list(store, io.cluster, job).await?;
+    let inventory = Inventory::read(store, &ManifestCache::default(), job, &search.checkpoints).await?;
+    let mut faults = inventory.missing(store, &listed).await?;
+    let before = search.before.clone().unwrap_or_default();
+    let corrupt = before
+        .faults
+        .values()
+        .flatten()
+        .filter(|fault| fault.corruption.is_some());
+    let mut read: BTreeSet<String> = corrupt.map(|fault| fault.path.clone()).collect();
+    let suspects = inventory.named().into_values().map(|(object, _)| object);
+    let suspects: Vec<ObjectRef> = suspects
+        .filter(|object| read.contains(&object.path))
+        .cloned()
+        .collect();
+    faults.extend(verify(store, suspects).await?);
+
+    let mut finding = Finding {
+        newest: search.newest,
+        ..Finding::default()
+    };
+    for id in search.checkpoints.iter().rev().map(|c| c.id) {
+        if before.restorable != Some(id) && inventory.faults_of(id, &faults).is_empty() {
+            let unread = inventory
+                .objects(id)
+                .filter(|object| read.insert(object.path.clone()));
+            let unread: Vec<ObjectRef> = unread.cloned().collect();
+            faults.extend(verify(store, unread).await?);
+        }
+        let own = inventory.faults_of(id, &faults);
+        if !own.is_empty() {
+            finding.faults.insert(id, own);
+        } else if !search.distrusted.contains(&id) {
+            finding.restorable = Some(id);
+            break;
+        }
+    }
+    if finding.restorable != Some(search.newest) {
+        finding.obstacles = obstacles(io, search, &inventory, finding.restorable).await?;
+    }
+    Ok(finding)
+}
+
+async fn obstacles(
+    io: &Io,
+    search: &Search,
+    inventory: &Inventory,
+    restorable: Option<CheckpointId>,
+) -> Result<Vec<String>, StorageError> {
+    let job = &search.job;
+    let triggered_ms = |id: CheckpointId| job.checkpoints.get(&id).map(|c| c.triggered_ms);
+    let span = restorable.and_then(triggered_ms).zip(triggered_ms(search.newest));
+    let mut rewind = Rewind {
+        is_short: span.is_some_and(|(from_ms, to_ms)| to_ms.saturating_sub(from_ms) <= SHORT_REWIND_MS),
+        ..Rewind::default()
+    };
+    let manifest_of = |id: CheckpointId| inventory.manifests.get(&id)?.as_ref().ok().cloned();
+    for uid in io.planner.source_uids(job).await {
+        let store = io.snapshots.as_ref();
+        let replay = Replay {
+            from: splits(store, restorable.and_then(manifest_of), &uid).await?,
+            to: splits(store, manifest_of(search.newest), &uid).await?,
+        };
+        if replay.from.is_some() == restorable.is_some() {
+            rewind.sources.insert(uid, replay);
+        }
+    }
+    Ok(io.planner.obstacles(job, rewind).await)
+}
+
+/// The splits of all subtasks of a source; `None` if some cannot be read.
+async fn splits(
+    store: &dyn Snapshots,
+    manifest: Option<Arc<Manifest>>,
+    uid: &str,
+) -> Result<Option<Vec<SplitState>>, StorageError> {
+    let vertices = manifest.as_ref().map_or(&[][..], |manifest| &manifest.vertices);
+    let Some(vertex) = vertices
+        .iter()
+        .find(|vertex| vertex.operator_uids.iter().any(|known| known == uid))
+    else {
+        return Ok(None);
+    };
+    let mut splits = Vec::new();
+    for part in &vertex.parts {
+        let object = part.part.clone().unwrap_or_default();
+        let body = match store.get(&object.path).await {
+            Err(StorageError::NotFound(_)) => return Ok(None),
+            body => body?,
+        };
+        let (Ok(()), Ok(state)) = (check_body(&object, &body), SubtaskState::decode(body)) else {
+            return Ok(None);
+        };
+        let sources = state.operators.into_iter().filter(|operator| operator.uid == uid);
+        splits.extend(sources.flat_map(|source| source.splits).map(|split| SplitState {
+            split_id: split.split_id,
+            position: split.position.to_vec(),
+            finished: split.finished,
+        }));
+    }
+    Ok(Some(splits))
+}

@@ -1,0 +1,169 @@
+//! A subtask with one table, and what the table must hold.
+
+use holdfast_common::CheckpointId;
+use holdfast_common::config::Configuration;
+use holdfast_common::features::FEATURE_LEVEL;
+use holdfast_proto::snapshot::{ObjectRef, SubtaskState};
+use holdfast_storage::SnapshotStore;
+use holdfast_worker::engine::{CapturedOperator, CapturedState, Tally};
+use holdfast_worker::keys::canonical::KeyBatch;
+use holdfast_worker::snapshots::read::StoredObjects;
+use holdfast_worker::snapshots::write::SnapshotWriter;
+use holdfast_worker::state::bytes::{Reader, Writer};
+use holdfast_worker::state::runs::{Loading, ObjectReader, RangeRequest};
+use holdfast_worker::state::table::{Stored, Table};
+use holdfast_worker::state::{Home, Restored, StateError, StoredTable};
+use prost::Message;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::runtime::Runtime;
+
+/// With their values a megabyte, so that runs are an eighth of the state.
+pub const KEYS: u32 = 2_000;
+const VALUE_BYTES: usize = 500;
+const GROUPS: u32 = 64;
+
+/// A byte, repeated.
+#[derive(Debug, Clone, Default)]
+struct Value(Vec<u8>);
+
+impl Stored for Value {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.0.len()
+    }
+
+    fn encode(&self, out: &mut Writer) {
+        out.bytes(&self.0);
+    }
+
+    fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+        Ok(Self(from.bytes()?.to_vec()))
+    }
+}
+
+/// By key, the byte of its value.
+pub type Model = Vec<u8>;
+
+pub struct Subtask {
+    table: Table<Value>,
+    home: Home,
+    pub writer: SnapshotWriter,
+    pub model: Model,
+}
+
+fn settings() -> Configuration {
+    Configuration::from_pairs([("execution.checkpointing.data-inline-threshold", "0")]).unwrap()
+}
+
+impl Subtask {
+    pub fn empty() -> Self {
+        let home = Home {
+            retained: Some(Arc::default()),
+            ..Home::of(&settings(), GROUPS).unwrap()
+        };
+        Self {
+            table: Table::new("values", &home, None).unwrap(),
+            home,
+            writer: SnapshotWriter::new(&settings(), FEATURE_LEVEL).unwrap(),
+            model: vec![0; KEYS as usize],
+        }
+    }
+
+    /// Checks the keys' values, and gives them the next byte if they `change`.
+    pub fn visit(&mut self, keys: impl Iterator<Item = u32> + Clone, change: bool) {
+        let mut batch = KeyBatch::default();
+        keys.clone().for_each(|key| batch.push(&key.to_le_bytes()));
+        for (key, slot) in keys.zip(self.table.load(&batch).unwrap()) {
+            let byte = &mut self.model[key as usize];
+            assert_eq!(self.table.get(slot).0.last().unwrap_or(&0), byte, "key {key}");
+            if change {
+                *byte = byte.wrapping_add(1);
+                *self.table.get_mut(slot) = Value(vec![*byte; VALUE_BYTES]);
+            }
+        }
+        self.table.settle().unwrap();
+        self.table.tidy().unwrap();
+    }
+
+    pub fn capture(&mut self, checkpoint: CheckpointId) -> CapturedState {
+        self.home.checkpoints.on_capture(checkpoint);
+        let operator = CapturedOperator {
+            uid: "values".to_owned(),
+            keyed: Some(self.table.capture().unwrap()),
+            operator: Vec::new(),
+            splits: Vec::new(),
+        };
+        CapturedState {
+            operators: vec![operator],
+            watermark_ms: None,
+            ended: false,
+            tally: Tally::default(),
+        }
+    }
+
+    pub fn notify(&self, checkpoint: CheckpointId, is_complete: bool) {
+        if is_complete {
+            self.writer.settled(checkpoint);
+            self.home.checkpoints.on_complete(checkpoint);
+        } else {
+            self.home.checkpoints.on_abort(checkpoint);
+        }
+    }
+
+    /// The next attempt, on the same worker. An [empty](Self::empty) subtask stands for another worker.
+    pub fn restore(
+        &mut self,
+        (runtime, store): (&Runtime, &SnapshotStore),
+        checkpoint: CheckpointId,
+        part: &ObjectRef,
+    ) {
+        let _entered = runtime.enter();
+        let mut state = SubtaskState::decode(runtime.block_on(store.get(part)).unwrap()).unwrap();
+        let operator = state.operators.remove(0);
+        self.home.checkpoints = Arc::default();
+        self.table = Table::new("values", &self.home, None).unwrap();
+        self.writer = SnapshotWriter::new(&settings(), FEATURE_LEVEL).unwrap();
+        let stored = StoredTable {
+            runs: operator.objects,
+            tables: operator.table.into_iter().collect(),
+            reader: Arc::new(Stepwise(StoredObjects::new(store.clone()))),
+        };
+        let restored = Restored {
+            checkpoint,
+            stored: Some(stored),
+            check_cancelled: &|| Ok(()),
+            keyed: &mut std::iter::empty(),
+            groups: 0..GROUPS,
+            watermark_ms: 0,
+            reached: BTreeMap::new(),
+        };
+        self.table.restore(restored).unwrap();
+    }
+
+    /// Loads so many key groups, if it is loading.
+    pub fn load(&mut self, groups: u32) {
+        (0..groups).for_each(|_| self.table.tidy().unwrap());
+    }
+}
+
+/// Loads without a thread, so that the seed decides everything.
+#[derive(Debug)]
+struct Stepwise(StoredObjects);
+
+impl ObjectReader for Stepwise {
+    fn read_ranges(&self, requests: &[RangeRequest<'_>]) -> Result<Vec<Vec<bytes::Bytes>>, StateError> {
+        self.0.read_ranges(requests)
+    }
+
+    fn damaged(&self, object: &ObjectRef, reason: &str) -> StateError {
+        self.0.damaged(object, reason)
+    }
+
+    fn loading(&self) -> Loading {
+        Loading::Stepwise
+    }
+}
