@@ -6,7 +6,6 @@
 use super::input::StoredCheckpoint;
 use super::io::{ManifestCache, read_manifest};
 use super::ports::Snapshots;
-use futures::{StreamExt, TryStreamExt};
 use holdfast_common::{CheckpointId, ClusterId, JobId, layout};
 use holdfast_proto::snapshot::{Manifest, ObjectRef};
 use holdfast_storage::StorageError;
@@ -75,9 +74,13 @@ pub async fn verify(
             .map(|error| ObjectFault::of(&object.path, error))
             .transpose()
     };
-    let reads = futures::stream::iter(objects).map(read).buffered(READS_AT_ONCE);
-    let faults: Vec<Option<ObjectFault>> = reads.try_collect().await?;
-    Ok(faults.into_iter().flatten().collect())
+    let mut faults = Vec::new();
+    // A buffered stream would wait for wakers, and the core simulator has none.
+    for some in objects.chunks(READS_AT_ONCE) {
+        let found = futures::future::try_join_all(some.iter().cloned().map(read).collect::<Vec<_>>()).await?;
+        faults.extend(found.into_iter().flatten());
+    }
+    Ok(faults)
 }
 
 /// The manifests of some checkpoints of one job.
