@@ -2,8 +2,8 @@
 
 use super::checkpoints::CheckpointCosts;
 use super::recovery::{Recoveries, Recovery};
+use ::tests::stats::Samples;
 use serde::Serialize;
-use tests::stats::Samples;
 
 /// What was measured of one binary at one size.
 #[derive(Debug, Clone, Serialize)]

@@ -1,12 +1,12 @@
 //! Counts the bytes that checkpoints write. The workers' own counts would include what RocksDB writes to their disks.
 
 use super::{Workload, proc_number};
+use ::tests::cluster::Cluster;
 use anyhow::Result;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
-use tests::cluster::Cluster;
 
 /// Between two listings. An object stays for three checkpoints at least.
 const LOOK: Duration = Duration::from_millis(250);

@@ -7,8 +7,8 @@
 
 use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, Lookup, LookupContext, Source, SourceContext, SourcePoll, SourceReader,
-    SplitState,
+    Changelog, ConnectorError, Lookup, LookupContext, Replay, Source, SourceContext, SourcePoll,
+    SourceReader, SplitState,
 };
 use holdfast_dataflow::rejection::Origins;
 use parking_lot::Mutex;
@@ -93,6 +93,10 @@ impl Source for HeldSource {
 
     fn commit_offsets(&self, splits: &[SplitState]) -> Result<(), ConnectorError> {
         self.source.commit_offsets(splits)
+    }
+
+    fn check_replay(&self, replay: &Replay) -> Result<(), ConnectorError> {
+        self.source.check_replay(replay)
     }
 
     fn has_lookup(&self) -> Result<bool, ConnectorError> {
