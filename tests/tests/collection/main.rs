@@ -1,7 +1,7 @@
 //! One job's checkpoints through the real tables, snapshot writer, catalogue and collector, with kills between them.
 //!
-//! `HOLDFAST_CHECKPOINTS=10000 cargo test --release -p tests --test collection` takes that many instead of a few hundred, and
-//! `HOLDFAST_SEED` chooses other kills.
+//! `HOLDFAST_TEST_CHECKPOINTS=10000 cargo test --release -p tests --test collection` takes that many instead of a few hundred, and
+//! `HOLDFAST_TEST_SEED` chooses other kills.
 #![allow(clippy::unwrap_used)]
 
 mod job;
@@ -15,9 +15,9 @@ fn variable(name: &str, default: u64) -> u64 {
 
 #[test]
 fn collection_leaves_no_orphans_and_removes_nothing_that_is_named() {
-    let mut job = SimulatedJob::new("kills", variable("HOLDFAST_SEED", 31));
+    let mut job = SimulatedJob::new("kills", variable("HOLDFAST_TEST_SEED", 31));
     let (mut kills, mut stored_max) = (0, 0.0_f64);
-    while job.completed() < variable("HOLDFAST_CHECKPOINTS", 300) {
+    while job.completed() < variable("HOLDFAST_TEST_CHECKPOINTS", 300) {
         let fate = job.random_fate();
         kills += u64::from(fate != Fate::Completes);
         job.change(&[0.01, 0.01]);

@@ -241,7 +241,10 @@ fn an_idle_job_with_a_long_interval_replaces_a_missing_object() {
         cluster.signal(&worker, nix::sys::signal::Signal::SIGTERM)?;
         cluster.wait_restarted(&worker)?;
         counting.wait_counts(|_| 1)?;
-        cluster.wait_running(&counting.job)?;
+        let log = worker.log.context("the worker has no log")?;
+        wait::until_true("the end of the lazy load", SOON, || {
+            Ok(std::fs::read_to_string(&log)?.contains("restored state is loaded"))
+        })?;
 
         let lost = counting.objects("keyed").pop().context("no keyed object")?;
         std::fs::remove_file(&lost)?;

@@ -360,6 +360,9 @@ impl Store {
         self.loader.take_if(|loader| loader.is_done());
         if self.is_loading() {
             steps::pass_often(points::STATE_LOAD_BETWEEN)?;
+        } else {
+            let (first_group, groups) = (self.first_group, self.layers.len());
+            tracing::info!(first_group, groups, "restored state is loaded");
         }
         self.added(index)
     }
