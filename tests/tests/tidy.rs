@@ -122,6 +122,7 @@ fn is_test_code(path: &str) -> bool {
         || path.starts_with("benches/")
         || path.starts_with("jepsen/")
         || path.contains("/tests/")
+        || path.contains("_tests/")
         || path.contains("/benches/")
         || path.contains("/crash_matrix/")
         || path.contains("/examples/")
@@ -390,10 +391,15 @@ fn the_harness_sees_what_users_see() {
     ];
     let mut findings = Vec::new();
     for (path, text) in sources() {
-        // Only the simulators and the test of advice link the product; the cluster harness goes by processes and REST.
-        let links_product = ["tests/src/sim/", "tests/tests/advice/"]
-            .iter()
-            .any(|folder| path.starts_with(folder));
+        // Only the simulators and the tests without processes link the product; the cluster harness goes by processes and REST.
+        let links_product = [
+            "tests/src/sim/",
+            "tests/tests/advice/",
+            "tests/tests/collection/",
+            "tests/tests/replay.rs",
+        ]
+        .iter()
+        .any(|folder| path.starts_with(folder));
         let ours = path.starts_with("tests/") && !links_product;
         if ours && path != "tests/src/bin/sim.rs" && path != "tests/tests/tidy.rs" {
             let named = insides.iter().filter(|inside| text.contains(**inside));

@@ -95,7 +95,8 @@ pub fn script(watched: &Path, is_flink: bool) -> String {
         "{}SET 'state.backend.type' = 'rocksdb'; \
          CREATE TABLE notes (bidder BIGINT, note STRING) WITH \
          ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv', 'source.monitor-interval' = '1 s'); \
-         CREATE TABLE results (bidder BIGINT, notes BIGINT, first_note STRING, last_note STRING) WITH ('connector' = 'blackhole'); \
+         CREATE TABLE results (bidder BIGINT, notes BIGINT, first_note STRING, last_note STRING) \
+         WITH ('connector' = 'blackhole'); \
          INSERT INTO results SELECT bidder, COUNT(*), MIN(note), MAX(note) FROM notes GROUP BY bidder",
         if is_flink { flink_settings } else { "" },
         watched.display()

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 /// It waits only while the pending rows take less memory than this.
 const PENDING_BYTES_MAX: usize = 32 << 20;
-/// A flush may take this many times its target if it merges one change in [`MERGED_ONE_IN`]: the longer it is, the more it merges.
+/// A flush may take this many times its target if it merges one change in [`MERGED_ONE_IN`]: a longer one merges more.
 const MERGING_STRETCH: u32 = 4;
 const MERGED_ONE_IN: u64 = 20;
 const ROW_REMEDY: &str = "correct or filter out the row in the query, or change the database's table";

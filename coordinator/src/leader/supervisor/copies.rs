@@ -152,7 +152,7 @@ impl Supervisor {
         self.copies.told.insert(worker, told);
     }
 
-    /// Whether a worker keeps its copies. One that neither runs nor follows the job keeps them while their checkpoint is retained.
+    /// Whether a worker keeps its copies. One that neither runs nor follows the job keeps those of retained checkpoints.
     #[must_use]
     pub fn needs_copies(&self, job: &Job, worker: Incarnation, local: &LocalState) -> bool {
         let is_decided = matches!(self.phase, Phase::Running(_)) && self.copies.chosen.is_some();
