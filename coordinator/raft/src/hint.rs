@@ -13,7 +13,7 @@ use openraft::raft::TransferLeaderRequest;
 use std::io::ErrorKind;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::Instant;
 
 /// Between two candidates: longer than a round of votes, or they would disturb each other.
@@ -60,7 +60,7 @@ pub(crate) async fn run(core: Weak<Core>) {
         };
         tokio::select! {
             changed = leadership.changed() => if changed.is_err() { return },
-            gone = wait_until_gone(&addr) => {
+            gone = wait_until_gone(|| dial(&addr)) => {
                 let Some(core) = core.upgrade() else { return };
                 if gone {
                     tracing::info!(leader, term, "the leader's process is gone");
@@ -85,10 +85,14 @@ pub(crate) async fn run(core: Weak<Core>) {
 ///
 /// A dying process's connections may end a moment before its port closes, and a connection made in between is reset at
 /// once. So one more connection that succeeds proves nothing; it is held like the first.
-async fn wait_until_gone(addr: &str) -> bool {
+async fn wait_until_gone<S, F>(mut dial: impl FnMut() -> F) -> bool
+where
+    S: AsyncRead + Unpin,
+    F: Future<Output = Result<S, ErrorKind>>,
+{
     let (mut connected, mut short) = (false, 0);
     while short < SHORT_LIVES {
-        match dial(addr).await {
+        match dial().await {
             Ok(mut connection) => {
                 connected = true;
                 let since = Instant::now();
@@ -101,6 +105,8 @@ async fn wait_until_gone(addr: &str) -> bool {
                 }
                 short = if life < LONG_LIFE { short + 1 } else { 0 };
             }
+            // The same, with a reset that arrives before the dial has returned.
+            Err(ErrorKind::ConnectionReset) if connected => short += 1,
             // Never connected: that is no evidence of a death.
             Err(kind) => return connected && kind == ErrorKind::ConnectionRefused,
         }
@@ -206,5 +212,26 @@ async fn campaign(core: &Arc<Core>, (dead, term): (u64, u64), since: Instant) {
             return;
         }
         tokio::time::sleep(RETRY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn is_gone_after(outcomes: &[Result<(), ErrorKind>]) -> bool {
+        let mut outcomes = outcomes.iter().copied();
+        wait_until_gone(|| {
+            let outcome = outcomes.next().unwrap_or(Err(ErrorKind::ConnectionRefused));
+            std::future::ready(outcome.map(|()| tokio::io::empty()))
+        })
+        .await
+    }
+
+    #[tokio::test]
+    async fn a_dial_that_a_dying_process_resets_does_not_hide_its_death() {
+        assert!(is_gone_after(&[Ok(()), Err(ErrorKind::ConnectionReset)]).await);
+        assert!(!is_gone_after(&[Ok(()), Err(ErrorKind::TimedOut)]).await);
+        assert!(!is_gone_after(&[Err(ErrorKind::ConnectionReset)]).await);
     }
 }
