@@ -467,7 +467,7 @@ pub enum FeaturesCommand {
 /// Of `config`.
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Print docs/configuration.md: every key with its type, default and meaning
+    /// Print docs/reference/configuration.md: every key with its type, default and meaning
     Docs,
     /// Check a configuration file and print what it, the environment and -D set, without defaults
     Check(ProcessArgs),

@@ -135,8 +135,8 @@ mod tests {
     #[test]
     fn the_reference_names_every_option() {
         let page = concat!(
-            include_str!("../../docs/connectors.md"),
-            include_str!("../../docs/formats.md")
+            include_str!("../../docs/reference/connectors/README.md"),
+            include_str!("../../docs/reference/formats/README.md")
         );
         let registry = registry();
         let columns = [("COLUMN", arrow::datatypes::DataType::Int64)];

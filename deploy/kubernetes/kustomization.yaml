@@ -1,4 +1,4 @@
-# Holdfast on Kubernetes; see docs/kubernetes.md. Everything that you set stands in this file.
+# Holdfast on Kubernetes; see docs/guides/kubernetes.md. Everything that you set stands in this file.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: holdfast

@@ -1,5 +1,5 @@
-//! Holdfast and Flink in turns on the same files: rows per CPU-second of aggregates and joins. docs/benchmarks.md has the
-//! method.
+//! Holdfast and Flink in turns on the same files: rows per CPU-second of aggregates and joins.
+//! docs/internals/benchmarks.md has the method.
 //!
 //! `cargo run --release -p benches --bin beside-flink -- [--only CASE,…] [--rounds N] [--alone] [--binary PATH]`
 

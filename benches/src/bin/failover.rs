@@ -1,7 +1,7 @@
 //! Failover of Holdfast, of Flink with ZooKeeper, and of etcd, side by side, and the page about it.
 //!
 //!     cargo run --release -p benches --bin failover -- [--runs N] [--only SYSTEM[/CASE],…] [--flink]
-//!     cargo run --release -p benches --bin failover -- --from docs/failover.json
+//!     cargo run --release -p benches --bin failover -- --from docs/data/failover.json
 //!
 //! Every case is kept in the results file when it is done; a second start goes on with those that are missing.
 
@@ -40,7 +40,7 @@ struct Args {
     #[arg(long, default_value = "target/peers/flink")]
     flink_work: PathBuf,
     /// Where results are kept: beside the page, so that a case can be measured again by itself.
-    #[arg(long, default_value = "docs/failover.json")]
+    #[arg(long, default_value = "docs/data/failover.json")]
     results: PathBuf,
     /// Measure again what the results have already.
     #[arg(long)]

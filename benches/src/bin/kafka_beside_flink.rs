@@ -1,5 +1,5 @@
 //! Holdfast and Flink in turns on one broker: rows per CPU-second from Kafka to Kafka, and the time from a record to its
-//! committed result. docs/benchmarks.md has the method.
+//! committed result. docs/internals/benchmarks.md has the method.
 //!
 //! `cargo run --release -p benches --bin kafka-beside-flink -- --broker HOST:PORT --kafka-libs DIR [--alone]`
 

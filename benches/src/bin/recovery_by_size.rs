@@ -1,5 +1,5 @@
 //! Recovery from a killed worker over the size of state, on Holdfast and on Flink in one run, and its section of
-//! docs/failover.md. `HOLDFAST_BIN` names another binary to measure.
+//! docs/internals/failover.md. `HOLDFAST_BIN` names another binary to measure.
 //!
 //! `cargo run --release -p benches --bin recovery-by-size -- [--sizes-mb 1,10] [--backends hashmap,rocksdb]`
 
@@ -43,7 +43,7 @@ struct Args {
 
 fn main() -> Result<()> {
     let args = Args::parse();
-    let path = args.docs.join("failover.json");
+    let path = args.docs.join("data/failover.json");
     let others = Results::read(&path)?.with_context(|| format!("there is no {}", path.display()))?;
     std::fs::create_dir_all(&args.work)?;
     let work = args.work.canonicalize()?;

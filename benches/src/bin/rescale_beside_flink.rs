@@ -34,7 +34,7 @@ struct Args {
     #[arg(long, default_value = "target/peers")]
     work: PathBuf,
     /// Where the results are stored as JSON, again after each size.
-    #[arg(long, default_value = "docs/large-state-rescale.json")]
+    #[arg(long, default_value = "docs/data/large-state-rescale.json")]
     results: PathBuf,
 }
 

@@ -1,5 +1,5 @@
 //! Holdfast and Flink on RocksDB with state of ten times their memory: rows per CPU-second with uniform and with skewed keys.
-//! docs/benchmarks.md has the method.
+//! docs/internals/benchmarks.md has the method.
 //!
 //! `cargo run --release -p benches --bin rocksdb-beside-flink -- --binary PATH [--state-mb N] [--alone]`
 

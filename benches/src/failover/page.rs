@@ -1,4 +1,4 @@
-//! docs/failover.md and its plots, from the results alone.
+//! docs/internals/failover.md and its plots, from the results alone.
 
 use super::by_size::{self, SizeResults};
 use super::svg::{self, Series};
@@ -40,7 +40,8 @@ fn title(system: &str) -> &str {
 /// # Errors
 /// If a file cannot be read or written.
 pub fn write(results: &Results, docs: &Path) -> Result<()> {
-    std::fs::create_dir_all(docs)?;
+    std::fs::create_dir_all(docs.join("data"))?;
+    std::fs::create_dir_all(docs.join("internals"))?;
     let by_size = read_json(&docs.join(by_size::RESULTS))?;
     for (name, content) in files(results, by_size.as_ref()) {
         let path = docs.join(name);
@@ -50,7 +51,7 @@ pub fn write(results: &Results, docs: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The page and its drawings: names and contents of the files of docs/.
+/// The page and its drawings: their paths below docs/, and their contents.
 #[must_use]
 pub fn files(results: &Results, by_size: Option<&SizeResults>) -> Vec<(String, String)> {
     let mut page = head(results);
@@ -93,15 +94,20 @@ pub fn files(results: &Results, by_size: Option<&SizeResults>) -> Vec<(String, S
             }
             let file = format!("failover-{case}-{measure}.svg");
             let plot = format!("{name}: share of failures within a time (ms)");
-            files.push((file.clone(), svg::distribution(&plot, &series, &[])));
-            format!("![{case}-{measure}]({file})")
+            files.push((format!("data/{file}"), svg::distribution(&plot, &series, &[])));
+            format!("![{case}-{measure}](../data/{file})")
         });
         if drawn.iter().any(|plot| !plot.is_empty()) {
             let _ = writeln!(page, "- `{case}`: {}", drawn.join(" "));
         }
     }
-    files.extend(by_size.map(|results| (by_size::page::PLOT.to_owned(), by_size::page::plot(results))));
-    files.insert(0, ("failover.md".to_owned(), page));
+    files.extend(by_size.map(|results| {
+        (
+            format!("data/{}", by_size::page::PLOT),
+            by_size::page::plot(results),
+        )
+    }));
+    files.insert(0, ("internals/failover.md".to_owned(), page));
     files
 }
 
@@ -118,7 +124,7 @@ fn head(results: &Results) -> String {
     let mut page = String::from(
         "# Failover\n\nWhat a failure costs clients and output. `holdfast drill CASE --runs N` repeats Holdfast's rows on your \
          machine.\n\n<!-- Generated from failover.json: `cargo run --release -p benches --bin failover -- --again \
-         --flink` measures (`--only SYSTEM/CASE` one case), `-- --from docs/failover.json` writes the page alone. -->\n\n",
+         --flink` measures (`--only SYSTEM/CASE` one case), `-- --from docs/data/failover.json` writes the page alone. -->\n\n",
     );
     let mut days: Vec<&str> = results.entries.iter().map(|e| e.measured.as_str()).collect();
     days.sort_unstable();
@@ -224,9 +230,9 @@ mod tests {
         assert_eq!(
             names,
             [
-                "failover.md",
-                "failover-leader-control.svg",
-                "failover-leader-output.svg"
+                "internals/failover.md",
+                "data/failover-leader-control.svg",
+                "data/failover-leader-output.svg"
             ]
         );
         let page = &files[0].1;
@@ -256,12 +262,12 @@ mod tests {
     fn the_page_in_docs_is_the_results() {
         let docs = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs");
         let read = |name: &str| std::fs::read_to_string(format!("{docs}/{name}")).unwrap();
-        let results: Results = serde_json::from_str(&read("failover.json")).unwrap();
+        let results: Results = serde_json::from_str(&read("data/failover.json")).unwrap();
         let by_size = read_json(&Path::new(docs).join(by_size::RESULTS)).unwrap();
         for (name, content) in files(&results, by_size.as_ref()) {
             assert!(
                 read(&name) == content,
-                "docs/{name} is out of date: run `cargo run --release -p benches --bin failover -- --from docs/failover.json`"
+                "docs/{name} is out of date: run `cargo run --release -p benches --bin failover -- --from docs/data/failover.json`"
             );
         }
     }

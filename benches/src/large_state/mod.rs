@@ -1,5 +1,5 @@
 //! A query with large state on three workers of one slot, two of which run it: what its checkpoints cost, and for how long
-//! its output is silent when a worker goes. docs/large-state.md has the method.
+//! its output is silent when a worker goes. docs/internals/large-state.md has the method.
 
 pub mod checkpoints;
 pub mod query;

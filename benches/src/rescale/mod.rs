@@ -1,5 +1,5 @@
 //! What a rescale, an update and a savepoint cost a job under load, at several sizes of its state. The job and the clusters are
-//! those of [`crate::failover::by_size`]. docs/large-state.md has the method.
+//! those of [`crate::failover::by_size`]. docs/internals/large-state.md has the method.
 
 pub mod savepoint;
 pub mod table;

@@ -1,4 +1,4 @@
-//! docs/configuration.md, written from the registry.
+//! docs/reference/configuration.md, written from the registry.
 
 use super::load::env_name;
 use super::{OptionInfo, Scope, options};
@@ -96,11 +96,11 @@ mod tests {
 
     #[test]
     fn the_committed_document_is_the_generated_one() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/configuration.md");
         let committed = std::fs::read_to_string(path).unwrap_or_default();
         assert!(
             committed == markdown(),
-            "docs/configuration.md is out of date: run `cargo run -- config docs > docs/configuration.md`"
+            "docs/reference/configuration.md is out of date: run `cargo run -- config docs > docs/reference/configuration.md`"
         );
     }
 }

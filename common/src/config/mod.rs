@@ -1,7 +1,7 @@
 //! Configuration: the registry of keys, typed values, and the merged settings of one process or one job.
 //!
 //! Keys are Flink's wherever Flink has one. [`options`] is the only place where a key, its type, its default and its
-//! meaning are written; docs/configuration.md is generated from it.
+//! meaning are written; docs/reference/configuration.md is generated from it.
 
 mod allowed;
 pub mod backends;

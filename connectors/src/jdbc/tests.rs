@@ -102,7 +102,7 @@ fn wrong_definitions_are_named() {
 
 #[test]
 fn the_manual_names_every_option() {
-    let page = include_str!("../../../docs/jdbc.md");
+    let page = include_str!("../../../docs/reference/connectors/jdbc.md");
     for key in table::KEYS.iter().filter(|key| !key.starts_with("lookup.")) {
         assert!(page.contains(&format!("`{key}`")), "the manual lacks {key}");
     }

@@ -187,7 +187,7 @@ fn logins_are_read_as_people_paste_them() {
 
 #[test]
 fn the_manual_names_every_option() {
-    let page = include_str!("../../../docs/kafka.md");
+    let page = include_str!("../../../docs/reference/connectors/kafka.md");
     for key in [table::KEYS, table::APPEND_KEYS, table::UPSERT_KEYS, client::KNOWN].concat() {
         assert!(page.contains(&format!("{key}`")), "the manual lacks {key}");
     }

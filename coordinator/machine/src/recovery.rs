@@ -1,4 +1,5 @@
-//! Disaster recovery: an empty cluster takes the place of one whose log is lost (docs/adr/0025). From feature level 3 on.
+//! Disaster recovery: an empty cluster takes the place of one whose log is lost (docs/internals/adr/0025).
+//! From feature level 3 on.
 //!
 //! A *job record* is a job as the log had it at one position, without secrets. The leader stores one whenever the job's
 //! [`RecordKey`] changes. Checkpoints need none: [`rebuild`] completes them again from their manifests.

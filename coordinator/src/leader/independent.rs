@@ -2,7 +2,7 @@
 //!
 //! Workers rewrite their oldest objects in turn, so every checkpoint becomes independent after a while. Some are retained
 //! until then as *candidates*. They overlap, so together they take little more than what was written since the independent
-//! one, and the more there are, the sooner that one is replaced. docs/adr/0020 has the reasons.
+//! one, and the more there are, the sooner that one is replaced. docs/internals/adr/0020 has the reasons.
 
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::{CheckpointId, layout};

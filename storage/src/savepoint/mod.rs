@@ -1,7 +1,7 @@
 //! Savepoints: a checkpoint's objects in one directory of their own, with `_metadata` as their manifest.
 //!
 //! Its paths are names in that directory, so it can be moved. It lists no committables. A retained checkpoint opens the same
-//! way. docs/savepoints.md has the format.
+//! way. docs/internals/savepoint-format.md has the format.
 
 mod copy;
 mod error;

@@ -1,6 +1,6 @@
 //! Keeps a worker below its memory limit. Operators account their state, and the guard compares the process's resident memory
 //! with the limit. Must not know tasks or threads: `engine/memory.rs` runs the guard and stops the attempts that it names.
-//! docs/adr/0018 has the reasons.
+//! docs/internals/adr/0018 has the reasons.
 
 mod account;
 mod guard;

@@ -1,4 +1,4 @@
-//! The table of edits in docs/updates.md, case by case.
+//! The table of edits in docs/reference/state-compatibility.md, case by case.
 
 use crate::{TABLES, feed, output, restart, started, summary, update};
 

@@ -11,8 +11,8 @@ use clusters::OneSlotWorkers;
 use input::Input;
 use serde::{Deserialize, Serialize};
 
-/// The results' file in docs/.
-pub const RESULTS: &str = "failover-by-size.json";
+/// The results' path below docs/.
+pub const RESULTS: &str = "data/failover-by-size.json";
 
 /// One run of all systems.
 #[derive(Debug, Clone, Serialize, Deserialize)]

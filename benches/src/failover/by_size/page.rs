@@ -1,4 +1,4 @@
-//! The section of docs/failover.md on recovery over the size of state, and its plot. Pure.
+//! The section of docs/internals/failover.md on recovery over the size of state, and its plot. Pure.
 
 use super::{Curve, Point, SizeResults};
 use crate::failover::page::time;
@@ -60,7 +60,7 @@ pub fn section(results: Option<&SizeResults>) -> String {
     let machine = &results.machine;
     let _ = write!(
         text,
-        "\n![Output silent after kill -9 of a worker, over the size of state]({PLOT})\n\nTimes are milliseconds: \
+        "\n![Output silent after kill -9 of a worker, over the size of state](../data/{PLOT})\n\nTimes are milliseconds: \
          median/longest. One run on {} processors ({}), one system at a time; {}.\n\n\
          | state | system | checkpoint, MB | failures | output silent | without a failure |\n|---|---|---|---|---|---|\n",
         machine.cpus, machine.model, results.measured

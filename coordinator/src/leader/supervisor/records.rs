@@ -1,4 +1,4 @@
-//! Keeps a job's record in snapshot storage up to date, for `holdfast recover` (docs/adr/0025).
+//! Keeps a job's record in snapshot storage up to date, for `holdfast recover` (docs/internals/adr/0025).
 //!
 //! Recovery takes the newest manifest of the recorded attempt. Four things therefore come after the record:
 //!

@@ -3,7 +3,7 @@
 //! After the same permanent error twice, the log says so ([`Job::standstill`]), and the job's attempts are *dry runs*: they
 //! restore the checkpoint and read on, write to no sink and take no checkpoint. A dry run that gets past the error ends the
 //! standstill. A sink's errors cannot be found that way, so from the second attempt on a sink holds a rejected row and
-//! retries it in place. docs/adr/0011 has the reasons.
+//! retries it in place. docs/internals/adr/0011 has the reasons.
 
 use super::trouble::FailureNote;
 use super::{Ctx, Supervisor, workers_of};

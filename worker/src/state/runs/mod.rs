@@ -2,7 +2,7 @@
 //!
 //! A *base* holds all of some key groups. A *delta* holds the keys that changed since the checkpoint before, with tombstones
 //! for deleted ones. A run's *generation* is the checkpoint whose state it shows. A key group's state is its newest base
-//! with the deltas of later generations. docs/adr/0016 has the reasons.
+//! with the deltas of later generations. docs/internals/adr/0016 has the reasons.
 //!
 //! | file | job |
 //! |---|---|

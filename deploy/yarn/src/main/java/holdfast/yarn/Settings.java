@@ -20,7 +20,7 @@ final class Settings {
     static final String PEERS = "high-availability.raft.peers";
     static final String DATA_DIR = "yarn.coordinator.data-dir";
 
-    /** The defaults of the binary's own keys, as `key=value`. A test compares them with docs/configuration.md. */
+    /** The defaults of the binary's own keys, as `key=value`. A test compares them with docs/reference/configuration.md. */
     static final String[] DEFAULTS = {
         "high-availability.type=standalone", "high-availability.cluster-id=holdfast", "jobmanager.rpc.port=6123",
         "rest.port=8081", "security.ssl.rest.enabled=false", "taskmanager.numberOfTaskSlots=1", "yarn.coordinators=3",

@@ -16,7 +16,7 @@ public class SettingsTest {
 
     @Test
     public void defaultsAreTheBinarys() throws IOException {
-        List<String> rows = Files.readAllLines(Paths.get("../../docs/configuration.md"));
+        List<String> rows = Files.readAllLines(Paths.get("../../docs/reference/configuration.md"));
         for (String pair : Settings.DEFAULTS) {
             String row = "\\| `" + pair.replace("=", "` \\| \\w+ \\| `") + "` .*";
             assertTrue(pair, rows.stream().anyMatch(line -> line.matches(row)));
