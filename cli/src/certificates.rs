@@ -67,7 +67,7 @@ pub fn write(dir: &Path, hosts: &[String], days: u32) -> Result<()> {
         (options::SSL_REST.info.key, "true".to_owned()),
         (options::SSL_REST_KEYSTORE.info.key, file("client.pem")),
         (options::SSL_REST_TRUSTSTORE.info.key, file("rest-ca.pem")),
-        (options::REST_CHANGE_TOKENS.info.key, file("change.token")),
+        (options::REST_ADMIN_TOKENS.info.key, file("change.token")),
     ])?;
     for (name, text) in [
         ("look.token", token()?),
@@ -94,8 +94,8 @@ pub fn settings(dir: &Path) -> Result<Configuration> {
         (options::SSL_REST_TRUSTSTORE.info.key, file("rest-ca.pem")),
         // The authority signs for no other server, and coordinators reach each other by addresses that change.
         (options::SSL_REST_VERIFY_HOST.info.key, "false".to_owned()),
-        (options::REST_LOOK_TOKENS.info.key, file("look.token")),
-        (options::REST_CHANGE_TOKENS.info.key, file("change.token")),
+        (options::REST_READ_ONLY_TOKENS.info.key, file("look.token")),
+        (options::REST_ADMIN_TOKENS.info.key, file("change.token")),
     ])?)
 }
 

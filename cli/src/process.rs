@@ -237,7 +237,7 @@ fn directives(level: &str) -> Option<String> {
 /// If it is none.
 pub fn log_filter(config: &Configuration) -> Result<EnvFilter, ConfigError> {
     let level = config.get(&options::LOG_LEVEL)?;
-    let refuse = |reason: String| ConfigError::Unsound {
+    let refuse = |reason: String| ConfigError::Invalid {
         key: options::LOG_LEVEL.info.key,
         value: level.clone(),
         reason,

@@ -4,7 +4,7 @@
 
 use holdfast_common::config::address::{bare, is_loopback};
 use holdfast_common::config::peers::host_of;
-use holdfast_common::config::{Configuration, options, sound};
+use holdfast_common::config::{Configuration, options, validation};
 use holdfast_common::limits::CONNECT_DEADLINE;
 use holdfast_runtime::Names;
 use holdfast_storage::SnapshotStore;
@@ -29,13 +29,13 @@ struct Board {
 /// Begins, on the current runtime, unless all coordinators have numeric addresses. `machine` gives this machine's address.
 /// Wrong settings are left to the process's start, which explains them.
 pub fn begin(config: &Configuration, is_coordinator: bool, machine: fn() -> Option<IpAddr>) {
-    let peers = sound::peers(config).unwrap_or_default();
+    let peers = validation::peers(config).unwrap_or_default();
     let hosts: Vec<String> = peers.values().filter_map(|addr| name_of(addr)).collect();
     if hosts.is_empty() {
         return;
     }
     let names = Names::install(hosts);
-    let own_name = sound::own_entry(config).ok().filter(|_| is_coordinator);
+    let own_name = validation::own_entry(config).ok().filter(|_| is_coordinator);
     let own_name = own_name.and_then(|(_, addr)| name_of(&addr));
     let config = config.clone();
     tokio::spawn(async move {
@@ -99,7 +99,7 @@ impl Board {
                 let resolver = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
                 Some(Self {
                     store: SnapshotStore::open(&url, &config).ok()?,
-                    cluster_name: sound::cluster_name(&config).ok()?,
+                    cluster_name: validation::cluster_name(&config).ok()?,
                     domain: search_domain(&resolver).to_owned(),
                 })
             });

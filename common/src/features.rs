@@ -7,7 +7,7 @@
 //! | level | adds |
 //! |---|---|
 //! | 1 | the first release, commit 01c8cf5 |
-//! | 2 | files are read in pieces ([`FILE_PIECES`]); large state lies in several objects ([`KEYED_OBJECTS`]) |
+//! | 2 | files are read in splits ([`FILE_PIECES`]); large state is stored in several objects ([`KEYED_OBJECTS`]) |
 //! | 2 | the log has the failover timeline ([`TIMELINE`]) |
 //! | 3 | a job records the level at which it was planned ([`PLAN_LEVELS`]) |
 //! | 3 | expressions and keys are exact ([`EXACT_EXPRESSIONS`]) |
@@ -32,7 +32,7 @@ pub const FEATURE_LEVEL: u32 = 3;
 /// The level of the first release, whose messages name none.
 pub const FIRST_LEVEL: u32 = 1;
 
-/// From this level on subtasks share a source's files by pieces and first lines, and store positions that say so.
+/// From this level on subtasks share a source's files by splits and first lines, and store positions that say so.
 pub const FILE_PIECES: u32 = 2;
 
 /// From this level on a job's settings have `pipeline.plan-level`. A job without it was planned at the level before.
@@ -44,7 +44,7 @@ pub const EXACT_EXPRESSIONS: u32 = 3;
 /// From this level on a compressed file may be replaced by one with the same text before the position.
 pub const FILE_TEXT_TAIL: u32 = 3;
 
-/// From this level on large keyed state lies in objects beside a subtask's part, which checkpoints share.
+/// From this level on large keyed state is stored in objects beside a subtask's part, which checkpoints share.
 pub const KEYED_OBJECTS: u32 = 2;
 
 /// From this level on Kafka positions store topic id and leader epoch, the leader has a job's last offsets committed, and the

@@ -90,7 +90,7 @@ macro_rules! wide_id {
         }
 
         impl $name {
-            /// Big-endian bytes, as they stand in records.
+            /// Big-endian bytes, as they are stored in records.
             #[must_use]
             pub fn to_bytes(self) -> [u8; 16] {
                 self.0.to_be_bytes()
@@ -124,7 +124,7 @@ wide_id!(
     Incarnation
 );
 
-/// A text or byte string that is no identifier of the wanted kind.
+/// A text or byte string that is not an identifier of the wanted kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("'{text}' is not a {kind}: expected 32 hexadecimal digits")]
 pub struct ParseIdError {

@@ -1,4 +1,4 @@
-//! Where things lie in snapshot storage. No path is spelled anywhere else.
+//! The paths in snapshot storage. No path is spelled anywhere else.
 //!
 //! ```text
 //! <root>/<cluster>/jobs/<job>/chk/<checkpoint>/a<attempt>/v<vertex>-<subtask>.part   one subtask's state
@@ -9,7 +9,7 @@
 //! <root>/<cluster>/mark                                                              says that this is the cluster's storage
 //! <root>/addresses/<cluster's name>/<host>                                           where a coordinator has last started
 //! ```
-//! A zombie can only write under its own attempt, where nobody will ever read. A keyed object outlives the checkpoint
+//! A zombie can only write under its own attempt, which is never read. A keyed object outlives the checkpoint
 //! that wrote it while later ones name it, also those of later attempts.
 
 use crate::{AttemptId, CheckpointId, ClusterId, JobId, VertexId};
@@ -27,7 +27,7 @@ pub fn mark_beside(path: &str) -> Option<String> {
     Some(format!("{cluster}/mark"))
 }
 
-/// The address of a coordinator's host. It stands under the cluster's configured name, since a new worker knows no other.
+/// The address of a coordinator's host. It is stored under the cluster's configured name, since a new worker knows no other.
 #[must_use]
 pub fn address(cluster_name: &str, host: &str) -> String {
     let part = |text: &str| -> String {
@@ -172,7 +172,7 @@ pub fn manifest(cluster: ClusterId, job: JobId, checkpoint: CheckpointId, attemp
     )
 }
 
-/// The checkpoint and attempt that an object's path names, if it lies under a checkpoint of `job`.
+/// The checkpoint and attempt that an object's path names, if it is under a checkpoint of `job`.
 #[must_use]
 pub fn parse_checkpoint_path(
     cluster: ClusterId,
@@ -206,7 +206,7 @@ pub fn parse_local_copy(name: &str) -> Option<(JobId, CheckpointId)> {
     Some((job, CheckpointId(parts.next()?.parse().ok()?)))
 }
 
-/// The checkpoint that wrote an object, if it lies under a checkpoint of any job.
+/// The checkpoint that wrote an object, if it is under a checkpoint of any job.
 #[must_use]
 pub fn writer_of(path: &str) -> Option<CheckpointId> {
     let (_, rest) = path.split_once("/chk/")?;

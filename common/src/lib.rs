@@ -15,6 +15,7 @@ pub mod keygroup;
 pub mod keys;
 pub mod layout;
 pub mod limits;
+pub mod markers;
 pub mod memory;
 pub mod secrets;
 pub mod text;

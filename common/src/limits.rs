@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Largest gRPC message in either direction: a full Raft batch (2 MiB) or a large acknowledgement, with room.
+/// Largest gRPC message in either direction: a full Raft batch (2 MiB) or a large acknowledgement, with a margin.
 pub const RPC_MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// Largest entry of the replicated log. Larger metadata goes to snapshot storage, with its digest in the log.
 pub const LOG_ENTRY_BYTES_MAX: usize = 1 << 20;
@@ -128,14 +128,14 @@ pub const ENGINE_EVENTS_MAX: usize = 1024;
 /// Commands that wait in one task's mailbox; a task that falls behind this far does not step and fails.
 pub const TASK_MAIL_MAX: usize = 4096;
 /// Turns that a task takes before the next task of its slot has its turn: one slow task must not delay barriers.
-pub const TASK_TURNS_PER_STEP: usize = 16;
+pub const TASK_POLLS_PER_STEP: usize = 16;
 /// Longest time that an idle slot thread sleeps: bounds the harm of a connector that forgets to name its deadline.
 pub const SLOT_PARK_MAX: Duration = Duration::from_secs(1);
 /// Destinations' worth of full batches that a hash partitioner collects before it sends, so that memory stays bounded
 /// at high parallelism.
 pub const PARTITION_BATCHES_MAX: usize = 8;
 /// Committables that a sink subtask keeps for checkpoints that never complete; beyond it the attempt fails.
-pub const COMMITTABLES_UNSETTLED_MAX: usize = 100_000;
+pub const COMMITTABLES_PENDING_MAX: usize = 100_000;
 /// What one task's sinks may have waiting for a checkpoint to complete, encoded: it travels in one acknowledgement, so
 /// half a message. Beyond it the attempt fails, and its output is made anew from the last checkpoint.
 pub const COMMITTABLES_TASK_BYTES_MAX: usize = 8 << 20;
@@ -150,7 +150,7 @@ pub const COMMIT_SLICE_BYTES: usize = 4 << 20;
 /// half committed leaves the rest out if 256 of its files take longer than that.
 pub const COMMIT_SLICE_COUNT: usize = 256;
 /// How long a REST request waits for a leader before it is answered with 503: several elections under load, and less
-/// than the patience of any HTTP client.
+/// than the timeout of any HTTP client.
 pub const REST_LEADER_WAIT: Duration = Duration::from_secs(2);
 /// Deadline of a REST request that reads, or proposes one entry to the log.
 pub const REST_DEADLINE: Duration = Duration::from_secs(15);
@@ -165,11 +165,11 @@ pub const HANDSHAKES_MAX: usize = 512;
 /// Time from accepting a connection to the end of its TLS handshake.
 pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
 /// How long before a certificate expires people are warned.
-pub const CERTIFICATE_NOTICE: Duration = Duration::from_secs(14 * 24 * 60 * 60);
+pub const CERTIFICATE_EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 /// Planned job graphs that a process keeps: a list of jobs wants all of them at once, every second, and each
 /// takes milliseconds to make and some tens of kilobytes to keep.
 pub const PLANS_KEPT_MAX: usize = 2 * ENDED_JOBS_MAX;
-/// Longest `Idempotency-Key`: room for a UUID with a prefix; it is stored in the log.
+/// Longest `Idempotency-Key`: enough for a UUID with a prefix; it is stored in the log.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 256;
 /// What the log keeps of an ended job's task counters: some seven hundred subtasks. More is not kept at all.
 pub const LAST_REPORTS_BYTES_MAX: usize = 64 << 10;
@@ -179,9 +179,9 @@ pub const SOURCE_CHUNK_BYTES: usize = 256 << 10;
 pub const SOURCE_POLL_BYTES_MAX: usize = 4 << 20;
 /// Largest record of a file source that spans several lines; beyond it a quote was probably never closed.
 pub const RECORD_BYTES_MAX: usize = 8 << 20;
-/// Longest line of a text file, and largest record of an Avro file: room for a document or a picture in a column.
+/// Longest line of a text file, and largest record of an Avro file: enough for a document or a picture in a column.
 pub const FILE_LINE_BYTES_MAX: usize = 64 << 20;
-/// Tasks of one job, all its vertices together: whoever looks at the job is shown each of them.
+/// Tasks of one job, all its vertices together: REST lists each of them.
 pub const JOB_TASKS_MAX: u64 = 100_000;
 /// Submitted scripts, and also jobs, that a process plans at the same time. Each may take hundreds of megabytes, and
 /// consensus needs a processor.
@@ -206,7 +206,7 @@ pub const CANCEL_WAIT: Duration = Duration::from_secs(1);
 /// How long the end of a job waits for its tasks to be gone.
 pub const END_WAIT: Duration = Duration::from_secs(5);
 /// How long after a job's end, or after the last worker has said that it has stopped, storage is searched once more for
-/// objects that nobody refers to. Uploads that were under way then have ended: each has [`STORAGE_DEADLINE`].
+/// objects that nothing refers to. Uploads that were under way then have ended: each has [`STORAGE_DEADLINE`].
 pub const LATE_SWEEP_AFTER: Duration = Duration::from_secs(2 * STORAGE_DEADLINE.as_secs());
 /// How long a cancelled job waits for its sinks to commit what its newest checkpoint holds.
 pub const CANCEL_COMMIT_WAIT: Duration = Duration::from_secs(30);
@@ -219,7 +219,7 @@ pub const LIVE_VIEW_INTERVAL: Duration = Duration::from_millis(50);
 /// Messages that a worker keeps for the next leader while it has none; more means that something is very wrong, and the
 /// oldest are dropped (a checkpoint then times out).
 pub const AGENT_LEDGER_MAX: usize = 65_536;
-/// Messages queued for the leader: all that was kept for it has to find room at once, and what happens meanwhile.
+/// Messages queued for the leader: all that was kept for it must fit at once, and what happens meanwhile.
 pub const AGENT_QUEUE_MAX: usize = AGENT_LEDGER_MAX + 4096;
 /// Deadline of one try to plan a job's script.
 pub const PLAN_DEADLINE: Duration = Duration::from_secs(60);

@@ -14,7 +14,7 @@
 
 use std::ops::Range;
 
-/// What stands in a secret's place, as in Flink.
+/// What replaces a secret, as in Flink.
 pub const HIDDEN: &str = "******";
 
 /// Words that make a key secret, without punctuation: Flink's, then those of Kafka's and the databases' clients.
@@ -31,7 +31,7 @@ const LOOK_BYTES_MAX: usize = 2048;
 /// A key with the sign and the blanks behind it.
 const KEY_BYTES_MAX: usize = 128;
 
-/// A secret of this length is no part of another word by chance.
+/// A secret of this length is not part of another word by chance.
 const DISTINCT_BYTES_MIN: usize = 8;
 
 /// Whether the value of an option or a setting is secret.
@@ -140,7 +140,7 @@ fn values(script: &str) -> Vec<String> {
     values
 }
 
-/// Where the secrets of a text stand, in order and without overlap.
+/// Where the secrets of a text are, in order and without overlap.
 fn places(text: &str) -> Vec<Range<usize>> {
     let in_key = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
     let mut places: Vec<Range<usize>> = Vec::new();
@@ -193,7 +193,7 @@ fn password_of_url(url: &str) -> Option<Range<usize>> {
     Some(start..start + before_parameters.rfind('@')?)
 }
 
-/// The value of a secret key within `after`, if the key stands as an option, a setting or a parameter of a URL.
+/// The value of a secret key within `after`, if the key is written as an option, a setting or a parameter of a URL.
 fn value_of_key(before: &str, key: &str, after: &str) -> Option<Range<usize>> {
     if before.ends_with(['?', '&', ';']) && after.starts_with('=') {
         let separator = if before.ends_with(';') { ';' } else { '&' };

@@ -5,7 +5,7 @@ use crate::run::RunError;
 use holdfast_common::NodeId;
 use holdfast_common::config::address::{is_loopback, join};
 use holdfast_common::config::peers::host_of;
-use holdfast_common::config::{ConfigOption, Configuration, options, sound};
+use holdfast_common::config::{ConfigOption, Configuration, options, validation};
 use holdfast_raft::MemberAddr;
 use holdfast_runtime::Bound;
 use std::collections::BTreeMap;
@@ -37,8 +37,8 @@ pub(crate) struct Place {
 impl Addresses {
     /// Of this coordinator, with its number.
     pub(crate) fn read(config: &Configuration) -> Result<(NodeId, Self), RunError> {
-        let (id, own) = sound::own_entry(config)?;
-        let rest_host = sound::advertised(config, &options::REST_ADDRESS, &options::REST_BIND_ADDRESS)?;
+        let (id, own) = validation::own_entry(config)?;
+        let rest_host = validation::advertised(config, &options::REST_ADDRESS, &options::REST_BIND_ADDRESS)?;
         let rest = (rest_host, config.get(&options::REST_PORT)?);
         // Where no host is named for this one's REST interface, others look for it where its RPC is: the default, `127.0.0.1`,
         // would be themselves.
@@ -51,7 +51,7 @@ impl Addresses {
             let rest = if peer == id { told.clone() } else { String::new() };
             (peer, MemberAddr { rpc, rest })
         };
-        let peers = sound::peers(config)?.into_iter().map(address).collect();
+        let peers = validation::peers(config)?.into_iter().map(address).collect();
         let has_own_keys = config.is_set(options::JOBMANAGER_ADDRESS.info.key)
             || config.is_set(options::JOBMANAGER_PORT.info.key);
         let rpc = if has_own_keys {
@@ -233,8 +233,8 @@ mod tests {
         assert_eq!(peers[&NodeId(2)].rpc, "b:7102");
         for (bad, hint) in [
             ("1@a:7101,x", "'x'"),
-            ("1@a:99999", "number@host:port"),
-            ("1@a:1,1@b:2", "'1@b:2': the number stands there twice"),
+            ("1@a:99999", "id@host:port"),
+            ("1@a:1,1@b:2", "'1@b:2': duplicate id"),
             ("1@a:1,2@a:1", "a:1 stands there twice"),
             ("", "no coordinator"),
         ] {

@@ -14,7 +14,7 @@ use crate::timeline::SharedWitness;
 use futures::future::LocalBoxFuture;
 use holdfast_common::Incarnation;
 use holdfast_common::clock::{SharedClock, SharedRandom};
-use holdfast_common::config::{ConfigError, Configuration, options, sound};
+use holdfast_common::config::{ConfigError, Configuration, options, validation};
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_planner::Planner;
 use holdfast_raft::{RaftConfig, RaftHandle, RaftNode, StartError, was_started};
@@ -265,7 +265,7 @@ struct Settings {
 impl Settings {
     fn read(config: &Configuration, random: &SharedRandom) -> Result<Self, RunError> {
         let (id, Addresses { peers, rpc, rest }) = Addresses::read(config)?;
-        let (heartbeat_interval, heartbeat_timeout) = sound::heartbeats(config)?;
+        let (heartbeat_interval, heartbeat_timeout) = validation::heartbeats(config)?;
         let data_dir = config.get_optional(&options::STORAGE_DIR)?.map_or_else(
             || PathBuf::from(format!("./holdfast-data/coordinator-{id}")),
             PathBuf::from,
@@ -273,7 +273,7 @@ impl Settings {
         Ok(Self {
             raft: RaftConfig {
                 id,
-                cluster_name: sound::cluster_name(config)?,
+                cluster_name: validation::cluster_name(config)?,
                 peers,
                 data_dir,
                 profile: named(config, &options::RAFT_PROFILE)?,

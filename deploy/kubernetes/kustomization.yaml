@@ -42,8 +42,8 @@ configMapGenerator:
         security.ssl.rest.truststore: /etc/holdfast-security/rest-ca.pem
         # That authority signs for this cluster alone.
         security.ssl.rest.verify-hostname: false
-        security.rest.look-token-file: /etc/holdfast-security/look.token
-        security.rest.change-token-file: /etc/holdfast-security/change.token
+        security.rest.read-only-token-file: /etc/holdfast-security/look.token
+        security.rest.admin-token-file: /etc/holdfast-security/change.token
 
 patches:
   - target: {kind: StatefulSet, name: holdfast-coordinator}

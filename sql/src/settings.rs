@@ -5,7 +5,7 @@ use crate::error::{PlanError, Pos, Result};
 use crate::level;
 use holdfast_common::config::backends;
 use holdfast_common::config::{
-    ConfigError, Configuration, Ruling, Scope, options, present_name, rule_for_job,
+    ConfigError, Configuration, Resolution, Scope, canonical_name, options, resolve_for_job,
 };
 use holdfast_common::features;
 use holdfast_dataflow::zone::Zone;
@@ -45,7 +45,7 @@ pub(crate) struct Settings {
 impl Settings {
     /// Applies one SET. `false` if it has no effect.
     pub(crate) fn set(&mut self, key: &str, value: &str, pos: Pos) -> Result<bool> {
-        let (name, value) = (present_name(key), value.trim());
+        let (name, value) = (canonical_name(key), value.trim());
         let is = |words: &[&str]| words.iter().any(|word| word.eq_ignore_ascii_case(value));
         let require = |fits: bool, wanted: &str| match fits {
             true => Ok(true),
@@ -70,15 +70,15 @@ impl Settings {
             RESULT_MODE => is(&["table", "changelog", "tableau"]),
             // Results are the same wherever state lies, and scripts of the first release run with these.
             "state.backend.type" if is(&["forst"]) || (is(&["rocksdb"]) && !backends::has_rocksdb()) => false,
-            _ => match rule_for_job(key, value) {
-                Ok(Ruling::Kept { key, value }) => {
+            _ => match resolve_for_job(key, value) {
+                Ok(Resolution::Applied { key, value }) => {
                     self.kept.insert(key, value);
                     Zone::of(&self.over(&Configuration::new())?)
                         .map_err(|reason| PlanError::new(pos, reason))?;
                     true
                 }
                 // A SET does not change a running cluster of Flink's either.
-                Ok(Ruling::NoEffect) | Err(ConfigError::OfProcess { .. }) => false,
+                Ok(Resolution::NoEffect) | Err(ConfigError::ProcessOnly { .. }) => false,
                 Err(error) => return Err(PlanError::new(pos, error.to_string())),
             },
         };
@@ -88,11 +88,11 @@ impl Settings {
 
     /// Takes back the SET of a key.
     pub(crate) fn reset(&mut self, key: &str, pos: Pos) -> Result<()> {
-        if let Err(error @ ConfigError::UnknownKey { .. }) = rule_for_job(key, "") {
+        if let Err(error @ ConfigError::UnknownKey { .. }) = resolve_for_job(key, "") {
             return Err(PlanError::new(pos, error.to_string()));
         }
-        self.written.remove(present_name(key));
-        self.kept.remove(present_name(key));
+        self.written.remove(canonical_name(key));
+        self.kept.remove(canonical_name(key));
         Ok(())
     }
 

@@ -170,7 +170,7 @@ fn open_s3(bucket: &str, prefix: Path, url: &str, s3: &S3Settings) -> Result<Obj
 /// Whether the URL and the `s3.*` keys of a configuration can be right. Reaches nothing and creates nothing.
 ///
 /// # Errors
-/// [`ConfigError::Unsound`] with what is wrong.
+/// [`ConfigError::Invalid`] with what is wrong.
 pub fn check(config: &Configuration) -> Result<(), ConfigError> {
     let Some(url) = config.get_optional(&options::CHECKPOINT_DIR)? else {
         return S3Settings::from_config(config).map(drop);
@@ -181,7 +181,7 @@ pub fn check(config: &Configuration) -> Result<(), ConfigError> {
         Some(path) => absolute(path, &url).map(drop),
         None => ObjectLocation::open(&url, &s3).map(drop),
     };
-    opened.map_err(|error| ConfigError::Unsound {
+    opened.map_err(|error| ConfigError::Invalid {
         key: options::CHECKPOINT_DIR.info.key,
         value: url,
         reason: error.to_string(),

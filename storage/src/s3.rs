@@ -46,7 +46,7 @@ impl S3Settings {
             .get_optional(&options::S3_ENDPOINT)?
             .filter(|text| !text.is_empty());
         let endpoint = endpoint.map(|text| {
-            with_scheme(&text, encrypted).map_err(|reason| ConfigError::Unsound {
+            with_scheme(&text, encrypted).map_err(|reason| ConfigError::Invalid {
                 key: options::S3_ENDPOINT.info.key,
                 value: text,
                 reason,

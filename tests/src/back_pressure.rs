@@ -3,6 +3,7 @@
 use crate::cluster::Cluster;
 use crate::database::Server;
 use anyhow::Result;
+use holdfast_common::markers::SHUTDOWN_TIMED_OUT;
 
 /// Subtasks of each job, and so connections to its table.
 pub const PARALLELISM: u32 = 2;
@@ -72,7 +73,7 @@ pub const SHAPES: &[Shape] = &[
 /// If the logs cannot be read.
 pub fn stop_timed_out(cluster: &Cluster) -> Result<bool> {
     for log in cluster.worker_logs()? {
-        if std::fs::read_to_string(log)?.contains("the worker waits no longer") {
+        if std::fs::read_to_string(log)?.contains(SHUTDOWN_TIMED_OUT) {
             return Ok(true);
         }
     }

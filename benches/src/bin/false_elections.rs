@@ -8,6 +8,7 @@ use benches::holdfast::{Leader, Session, leader_rpc, term};
 use benches::load::{self, Measured};
 use benches::output::{Form, Machine};
 use clap::{Parser, ValueEnum};
+use holdfast_common::markers::LEADER_HEARTBEAT_LATE;
 use serde::Serialize;
 use std::io::{Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -80,7 +81,7 @@ fn silences(cluster: &Cluster) -> Result<Vec<u64>> {
     for coordinator in cluster.coordinators()? {
         let Some(log) = coordinator.log else { continue };
         let text = std::fs::read_to_string(&log).with_context(|| log.display().to_string())?;
-        let said = text.lines().filter(|line| line.contains("the leader was silent"));
+        let said = text.lines().filter(|line| line.contains(LEADER_HEARTBEAT_LATE));
         all.extend(said.filter_map(|line| line.rsplit_once("silent_ms=")?.1.trim().parse::<u64>().ok()));
     }
     all.sort_unstable();

@@ -59,7 +59,7 @@ impl Credentials {
 }
 
 fn configured_token(config: &Configuration) -> Result<Option<String>, SecurityError> {
-    for option in [&options::REST_CHANGE_TOKENS, &options::REST_LOOK_TOKENS] {
+    for option in [&options::REST_ADMIN_TOKENS, &options::REST_READ_ONLY_TOKENS] {
         if let Some(file) = config.get_optional(option)?
             && let Some(token) = read_tokens(option.info.key, &file)?.into_iter().next()
         {

@@ -8,7 +8,7 @@ use crate::random::SystemRandom;
 use crate::sql::{Afterwards, Runner, Script};
 use holdfast_common::clock::Random;
 use holdfast_common::config::load::from_flag;
-use holdfast_common::config::{Ruling, options, present_name, rule_for_job};
+use holdfast_common::config::{Resolution, canonical_name, options, resolve_for_job};
 use holdfast_coordinator::api::key_of_job;
 use holdfast_dataflow::compatibility::StateReport;
 use hyper::Method;
@@ -78,7 +78,7 @@ pub(super) async fn send_submission(
 pub fn setting_of(flags: &[String], key: &str) -> Option<String> {
     let mut entries = flags.iter().filter_map(|flag| from_flag(flag).ok());
     entries
-        .rfind(|entry| present_name(&entry.key) == key)
+        .rfind(|entry| canonical_name(&entry.key) == key)
         .map(|entry| entry.value)
 }
 
@@ -88,11 +88,11 @@ pub fn settings_query(flags: &[String]) -> Result<String, Failure> {
     for flag in flags {
         let mut entry = from_flag(flag).map_err(|e| Failure::usage(e.to_string()))?;
         if [options::RECOVERY_PATH.info.key, options::SAVEPOINT_DIR.info.key]
-            .contains(&present_name(&entry.key))
+            .contains(&canonical_name(&entry.key))
         {
             entry.value = absolute(&entry.value);
         }
-        if rule_for_job(&entry.key, &entry.value) == Ok(Ruling::NoEffect) {
+        if resolve_for_job(&entry.key, &entry.value) == Ok(Resolution::NoEffect) {
             say!("-D {flag} has no effect in Holdfast");
         }
         pairs.push(format!("{}={}", encode(&entry.key), encode(&entry.value)));

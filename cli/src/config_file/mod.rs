@@ -11,7 +11,7 @@ use crate::process::log_filter;
 use holdfast_common::config::load::{
     Entry, LoadError, Loaded, assemble, from_environment, from_flag, in_order,
 };
-use holdfast_common::config::{ConfigError, Configuration, options, sound};
+use holdfast_common::config::{ConfigError, Configuration, options, validation};
 use holdfast_common::secrets;
 use holdfast_raft::LogStoreKind;
 use std::path::Path;
@@ -58,7 +58,7 @@ pub fn check(file: Option<&Path>, flags: &[String]) -> Result<Exit, Failure> {
     if let Some(news) = loaded.news() {
         say!("{news}");
     }
-    let missing = sound::missing(&loaded.config);
+    let missing = validation::missing(&loaded.config);
     if !missing.is_empty() {
         say!(
             "not set here, and needed by a coordinator (a worker has no {}): {}. -D, HOLDFAST_… variables and `holdfast up` can \
@@ -87,12 +87,12 @@ fn checked(entries: &[Entry], mut refused: Vec<LoadError>) -> Result<Loaded, Fai
 
 /// Everything for which a start would refuse these settings, if nothing else is added.
 fn faults(config: &Configuration) -> Vec<ConfigError> {
-    let mut faults = sound::faults(config);
+    let mut faults = validation::errors(config);
     faults.extend(holdfast_storage::check(config).err());
     faults.extend(log_filter(config).err());
     let store = config.get(&options::RAFT_LOG_STORE).unwrap_or_default();
     if let Err(error) = store.parse::<LogStoreKind>() {
-        faults.push(ConfigError::Unsound {
+        faults.push(ConfigError::Invalid {
             key: options::RAFT_LOG_STORE.info.key,
             value: store,
             reason: error.to_string(),

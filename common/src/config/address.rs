@@ -1,4 +1,4 @@
-//! Hosts and ports as people write them: what a process binds, and what it tells others to connect to.
+//! Hosts and ports as people write them: what a process binds, and what it advertises.
 
 use std::net::IpAddr;
 
@@ -18,7 +18,7 @@ pub fn bare(host: &str) -> &str {
     inner.unwrap_or(host)
 }
 
-/// Whether a host stands for every address of whichever machine reads it, as `0.0.0.0` and `::` do.
+/// Whether a host is a wildcard address, like `0.0.0.0` and `::`.
 #[must_use]
 pub fn is_unspecified(host: &str) -> bool {
     let ip = bare(host).parse::<IpAddr>();
@@ -32,17 +32,26 @@ pub fn is_loopback(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || ip.is_ok_and(|ip| ip.to_canonical().is_loopback())
 }
 
-/// Refuses to tell others a host that stands for every address: they would connect to themselves. `bind_key` is the
-/// setting that such a host belongs to.
+/// A wildcard address where other processes need one to connect to.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "other processes cannot connect to {host}; use the address at which they reach this process, and set '{bind_key}' to {host}"
+)]
+pub struct WildcardAddressError {
+    host: String,
+    bind_key: &'static str,
+}
+
+/// Checks a host that is advertised to other processes. `bind_key` is the setting that takes a wildcard address.
 ///
 /// # Errors
-/// Why, and what to set instead.
-pub fn check_advertised(host: &str, bind_key: &str) -> Result<(), String> {
+/// If it is a wildcard address: the other processes would connect to themselves.
+pub fn check_advertised(host: &str, bind_key: &'static str) -> Result<(), WildcardAddressError> {
     if is_unspecified(host) {
-        return Err(format!(
-            "others cannot connect to {host}; write the address at which they reach this process, and set '{bind_key}' to \
-             {host}"
-        ));
+        return Err(WildcardAddressError {
+            host: host.to_owned(),
+            bind_key,
+        });
     }
     Ok(())
 }
@@ -75,7 +84,9 @@ mod tests {
     #[test]
     fn an_address_of_no_machine_is_not_told_to_others() {
         for host in ["0.0.0.0", "::", "[::]", "::ffff:0.0.0.0"] {
-            let error = check_advertised(host, "rest.bind-address").expect_err(host);
+            let error = check_advertised(host, "rest.bind-address")
+                .expect_err(host)
+                .to_string();
             assert!(
                 error.contains(&format!("set 'rest.bind-address' to {host}")),
                 "{error}"

@@ -49,7 +49,7 @@ impl Allowed {
             Self::Backends => backends::allowed().instead_of(value),
             Self::Any => format!("any value, not '{value}'"),
             Self::Words(words, reason) => {
-                let hint = match most_like(value, words.iter().copied(), 0.6) {
+                let hint = match most_similar(value, words.iter().copied(), 0.6) {
                     Some(word) => format!("; did you mean '{word}'?"),
                     None if reason.is_empty() => String::new(),
                     None => format!(": {reason}"),
@@ -71,7 +71,11 @@ fn directory(value: &str) -> Option<&str> {
 }
 
 /// The name that is most like `text`, if any is more like it than `least`: 0 is not at all, 1 the same but for its case.
-pub(super) fn most_like<'n>(text: &str, names: impl Iterator<Item = &'n str>, least: f64) -> Option<&'n str> {
+pub(super) fn most_similar<'n>(
+    text: &str,
+    names: impl Iterator<Item = &'n str>,
+    least: f64,
+) -> Option<&'n str> {
     let text = text.to_lowercase();
     names
         .map(|name| {

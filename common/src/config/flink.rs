@@ -1,4 +1,4 @@
-//! Flink's keys that are none of Holdfast's: old names, keys without a counterpart, and keys that promise what is not there.
+//! Flink's keys that Holdfast does not define: deprecated names, keys without effect, and unsupported keys.
 
 use super::{ConfigError, ConfigValue, OptionInfo, options};
 use std::borrow::Cow;
@@ -20,18 +20,21 @@ fn table() -> &'static BTreeMap<&'static str, Option<&'static str>> {
             Some((old, new)) => (old, Some(new)),
             None => (line, None),
         };
-        lines.map(entry).collect()
+        let aliases = options::ALIASES
+            .iter()
+            .map(|(alias, info)| (*alias, Some(info.key)));
+        lines.map(entry).chain(aliases).collect()
     })
 }
 
-/// All names, those that stand for every key below them left out.
+/// All names, without the wildcard prefixes.
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
     table().keys().copied().filter(|name| !name.ends_with('*'))
 }
 
-/// The name that a key has now; its own if it is no old one.
+/// The name that a key has now; its own unless it is deprecated.
 #[must_use]
-pub fn present_name(key: &str) -> &str {
+pub fn canonical_name(key: &str) -> &str {
     table().get(key).copied().flatten().unwrap_or(key)
 }
 
@@ -48,7 +51,7 @@ pub(super) fn has_above(key: &str) -> bool {
 }
 
 /// A key of Flink's that promises protection, or changes results, and does not work here.
-struct Promise {
+struct UnsupportedKey {
     keys: &'static [&'static str],
     /// Values, in whatever case, that ask for nothing.
     harmless: &'static [&'static str],
@@ -56,81 +59,81 @@ struct Promise {
     reason: &'static str,
 }
 
-const PROMISES: &[Promise] = &[
-    Promise {
+const UNSUPPORTED_KEYS: &[UnsupportedKey] = &[
+    UnsupportedKey {
         keys: &["security.ssl.enabled"],
         harmless: &["false"],
         reason: "set 'security.ssl.internal.enabled' and 'security.ssl.rest.enabled' instead, each with its own keystore and truststore",
     },
-    Promise {
+    UnsupportedKey {
         keys: &[
             "security.kerberos.login.keytab",
             "security.kerberos.login.principal",
             "security.kerberos.login.contexts",
         ],
         harmless: &[""],
-        reason: "Holdfast does not log in with Kerberos yet; leave this key out if nothing that the jobs use asks for it",
+        reason: "Holdfast does not log in with Kerberos yet; remove this key if nothing that the jobs use asks for it",
     },
-    Promise {
+    UnsupportedKey {
         keys: &["fs.default-scheme"],
         harmless: &["", "file:", "file:/", "file://", "file:///"],
-        reason: "paths without a scheme are this machine's files; write s3://bucket/… where a path is meant to lie there, and \
-                 leave this key out",
+        reason: "paths without a scheme are always local; write s3://bucket/… for paths on S3, and remove this key",
     },
-    Promise {
+    UnsupportedKey {
         keys: &["table.sql-dialect"],
         harmless: &["default"],
-        reason: "scripts are Flink's SQL; leave this key out",
+        reason: "only Flink's default SQL dialect is supported; remove this key",
     },
-    Promise {
+    UnsupportedKey {
         keys: &["table.exec.legacy-cast-behaviour"],
         harmless: &["disabled"],
-        reason: "CAST fails for what it cannot convert; write TRY_CAST where NULL is wanted, and leave this key out",
+        reason: "CAST fails on a value that it cannot convert; write TRY_CAST where NULL is wanted, and remove this key",
     },
-    Promise {
+    UnsupportedKey {
         keys: &["table.exec.sink.not-null-enforcer"],
         harmless: &["error"],
-        reason: "no rows are dropped for being NULL; write WHERE … IS NOT NULL, and leave this key out",
+        reason: "rows with NULL in a NOT NULL column are never dropped; write WHERE … IS NOT NULL, and remove this key",
     },
-    Promise {
+    UnsupportedKey {
         keys: &[
             "table.exec.sink.type-length-enforcer",
             "table.exec.sink.nested-constraint-enforcer",
         ],
         harmless: &["ignore"],
-        reason: "values are written at their full length; shorten them in the query, and leave this key out",
+        reason: "values are written at their full length; shorten them in the query, and remove this key",
     },
-    Promise {
+    UnsupportedKey {
         keys: &["table.exec.sort.default-limit"],
         harmless: &["-1"],
-        reason: "every row is kept; write LIMIT in the query, and leave this key out",
+        reason: "every row is kept; write LIMIT in the query, and remove this key",
     },
-    Promise {
+    UnsupportedKey {
         keys: &["table.column-expansion-strategy"],
         harmless: &["", "[]"],
-        reason: "SELECT * takes every column; name the columns in the query, and leave this key out",
+        reason: "SELECT * takes every column; name the columns in the query, and remove this key",
     },
 ];
 
-const ENCRYPTION: &str = "objects are written without a request for encryption; let the bucket encrypt by default, and leave \
-                          this key out";
+const ENCRYPTION: &str = "objects are written without a request for encryption; let the bucket encrypt by default, and remove this key";
 
 /// Refuses a key that would seem to protect and does not.
 ///
 /// # Errors
 /// With what is so here instead, and what to do.
-pub(super) fn check_promises(key: &str, value: &str) -> Result<(), ConfigError> {
+pub(super) fn check_supported(key: &str, value: &str) -> Result<(), ConfigError> {
     let refuse = |reason: &'static str| {
-        Err(ConfigError::NotHere {
+        Err(ConfigError::Unsupported {
             key: key.to_owned(),
             value: value.to_owned(),
             reason,
         })
     };
     let is_harmless = |harmless: &[&str]| harmless.iter().any(|word| word.eq_ignore_ascii_case(value));
-    let promise = PROMISES.iter().find(|promise| promise.keys.contains(&key));
-    if let Some(promise) = promise.filter(|promise| !is_harmless(promise.harmless)) {
-        return refuse(promise.reason);
+    let unsupported = UNSUPPORTED_KEYS
+        .iter()
+        .find(|unsupported| unsupported.keys.contains(&key));
+    if let Some(unsupported) = unsupported.filter(|unsupported| !is_harmless(unsupported.harmless)) {
+        return refuse(unsupported.reason);
     }
     let of_s3 = S3_PREFIXES.iter().find_map(|prefix| key.strip_prefix(prefix));
     if of_s3.is_some_and(|name| name.contains("encryption") || name.starts_with("sse."))
@@ -173,7 +176,7 @@ pub(super) fn translate<'v>(info: &OptionInfo, value: &'v str) -> Option<Cow<'v,
     let is_other = WITHOUT_EFFECT
         .iter()
         .any(|(of, words)| *of == key && words.iter().any(is));
-    // Flink's is storage that all coordinators share; here the log of each lies on its own disk.
+    // Flink's is storage that all coordinators share; here the log of each is on its own disk.
     let is_shared =
         key == options::STORAGE_DIR.info.key && value.contains("://") && !value.starts_with("file:");
     let is_many = key == options::CHECKPOINT_CONCURRENT.info.key && value.parse::<u32>().is_ok_and(|n| n > 1);
@@ -234,14 +237,18 @@ mod tests {
             "{}",
             names.len()
         );
-        let promised = |key: &str| PROMISES.iter().any(|promise| promise.keys.contains(&key));
+        let promised = |key: &str| {
+            UNSUPPORTED_KEYS
+                .iter()
+                .any(|unsupported| unsupported.keys.contains(&key))
+        };
         for (old, new) in table() {
             assert!(options::lookup(old).is_none(), "{old} is a key of Holdfast's own");
             if let Some(new) = new {
                 assert!(options::lookup(new).is_some() || promised(new), "{old} = {new}");
             }
         }
-        for key in PROMISES.iter().flat_map(|promise| promise.keys) {
+        for key in UNSUPPORTED_KEYS.iter().flat_map(|unsupported| unsupported.keys) {
             assert!(has(key), "{key}");
         }
         for (key, _) in WITHOUT_EFFECT {

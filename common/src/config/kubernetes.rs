@@ -3,7 +3,7 @@
 
 use super::address::join;
 use super::peers::format_peers;
-use super::sound::unsound;
+use super::validation::invalid;
 use super::{ConfigError, Configuration, options};
 use crate::NodeId;
 use std::net::IpAddr;
@@ -43,7 +43,7 @@ pub fn for_coordinator(config: &Configuration, pod: &Pod) -> Result<Configuratio
             options::KUBERNETES_IDS.info.key,
             options::RAFT_PEERS.info.key,
         );
-        return Err(unsound(&options::HA_TYPE, "kubernetes", reason));
+        return Err(invalid(&options::HA_TYPE, "kubernetes", reason));
     };
     // The pod's name in DNS may still mean its predecessor, and `kubectl port-forward` comes through loopback.
     let everywhere = if pod.address.is_ipv6() { "::" } else { "0.0.0.0" };
@@ -93,7 +93,7 @@ pub(super) fn members(config: &Configuration) -> Result<Vec<(NodeId, String)>, C
             .all(|c| c.is_ascii_alphanumeric() || "-.".contains(c))
     {
         let reason = "expected a DNS name without a port, like holdfast-coordinator".to_owned();
-        return Err(unsound(&options::KUBERNETES_SERVICE, &service, reason));
+        return Err(invalid(&options::KUBERNETES_SERVICE, &service, reason));
     }
     let numbers = config.get(&options::KUBERNETES_IDS)?;
     let mut members: Vec<(NodeId, String)> = Vec::new();
@@ -102,7 +102,7 @@ pub(super) fn members(config: &Configuration) -> Result<Vec<(NodeId, String)>, C
         let number = text.trim().parse().ok().filter(is_new).ok_or_else(|| {
             let reason =
                 format!("pod {set}-{ordinal} needs a number above 0 that no other pod has, not '{text}'");
-            unsound(&options::KUBERNETES_IDS, &numbers, reason)
+            invalid(&options::KUBERNETES_IDS, &numbers, reason)
         })?;
         members.push((NodeId(number), format!("{set}-{ordinal}.{service}")));
     }
@@ -116,7 +116,7 @@ fn first_label(name: &str) -> &str {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::sound;
+    use super::super::validation;
     use super::*;
 
     const IDS: &str = "high-availability.kubernetes.ids";
@@ -139,7 +139,7 @@ mod tests {
         for (ids, number) in [("1,2,3", 2), ("1, 4, 3", 4)] {
             let all = for_coordinator(&config(&[(IDS, ids)]), &pod("c-1")).unwrap();
             assert_eq!(
-                sound::own_entry(&all),
+                validation::own_entry(&all),
                 Ok((NodeId(number), "c-1.c.prod:6123".to_owned()))
             );
         }
@@ -160,9 +160,9 @@ mod tests {
 
     #[test]
     fn a_check_outside_of_a_pod_finds_faults_and_misses_only_storage() {
-        assert_eq!(sound::missing(&config(&[])), ["execution.checkpointing.dir"]);
+        assert_eq!(validation::missing(&config(&[])), ["execution.checkpointing.dir"]);
         for wrong in [(IDS, "1,2,2"), (IDS, "0,1,2"), (IDS, "1,,3"), (SERVICE, "c:6123")] {
-            assert_eq!(sound::faults(&config(&[wrong]))[0].key(), wrong.0);
+            assert_eq!(validation::errors(&config(&[wrong]))[0].key(), wrong.0);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! From texts of several origins to one checked [`Configuration`]: the precedence, the names of environment variables,
-//! and errors that say where the refused text stands. Reads nothing itself.
+//! and errors that say where the invalid text was written. Reads nothing itself.
 
-use super::allowed::most_like;
-use super::{ConfigError, Configuration, Ruling, flink, options, rule, yarn};
+use super::allowed::most_similar;
+use super::{ConfigError, Configuration, Resolution, flink, options, resolve, yarn};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -10,7 +10,7 @@ use std::fmt;
 pub const ENV_PREFIX: &str = "HOLDFAST_";
 
 /// Variables with the prefix that set no key: of clients, crash points, tests and harnesses. Processes inherit them from
-/// whoever starts them, so each must know all of them.
+/// their parent, so each must know all of them.
 const OTHER_VARIABLES: &[&str] = &[
     "HOLDFAST_BIN",
     "HOLDFAST_BUG",
@@ -62,7 +62,7 @@ pub enum Origin {
 }
 
 impl Origin {
-    /// Later ones lie over earlier ones; the line orders those of one file.
+    /// Later ones override earlier ones; the line orders those of one file.
     fn rank(&self) -> (u8, usize) {
         match self {
             Self::Default => (0, 0),
@@ -92,7 +92,7 @@ pub struct Entry {
     pub key: String,
     /// The value's text.
     pub value: String,
-    /// Where it stands.
+    /// Where it was written.
     pub origin: Origin,
 }
 
@@ -100,7 +100,7 @@ pub struct Entry {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{origin}: {problem}")]
 pub struct LoadError {
-    /// Where it stands.
+    /// Where it was written.
     pub origin: Origin,
     /// What is wrong.
     pub problem: Problem,
@@ -126,13 +126,13 @@ pub enum Problem {
     /// The text has no `=`.
     #[error("expected key=value")]
     NoKeyValue,
-    /// An environment variable with the prefix that nobody knows.
+    /// An environment variable with the prefix that is unknown.
     #[error("no configuration key has this name; {}", advice(nearest.as_deref()))]
     UnknownVariable {
         /// The nearest known name.
         nearest: Option<String>,
     },
-    /// The text is no setting.
+    /// The text is not a setting.
     #[error("{0}")]
     Form(String),
     /// The same key twice in one file.
@@ -149,7 +149,7 @@ pub enum Problem {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Refused(pub Vec<LoadError>);
 
-/// More tell nothing new: the file is none of settings.
+/// More would add nothing: the file is not a configuration file.
 const SHOWN_MAX: usize = 50;
 
 impl fmt::Display for Refused {
@@ -165,7 +165,7 @@ impl fmt::Display for Refused {
 
 impl std::error::Error for Refused {}
 
-/// The settings of a process, and what is to be told of them.
+/// The settings of a process, and the warnings about them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Loaded {
     /// What counts.
@@ -187,18 +187,18 @@ impl Loaded {
         }
     }
 
-    /// What people are told once of settings that change nothing.
+    /// The warning about settings without effect.
     #[must_use]
     pub fn news(&self) -> Option<String> {
         let list = self.unused.join(", ");
-        (!list.is_empty()).then(|| format!("these settings of Flink's have no effect in Holdfast: {list}"))
+        (!list.is_empty()).then(|| format!("these Flink settings have no effect in Holdfast: {list}"))
     }
 }
 
 fn advice(nearest: Option<&str>) -> String {
     match nearest {
         Some(name) => format!("did you mean {name}?"),
-        None => format!("unset it, names with {ENV_PREFIX} are settings"),
+        None => format!("unset it, since every variable that starts with {ENV_PREFIX} must be a setting"),
     }
 }
 
@@ -213,7 +213,7 @@ pub fn env_name(key: &str) -> String {
 }
 
 /// The settings among a process's environment variables, in the keys' order, and what is refused: a variable that has the
-/// prefix and that nobody knows. Other variables of the project are passed over (`HOLDFAST_REST` is for clients), and so is
+/// prefix and is unknown. Other variables of the project are skipped (`HOLDFAST_REST` is for clients), and so is
 /// what Kubernetes writes about services.
 pub fn from_environment(
     variables: impl IntoIterator<Item = (String, String)>,
@@ -263,7 +263,7 @@ fn nearest_variable(name: &str) -> Option<String> {
         .chain(OTHER_VARIABLES.iter().copied());
     // The prefix, which all have, would make short names look alike.
     let known = known.filter_map(|name| name.strip_prefix(ENV_PREFIX));
-    let near = most_like(short, known, 0.74)?;
+    let near = most_similar(short, known, 0.74)?;
     Some(format!("{ENV_PREFIX}{near}"))
 }
 
@@ -293,9 +293,9 @@ pub fn assemble<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> (Loaded, Ve
     let (mut kept, mut passed_over, mut refused) = (Vec::new(), Vec::new(), Vec::new());
     let mut loaded = Loaded::default();
     for entry in entries {
-        match rule(&entry.key, &entry.value) {
-            Ok(Ruling::Kept { key, value }) => kept.push((entry, key, value)),
-            Ok(Ruling::NoEffect) => passed_over.push(entry),
+        match resolve(&entry.key, &entry.value) {
+            Ok(Resolution::Applied { key, value }) => kept.push((entry, key, value)),
+            Ok(Resolution::NoEffect) => passed_over.push(entry),
             Err(error) => refused.push(LoadError {
                 origin: entry.origin.clone(),
                 problem: error.into(),
@@ -305,7 +305,7 @@ pub fn assemble<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> (Loaded, Ve
     kept.sort_by_key(|(entry, key, _)| (entry.origin.rank().0, entry.key == *key));
     for (entry, key, value) in kept {
         loaded.origins.insert(key, entry.origin.clone());
-        loaded.config.apply(Ruling::Kept { key, value });
+        loaded.config.apply(Resolution::Applied { key, value });
     }
     for entry in passed_over {
         if yarn::applies(&loaded.config) && yarn::LAUNCHER_KEYS.contains(&entry.key.as_str()) {
@@ -319,7 +319,7 @@ pub fn assemble<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> (Loaded, Ve
 
 /// A setting without effect as it is shown: with its value where the key has one that would count.
 fn unused(entry: &Entry) -> String {
-    match options::lookup(flink::present_name(&entry.key)) {
+    match options::lookup(flink::canonical_name(&entry.key)) {
         Some(info) if info.key == options::HA_TYPE.info.key => format!(
             "{}: {} (the built-in log elects the leader and keeps the jobs)",
             entry.key, entry.value
@@ -419,7 +419,7 @@ mod tests {
         for (name, nearest) in [
             ("HOLDFAST_REST_PORT", "did you mean HOLDFAST_REST__PORT?"),
             ("HOLDFAST_RSET", "did you mean HOLDFAST_REST?"),
-            ("HOLDFAST_HOME", "unset it, names with HOLDFAST_ are settings"),
+            ("HOLDFAST_HOME", "unset it, since every variable that starts with HOLDFAST_ must be a setting"),
         ] {
             let (_, refused) = from_environment([variable(name, "8081")]);
             assert_eq!(

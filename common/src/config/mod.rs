@@ -6,7 +6,7 @@
 mod allowed;
 pub mod backends;
 mod flink;
-mod ruling;
+mod resolve;
 mod value;
 
 pub mod address;
@@ -16,12 +16,12 @@ pub mod load;
 pub mod options;
 pub mod peers;
 pub mod recovery;
-pub mod sound;
+pub mod validation;
 pub mod yarn;
 
 pub use allowed::Allowed;
-pub use flink::present_name;
-pub use ruling::{Ruling, rule, rule_for_job};
+pub use flink::canonical_name;
+pub use resolve::{Resolution, resolve, resolve_for_job};
 pub use value::{ConfigValue, MemorySize, ValueError, format_duration};
 
 use std::collections::BTreeMap;
@@ -81,7 +81,7 @@ pub enum ConfigError {
         nearest: Option<String>,
     },
     /// The value does not have the key's type.
-    #[error("configuration key '{key}': '{value}' is not a {type_name}: {reason}")]
+    #[error("invalid {type_name} '{value}' for configuration key '{key}': {reason}")]
     BadValue {
         /// The key.
         key: String,
@@ -103,8 +103,8 @@ pub enum ConfigError {
         allowed: &'static Allowed,
     },
     /// A key of Flink's that promises what Holdfast does not have.
-    #[error("'{key}' cannot be '{value}': {reason}")]
-    NotHere {
+    #[error("'{key}' = '{value}' is not supported: {reason}")]
+    Unsupported {
         /// The key.
         key: String,
         /// What was given.
@@ -113,8 +113,8 @@ pub enum ConfigError {
         reason: &'static str,
     },
     /// A value that fits its key and not what else is set or possible.
-    #[error("configuration key '{key}': '{value}' is refused: {reason}")]
-    Unsound {
+    #[error("invalid value '{value}' for configuration key '{key}': {reason}")]
+    Invalid {
         /// The key.
         key: &'static str,
         /// What was given.
@@ -126,7 +126,7 @@ pub enum ConfigError {
     #[error(
         "'{key}' is read when a process starts: put it into the cluster's configuration file, not into a job's settings"
     )]
-    OfProcess {
+    ProcessOnly {
         /// The key.
         key: String,
     },
@@ -147,9 +147,9 @@ impl ConfigError {
         match self {
             Self::UnknownKey { key, .. }
             | Self::BadValue { key, .. }
-            | Self::NotHere { key, .. }
-            | Self::OfProcess { key } => key,
-            Self::NotAllowed { key, .. } | Self::Unsound { key, .. } | Self::Missing { key, .. } => key,
+            | Self::Unsupported { key, .. }
+            | Self::ProcessOnly { key } => key,
+            Self::NotAllowed { key, .. } | Self::Invalid { key, .. } | Self::Missing { key, .. } => key,
         }
     }
 }
@@ -161,17 +161,17 @@ impl Configuration {
         Self::default()
     }
 
-    /// Sets a key from text, under any of its names. What has no effect here ([`Ruling::NoEffect`]) is passed over.
+    /// Sets a key from text, under any of its names. What has no effect here ([`Resolution::NoEffect`]) is skipped.
     ///
     /// # Errors
-    /// As [`rule`].
+    /// As [`resolve`].
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), ConfigError> {
-        rule(key, value).map(|ruling| {
-            self.apply(ruling);
+        resolve(key, value).map(|resolution| {
+            self.apply(resolution);
         })
     }
 
-    /// Settings from pairs, as they stand in the replicated log.
+    /// Settings from pairs, as they are stored in the replicated log.
     ///
     /// # Errors
     /// As [`Self::set`], for the first pair that is refused.

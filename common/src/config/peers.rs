@@ -3,30 +3,51 @@
 use crate::NodeId;
 use std::collections::BTreeMap;
 
+/// Why a list of coordinators is invalid. Each variant but the last has the entry as it was written.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PeersError {
+    /// The entry has no `@`.
+    #[error("'{0}': missing '@'; expected id@host:port")]
+    MissingSeparator(String),
+    /// The id is not a positive integer.
+    #[error("'{0}': invalid id; expected id@host:port with an id above 0")]
+    InvalidId(String),
+    /// The address is not `host:port`.
+    #[error("'{0}': invalid address; expected id@host:port")]
+    InvalidAddress(String),
+    /// An earlier entry has the same id.
+    #[error("'{0}': duplicate id; each coordinator needs its own")]
+    DuplicateId(String),
+    /// The list has no entry.
+    #[error("no coordinator is listed; expected id@host:port[,…]")]
+    Empty,
+}
+
 /// Reads `1@host:port,2@host:port`.
 ///
 /// # Errors
-/// A text that names the entry that is refused.
-pub fn parse_peers(text: &str) -> Result<BTreeMap<NodeId, String>, String> {
+/// For the first invalid entry.
+pub fn parse_peers(text: &str) -> Result<BTreeMap<NodeId, String>, PeersError> {
     let mut peers = BTreeMap::new();
     for entry in text.split([',', ';']).map(str::trim).filter(|e| !e.is_empty()) {
-        let refused = |reason: &str| format!("'{entry}': {reason}; expected number@host:port");
-        let (number, address) = entry.split_once('@').ok_or_else(|| refused("there is no @"))?;
+        let (number, address) = entry
+            .split_once('@')
+            .ok_or_else(|| PeersError::MissingSeparator(entry.to_owned()))?;
         let (number, address) = (number.trim(), address.trim());
         let number = number
             .parse::<u64>()
             .ok()
             .filter(|n| *n > 0)
-            .ok_or_else(|| refused("bad number"))?;
+            .ok_or_else(|| PeersError::InvalidId(entry.to_owned()))?;
         if host_of(address).is_none() {
-            return Err(refused(&format!("'{address}' is no address")));
+            return Err(PeersError::InvalidAddress(entry.to_owned()));
         }
         if peers.insert(NodeId(number), address.to_owned()).is_some() {
-            return Err(refused("the number stands there twice"));
+            return Err(PeersError::DuplicateId(entry.to_owned()));
         }
     }
     if peers.is_empty() {
-        return Err("no coordinator is listed; expected number@host:port[,…]".to_owned());
+        return Err(PeersError::Empty);
     }
     Ok(peers)
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-/// Why a text is no value of a type.
+/// Why a text is not a valid value of a type.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ValueError(pub String);
@@ -16,7 +16,7 @@ pub trait ConfigValue: Sized {
     /// Reads the text form.
     ///
     /// # Errors
-    /// If the text is no such value.
+    /// If the text is not a valid value.
     fn parse(text: &str) -> Result<Self, ValueError>;
 }
 
@@ -67,7 +67,8 @@ impl ConfigValue for Duration {
             "d" | "day" | "days" => 86_400 * 1_000_000_000,
             other => {
                 return Err(ValueError(format!(
-                    "'{other}' is no unit of time (ns, us, ms, s, min, h, d; a bare number is milliseconds)"
+                    "invalid time unit '{other}'; expected ns, us, ms, s, min, h or d (a number without a unit is \
+                     milliseconds)"
                 )));
             }
         };
@@ -142,7 +143,7 @@ impl ConfigValue for MemorySize {
             "t" | "tb" | "tebibytes" => 1 << 40,
             other => {
                 return Err(ValueError(format!(
-                    "'{other}' is no unit of memory (b, kb, mb, gb, tb)"
+                    "invalid memory unit '{other}'; expected b, kb, mb, gb or tb"
                 )));
             }
         };

@@ -3,7 +3,7 @@
 
 use super::address::bare;
 use super::peers::host_of;
-use super::sound::{cluster_name, peers, unsound};
+use super::validation::{cluster_name, invalid, peers};
 use super::{ConfigError, ConfigOption, Configuration, options};
 
 /// Flink's keys that `holdfast-yarn` reads, from what `config check` prints. Processes do not.
@@ -44,8 +44,8 @@ pub fn applies(config: &Configuration) -> bool {
     config.get(&options::HA_TYPE).is_ok_and(|kind| kind == "yarn")
 }
 
-/// A coordinator's settings: a node has at most one, so its number is the one at this node. What the container says lies
-/// over what is set, since a file of Flink's names `localhost` everywhere.
+/// A coordinator's settings: a node has at most one, so its number is the one at this node. The container's values
+/// override the configured ones, since a file of Flink's names `localhost` everywhere.
 ///
 /// # Errors
 /// If no coordinator is listed at this node, or there is no directory for its data.
@@ -55,7 +55,7 @@ pub fn for_coordinator(config: &Configuration, container: &Container) -> Result<
     let Some((number, _)) = peers(config)?.into_iter().find(|(_, address)| is_here(address)) else {
         let reason = format!("it lists no coordinator on this container's node, '{host}'");
         let listed = config.get(&options::RAFT_PEERS)?;
-        return Err(unsound(&options::RAFT_PEERS, &listed, reason));
+        return Err(invalid(&options::RAFT_PEERS, &listed, reason));
     };
     let (base, cluster) = (config.get(&options::YARN_DATA_DIR)?, cluster_name(config)?);
     let data = format!("{base}/{cluster}/coordinator-{number}");
@@ -69,7 +69,7 @@ pub fn for_coordinator(config: &Configuration, container: &Container) -> Result<
     Ok(all)
 }
 
-/// A worker's settings. What the container says lies over what is set.
+/// A worker's settings. The container's values override the configured ones.
 ///
 /// # Errors
 /// If a key does not take what the container says.
@@ -101,7 +101,7 @@ fn leave_localhost(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::super::load::{assemble, from_flag};
-    use super::super::{flink, sound};
+    use super::super::{flink, validation};
     use super::*;
 
     fn config() -> Configuration {
@@ -159,10 +159,13 @@ mod tests {
         let on_yarn = load("yarn");
         assert_eq!(on_yarn.for_launcher["yarn.application.queue"], "q");
         assert_eq!(on_yarn.news(), None);
-        assert_eq!(sound::missing(&on_yarn.config), ["execution.checkpointing.dir"]);
+        assert_eq!(
+            validation::missing(&on_yarn.config),
+            ["execution.checkpointing.dir"]
+        );
         for kind in ["NONE", "zookeeper"] {
             let line = format!(
-                "these settings of Flink's have no effect in Holdfast: yarn.application.queue, high-availability.type: \
+                "these Flink settings have no effect in Holdfast: yarn.application.queue, high-availability.type: \
                  {kind} (the built-in log elects the leader and keeps the jobs)"
             );
             assert_eq!(load(kind).news(), Some(line));

@@ -27,30 +27,45 @@ struct Armed {
     action: Action,
 }
 
-fn parse(text: &str) -> Result<Armed, String> {
+/// Why `HOLDFAST_INJECT` is invalid.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum InjectSpecError {
+    #[error("invalid part '{0}'; expected point=NAME, hit=N or action=ACTION")]
+    InvalidPart(String),
+    #[error("unknown crash point '{0}'")]
+    UnknownPoint(String),
+    #[error("unknown action '{0}'; expected abort, power, error or delay:MS")]
+    UnknownAction(String),
+    #[error("invalid number: {0}")]
+    InvalidNumber(#[from] std::num::ParseIntError),
+    #[error("{0}= is missing")]
+    Missing(&'static str),
+}
+
+fn parse(text: &str) -> Result<Armed, InjectSpecError> {
     let (mut point, mut hit, mut action) = (None, 1, None);
     for part in text.split(',') {
         let (key, value) = part
             .split_once('=')
-            .ok_or_else(|| format!("'{part}' does not read key=value"))?;
+            .ok_or_else(|| InjectSpecError::InvalidPart(part.to_owned()))?;
         match key {
             "point" if super::points::POINTS.iter().any(|p| p.name == value) => {
                 point = Some(value.to_owned())
             }
-            "point" => return Err(format!("there is no crash point '{value}'")),
-            "hit" => hit = value.parse().map_err(|error| format!("hit={value}: {error}"))?,
+            "point" => return Err(InjectSpecError::UnknownPoint(value.to_owned())),
+            "hit" => hit = value.parse()?,
             "action" => action = Some(parse_action(value)?),
-            _ => return Err(format!("unknown key '{key}'")),
+            _ => return Err(InjectSpecError::InvalidPart(part.to_owned())),
         }
     }
     Ok(Armed {
-        point: point.ok_or("point= is missing")?,
+        point: point.ok_or(InjectSpecError::Missing("point"))?,
         hit,
-        action: action.ok_or("action= is missing")?,
+        action: action.ok_or(InjectSpecError::Missing("action"))?,
     })
 }
 
-fn parse_action(text: &str) -> Result<Action, String> {
+fn parse_action(text: &str) -> Result<Action, InjectSpecError> {
     match (text, text.split_once(':')) {
         ("abort", _) => Ok(Action::Abort),
         ("power", _) => Ok(Action::Power),
@@ -58,8 +73,8 @@ fn parse_action(text: &str) -> Result<Action, String> {
         (_, Some(("delay", ms))) => ms
             .parse()
             .map(|ms| Action::Delay(Duration::from_millis(ms)))
-            .map_err(|error| format!("{text}: {error}")),
-        _ => Err(format!("unknown action '{text}'")),
+            .map_err(InjectSpecError::from),
+        _ => Err(InjectSpecError::UnknownAction(text.to_owned())),
     }
 }
 

@@ -12,7 +12,7 @@
 //! What fires is appended as one line to the file named by `HOLDFAST_INJECT_LOG`, so that a harness can tell a run in
 //! which nothing fired. A harness that appends the line [`DISARMED`] to it keeps points from firing later.
 //!
-//! The names stand in [`points`] and [`bugs`], and nowhere else may new ones be made up.
+//! The names are defined in [`points`] and [`bugs`], and nowhere else may new ones be made up.
 
 pub mod bugs;
 pub mod points;

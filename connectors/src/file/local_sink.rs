@@ -8,6 +8,7 @@ use super::partition::split_folder;
 use super::stream::io_error;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::inject::{self, bugs, points};
+use holdfast_common::markers::COMMITTED_ROWS_LOST;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkWriter,
@@ -283,7 +284,7 @@ fn check_published(prepared: &PreparedFile, tmp: &Path, name: &Path) -> Result<(
         Ok(found) => found,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
             return Err(ConnectorError::Conflict(format!(
-                "neither the prepared file '{}' nor the committed file '{}' exists: {} committed rows are lost. One worker \
+                "neither the prepared file '{}' nor the committed file '{}' exists: {} {COMMITTED_ROWS_LOST}. One worker \
                  names the files of all: if they run on several machines, '{}' must be a directory that all of them share",
                 tmp.display(),
                 name.display(),

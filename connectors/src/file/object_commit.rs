@@ -4,6 +4,7 @@
 
 use super::object_sink::{PreparedUpload, Target, wait};
 use holdfast_common::limits::{STORAGE_BYTES_PER_SECOND_MIN, STORAGE_DEADLINE};
+use holdfast_common::markers::COMMITTED_ROWS_LOST;
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_storage::object_store::multipart::PartId;
 use holdfast_storage::object_store::path::Path as ObjectPath;
@@ -119,7 +120,7 @@ impl Target {
                 }
                 let rows = prepared.rows;
                 Err(ConnectorError::Conflict(format!(
-                    "{gone}: {rows} committed rows are lost"
+                    "{gone}: {rows} {COMMITTED_ROWS_LOST}"
                 )))
             }
             Some(error) => Err(self.failed("complete", &prepared.name, &error)),

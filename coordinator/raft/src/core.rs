@@ -10,6 +10,7 @@ use crate::net::Peers;
 use crate::types::{DirId, Membership, Metrics, NodeInfo, StoredMembership, TypeConfig};
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::limits::PROPOSALS_PENDING_MAX;
+use holdfast_common::markers::LEADER_HEARTBEAT_LATE;
 use holdfast_proto::raft::Caller;
 use openraft::errors::Fatal;
 use parking_lot::Mutex;
@@ -98,7 +99,7 @@ impl Core {
         let before = self.leader_contact.lock().replace(now);
         let silent = before.map_or(Duration::ZERO, |at| now - at);
         if silent > self.config.profile.election_max() / 2 && silent < self.config.profile.patience() {
-            tracing::warn!(silent_ms = silent.as_millis(), "the leader was silent for long");
+            tracing::warn!(silent_ms = silent.as_millis(), "{LEADER_HEARTBEAT_LATE}");
         }
     }
 

@@ -5,6 +5,7 @@
 use crate::core::Core;
 use crate::net::Lane;
 use holdfast_common::limits::RPC_DEADLINE;
+use holdfast_common::markers::STATE_DIVERGED;
 use holdfast_machine::{Digest, State};
 use holdfast_proto::raft as pb;
 use parking_lot::Mutex;
@@ -106,7 +107,7 @@ fn note(core: &Core, other: u64, index: u64, theirs: &[u8], ours: &[u8]) {
         core.id(),
         hex(ours)
     );
-    tracing::error!(index, other, "the coordinators' states differ: {text}");
+    tracing::error!(index, other, "{STATE_DIVERGED}: {text}");
     core.digest_mismatch.lock().get_or_insert(text);
 }
 

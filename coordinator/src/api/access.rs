@@ -33,7 +33,7 @@ pub(super) fn refusal<B>(request: &Request<B>) -> Option<Response> {
         Some(Some(right)) if right >= needed => return None,
         Some(Some(_)) => (
             StatusCode::FORBIDDEN,
-            "this token may only look; the request needs one of 'security.rest.change-token-file'",
+            "this token is read-only; the request needs a token from 'security.rest.admin-token-file'",
         ),
         Some(None) => (
             StatusCode::UNAUTHORIZED,

@@ -4,7 +4,7 @@ use super::Api;
 use crate::timeline::{Election, Ends, Event, Historian, Sight};
 use holdfast_common::LeaderEpoch;
 use holdfast_common::clock::UnixMillis;
-use holdfast_common::config::sound;
+use holdfast_common::config::validation;
 use holdfast_machine::command::Command;
 use holdfast_raft::{Missed, Succession};
 use std::sync::Arc;
@@ -105,7 +105,7 @@ fn election(
 }
 
 async fn follow_epoch(api: &Api, election: &Election) {
-    let timeout = sound::heartbeats(&api.deps.config).map_or(0, |(_, timeout)| millis(timeout));
+    let timeout = validation::heartbeats(&api.deps.config).map_or(0, |(_, timeout)| millis(timeout));
     let mut historian = Historian::new(election, timeout, &api.deps.handle.state());
     let mut live = api.deps.live.clone();
     let (mut write_at, mut tidy_at) = (None, Instant::now());

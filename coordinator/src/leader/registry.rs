@@ -9,6 +9,7 @@ use super::input::{Hello, LocalStates, Report, SessionId};
 use crate::live::Machine;
 use crate::notes;
 use holdfast_common::clock::UnixMillis;
+use holdfast_common::markers::{HEARTBEAT_TIMED_OUT, RECONNECT_TIMED_OUT};
 use holdfast_common::memory::{format_bytes, format_usage};
 use holdfast_common::{AttemptId, Incarnation, JobId};
 use holdfast_machine::state::Worker;
@@ -452,8 +453,8 @@ impl Registry {
                     "it did not come to the new leader within {} ms",
                     self.patience_ms(link)
                 ),
-                Link::Attached(_) => format!("nothing was heard of it for {} ms", self.timeout_ms),
-                Link::Suspected => format!("it did not come back within {} ms", self.timeout_ms),
+                Link::Attached(_) => format!("{HEARTBEAT_TIMED_OUT} {} ms", self.timeout_ms),
+                Link::Suspected => format!("{RECONNECT_TIMED_OUT} {} ms", self.timeout_ms),
             };
             changes.extend(self.lose(incarnation, &reason));
             if let Link::Attached(session) = link {

@@ -3,7 +3,7 @@
 
 use holdfast_common::config::load::{assemble, in_order};
 use holdfast_common::config::peers::{format_peers, parse_peers};
-use holdfast_common::config::{ConfigValue, MemorySize, format_duration, sound};
+use holdfast_common::config::{ConfigValue, MemorySize, format_duration, validation};
 use std::time::Duration;
 
 #[path = "../../../cli/src/config_file/parse.rs"]
@@ -20,7 +20,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let _ = in_order(refused).to_string();
     let (loaded, refused) = assemble(&entries);
     let _ = in_order(refused).to_string();
-    let _ = sound::faults(&loaded.config);
+    let _ = validation::errors(&loaded.config);
     // As `holdfast up` writes it.
     let written = parse::decode(write::to_yaml(&loaded.config).as_bytes()).expect("a text");
     let (entries, refused) = parse::parse("x", &written).expect("written settings");

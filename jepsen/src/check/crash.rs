@@ -5,6 +5,7 @@ use super::Case;
 use super::faults::{Band, bands, held_up};
 use super::ops::ms;
 use crate::history::{Checker, Event, Finding};
+use holdfast_common::markers::{COMMITTED_ROWS_LOST, STATE_DIVERGED};
 use serde_json::Value;
 
 /// The checker.
@@ -16,8 +17,8 @@ pub fn is_alarming(line: &str) -> bool {
     const WORDS: [&str; 5] = [
         "panicked at",
         "invariant",
-        "the coordinators' states differ",
-        "committed rows are lost",
+        STATE_DIVERGED,
+        COMMITTED_ROWS_LOST,
         "stack overflow",
     ];
     WORDS.iter().any(|word| line.contains(word))

@@ -5,6 +5,7 @@ use super::Case;
 use super::faults::healed_at;
 use super::ops::{Op, ms, ops};
 use crate::history::{Checker, Event, Finding, Nanos};
+use holdfast_common::markers::STATE_DIVERGED;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -116,7 +117,7 @@ impl Checker for Digests {
             "coordinators started",
             starts.filter(|e| e.process.starts_with("node:c")).count() as u64,
         );
-        let differs = |line: &&str| line.contains("the coordinators' states differ");
+        let differs = |line: &&str| line.contains(STATE_DIVERGED);
         for event in history.iter().filter(|e| e.workload == "cluster") {
             let text = event.text("line").or(event.error.as_deref()).filter(differs);
             if let Some(text) = text {

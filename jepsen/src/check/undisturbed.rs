@@ -11,6 +11,7 @@ use super::faults::{Band, bands};
 use super::ops::{Op, ms, ops};
 use super::words::STALL;
 use crate::history::{Checker, Event, Finding, Nanos, Verdict};
+use holdfast_common::markers::{HEARTBEAT_TIMED_OUT, RECONNECT_TIMED_OUT};
 use serde_json::Value;
 use std::ops::Range;
 
@@ -125,7 +126,7 @@ const SILENT_ALONE: &str = "attempts that lost a worker for no reason";
 /// Silence beyond `heartbeat.timeout`, as the leader noticed it or another worker: on a machine that starves workers, an end
 /// for this is right. That a healthy worker does not come to a new leader in time is not.
 fn is_silence(reason: &str) -> bool {
-    ["nothing was heard of it for", "it did not come back within"]
+    [HEARTBEAT_TIMED_OUT, RECONNECT_TIMED_OUT]
         .iter()
         .any(|words| reason.contains(words))
 }
@@ -224,7 +225,7 @@ mod tests {
     use crate::history::Kind;
 
     const SECOND: Nanos = 1_000_000_000;
-    const SILENT: &str = "worker 'w1' is lost: nothing was heard of it for 1000 ms";
+    const SILENT: &str = "worker 'w1' is lost: no heartbeat received for 1000 ms";
 
     /// What an observer sees of one job: second, state, number of the attempt (its id is a hundred times that).
     fn sights(seen: &[(u64, &str, u64)]) -> Vec<Event> {

@@ -4,6 +4,7 @@ use super::faults::{bands, healed_at};
 use super::undisturbed::may_restart_jobs;
 use crate::history::{Event, Nanos};
 use crate::model::part::Run;
+use holdfast_common::markers::SINK_CLEANUP_TIMED_OUT;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -67,9 +68,7 @@ pub enum Change<'h> {
     Torn,
 }
 
-/// How a leader says that a cancelled job has ended without its sinks.
-const GIVEN_UP: &str = "the cancelled job's sinks did not settle";
-/// So long it waits for them. Without a fault of workers or storage in that time they settle.
+/// How long a leader waits for a cancelled job's sinks. Without a fault of workers or storage in that time they settle.
 const PATIENCE: Nanos = 35_000_000_000;
 /// Files of one commit are seen within this time.
 const ONE_COMMIT: Nanos = 500_000_000;
@@ -175,7 +174,10 @@ pub fn watches<'h>(history: &'h [Event], workload: &str) -> Vec<Watch<'h>> {
     let hindering: Vec<_> = bands.iter().filter(|band| may_restart_jobs(band)).collect();
     let hindered = |t: Nanos| hindering.iter().any(|b| b.start <= t && b.end + PATIENCE >= t);
     let given_up = |e: &&Event| {
-        e.f == "log" && hindered(e.t) && e.text("line").is_some_and(|line| line.contains(GIVEN_UP))
+        e.f == "log"
+            && hindered(e.t)
+            && e.text("line")
+                .is_some_and(|line| line.contains(SINK_CLEANUP_TIMED_OUT))
     };
     for line in history.iter().filter(given_up).filter_map(|e| e.text("line")) {
         for (_, watch) in watches.iter_mut().filter(|((job, _), _)| line.contains(job)) {

@@ -16,6 +16,7 @@ use crate::runner::inject;
 use crate::seed::Stream;
 use anyhow::Result;
 use holdfast_common::inject::points::WORKER_FOLLOW;
+use holdfast_common::markers::NOT_RESTORABLE;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -195,7 +196,7 @@ fn outcome_of_damage(tools: &Tools, object: &NewObject) -> Option<bool> {
         .ok()?;
     let text = exceptions.to_string();
     let mut naming = object.checkpoint..=object.checkpoint + 1;
-    if naming.any(|checkpoint| text.contains(&format!("checkpoint {checkpoint} cannot be restored"))) {
+    if naming.any(|checkpoint| text.contains(&format!("checkpoint {checkpoint} {NOT_RESTORABLE}"))) {
         return Some(true);
     }
     let list = tools

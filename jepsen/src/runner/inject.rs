@@ -58,7 +58,7 @@ fn ends(line: &str) -> bool {
     }
     let name = line.split(' ').find_map(|word| word.strip_prefix("point="));
     let point = POINTS.iter().find(|point| Some(point.name) == name);
-    point.is_some_and(|point| point.on_error != OnError::GoesOn)
+    point.is_some_and(|point| point.on_error != OnError::Continues)
 }
 
 fn count(log: &Path, fits: impl Fn(&str) -> bool) -> u64 {

@@ -15,7 +15,7 @@ pub use tokens::{Right, Tokens, read_tokens};
 
 use holdfast_common::clock::SharedClock;
 use holdfast_common::config::{ConfigError, Configuration, options};
-use holdfast_common::limits::CERTIFICATE_NOTICE;
+use holdfast_common::limits::CERTIFICATE_EXPIRY_WARNING;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -186,7 +186,7 @@ pub fn expiries() -> impl Iterator<Item = (Door, u64)> {
 #[must_use]
 pub fn expiry_warning(door: Door, expires_ms: u64, now_ms: u64) -> Option<String> {
     let verb = match expires_ms.checked_sub(now_ms).map(Duration::from_millis) {
-        Some(left) if left > CERTIFICATE_NOTICE => return None,
+        Some(left) if left > CERTIFICATE_EXPIRY_WARNING => return None,
         Some(_) => "expires",
         None => "has expired",
     };
@@ -205,7 +205,7 @@ pub(crate) fn warn_if_open(door: Door, address: SocketAddr) {
         keys.push(format!("'security.ssl.{}.enabled'", door.name()));
     }
     if door == Door::Rest && tokens().is_none() && !tls.is_some_and(|tls| tls.is_mutual) {
-        keys.push(format!("'{}'", options::REST_CHANGE_TOKENS.info.key));
+        keys.push(format!("'{}'", options::REST_ADMIN_TOKENS.info.key));
     }
     if !keys.is_empty() && !address.ip().to_canonical().is_loopback() {
         tracing::warn!(%address, "this port is open to the network: close it with {}", keys.join(" and "));

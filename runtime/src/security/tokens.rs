@@ -32,8 +32,8 @@ impl Tokens {
     pub(super) fn load(config: &Configuration) -> Result<Option<Self>, SecurityError> {
         let mut files = Vec::new();
         for (right, option) in [
-            (Right::Change, &options::REST_CHANGE_TOKENS),
-            (Right::Look, &options::REST_LOOK_TOKENS),
+            (Right::Change, &options::REST_ADMIN_TOKENS),
+            (Right::Look, &options::REST_READ_ONLY_TOKENS),
         ] {
             if let Some(path) = config.get_optional(option)? {
                 let key = option.info.key;

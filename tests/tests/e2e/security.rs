@@ -315,7 +315,7 @@ fn tokens_decide_who_looks_and_who_changes() -> Result<()> {
         .expect_text("needs a token")?;
     query("HOLDFAST_TOKEN", &look)?
         .expect_code(1)?
-        .expect_text("may only look")?;
+        .expect_text("is read-only")?;
     ensure!(secure.json("jobs")?["jobs"] == serde_json::json!([]));
     query("HOLDFAST_TOKEN_FILE", &secure.path("change.token"))?
         .expect_code(0)?

@@ -4,6 +4,7 @@
 
 use anyhow::{Context, Result, ensure};
 use holdfast_common::features::FEATURE_LEVEL;
+use holdfast_common::markers::STATE_DIVERGED;
 use nix::sys::signal::Signal;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -161,7 +162,7 @@ fn roll_workers(cluster: &mut Cluster, load: &mut Load, program: &Path) -> Resul
 fn check_states_agree(cluster: &Cluster) -> Result<()> {
     for coordinator in cluster.coordinators()? {
         let log = std::fs::read_to_string(coordinator.log.as_ref().context("it has no log")?)?;
-        let differ = log.lines().find(|line| line.contains("states differ"));
+        let differ = log.lines().find(|line| line.contains(STATE_DIVERGED));
         ensure!(differ.is_none(), "{}: {differ:?}", coordinator.name());
     }
     Ok(())

@@ -20,6 +20,7 @@ use crate::snapshots::write::Origin;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::inject::{self, points};
 use holdfast_common::limits::WORKER_LOG_BYTES_MAX;
+use holdfast_common::markers::{HEARTBEAT_TIMED_OUT, SHUTDOWN_TIMED_OUT};
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, VertexId};
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_planner::Planner;
@@ -196,7 +197,7 @@ impl Agent {
                     }
                 }
                 reason = overdue(self.departure.as_ref()) => {
-                    tracing::warn!(reason, "the worker waits no longer; its jobs go back to their last checkpoints");
+                    tracing::warn!(reason, "{SHUTDOWN_TIMED_OUT}; the worker's jobs restart from their last checkpoints");
                     self.leave(reason).await;
                     return Ok(());
                 }
@@ -373,7 +374,7 @@ impl Agent {
             return;
         };
         if now.duration_since(attached.heard) >= attached.timeout {
-            let reason = format!("nothing was heard of it for {} ms", attached.timeout.as_millis());
+            let reason = format!("{HEARTBEAT_TIMED_OUT} {} ms", attached.timeout.as_millis());
             return self.detach(&reason);
         }
         attached.sequence += 1;

@@ -12,7 +12,7 @@ use holdfast_common::Incarnation;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::config::address::{bare, is_loopback};
 use holdfast_common::config::peers::host_of;
-use holdfast_common::config::{ConfigError, Configuration, options, sound};
+use holdfast_common::config::{ConfigError, Configuration, options, validation};
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_planner::Planner;
 use holdfast_storage::{SnapshotStore, StorageError};
@@ -106,7 +106,7 @@ async fn run_until(
     let resource_id = config
         .get_optional(&options::TM_RESOURCE_ID)?
         .unwrap_or_else(|| format!("worker-{:08x}", random.next_u64() >> 32));
-    let peers = sound::peers(config)?;
+    let peers = validation::peers(config)?;
     let coordinators: Vec<(u64, String)> = peers.into_iter().map(|(id, address)| (id.0, address)).collect();
     let places = Places::read(config)?;
     let is_far = |(_, addr): &(u64, String)| host_of(addr).is_some_and(|host| !is_loopback(host));
@@ -209,7 +209,7 @@ struct Places {
 
 impl Places {
     fn read(config: &Configuration) -> Result<Self, RunError> {
-        let host = sound::advertised(config, &options::TM_HOST, &options::TM_BIND_HOST)?;
+        let host = validation::advertised(config, &options::TM_HOST, &options::TM_BIND_HOST)?;
         let (host_key, bind_key) = (options::TM_HOST.info.key, options::TM_BIND_HOST.info.key);
         let bind = match config.get_optional(&options::TM_BIND_HOST)? {
             Some(other) => resolve(bind_key, &other)?,

@@ -4,7 +4,7 @@
 use super::task::{Progress, Task};
 use crate::flow::waker::Waker;
 use crate::operators::OperatorError;
-use holdfast_common::limits::{SLOT_PARK_MAX, SLOT_STACK_BYTES, TASK_TURNS_PER_STEP};
+use holdfast_common::limits::{SLOT_PARK_MAX, SLOT_STACK_BYTES, TASK_POLLS_PER_STEP};
 use holdfast_proto::control::TaskStatus;
 use parking_lot::Mutex;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -150,7 +150,7 @@ impl Running {
             task.watch().blocked(waited);
         }
         task.watch().start(began);
-        let progress = match catch_unwind(AssertUnwindSafe(|| task.step(TASK_TURNS_PER_STEP))) {
+        let progress = match catch_unwind(AssertUnwindSafe(|| task.step(TASK_POLLS_PER_STEP))) {
             Ok(progress) => progress,
             Err(panic) => {
                 task.fail(OperatorError::retriable(format!(

@@ -10,6 +10,7 @@ use crate::flow::event::{Event, batch_bytes};
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use holdfast_common::limits::EXCHANGE_FRAME_BYTES_MAX;
+use holdfast_common::markers::HEARTBEAT_TIMED_OUT;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -232,7 +233,7 @@ impl Link {
                 FrameError::Io(error).to_string()
             }
             () = heard.lost(self.silence, || self.say_alive()) => {
-                format!("nothing was heard of it for {} ms", self.silence.as_millis())
+                format!("{HEARTBEAT_TIMED_OUT} {} ms", self.silence.as_millis())
             }
         };
         self.lose(&lost);

@@ -358,7 +358,7 @@ fn a_peer_that_falls_silent_is_lost_after_the_timeout_and_one_that_says_nothing_
         spawn(first, one);
         spawn(second, other);
         let reason = failure(&lonely_task).await;
-        assert!(reason.contains("nothing was heard of it for 400 ms"), "{reason}");
+        assert!(reason.contains("no heartbeat received for 400 ms"), "{reason}");
         assert!(began.elapsed() >= silence, "{:?}", began.elapsed());
         assert!(first_task.receive().is_empty(), "both ends live");
         drop(deaf);

@@ -8,7 +8,7 @@ use super::{
 use crate::flow::rounds::Rounds;
 use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
-use holdfast_common::limits::COMMITTABLES_UNSETTLED_MAX;
+use holdfast_common::limits::COMMITTABLES_PENDING_MAX;
 use holdfast_dataflow::connector::{Committable, ConnectorError, SinkTurn, SinkWriter};
 use holdfast_dataflow::rows::Rows;
 use std::collections::BTreeMap;
@@ -95,7 +95,7 @@ impl SinkOperator {
             };
             pending.extend(committables.iter().cloned());
         }
-        if pending.len() > COMMITTABLES_UNSETTLED_MAX {
+        if pending.len() > COMMITTABLES_PENDING_MAX {
             return Err(SnapshotError::Failed(OperatorError::retriable(format!(
                 "{} outputs wait for a checkpoint to complete; none has since checkpoint {}",
                 pending.len(),

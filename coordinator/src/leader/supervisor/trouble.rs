@@ -7,6 +7,7 @@ use crate::leader::input::Level;
 use crate::leader::restart::Decision;
 use holdfast_common::CheckpointId;
 use holdfast_common::limits::CANCEL_WAIT;
+use holdfast_common::markers::NOT_RESTORABLE;
 use holdfast_machine::command::{Command, FailureCause};
 use holdfast_machine::state::{Attempt, Failure, Job, SlotAssignment};
 use prost::bytes::Bytes;
@@ -122,7 +123,7 @@ impl Supervisor {
         ctx.note(
             Level::Error,
             job.id,
-            format!("checkpoint {checkpoint} cannot be restored: {reason}"),
+            format!("checkpoint {checkpoint} {NOT_RESTORABLE}: {reason}"),
         );
         let command = Command::CheckpointDamaged {
             epoch: ctx.epoch,

@@ -10,6 +10,7 @@ use crate::leader::supervisor::commits::cancelled_want;
 use crate::leader::supervisor::trouble::Trouble;
 use crate::leader::supervisor::{Ctx, Supervisor, millis};
 use holdfast_common::limits::{CANCEL_COMMIT_WAIT, END_WAIT};
+use holdfast_common::markers::SINK_CLEANUP_TIMED_OUT;
 use holdfast_machine::state::Job;
 use prost::bytes::Bytes;
 
@@ -78,9 +79,8 @@ impl Supervisor {
             if job.stopping().is_some() {
                 return self.end_cancelled(ctx, job);
             }
-            let text = format!(
-                "the cancelled job's sinks did not settle within {waited_ms} ms; unfinished output may remain"
-            );
+            let text =
+                format!("{SINK_CLEANUP_TIMED_OUT} within {waited_ms} ms; unfinished output may remain");
             ctx.note(Level::Error, job.id, text);
             self.end_cancelled(ctx, job);
         }

@@ -1,42 +1,42 @@
-//! What becomes of a setting, wherever it is written: in a file, a variable, a flag, or a job's `SET`.
+//! Resolves a setting to its canonical key and value, wherever it is written: in a file, a variable, a flag, or a job's `SET`.
 
 use super::{ConfigError, Configuration, Scope, allowed, bad_value, flink, options};
 
-/// What becomes of a setting that is not refused.
+/// The outcome for a valid setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ruling {
+pub enum Resolution {
     /// It counts.
-    Kept {
+    Applied {
         /// The key under its present name.
         key: &'static str,
         /// The value as it is kept.
         value: String,
     },
-    /// Flink has it, nothing corresponds to it here, and results are the same without. Users are told once.
+    /// Flink has it, nothing corresponds to it here, and results are the same without. Users are warned once.
     NoEffect,
 }
 
-/// What becomes of a setting of a process.
+/// Resolves a setting of a process.
 ///
 /// # Errors
-/// If nobody knows the key, the value has another type or is not allowed, or the key promises what is not there.
-pub fn rule(key: &str, value: &str) -> Result<Ruling, ConfigError> {
+/// If the key is unknown, the value has another type or is not allowed, or the key is not supported.
+pub fn resolve(key: &str, value: &str) -> Result<Resolution, ConfigError> {
     let value = value.trim();
-    let name = flink::present_name(key);
+    let name = flink::canonical_name(key);
     if let Some(info) = options::lookup(name) {
         let Some(value) = flink::translate(info, value) else {
-            return Ok(Ruling::NoEffect);
+            return Ok(Resolution::NoEffect);
         };
         (info.check)(&value).map_err(|error| bad_value(info, &value, &error))?;
         let value = info.allowed.check(info.key, &value)?;
-        return Ok(Ruling::Kept { key: info.key, value });
+        return Ok(Resolution::Applied { key: info.key, value });
     }
     let is_known = flink::has(key);
-    // `s3.acces-key` lies below `s3.`, where Flink takes anything.
+    // `s3.acces-key` is below `s3.`, where Flink takes anything.
     let nearest = allowed::nearest(key, options::all().into_iter().map(|info| info.key));
     if is_known || (flink::has_above(key) && nearest.is_none()) {
-        flink::check_promises(name, value)?;
-        return Ok(Ruling::NoEffect);
+        flink::check_supported(name, value)?;
+        return Ok(Resolution::NoEffect);
     }
     Err(ConfigError::UnknownKey {
         key: key.to_owned(),
@@ -46,12 +46,12 @@ pub fn rule(key: &str, value: &str) -> Result<Ruling, ConfigError> {
     })
 }
 
-/// What becomes of a setting that a job brings along, with `SET` in its script or with its submission. Where checkpoints and
-/// state lie is the cluster's affair, so that such a key has no effect there.
+/// Resolves a setting of a job, given with `SET` in its script or with its submission. Where checkpoints and
+/// state are stored is decided by the cluster, so that such a key has no effect there.
 ///
 /// # Errors
-/// As [`rule`], and for other keys that only a process reads.
-pub fn rule_for_job(key: &str, value: &str) -> Result<Ruling, ConfigError> {
+/// As [`resolve`], and for other keys that only a process reads.
+pub fn resolve_for_job(key: &str, value: &str) -> Result<Resolution, ConfigError> {
     let of_storage = [
         options::CHECKPOINT_DIR.info.key,
         options::CHECKPOINT_STORAGE.info.key,
@@ -64,13 +64,13 @@ pub fn rule_for_job(key: &str, value: &str) -> Result<Ruling, ConfigError> {
         options::ROCKSDB_THREADS.info.key,
     ];
     let switches_on = key.ends_with("enabled") && !value.trim().eq_ignore_ascii_case("false");
-    match options::lookup(flink::present_name(key)) {
-        Some(info) if info.scope == Scope::Job => rule(key, value),
-        Some(info) if of_storage.contains(&info.key) => Ok(Ruling::NoEffect),
+    match options::lookup(flink::canonical_name(key)) {
+        Some(info) if info.scope == Scope::Job => resolve(key, value),
+        Some(info) if of_storage.contains(&info.key) => Ok(Resolution::NoEffect),
         // Scripts from Flink carry such keys along. Only one that promises protection is refused.
-        Some(_) if key.starts_with("security.ssl.") && !switches_on => Ok(Ruling::NoEffect),
-        Some(_) => Err(ConfigError::OfProcess { key: key.to_owned() }),
-        None => rule(key, value),
+        Some(_) if key.starts_with("security.ssl.") && !switches_on => Ok(Resolution::NoEffect),
+        Some(_) => Err(ConfigError::ProcessOnly { key: key.to_owned() }),
+        None => resolve(key, value),
     }
 }
 
@@ -78,19 +78,19 @@ impl Configuration {
     /// Applies a setting that a job brings along. `false` if it has no effect.
     ///
     /// # Errors
-    /// As [`rule_for_job`].
+    /// As [`resolve_for_job`].
     pub fn set_for_job(&mut self, key: &str, value: &str) -> Result<bool, ConfigError> {
-        rule_for_job(key, value).map(|ruling| self.apply(ruling))
+        resolve_for_job(key, value).map(|resolution| self.apply(resolution))
     }
 
-    /// Sets a key if the ruling is to keep it, and says whether it is.
-    pub(super) fn apply(&mut self, ruling: Ruling) -> bool {
-        match ruling {
-            Ruling::Kept { key, value } => {
+    /// Sets a key if the setting has an effect, and returns whether it has.
+    pub(super) fn apply(&mut self, resolution: Resolution) -> bool {
+        match resolution {
+            Resolution::Applied { key, value } => {
                 self.values.insert(key.to_owned(), value);
                 true
             }
-            Ruling::NoEffect => false,
+            Resolution::NoEffect => false,
         }
     }
 }
@@ -100,14 +100,14 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn kept(key: &'static str, value: &str) -> Ruling {
+    fn kept(key: &'static str, value: &str) -> Resolution {
         let value = value.to_owned();
-        Ruling::Kept { key, value }
+        Resolution::Applied { key, value }
     }
 
     #[test]
     fn old_names_and_values_of_flink_mean_the_present_ones() {
-        for (old, value, ruling) in [
+        for (old, value, resolution) in [
             (
                 "state.checkpoints.dir",
                 "/c",
@@ -141,16 +141,16 @@ mod tests {
                 kept("s3.path.style.access", "true"),
             ),
             ("fs.s3a.access.key", "k", kept("s3.access-key", "k")),
-            ("high-availability", "zookeeper", Ruling::NoEffect),
-            ("high-availability.storageDir", "hdfs:///ha", Ruling::NoEffect),
-            ("state.backend.incremental", "true", Ruling::NoEffect),
+            ("high-availability", "zookeeper", Resolution::NoEffect),
+            ("high-availability.storageDir", "hdfs:///ha", Resolution::NoEffect),
+            ("state.backend.incremental", "true", Resolution::NoEffect),
             (
                 "execution.checkpointing.max-concurrent-checkpoints",
                 "2",
-                Ruling::NoEffect,
+                Resolution::NoEffect,
             ),
         ] {
-            assert_eq!(rule(old, value), Ok(ruling), "{old}");
+            assert_eq!(resolve(old, value), Ok(resolution), "{old}");
         }
     }
 
@@ -164,7 +164,7 @@ mod tests {
             "security.ssl.provider",
             "sql-client.execution.result-mode",
         ] {
-            assert_eq!(rule(key, "1"), Ok(Ruling::NoEffect), "{key}");
+            assert_eq!(resolve(key, "1"), Ok(Resolution::NoEffect), "{key}");
         }
     }
 
@@ -175,19 +175,19 @@ mod tests {
             ("security.keytab", "/k", ""),
             ("fs.s3a.server-side-encryption-algorithm", "AES256", ""),
         ] {
-            let error = rule(key, value).unwrap_err();
-            assert!(matches!(error, ConfigError::NotHere { .. }), "{error}");
-            assert_eq!(rule(key, harmless), Ok(Ruling::NoEffect), "{key}");
+            let error = resolve(key, value).unwrap_err();
+            assert!(matches!(error, ConfigError::Unsupported { .. }), "{error}");
+            assert_eq!(resolve(key, harmless), Ok(Resolution::NoEffect), "{key}");
         }
     }
 
     #[test]
     fn a_build_without_rocksdb_says_how_to_get_it() {
-        let refusal = rule_for_job("state.backend", "RocksDB").unwrap_err();
+        let refusal = resolve_for_job("state.backend", "RocksDB").unwrap_err();
         assert!(refusal.to_string().contains("--features rocksdb"));
         let dirs = "state.backend.rocksdb.localdir";
-        assert_eq!(rule(dirs, "/a,/b"), Ok(kept(dirs, "/a")));
-        assert_eq!(rule_for_job(dirs, "/a"), Ok(Ruling::NoEffect));
+        assert_eq!(resolve(dirs, "/a,/b"), Ok(kept(dirs, "/a")));
+        assert_eq!(resolve_for_job(dirs, "/a"), Ok(Resolution::NoEffect));
     }
 
     #[test]
@@ -210,7 +210,7 @@ mod tests {
         ] {
             let nearest = near.map(str::to_owned);
             let key = key.to_owned();
-            assert_eq!(rule(&key, "1"), Err(ConfigError::UnknownKey { key, nearest }));
+            assert_eq!(resolve(&key, "1"), Err(ConfigError::UnknownKey { key, nearest }));
         }
     }
 
@@ -226,7 +226,7 @@ mod tests {
         let error = config.set_for_job("rest.port", "1").unwrap_err();
         assert_eq!(
             error,
-            ConfigError::OfProcess {
+            ConfigError::ProcessOnly {
                 key: "rest.port".to_owned()
             }
         );

@@ -1,5 +1,5 @@
-//! Settings that each have their type and do not fit each other, or name what cannot be. A start reads them through these
-//! functions, and `config check` asks them all.
+//! Checks beyond a value's type: settings that contradict each other, and impossible addresses. A process reads these
+//! settings through the functions here when it starts, and `config check` calls them all.
 
 use super::address::check_advertised;
 use super::peers::{host_of, parse_peers};
@@ -8,9 +8,9 @@ use crate::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Everything that is wrong with what is set. What is missing is no fault: see [`missing`].
+/// All errors in the settings. Missing keys are not included: see [`missing`].
 #[must_use]
-pub fn faults(config: &Configuration) -> Vec<ConfigError> {
+pub fn errors(config: &Configuration) -> Vec<ConfigError> {
     let is_missing = |error: &ConfigError| matches!(error, ConfigError::Missing { .. });
     let checks = [
         heartbeats(config).err(),
@@ -23,11 +23,11 @@ pub fn faults(config: &Configuration) -> Vec<ConfigError> {
         cluster_name(config).err(),
         tls(config).err(),
     ];
-    let mut faults: Vec<ConfigError> = checks.into_iter().flatten().collect();
-    faults.retain(|error| !is_missing(error));
+    let mut errors: Vec<ConfigError> = checks.into_iter().flatten().collect();
+    errors.retain(|error| !is_missing(error));
     // A wrong list is met twice.
-    faults.dedup();
-    faults
+    errors.dedup();
+    errors
 }
 
 /// Refuses a switch of TLS without what it needs.
@@ -38,10 +38,10 @@ fn tls(config: &Configuration) -> Result<(), ConfigError> {
         (&options::SSL_REST, &options::SSL_REST_KEYSTORE),
     ] {
         if config.get(switch)? && !config.is_set(store.info.key) {
-            return Err(unsound(
+            return Err(invalid(
                 switch,
                 "true",
-                format!("it needs '{}', too", store.info.key),
+                format!("'{}' must be set too", store.info.key),
             ));
         }
     }
@@ -67,8 +67,8 @@ pub fn heartbeats(config: &Configuration) -> Result<(Duration, Duration), Config
     let interval = config.get(&options::HEARTBEAT_INTERVAL)?;
     let timeout = config.get(&options::HEARTBEAT_TIMEOUT)?;
     if interval.is_zero() {
-        let reason = "workers report every so often: 200 ms by default".to_owned();
-        return Err(unsound(&options::HEARTBEAT_INTERVAL, "0", reason));
+        let reason = "expected a duration above 0; the default is 200 ms".to_owned();
+        return Err(invalid(&options::HEARTBEAT_INTERVAL, "0", reason));
     }
     if timeout / 2 < interval {
         let shown = format_duration(timeout);
@@ -79,12 +79,12 @@ pub fn heartbeats(config: &Configuration) -> Result<(Duration, Duration), Config
         // The one that is set is the one to change.
         let is_interval = !config.is_set(options::HEARTBEAT_TIMEOUT.info.key);
         return Err(match is_interval {
-            true => unsound(
+            true => invalid(
                 &options::HEARTBEAT_INTERVAL,
                 &format_duration(interval),
-                format!("heartbeat.timeout must be at least twice as long, and is {shown}: set it, too"),
+                format!("heartbeat.timeout must be at least twice as long, but is {shown}; increase it too"),
             ),
-            false => unsound(&options::HEARTBEAT_TIMEOUT, &shown, reason),
+            false => invalid(&options::HEARTBEAT_TIMEOUT, &shown, reason),
         });
     }
     Ok((interval, timeout))
@@ -97,8 +97,8 @@ pub fn heartbeats(config: &Configuration) -> Result<(Duration, Duration), Config
 pub fn peers(config: &Configuration) -> Result<BTreeMap<NodeId, String>, ConfigError> {
     let option = &options::RAFT_PEERS;
     let text = config.get(option)?;
-    let refuse = |reason: String| unsound(option, &text, reason);
-    let peers = parse_peers(&text).map_err(refuse)?;
+    let refuse = |reason: String| invalid(option, &text, reason);
+    let peers = parse_peers(&text).map_err(|error| refuse(error.to_string()))?;
     for (id, address) in &peers {
         check_advertised(
             host_of(address).unwrap_or_default(),
@@ -106,7 +106,7 @@ pub fn peers(config: &Configuration) -> Result<BTreeMap<NodeId, String>, ConfigE
         )
         .map_err(|reason| refuse(format!("'{id}@{address}': {reason}")))?;
         if peers.iter().any(|(other, at)| other != id && at == address) {
-            return Err(refuse(format!("address {address} stands there twice")));
+            return Err(refuse(format!("duplicate address {address}")));
         }
     }
     Ok(peers)
@@ -120,10 +120,10 @@ pub fn own_entry(config: &Configuration) -> Result<(NodeId, String), ConfigError
     let id = NodeId(config.get(&options::RAFT_ID)?);
     let own = peers(config)?.remove(&id).ok_or_else(|| {
         let reason = format!(
-            "it must list this coordinator too, number {id} ({})",
+            "the list must include this coordinator, id {id} ({})",
             options::RAFT_ID.info.key
         );
-        unsound(
+        invalid(
             &options::RAFT_PEERS,
             &config.get(&options::RAFT_PEERS).unwrap_or_default(),
             reason,
@@ -140,21 +140,21 @@ pub fn rest_peers(config: &Configuration) -> Result<BTreeMap<NodeId, String>, Co
     let option = &options::RAFT_REST_PEERS;
     let text = config.get_optional(option)?;
     text.map_or(Ok(BTreeMap::new()), |text| {
-        parse_peers(&text).map_err(|reason| unsound(option, &text, reason))
+        parse_peers(&text).map_err(|error| invalid(option, &text, error.to_string()))
     })
 }
 
-/// An address that others are told.
+/// An address that is advertised to other processes.
 ///
 /// # Errors
-/// If it stands for every address of a machine; names the key that takes such a one.
+/// If it is a wildcard address; the error names the key that takes one.
 pub fn advertised(
     config: &Configuration,
     option: &ConfigOption<String>,
     bind: &ConfigOption<String>,
 ) -> Result<String, ConfigError> {
     let host = config.get(option)?;
-    check_advertised(&host, bind.info.key).map_err(|reason| unsound(option, &host, reason))?;
+    check_advertised(&host, bind.info.key).map_err(|error| invalid(option, &host, error.to_string()))?;
     Ok(host)
 }
 
@@ -166,17 +166,17 @@ pub fn cluster_name(config: &Configuration) -> Result<String, ConfigError> {
     let option = &options::CLUSTER_NAME;
     let name = config.get(option)?;
     match name.is_empty() {
-        true => Err(unsound(
+        true => Err(invalid(
             option,
             "",
-            "the cluster needs a name, or leave the key out".to_owned(),
+            "the name must not be empty; set a name or remove the key".to_owned(),
         )),
         false => Ok(name),
     }
 }
 
-pub(super) fn unsound<T>(option: &ConfigOption<T>, value: &str, reason: String) -> ConfigError {
-    ConfigError::Unsound {
+pub(super) fn invalid<T>(option: &ConfigOption<T>, value: &str, reason: String) -> ConfigError {
+    ConfigError::Invalid {
         key: option.info.key,
         value: value.to_owned(),
         reason,
@@ -190,7 +190,7 @@ mod tests {
 
     fn found(pairs: &[(&str, &str)]) -> Vec<String> {
         let config = Configuration::from_pairs(pairs.iter().copied()).unwrap();
-        faults(&config)
+        errors(&config)
             .iter()
             .map(|fault| fault.key().to_owned())
             .collect()

@@ -1,0 +1,30 @@
+//! Parts of messages that the fault harness, the simulators and the benchmarks search for in logs and exceptions.
+//!
+//! The code that writes a message and the checker that looks for it share the constant, so rewording the message cannot
+//! make the checker miss it.
+
+/// Two coordinators computed different states from the same log. Released versions log the same text, and the test of a
+/// rolling upgrade looks for it in their logs too: it cannot change.
+pub const STATE_DIVERGED: &str = "the coordinators' states differ";
+
+/// A sink cannot commit output that a completed checkpoint contains. The number of rows comes before it.
+pub const COMMITTED_ROWS_LOST: &str = "committed rows are lost";
+
+/// A peer was silent for `heartbeat.timeout`. The duration follows.
+pub const HEARTBEAT_TIMED_OUT: &str = "no heartbeat received for";
+
+/// A worker's connection broke, and the worker did not return within `heartbeat.timeout`. The duration follows.
+pub const RECONNECT_TIMED_OUT: &str = "it did not reconnect within";
+
+/// A cancelled job has ended although its sinks have not committed and cleaned up.
+pub const SINK_CLEANUP_TIMED_OUT: &str =
+    "the cancelled job's sinks did not finish committing and cleaning up";
+
+/// A worker stops although its jobs have not moved to other workers.
+pub const SHUTDOWN_TIMED_OUT: &str = "graceful shutdown timed out";
+
+/// A follower heard the leader again after a long pause, before it started an election. The line has a field `silent_ms`.
+pub const LEADER_HEARTBEAT_LATE: &str = "the leader's heartbeat arrived late";
+
+/// A job gives up a checkpoint. `checkpoint N` comes before it.
+pub const NOT_RESTORABLE: &str = "cannot be restored";
