@@ -7,6 +7,7 @@ pub mod cluster;
 pub mod env;
 pub mod fault;
 pub mod history;
+mod http;
 pub mod judge;
 pub mod kafka;
 pub mod model;

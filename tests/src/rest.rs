@@ -1,17 +1,14 @@
-//! A small HTTP/1.1 client with deadlines that asks one coordinator after the other, as any client of the cluster may.
+//! The REST client of tests: it asks one coordinator after the other, as any client of the cluster may.
 //!
 //! A fresh connection per request: a kept one would hide what a new client sees after a failure.
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
-use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use reqwest::{Client, Method, StatusCode};
 use serde_json::Value;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
-use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 
 /// Longest that one coordinator is waited for before the next one is asked.
@@ -108,60 +105,38 @@ impl Call {
     }
 }
 
-/// Sends a call to one address and waits for the whole answer.
+/// Sends a call to one address and waits for the whole response.
 ///
 /// # Errors
-/// If there is no answer within the deadline.
+/// If there is no response within the deadline.
 pub async fn send(address: &str, call: &Call, deadline: Duration) -> Result<Reply> {
-    tokio::time::timeout(deadline, exchange(address, call))
+    exchange(address, call, deadline)
         .await
-        .map_err(|_| {
-            anyhow!(
-                "{} {} at {address}: no answer within {deadline:?}",
-                call.method,
-                call.path
-            )
-        })?
         .with_context(|| format!("{} {} at {address}", call.method, call.path))
 }
 
-async fn exchange(address: &str, call: &Call) -> Result<Reply> {
-    let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let driver = tokio::spawn(connection);
-    let mut request = Request::builder()
-        .method(call.method.clone())
-        .uri(&call.path)
-        .header("host", address);
+async fn exchange(address: &str, call: &Call, deadline: Duration) -> reqwest::Result<Reply> {
+    // reqwest needs a TLS provider even for plain HTTP. An error means that one is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let client = Client::builder()
+        .no_proxy()
+        .tls_certs_only([])
+        .redirect(reqwest::redirect::Policy::none())
+        .retry(reqwest::retry::never())
+        .timeout(deadline)
+        .build()?;
+    let mut request = client.request(call.method.clone(), format!("http://{address}{}", call.path));
     for (name, value) in &call.headers {
         request = request.header(name, value);
     }
-    let answer = sender
-        .send_request(request.body(Full::new(call.body.clone()))?)
-        .await;
-    let reply = match answer {
-        Ok(response) => {
-            let status = response.status();
-            let content_type = response
-                .headers()
-                .get("content-type")
-                .and_then(|v| v.to_str().ok())
-                .unwrap_or_default()
-                .to_owned();
-            let body = response.into_body().collect().await?.to_bytes();
-            Ok(Reply {
-                status,
-                content_type,
-                body,
-                from: address.to_owned(),
-            })
-        }
-        Err(error) => Err(error.into()),
-    };
-    drop(sender);
-    driver.abort();
-    reply
+    let response = request.body(call.body.clone()).send().await?;
+    let content_type = response.headers().get("content-type").and_then(|value| value.to_str().ok());
+    Ok(Reply {
+        status: response.status(),
+        content_type: content_type.unwrap_or_default().to_owned(),
+        body: response.bytes().await?,
+        from: address.to_owned(),
+    })
 }
 
 /// Asks the cluster: any coordinator that answers will do.
@@ -227,7 +202,7 @@ impl Rest {
         loop {
             let mut said = Vec::new();
             let addresses = self.addresses();
-            // Whoever answered last is asked first: a paused coordinator is waited for once, not every time.
+            // The coordinator that answered last is asked first: a paused coordinator is waited for once, not every time.
             let first = self.answered.load(Ordering::Relaxed);
             for turn in 0..addresses.len() {
                 let at = (first + turn) % addresses.len();

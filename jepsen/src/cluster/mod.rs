@@ -2,12 +2,12 @@
 
 pub mod config;
 mod fences;
-pub mod http;
 mod process;
 mod watch;
 
 pub use process::{Start, clock_file};
 
+use crate::http::{HttpRequest, send_blocking};
 use crate::check::words::note;
 use crate::env::{Env, Net, OBJECTS, Place, Role};
 use crate::history::Nanos;
@@ -367,8 +367,9 @@ impl Cluster {
     /// If there is no answer in time.
     pub fn rest(&self, name: &str, method: &str, path: &str, deadline: Duration) -> Result<(u16, String)> {
         let address: SocketAddr = self.env().place(name)?.rest;
+let request = HttpRequest { method: method.parse()?, ..HttpRequest::get(path) };
         self.env()
-            .inside(name, || http::request(address, method, path, deadline))?
+            .inside(name, || send_blocking(address, &request, deadline))?
     }
 
     /// The same, for an answer of 2xx in JSON, of whichever coordinator gives one.

@@ -1,7 +1,8 @@
 //! The threads that watch: ends of processes, their logs, and what each coordinator says of itself.
 
+use crate::http::{HttpRequest, send_blocking};
 use super::process::Node;
-use super::{Shared, Start, Status, fences, http};
+use super::{Shared, Start, Status, fences};
 use crate::check::words::note;
 use crate::env::{Role, netns};
 use anyhow::Result;
@@ -140,7 +141,7 @@ fn ask(shared: &Shared, name: &str, rest: SocketAddr) {
     let mut known = (0, None, String::new());
     while !shared.stop.load(Ordering::Relaxed) {
         std::thread::sleep(ASK);
-        let Ok((200, body)) = http::request(rest, "GET", "/v1/cluster?stale=true", ANSWER) else {
+        let Ok((200, body)) = send_blocking(rest, &HttpRequest::get("/v1/cluster?stale=true"), ANSWER) else {
             continue;
         };
         let Some(status) = read_status(&body, shared.world.now()) else {

@@ -5,7 +5,7 @@ use super::process::installed;
 use super::{Outcome, Tools, skipped};
 use crate::check::operations::{COMPLETED, FAILED, OPERATIONS, REFUSED, STUCK, wanted_status};
 use crate::check::words::note;
-use crate::cluster::http::{self, Post};
+use crate::http::{HttpRequest, send_blocking};
 use crate::history::Event;
 use crate::plan::operations::Operation;
 use crate::world::EndlessJob;
@@ -134,17 +134,14 @@ impl Operator<'_> {
     /// Posts until the request is accepted; `None` if it is refused. One that got no answer may have had its effect, so it is
     /// never given up.
     fn post(&mut self, path: String, body: String) -> Result<Option<Value>, Stuck> {
-        let post = Post {
-            path,
-            key: self.request.clone(),
-            body,
-        };
+        let key = self.request.clone();
+        let post = HttpRequest { method: reqwest::Method::POST, path: &path, key: Some(&key), body: &body };
         let (began, mut is_in_doubt) = (Instant::now(), false);
         loop {
             let (name, env) = (self.coordinator(), self.tools.cluster.env());
             let answer = env
                 .place(&name)
-                .and_then(|place| env.inside(&name, || http::post(place.rest, &post, ANSWER))?);
+                .and_then(|place| env.inside(&name, || send_blocking(place.rest, &post, ANSWER))?);
             match &answer {
                 Ok((200..300, body)) => return Ok(Some(serde_json::from_str(body).unwrap_or_default())),
                 Ok((400..500, body)) if !is_in_doubt && began.elapsed() > REFUSALS => {

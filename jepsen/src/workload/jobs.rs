@@ -2,7 +2,7 @@
 //! Every other client repeats a submission of unknown outcome under the same key.
 
 use super::client::{Client, Command, values};
-use super::http::{Answer, Call, Lost, send};
+use crate::http::{HttpResponse, HttpRequest, RequestError, send};
 use super::process::ClientProcess;
 use super::sql::{Shape, idle};
 use super::{PASSING, Workload, judges};
@@ -109,15 +109,15 @@ struct Task {
 }
 
 /// How an answer is recorded.
-fn sort(answer: &Result<Answer, Lost>, reads: bool) -> (Kind, Option<String>) {
+fn sort(answer: &Result<HttpResponse, RequestError>, reads: bool) -> (Kind, Option<String>) {
     match answer {
         Ok(a) if a.status.is_success() => (Kind::Ok, None),
         // 4xx is decided. A refusal by one that does not lead had no effect; any other 5xx may have.
-        Ok(a) if reads || a.not_leader || a.status.is_client_error() => (Kind::Fail, Some(a.told())),
-        Ok(a) => (Kind::Info, Some(a.told())),
-        Err(Lost::NotSent(reason)) => (Kind::Fail, Some(reason.clone())),
-        Err(Lost::Unknown(reason)) if reads => (Kind::Fail, Some(reason.clone())),
-        Err(Lost::Unknown(reason)) => (Kind::Info, Some(reason.clone())),
+        Ok(a) if reads || a.not_leader || a.status.is_client_error() => (Kind::Fail, Some(a.summary())),
+        Ok(a) => (Kind::Info, Some(a.summary())),
+        Err(RequestError::NotSent(reason)) => (Kind::Fail, Some(reason.clone())),
+        Err(RequestError::Unknown(reason)) if reads => (Kind::Fail, Some(reason.clone())),
+        Err(RequestError::Unknown(reason)) => (Kind::Info, Some(reason.clone())),
     }
 }
 
@@ -159,7 +159,7 @@ impl Task {
         self.clean_up().await;
     }
 
-    async fn call(&mut self, f: &str, mut value: BTreeMap<String, Value>, call: &Call<'_>) -> Option<Value> {
+    async fn call(&mut self, f: &str, mut value: BTreeMap<String, Value>, call: &HttpRequest<'_>) -> Option<Value> {
         let nodes = &self.client.spec().nodes;
         let node = nodes[self.random.random_range(0..nodes.len())].clone();
         value.insert("node".into(), node.name.into());
@@ -187,7 +187,7 @@ impl Task {
             parallelism: 1,
             checkpoint_ms: self.client.param("checkpoint_ms", 500).max(200),
         });
-        let call = Call {
+        let call = HttpRequest {
             method: Method::POST,
             path: "/v1/jobs",
             key: Some(key),
@@ -232,7 +232,7 @@ impl Task {
 
     async fn cancel(&mut self, job: &str) -> bool {
         let path = format!("/v1/jobs/{job}?mode=cancel");
-        let call = Call {
+        let call = HttpRequest {
             method: Method::PATCH,
             path: &path,
             key: None,
@@ -254,7 +254,7 @@ impl Task {
     }
 
     async fn list(&mut self) -> Option<Value> {
-        self.call("list", BTreeMap::new(), &Call::get("/v1/jobs/overview"))
+        self.call("list", BTreeMap::new(), &HttpRequest::get("/v1/jobs/overview"))
             .await
     }
 
@@ -265,7 +265,7 @@ impl Task {
         let at = self.random.random_range(0..self.known.len());
         let job = self.known[at].clone();
         let path = format!("/v1/jobs/{job}");
-        self.call("get", values([("job", job.into())]), &Call::get(&path))
+        self.call("get", values([("job", job.into())]), &HttpRequest::get(&path))
             .await;
     }
 
@@ -311,7 +311,7 @@ impl Task {
         }
         for job in self.known.clone() {
             let path = format!("/v1/jobs/{job}");
-            self.call("get", values([("job", job.into())]), &Call::get(&path))
+            self.call("get", values([("job", job.into())]), &HttpRequest::get(&path))
                 .await;
         }
     }

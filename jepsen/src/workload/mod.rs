@@ -5,7 +5,6 @@
 
 pub mod client;
 mod endless;
-mod http;
 mod input;
 mod jobs;
 mod kafka;

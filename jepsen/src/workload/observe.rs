@@ -2,7 +2,7 @@
 //! and again, and reads each listed checkpoint from snapshot storage.
 
 use super::client::{Client, Command, Reply, values};
-use super::http::{Answer, Call, Lost, send};
+use crate::http::{HttpResponse, HttpRequest, RequestError, send};
 use super::storage::{Fetched, Storage};
 use crate::check::operations::READ_SAVEPOINT;
 use crate::history::Kind;
@@ -108,7 +108,7 @@ pub(super) async fn client(client: &Client, mut inbox: mpsc::Receiver<Command>) 
 async fn submit(client: &Client, tag: &str, sql: &str) -> String {
     let nodes = &client.spec().nodes;
     let key = format!("{tag}-{}", client.spec().op_base);
-    let call = Call {
+    let call = HttpRequest {
         method: Method::POST,
         path: "/v1/jobs",
         key: Some(&key),
@@ -123,7 +123,7 @@ async fn submit(client: &Client, tag: &str, sql: &str) -> String {
                 }
             }
             Ok(answer) if answer.status.is_client_error() => {
-                eprintln!("job {tag} was refused: {}", answer.told());
+                eprintln!("job {tag} was refused: {}", answer.summary());
             }
             _ => {}
         }
@@ -134,7 +134,7 @@ async fn submit(client: &Client, tag: &str, sql: &str) -> String {
 
 async fn cancel(client: &Client, job: &str) {
     let path = format!("/v1/jobs/{job}?mode=cancel");
-    let call = Call {
+    let call = HttpRequest {
         method: Method::PATCH,
         path: &path,
         key: None,
@@ -201,7 +201,7 @@ impl Observer {
         } else {
             DEADLINE
         };
-        match send(to, &Call::get(path), deadline).await {
+        match send(to, &HttpRequest::get(path), deadline).await {
             Ok(answer) if answer.status.is_success() => {
                 let body = answer.json();
                 self.client.complete(&op, Kind::Ok, kept(f, &body), None);
@@ -270,7 +270,7 @@ impl Observer {
         let mut reason = None;
         if bounded && state != "FINISHED" {
             let path = format!("/v1/jobs/{job}/exceptions");
-            if let Ok(answer) = send(to, &Call::get(&path), DEADLINE).await {
+            if let Ok(answer) = send(to, &HttpRequest::get(&path), DEADLINE).await {
                 reason = answer.json()["root-exception"].as_str().map(str::to_owned);
             }
         }
@@ -299,10 +299,10 @@ fn described(fetched: Fetched) -> BTreeMap<String, Value> {
     }
 }
 
-fn reason(answer: Result<Answer, Lost>) -> String {
+fn reason(answer: Result<HttpResponse, RequestError>) -> String {
     match answer {
-        Ok(answer) => answer.told(),
-        Err(Lost::NotSent(reason) | Lost::Unknown(reason)) => reason,
+        Ok(answer) => answer.summary(),
+        Err(RequestError::NotSent(reason) | RequestError::Unknown(reason)) => reason,
     }
 }
 

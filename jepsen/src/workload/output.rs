@@ -1,7 +1,7 @@
 //! Where a sink's output lies, and how a reader sees it: a directory, or a prefix on the run's object server.
 
 use crate::check::visible::is_visible;
-use crate::cluster::http::request;
+use crate::http::{HttpRequest, send_blocking};
 use crate::env::netns;
 use crate::objd::{EVERYTHING, UNMET};
 use crate::world::{ObjectServer, Sinks};
@@ -93,7 +93,7 @@ impl Output {
 
 fn ask(server: &ObjectServer, key: &str, query: &str) -> Result<String> {
     let path = format!("/{}/{key}?{query}", server.bucket);
-    let ask = || request(server.at, "GET", &path, PATIENCE);
+    let ask = || send_blocking(server.at, &HttpRequest::get(&path), PATIENCE);
     let (status, body) = match &server.namespace {
         Some(namespace) => netns::inside(namespace, ask)?,
         None => ask(),

@@ -1,6 +1,6 @@
 //! Reads snapshot storage as an outsider: manifests and their objects, without the product's code.
 
-use super::http::{Call, Lost, send};
+use crate::http::{HttpRequest, RequestError, send};
 use crate::model::manifest::{self, Manifest, crc32c};
 use holdfast_common::layout::mark_beside;
 use std::net::SocketAddr;
@@ -57,11 +57,11 @@ impl Storage {
             Self::Directory(root) => get_file(root, path).await,
             Self::Server { at, prefix } => {
                 let key = format!("{prefix}/{path}");
-                match send(*at, &Call::get(&key), DEADLINE).await {
+                match send(*at, &HttpRequest::get(&key), DEADLINE).await {
                     Ok(answer) if answer.status.is_success() => Got::Bytes(answer.body.to_vec()),
                     Ok(answer) if answer.status.as_u16() == 404 => Got::Missing,
-                    Ok(answer) => Got::Unavailable(answer.told()),
-                    Err(Lost::NotSent(reason) | Lost::Unknown(reason)) => Got::Unavailable(reason),
+                    Ok(answer) => Got::Unavailable(answer.summary()),
+                    Err(RequestError::NotSent(reason) | RequestError::Unknown(reason)) => Got::Unavailable(reason),
                 }
             }
         }
