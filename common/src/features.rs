@@ -92,3 +92,27 @@ pub const EXACT_RETRACTIONS: u32 = 3;
 
 /// From this level on the leader puts the events of the failover timeline into the log.
 pub const TIMELINE: u32 = 2;
+
+/// The version of both releases before level 3.
+const VERSION_OF_LEVELS_1_AND_2: &str = "0.1.0";
+
+/// The version that a checkpoint's manifest names in a cluster at this level. A coordinator refuses the manifests of later
+/// versions, so during a rolling upgrade a newer leader names the version that the others still run.
+#[must_use]
+pub fn manifest_version(level: u32) -> &'static str {
+    match level {
+        ..=2 => VERSION_OF_LEVELS_1_AND_2,
+        _ => env!("CARGO_PKG_VERSION"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_coordinators_accept_manifests_until_the_level_is_raised() {
+        assert_eq!([0, 1, 2].map(manifest_version), ["0.1.0"; 3]);
+        assert_eq!(manifest_version(FEATURE_LEVEL), env!("CARGO_PKG_VERSION"));
+    }
+}

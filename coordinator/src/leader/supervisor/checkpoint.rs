@@ -159,7 +159,7 @@ impl Supervisor {
             key_codec_version: keys::KEY_CODEC_VERSION,
             hash_id: keygroup::HASH_ID.to_owned(),
             plan_fingerprint: shape.fingerprint.clone(),
-            engine_version: env!("CARGO_PKG_VERSION").to_owned(),
+            engine_version: holdfast_common::features::manifest_version(ctx.state.feature_level).to_owned(),
             vertices,
             sinks: sinks.clone(),
             r#final: c.is_final,
