@@ -24,7 +24,12 @@ pub(crate) struct HttpRequest<'r> {
 
 impl<'r> HttpRequest<'r> {
     pub(crate) fn get(path: &'r str) -> Self {
-        Self { method: Method::GET, path, key: None, body: "" }
+        Self {
+            method: Method::GET,
+            path,
+            key: None,
+            body: "",
+        }
     }
 }
 
@@ -60,7 +65,11 @@ pub(crate) enum RequestError {
 }
 
 /// Sends a request to one address.
-pub(crate) async fn send(to: SocketAddr, request: &HttpRequest<'_>, timeout: Duration) -> Result<HttpResponse, RequestError> {
+pub(crate) async fn send(
+    to: SocketAddr,
+    request: &HttpRequest<'_>,
+    timeout: Duration,
+) -> Result<HttpResponse, RequestError> {
     exchange(to, request, timeout).await.map_err(|error| {
         let was_not_sent = error.is_connect() || error.is_builder();
         let reason = format!("{to}: {:#}", anyhow::Error::new(error.without_url()));
@@ -72,20 +81,34 @@ pub(crate) async fn send(to: SocketAddr, request: &HttpRequest<'_>, timeout: Dur
 }
 
 /// Like [`send`], and returns status and body. The socket is opened by the calling thread, hence in its network namespace.
-pub(crate) fn send_blocking(to: SocketAddr, request: &HttpRequest<'_>, timeout: Duration) -> anyhow::Result<(u16, String)> {
+pub(crate) fn send_blocking(
+    to: SocketAddr,
+    request: &HttpRequest<'_>,
+    timeout: Duration,
+) -> anyhow::Result<(u16, String)> {
     let run = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
         let response = runtime.block_on(send(to, request, timeout))?;
-        Ok((response.status.as_u16(), String::from_utf8_lossy(&response.body).into_owned()))
+        Ok((
+            response.status.as_u16(),
+            String::from_utf8_lossy(&response.body).into_owned(),
+        ))
     };
     // A thread that belongs to a runtime cannot start another. A new thread inherits the namespace.
     match tokio::runtime::Handle::try_current() {
-        Ok(_) => std::thread::scope(|scope| scope.spawn(run).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+        Ok(_) => std::thread::scope(|scope| scope.spawn(run).join())
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
         Err(_) => run(),
     }
 }
 
-async fn exchange(to: SocketAddr, request: &HttpRequest<'_>, timeout: Duration) -> reqwest::Result<HttpResponse> {
+async fn exchange(
+    to: SocketAddr,
+    request: &HttpRequest<'_>,
+    timeout: Duration,
+) -> reqwest::Result<HttpResponse> {
     // reqwest needs a TLS provider even for plain HTTP. An error means that one is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = Client::builder()
@@ -101,8 +124,14 @@ async fn exchange(to: SocketAddr, request: &HttpRequest<'_>, timeout: Duration) 
         builder = builder.header("idempotency-key", key);
     }
     if !request.body.is_empty() {
-        let content_type = if request.body.starts_with('{') { "application/json" } else { "text/plain" };
-        builder = builder.header("content-type", content_type).body(request.body.to_owned());
+        let content_type = if request.body.starts_with('{') {
+            "application/json"
+        } else {
+            "text/plain"
+        };
+        builder = builder
+            .header("content-type", content_type)
+            .body(request.body.to_owned());
     }
     let response = builder.send().await?;
     Ok(HttpResponse {

@@ -130,7 +130,10 @@ async fn exchange(address: &str, call: &Call, deadline: Duration) -> reqwest::Re
         request = request.header(name, value);
     }
     let response = request.body(call.body.clone()).send().await?;
-    let content_type = response.headers().get("content-type").and_then(|value| value.to_str().ok());
+    let content_type = response
+        .headers()
+        .get("content-type")
+        .and_then(|value| value.to_str().ok());
     Ok(Reply {
         status: response.status(),
         content_type: content_type.unwrap_or_default().to_owned(),

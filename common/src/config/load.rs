@@ -419,7 +419,10 @@ mod tests {
         for (name, nearest) in [
             ("HOLDFAST_REST_PORT", "did you mean HOLDFAST_REST__PORT?"),
             ("HOLDFAST_RSET", "did you mean HOLDFAST_REST?"),
-            ("HOLDFAST_HOME", "unset it, since every variable that starts with HOLDFAST_ must be a setting"),
+            (
+                "HOLDFAST_HOME",
+                "unset it, since every variable that starts with HOLDFAST_ must be a setting",
+            ),
         ] {
             let (_, refused) = from_environment([variable(name, "8081")]);
             assert_eq!(

@@ -7,10 +7,10 @@ mod watch;
 
 pub use process::{Start, clock_file};
 
-use crate::http::{HttpRequest, send_blocking};
 use crate::check::words::note;
 use crate::env::{Env, Net, OBJECTS, Place, Role};
 use crate::history::Nanos;
+use crate::http::{HttpRequest, send_blocking};
 use crate::plan::Plan;
 use crate::runner::inject;
 use crate::world::World;
@@ -367,7 +367,10 @@ impl Cluster {
     /// If there is no answer in time.
     pub fn rest(&self, name: &str, method: &str, path: &str, deadline: Duration) -> Result<(u16, String)> {
         let address: SocketAddr = self.env().place(name)?.rest;
-let request = HttpRequest { method: method.parse()?, ..HttpRequest::get(path) };
+        let request = HttpRequest {
+            method: method.parse()?,
+            ..HttpRequest::get(path)
+        };
         self.env()
             .inside(name, || send_blocking(address, &request, deadline))?
     }

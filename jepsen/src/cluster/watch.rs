@@ -1,10 +1,10 @@
 //! The threads that watch: ends of processes, their logs, and what each coordinator says of itself.
 
-use crate::http::{HttpRequest, send_blocking};
 use super::process::Node;
 use super::{Shared, Start, Status, fences};
 use crate::check::words::note;
 use crate::env::{Role, netns};
+use crate::http::{HttpRequest, send_blocking};
 use anyhow::Result;
 use nix::sched::{CloneFlags, setns};
 use serde_json::Value;

@@ -5,8 +5,8 @@ use super::process::installed;
 use super::{Outcome, Tools, skipped};
 use crate::check::operations::{COMPLETED, FAILED, OPERATIONS, REFUSED, STUCK, wanted_status};
 use crate::check::words::note;
-use crate::http::{HttpRequest, send_blocking};
 use crate::history::Event;
+use crate::http::{HttpRequest, send_blocking};
 use crate::plan::operations::Operation;
 use crate::world::EndlessJob;
 use anyhow::Result;
@@ -135,7 +135,12 @@ impl Operator<'_> {
     /// never given up.
     fn post(&mut self, path: String, body: String) -> Result<Option<Value>, Stuck> {
         let key = self.request.clone();
-        let post = HttpRequest { method: reqwest::Method::POST, path: &path, key: Some(&key), body: &body };
+        let post = HttpRequest {
+            method: reqwest::Method::POST,
+            path: &path,
+            key: Some(&key),
+            body: &body,
+        };
         let (began, mut is_in_doubt) = (Instant::now(), false);
         loop {
             let (name, env) = (self.coordinator(), self.tools.cluster.env());

@@ -2,12 +2,12 @@
 //! Every other client repeats a submission of unknown outcome under the same key.
 
 use super::client::{Client, Command, values};
-use crate::http::{HttpResponse, HttpRequest, RequestError, send};
 use super::process::ClientProcess;
 use super::sql::{Shape, idle};
 use super::{PASSING, Workload, judges};
 use crate::check::words::UNENDED;
 use crate::history::{Checker, Kind};
+use crate::http::{HttpRequest, HttpResponse, RequestError, send};
 use crate::world::World;
 use anyhow::Result;
 use hyper::Method;
@@ -159,7 +159,12 @@ impl Task {
         self.clean_up().await;
     }
 
-    async fn call(&mut self, f: &str, mut value: BTreeMap<String, Value>, call: &HttpRequest<'_>) -> Option<Value> {
+    async fn call(
+        &mut self,
+        f: &str,
+        mut value: BTreeMap<String, Value>,
+        call: &HttpRequest<'_>,
+    ) -> Option<Value> {
         let nodes = &self.client.spec().nodes;
         let node = nodes[self.random.random_range(0..nodes.len())].clone();
         value.insert("node".into(), node.name.into());

@@ -2,10 +2,10 @@
 //! and again, and reads each listed checkpoint from snapshot storage.
 
 use super::client::{Client, Command, Reply, values};
-use crate::http::{HttpResponse, HttpRequest, RequestError, send};
 use super::storage::{Fetched, Storage};
 use crate::check::operations::READ_SAVEPOINT;
 use crate::history::Kind;
+use crate::http::{HttpRequest, HttpResponse, RequestError, send};
 use anyhow::Result;
 use holdfast_common::layout::SAVEPOINT_METADATA;
 use hyper::Method;

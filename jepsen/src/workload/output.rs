@@ -1,8 +1,8 @@
 //! Where a sink's output lies, and how a reader sees it: a directory, or a prefix on the run's object server.
 
 use crate::check::visible::is_visible;
-use crate::http::{HttpRequest, send_blocking};
 use crate::env::netns;
+use crate::http::{HttpRequest, send_blocking};
 use crate::objd::{EVERYTHING, UNMET};
 use crate::world::{ObjectServer, Sinks};
 use anyhow::{Context, Result, ensure};

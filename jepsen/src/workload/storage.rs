@@ -61,7 +61,9 @@ impl Storage {
                     Ok(answer) if answer.status.is_success() => Got::Bytes(answer.body.to_vec()),
                     Ok(answer) if answer.status.as_u16() == 404 => Got::Missing,
                     Ok(answer) => Got::Unavailable(answer.summary()),
-                    Err(RequestError::NotSent(reason) | RequestError::Unknown(reason)) => Got::Unavailable(reason),
+                    Err(RequestError::NotSent(reason) | RequestError::Unknown(reason)) => {
+                        Got::Unavailable(reason)
+                    }
                 }
             }
         }
