@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 
 const STATEMENT_SET: &str = "EXECUTE STATEMENT SET BEGIN\n";
 
-/// A sink that no worker can open, since its directory would lie below a device.
+/// A sink that no worker can open, since its directory would are below a device.
 const BROKEN_SINK: &str = "CREATE TABLE ticks (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '1000');
 CREATE TABLE broken (n BIGINT) WITH ('connector' = 'filesystem', 'path' = '/dev/null/broken', 'format' = 'csv');
 ";
@@ -12,7 +12,7 @@ CREATE TABLE broken (n BIGINT) WITH ('connector' = 'filesystem', 'path' = '/dev/
 /// A text of a script, and what replaces it everywhere.
 pub type Edit = (&'static str, &'static str);
 
-/// See the module.
+/// A script in one of its editions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Script {
     statements: String,
@@ -71,8 +71,10 @@ impl Script {
     pub fn failing_text(&self) -> String {
         let text = self.text();
         let added = format!("{BROKEN_SINK}{STATEMENT_SET}INSERT INTO broken SELECT n FROM ticks;\n");
-        if text.contains(STATEMENT_SET) {
-            return text.replacen(STATEMENT_SET, &added, 1);
+        if let Some(start) = text.find("EXECUTE STATEMENT SET")
+            && let Some((_, inserts)) = text[start..].split_once("BEGIN\n")
+        {
+            return format!("{}{added}{inserts}", &text[..start]);
         }
         text.replacen("INSERT INTO", &format!("{added}INSERT INTO"), 1) + "END;\n"
     }
@@ -100,6 +102,13 @@ mod tests {
                 .failing_text()
                 .ends_with("FROM ticks;\nINSERT INTO t SELECT a FROM u;\nEND;\n")
         );
+        let set = Script::new(
+            format!("EXECUTE STATEMENT SET\nBEGIN\n{statements}END;\n"),
+            &[(" a ", " a + 0 ")],
+            2,
+        )
+        .unwrap();
+        assert_eq!(set.failing_text(), script.failing_text());
         assert!(Script::new(statements, &[("FROM v", "FROM w")], 2).is_err());
     }
 }
