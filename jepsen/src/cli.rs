@@ -4,7 +4,7 @@
 use crate::env::{clean, preflight::Preflight};
 use crate::history::Verdict;
 use crate::kafka::campaign::Campaign;
-use crate::plan::generate::{self, Wishes};
+use crate::plan::generate::{self, PlanOptions};
 use crate::plan::{self, Plan, StateBackend, shrink};
 use crate::runner::{Outcome, Runner};
 use crate::{judge, mutants, nightly, objd, report, stateful, sweep, workload};
@@ -33,14 +33,14 @@ enum Command {
         #[command(flatten)]
         campaign: Campaign,
         #[command(flatten)]
-        place: Place,
+        location: RunLocation,
     },
     /// Runs joins, aggregates, top-N, sessions and Debezium → PostgreSQL side by side under dense faults.
     Stateful {
         #[command(flatten)]
         campaign: stateful::Campaign,
         #[command(flatten)]
-        place: Place,
+        location: RunLocation,
     },
     /// Carries out a plan again.
     Replay(ReplayArgs),
@@ -80,7 +80,7 @@ enum Command {
 
 /// Where things go.
 #[derive(Args, Clone)]
-struct Place {
+struct RunLocation {
     /// Directory of the results.
     #[arg(long, default_value = "jepsen-results")]
     dir: PathBuf,
@@ -116,7 +116,7 @@ struct RunArgs {
     #[arg(long)]
     loopback: bool,
     #[command(flatten)]
-    place: Place,
+    location: RunLocation,
 }
 
 #[derive(Args)]
@@ -127,7 +127,7 @@ struct ReplayArgs {
     #[arg(long, default_value_t = 1)]
     repeat: u32,
     #[command(flatten)]
-    place: Place,
+    location: RunLocation,
 }
 
 #[derive(Args)]
@@ -144,7 +144,7 @@ struct ShrinkArgs {
     #[arg(long, default_value_t = 40)]
     budget: usize,
     #[command(flatten)]
-    place: Place,
+    location: RunLocation,
 }
 
 #[derive(Args)]
@@ -164,7 +164,7 @@ struct SweepArgs {
     #[arg(long, default_value_t = 8)]
     seconds: u64,
     #[command(flatten)]
-    place: Place,
+    location: RunLocation,
 }
 
 #[derive(Args)]
@@ -174,7 +174,7 @@ struct MutantsArgs {
     /// Where the page goes.
     #[arg(long)]
     page: Option<PathBuf>,
-    /// The binary `sim` with seeded bugs (`--features holdfast-common/inject`): what it notices stands on the same page.
+    /// The binary `sim` with seeded bugs (`--features holdfast-common/inject`): what it notices is on the same page.
     #[arg(long)]
     sim: Option<PathBuf>,
     /// Every so manyeth bug only, beginning with the one that --offset says.
@@ -184,7 +184,7 @@ struct MutantsArgs {
     #[arg(long, default_value_t = 0)]
     offset: usize,
     #[command(flatten)]
-    place: Place,
+    location: RunLocation,
 }
 
 #[derive(Args)]
@@ -196,7 +196,7 @@ struct NightlyArgs {
     #[arg(long)]
     page: Option<PathBuf>,
     #[command(flatten)]
-    place: Place,
+    location: RunLocation,
 }
 
 #[derive(Args)]
@@ -230,41 +230,41 @@ pub fn main() -> ExitCode {
 fn dispatch(command: Command) -> Result<Verdict> {
     match command {
         Command::Run(args) => run(&args),
-        Command::Kafka { campaign, place } => {
-            let runner = Runner::new(&place.dir)?;
+        Command::Kafka { campaign, location } => {
+            let runner = Runner::new(&location.dir)?;
             finish(&runner, &campaign.run(&runner)?)
         }
-        Command::Stateful { campaign, place } => {
-            let runner = Runner::new(&place.dir)?;
+        Command::Stateful { campaign, location } => {
+            let runner = Runner::new(&location.dir)?;
             finish(&runner, &campaign.run(&runner)?)
         }
         Command::Replay(args) => replay(&args),
         Command::Judge { runs } => judge::judge(&runs),
         Command::Shrink(args) => shrink_plan(&args),
         Command::Sweep(args) => {
-            let runner = Runner::new(&args.place.dir)?;
+            let runner = Runner::new(&args.location.dir)?;
             let chosen = sweep::choose(&args.points, &args.actions, args.every, args.offset)?;
             sweep::sweep(&runner, &chosen, Duration::from_secs(args.seconds))
         }
         Command::Mutants(args) => {
-            let runner = Runner::new(&args.place.dir)?;
-            let page = args.page.unwrap_or_else(|| args.place.dir.join("mutants.md"));
+            let runner = Runner::new(&args.location.dir)?;
+            let page = args.page.unwrap_or_else(|| args.location.dir.join("mutants.md"));
             let part = (args.every, args.offset);
             mutants::mutants(&runner, &args.names, part, args.sim.as_deref(), &page)
         }
         Command::Nightly(args) => {
-            let runner = Runner::new(&args.place.dir)?;
-            let page = args.page.unwrap_or_else(|| args.place.dir.join("results.md"));
+            let runner = Runner::new(&args.location.dir)?;
+            let page = args.page.unwrap_or_else(|| args.location.dir.join("results.md"));
             nightly::nightly(&runner, Duration::from_secs_f64(args.hours * 3600.0), &page)
         }
         Command::Preflight => {
             let preflight = Preflight::look();
-            for ability in &preflight.abilities {
-                match &ability.trouble {
-                    None => println!("yes  {}", ability.name),
-                    Some(trouble) => println!(
-                        "no   {}: {trouble}; without it: no {}",
-                        ability.name, ability.without
+            for capability in &preflight.capabilities {
+                match &capability.error {
+                    None => println!("yes  {}", capability.name),
+                    Some(error) => println!(
+                        "no   {}: {error}; without it: no {}",
+                        capability.name, capability.without
                     ),
                 }
             }
@@ -302,24 +302,24 @@ fn run(args: &RunArgs) -> Result<Verdict> {
     for name in &args.workloads {
         ensure!(
             workload::NAMES.contains(&name.as_str()),
-            "there is no workload '{name}'; there are {:?}",
+            "unknown workload '{name}'; expected one of {:?}",
             workload::NAMES
         );
     }
     let asked = plan::expand(&args.faults)?;
-    let mut runner = Runner::new(&args.place.dir)?;
+    let mut runner = Runner::new(&args.location.dir)?;
     if args.loopback {
         runner.preflight = Preflight::loopback();
     }
     tell_left_out(&runner);
     let first = args
         .seed
-        .unwrap_or_else(|| crate::world::monotonic_ns() % 1_000_000_000);
+        .unwrap_or_else(|| crate::context::monotonic_ns() % 1_000_000_000);
     let end = args
         .minutes
         .map(|minutes| Instant::now() + Duration::from_secs(minutes * 60));
     let most = args.runs.unwrap_or(if end.is_some() { u32::MAX } else { 1 });
-    let wishes = Wishes {
+    let plan_options = PlanOptions {
         swarm: args.faults == ["all"],
         faults: asked,
         workloads: args.workloads.clone(),
@@ -333,14 +333,14 @@ fn run(args: &RunArgs) -> Result<Verdict> {
         if over || runner.interrupted.load(Ordering::SeqCst) {
             break;
         }
-        let mut plan = generate::draw(first.wrapping_add(n.into()), &wishes);
+        let mut plan = generate::draw(first.wrapping_add(n.into()), &plan_options);
         plan.swarm.state_backend = args.backend;
         if let Some(voters) = args.voters {
             ensure!((1..=9).contains(&voters), "1 to 9 voters");
             plan.swarm.voters = voters;
         }
         let outcome = runner.run(&plan)?;
-        tell(&outcome);
+        print_outcome(&outcome);
         total.add(&outcome);
     }
     finish(&runner, &total)
@@ -348,12 +348,12 @@ fn run(args: &RunArgs) -> Result<Verdict> {
 
 fn replay(args: &ReplayArgs) -> Result<Verdict> {
     let plan = Plan::read(&args.plan)?;
-    let runner = Runner::new(&args.place.dir)?;
+    let runner = Runner::new(&args.location.dir)?;
     tell_left_out(&runner);
     let mut total = Total::default();
     for _ in 0..args.repeat {
         let outcome = runner.run(&plan)?;
-        tell(&outcome);
+        print_outcome(&outcome);
         total.add(&outcome);
         if outcome.info.verdict == Verdict::Invalid || runner.interrupted.load(Ordering::SeqCst) {
             break;
@@ -364,7 +364,7 @@ fn replay(args: &ReplayArgs) -> Result<Verdict> {
 
 fn shrink_plan(args: &ShrinkArgs) -> Result<Verdict> {
     let plan = Plan::read(&args.plan)?;
-    let runner = Runner::new(&args.place.dir)?;
+    let runner = Runner::new(&args.location.dir)?;
     let mut total = Total::default();
     let mut fails = |candidate: &Plan| -> Result<bool> {
         let mut failed = 0;
@@ -468,7 +468,7 @@ fn tell_left_out(runner: &Runner) {
 }
 
 /// One run in a few lines.
-pub(crate) fn tell(outcome: &Outcome) {
+pub(crate) fn print_outcome(outcome: &Outcome) {
     let info = &outcome.info;
     println!(
         "run {}: {} in {:.1} s, {} faults, {} answers, {}",

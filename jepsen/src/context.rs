@@ -50,7 +50,7 @@ pub struct ObjectServer {
 
 /// What a world is made of.
 #[derive(Debug, Clone)]
-pub struct WorldSpec {
+pub struct RunContextSpec {
     /// The run's seed.
     pub seed: u64,
     /// The coordinators at the beginning.
@@ -91,22 +91,22 @@ pub struct EndlessJob {
 struct Inner {
     /// By workload.
     jobs: Mutex<BTreeMap<String, EndlessJob>>,
-    spec: WorldSpec,
+    spec: RunContextSpec,
     dir: PathBuf,
     epoch_ns: u64,
     history: Mutex<Record>,
     next_op: AtomicU64,
     stopping: AtomicBool,
-    /// Those who may still have something to say: see [`Witness`].
-    witnesses: AtomicUsize,
+    /// Those who may still have something to say: see [`EventProducer`].
+    event_producers: AtomicUsize,
 }
 
-/// Somebody whose events are on their way into the history, until this is dropped.
-pub struct Witness(World);
+/// A producer whose events are on their way into the history, until this is dropped.
+pub struct EventProducer(RunContext);
 
-impl Drop for Witness {
+impl Drop for EventProducer {
     fn drop(&mut self) {
-        self.0.inner.witnesses.fetch_sub(1, Ordering::SeqCst);
+        self.0.inner.event_producers.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
@@ -118,16 +118,16 @@ struct Record {
 
 /// A run, as its workloads may use it. Cheap to clone.
 #[derive(Clone)]
-pub struct World {
+pub struct RunContext {
     inner: Arc<Inner>,
 }
 
-impl World {
+impl RunContext {
     /// A world whose time begins now and whose history is also written to a file, line by line.
     ///
     /// # Errors
     /// If the file cannot be created.
-    pub fn new(spec: WorldSpec, history: &Path) -> Result<Self> {
+    pub fn new(spec: RunContextSpec, history: &Path) -> Result<Self> {
         let file = File::create(history).with_context(|| history.display().to_string())?;
         let dir = std::path::absolute(history)?;
         Ok(Self {
@@ -143,7 +143,7 @@ impl World {
                 }),
                 next_op: AtomicU64::new(1),
                 stopping: AtomicBool::new(false),
-                witnesses: AtomicUsize::new(0),
+                event_producers: AtomicUsize::new(0),
             }),
         })
     }
@@ -225,7 +225,7 @@ impl World {
     /// # Errors
     /// If this program's own path is not known.
     pub fn client_command(&self, index: u32, args: &[String]) -> Result<tokio::process::Command> {
-        let me = std::env::current_exe().context("cannot tell where this program lies")?;
+        let me = std::env::current_exe().context("failed to find the path of this program")?;
         let mut command = match self.client_netns(index) {
             Some(namespace) => {
                 // Not `ip netns exec`: that copies every mount into a namespace of its own, and a disk whose power is
@@ -369,19 +369,19 @@ impl World {
         self.inner.spec.kafka.as_ref()
     }
 
-    /// Somebody begins to look at something that goes on record: the output of a client process, a sink's directory.
+    /// Registers an observer of something that goes on record: the output of a client process, a sink's directory.
     #[must_use]
-    pub fn witness(&self) -> Witness {
-        self.inner.witnesses.fetch_add(1, Ordering::SeqCst);
-        Witness(self.clone())
+    pub fn event_producer(&self) -> EventProducer {
+        self.inner.event_producers.fetch_add(1, Ordering::SeqCst);
+        EventProducer(self.clone())
     }
 
-    /// Waits until everybody has told what they saw, before a run is taken down and judged. A write that is missing in the
-    /// history, and that somebody else has read, would look like one that nobody made; a sink's directory that is being
+    /// Waits until every producer has reported its events, before a run is taken down and judged. A write that is missing in the
+    /// history, and that another client has read, would look like one that no client made; a sink's directory that is being
     /// removed, like one that loses its files.
     pub fn hear_witnesses(&self, longest: Duration) {
         let end = Instant::now() + longest;
-        while self.inner.witnesses.load(Ordering::SeqCst) > 0 && Instant::now() < end {
+        while self.inner.event_producers.load(Ordering::SeqCst) > 0 && Instant::now() < end {
             std::thread::sleep(Duration::from_millis(5));
         }
     }

@@ -19,7 +19,7 @@ pub enum Kind {
     Ok,
     /// It certainly had no effect.
     Fail,
-    /// Nobody knows: it may take effect at any time from its invocation on.
+    /// Unknown: it may take effect at any time from its invocation on.
     Info,
     /// Not an operation: something seen or done by the harness.
     Note,

@@ -1,4 +1,4 @@
-//! Judges histories that are stored, with the checkers as they are now: whoever changes a checker sees what becomes of
+//! Judges histories that are stored, with the checkers as they are now: a change to a checker shows what becomes of
 //! the runs that there are. What is written of a run, and the index over all, then say the same.
 
 use crate::check::faults::{only_members_are_unmanaged, unmanaged_since};
@@ -14,7 +14,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 /// Judges the runs in these directories, writes their reports and the index again, and prints what has changed. Files are
-/// passed over: the index lies beside the runs.
+/// passed over: the index is beside the runs.
 ///
 /// # Errors
 /// If one of them is not a run's, or a report cannot be written.
@@ -101,7 +101,7 @@ fn checkers_of(plan: &Plan) -> Result<Vec<Box<dyn Checker>>> {
 
 /// The verdict over a run. A failure of the harness is none on the product, but a broken promise stays broken whatever else
 /// failed. Only what was seen while a fault was out of the harness's hands (a disk that it could not mount again) accuses
-/// nobody: then the history before that has to show the same.
+/// no process: then the history before that has to show the same.
 ///
 /// # Errors
 /// If the plan names a workload that there is not.
@@ -159,11 +159,11 @@ pub(crate) fn findings(history: &[Event], of_workloads: Vec<Box<dyn Checker>>) -
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::check::words::note;
-    use crate::plan::generate::{Wishes, draw};
+    use crate::check::events::note;
+    use crate::plan::generate::{PlanOptions, draw};
 
     fn plan() -> Plan {
-        let wishes = Wishes {
+        let plan_options = PlanOptions {
             faults: vec!["kill-leader"],
             swarm: false,
             workloads: vec!["register".to_owned()],
@@ -171,7 +171,7 @@ mod tests {
             mode: crate::plan::Mode::Loopback,
             object_storage: false,
         };
-        draw(1, &wishes)
+        draw(1, &plan_options)
     }
 
     fn fault(t: u64) -> Event {

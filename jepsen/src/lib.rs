@@ -4,6 +4,7 @@
 pub mod check;
 pub mod cli;
 pub mod cluster;
+pub mod context;
 pub mod env;
 pub mod fault;
 pub mod history;
@@ -24,4 +25,3 @@ pub mod seed;
 mod stateful;
 pub mod sweep;
 pub mod workload;
-pub mod world;

@@ -30,7 +30,7 @@ pub struct Recipe {
 }
 
 impl Recipe {
-    /// With one coordinator only: what it loses, nobody has.
+    /// With one coordinator only: what it loses, no other has.
     const fn alone(mut self) -> Self {
         self.voters = 1;
         self
@@ -284,7 +284,7 @@ pub const RECIPES: &[(&str, Recipe)] = &[
         recipe_of(&["eos"], &["power-loss-all"], "eos", 8, 15),
     ),
     (
-        // The files are visible, and whoever gave them their names dies before it can say so.
+        // The files are visible, and the worker that renamed them dies before it can say so.
         "commit-not-idempotent",
         recipe_of(&["eos"], &["kill-leader"], "eos", 4, 15)
             .workers_inject("point=worker.commit.after,hit=3,action=abort"),

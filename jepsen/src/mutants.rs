@@ -1,11 +1,11 @@
 //! Proof of the proof: with each seeded bug switched on, a named checker must say invalid within a bounded number of runs;
 //! with the bug off, the same plan must be valid.
 
-use crate::cli::tell;
+use crate::cli::print_outcome;
 use crate::history::Verdict;
 use crate::mutant_page;
 use crate::mutant_recipes::{Recipe, SIMULATED, recipe};
-use crate::plan::generate::{self, Wishes};
+use crate::plan::generate::{self, PlanOptions};
 use crate::plan::{self, Fault, Plan, Shape, Target};
 use crate::runner::{Outcome, Runner};
 use anyhow::{Context, Result, ensure};
@@ -44,7 +44,7 @@ pub fn mutants(
     for name in names {
         ensure!(
             BUGS.iter().any(|bug| bug.name == name),
-            "there is no seeded bug '{name}'"
+            "unknown seeded bug '{name}'"
         );
     }
     let wanted = BUGS.iter().filter(|bug| match names.is_empty() {
@@ -90,7 +90,7 @@ pub fn mutants(
 
 fn draw(runner: &Runner, recipe: &Recipe, seed: u64) -> Result<Plan> {
     let faults: Vec<String> = recipe.faults.iter().map(|name| (*name).to_owned()).collect();
-    let wishes = Wishes {
+    let plan_options = PlanOptions {
         faults: plan::expand(&faults)?,
         swarm: false,
         workloads: recipe.workloads.iter().map(|name| (*name).to_owned()).collect(),
@@ -98,7 +98,7 @@ fn draw(runner: &Runner, recipe: &Recipe, seed: u64) -> Result<Plan> {
         mode: runner.preflight.mode(),
         object_storage: true,
     };
-    let mut plan = generate::draw(seed, &wishes);
+    let mut plan = generate::draw(seed, &plan_options);
     // Many checkpoints and snapshots: a bug in them is met more often.
     plan.swarm.voters = recipe.voters;
     // The bugs of sinks are in the one that writes files.
@@ -130,7 +130,7 @@ fn draw(runner: &Runner, recipe: &Recipe, seed: u64) -> Result<Plan> {
     Ok(plan)
 }
 
-/// Whoever is to cut the leader off from everybody cuts it off from the other coordinators.
+/// A fault that isolates the leader cuts it off from the other coordinators.
 fn keep_workers(plan: &mut Plan) {
     for step in &mut plan.steps {
         if let Fault::Partition { shape, .. } = &mut step.fault
@@ -163,7 +163,7 @@ fn hunt(runner: &Runner, bug: &'static Bug, recipe: &Recipe) -> Result<Row> {
         mutant.environment.insert("HOLDFAST_BUG".into(), bug.name.into());
         let outcome = runner.run(&mutant)?;
         println!("{} with the bug:", bug.name);
-        tell(&outcome);
+        print_outcome(&outcome);
         row.runs += 1;
         row.reached += u32::from(reached(&outcome, bug.name));
         if caught(&outcome, recipe.checker) {
@@ -176,7 +176,7 @@ fn hunt(runner: &Runner, bug: &'static Bug, recipe: &Recipe) -> Result<Row> {
                 .collect();
             let outcome = runner.run(&healthy)?;
             println!("{} without the bug:", bug.name);
-            tell(&outcome);
+            print_outcome(&outcome);
             row.control = Some(outcome.info.verdict);
             break;
         }
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn a_leader_may_lose_its_quorum_and_keep_its_workers() {
-        let wishes = Wishes {
+        let plan_options = PlanOptions {
             faults: vec!["partition-leader"],
             swarm: false,
             workloads: vec!["eos".to_owned()],
@@ -231,7 +231,7 @@ mod tests {
             mode: plan::Mode::Loopback,
             object_storage: false,
         };
-        let mut plan = generate::draw(1, &wishes);
+        let mut plan = generate::draw(1, &plan_options);
         keep_workers(&mut plan);
         let among = Shape::AmongCoordinators(Target::Leader);
         let is_among = |fault: &Fault| matches!(fault, Fault::Partition { shape, .. } if *shape == among);

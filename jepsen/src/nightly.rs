@@ -1,10 +1,10 @@
 //! Hours of runs, and a section of a page of results that is up to date after each.
 
 use crate::check::undisturbed::HARMLESS;
-use crate::cli::{Total, tell, word};
+use crate::cli::{Total, print_outcome, word};
 use crate::history::Verdict;
 use crate::plan::Plan;
-use crate::plan::generate::{self, Wishes, every_fault};
+use crate::plan::generate::{self, PlanOptions, every_fault};
 use crate::report;
 use crate::runner::{Outcome, Runner};
 use anyhow::{Context, Result};
@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 const PHASE_MS: u64 = 60_000;
 /// Every so manyeth run is a control without faults.
 const CONTROL: u64 = 20;
-/// Every so manyeth run has only faults that meet coordinators: beside others, nobody can tell that theirs restart no job.
+/// Every so manyeth run has only faults that meet coordinators: beside others, it cannot be shown that theirs restart no job.
 const CALM: u64 = 5;
 /// Free space below which no further run is begun: each leaves some megabytes.
 const SPACE: u64 = 2 << 30;
@@ -44,7 +44,7 @@ struct Night {
 pub fn nightly(runner: &Runner, time: Duration, page: &Path) -> Result<Verdict> {
     let mut night = Night {
         // In milliseconds, so that the runs of another process, begun a moment later, are other runs.
-        first: u64::try_from(crate::world::unix_time().as_millis()).unwrap_or(u64::MAX),
+        first: u64::try_from(crate::context::unix_time().as_millis()).unwrap_or(u64::MAX),
         began: Instant::now(),
         total: Total::default(),
         kinds: BTreeMap::new(),
@@ -54,7 +54,7 @@ pub fn nightly(runner: &Runner, time: Duration, page: &Path) -> Result<Verdict> 
     let mut n = 0;
     while Instant::now() < end && !runner.interrupted.load(Ordering::SeqCst) && has_space(&runner.runs) {
         let outcome = runner.run(&plan(runner, night.first, n))?;
-        tell(&outcome);
+        print_outcome(&outcome);
         let broken = outcome.info.verdict == Verdict::Invalid;
         if runner.interrupted.load(Ordering::SeqCst) && outcome.info.harness_error.is_some() && !broken {
             println!("the run that was interrupted is left out");
@@ -85,7 +85,7 @@ fn plan(runner: &Runner, first: u64, n: u64) -> Plan {
         2 => &["register", "jobs", "files", "attempts"],
         _ => &["register", "jobs", "eos", "bank", "attempts"],
     };
-    let wishes = Wishes {
+    let plan_options = PlanOptions {
         faults: match (control, calm) {
             (true, _) => Vec::new(),
             (_, true) => HARMLESS.to_vec(),
@@ -97,7 +97,7 @@ fn plan(runner: &Runner, first: u64, n: u64) -> Plan {
         mode: runner.preflight.mode(),
         object_storage: true,
     };
-    generate::draw(first + n, &wishes)
+    generate::draw(first + n, &plan_options)
 }
 
 impl Night {
@@ -178,17 +178,17 @@ fn replace(page: &str, heading: &str, section: &str) -> String {
 /// Writes a section of the page. Another process may write its own at the same time, and this one may be killed on the way:
 /// neither costs a line.
 fn write(page: &Path, heading: &str, section: &str) -> Result<()> {
-    let told = || page.display().to_string();
-    let home = page.parent().filter(|dir| !dir.as_os_str().is_empty());
-    let lock = File::open(home.unwrap_or(Path::new("."))).with_context(told)?;
-    lock.lock().with_context(told)?;
+    let description = || page.display().to_string();
+    let work_dir = page.parent().filter(|dir| !dir.as_os_str().is_empty());
+    let lock = File::open(work_dir.unwrap_or(Path::new("."))).with_context(description)?;
+    lock.lock().with_context(description)?;
     let before = match std::fs::read_to_string(page) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
-        read => read.with_context(told)?,
+        read => read.with_context(description)?,
     };
     let new = page.with_extension("new");
-    std::fs::write(&new, replace(&before, heading, section)).with_context(told)?;
-    std::fs::rename(&new, page).with_context(told)
+    std::fs::write(&new, replace(&before, heading, section)).with_context(description)?;
+    std::fs::rename(&new, page).with_context(description)
 }
 
 #[cfg(test)]

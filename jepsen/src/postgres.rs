@@ -37,10 +37,10 @@ fn program(name: &str) -> PathBuf {
 impl Postgres {
     /// Starts an empty server that listens on `ip` in `namespace`, and appends its messages to `log`.
     pub(crate) fn start(namespace: &str, ip: IpAddr, log: &Path) -> Result<Self> {
-        let (tag, home) = env::new_home()?;
+        let (tag, work_dir) = env::new_work_dir()?;
         let mut postgres = Self {
             tag,
-            data: home.join("postgres"),
+            data: work_dir.join("postgres"),
             ip,
             server: None,
         };
@@ -53,7 +53,11 @@ impl Postgres {
         let as_owner = |name: &str| -> Result<Command> {
             let mut command = Command::new(program(name));
             command.uid(owner.uid.as_raw()).gid(owner.gid.as_raw());
-            command.arg("-D").arg(data).current_dir(&home).process_group(0);
+            command
+                .arg("-D")
+                .arg(data)
+                .current_dir(&work_dir)
+                .process_group(0);
             command
                 .stdout(log_file.try_clone()?)
                 .stderr(log_file.try_clone()?);

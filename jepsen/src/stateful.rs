@@ -3,7 +3,7 @@
 use crate::check::operations::{OPERATIONS, counted_faults};
 use crate::check::results::{CHANGES, DEBEZIUM, RESTORES, ROWS};
 use crate::check::steps::{COUNTED, STATE_STEPS};
-use crate::cli::{Total, tell};
+use crate::cli::{Total, print_outcome};
 use crate::history::Verdict;
 use crate::plan::operations::OperationArgs;
 use crate::plan::rounds::{self, Density};
@@ -81,7 +81,7 @@ impl Campaign {
             plan.environment
                 .extend(self.bug.clone().map(|bug| ("HOLDFAST_BUG".to_owned(), bug)));
             let outcome = runner.run(&plan)?;
-            tell(&outcome);
+            print_outcome(&outcome);
             if self.bug.is_some() {
                 self.count_catch(&outcome, &mut total);
                 continue;

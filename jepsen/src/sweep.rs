@@ -1,8 +1,8 @@
 //! The crash-point sweep: a process ends, loses power, stalls or fails at every named point, in a short run each.
 
-use crate::cli::{Total, tell, word};
+use crate::cli::{Total, print_outcome, word};
 use crate::history::Verdict;
-use crate::plan::generate::{self, Wishes};
+use crate::plan::generate::{self, PlanOptions};
 use crate::plan::operations::Operation;
 use crate::plan::{Fault, Plan, Plane, Shape, Step, Storage, Target};
 use crate::report;
@@ -90,13 +90,13 @@ pub fn choose(
     for name in points {
         ensure!(
             POINTS.iter().any(|point| point.name == name),
-            "there is no crash point '{name}'"
+            "unknown crash point '{name}'"
         );
     }
     for name in actions {
         ensure!(
             ACTIONS.contains(&name.as_str()),
-            "there is no action '{name}': {ACTIONS:?}"
+            "unknown action '{name}'; expected one of {ACTIONS:?}"
         );
     }
     let mut chosen = Vec::new();
@@ -132,7 +132,7 @@ fn plan(runner: &Runner, combination: &Combination, time: Duration) -> Plan {
         true => &["join", "aggregates"],
         false => &["register", "jobs", "eos", "catalogue"],
     };
-    let wishes = Wishes {
+    let plan_options = PlanOptions {
         faults: Vec::new(),
         swarm: false,
         workloads: workloads.iter().map(|name| (*name).to_owned()).collect(),
@@ -140,7 +140,7 @@ fn plan(runner: &Runner, combination: &Combination, time: Duration) -> Plan {
         mode: runner.preflight.mode(),
         object_storage: false,
     };
-    let mut plan = generate::draw(seed, &wishes);
+    let mut plan = generate::draw(seed, &plan_options);
     plan.swarm.voters = 3;
     plan.swarm.workers = 2;
     plan.swarm.storage = Storage::File;
@@ -155,7 +155,7 @@ fn plan(runner: &Runner, combination: &Combination, time: Duration) -> Plan {
     if of_copies.contains(&combination.point.name) {
         plan.swarm.add_standbys();
     }
-    // A short log: whoever lags gets a snapshot. It would take the place of cutting entries off.
+    // A short log: a follower that lags gets a snapshot. It would take the place of cutting entries off.
     plan.swarm.snapshot_after_logs = match combination.point.name.contains("truncate") {
         true => 8192,
         false => 50,
@@ -186,7 +186,7 @@ fn plan(runner: &Runner, combination: &Combination, time: Duration) -> Plan {
     plan
 }
 
-/// Whose first start is armed: one node, so that a majority goes on, unless nobody can say who will pass the point.
+/// Whose first start is armed: one node, so that a majority goes on, unless it is unknown which node will pass the point.
 fn armed(point: &Point) -> &'static [&'static str] {
     let any = |parts: &[&str]| parts.iter().any(|part| point.name.contains(part));
     match point.role {
@@ -220,8 +220,8 @@ fn stir(combination: &Combination, random: &mut Stream) -> Vec<Step> {
         plane: Plane::Any,
         flap_ms: None,
     };
-    // Clients still reach a leader that is cut off: it logs what nobody else has. A follower that is cut off lags behind.
-    // Neither starts anew, or it would not be armed any more.
+    // Clients still reach a leader that is cut off: it logs what no other coordinator has. A follower that is cut off lags
+    // behind. Neither starts anew, or it would not be armed any more.
     if name.contains("truncate") {
         return vec![step(1, "partition-leader", at, 3_000, cut(Target::Leader))];
     }
@@ -245,12 +245,12 @@ fn stir(combination: &Combination, random: &mut Stream) -> Vec<Step> {
     steps
 }
 
-/// Carries out a plan, once more if nobody passed the point: on a machine with much to do a process may come to it too late.
+/// Carries out a plan, once more if no process passed the point: on a machine with much to do a process may come to it too late.
 fn meet(runner: &Runner, plan: &Plan) -> Result<(Outcome, bool)> {
     let run = || -> Result<(Outcome, bool)> {
         let outcome = runner.run(plan)?;
         let fires = inject::fired(plan, &outcome.dir.join("logs")).unwrap_or(0);
-        tell(&outcome);
+        print_outcome(&outcome);
         Ok((outcome, fires > 0))
     };
     let (outcome, did_fire) = run()?;

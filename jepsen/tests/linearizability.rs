@@ -34,8 +34,12 @@ fn op() -> impl Strategy<Value = RegisterOp> {
 }
 
 fn calls() -> impl Strategy<Value = Vec<Call<RegisterOp>>> {
-    let call = (op(), 0..30_u64, 0..12_u64, 0..6_u8).prop_map(|(op, start, length, fate)| {
-        let end = if fate == 0 { u64::MAX } else { start + length };
+    let call = (op(), 0..30_u64, 0..12_u64, 0..6_u8).prop_map(|(op, start, length, simulated_outcome)| {
+        let end = if simulated_outcome == 0 {
+            u64::MAX
+        } else {
+            start + length
+        };
         Call { op, start, end }
     });
     prop::collection::vec(call, 0..8)

@@ -8,7 +8,7 @@ use holdfast_common::markers::SHUTDOWN_TIMED_OUT;
 /// Subtasks of each job, and so connections to its table.
 pub const PARALLELISM: u32 = 2;
 
-/// What lies between the source and the sink.
+/// What is between the source and the sink.
 #[derive(Debug, Clone, Copy)]
 pub struct Shape {
     /// Also the name of its table.

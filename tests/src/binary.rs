@@ -173,10 +173,10 @@ fn newest_source(dir: &Path) -> Option<(SystemTime, PathBuf)> {
 }
 
 fn target_dir() -> Result<PathBuf> {
-    let me = std::env::current_exe().context("cannot tell where this program lies")?;
+    let me = std::env::current_exe().context("failed to find the path of this program")?;
     target_of(&me).ok_or_else(|| {
         anyhow!(
-            "{} does not lie in a target directory; set {BINARY_VARIABLE}",
+            "{} is not in a target directory; set {BINARY_VARIABLE}",
             me.display()
         )
     })

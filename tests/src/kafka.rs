@@ -1,4 +1,4 @@
-//! A real Kafka for stories, filled and read by Confluent's Python client, which shares no code with ours.
+//! A real Kafka for tests, filled and read by Confluent's Python client, which shares no code with ours.
 //!
 //! `HOLDFAST_KAFKA` names a broker as `host:port` (`.ci/kafka` starts one), `HOLDFAST_PYTHON` a Python with
 //! `confluent-kafka`. Every call fails with what that client has printed.
@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use std::process::Command;
 
-/// See the module.
+/// A Kafka broker, reached through Kafka's own client.
 #[derive(Debug, Clone)]
 pub struct Kafka {
     /// `host:port`, for `properties.bootstrap.servers`.

@@ -35,7 +35,7 @@ pub fn number_windows(rows: u64) -> Vec<WindowRow> {
 /// Parses an output line of the windows.
 ///
 /// # Errors
-/// If it is no such row.
+/// If it is not such a row.
 pub fn parse_window(line: &str) -> Result<WindowRow> {
     let fields = split_csv(line);
     let [start, digit, count, sum] = fields.as_slice() else {
@@ -49,7 +49,7 @@ pub fn parse_window(line: &str) -> Result<WindowRow> {
 /// Refuses rows that are not exactly the numbers `0..rows`, each once.
 ///
 /// # Errors
-/// Names how many are lost and doubled, and the first of each.
+/// Names how many are lost and duplicated, and the first of each.
 pub fn check_numbers(lines: &[String], rows: u64) -> Result<()> {
     let mut seen = vec![0_u8; usize::try_from(rows)?];
     let mut foreign = Vec::new();
@@ -74,7 +74,7 @@ pub fn check_numbers(lines: &[String], rows: u64) -> Result<()> {
         .collect();
     ensure!(
         lost.is_empty() && doubled.is_empty() && foreign.is_empty(),
-        "{} of {rows} numbers lost (first {:?}, last {:?}), {} doubled (first {:?}, last {:?}), {} foreign rows ({:?})",
+        "{} of {rows} numbers lost (first {:?}, last {:?}), {} duplicated (first {:?}, last {:?}), {} foreign rows ({:?})",
         lost.len(),
         lost.first(),
         lost.last(),
@@ -138,7 +138,7 @@ impl FlightRow {
     /// Parses an output line.
     ///
     /// # Errors
-    /// If it is no such row.
+    /// If it is not such a row.
     pub fn parse(line: &str) -> Result<Self> {
         let fields = split_csv(line);
         let [hour, carrier, departures, mean, largest] = fields.as_slice() else {
@@ -265,7 +265,7 @@ fn push(fields: &mut [String], c: char) {
 /// Milliseconds since the epoch of `YYYY-MM-DD HH:MM:SS[.fff]`, also with `T` or a final `Z`, read as UTC.
 ///
 /// # Errors
-/// If the text is no such timestamp.
+/// If the text is not such a timestamp.
 pub fn timestamp_ms(text: &str) -> Result<i64> {
     let parse = || -> Option<i64> {
         let text = text.trim().trim_end_matches('Z');
@@ -282,7 +282,7 @@ pub fn timestamp_ms(text: &str) -> Result<i64> {
             days_since_epoch(*year, *month, *day) * 86_400 + clock[0] * 3600 + clock[1] * 60 + clock[2];
         Some(seconds * 1000 + millis)
     };
-    parse().ok_or_else(|| anyhow!("'{text}' is no timestamp"))
+    parse().ok_or_else(|| anyhow!("'{text}' is not a timestamp"))
 }
 
 /// Days from 1970-01-01 in the proleptic Gregorian calendar, counting years from March so that a leap day is the last.
@@ -315,7 +315,7 @@ mod tests {
         check_numbers(&lines(&[2, 0, 1]), 3).unwrap();
         let error = check_numbers(&lines(&[0, 0, 7]), 3).unwrap_err().to_string();
         assert!(
-            error.contains("2 of 3 numbers lost (first Some(1), last Some(2)), 1 doubled"),
+            error.contains("2 of 3 numbers lost (first Some(1), last Some(2)), 1 duplicated"),
             "{error}"
         );
         assert!(error.contains("1 foreign"), "{error}");

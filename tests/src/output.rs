@@ -163,7 +163,7 @@ impl Watcher {
     /// Ends the watch.
     ///
     /// # Errors
-    /// If a row was ever lost or doubled, or a file changed or went.
+    /// If a row was ever lost or duplicated, or a file changed or went.
     pub fn finish(mut self) -> Result<()> {
         self.stop_thread();
         let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);

@@ -118,7 +118,7 @@ impl Process {
         self.role == other.role && self.id == other.id
     }
 
-    /// Whether the process exists and is no zombie.
+    /// Whether the process exists and is not a zombie.
     #[must_use]
     pub fn alive(&self) -> bool {
         alive(self.pid)
@@ -170,7 +170,7 @@ fn state_of(pid: i32) -> Option<char> {
     after_command(&stat).trim_start().chars().next()
 }
 
-/// Whether a process exists and is no zombie. A killed process whose first thread has ended lives on as long as another
+/// Whether a process exists and is not a zombie. A killed process whose first thread has ended lives on as long as another
 /// one does: until then its ports are not free.
 #[must_use]
 pub fn alive(pid: i32) -> bool {
@@ -215,7 +215,7 @@ pub fn all_of(dir: &Path) -> Vec<i32> {
     pids
 }
 
-/// Sends a signal. A process that is gone already is no error for `SIGKILL`.
+/// Sends a signal. A process that is gone already is not an error for `SIGKILL`.
 ///
 /// # Errors
 /// If the signal cannot be sent.

@@ -45,21 +45,14 @@ macro_rules! options {
 
 options! {
     // Cluster and coordinators
-    HA_TYPE: String = "high-availability.type", Some("standalone"), Process, "Where the cluster runs. `standalone` (also `raft`): ids and addresses are configured. `kubernetes`: they \
-         follow from the pod and `high-availability.kubernetes.*`, unless `high-availability.raft.peers` is set. \
-         `yarn`: they follow from the container that `holdfast-yarn` starts. Flink's `NONE` and `zookeeper` have no \
-         effect: the built-in log does their work.", Words(&["standalone", "kubernetes", "yarn", "raft"], "coordinators agree through their built-in log");
+    HA_TYPE: String = "high-availability.type", Some("standalone"), Process, "Where the cluster runs. `standalone` (also `raft`): ids and addresses are configured. `kubernetes`: they follow from the pod and `high-availability.kubernetes.*`, unless `high-availability.raft.peers` is set. `yarn`: they follow from the container that `holdfast-yarn` starts. Flink's `NONE` and `zookeeper` have no effect: the built-in log does their work.", Words(&["standalone", "kubernetes", "yarn", "raft"], "coordinators agree through their built-in log");
     KUBERNETES_SERVICE: String = "high-availability.kubernetes.service", Some("holdfast-coordinator"), Process, "DNS name of the coordinators' headless Service, with or without its namespace. Their StatefulSet has the same name as the Service.";
     KUBERNETES_IDS: String = "high-availability.kubernetes.ids", Some("1,2,3"), Process, "The ids of the coordinators in pods 0, 1, 2 and so on.";
     CLUSTER_NAME: String = "high-availability.cluster-id", Some("holdfast"), Process, "Name of the cluster. Coordinators and workers of different names refuse each other.";
-    RAFT_ID: u64 = "high-availability.raft.id", None, Process, "Required for a coordinator: its id, a number above 0. A coordinator that has lost its disk rejoins under its \
-         id only after `holdfast members replace`.", Numbers(1, u64::MAX);
+    RAFT_ID: u64 = "high-availability.raft.id", None, Process, "Required for a coordinator: its id, a number above 0. A coordinator that has lost its disk rejoins under its id only after `holdfast members replace`.", Numbers(1, u64::MAX);
     RAFT_PEERS: String = "high-availability.raft.peers", None, Process, "Required. The first members, the same list on every coordinator: `1@host:port,2@host:port,3@host:port` (RPC addresses). Workers use it to find the coordinators.";
-    RAFT_REST_PEERS: String = "high-availability.raft.rest-peers", None, Process, "REST addresses of the first members, `1@host:port,2@host:port,3@host:port`, for forwarding requests to the \
-         leader. By default the host of each one's RPC address with this coordinator's `rest.port`.";
-    RAFT_PROFILE: String = "high-availability.raft.profile", Some("standard"), Process, "Election timeouts. With `standard` an election begins about 60 ms after the leader's process has died, or \
-         after 0.8 to 0.9 s without a heartbeat; `fast`: 45 ms, or 0.4 to 0.45 s; `relaxed`: 170 ms, or 3.2 to 3.6 s. \
-         Heartbeats are sent every 25, 15 and 100 ms.", Words(&["standard", "fast", "relaxed"], "");
+    RAFT_REST_PEERS: String = "high-availability.raft.rest-peers", None, Process, "REST addresses of the first members, `1@host:port,2@host:port,3@host:port`, for forwarding requests to the leader. By default the host of each one's RPC address with this coordinator's `rest.port`.";
+    RAFT_PROFILE: String = "high-availability.raft.profile", Some("standard"), Process, "Election timeouts. With `standard` an election begins about 60 ms after the leader's process has died, or after 0.8 to 0.9 s without a heartbeat; `fast`: 45 ms, or 0.4 to 0.45 s; `relaxed`: 170 ms, or 3.2 to 3.6 s. Heartbeats are sent every 25, 15 and 100 ms.", Words(&["standard", "fast", "relaxed"], "");
     RAFT_LOG_STORE: String = "high-availability.raft.log-store", Some("raft-log"), Process, "The store of the Raft log: `raft-log`, or `rocksdb` or `sled` in a binary that was built with that feature.";
     RAFT_SNAPSHOT_LOGS: u64 = "high-availability.raft.snapshot-after-logs", Some("65536"), Process, "A coordinator snapshots its state, and drops older entries, after this many log entries or 64 MiB of them, but not before they are as large as the last snapshot.", Numbers(1, u64::MAX);
     STORAGE_DIR: String = "high-availability.storageDir", None, Process, "Directory of this coordinator's log, snapshots and identity; otherwise `./holdfast-data/coordinator-ID`, where the process starts. Flink: storage that all share.", Directory;
@@ -69,54 +62,38 @@ options! {
     JOBMANAGER_BIND_PORT: u16 = "jobmanager.rpc.bind-port", None, Process, "Port that a coordinator's RPC binds if others connect to another.";
     REST_ADDRESS: String = "rest.address", Some("127.0.0.1"), Process, "Address at which others reach a coordinator's REST interface. It is bound, too, unless `rest.bind-address` names another.";
     REST_PORT: u16 = "rest.port", Some("8081"), Process, "Port of a coordinator's REST interface.";
-    REST_BIND_ADDRESS: String = "rest.bind-address", None, Process, "Address that a coordinator's REST interface binds if it is not `rest.address`: `0.0.0.0` for all of the \
-         machine's. Without tokens or client certificates, any client that reaches it can submit and cancel jobs.";
+    REST_BIND_ADDRESS: String = "rest.bind-address", None, Process, "Address that a coordinator's REST interface binds if it is not `rest.address`: `0.0.0.0` for all of the machine's. Without tokens or client certificates, any client that reaches it can submit and cancel jobs.";
     REST_BIND_PORT: u16 = "rest.bind-port", None, Process, "Port that a coordinator's REST interface binds if it is not `rest.port`.";
-    REST_ALLOWED_HOSTS: String = "rest.allowed-hosts", None, Process, "Names by which clients may reach REST, separated by commas, besides IP addresses, `localhost` and the \
-         coordinators' configured names; `*` for all. Without it, REST on loopback with neither tokens nor TLS refuses \
-         other names, against DNS rebinding, and otherwise all names are accepted.";
+    REST_ALLOWED_HOSTS: String = "rest.allowed-hosts", None, Process, "Names by which clients may reach REST, separated by commas, besides IP addresses, `localhost` and the coordinators' configured names; `*` for all. Without it, REST on loopback with neither tokens nor TLS refuses other names, against DNS rebinding, and otherwise all names are accepted.";
     WEB_SUBMIT: bool = "web.submit.enable", Some("true"), Process, "Whether the web page runs scripts. As in Flink, other clients of REST are not affected: tokens decide what they may do.";
     WEB_CANCEL: bool = "web.cancel.enable", Some("true"), Process, "Whether the web page cancels and stops jobs. Other clients of REST are not affected.";
     WEB_RESCALE: bool = "web.rescale.enable", Some("true"), Process, "Whether the web page rescales jobs. Other clients of REST are not affected.";
     WEB_ALLOW_ORIGIN: String = "web.access-control-allow-origin", None, Process, "Sites whose pages may use REST beside the coordinators' own, like `https://ops.example.com`, separated by commas; `*` for all, which is Flink's default.";
     HEARTBEAT_INTERVAL: Duration = "heartbeat.interval", Some("200 ms"), Process, "Interval of the workers' heartbeats to the leader. Flink: 10 s.";
-    HEARTBEAT_TIMEOUT: Duration = "heartbeat.timeout", Some("2 s"), Process, "Time without a heartbeat after which the leader considers a worker lost. Workers use it for their \
-         connections to each other, too: set the same value everywhere. A broken connection whose worker refuses a new \
-         one is noticed at once. Flink: 50 s.";
+    HEARTBEAT_TIMEOUT: Duration = "heartbeat.timeout", Some("2 s"), Process, "Time without a heartbeat after which the leader considers a worker lost. Workers use it for their connections to each other, too: set the same value everywhere. A broken connection whose worker refuses a new one is noticed at once. Flink: 50 s.";
 
     // YARN; `holdfast-yarn` reads them
     YARN_COORDINATORS: u32 = "yarn.coordinators", Some("3"), Process, "Coordinators that `holdfast-yarn` starts, each on a node of its own; fixed at the first start. With `high-availability.raft.peers` it starts none.", Words(&["1", "3", "5", "7"], "");
     YARN_WORKERS: u32 = "yarn.workers", Some("3"), Process, "Workers with which `holdfast-yarn` starts.";
-    YARN_DATA_DIR: String = "yarn.coordinator.data-dir", None, Process, "Required for coordinators on YARN. A directory on every node, outside of YARN's own, in which containers may \
-         write. Raft logs are stored in `CLUSTER/coordinator-ID` below it.", Directory;
-    YARN_REPLACE_AFTER: Duration = "yarn.coordinator.replace-after", Some("10 min"), Process, "How long a coordinator that YARN cannot start is waited for, before one with a new id replaces it. `0 ms`: \
-         until `holdfast members remove`.";
+    YARN_DATA_DIR: String = "yarn.coordinator.data-dir", None, Process, "Required for coordinators on YARN. A directory on every node, outside of YARN's own, in which containers may write. Raft logs are stored in `CLUSTER/coordinator-ID` below it.", Directory;
+    YARN_REPLACE_AFTER: Duration = "yarn.coordinator.replace-after", Some("10 min"), Process, "How long a coordinator that YARN cannot start is waited for, before one with a new id replaces it. `0 ms`: until `holdfast members remove`.";
 
     // Workers
     TM_RESOURCE_ID: String = "taskmanager.resource-id", None, Process, "The worker's name. By default each start generates a random one.";
     TM_HOST: String = "taskmanager.host", Some("127.0.0.1"), Process, "Address at which other workers reach a worker for data. It is bound, too, unless `taskmanager.bind-host` names another.";
     TM_HEALTH_PORT: u16 = "taskmanager.health.port", None, Process, "Port at which a worker answers `GET /health` in plain HTTP, on the address that it binds for data: 200 while it is attached to a leader, otherwise 503. Off unless it is set.", Numbers(1, 65_535);
-    TM_STOP_TIMEOUT: Duration = "taskmanager.stop-timeout", Some("20 s"), Process, "How long a worker waits after SIGTERM for its jobs to take a checkpoint and move. Keep it below the time \
-         after which the process is killed. With `0 s` it stops at once, and its jobs restart from their last \
-         checkpoints.";
+    TM_STOP_TIMEOUT: Duration = "taskmanager.stop-timeout", Some("20 s"), Process, "How long a worker waits after SIGTERM for its jobs to take a checkpoint and move. Keep it below the time after which the process is killed. With `0 s` it stops at once, and its jobs restart from their last checkpoints.";
     TM_DATA_PORT: u16 = "taskmanager.data.port", Some("0"), Process, "Port for data between workers; 0 picks a free one.";
     TM_BIND_HOST: String = "taskmanager.bind-host", None, Process, "Address that a worker binds for data if it is not `taskmanager.host`: `0.0.0.0` for all of the machine's. Flink: all of them by default.";
     TM_DATA_BIND_PORT: u16 = "taskmanager.data.bind-port", None, Process, "Port that a worker binds for data if it is not `taskmanager.data.port`.";
     TM_SLOTS: u32 = "taskmanager.numberOfTaskSlots", Some("1"), Process, "Slots of a worker. Each runs one subtask of every vertex of a job, on a thread of its own.", Numbers(1, u32::MAX as u64);
-    TM_TMP_DIR: String = "io.tmp.dirs", None, Process, "A worker's directory for temporary files, including S3 output that is not uploaded yet; by default \
-         `holdfast-NAME` in the system's temporary directory. If a list is given, its first entry is used.", Directory;
-    TM_MEMORY_LIMIT: MemorySize = "taskmanager.memory.limit", None, Process, "Limit of a worker's resident memory. The limits of its cgroup and its machine apply too. The worker warns at \
-         80 % of the lowest limit, and stops its largest job at 90 %.";
-    TM_MANAGED_MEMORY: MemorySize = "taskmanager.memory.managed.size", Some("512 mb"), Process, "Memory for the state of all of a worker's jobs with `rocksdb`, at least 1 mb. One half caches recently used \
-         values, and the other half is RocksDB's. It does not limit `hashmap`. Flink: 40 % of the process.";
-    LOCAL_BACKUP_DIR: String = "execution.checkpointing.local-backup.dirs", None, Process, "A worker's directory for copies of checkpoints, for local recovery and standbys; otherwise `io.tmp.dirs`, or \
-         the system's. Workers may share it. If a list is given, its first entry is used.", Directory;
-    LOCAL_BACKUP_SIZE: MemorySize = "execution.checkpointing.local-backup.max-size", Some("20 gb"), Process, "Maximum size of a worker's local copies of checkpoints, for all jobs together. The copies also leave a tenth \
-         of the disk free. What does not fit is read from snapshot storage.";
-    ROCKSDB_DIR: String = "state.backend.rocksdb.localdir", None, Process, "A worker's directory for RocksDB's files; otherwise `io.tmp.dirs`, or the system's. If a list is given, its \
-         first entry is used.", Directory;
-    ROCKSDB_WRITE_BUFFER_RATIO: f64 = "state.backend.rocksdb.memory.write-buffer-ratio", Some("0.5"), Process, "The share of RocksDB's memory that buffers writes, clamped between 0.1 and 0.9. The rest caches filters, \
-         indexes and blocks.";
+    TM_TMP_DIR: String = "io.tmp.dirs", None, Process, "A worker's directory for temporary files, including S3 output that is not uploaded yet; by default `holdfast-NAME` in the system's temporary directory. If a list is given, its first entry is used.", Directory;
+    TM_MEMORY_LIMIT: MemorySize = "taskmanager.memory.limit", None, Process, "Limit of a worker's resident memory. The limits of its cgroup and its machine apply too. The worker warns at 80 % of the lowest limit, and stops its largest job at 90 %.";
+    TM_MANAGED_MEMORY: MemorySize = "taskmanager.memory.managed.size", Some("512 mb"), Process, "Memory for the state of all of a worker's jobs with `rocksdb`, at least 1 mb. One half caches recently used values, and the other half is RocksDB's. It does not limit `hashmap`. Flink: 40 % of the process.";
+    LOCAL_BACKUP_DIR: String = "execution.checkpointing.local-backup.dirs", None, Process, "A worker's directory for copies of checkpoints, for local recovery and standbys; otherwise `io.tmp.dirs`, or the system's. Workers may share it. If a list is given, its first entry is used.", Directory;
+    LOCAL_BACKUP_SIZE: MemorySize = "execution.checkpointing.local-backup.max-size", Some("20 gb"), Process, "Maximum size of a worker's local copies of checkpoints, for all jobs together. The copies also leave a tenth of the disk free. What does not fit is read from snapshot storage.";
+    ROCKSDB_DIR: String = "state.backend.rocksdb.localdir", None, Process, "A worker's directory for RocksDB's files; otherwise `io.tmp.dirs`, or the system's. If a list is given, its first entry is used.", Directory;
+    ROCKSDB_WRITE_BUFFER_RATIO: f64 = "state.backend.rocksdb.memory.write-buffer-ratio", Some("0.5"), Process, "The share of RocksDB's memory that buffers writes, clamped between 0.1 and 0.9. The rest caches filters, indexes and blocks.";
     ROCKSDB_THREADS: u32 = "state.backend.rocksdb.thread.num", Some("2"), Process, "A worker's threads for RocksDB's flushes and compactions, at least 2.";
 
     // Jobs
@@ -131,8 +108,7 @@ options! {
     RESCALE_STABILIZATION: Duration = "jobmanager.adaptive-scheduler.executing.resource-stabilization-timeout", Some("3 s"), Job,
         "How long the slots for a running job must stay the same before it is rescaled to them. Flink: 60 s.";
     RESCALE_COOLDOWN: Duration = "jobmanager.adaptive-scheduler.executing.cooldown-after-rescaling", Some("5 s"), Job,
-        "Minimum time from one rescale until a running job is rescaled again because its slots have changed. \
-         Flink: 30 s.";
+        "Minimum time from one rescale until a running job is rescaled again because its slots have changed. Flink: 30 s.";
     SAVEPOINT_DIR: String = "execution.checkpointing.savepoint-dir", None, Job,
         "Where savepoints go unless the request names a directory; by default `savepoints` below `execution.checkpointing.dir`.";
     RECOVERY_PATH: String = "execution.state-recovery.path", None, Job,
@@ -143,51 +119,37 @@ options! {
         "With CLAIM the job deletes the savepoint after its own first checkpoint. With NO_CLAIM and LEGACY the savepoint stays.",
         Words(&["NO_CLAIM", "CLAIM", "LEGACY"], "");
     PLAN_LEVEL: u32 = "pipeline.plan-level", None, Job, "Set by the cluster: its feature level when the job was submitted. Every later build plans the job as a build of that level does, so that its state stays valid.";
-    STATE_BACKEND: String = "state.backend.type", Some("hashmap"), Job, "The state backend: `hashmap` (memory), or `rocksdb` (a local disk) in a binary that was built with that \
-         feature.", Backends;
-    RUNTIME_MODE: String = "execution.runtime-mode", Some("STREAMING"), Job, "BATCH requires bounded sources, and closes windows at the end of the input, so that no row is late. \
-         AUTOMATIC is BATCH if all sources are bounded.", Words(&["STREAMING", "BATCH", "AUTOMATIC"], "");
+    STATE_BACKEND: String = "state.backend.type", Some("hashmap"), Job, "The state backend: `hashmap` (memory), or `rocksdb` (a local disk) in a binary that was built with that feature.", Backends;
+    RUNTIME_MODE: String = "execution.runtime-mode", Some("STREAMING"), Job, "BATCH requires bounded sources, and closes windows at the end of the input, so that no row is late. AUTOMATIC is BATCH if all sources are bounded.", Words(&["STREAMING", "BATCH", "AUTOMATIC"], "");
     CHECKPOINT_INTERVAL: Duration = "execution.checkpointing.interval", Some("1 s"), Job, "Time between the starts of two checkpoints; `0 ms` turns periodic checkpoints off. Flink has no default.";
     CHECKPOINT_MODE: String = "execution.checkpointing.mode", Some("EXACTLY_ONCE"), Job, "Always EXACTLY_ONCE; AT_LEAST_ONCE has no effect.", Words(&["EXACTLY_ONCE"], "weaker guarantees are not offered");
     CHECKPOINT_CONCURRENT: u32 = "execution.checkpointing.max-concurrent-checkpoints", Some("1"), Job, "A checkpoint starts after the one before it has ended; more than 1 has no effect.", Words(&["1"], "a checkpoint starts after the one before it has ended");
     CHECKPOINT_UNALIGNED: bool = "execution.checkpointing.unaligned.enabled", Some("false"), Job, "Barriers are always aligned; `true` has no effect.", Words(&["false"], "barriers are always aligned");
-    CHECKPOINT_INCREMENTAL: bool = "execution.checkpointing.incremental", None, Job, "Unless it is `false`, checkpoints are incremental: each refers to the unchanged objects of the previous one \
-         instead of writing them again; `true` has no effect. Flink: false.", Words(&["false"], "remove the key for incremental checkpoints");
-    CHECKPOINT_INLINE: MemorySize = "execution.checkpointing.data-inline-threshold", Some("1 mb"), Process, "Keyed state of an operator's subtask up to this size, at most 4 mb, is stored in one object with the \
-         subtask's other state. Larger state is split into objects by key group. Flink: 20 kb.";
+    CHECKPOINT_INCREMENTAL: bool = "execution.checkpointing.incremental", None, Job, "Unless it is `false`, checkpoints are incremental: each refers to the unchanged objects of the previous one instead of writing them again; `true` has no effect. Flink: false.", Words(&["false"], "remove the key for incremental checkpoints");
+    CHECKPOINT_INLINE: MemorySize = "execution.checkpointing.data-inline-threshold", Some("1 mb"), Process, "Keyed state of an operator's subtask up to this size, at most 4 mb, is stored in one object with the subtask's other state. Larger state is split into objects by key group. Flink: 20 kb.";
     LOCAL_RECOVERY: bool = "execution.state-recovery.from-local", Some("false"), Job, "Workers keep copies of their slots' newest checkpoint on their disks, and restore from them, also after a restart of the process.";
     LOCAL_BACKUP: bool = "execution.checkpointing.local-backup.enabled", None, Job, "Whether workers keep those copies; by default as `execution.state-recovery.from-local` says. Unlike in Flink, copies that exist are always used.";
     STANDBY: bool = "execution.state-recovery.standby.enabled", Some("false"), Job, "For each slot, another worker with a free slot keeps a copy of the newest checkpoint on its disk, and takes the slot over when its worker is lost or stopped. Includes local recovery.";
     CHECKPOINT_TIMEOUT: Duration = "execution.checkpointing.timeout", Some("10 min"), Job, "A checkpoint that takes longer is aborted.";
     CHECKPOINT_MIN_PAUSE: Duration = "execution.checkpointing.min-pause", Some("0 ms"), Job, "Minimum time between the end of one checkpoint and the start of the next.";
-    CHECKPOINT_TOLERABLE: u32 = "execution.checkpointing.tolerable-failed-checkpoints", Some("2147483647"), Job, "Consecutive failed checkpoints that a job tolerates before it restarts. Flink: 0; here a healthy job keeps \
-         running through a storage outage.";
-    CHECKPOINT_RETAINED: u32 = "execution.checkpointing.num-retained", Some("3"), Job, "Completed checkpoints that are retained. Flink: 1; here an older one is the fallback when the newest is \
-         damaged.";
+    CHECKPOINT_TOLERABLE: u32 = "execution.checkpointing.tolerable-failed-checkpoints", Some("2147483647"), Job, "Consecutive failed checkpoints that a job tolerates before it restarts. Flink: 0; here a healthy job keeps running through a storage outage.";
+    CHECKPOINT_RETAINED: u32 = "execution.checkpointing.num-retained", Some("3"), Job, "Completed checkpoints that are retained. Flink: 1; here an older one is the fallback when the newest is damaged.";
     CHECKPOINT_DIR: String = "execution.checkpointing.dir", None, Process, "Required. Snapshot storage: `file:///path`, `s3://bucket/prefix` or `memory://` (one process, tests only).";
-    CHECKPOINT_STORAGE: String = "execution.checkpointing.storage", Some("filesystem"), Process, "Checkpoints are stored below `execution.checkpointing.dir`, object stores included; `jobmanager` has no \
-         effect.", Words(&["filesystem"], "checkpoints are stored below execution.checkpointing.dir");
+    CHECKPOINT_STORAGE: String = "execution.checkpointing.storage", Some("filesystem"), Process, "Checkpoints are stored below `execution.checkpointing.dir`, object stores included; `jobmanager` has no effect.", Words(&["filesystem"], "checkpoints are stored below execution.checkpointing.dir");
     CHECKPOINT_RETENTION: String = "execution.checkpointing.externalized-checkpoint-retention", Some("DELETE_ON_CANCELLATION"), Job, "RETAIN_ON_CANCELLATION or DELETE_ON_CANCELLATION: what happens to a cancelled job's checkpoints. Flink's default, NO_EXTERNALIZED_CHECKPOINTS, means the latter here. A job can start from a retained checkpoint as from a savepoint.", Words(&["RETAIN_ON_CANCELLATION", "DELETE_ON_CANCELLATION", "NO_EXTERNALIZED_CHECKPOINTS"], "");
     WATERMARK_INTERVAL: Duration = "pipeline.auto-watermark-interval", Some("200 ms"), Job, "Minimum time between two watermarks of a source.";
-    IDLE_TIMEOUT: Duration = "table.exec.source.idle-timeout", Some("0 ms"), Job, "A source split without rows for this long is marked idle and no longer holds back the watermark; 0 turns \
-         this off.";
-    STATE_TTL: Duration = "table.exec.state.ttl", Some("0 ms"), Job, "State TTL: how long GROUP BY, joins, Top-N, deduplication and upserts keep state that has not changed; 0 \
-         keeps it forever. Windows and interval joins clean up their own state.";
-    MINI_BATCH: bool = "table.exec.mini-batch.enabled", Some("false"), Job, "GROUP BY buffers rows, and emits one change for each group of a mini-batch. Requires `allow-latency` and \
-         `size`.";
+    IDLE_TIMEOUT: Duration = "table.exec.source.idle-timeout", Some("0 ms"), Job, "A source split without rows for this long is marked idle and no longer holds back the watermark; 0 turns this off.";
+    STATE_TTL: Duration = "table.exec.state.ttl", Some("0 ms"), Job, "State TTL: how long GROUP BY, joins, Top-N, deduplication and upserts keep state that has not changed; 0 keeps it forever. Windows and interval joins clean up their own state.";
+    MINI_BATCH: bool = "table.exec.mini-batch.enabled", Some("false"), Job, "GROUP BY buffers rows, and emits one change for each group of a mini-batch. Requires `allow-latency` and `size`.";
     MINI_BATCH_LATENCY: Duration = "table.exec.mini-batch.allow-latency", Some("0 ms"), Job, "Longest time that a row waits in a mini-batch.";
     MINI_BATCH_SIZE: i64 = "table.exec.mini-batch.size", Some("-1"), Job, "Maximum number of rows in one subtask's mini-batch.";
-    UPSERT_MATERIALIZE: String = "table.exec.sink.upsert-materialize", Some("AUTO"), Job, "Whether out-of-order changes are materialized by primary key before an upsert sink: AUTO where the query \
-         needs it, FORCE or NONE.", Words(&["AUTO", "FORCE", "NONE"], "");
-    CDC_DUPLICATES: bool = "table.exec.source.cdc-events-duplicate", Some("false"), Job, "Whether CDC sources may deliver duplicate events. Each such source then needs a PRIMARY KEY, by which its \
-         events are deduplicated.";
+    UPSERT_MATERIALIZE: String = "table.exec.sink.upsert-materialize", Some("AUTO"), Job, "Whether out-of-order changes are materialized by primary key before an upsert sink: AUTO where the query needs it, FORCE or NONE.", Words(&["AUTO", "FORCE", "NONE"], "");
+    CDC_DUPLICATES: bool = "table.exec.source.cdc-events-duplicate", Some("false"), Job, "Whether CDC sources may deliver duplicate events. Each such source then needs a PRIMARY KEY, by which its events are deduplicated.";
     LOCAL_TIME_ZONE: String = "table.local-time-zone", Some("UTC"), Job, "The time zone in which a TIMESTAMP_LTZ has its date and time of day: a name like `Europe/Oslo` or an offset like `GMT+08:00`. Flink: the machine's.";
     CLIENT_TIMEOUT: Duration = "client.heartbeat.timeout", Some("30 s"), Job, "A `SELECT` whose client has not asked for rows for this long is cancelled. Flink: 3 min.";
     BUFFER_TIMEOUT: Duration = "execution.buffer-timeout.interval", Some("10 ms"), Job, "Longest time that rows wait for a batch to fill before they are sent to the next worker. Flink: 100 ms.";
-    DEBLOAT_ENABLED: bool = "taskmanager.network.memory.buffer-debloat.enabled", Some("true"), Job, "Buffer debloating: under backpressure, channels, batches and the buffers of sinks shrink, so that \
-         checkpoints stay short. Flink: false.";
-    DEBLOAT_TARGET: Duration = "taskmanager.network.memory.buffer-debloat.target", None, Job, "Target time for consuming the rows that are buffered before a task or in a sink under backpressure. Unless \
-         it is set, a tenth of the checkpoint interval, between 100 and 500 ms. Flink: 1 s.";
+    DEBLOAT_ENABLED: bool = "taskmanager.network.memory.buffer-debloat.enabled", Some("true"), Job, "Buffer debloating: under backpressure, channels, batches and the buffers of sinks shrink, so that checkpoints stay short. Flink: false.";
+    DEBLOAT_TARGET: Duration = "taskmanager.network.memory.buffer-debloat.target", None, Job, "Target time for consuming the rows that are buffered before a task or in a sink under backpressure. Unless it is set, a tenth of the checkpoint interval, between 100 and 500 ms. Flink: 1 s.";
 
     // Restart strategies
     RESTART_TYPE: String = "restart-strategy.type", Some("exponential-delay"), Job, "none, fixed-delay, failure-rate or exponential-delay.", Words(&["none", "off", "disable", "fixed-delay", "fixeddelay", "failure-rate", "failurerate", "exponential-delay", "exponentialdelay"], "");
@@ -225,16 +187,13 @@ options! {
     SSL_REST_KEYSTORE_PASSWORD: String = "security.ssl.rest.keystore-password", None, Process, "Password of the keystore.";
     SSL_REST_KEY_FILE: String = "security.ssl.rest.key-file", None, Process, "A PEM file with the key, if the keystore has only certificates. Not in Flink.";
     SSL_REST_KEY_PASSWORD: String = "security.ssl.rest.key-password", None, Process, "Password of the key; otherwise the keystore's.";
-    SSL_REST_TRUSTSTORE: String = "security.ssl.rest.truststore", None, Process, "The certificate authorities or certificates that are trusted for REST servers and clients. By default \
-         servers are verified with the system's authorities.";
+    SSL_REST_TRUSTSTORE: String = "security.ssl.rest.truststore", None, Process, "The certificate authorities or certificates that are trusted for REST servers and clients. By default servers are verified with the system's authorities.";
     SSL_REST_TRUSTSTORE_PASSWORD: String = "security.ssl.rest.truststore-password", None, Process, "Password of the truststore.";
     SSL_REST_FINGERPRINT: String = "security.ssl.rest.cert.fingerprint", None, Process, "SHA-1 or SHA-256 fingerprints, separated by commas: of the trusted certificates only these are accepted.";
     SSL_REST_MUTUAL: bool = "security.ssl.rest.authentication-enabled", Some("false"), Process, "Clients of REST must present a certificate that the truststore trusts.";
-    SSL_REST_VERIFY_HOST: bool = "security.ssl.rest.verify-hostname", Some("true"), Process, "Whether commands and coordinators check that a REST certificate names the host that they connect to. Without \
-         a truststore they always do.";
+    SSL_REST_VERIFY_HOST: bool = "security.ssl.rest.verify-hostname", Some("true"), Process, "Whether commands and coordinators check that a REST certificate names the host that they connect to. Without a truststore they always do.";
     REST_READ_ONLY_TOKENS: String = "security.rest.read-only-token-file", None, Process, "A file of read-only tokens, one per line. They allow reading over REST, except for the results of queries.";
-    REST_ADMIN_TOKENS: String = "security.rest.admin-token-file", None, Process, "A file of admin tokens, one per line. They allow every REST request. With either file set, only `/health` \
-         answers without a token.";
+    REST_ADMIN_TOKENS: String = "security.rest.admin-token-file", None, Process, "A file of admin tokens, one per line. They allow every REST request. With either file set, only `/health` answers without a token.";
 
     // Observability
     LOG_LEVEL: String = "env.log.level", Some("info"), Process, "Level of the log: error, warn, info, debug, trace, or a tracing filter.";

@@ -100,10 +100,9 @@ mod tests {
         ] {
             assert!(parse_peers(bad).is_err(), "{bad}");
         }
-        assert!(
-            parse_peers("1@h:1,2@h")
-                .unwrap_err()
-                .starts_with("'2@h': 'h' is no address")
+        assert_eq!(
+            parse_peers("1@h:1,2@h"),
+            Err(PeersError::InvalidAddress("2@h".to_owned()))
         );
     }
 }

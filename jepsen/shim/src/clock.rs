@@ -1,5 +1,5 @@
 //! The functions that replace libc's: the clock that people read. `CLOCK_MONOTONIC` is passed through: no machine's
-//! jumps, and timeouts that stand on it must hold.
+//! jumps, and timeouts that are on it must hold.
 //!
 //! SAFETY: as in `files`.
 
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicI64, AtomicPtr, Ordering};
 
 const NANOS: i128 = 1_000_000_000;
 
-/// Two integers in the mapped file, which somebody else may change at any time.
+/// Two integers in the mapped file, which another process may change at any time.
 static MAPPED: AtomicPtr<[AtomicI64; 2]> = AtomicPtr::new(std::ptr::null_mut());
 /// When the process started, by the monotonic clock.
 static STARTED: AtomicI64 = AtomicI64::new(0);

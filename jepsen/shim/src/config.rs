@@ -78,7 +78,7 @@ fn read() -> Result<(), String> {
         return Ok(());
     };
     if !dir.starts_with('/') {
-        return Err(format!("SHIM_DIR={dir} is no absolute path"));
+        return Err(format!("SHIM_DIR={dir} is not an absolute path"));
     }
     let dir = dir.trim_end_matches('/').to_owned();
     let path = |name| text(name)?.map(|path| c_string(&path)).transpose();
@@ -131,7 +131,7 @@ fn parse_fault(text: &str) -> Result<Fault, String> {
             "op" if value == "any" => op = None,
             "op" => {
                 let known = OPS.iter().find(|(name, _)| *name == value);
-                op = Some(known.ok_or_else(|| format!("there is no operation '{value}'"))?.1);
+                op = Some(known.ok_or_else(|| format!("unknown operation '{value}'"))?.1);
             }
             "nth" => nth = value.parse().map_err(|error| format!("nth={value}: {error}"))?,
             "action" => action = Some(parse_action(value)?),

@@ -1,4 +1,4 @@
-//! Which files lie below the directory.
+//! Which files are below the directory.
 
 use crate::config::Config;
 use crate::sys::call;
@@ -23,7 +23,7 @@ pub(crate) fn is_watched(fd: c_int) -> bool {
         .is_some_and(|flag| flag.load(Ordering::Relaxed))
 }
 
-/// Whether a path, relative to `dir_fd` if it is relative, lies below the directory or is it.
+/// Whether a path, relative to `dir_fd` if it is relative, is below the directory or is it.
 ///
 /// # Safety
 /// `path` is null or a string that ends with a zero.

@@ -34,7 +34,7 @@ fn judge_numbers(case: &mut Case, job: &str, details: &[&Op<'_>]) {
             *floor = seen.max(*floor);
         },
         |op, floor| {
-            case.count("sights");
+            case.count("observations");
             // An ended job no longer has an attempt.
             let Some(id) = op.number("attempt_id") else { return };
             if id < floor.0 || op.number("attempt").unwrap_or(0) < floor.1 {
@@ -43,7 +43,7 @@ fn judge_numbers(case: &mut Case, job: &str, details: &[&Op<'_>]) {
                     floor.0,
                     floor.1,
                     floor.2,
-                    op.told()
+                    op.describe()
                 ));
             }
         },
@@ -107,7 +107,7 @@ impl Checker for Attempts {
         case.finish(
             self.name(),
             "at most one attempt is effective",
-            &["sights", "files"],
+            &["observations", "files"],
         )
     }
 }

@@ -47,7 +47,7 @@ impl Checker for BackendInUse {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::words::note;
+    use crate::check::events::note;
 
     #[test]
     fn only_the_backend_that_was_asked_for_is_valid() {

@@ -20,7 +20,7 @@ fn numbers(line: &str) -> Option<Vec<i64>> {
 fn judge_total(case: &mut Case, job: &str, t: u64, line: &str) {
     case.count("totals");
     let Some(&[first, count, sum]) = numbers(line).as_deref() else {
-        return case.violation(format!("job {job}: '{line}' is no total"));
+        return case.violation(format!("job {job}: '{line}' is not a valid total"));
     };
     if sum != 0 || count % 2 != 0 {
         case.violation(format!(
@@ -81,25 +81,27 @@ fn judge(case: &mut Case, watch: &Watch<'_>, known: &Known) {
     let rows = watch.expect.number("rows").unwrap_or(0);
     let mut lines = Lines::new(oracle, rows);
     let (mut balances, mut running) = (Balances::default(), Running::default());
-    let ended = judge_watch(case, watch, known, |case, sight| match &sight.change {
-        Change::Visible { lines: new, .. } => {
-            lines.appear(case, watch.job, sight, new);
-            if oracle == "totals" {
-                running.appear(case, watch.job, sight.t, sight.file, new);
-            }
-            for line in new {
+    let ended = judge_watch(case, watch, known, |case, observation| {
+        match &observation.change {
+            Change::Visible { lines: new, .. } => {
+                lines.appear(case, watch.job, observation, new);
                 if oracle == "totals" {
-                    judge_total(case, watch.job, sight.t, line);
-                } else {
-                    balances.add(line);
+                    running.appear(case, watch.job, observation.t, observation.file, new);
+                }
+                for line in new {
+                    if oracle == "totals" {
+                        judge_total(case, watch.job, observation.t, line);
+                    } else {
+                        balances.add(line);
+                    }
                 }
             }
+            Change::Gone => {
+                lines.vanish(observation.file);
+                running.0.remove(observation.file);
+            }
+            Change::Changed | Change::Torn | Change::Unsynced => {}
         }
-        Change::Gone => {
-            lines.vanish(sight.file);
-            running.0.remove(sight.file);
-        }
-        Change::Changed | Change::Torn | Change::Unsynced => {}
     });
     if !known.is_damaged() {
         balances.judge(case, watch.job, rows);

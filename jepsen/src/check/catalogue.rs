@@ -56,14 +56,14 @@ pub fn numbers(op: &Op<'_>, name: &str) -> BTreeSet<u64> {
 
 /// A complete checkpoint is found damaged only if the nemesis has damaged it: else the product has lost it.
 fn judge_damage(case: &mut Case, job: &str, polls: &[&Op<'_>], flipped: &BTreeSet<u64>) {
-    let mut told = BTreeSet::new();
+    let mut reported = BTreeSet::new();
     for op in polls {
         for c in completed(op).into_iter().filter(|c| c.damaged) {
-            if !flipped.contains(&c.id) && told.insert(c.id) {
+            if !flipped.contains(&c.id) && reported.insert(c.id) {
                 case.violation(format!(
-                    "job {job}: checkpoint {} counts as damaged, and nobody has damaged it: {}",
+                    "job {job}: checkpoint {} counts as damaged, although no fault damaged it: {}",
                     c.id,
-                    op.told()
+                    op.describe()
                 ));
             }
         }
@@ -101,7 +101,7 @@ fn judge_order(case: &mut Case, job: &str, polls: &[&Op<'_>]) {
                     floor.latest,
                     floor.done,
                     floor.by,
-                    op.told()
+                    op.describe()
                 ));
             }
             let now = completed(op);
@@ -113,13 +113,13 @@ fn judge_order(case: &mut Case, job: &str, polls: &[&Op<'_>]) {
                     "job {job}: checkpoint {} completed after {} had: {}",
                     c.id,
                     floor.latest,
-                    op.told()
+                    op.describe()
                 ));
             }
             for id in now.iter().map(|c| c.id).filter(|id| floor.failed.contains(id)) {
                 case.violation(format!(
                     "job {job}: checkpoint {id} had failed and is complete: {}",
-                    op.told()
+                    op.describe()
                 ));
             }
             for id in numbers(op, "failed")
@@ -128,7 +128,7 @@ fn judge_order(case: &mut Case, job: &str, polls: &[&Op<'_>]) {
             {
                 case.violation(format!(
                     "job {job}: checkpoint {id} was complete and has failed: {}",
-                    op.told()
+                    op.describe()
                 ));
             }
         },
@@ -151,7 +151,7 @@ fn judge_lists(case: &mut Case, job: &str, polls: &[&Op<'_>], details: &[&Op<'_>
             case.violation(format!(
                 "job {job}: the newest checkpoint {} was discarded: {}",
                 newest.id,
-                op.told()
+                op.describe()
             ));
         }
         for c in &list {
@@ -162,7 +162,7 @@ fn judge_lists(case: &mut Case, job: &str, polls: &[&Op<'_>], details: &[&Op<'_>
                 case.violation(format!(
                     "job {job}: checkpoint {} was {entry:?} and is another: {}",
                     c.id,
-                    op.told()
+                    op.describe()
                 ));
             }
             *entry = (entry.0.or(c.attempt), entry.1.or(c.path));
@@ -204,7 +204,7 @@ fn judge_objects(
                 if fetch.number("attempt") != fetch.number("manifest_attempt") {
                     case.violation(format!(
                         "job {job}: a manifest of another attempt: {}",
-                        fetch.told()
+                        fetch.describe()
                     ));
                 }
             }
@@ -222,7 +222,7 @@ fn judge_objects(
                 if still {
                     case.violation(format!(
                         "job {job}: checkpoint {id} is listed and {outcome}: {}",
-                        fetch.told()
+                        fetch.describe()
                     ));
                 }
             }
@@ -280,7 +280,7 @@ fn judge_restores(
         if restored < least {
             case.violation(format!(
                 "job {job}: attempt {attempt} began from checkpoint {restored}, {least} was complete before: {}",
-                detail.told()
+                detail.describe()
             ));
         }
     }

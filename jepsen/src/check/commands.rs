@@ -4,7 +4,7 @@
 use super::Case;
 use super::catalogue::{by_job, completed, numbers};
 use super::ops::{Op, ops};
-use super::receivers::{Said, said, tellers};
+use super::receivers::{WorkerLogLine, logging_workers, said};
 use crate::history::{Checker, Event, Finding, Nanos, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ const READ_APART: Nanos = 3_000_000_000;
 
 /// Within one session with a worker a leader says everything in order, and it stops the attempt that it runs there before
 /// it deploys the next one. (What ran there before the session began may have been replaced without a word.)
-fn judge_stops(case: &mut Case, lines: &[Said<'_>]) {
+fn judge_stops(case: &mut Case, lines: &[WorkerLogLine<'_>]) {
     let mut runs: BTreeMap<(&str, &str), u64> = BTreeMap::new();
     for line in lines {
         let place = (line.worker, line.job);
@@ -31,9 +31,9 @@ fn judge_stops(case: &mut Case, lines: &[Said<'_>]) {
                 let before = runs.insert(place, line.attempt);
                 if let Some(before) = before.filter(|before| *before < line.attempt) {
                     case.violation(format!(
-                        "nobody had told {} to stop attempt {before}: {}",
+                        "no leader had asked {} to stop attempt {before}: {}",
                         line.node,
-                        line.told()
+                        line.describe()
                     ));
                 }
             }
@@ -42,14 +42,14 @@ fn judge_stops(case: &mut Case, lines: &[Said<'_>]) {
     }
 }
 
-/// Whoever restores a checkpoint, or comes after another attempt, is deployed after a worker was told to commit that
+/// An attempt that restores a checkpoint, or follows another attempt, is deployed after a worker was asked to commit that
 /// checkpoint and to undo what is left of later ones.
-fn judge_recoveries(case: &mut Case, history: &[Event], lines: &[Said<'_>]) {
-    if tellers(history).1 > 0 {
-        // Somebody may have done it who does not say so.
-        return case.count("workers that do not tell");
+fn judge_recoveries(case: &mut Case, history: &[Event], lines: &[WorkerLogLine<'_>]) {
+    if logging_workers(history).1 > 0 {
+        // A worker that does not log its commands may have done it.
+        return case.count("workers that do not log their commands");
     }
-    let mut deployed: BTreeMap<(&str, u64), &Said<'_>> = BTreeMap::new();
+    let mut deployed: BTreeMap<(&str, u64), &WorkerLogLine<'_>> = BTreeMap::new();
     let mut recovered: BTreeMap<(&str, u64), Nanos> = BTreeMap::new();
     for line in lines {
         let attempt = (line.job, line.attempt);
@@ -73,8 +73,8 @@ fn judge_recoveries(case: &mut Case, history: &[Event], lines: &[Said<'_>]) {
         let in_time = |t: &Nanos| *t <= line.t + READ_APART;
         if !recovered.get(attempt).is_some_and(in_time) {
             case.violation(format!(
-                "nobody had been told to undo what was left before: {}",
-                line.told()
+                "no worker was asked to undo what was left before: {}",
+                line.describe()
             ));
         }
     }
@@ -109,7 +109,7 @@ impl List {
 }
 
 /// The commit point of a checkpoint is its entry in the log. What was committed before it shows when the entry never comes.
-fn judge_commits(case: &mut Case, history: &[Event], lines: &[Said<'_>]) {
+fn judge_commits(case: &mut Case, history: &[Event], lines: &[WorkerLogLine<'_>]) {
     let all = ops(history, "catalogue");
     let polls = by_job(&all, "checkpoints");
     let lists: BTreeMap<&str, Vec<List>> = polls
@@ -131,7 +131,7 @@ fn judge_commits(case: &mut Case, history: &[Event], lines: &[Said<'_>]) {
             Some(false) => case.violation(format!(
                 "the log never had checkpoint {} as complete: {}",
                 line.checkpoint,
-                line.told()
+                line.describe()
             )),
             None => case.count("commits of which nothing is known"),
         }
@@ -146,7 +146,7 @@ impl Checker for Commands {
     fn check(&self, history: &[Event]) -> Finding {
         let mut case = Case::default();
         let lines = said(history);
-        if lines.is_empty() && tellers(history).0 == 0 {
+        if lines.is_empty() && logging_workers(history).0 == 0 {
             let summary = "no worker says what it accepts: not judged";
             return case.finish_as(self.name(), Verdict::Valid, summary);
         }
@@ -163,7 +163,7 @@ impl Checker for Commands {
 
 #[cfg(test)]
 mod tests {
-    use super::super::words::{event, note};
+    use super::super::events::{event, note};
     use super::*;
     use crate::history::Kind;
     use serde_json::json;
@@ -202,11 +202,11 @@ mod tests {
             ("w1", "deploy", 20, 0),
         ];
         assert_eq!(verdict(&told), Verdict::Valid);
-        let mut untold = told;
-        untold[1] = ("w2", "cancel", 10, 0);
-        assert_eq!(verdict(&untold), Verdict::Invalid, "another one was told");
-        untold[1] = ("w1", "attach", 0, 0);
-        assert_eq!(verdict(&untold), Verdict::Valid, "another leader");
+        let mut unreported = told;
+        unreported[1] = ("w2", "cancel", 10, 0);
+        assert_eq!(verdict(&unreported), Verdict::Invalid, "another worker was asked");
+        unreported[1] = ("w1", "attach", 0, 0);
+        assert_eq!(verdict(&unreported), Verdict::Valid, "another leader");
     }
 
     #[test]

@@ -20,10 +20,10 @@ fn visible_at_the_end(history: &[Event]) -> BTreeMap<String, BTreeSet<String>> {
     let all = ["eos", "bank"].map(|workload| watches(history, workload));
     for watch in all.iter().flatten().filter(|watch| watch.complete.is_some()) {
         let there = jobs.entry(watch.job.to_owned()).or_default();
-        for sight in &watch.sights {
-            match sight.change {
-                Change::Visible { .. } => drop(there.insert(sight.file.to_owned())),
-                Change::Gone => drop(there.remove(sight.file)),
+        for observation in &watch.observations {
+            match observation.change {
+                Change::Visible { .. } => drop(there.insert(observation.file.to_owned())),
+                Change::Gone => drop(there.remove(observation.file)),
                 Change::Unsynced | Change::Changed | Change::Torn => {}
             }
         }
@@ -75,7 +75,7 @@ impl Checker for Commits {
                     "job {job}: {} was visible at {:.1} ms, and afterwards the newest complete checkpoint was older: {}",
                     event.text("file").unwrap_or_default(),
                     super::ops::ms(event.t),
-                    poll.told()
+                    poll.describe()
                 ));
             }
         }

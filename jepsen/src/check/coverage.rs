@@ -1,19 +1,19 @@
 //! Whether a run could have shown anything: faults that bit, operations that were answered. A run without is vacuous, not
 //! valid.
 //!
-//! And its opposite, [`Control`]: in a run without faults nothing may fail at all, unless the machine itself stood still.
+//! And its opposite, [`Control`]: in a run without faults nothing may fail at all, unless the machine itself stalled.
 
 use super::Case;
+use super::events::STALL;
 use super::faults::{Band, bands};
 use super::ops::{Op, ops};
-use super::words::STALL;
 use crate::history::{Checker, Event, Finding, Kind, Nanos, Verdict};
 
 /// How the reason of a refusal begins that every coordinator but one gives: no failure.
 pub const NOT_THE_LEADER: &str = "not the leader: ";
 
-/// How a control run counts what failed while the machine stood still.
-const HELD_UP: &str = "failures while the machine stood still";
+/// How a control run counts what failed while the machine stalled.
+const HELD_UP: &str = "failures while the machine stalled";
 
 /// The checker of runs with faults.
 pub struct Coverage;
@@ -21,7 +21,7 @@ pub struct Coverage;
 /// The checker of runs without.
 pub struct Control;
 
-/// The highest term that anybody reported before and after a moment.
+/// The highest term that any coordinator reported before and after a moment.
 fn terms(cluster: &[Op<'_>], t: u64) -> (u64, u64) {
     let term = |op: &Op<'_>| op.number("term").unwrap_or(0);
     let before = cluster
@@ -90,7 +90,7 @@ impl Checker for Coverage {
                 Some(true) => case.count("faults that bit"),
                 Some(false) => {
                     case.count("faults without effect");
-                    case.remark(format!("{} on {:?} had no effect", band.name, band.targets));
+                    case.add_note(format!("{} on {:?} had no effect", band.name, band.targets));
                 }
                 None => {}
             }
@@ -121,17 +121,17 @@ impl Checker for Coverage {
     }
 }
 
-/// When the machine stood still: from, until.
+/// When the machine stalled: from, until.
 fn stalls(history: &[Event]) -> Vec<(Nanos, Nanos)> {
     let stalls = history.iter().filter(|e| e.workload == "harness" && e.f == STALL);
     stalls.map(|e| (e.t, e.number("until").unwrap_or(e.t))).collect()
 }
 
-/// What went wrong between two moments, or, if the machine stood still then, what nobody can be blamed for.
+/// What went wrong between two moments, or, if the machine stalled then, what no process can be blamed for.
 fn blame(case: &mut Case, stalls: &[(Nanos, Nanos)], from: Nanos, to: Nanos, what: String) {
     if stalls.iter().any(|(begun, until)| *begun <= to && *until >= from) {
         case.count(HELD_UP);
-        return case.remark(format!("while the machine stood still: {what}"));
+        return case.add_note(format!("while the machine stalled: {what}"));
     }
     case.violation(what);
 }
@@ -147,7 +147,7 @@ impl Checker for Control {
             return case.finish_as(
                 self.name(),
                 Verdict::Unknown,
-                "faults were installed: this is no control run",
+                "faults were installed: this is not a control run",
             );
         }
         let stalls = stalls(history);
@@ -156,10 +156,10 @@ impl Checker for Control {
                 case.count("operations");
                 let reason = op.done.and_then(|d| d.error.as_deref()).unwrap_or_default();
                 let expected = op.number("mismatch").is_some() || reason.starts_with(NOT_THE_LEADER);
-                // A repeated request has had its effect before, whoever refuses it now.
+                // A repeated request has had its effect before, whichever coordinator refuses it now.
                 let refused = (op.kind == Kind::Fail || op.f == "repeat") && expected;
                 if let Some(done) = op.done.filter(|_| !op.is_ok() && !refused) {
-                    let what = format!("failed without a fault: {}", op.told());
+                    let what = format!("failed without a fault: {}", op.describe());
                     blame(&mut case, &stalls, op.start, done.t, what);
                 }
             }
@@ -169,7 +169,7 @@ impl Checker for Control {
             .iter()
             .filter(|op| op.f == "job" && op.number("attempt").unwrap_or(0) > 1)
         {
-            let what = format!("a restart without a fault: {}", op.told());
+            let what = format!("a restart without a fault: {}", op.describe());
             blame(&mut case, &stalls, 0, op.start, what);
         }
         let terms: std::collections::BTreeSet<u64> = all
@@ -182,7 +182,7 @@ impl Checker for Control {
             blame(&mut case, &stalls, 0, Nanos::MAX, what);
         }
         if case.violations() == 0 && case.counted(HELD_UP) > 0 {
-            return case.finish_as(self.name(), Verdict::Unknown, "the machine itself stood still");
+            return case.finish_as(self.name(), Verdict::Unknown, "the machine itself stalled");
         }
         case.finish(self.name(), "nothing fails without a fault", &["operations"])
     }
@@ -190,7 +190,7 @@ impl Checker for Control {
 
 #[cfg(test)]
 mod tests {
-    use super::super::words::{event, note};
+    use super::super::events::{event, note};
     use super::*;
 
     #[test]

@@ -1,5 +1,5 @@
 //! No process dies of itself: every exit that no fault explains, every panic and every broken invariant is a finding. And
-//! every process ends when it is told to.
+//! every process ends when it is asked to.
 
 use super::Case;
 use super::faults::{Band, bands, held_up};
@@ -34,7 +34,7 @@ fn judge_stubborn(case: &mut Case, event: &Event, bands: &[Band]) {
         return case.count("slow ends that a fault explains");
     }
     case.violation(format!(
-        "{:.1} ms: {} was told to end at {:.1} ms and has not",
+        "{:.1} ms: {} got SIGTERM at {:.1} ms and has not exited",
         ms(event.t),
         event.process,
         ms(signalled)
@@ -79,13 +79,13 @@ impl Checker for Crash {
 
 #[cfg(test)]
 mod tests {
-    use super::super::words::note;
+    use super::super::events::note;
     use super::*;
     use crate::history::{Nanos, Verdict};
 
     const SECOND: Nanos = 1_000_000_000;
 
-    /// A worker that is told to end in the 40th second and has not in the 70th, after a fault of ten seconds.
+    /// A worker that is asked to end in the 40th second and has not in the 70th, after a fault of ten seconds.
     fn stubborn_after(fault: &str, target: &str, from: Nanos) -> Verdict {
         let installed = |t: Nanos| {
             note(t * SECOND, "nemesis", "nemesis", fault)

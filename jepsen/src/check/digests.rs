@@ -134,7 +134,7 @@ impl Checker for Digests {
 
 #[cfg(test)]
 mod tests {
-    use super::super::words::{event, note};
+    use super::super::events::{event, note};
     use super::*;
     use crate::history::{Kind, Verdict};
 

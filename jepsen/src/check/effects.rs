@@ -1,5 +1,5 @@
 //! Whether anything came of what a run had planned. One is vacuous if none of its faults had an effect that could be seen,
-//! or if nobody came to the crash points that were armed.
+//! or if no process reached the crash points that were armed.
 
 use crate::history::{Checker, Event, Finding, Verdict};
 use serde_json::Value;
@@ -80,7 +80,7 @@ fn judge(finding: &mut Finding, event: &Event) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::words::note;
+    use super::super::events::note;
     use super::*;
 
     fn fault(t: u64) -> Event {

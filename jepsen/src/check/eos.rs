@@ -6,7 +6,7 @@ use super::Case;
 use super::catalogue::{by_job, completed};
 use super::faults::flipped_checkpoints;
 use super::ops::{ms, ops};
-use super::visible::{Change, Sight, Watch, parse_name, watches};
+use super::visible::{Change, FileChange, Watch, parse_name, watches};
 use crate::history::{Checker, Event, Finding, Nanos, Verdict};
 use crate::model::oracle;
 use crate::model::part::Run;
@@ -46,12 +46,12 @@ impl Known {
         Self::all(history).remove(job).unwrap_or_default()
     }
 
-    /// Whether anything may have been taken back.
+    /// Whether anything may have been withdrawn.
     pub(super) fn is_damaged(&self) -> bool {
         !self.damaged.is_empty()
     }
 
-    /// Whether a file may be taken back: the checkpoint that made it visible was damaged, so that the job went back behind it.
+    /// Whether a file may be withdrawn: the checkpoint that made it visible was damaged, so that the job went back behind it.
     fn may_vanish(&self, file: &str) -> bool {
         let checkpoint = parse_name(file).map_or(0, |name| name.checkpoint);
         let damaged = self.damaged.range(checkpoint..).next();
@@ -111,13 +111,13 @@ impl Numbers {
         }
     }
 
-    fn appear(&mut self, case: &mut Case, job: &str, sight: &Sight<'_>, runs: &[Run]) {
+    fn appear(&mut self, case: &mut Case, job: &str, observation: &FileChange<'_>, runs: &[Run]) {
         for run in runs {
             case.add("rows", run.count);
             if let Some(foreign) = run.numbers().find(|n| !self.expected(*n)) {
                 case.violation(format!(
                     "job {job}: {} holds {foreign}, which never comes",
-                    sight.file
+                    observation.file
                 ));
             }
             let split = self.visible.entry(run.first % self.splits).or_default();
@@ -128,14 +128,14 @@ impl Numbers {
             {
                 case.violation(format!(
                     "job {job} at {:.1} ms: rows of {run:?} in {} are visible twice: {other:?} in {file}",
-                    ms(sight.t),
-                    sight.file
+                    ms(observation.t),
+                    observation.file
                 ));
                 continue;
             }
-            split.insert(run.first, (*run, sight.file.to_owned()));
+            split.insert(run.first, (*run, observation.file.to_owned()));
         }
-        self.files.insert(sight.file.to_owned(), runs.to_vec());
+        self.files.insert(observation.file.to_owned(), runs.to_vec());
     }
 
     fn vanish(&mut self, file: &str) {
@@ -148,14 +148,14 @@ impl Numbers {
     }
 
     /// A file of a later commit is there: the commits before it are over, and what they show must be a prefix of every split.
-    fn settle(&mut self, case: &mut Case, job: &str, known: &Known, sight: &Sight<'_>) {
-        let group = known.group(sight.file);
-        self.waiting.push((sight.file.to_owned(), group));
+    fn finalize(&mut self, case: &mut Case, job: &str, known: &Known, observation: &FileChange<'_>) {
+        let group = known.group(observation.file);
+        self.waiting.push((observation.file.to_owned(), group));
         if group <= self.newest {
             return;
         }
         self.newest = group;
-        self.settle_below(case, job, group, sight.t);
+        self.settle_below(case, job, group, observation.t);
     }
 
     /// Of commits that are over.
@@ -243,20 +243,26 @@ impl Lines {
         }
     }
 
-    pub(super) fn appear(&mut self, case: &mut Case, job: &str, sight: &Sight<'_>, lines: &[&str]) {
+    pub(super) fn appear(
+        &mut self,
+        case: &mut Case,
+        job: &str,
+        observation: &FileChange<'_>,
+        lines: &[&str],
+    ) {
         for line in lines {
             case.count("rows");
             if !self.expected.contains(*line) {
                 case.violation(format!(
                     "job {job}: {} holds '{line}', which is wrong",
-                    sight.file
+                    observation.file
                 ));
             }
-            if let Some(other) = self.owner.insert((*line).to_owned(), sight.file.to_owned()) {
+            if let Some(other) = self.owner.insert((*line).to_owned(), observation.file.to_owned()) {
                 case.violation(format!(
                     "job {job} at {:.1} ms: '{line}' is visible twice, in {other} and {}",
-                    ms(sight.t),
-                    sight.file
+                    ms(observation.t),
+                    observation.file
                 ));
             }
         }
@@ -287,36 +293,36 @@ pub(super) fn judge_watch(
     case: &mut Case,
     watch: &Watch<'_>,
     known: &Known,
-    mut apply: impl FnMut(&mut Case, &Sight<'_>),
+    mut apply: impl FnMut(&mut Case, &FileChange<'_>),
 ) -> bool {
-    for sight in &watch.sights {
-        let at = ms(sight.t);
-        match &sight.change {
-            Change::Gone if !known.may_vanish(sight.file) => {
+    for observation in &watch.observations {
+        let at = ms(observation.t);
+        match &observation.change {
+            Change::Gone if !known.may_vanish(observation.file) => {
                 case.violation(format!(
                     "job {}, {at:.1} ms: {} was visible and is gone",
-                    watch.job, sight.file
+                    watch.job, observation.file
                 ));
             }
             Change::Changed => case.violation(format!(
                 "job {}, {at:.1} ms: {} has changed",
-                watch.job, sight.file
+                watch.job, observation.file
             )),
             Change::Torn => case.violation(format!(
                 "job {}, {at:.1} ms: {} ends in the middle of a row",
-                watch.job, sight.file
+                watch.job, observation.file
             )),
-            Change::Gone => case.count("files taken back"),
+            Change::Gone => case.count("files withdrawn"),
             Change::Unsynced => case.count("files hidden by a power loss"),
-            Change::Visible { .. } if watch.complete.is_some_and(|complete| sight.t > complete) => {
+            Change::Visible { .. } if watch.complete.is_some_and(|complete| observation.t > complete) => {
                 case.violation(format!(
                     "job {}, {at:.1} ms: {} became visible after the job had finished",
-                    watch.job, sight.file
+                    watch.job, observation.file
                 ));
             }
             Change::Visible { .. } => case.count("files"),
         }
-        apply(case, sight);
+        apply(case, observation);
     }
     match watch.ended {
         Some((state, ..)) if state == watch.last_state() => {
@@ -347,13 +353,15 @@ pub(super) fn judge_watch(
 
 fn judge_numbers(case: &mut Case, watch: &Watch<'_>, known: &Known) {
     let mut numbers = Numbers::new(watch);
-    let ended = judge_watch(case, watch, known, |case, sight| match &sight.change {
-        Change::Visible { runs, .. } => {
-            numbers.appear(case, watch.job, sight, runs);
-            numbers.settle(case, watch.job, known, sight);
+    let ended = judge_watch(case, watch, known, |case, observation| {
+        match &observation.change {
+            Change::Visible { runs, .. } => {
+                numbers.appear(case, watch.job, observation, runs);
+                numbers.finalize(case, watch.job, known, observation);
+            }
+            Change::Gone => numbers.vanish(observation.file),
+            Change::Changed | Change::Torn | Change::Unsynced => {}
         }
-        Change::Gone => numbers.vanish(sight.file),
-        Change::Changed | Change::Torn | Change::Unsynced => {}
     });
     if ended && watch.given_up {
         return case.count("sinks given up");
@@ -377,10 +385,12 @@ fn judge_lines(case: &mut Case, watch: &Watch<'_>, known: &Known) {
         watch.expect.text("oracle").unwrap_or_default(),
         watch.expect.number("rows").unwrap_or(0),
     );
-    let ended = judge_watch(case, watch, known, |case, sight| match &sight.change {
-        Change::Visible { lines: new, .. } => lines.appear(case, watch.job, sight, new),
-        Change::Gone => lines.vanish(sight.file),
-        Change::Changed | Change::Torn | Change::Unsynced => {}
+    let ended = judge_watch(case, watch, known, |case, observation| {
+        match &observation.change {
+            Change::Visible { lines: new, .. } => lines.appear(case, watch.job, observation, new),
+            Change::Gone => lines.vanish(observation.file),
+            Change::Changed | Change::Torn | Change::Unsynced => {}
+        }
     });
     if ended {
         lines.finish(case, watch.job);
@@ -416,7 +426,7 @@ impl Checker for ExactlyOnce {
 
 #[cfg(test)]
 mod tests {
-    use super::super::words::note;
+    use super::super::events::note;
     use super::*;
     use serde_json::json;
 

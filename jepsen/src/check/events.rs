@@ -1,4 +1,4 @@
-//! The words of a history: which events workloads, faults and nodes write, and what stands in their values.
+//! The words of a history: which events workloads, faults and nodes write, and what is in their values.
 //!
 //! - workload: process: f: value
 //! - `register`: `kv-N` (no session), `kvs-N` (session, retries): `read`: `key`, `node`; answer: `value` (null:
@@ -24,7 +24,7 @@
 //! - `visible`: `job`, `sink`, `file`, `runs` or `lines`
 //! - `gone`, `changed`, `torn`: `job`, `sink`, `file`
 //! - `ended`: `job`, `state`: seen by a linearizable read; the last scan came after it
-//! - `overdue`: `job`: after healing it had not ended by its deadline, and nobody looked any longer
+//! - `overdue`: `job`: after healing it had not ended by its deadline, and the harness stopped waiting
 //! - `kafka`: see [`crate::check::kafka`]
 //! - the stateful workloads: see [`crate::check::results`] and [`crate::check::backend`]
 //! - `operations`: see [`crate::check::operations`]
@@ -37,13 +37,13 @@
 //!   what became of an attempt's tasks: `what`, `worker` (the process), `epoch`, `job`, `attempt`, `checkpoint` (see
 //!   [`crate::check::receivers`])
 //! - `harness`: `points`: of a run with armed crash points: `fired`, how many
-//! - `machine`: [`STALL`]: the machine's own disk or processors stood still: `until`
+//! - `machine`: [`STALL`]: the machine's own disk or processors stalled: `until`
 
 use crate::history::{Event, Kind, Nanos};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The machine stood still, from the event's time `until` a later one.
+/// The machine stalled, from the event's time `until` a later one.
 pub const STALL: &str = "stall";
 /// A job that was submitted and never accepted, although everything was healed.
 pub const UNACCEPTED: &str = "unaccepted";

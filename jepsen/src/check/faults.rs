@@ -96,11 +96,12 @@ pub fn bands(history: &[Event]) -> Vec<Band> {
 /// When everything had been healed: the note `healed` of the nemesis, else the end of the last fault; `None` without faults.
 #[must_use]
 pub fn healed_at(history: &[Event]) -> Option<Nanos> {
-    let told = history
+    let reported = history
         .iter()
         .rev()
         .find(|e| e.workload == "nemesis" && e.f == "healed");
-    told.map(|e| e.t)
+    reported
+        .map(|e| e.t)
         .or_else(|| bands(history).iter().map(|b| b.end).max())
 }
 
@@ -117,7 +118,7 @@ pub fn only_members_are_unmanaged(history: &[Event]) -> bool {
 }
 
 /// Since when nodes may be in a state that no step of the plan explains: the beginning of the first fault that could not be
-/// installed or healed as a whole. What is seen later accuses nobody.
+/// installed or healed as a whole. What is seen later is not a violation.
 #[must_use]
 pub fn unmanaged_since(history: &[Event]) -> Option<Nanos> {
     let faults = || history.iter().filter(|e| e.workload == "nemesis");
@@ -128,8 +129,8 @@ pub fn unmanaged_since(history: &[Event]) -> Option<Nanos> {
     unmanaged(history).filter_map(begun).min()
 }
 
-/// Checkpoints of a job that the nemesis has damaged at rest: they are listed as whole until somebody reads them, and what they
-/// had committed may be taken back then (ADR 0004).
+/// Checkpoints of a job that the nemesis has damaged at rest: they are listed as whole until a worker reads them, and what they
+/// had committed may be withdrawn then (ADR 0004).
 #[must_use]
 pub fn flipped_checkpoints(history: &[Event], job: &str) -> BTreeSet<u64> {
     let dir = format!("/jobs/{job}/chk/");
@@ -171,7 +172,7 @@ pub fn held_up(bands: &[Band], node: &str, from: Nanos, to: Nanos) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::words::note;
+    use super::super::events::note;
     use super::*;
 
     #[test]

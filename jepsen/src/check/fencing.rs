@@ -16,32 +16,32 @@ fn is_known(term: u64) -> bool {
     term > 0
 }
 
-fn judge_node(case: &mut Case, node: &str, sights: &[Op<'_>]) {
+fn judge_node(case: &mut Case, node: &str, observations: &[Op<'_>]) {
     sweep(
-        sights,
+        observations,
         |floor: &mut (u64, u64, u64), op| {
             let (term, epoch) = (op.number("term").unwrap_or(0), op.number("epoch").unwrap_or(0));
             *floor = (term.max(floor.0), epoch.max(floor.1), op.id);
         },
         |op, floor| {
-            case.count("sights");
+            case.count("observations");
             let term = op.number("term").unwrap_or(0);
             if is_known(term) && term < floor.0 {
                 case.violation(format!(
                     "{node} had seen term {}, and then {}",
                     floor.0,
-                    op.told()
+                    op.describe()
                 ));
             }
         },
     );
 }
 
-/// An epoch is the place of a leader's claim in the log: nobody else can have it.
-fn judge_epochs(case: &mut Case, sights: &[Op<'_>]) {
+/// An epoch is the place of a leader's claim in the log: no other leader can have it.
+fn judge_epochs(case: &mut Case, observations: &[Op<'_>]) {
     let mut leaders: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
     let mut terms = BTreeSet::new();
-    for op in sights {
+    for op in observations {
         terms.extend(op.number("term"));
         if let (Some(epoch), Some(leader)) = (op.number("epoch"), op.number("epoch_by")) {
             leaders.entry(epoch).or_default().insert(leader);
@@ -90,9 +90,9 @@ fn renewals(history: &[Event], node: &str) -> Vec<Nanos> {
 }
 
 /// What was asked of a node, by its identities. A request that was under way at a renewal may have met either.
-fn by_identity<'h>(sights: &[Op<'h>], renewals: &[Nanos]) -> Vec<Vec<Op<'h>>> {
+fn by_identity<'h>(observations: &[Op<'h>], renewals: &[Nanos]) -> Vec<Vec<Op<'h>>> {
     let mut identities = vec![Vec::new(); renewals.len() + 1];
-    for op in sights {
+    for op in observations {
         let before = renewals.iter().filter(|at| **at <= op.start).count();
         if renewals.iter().all(|at| *at <= op.start || *at > op.end) {
             identities[before].push(op.clone());
@@ -138,13 +138,13 @@ impl Checker for Fencing {
         let mut case = Case::default();
         let nodes: BTreeSet<&str> = all.iter().filter_map(|op| op.text("node")).collect();
         for node in nodes {
-            let sights: Vec<Op<'_>> = all
+            let observations: Vec<Op<'_>> = all
                 .iter()
                 .filter(|op| op.text("node") == Some(node))
                 .cloned()
                 .collect();
-            for sights in by_identity(&sights, &renewals(history, node)) {
-                judge_node(&mut case, node, &sights);
+            for observations in by_identity(&observations, &renewals(history, node)) {
+                judge_node(&mut case, node, &observations);
             }
         }
         judge_epochs(&mut case, &all);
@@ -153,7 +153,7 @@ impl Checker for Fencing {
         case.finish(
             self.name(),
             "leaders and epochs are fenced",
-            &["sights", "roles", "manifests"],
+            &["observations", "roles", "manifests"],
         )
     }
 }

@@ -30,12 +30,12 @@ fn phase(state: &str) -> Option<Phase> {
 }
 
 /// A job's state as one answer had it.
-struct Sight<'h> {
+struct JobObservation<'h> {
     op: &'h Op<'h>,
     state: &'h str,
 }
 
-impl Timed for Sight<'_> {
+impl Timed for JobObservation<'_> {
     fn start(&self) -> Nanos {
         self.op.start
     }
@@ -55,24 +55,30 @@ fn listed<'h>(op: &Op<'h>) -> Vec<(&'h str, &'h str, &'h str)> {
         .collect()
 }
 
-fn sights<'h>(all: &'h [Op<'h>]) -> BTreeMap<&'h str, Vec<Sight<'h>>> {
-    let mut sights: BTreeMap<&str, Vec<Sight<'h>>> = BTreeMap::new();
+fn observations<'h>(all: &'h [Op<'h>]) -> BTreeMap<&'h str, Vec<JobObservation<'h>>> {
+    let mut observations: BTreeMap<&str, Vec<JobObservation<'h>>> = BTreeMap::new();
     for op in all.iter().filter(|op| op.is_ok()) {
         match op.f {
             "list" => {
                 for (id, _, state) in listed(op) {
-                    sights.entry(id).or_default().push(Sight { op, state });
+                    observations
+                        .entry(id)
+                        .or_default()
+                        .push(JobObservation { op, state });
                 }
             }
             "get" => {
                 if let (Some(id), Some(state)) = (op.text("job"), op.text("state")) {
-                    sights.entry(id).or_default().push(Sight { op, state });
+                    observations
+                        .entry(id)
+                        .or_default()
+                        .push(JobObservation { op, state });
                 }
             }
             // An acknowledged cancellation is in the log: from now on the job is being cancelled, or had ended before.
             "cancel" => {
                 if let Some(id) = op.text("job") {
-                    sights.entry(id).or_default().push(Sight {
+                    observations.entry(id).or_default().push(JobObservation {
                         op,
                         state: "CANCELLING",
                     });
@@ -81,16 +87,20 @@ fn sights<'h>(all: &'h [Op<'h>]) -> BTreeMap<&'h str, Vec<Sight<'h>>> {
             _ => {}
         }
     }
-    sights
+    observations
 }
 
-fn judge_states(case: &mut Case, job: &str, sights: &[Sight<'_>]) {
+fn judge_states(case: &mut Case, job: &str, observations: &[JobObservation<'_>]) {
     let mut ends: BTreeSet<&str> = BTreeSet::new();
-    for sight in sights {
-        match phase(sight.state) {
-            None => case.violation(format!("job {job} is '{}': {}", sight.state, sight.op.told())),
+    for observation in observations {
+        match phase(observation.state) {
+            None => case.violation(format!(
+                "job {job} is '{}': {}",
+                observation.state,
+                observation.op.describe()
+            )),
             Some(Phase::Ended) => {
-                ends.insert(sight.state);
+                ends.insert(observation.state);
             }
             Some(_) => {}
         }
@@ -99,14 +109,14 @@ fn judge_states(case: &mut Case, job: &str, sights: &[Sight<'_>]) {
         case.violation(format!("job {job} has ended in {ends:?}"));
     }
     sweep(
-        sights,
+        observations,
         |floor: &mut Option<(Phase, u64)>, s| {
             if let Some(phase) = phase(s.state).filter(|p| floor.is_none_or(|f| *p > f.0)) {
                 *floor = Some((phase, s.op.id));
             }
         },
         |s, floor| {
-            case.count("sights");
+            case.count("observations");
             let (Some((least, by)), Some(now)) = (floor, phase(s.state)) else {
                 return;
             };
@@ -115,7 +125,7 @@ fn judge_states(case: &mut Case, job: &str, sights: &[Sight<'_>]) {
                 case.violation(format!(
                     "job {job} was {least:?} for operation #{by} and is {} afterwards: {}",
                     s.state,
-                    s.op.told()
+                    s.op.describe()
                 ));
             }
         },
@@ -155,9 +165,11 @@ impl<'h> Submissions<'h> {
 }
 
 /// Jobs that the lists may have forgotten: ended ones.
-fn ended_at<'h>(sights: &BTreeMap<&'h str, Vec<Sight<'h>>>) -> BTreeSet<&'h str> {
-    let has_ended = |sights: &[Sight<'_>]| sights.iter().any(|s| phase(s.state) == Some(Phase::Ended));
-    sights
+fn ended_at<'h>(observations: &BTreeMap<&'h str, Vec<JobObservation<'h>>>) -> BTreeSet<&'h str> {
+    let has_ended = |observations: &[JobObservation<'_>]| {
+        observations.iter().any(|s| phase(s.state) == Some(Phase::Ended))
+    };
+    observations
         .iter()
         .filter(|(_, s)| has_ended(s))
         .map(|(job, _)| *job)
@@ -165,25 +177,31 @@ fn ended_at<'h>(sights: &BTreeMap<&'h str, Vec<Sight<'h>>>) -> BTreeSet<&'h str>
 }
 
 /// When each job was last seen before its end.
-fn last_alive<'h>(sights: &BTreeMap<&'h str, Vec<Sight<'h>>>) -> BTreeMap<&'h str, Nanos> {
-    let alive = |s: &&Sight<'_>| s.op.f != "cancel" && phase(s.state).is_some_and(|p| p < Phase::Ended);
-    let last = |sights: &[Sight<'_>]| sights.iter().filter(alive).map(|s| s.op.start).max();
-    let all = sights.iter();
-    all.filter_map(|(job, sights)| Some((*job, last(sights)?)))
+fn last_alive<'h>(observations: &BTreeMap<&'h str, Vec<JobObservation<'h>>>) -> BTreeMap<&'h str, Nanos> {
+    let alive =
+        |s: &&JobObservation<'_>| s.op.f != "cancel" && phase(s.state).is_some_and(|p| p < Phase::Ended);
+    let last =
+        |observations: &[JobObservation<'_>]| observations.iter().filter(alive).map(|s| s.op.start).max();
+    let all = observations.iter();
+    all.filter_map(|(job, observations)| Some((*job, last(observations)?)))
         .collect()
 }
 
-/// Nobody but the workload ends these jobs: they have no end of their own.
-fn judge_ends(case: &mut Case, submissions: &Submissions<'_>, sights: &BTreeMap<&str, Vec<Sight<'_>>>) {
+/// Only the workload ends these jobs: they have no end of their own.
+fn judge_ends(
+    case: &mut Case,
+    submissions: &Submissions<'_>,
+    observations: &BTreeMap<&str, Vec<JobObservation<'_>>>,
+) {
     let ours: BTreeSet<&str> = submissions.acked.iter().map(|(job, _)| *job).collect();
     for job in ours {
-        let ends = sights.get(job).into_iter().flatten();
-        let mut own = ends.filter(|sight| ["FINISHED", "FAILED"].contains(&sight.state));
-        if let Some(sight) = own.next() {
+        let ends = observations.get(job).into_iter().flatten();
+        let mut own = ends.filter(|observation| ["FINISHED", "FAILED"].contains(&observation.state));
+        if let Some(observation) = own.next() {
             case.violation(format!(
                 "job {job} goes on for ever and has ended {}: {}",
-                sight.state,
-                sight.op.told()
+                observation.state,
+                observation.op.describe()
             ));
         }
     }
@@ -227,8 +245,8 @@ fn judge_set(
             if !ids.contains(job) && (lives || !ended.contains(job)) {
                 case.violation(format!(
                     "{} was acknowledged, and is not in {}",
-                    submit.told(),
-                    op.told()
+                    submit.describe(),
+                    op.describe()
                 ));
             }
         }
@@ -241,7 +259,7 @@ fn judge_set(
             if ids.len() > 1 {
                 case.violation(format!(
                     "'{name}' was submitted under one key and runs as {ids:?}: {}",
-                    op.told()
+                    op.describe()
                 ));
             }
             match submissions.possible.get(name) {
@@ -249,10 +267,10 @@ fn judge_set(
                 _ if submissions.failed.contains(name) => {
                     case.violation(format!(
                         "the submission of '{name}' failed, yet it is listed: {}",
-                        op.told()
+                        op.describe()
                     ));
                 }
-                _ => case.violation(format!("nobody had submitted '{name}': {}", op.told())),
+                _ => case.violation(format!("no client had submitted '{name}': {}", op.describe())),
             }
         }
     }
@@ -267,7 +285,7 @@ impl Checker for Jobs {
         let all = ops(history, "jobs");
         let mut case = Case::default();
         let submissions = Submissions::new(&all);
-        let sights = sights(&all);
+        let observations = observations(&all);
         case.add("acknowledged submissions", submissions.acked.len() as u64);
         case.add(
             "acknowledged cancellations",
@@ -277,17 +295,17 @@ impl Checker for Jobs {
             &mut case,
             &all,
             &submissions,
-            &ended_at(&sights),
-            &last_alive(&sights),
+            &ended_at(&observations),
+            &last_alive(&observations),
         );
-        judge_ends(&mut case, &submissions, &sights);
-        for (job, sights) in &sights {
-            judge_states(&mut case, job, sights);
+        judge_ends(&mut case, &submissions, &observations);
+        for (job, observations) in &observations {
+            judge_states(&mut case, job, observations);
         }
         case.finish(
             self.name(),
             "jobs are a set and keep to their states",
-            &["sights"],
+            &["observations"],
         )
     }
 }

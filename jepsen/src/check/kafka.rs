@@ -32,7 +32,7 @@ pub(crate) const TRANSACTIONS: &str = "transactions";
 pub(crate) const WINDOW: u64 = 10;
 /// A number's key is its remainder by this.
 pub(crate) const KEYS: u64 = 5;
-/// A run with a longer round has no verdict: the job or Kafka stood still, and the history does not tell which.
+/// A run with a longer round has no verdict: the job or Kafka stalled, and the history does not tell which.
 const ROUND_MAX: Nanos = 60_000_000_000;
 
 /// A record of either topic.
@@ -144,7 +144,7 @@ fn judge_rows(case: &mut Case, history: &[Event]) -> Judged {
     violations(case, "rows wrong", wrong.iter());
     violations(
         case,
-        "rows doubled",
+        "rows duplicated",
         output.values().flat_map(|copies| copies.iter().skip(1)),
     );
     violations(
@@ -153,24 +153,24 @@ fn judge_rows(case: &mut Case, history: &[Event]) -> Judged {
         due_results(due).filter(|f| !output.contains_key(f)),
     );
     let seen = notes(history, SEEN).flat_map(|event| texts(event, "lines"));
-    violations(case, "rows taken back", seen.filter(|line| !lines.contains(line)));
+    violations(case, "rows withdrawn", seen.filter(|line| !lines.contains(line)));
     Ok(())
 }
 
 fn judge_transactions(case: &mut Case, history: &[Event]) -> Judged {
-    let told = notes(history, TRANSACTIONS)
+    let reported = notes(history, TRANSACTIONS)
         .next()
         .ok_or("transactions were not listed")?;
     violations(
         case,
         "transactions open",
-        texts(told, "list").filter(|row| is_open(row)),
+        texts(reported, "list").filter(|row| is_open(row)),
     );
-    violations(case, "transactions hanging", texts(told, "hanging"));
+    violations(case, "transactions hanging", texts(reported, "hanging"));
     for name in ["commits", "aborts"] {
-        case.add(name, told.number(name).unwrap_or(0));
+        case.add(name, reported.number(name).unwrap_or(0));
     }
-    texts(told, "list")
+    texts(reported, "list")
         .next()
         .ok_or("Kafka lists no transaction of the job")?;
     Ok(())
@@ -190,7 +190,7 @@ fn judge_progress(case: &mut Case, history: &[Event]) -> Judged {
         .zip(ends)
         .map(|(round, end)| end.saturating_sub(round.t));
     let longest = lengths.max().unwrap_or(0);
-    case.remark(format!("the longest round took {:.0} ms", ms(longest)));
+    case.add_note(format!("the longest round took {:.0} ms", ms(longest)));
     if longest > ROUND_MAX {
         return Err(format!("a round took {:.0} ms to new output", ms(longest)));
     }
@@ -206,7 +206,7 @@ fn judge_progress(case: &mut Case, history: &[Event]) -> Judged {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::check::words::{event, note};
+    use crate::check::events::{event, note};
     use crate::history::Kind;
 
     fn row(offset: u64, f: u64, c: u64) -> String {
@@ -270,11 +270,11 @@ mod tests {
     #[test]
     fn doubled_and_wrong_rows_and_open_and_hanging_transactions_are_noticed() {
         for (f, list, line, count) in [
-            (READ, "lines", row(77, 3, 2), "rows doubled"),
+            (READ, "lines", row(77, 3, 2), "rows duplicated"),
             (READ, "lines", row(77, 100, 6), "rows wrong"),
             (READ, "lines", row(77, 7, 2), "rows wrong"),
             (READ, "lines", "Partition:0\tOffset:77\tnull".into(), "rows wrong"),
-            (SEEN, "lines", row(77, 4, 2), "rows taken back"),
+            (SEEN, "lines", row(77, 4, 2), "rows withdrawn"),
             (TRANSACTIONS, "list", "c 1 9 Ongoing".into(), "transactions open"),
             (
                 TRANSACTIONS,

@@ -3,15 +3,15 @@
 
 use super::Case;
 use super::catalogue::by_job;
+use super::events::{UNACCEPTED, UNENDED};
 use super::faults::healed_at;
 use super::operations::has_successor;
 use super::ops::{Op, ms, ops};
 use super::visible::watches;
-use super::words::{UNACCEPTED, UNENDED};
 use crate::history::{Checker, Event, Finding, Kind, Nanos, Verdict};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A job that nobody asked for longer than this after its submission has only just begun, in nanoseconds.
+/// A job that was not polled longer than this after its submission has only just begun, in nanoseconds.
 const JUST_BEGUN: Nanos = 5_000_000_000;
 
 /// The checker.
@@ -35,21 +35,21 @@ impl Liveness {
         match first {
             Some(at) if at <= healed + self.budget => {
                 case.count("services back");
-                case.remark(format!("{what}: {:.0} ms after healing", ms(at - healed)));
+                case.add_note(format!("{what}: {:.0} ms after healing", ms(at - healed)));
             }
             Some(at) => case.violation(format!("{what}: only {:.0} ms after healing", ms(at - healed))),
             None if last >= healed + self.budget => case.violation(format!(
                 "{what}: not within {:.0} ms after healing",
                 ms(last - healed)
             )),
-            // Nobody looked for long enough.
+            // The job was not observed for long enough.
             None => case.count("services not looked at"),
         }
     }
 }
 
-/// Whether a job was first seen after healing, and asked for during a moment only: a workload that is told to stop may
-/// just have submitted its next job, and nobody looks at that any more.
+/// Whether a job was first seen after healing, and asked for during a moment only: a workload that is asked to stop may
+/// just have submitted its next job, which is not observed any more.
 fn begun_at_the_end(polls: &[&Op<'_>], healed: Nanos) -> bool {
     let first = polls.iter().map(|poll| poll.start).min().unwrap_or(0);
     let last = polls.iter().map(|poll| poll.end).max().unwrap_or(0);
@@ -88,9 +88,9 @@ fn judge_jobs(this: &Liveness, case: &mut Case, history: &[Event], healed: Nanos
             None => None,
         };
         let output = watch
-            .sights
+            .observations
             .iter()
-            .map(|sight| sight.t)
+            .map(|observation| observation.t)
             .filter(|t| *t >= since)
             .min();
         let none = Vec::new();
@@ -204,7 +204,7 @@ impl Checker for Liveness {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::check::words::{event, note};
+    use crate::check::events::{event, note};
     const SECOND: Nanos = 1_000_000_000;
 
     /// A job that never completes a checkpoint, asked for from a second to a second; healed in the tenth.

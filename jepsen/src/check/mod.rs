@@ -1,6 +1,6 @@
 //! Judges of a finished history. Pure: no IO, no clock; a stored history can be judged again.
 //!
-//! What each reads stands in [`words`]; every one answers [`Verdict::Unknown`] when nothing happened that could have
+//! What each reads is in [`words`]; every one answers [`Verdict::Unknown`] when nothing happened that could have
 //! broken its promise, so that an empty run never counts as a proof.
 
 pub mod attempts;
@@ -14,6 +14,7 @@ pub mod crash;
 pub mod digests;
 pub mod effects;
 pub mod eos;
+pub mod events;
 pub mod faults;
 pub mod fencing;
 pub mod jobs;
@@ -31,7 +32,6 @@ pub mod undisturbed;
 pub mod versioned;
 pub mod visible;
 pub mod wgl;
-pub mod words;
 
 use crate::history::{Checker, Event, Finding, Verdict};
 use std::collections::BTreeMap;
@@ -73,7 +73,7 @@ impl Case {
     }
 
     /// Something worth reading that breaks no promise.
-    pub fn remark(&mut self, text: impl Into<String>) {
+    pub fn add_note(&mut self, text: impl Into<String>) {
         if self.evidence.len() < EVIDENCE_MAX {
             self.evidence.push(text.into());
         }
@@ -101,7 +101,7 @@ impl Case {
         Finding {
             checker: checker.to_owned(),
             verdict,
-            summary: format!("{summary} ({})", told(&self.counts)),
+            summary: format!("{summary} ({})", format_counts(&self.counts)),
             counts: self.counts,
             evidence: self.evidence,
         }
@@ -114,14 +114,14 @@ impl Case {
         Finding {
             checker: checker.to_owned(),
             verdict,
-            summary: format!("{} ({})", summary.into(), told(&self.counts)),
+            summary: format!("{} ({})", summary.into(), format_counts(&self.counts)),
             counts: self.counts,
             evidence: self.evidence,
         }
     }
 }
 
-fn told(counts: &BTreeMap<String, u64>) -> String {
+fn format_counts(counts: &BTreeMap<String, u64>) -> String {
     let parts: Vec<String> = counts.iter().map(|(name, n)| format!("{n} {name}")).collect();
     parts.join(", ")
 }

@@ -70,9 +70,12 @@ fn judge_savepoints(case: &mut Case, history: &[Event]) {
             Some("ok") if read.number("checkpoint") == checkpoint => case.count("savepoints read whole"),
             Some("ok") => case.violation(format!(
                 "the savepoint is not of checkpoint {checkpoint:?}: {}",
-                read.told()
+                read.describe()
             )),
-            _ => case.violation(format!("a completed savepoint cannot be read: {}", read.told())),
+            _ => case.violation(format!(
+                "a completed savepoint cannot be read: {}",
+                read.describe()
+            )),
         }
     }
 }
@@ -92,21 +95,23 @@ impl Checker for Operations {
                 event.text("job").unwrap_or_default(),
                 event.error.as_deref().unwrap_or_default(),
             );
-            let told = format!(
+            let description = format!(
                 "{:.1} ms: {} of job {job} is {status} {reason}",
                 ms(event.t),
                 event.f
             );
             if status == STUCK {
-                case.violation(told);
+                case.violation(description);
             } else if event.value.get("as_told").and_then(Value::as_bool) == Some(false) {
-                case.violation(format!("the job has another script or parallelism: {told}"));
+                case.violation(format!(
+                    "the job has another script or parallelism: {description}"
+                ));
             } else if Operation::by_name(&event.f).map(wanted_status) != Some(status) {
-                remarks.push(told);
+                remarks.push(description);
             }
         }
         judge_savepoints(&mut case, history);
-        remarks.into_iter().for_each(|remark| case.remark(remark));
+        remarks.into_iter().for_each(|add_note| case.add_note(add_note));
         let never_succeeds = |operation: &Operation| {
             let mut tries = notes(history).filter(|e| e.f == operation.name());
             tries.clone().count() >= TRIES_MAX
@@ -126,7 +131,7 @@ impl Checker for Operations {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::words::{event, note};
+    use crate::check::events::{event, note};
     use crate::history::Kind;
 
     fn ended(f: &str, status: &str) -> Event {

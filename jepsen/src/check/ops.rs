@@ -55,7 +55,7 @@ impl<'h> Op<'h> {
 
     /// For evidence: who did what when.
     #[must_use]
-    pub fn told(&self) -> String {
+    pub fn describe(&self) -> String {
         let end = if self.end == Nanos::MAX {
             "?".to_owned()
         } else {
@@ -220,7 +220,7 @@ impl Checker for WellFormed {
 
 #[cfg(test)]
 mod tests {
-    use super::super::words::event;
+    use super::super::events::event;
     use super::*;
 
     #[test]

@@ -19,7 +19,7 @@ pub struct Receivers;
 
 /// A line of a worker's log: a command that it has accepted, or what became of an attempt's tasks.
 #[derive(Debug, Clone, Copy)]
-pub struct Said<'h> {
+pub struct WorkerLogLine<'h> {
     /// When the harness read it. Of one worker, lines are in their order.
     pub t: Nanos,
     /// `node:w1`.
@@ -39,10 +39,10 @@ pub struct Said<'h> {
     pub checkpoint: u64,
 }
 
-impl Said<'_> {
+impl WorkerLogLine<'_> {
     /// For evidence.
     #[must_use]
-    pub fn told(&self) -> String {
+    pub fn describe(&self) -> String {
         let epoch = self
             .epoch
             .map_or_else(String::new, |epoch| format!(" of epoch {epoch}"));
@@ -63,12 +63,12 @@ impl Said<'_> {
 
 /// Everything that workers have said of this.
 #[must_use]
-pub fn said(history: &[Event]) -> Vec<Said<'_>> {
+pub fn said(history: &[Event]) -> Vec<WorkerLogLine<'_>> {
     let lines = history
         .iter()
         .filter(|e| e.workload == "cluster" && e.f == "fence");
     lines
-        .map(|event| Said {
+        .map(|event| WorkerLogLine {
             t: event.t,
             node: &event.process,
             worker: event.text("worker").unwrap_or(&event.process),
@@ -83,13 +83,13 @@ pub fn said(history: &[Event]) -> Vec<Said<'_>> {
 
 /// How many workers' processes say what they accept, and how many do not, by what the harness noted as it started them.
 #[must_use]
-pub fn tellers(history: &[Event]) -> (usize, usize) {
+pub fn logging_workers(history: &[Event]) -> (usize, usize) {
     let starts = history
         .iter()
         .filter(|e| e.workload == "cluster" && e.f == "start" && e.process.starts_with("node:w"));
-    let (tell, silent): (Vec<&Event>, Vec<&Event>) =
+    let (logging, silent): (Vec<&Event>, Vec<&Event>) =
         starts.partition(|e| e.value.get("fences").and_then(Value::as_bool) == Some(true));
-    (tell.len(), silent.len())
+    (logging.len(), silent.len())
 }
 
 /// A job as one process knows it.
@@ -99,7 +99,7 @@ struct Job {
     current: Option<u64>,
     /// This one and all before it are over.
     over: u64,
-    /// Attempts that were started and whose tasks are not gone. `true`: nobody waits for them any more.
+    /// Attempts that were started and whose tasks are not gone. `true`: nothing waits for them any more.
     started: BTreeMap<u64, bool>,
 }
 
@@ -111,11 +111,11 @@ struct Process<'h> {
 }
 
 impl<'h> Process<'h> {
-    fn hear(&mut self, case: &mut Case, line: &Said<'h>) {
+    fn hear(&mut self, case: &mut Case, line: &WorkerLogLine<'h>) {
         if let Some(epoch) = line.epoch {
             if epoch < self.epoch {
                 let newest = self.epoch;
-                case.violation(format!("epoch {newest} was obeyed before: {}", line.told()));
+                case.violation(format!("epoch {newest} was obeyed before: {}", line.describe()));
             }
             self.epoch = self.epoch.max(epoch);
         }
@@ -126,13 +126,13 @@ impl<'h> Process<'h> {
 }
 
 impl Job {
-    fn hear(&mut self, case: &mut Case, line: &Said<'_>) {
+    fn hear(&mut self, case: &mut Case, line: &WorkerLogLine<'_>) {
         let attempt = line.attempt;
         match line.what {
             "deploy" => {
                 let newest = self.over.max(self.current.unwrap_or(0));
                 if attempt <= newest {
-                    case.violation(format!("attempt {newest} was there before: {}", line.told()));
+                    case.violation(format!("attempt {newest} was there before: {}", line.describe()));
                 }
                 let replaced = self.current.replace(attempt);
                 self.over = self.over.max(replaced.unwrap_or(0));
@@ -140,7 +140,7 @@ impl Job {
             "deployed" | "start" | "trigger" | "abort" | "settle" => {
                 if self.current != Some(attempt) {
                     let current = self.current;
-                    case.violation(format!("the current attempt is {current:?}: {}", line.told()));
+                    case.violation(format!("the current attempt is {current:?}: {}", line.describe()));
                 }
                 if line.what == "start" {
                     self.start(case, line);
@@ -148,7 +148,7 @@ impl Job {
             }
             "commit" | "recover" => {
                 if let Some(current) = self.current.filter(|current| attempt < *current) {
-                    case.violation(format!("attempt {current} was there before: {}", line.told()));
+                    case.violation(format!("attempt {current} was there before: {}", line.describe()));
                 }
             }
             "cancel" => {
@@ -170,13 +170,16 @@ impl Job {
         }
     }
 
-    fn start(&mut self, case: &mut Case, line: &Said<'_>) {
+    fn start(&mut self, case: &mut Case, line: &WorkerLogLine<'_>) {
         let beside = self
             .started
             .iter()
             .find(|(a, excused)| **a != line.attempt && !**excused);
         if let Some((other, _)) = beside {
-            case.violation(format!("the tasks of attempt {other} still run: {}", line.told()));
+            case.violation(format!(
+                "the tasks of attempt {other} still run: {}",
+                line.describe()
+            ));
         }
         self.started.entry(line.attempt).or_default();
     }
@@ -190,7 +193,7 @@ impl Checker for Receivers {
     fn check(&self, history: &[Event]) -> Finding {
         let mut case = Case::default();
         let lines = said(history);
-        if lines.is_empty() && tellers(history).0 == 0 {
+        if lines.is_empty() && logging_workers(history).0 == 0 {
             let summary = "no worker says what it accepts: not judged";
             return case.finish_as(self.name(), Verdict::Valid, summary);
         }
@@ -206,7 +209,7 @@ impl Checker for Receivers {
 
 #[cfg(test)]
 mod tests {
-    use super::super::words::note;
+    use super::super::events::note;
     use super::*;
 
     /// What one process says: what, epoch, attempt.
@@ -253,13 +256,13 @@ mod tests {
         ];
         assert_eq!(then(&replaced), Verdict::Valid);
         // Told to stop, and still on its way when the leader has waited for long enough.
-        let told = [
+        let events = [
             ("cancel", 5, 10),
             ("deploy", 5, 20),
             ("start", 5, 20),
             ("stopped", 0, 10),
         ];
-        assert_eq!(then(&told), Verdict::Valid);
+        assert_eq!(then(&events), Verdict::Valid);
         let hanging = [("deploy", 5, 20), ("stuck", 0, 10), ("start", 5, 20)];
         assert_eq!(then(&hanging), Verdict::Valid);
         // On behalf of attempts that run elsewhere, or of one that was cancelled.

@@ -64,12 +64,12 @@ fn calls<'h>(ops: &[&Op<'h>]) -> Vec<(Call<RegisterOp>, usize)> {
     calls
 }
 
-/// What an open write leaves that nobody has named: only that it is another value matters.
+/// What an open write leaves that no client has named: only that it is another value matters.
 const NAMELESS: Value = Value::MAX;
 
-/// Every value is written once. So an open write whose value somebody has certainly observed took effect before that
+/// Every value is written once. So an open write whose value a client has certainly observed took effect before that
 /// observation's
-/// answer, and one whose value nobody observed matters only to a compare that failed. Neither step changes the verdict.
+/// answer, and one whose value no client observed matters only to a compare that failed. Neither step changes the verdict.
 fn bound_open_calls(calls: &mut Vec<(Call<RegisterOp>, usize)>) {
     let mut observed: HashMap<Value, Nanos> = HashMap::new();
     let mut expected_by_open: HashSet<Value> = HashSet::new();
@@ -142,7 +142,7 @@ impl Checker for Linearizable {
                 Outcome::Linearizable(_) => case.count("linearizable keys"),
                 Outcome::Exhausted => {
                     case.count("undecided keys");
-                    case.remark(format!("key {key}: {} steps did not decide it", self.budget));
+                    case.add_note(format!("key {key}: {} steps did not decide it", self.budget));
                 }
                 Outcome::Not { prefix, stuck } => explain(&mut case, key, ops, &found, &prefix, stuck),
             }
@@ -169,13 +169,13 @@ fn explain(
     stuck: usize,
 ) {
     let place = |call: &usize| found.get(*call).and_then(|(_, place)| ops.get(*place));
-    let told = place(&stuck).map(|op| op.told()).unwrap_or_default();
+    let description = place(&stuck).map(|op| op.describe()).unwrap_or_default();
     case.violation(format!(
-        "key {key}: no order explains {} operations; {} were ordered, then none allows the answer of {told}",
+        "key {key}: no order explains {} operations; {} were ordered, then none allows the answer of {description}",
         found.len(),
         prefix.len()
     ));
     for op in prefix.iter().rev().take(8).rev().filter_map(place) {
-        case.remark(format!("key {key}: ordered {}", op.told()));
+        case.add_note(format!("key {key}: ordered {}", op.describe()));
     }
 }

@@ -1,6 +1,6 @@
 //! A stateful job's result equals a batch evaluation of its query over the source tables, after all faults and restores.
 //!
-//! A result in files is the sum of the whole changelog, so a change that was lost or doubled at any time remains visible.
+//! A result in files is the sum of the whole changelog, so a change that was lost or duplicated at any time remains visible.
 
 use super::Case;
 use super::ops::ops;
@@ -100,7 +100,7 @@ impl Checker for BatchResult {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::check::words::{event, note};
+    use crate::check::events::{event, note};
     use crate::history::Kind;
     use crate::model::queries::example;
     use serde_json::json;

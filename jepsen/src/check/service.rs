@@ -17,22 +17,22 @@ const LONGEST: Nanos = 10_000_000_000;
 const AFTERWARDS: Nanos = 5_000_000_000;
 
 /// A coordinator is not well.
-struct Ailing<'h> {
-    /// Who; `None`: nobody can tell, or it is another majority that counts.
+struct UnhealthyCoordinator<'h> {
+    /// Which coordinator; `None`: it is unknown, or it is another majority that counts.
     node: Option<&'h str>,
     during: Range<Nanos>,
 }
 
-fn by_faults(bands: &[Band]) -> Vec<Ailing<'_>> {
+fn by_faults(bands: &[Band]) -> Vec<UnhealthyCoordinator<'_>> {
     let mut all = Vec::new();
     for band in bands.iter().filter(|band| band.outcome != "skipped") {
         let during = band.start..band.end + AFTERWARDS;
         if !band.installed() || band.name.starts_with("member-") {
-            all.push(Ailing { node: None, during });
+            all.push(UnhealthyCoordinator { node: None, during });
             continue;
         }
         let coordinators = band.targets.iter().filter(|target| target.starts_with('c'));
-        all.extend(coordinators.map(|target| Ailing {
+        all.extend(coordinators.map(|target| UnhealthyCoordinator {
             node: Some(target),
             during: during.clone(),
         }));
@@ -47,7 +47,7 @@ fn of_processes<'h>(history: &'h [Event], f: &str) -> Vec<(&'h str, Nanos)> {
     named.filter(|(name, _)| name.starts_with('c')).collect()
 }
 
-fn by_exits(history: &[Event]) -> Vec<Ailing<'_>> {
+fn by_exits(history: &[Event]) -> Vec<UnhealthyCoordinator<'_>> {
     let starts = of_processes(history, "start");
     let down = |(name, from): (&str, Nanos)| {
         let again = starts.iter().filter(|(who, t)| *who == name && *t >= from);
@@ -55,7 +55,7 @@ fn by_exits(history: &[Event]) -> Vec<Ailing<'_>> {
         from..until
     };
     let exits = of_processes(history, "exit").into_iter();
-    let ailing = exits.map(|exit| Ailing {
+    let ailing = exits.map(|exit| UnhealthyCoordinator {
         node: Some(exit.0),
         during: down(exit),
     });
@@ -63,7 +63,7 @@ fn by_exits(history: &[Event]) -> Vec<Ailing<'_>> {
 }
 
 /// The parts of a span in which fewer than half of so many coordinators ailed.
-fn well(ailing: &[Ailing<'_>], voters: usize, span: &Range<Nanos>) -> Vec<Range<Nanos>> {
+fn well(ailing: &[UnhealthyCoordinator<'_>], voters: usize, span: &Range<Nanos>) -> Vec<Range<Nanos>> {
     let ends = ailing.iter().flat_map(|a| [a.during.start, a.during.end]);
     let mut cuts: Vec<Nanos> = ends.filter(|t| span.contains(t)).collect();
     cuts.extend([span.start, span.end]);
@@ -105,12 +105,12 @@ impl Checker for Service {
         let begin = served.first().copied().unwrap_or(end).min(end);
         let armed = history.iter().any(|e| e.workload == "harness" && e.f == "points");
         if armed {
-            let summary = "nobody knows when a crash point held a coordinator up: not judged";
+            let summary = "it is unknown when a crash point held a coordinator up: not judged";
             return case.finish_as(self.name(), Verdict::Valid, summary);
         }
         let mut ailing = by_faults(&bands);
         ailing.extend(by_exits(history));
-        // A spare one that was added and removed again is missed by nobody.
+        // A spare one that was added and removed again does not count as missing.
         ailing.retain(|a| a.node.is_none_or(|node| voters.contains(node)));
         let (mut judged, mut longest) = (0, 0);
         for part in well(&ailing, voters.len(), &(begin..end)) {
@@ -137,7 +137,7 @@ impl Checker for Service {
 
 #[cfg(test)]
 mod tests {
-    use super::super::words::{event, note};
+    use super::super::events::{event, note};
     use super::*;
     use crate::history::Kind;
 

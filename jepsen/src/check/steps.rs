@@ -56,7 +56,7 @@ impl Checker for StateSteps {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check::words::note;
+    use crate::check::events::note;
 
     #[test]
     fn a_run_in_rounds_has_a_verdict_only_with_every_step() {

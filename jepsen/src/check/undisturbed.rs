@@ -2,14 +2,14 @@
 //! job gets a new attempt. Where other faults are about, an attempt that ran may end while one lasts or shortly after it, and
 //! when a worker's process ends, and at no other time.
 //!
-//! When an attempt ended is told by the harness's own sights of the job: between the last one in which it ran and the first
+//! When an attempt ended is told by the harness's own observations of the job: between the last one in which it ran and the first
 //! one in which it did not. Coordinators' clocks may be wrong.
 
 use super::Case;
 use super::catalogue::by_job;
+use super::events::STALL;
 use super::faults::{Band, bands};
 use super::ops::{Op, ms, ops};
-use super::words::STALL;
 use crate::history::{Checker, Event, Finding, Nanos, Verdict};
 use holdfast_common::markers::{HEARTBEAT_TIMED_OUT, RECONNECT_TIMED_OUT};
 use serde_json::Value;
@@ -65,7 +65,7 @@ struct End {
     next: u64,
     /// The numbers of all attempts that were over when the next one was seen, from this one on.
     numbers: Range<u64>,
-    /// From the last sight of it running to the first sight of it not running.
+    /// From the last observation of it running to the first observation of it not running.
     during: Range<Nanos>,
 }
 
@@ -75,16 +75,16 @@ fn ends(details: &[&Op<'_>]) -> Vec<End> {
     let mut ends = Vec::new();
     // The attempt that was last seen running, and when it was first seen not to run any more.
     let mut last: Option<(&Op<'_>, Option<Nanos>)> = None;
-    for sight in details {
-        let Some(attempt) = sight.number("attempt_id") else {
+    for observation in details {
+        let Some(attempt) = observation.number("attempt_id") else {
             continue;
         };
-        let runs = sight.text("state") == Some("RUNNING");
+        let runs = observation.text("state") == Some("RUNNING");
         if let Some((before, ended)) = &mut last {
             let before: &Op<'_> = before;
             let known = before.number("attempt_id").unwrap_or(0);
             if known == attempt && !runs {
-                ended.get_or_insert(sight.end);
+                ended.get_or_insert(observation.end);
                 continue;
             }
             if known != attempt {
@@ -92,12 +92,12 @@ fn ends(details: &[&Op<'_>]) -> Vec<End> {
                 ends.push(End {
                     attempt: known,
                     next: attempt,
-                    numbers: number(before)..number(sight),
-                    during: before.start..ended.unwrap_or(sight.end),
+                    numbers: number(before)..number(observation),
+                    during: before.start..ended.unwrap_or(observation.end),
                 });
             }
         }
-        last = runs.then_some((*sight, None));
+        last = runs.then_some((*observation, None));
     }
     ends
 }
@@ -131,17 +131,17 @@ fn is_silence(reason: &str) -> bool {
         .any(|words| reason.contains(words))
 }
 
-/// `stalls`: when the machine stood still.
+/// `stalls`: when the machine stalled.
 fn judge(
     case: &mut Case,
     job: &str,
     end: &End,
     causes: &[Range<Nanos>],
     stalls: &[Range<Nanos>],
-    told: &[&str],
+    reported: &[&str],
 ) {
     let text = format!(
-        "job {job}: attempt {} ended between {:.1} and {:.1} ms and was followed by {}: {told:?}",
+        "job {job}: attempt {} ended between {:.1} and {:.1} ms and was followed by {}: {reported:?}",
         end.attempt,
         ms(end.during.start),
         ms(end.during.end),
@@ -150,13 +150,13 @@ fn judge(
     let overlaps = |cause: &Range<Nanos>| cause.start <= end.during.end && cause.end >= end.during.start;
     if causes.iter().any(overlaps) {
         case.count("attempts that ended of a fault");
-    } else if told.iter().any(|reason| is_silence(reason)) {
+    } else if reported.iter().any(|reason| is_silence(reason)) {
         // It is the leader's word alone, if the machine went on meanwhile.
         case.count(match stalls.iter().any(overlaps) {
             true => "attempts that lost a worker",
             false => SILENT_ALONE,
         });
-        case.remark(text);
+        case.add_note(text);
     } else {
         case.violation(format!("{text}, without a cause"));
     }
@@ -174,7 +174,7 @@ impl Checker for Undisturbed {
         case.add("faults that may restart jobs", disturbing.len() as u64);
         let armed = history.iter().any(|e| e.workload == "harness" && e.f == "points");
         if armed && !disturbing.is_empty() {
-            let summary = "nobody knows when a crash point held a worker up: not judged";
+            let summary = "it is unknown when a crash point held a worker up: not judged";
             return case.finish_as(self.name(), Verdict::Valid, summary);
         }
         let causes = causes(history, &disturbing);
@@ -188,21 +188,24 @@ impl Checker for Undisturbed {
         let all = ops(history, "catalogue");
         let exceptions = by_job(&all, "exceptions");
         for (job, details) in by_job(&all, "job") {
-            case.add("sights", details.len() as u64);
-            case.add("quiet sights", details.iter().filter(is_quiet).count() as u64);
+            case.add("observations", details.len() as u64);
+            case.add(
+                "quiet observations",
+                details.iter().filter(is_quiet).count() as u64,
+            );
             for end in ends(&details) {
-                let told: &[&Op<'_>] = exceptions.get(job).map_or(&[], Vec::as_slice);
+                let reported: &[&Op<'_>] = exceptions.get(job).map_or(&[], Vec::as_slice);
                 judge(
                     &mut case,
                     job,
                     &end,
                     &causes,
                     &stalls,
-                    &reasons(told, &end.numbers),
+                    &reasons(reported, &end.numbers),
                 );
             }
         }
-        if case.violations() == 0 && !disturbing.is_empty() && case.counted("quiet sights") == 0 {
+        if case.violations() == 0 && !disturbing.is_empty() && case.counted("quiet observations") == 0 {
             let summary = "the faults left no quiet time: not judged";
             return case.finish_as(self.name(), Verdict::Valid, summary);
         }
@@ -214,13 +217,17 @@ impl Checker for Undisturbed {
             let summary = "workers were lost without a fault of theirs, and nothing else restarted a job";
             return case.finish_as(self.name(), Verdict::Valid, summary);
         }
-        case.finish(self.name(), "no job is restarted without a cause", &["sights"])
+        case.finish(
+            self.name(),
+            "no job is restarted without a cause",
+            &["observations"],
+        )
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::words::{event, note};
+    use super::super::events::{event, note};
     use super::*;
     use crate::history::Kind;
 
@@ -228,7 +235,7 @@ mod tests {
     const SILENT: &str = "worker 'w1' is lost: no heartbeat received for 1000 ms";
 
     /// What an observer sees of one job: second, state, number of the attempt (its id is a hundred times that).
-    fn sights(seen: &[(u64, &str, u64)]) -> Vec<Event> {
+    fn observations(seen: &[(u64, &str, u64)]) -> Vec<Event> {
         let both = |(op, (t, state, number)): (u64, &(u64, &str, u64))| {
             let at = |t, kind| event(t, "o", kind, "catalogue", "job", op).with("job", "j");
             let answer = at(t * SECOND + 1, Kind::Ok)
@@ -250,7 +257,7 @@ mod tests {
         [at(10), at(12).with("phase", "heal")]
     }
 
-    fn told(t: u64, attempt: u64, text: &str) -> [Event; 2] {
+    fn reported(t: u64, attempt: u64, text: &str) -> [Event; 2] {
         let at = |t, kind| event(t, "o", kind, "catalogue", "exceptions", 99).with("job", "j");
         let answer = at(t * SECOND + 1, Kind::Ok)
             .with("texts", vec![text])
@@ -260,23 +267,23 @@ mod tests {
 
     fn verdict(parts: &[&[Event]]) -> (Verdict, u64) {
         let finding = Undisturbed.check(&parts.concat());
-        let quiet = finding.counts.get("quiet sights").copied();
+        let quiet = finding.counts.get("quiet observations").copied();
         (finding.verdict, quiet.unwrap_or(0))
     }
 
     #[test]
     fn an_attempt_ends_of_a_fault_or_of_nothing() {
-        let caused = sights(&[(1, "RUNNING", 1), (11, "RESTARTING", 1), (40, "RUNNING", 2)]);
+        let caused = observations(&[(1, "RUNNING", 1), (11, "RESTARTING", 1), (40, "RUNNING", 2)]);
         let worker = fault("kill-worker", "w1");
         assert_eq!(verdict(&[&caused, &worker]), (Verdict::Valid, 1));
         assert_eq!(
             verdict(&[&caused, &fault("kill-leader", "c1")]),
             (Verdict::Invalid, 3),
-            "the loss of a coordinator is no cause"
+            "the loss of a coordinator is not a cause"
         );
-        let later = sights(&[(1, "RUNNING", 1), (30, "RUNNING", 1), (31, "RUNNING", 2)]);
+        let later = observations(&[(1, "RUNNING", 1), (30, "RUNNING", 1), (31, "RUNNING", 2)]);
         assert_eq!(verdict(&[&later, &worker]), (Verdict::Invalid, 2));
-        let silent = told(32, 1, SILENT);
+        let silent = reported(32, 1, SILENT);
         assert_eq!(
             verdict(&[&later, &worker, &silent]).0,
             Verdict::Unknown,
@@ -286,11 +293,11 @@ mod tests {
         assert_eq!(verdict(&[&later, &worker, &silent, &stall]).0, Verdict::Valid);
         let given_up = "worker 'w1' is lost: it did not come to the new leader within 1500 ms";
         assert_eq!(
-            verdict(&[&later, &worker, &told(32, 1, given_up)]).0,
+            verdict(&[&later, &worker, &reported(32, 1, given_up)]).0,
             Verdict::Invalid
         );
         assert_eq!(
-            verdict(&[&later, &worker, &told(32, 7, SILENT)]).0,
+            verdict(&[&later, &worker, &reported(32, 7, SILENT)]).0,
             Verdict::Invalid,
             "another attempt's reason"
         );
@@ -300,13 +307,13 @@ mod tests {
 
     #[test]
     fn what_never_ran_may_be_deployed_anew() {
-        let begun = sights(&[(1, "CREATED", 1), (2, "CREATED", 2), (3, "RUNNING", 2)]);
+        let begun = observations(&[(1, "CREATED", 1), (2, "CREATED", 2), (3, "RUNNING", 2)]);
         assert_eq!(verdict(&[&begun]).0, Verdict::Valid);
     }
 
     #[test]
     fn a_run_without_a_quiet_moment_says_so() {
-        let seen = sights(&[(11, "RUNNING", 1), (13, "RUNNING", 2), (15, "RUNNING", 3)]);
+        let seen = observations(&[(11, "RUNNING", 1), (13, "RUNNING", 2), (15, "RUNNING", 3)]);
         let finding = Undisturbed.check(&[&seen[..], &fault("partition-data", "w1")].concat());
         assert_eq!(finding.verdict, Verdict::Valid);
         assert!(finding.summary.contains("no quiet time"), "{}", finding.summary);

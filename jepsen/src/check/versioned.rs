@@ -47,7 +47,7 @@ fn points<'h>(ops: &[&'h Op<'h>]) -> Vec<Point<'h>> {
 /// What is known of the writes of one key.
 #[derive(Default)]
 struct Writes<'h> {
-    /// Every value that somebody tried to write, with the operation.
+    /// Every value that a client tried to write, with the operation.
     tried: HashMap<&'h str, &'h Op<'h>>,
     /// Value by revision.
     by_revision: BTreeMap<u64, &'h str>,
@@ -66,17 +66,25 @@ impl<'h> Writes<'h> {
         let op = point.op;
         let Some(value) = op.text("value") else {
             if point.revision != 0 {
-                case.violation(format!("a revision without a value: {}", op.told()));
+                case.violation(format!("a revision without a value: {}", op.describe()));
             }
             return;
         };
         match self.tried.get(value) {
-            None => case.violation(format!("nobody wrote this value: {}", op.told())),
+            None => case.violation(format!("no client wrote this value: {}", op.describe())),
             Some(write) if !point.wrote && write.kind == Kind::Fail => {
-                case.violation(format!("{} failed, yet was seen by {}", write.told(), op.told()));
+                case.violation(format!(
+                    "{} failed, yet was seen by {}",
+                    write.describe(),
+                    op.describe()
+                ));
             }
             Some(write) if write.start > op.end => {
-                case.violation(format!("{} saw {} before it was sent", op.told(), write.told()));
+                case.violation(format!(
+                    "{} saw {} before it was sent",
+                    op.describe(),
+                    write.describe()
+                ));
             }
             Some(_) => {}
         }
@@ -84,7 +92,7 @@ impl<'h> Writes<'h> {
             Some(other) if other != value => case.violation(format!(
                 "revision {} is '{other}' and '{value}': {}",
                 point.revision,
-                op.told()
+                op.describe()
             )),
             _ => {}
         }
@@ -110,7 +118,7 @@ impl<'h> Writes<'h> {
         if newest > replaced || replaced >= point.revision {
             case.violation(format!(
                 "a compare with revision {replaced} passed over revision {newest}: {}",
-                point.op.told()
+                point.op.describe()
             ));
         }
     }
@@ -140,7 +148,7 @@ fn judge_key<'h>(case: &mut Case, key: &str, ops: &[&'h Op<'h>]) {
                     "key {key}: operation #{} had ended with revision {}, and then {}",
                     floor.1,
                     floor.0,
-                    p.op.told()
+                    p.op.describe()
                 ));
             }
         },
@@ -174,7 +182,7 @@ fn judge_applied(case: &mut Case, all: &[Op<'_>]) {
                     "a read of state {applied} after operation #{} had been answered at {}: {}",
                     floor.1,
                     floor.0,
-                    op.told()
+                    op.describe()
                 ));
             }
         },
@@ -192,13 +200,16 @@ fn judge_indexes(case: &mut Case, all: &[Op<'_>]) {
             "write" | "cas" => {
                 case.count("writes");
                 if let Some(other) = owner.insert(revision, op.id) {
-                    case.violation(format!("operation #{other} has the same revision: {}", op.told()));
+                    case.violation(format!(
+                        "operation #{other} has the same revision: {}",
+                        op.describe()
+                    ));
                 }
             }
             "repeat" => {
                 case.count("repeats");
                 if op.number("first") != Some(revision) {
-                    case.violation(format!("a repeated request was applied again: {}", op.told()));
+                    case.violation(format!("a repeated request was applied again: {}", op.describe()));
                 }
             }
             _ => {}
@@ -207,7 +218,7 @@ fn judge_indexes(case: &mut Case, all: &[Op<'_>]) {
     for op in all.iter().filter(|op| op.f == "repeat" && op.kind == Kind::Fail) {
         case.violation(format!(
             "a live session's request is no longer known: {}",
-            op.told()
+            op.describe()
         ));
     }
 }

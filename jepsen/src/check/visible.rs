@@ -69,13 +69,13 @@ pub enum Change<'h> {
 }
 
 /// How long a leader waits for a cancelled job's sinks. Without a fault of workers or storage in that time they settle.
-const PATIENCE: Nanos = 35_000_000_000;
+const TIMEOUT: Nanos = 35_000_000_000;
 /// Files of one commit are seen within this time.
 const ONE_COMMIT: Nanos = 500_000_000;
 
 /// One change of one file.
 #[derive(Debug)]
-pub struct Sight<'h> {
+pub struct FileChange<'h> {
     /// When it was seen.
     pub t: Nanos,
     /// The file.
@@ -84,7 +84,7 @@ pub struct Sight<'h> {
     pub change: Change<'h>,
 }
 
-impl Sight<'_> {
+impl FileChange<'_> {
     fn holds_the_same(&self, other: &Self) -> bool {
         match (&self.change, &other.change) {
             (Change::Visible { runs, lines }, Change::Visible { runs: r, lines: l }) => {
@@ -110,13 +110,13 @@ pub struct Watch<'h> {
     pub complete: Option<Nanos>,
     /// Whether it was cancelled before all of its rows were there.
     pub cut_short: bool,
-    /// Whether the leader gave up on the sinks of the cancelled job, since nobody could be reached or the storage was away
+    /// Whether the leader gave up on the sinks of the cancelled job, since no worker could be reached or the storage was away
     /// for half a minute: what they had prepared may come later, in part, or never.
     pub given_up: bool,
     /// How long after healing the job had still not ended, if it was given up for that.
     pub overdue: Option<Nanos>,
     /// Changes in the order in which they were seen.
-    pub sights: Vec<Sight<'h>>,
+    pub observations: Vec<FileChange<'h>>,
 }
 
 impl Watch<'_> {
@@ -148,7 +148,7 @@ pub fn watches<'h>(history: &'h [Event], workload: &str) -> Vec<Watch<'h>> {
                 cut_short: false,
                 given_up: false,
                 overdue: None,
-                sights: Vec::new(),
+                observations: Vec::new(),
             };
             watches.insert((job, sink), watch);
         }
@@ -172,7 +172,7 @@ pub fn watches<'h>(history: &'h [Event], workload: &str) -> Vec<Watch<'h>> {
     }
     let bands = bands(history);
     let hindering: Vec<_> = bands.iter().filter(|band| may_restart_jobs(band)).collect();
-    let hindered = |t: Nanos| hindering.iter().any(|b| b.start <= t && b.end + PATIENCE >= t);
+    let hindered = |t: Nanos| hindering.iter().any(|b| b.start <= t && b.end + TIMEOUT >= t);
     let given_up = |e: &&Event| {
         e.f == "log"
             && hindered(e.t)
@@ -200,7 +200,7 @@ pub fn watches<'h>(history: &'h [Event], workload: &str) -> Vec<Watch<'h>> {
             continue;
         };
         if let Some(watch) = watches.get_mut(&(job, sink)) {
-            watch.sights.push(Sight {
+            watch.observations.push(FileChange {
                 t: event.t,
                 file,
                 change,
@@ -209,7 +209,7 @@ pub fn watches<'h>(history: &'h [Event], workload: &str) -> Vec<Watch<'h>> {
     }
     let powerless = power_losses(history);
     for watch in watches.values_mut() {
-        excuse_unsynced(&mut watch.sights, &powerless);
+        excuse_unsynced(&mut watch.observations, &powerless);
     }
     watches.into_values().collect()
 }
@@ -239,28 +239,30 @@ fn power_losses(history: &[Event]) -> Vec<(Nanos, Nanos)> {
 /// that looks between the two sees what a power loss may still take back: no local file system lets it be otherwise.
 /// It is excused only if nothing of a later commit had been seen before the power went (commits come one after the
 /// other, so that what was committed before is durable), and if the file came back with the same content.
-fn excuse_unsynced(sights: &mut Vec<Sight<'_>>, powerless: &[(Nanos, Nanos)]) {
-    for gone in 0..sights.len() {
-        if gone >= sights.len() || !matches!(sights[gone].change, Change::Gone) {
+fn excuse_unsynced(observations: &mut Vec<FileChange<'_>>, powerless: &[(Nanos, Nanos)]) {
+    for gone in 0..observations.len() {
+        if gone >= observations.len() || !matches!(observations[gone].change, Change::Gone) {
             continue;
         }
-        let file = sights[gone].file;
-        let is_seen = |s: &Sight<'_>| s.file == file && matches!(s.change, Change::Visible { .. });
-        let seen = sights[..gone].iter().rposition(is_seen);
-        let back = sights[gone..].iter().position(is_seen).map(|at| gone + at);
+        let file = observations[gone].file;
+        let is_seen = |s: &FileChange<'_>| s.file == file && matches!(s.change, Change::Visible { .. });
+        let seen = observations[..gone].iter().rposition(is_seen);
+        let back = observations[gone..].iter().position(is_seen).map(|at| gone + at);
         let (Some(seen), Some(back)) = (seen, back) else {
             continue;
         };
         let taken = powerless
             .iter()
-            .find(|(begun, off)| sights[seen].t <= *off && *begun <= sights[gone].t);
+            .find(|(begun, off)| observations[seen].t <= *off && *begun <= observations[gone].t);
         let Some(&(_, taken)) = taken else { continue };
-        let is_later = |s: &Sight<'_>| {
-            matches!(s.change, Change::Visible { .. }) && s.t > sights[seen].t + ONE_COMMIT && s.t < taken
+        let is_later = |s: &FileChange<'_>| {
+            matches!(s.change, Change::Visible { .. })
+                && s.t > observations[seen].t + ONE_COMMIT
+                && s.t < taken
         };
-        if sights[seen].holds_the_same(&sights[back]) && !sights.iter().any(is_later) {
-            sights[gone].change = Change::Unsynced;
-            sights.remove(back);
+        if observations[seen].holds_the_same(&observations[back]) && !observations.iter().any(is_later) {
+            observations[gone].change = Change::Unsynced;
+            observations.remove(back);
         }
     }
 }
@@ -294,30 +296,33 @@ mod tests {
         assert!(!is_visible(".part-1.inprogress") && is_visible("part-1"));
     }
 
-    fn seen(at_ms: u64, file: &'static str, line: Option<&'static str>) -> Sight<'static> {
+    fn seen(at_ms: u64, file: &'static str, line: Option<&'static str>) -> FileChange<'static> {
         let change = line.map_or(Change::Gone, |line| Change::Visible {
             runs: Vec::new(),
             lines: vec![line],
         });
-        Sight {
+        FileChange {
             t: at_ms * 1_000_000,
             file,
             change,
         }
     }
 
-    fn gone_after(mut sights: Vec<Sight<'static>>, power_lost_ms: &[u64]) -> usize {
+    fn gone_after(mut observations: Vec<FileChange<'static>>, power_lost_ms: &[u64]) -> usize {
         let at = |ms: &u64| (ms * 1_000_000, (ms + 100) * 1_000_000);
         let powerless: Vec<(Nanos, Nanos)> = power_lost_ms.iter().map(at).collect();
-        excuse_unsynced(&mut sights, &powerless);
-        sights.iter().filter(|s| matches!(s.change, Change::Gone)).count()
+        excuse_unsynced(&mut observations, &powerless);
+        observations
+            .iter()
+            .filter(|s| matches!(s.change, Change::Gone))
+            .count()
     }
 
-    /// The sweep's 193rd combination accused a file that a worker's power loss had taken back for a quarter of a second.
+    /// The sweep's 193rd combination accused a file that a worker's power loss had withdrawn for a quarter of a second.
     #[test]
     fn power_is_lost_at_crash_points_too() {
         let lost = |t: Nanos, name: &str| {
-            crate::check::words::note(t, "nemesis", "nemesis", "power-loss-at-point")
+            crate::check::events::note(t, "nemesis", "nemesis", "power-loss-at-point")
                 .with("outcome", "installed")
                 .with("targets", vec![name])
         };
@@ -330,14 +335,14 @@ mod tests {
     #[test]
     fn a_power_loss_may_take_back_only_what_was_being_committed() {
         let history = |later_ms: u64, back: Option<&'static str>| {
-            let mut sights = vec![seen(1000, "a", Some("1")), seen(1010, "b", Some("2"))];
+            let mut observations = vec![seen(1000, "a", Some("1")), seen(1010, "b", Some("2"))];
             if later_ms > 0 {
-                sights.push(seen(later_ms, "c", Some("3")));
+                observations.push(seen(later_ms, "c", Some("3")));
             }
-            sights.extend([seen(4000, "a", None), seen(4000, "b", None)]);
-            sights.push(seen(6000, "b", Some("2")));
-            sights.extend(back.map(|line| seen(6000, "a", Some(line))));
-            sights
+            observations.extend([seen(4000, "a", None), seen(4000, "b", None)]);
+            observations.push(seen(6000, "b", Some("2")));
+            observations.extend(back.map(|line| seen(6000, "a", Some(line))));
+            observations
         };
         assert_eq!(gone_after(history(0, Some("1")), &[3000]), 0);
         assert_eq!(

@@ -27,7 +27,7 @@ pub struct Call<O> {
     pub op: O,
     /// When it was invoked.
     pub start: u64,
-    /// When it was answered; [`u64::MAX`] if nobody knows.
+    /// When it was answered; [`u64::MAX`] if that is unknown.
     pub end: u64,
 }
 
@@ -172,14 +172,14 @@ impl Bits {
 
 /// Calls without a return that do the same: whichever began first can stand for any other, so that they are tried in that order
 /// only, and not in every subset.
-struct Alike {
+struct EquivalentCalls {
     /// Of each call: its kind and its place among them.
     places: Vec<Option<(usize, usize)>>,
     /// How many of each kind are linearised.
     used: Vec<usize>,
 }
 
-impl Alike {
+impl EquivalentCalls {
     fn new<O: PartialEq>(calls: &[Call<O>]) -> Self {
         let mut open: Vec<usize> = (0..calls.len()).filter(|c| calls[*c].end == u64::MAX).collect();
         open.sort_by_key(|call| calls[*call].start);
@@ -215,7 +215,7 @@ impl Alike {
 pub fn check<M: Model>(model: &M, calls: &[Call<M::Op>], budget: u64) -> Outcome {
     let mut list = List::new(calls);
     let mut bits = Bits::new(calls.len());
-    let mut alike = Alike::new(calls);
+    let mut alike = EquivalentCalls::new(calls);
     let mut seen: HashSet<(Key, M::State)> = HashSet::new();
     let mut stack: Vec<(usize, M::State)> = Vec::new();
     let mut longest: (Vec<usize>, usize) = (Vec::new(), 0);

@@ -1,7 +1,7 @@
 //! The configuration file of each node.
 
 use super::fences;
-use crate::env::{Env, OBJECTS, Place, Role};
+use crate::env::{Env, NodeAddresses, OBJECTS, Role};
 use crate::plan::{StateBackend, Storage, Swarm};
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -38,7 +38,7 @@ pub type Ids = BTreeMap<String, u32>;
 
 /// The members of the beginning, by RPC or REST address: `1@10.77.0.11:7100,...`, each under the id that it has now. A
 /// coordinator lists itself too.
-fn peers(env: &Env, swarm: &Swarm, own: &Place, ids: &Ids, (rest, relayed): (bool, bool)) -> String {
+fn peers(env: &Env, swarm: &Swarm, own: &NodeAddresses, ids: &Ids, (rest, relayed): (bool, bool)) -> String {
     let members = env.places().iter().filter(|place| {
         place.role == Role::Coordinator && (place.number <= swarm.voters || place.name == own.name)
     });
@@ -60,7 +60,7 @@ fn peers(env: &Env, swarm: &Swarm, own: &Place, ids: &Ids, (rest, relayed): (boo
 /// A node's file. `relayed`: others are reached through relays, where there are any; coordinators that form a cluster must
 /// have equal lists, and know each other's addresses from the log only afterwards.
 #[must_use]
-pub fn yaml(env: &Env, swarm: &Swarm, place: &Place, ids: &Ids, relayed: bool) -> String {
+pub fn yaml(env: &Env, swarm: &Swarm, place: &NodeAddresses, ids: &Ids, relayed: bool) -> String {
     let mut keys: BTreeMap<String, String> = storage_settings(env, swarm);
     let mut set = |key: &str, value: String| keys.insert(key.to_owned(), value);
     set("high-availability.cluster-id", "jepsen".into());

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 /// The targets of those lines as the log has them, the worker's `FENCE_TARGET` and `STATE_TARGET`, each with its event.
 const TARGETS: [(&str, &str); 2] = [("holdfast::fence: ", "fence"), ("holdfast::state: ", STEP)];
 
-/// What workers log: what everybody does, and those lines. A filter is taken as it is, so that libraries which speak of
+/// What workers log: what every process logs, and those lines. A filter is taken as it is, so that libraries which speak of
 /// every heartbeat have to be held back here too.
 pub(super) const FILTER: &str =
     "info,h2=warn,hyper=warn,tonic=warn,object_store=warn,holdfast::fence=debug,holdfast::state=debug";

@@ -7,13 +7,13 @@ mod watch;
 
 pub use process::{Start, clock_file};
 
-use crate::check::words::note;
-use crate::env::{Env, Net, OBJECTS, Place, Role};
+use crate::check::events::note;
+use crate::context::RunContext;
+use crate::env::{Env, Net, NodeAddresses, OBJECTS, Role};
 use crate::history::Nanos;
 use crate::http::{HttpRequest, send_blocking};
 use crate::plan::Plan;
 use crate::runner::inject;
-use crate::world::World;
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::Signal;
 use process::Node;
@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// What a coordinator says of itself, without asking anybody.
+/// What a coordinator says of itself, without asking the others.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Status {
     /// Its term.
@@ -56,7 +56,7 @@ pub struct Setup<'a> {
 /// What all threads of a cluster share.
 pub(crate) struct Shared {
     pub(crate) env: Arc<Env>,
-    pub(crate) world: World,
+    pub(crate) context: RunContext,
     pub(crate) nodes: BTreeMap<String, Mutex<Node>>,
     pub(crate) status: Mutex<BTreeMap<String, Status>>,
     pub(crate) stop: AtomicBool,
@@ -96,7 +96,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If a process cannot be started.
-    pub fn start(env: Arc<Env>, world: World, setup: &Setup<'_>) -> Result<Self> {
+    pub fn start(env: Arc<Env>, context: RunContext, setup: &Setup<'_>) -> Result<Self> {
         let mut nodes = BTreeMap::new();
         for place in env
             .places()
@@ -108,7 +108,7 @@ impl Cluster {
         }
         let shared = Arc::new(Shared {
             env,
-            world,
+            context,
             nodes,
             status: Mutex::default(),
             stop: AtomicBool::new(false),
@@ -124,7 +124,7 @@ impl Cluster {
         if swarm.has_objects() {
             cluster.start_node(OBJECTS, Start::default())?;
         }
-        let places: Vec<Place> = cluster.env().places().to_vec();
+        let places: Vec<NodeAddresses> = cluster.env().places().to_vec();
         for place in &places {
             let begins = match place.role {
                 Role::Coordinator => place.number <= swarm.voters,
@@ -162,7 +162,7 @@ impl Cluster {
         for place in places.filter(|p| p.role == Role::Coordinator && p.number <= voters) {
             self.kill(&place.name)?;
             self.node(&place.name)?.use_relays(self.env())?;
-            // This is its first life under faults: a crash point that nobody has passed yet stays armed.
+            // This is its first life under faults: a crash point that no process has passed yet stays armed.
             let armed = setup.plan.first_start.get(&place.name);
             let extra = armed.filter(|_| !inject::has_fired(setup.logs, &place.name));
             let start = Start {
@@ -189,8 +189,8 @@ impl Cluster {
 
     /// The world that events go to.
     #[must_use]
-    pub fn world(&self) -> &World {
-        &self.shared.world
+    pub fn context(&self) -> &RunContext {
+        &self.shared.context
     }
 
     pub(crate) fn node(&self, name: &str) -> Result<MutexGuard<'_, Node>> {
@@ -198,7 +198,7 @@ impl Cluster {
             .shared
             .nodes
             .get(name)
-            .with_context(|| format!("there is no process {name}"))?;
+            .with_context(|| format!("unknown process {name}"))?;
         Ok(node.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -208,7 +208,7 @@ impl Cluster {
     /// If it runs already or cannot be started.
     pub fn start_node(&self, name: &str, start: Start) -> Result<()> {
         self.node(name)?
-            .start(&self.shared.env, &self.shared.world, start)
+            .start(&self.shared.env, &self.shared.context, start)
     }
 
     /// The id that a coordinator has now.
@@ -228,7 +228,8 @@ impl Cluster {
         for place in self.env().places().iter().filter(|p| p.role == Role::Coordinator) {
             ids.insert(place.name.clone(), self.member_id(&place.name)?);
         }
-        self.node(name)?.renew(&self.shared.env, &self.shared.world, ids)
+        self.node(name)?
+            .renew(&self.shared.env, &self.shared.context, ids)
     }
 
     /// Whether a process runs.
@@ -259,7 +260,7 @@ impl Cluster {
     /// # Errors
     /// If it does not go.
     pub fn kill(&self, name: &str) -> Result<()> {
-        self.node(name)?.kill(&self.shared.world)
+        self.node(name)?.kill(&self.shared.context)
     }
 
     /// Sends a signal to a running process.
@@ -270,7 +271,7 @@ impl Cluster {
         self.node(name)?.signal(signal)
     }
 
-    /// The end of a process is expected from now on: it stays down and is no finding.
+    /// The end of a process is expected from now on: it stays down and is not a finding.
     ///
     /// # Errors
     /// If there is no such process.
@@ -294,15 +295,20 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until a process that was told to end at a moment has ended. One that has not in time is on record: the failure is
+    /// Waits until a process that was asked to end at a moment has ended. One that has not in time is on record: the failure is
     /// its own, and the checkers judge it. It still runs then.
     pub fn wait_stopped(&self, name: &str, signalled: Nanos, deadline: Duration) {
         if self.wait_exit(name, deadline).is_err() {
-            let event = note(self.world().now(), &format!("node:{name}"), "cluster", "stubborn");
+            let event = note(
+                self.context().now(),
+                &format!("node:{name}"),
+                "cluster",
+                "stubborn",
+            );
             let event = event
                 .with("signalled", signalled)
                 .with("stopped", self.is_stopped(name));
-            self.world()
+            self.context()
                 .record(event.because("did not end in time after SIGTERM"));
         }
     }
@@ -312,13 +318,13 @@ impl Cluster {
     pub fn status(&self, name: &str) -> Option<Status> {
         let path = "/v1/cluster?stale=true";
         let (_, body) = self.rest(name, "GET", path, Duration::from_millis(300)).ok()?;
-        watch::read_status(&body, self.world().now())
+        watch::read_status(&body, self.context().now())
     }
 
     /// What the coordinators said of themselves lately, within `age`.
     #[must_use]
     pub fn statuses(&self, age: Duration) -> BTreeMap<String, Status> {
-        let since = self.world().now().saturating_sub(age.as_nanos() as u64);
+        let since = self.context().now().saturating_sub(age.as_nanos() as u64);
         let status = self.shared.status.lock().unwrap_or_else(PoisonError::into_inner);
         let fresh = status.iter().filter(|(_, s)| s.at >= since);
         fresh.map(|(name, s)| (name.clone(), s.clone())).collect()
@@ -396,7 +402,7 @@ impl Cluster {
     /// # Errors
     /// If it does not run.
     pub fn tell_objects(&self, line: &str) -> Result<()> {
-        self.node(OBJECTS)?.tell(line)
+        self.node(OBJECTS)?.send_line(line)
     }
 
     /// Waits until there is a leader whose workers are all attached.
@@ -418,7 +424,7 @@ impl Cluster {
     }
 
     fn ready(&self, workers: usize) -> Result<()> {
-        let leader = self.leader().context("nobody leads")?;
+        let leader = self.leader().context("there is no leader")?;
         let (status, body) = self.rest(&leader, "GET", "/v1/cluster", Duration::from_millis(500))?;
         let view: Value = serde_json::from_str(&body).with_context(|| format!("{status} {body}"))?;
         let all = view["workers"].as_array().cloned().unwrap_or_default();
@@ -453,7 +459,7 @@ impl Cluster {
         self.close();
         let names = self.shared.nodes.keys().rev().filter(|name| *name != OBJECTS);
         let names: Vec<String> = names.cloned().collect();
-        let signalled = self.world().now();
+        let signalled = self.context().now();
         for name in &names {
             let _ = self.expect_exit(name, true);
             let _ = self.signal(name, Signal::SIGTERM);

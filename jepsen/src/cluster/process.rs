@@ -1,12 +1,12 @@
 //! One process of the product: its command line, environment, log, end.
 
 use super::{Setup, config};
-use crate::check::words::note;
-use crate::env::{Env, Place, Role, netns};
+use crate::check::events::note;
+use crate::context::RunContext;
+use crate::env::{Env, NodeAddresses, Role, netns};
 use crate::history::Event;
 use crate::plan::{Fault, Swarm};
 use crate::runner::inject;
-use crate::world::World;
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -41,7 +41,7 @@ const NEXT_ID: u32 = 100;
 
 /// A process of the product, running or not.
 pub(crate) struct Node {
-    place: Place,
+    place: NodeAddresses,
     /// A coordinator's id: first its number, then another one after each renewal.
     id: u32,
     swarm: Swarm,
@@ -53,7 +53,7 @@ pub(crate) struct Node {
     log: PathBuf,
     child: Option<Child>,
     stdin: Option<ChildStdin>,
-    /// Whether its end is no surprise.
+    /// Whether its end is not a surprise.
     expected: bool,
     /// Until when the end that a healed fault has caused may show.
     late_until: Option<Instant>,
@@ -66,7 +66,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(env: &Env, place: &Place, setup: &Setup<'_>) -> Result<Self> {
+    pub(super) fn new(env: &Env, place: &NodeAddresses, setup: &Setup<'_>) -> Result<Self> {
         let mut environment = setup.plan.environment.clone();
         environment.insert("RUST_BACKTRACE".into(), "1".into());
         environment.insert(
@@ -79,7 +79,7 @@ impl Node {
         );
         let (binary, args) = match place.role {
             Role::Objects => {
-                let me = std::env::current_exe().context("cannot tell where this program lies")?;
+                let me = std::env::current_exe().context("failed to find the path of this program")?;
                 let log = setup.logs.join("objects.jsonl").display().to_string();
                 let listen = place.main.to_string();
                 let seed = setup.plan.seed.to_string();
@@ -87,7 +87,7 @@ impl Node {
                 (me, args.to_vec())
             }
             _ => {
-                let file = env.home().join(format!("{}.yaml", place.name));
+                let file = env.work_dir().join(format!("{}.yaml", place.name));
                 std::fs::write(
                     &file,
                     config::yaml(
@@ -143,8 +143,8 @@ impl Node {
         self.id
     }
 
-    /// Gives a coordinator that is down an empty disk and an id that nobody has had.
-    pub(super) fn renew(&mut self, env: &Env, world: &World, mut ids: config::Ids) -> Result<u32> {
+    /// Gives a coordinator that is down an empty disk and an id that no coordinator has had.
+    pub(super) fn renew(&mut self, env: &Env, context: &RunContext, mut ids: config::Ids) -> Result<u32> {
         ensure!(self.child.is_none(), "{} runs", self.place.name);
         let data = env.data_dir(&self.place.name);
         if data.exists() {
@@ -152,16 +152,16 @@ impl Node {
         }
         self.id += NEXT_ID;
         ids.insert(self.place.name.clone(), self.id);
-        let file = env.home().join(format!("{}.yaml", self.place.name));
+        let file = env.work_dir().join(format!("{}.yaml", self.place.name));
         std::fs::write(&file, config::yaml(env, &self.swarm, &self.place, &ids, false))
             .with_context(|| file.display().to_string())?;
-        world.record(self.event(world, "renew").with("id", self.id));
+        context.record(self.event(context, "renew").with("id", self.id));
         Ok(self.id)
     }
 
     /// From its next start on, a coordinator reaches the others through relays.
     pub(super) fn use_relays(&self, env: &Env) -> Result<()> {
-        let file = env.home().join(format!("{}.yaml", self.place.name));
+        let file = env.work_dir().join(format!("{}.yaml", self.place.name));
         let yaml = config::yaml(env, &self.swarm, &self.place, &config::Ids::new(), true);
         std::fs::write(&file, yaml).with_context(|| file.display().to_string())
     }
@@ -188,7 +188,7 @@ impl Node {
             .is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
-    pub(super) fn start(&mut self, env: &Env, world: &World, start: Start) -> Result<()> {
+    pub(super) fn start(&mut self, env: &Env, context: &RunContext, start: Start) -> Result<()> {
         ensure!(self.child.is_none(), "{} runs already", self.place.name);
         if let Some(other) = start.other_release {
             self.use_other = other;
@@ -209,7 +209,7 @@ impl Node {
             .args(&self.args)
             .envs(&self.environment)
             .envs(&start.extra)
-            .current_dir(env.home())
+            .current_dir(env.work_dir())
             .stdin(if piped { Stdio::piped() } else { Stdio::null() })
             .stdout(log.try_clone()?)
             .stderr(log)
@@ -231,18 +231,18 @@ impl Node {
         self.expected = start.expected;
         self.late_until = None;
         self.again_at = None;
-        let mut event = self.event(world, "start").with("pid", child.id());
+        let mut event = self.event(context, "start").with("pid", child.id());
         if self.place.role == Role::Worker {
             // Another release may not say what it accepts.
             event = event.with("fences", !self.use_other);
         }
-        world.record(event);
+        context.record(event);
         self.child = Some(child);
         Ok(())
     }
 
-    pub(super) fn event(&self, world: &World, f: &str) -> Event {
-        note(world.now(), &format!("node:{}", self.place.name), "cluster", f)
+    pub(super) fn event(&self, context: &RunContext, f: &str) -> Event {
+        note(context.now(), &format!("node:{}", self.place.name), "cluster", f)
     }
 
     pub(super) fn signal(&mut self, signal: Signal) -> Result<()> {
@@ -259,7 +259,7 @@ impl Node {
         kill(pid, signal).with_context(|| format!("{signal} to {}", self.place.name))
     }
 
-    pub(super) fn kill(&mut self, world: &World) -> Result<()> {
+    pub(super) fn kill(&mut self, context: &RunContext) -> Result<()> {
         self.expected = true;
         self.again_at = None;
         let Some(child) = self.child.as_mut() else {
@@ -279,7 +279,7 @@ impl Node {
             );
             std::thread::sleep(Duration::from_millis(1));
         };
-        self.ended(world, status);
+        self.ended(context, status);
         Ok(())
     }
 
@@ -293,17 +293,17 @@ impl Node {
     }
 
     /// Looks whether it has ended; answers whether that was unexpected.
-    pub(super) fn look(&mut self, world: &World) -> bool {
+    pub(super) fn look(&mut self, context: &RunContext) -> bool {
         let Some(child) = self.child.as_mut() else {
             return false;
         };
         match child.try_wait() {
-            Ok(Some(status)) => self.ended(world, status),
+            Ok(Some(status)) => self.ended(context, status),
             _ => false,
         }
     }
 
-    fn ended(&mut self, world: &World, status: ExitStatus) -> bool {
+    fn ended(&mut self, context: &RunContext, status: ExitStatus) -> bool {
         self.child = None;
         self.stdin = None;
         // A point that was armed ends its process, as it should, and once only.
@@ -313,7 +313,7 @@ impl Node {
         let late = self.late_until.is_some_and(|until| Instant::now() < until);
         let expected = self.expected && !is_violent(status) || fired > 0 || (late && may_be_late(status));
         let mut event = self
-            .event(world, "exit")
+            .event(context, "exit")
             .with("expected", expected)
             .with("fired", fired);
         if let Some(code) = status.code() {
@@ -322,11 +322,11 @@ impl Node {
         if let Some(signal) = status.signal() {
             event = event.with("signal", signal);
         }
-        world.record(event.because(status.to_string()));
+        context.record(event.because(status.to_string()));
         !self.expected
     }
 
-    pub(super) fn tell(&mut self, line: &str) -> Result<()> {
+    pub(super) fn send_line(&mut self, line: &str) -> Result<()> {
         let stdin = self
             .stdin
             .as_mut()
@@ -362,7 +362,7 @@ fn may_be_late(status: ExitStatus) -> bool {
 /// The file by which a process's clock is moved: offset in nanoseconds, drift in parts per million.
 #[must_use]
 pub fn clock_file(env: &Env, name: &str) -> PathBuf {
-    env.home().join(format!("clock-{name}"))
+    env.work_dir().join(format!("clock-{name}"))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use super::process::Node;
 use super::{Shared, Start, Status, fences};
-use crate::check::words::note;
+use crate::check::events::note;
 use crate::env::{Role, netns};
 use crate::http::{HttpRequest, send_blocking};
 use anyhow::Result;
@@ -55,13 +55,13 @@ fn processes(shared: &Shared) {
     while !shared.stop.load(Ordering::Relaxed) {
         for node in shared.nodes.values() {
             let mut node = node.lock().unwrap_or_else(PoisonError::into_inner);
-            if node.look(&shared.world) {
+            if node.look(&shared.context) {
                 node.again_at = Some(Instant::now() + AGAIN);
             }
             let due = node.again_at.is_some_and(|at| at <= Instant::now());
             if due && !shared.closing.load(Ordering::Relaxed) {
                 node.again_at = None;
-                if let Err(error) = node.start(&shared.env, &shared.world, Start::default()) {
+                if let Err(error) = node.start(&shared.env, &shared.context, Start::default()) {
                     eprintln!("jepsen: {}: {error:#}", node.name());
                 }
             }
@@ -82,8 +82,8 @@ fn hear(shared: &Shared, mut node: MutexGuard<'_, Node>) {
     let process = format!("node:{}", node.name());
     drop(node);
     for line in lines {
-        let now = shared.world.now();
-        shared.world.record(match fences::read(&line) {
+        let now = shared.context.now();
+        shared.context.record(match fences::read(&line) {
             Some((f, values)) => {
                 let mut event = note(now, &process, "cluster", f);
                 event.value = values;
@@ -110,11 +110,11 @@ fn new_lines(log: &Path, from: u64) -> (u64, Vec<String>) {
     let whole = bytes.iter().rposition(|b| *b == b'\n').map_or(0, |at| at + 1);
     bytes.truncate(whole);
     let text = String::from_utf8_lossy(&bytes);
-    let mut told = 0;
+    let mut recorded = 0;
     let lines = text.lines().filter(|line| {
         let accepts = fences::read(line).is_some();
-        told += usize::from(!accepts && telling(line));
-        accepts || (telling(line) && told <= LINES_MAX)
+        recorded += usize::from(!accepts && is_worth_recording(line));
+        accepts || (is_worth_recording(line) && recorded <= LINES_MAX)
     });
     (
         whole as u64,
@@ -122,19 +122,9 @@ fn new_lines(log: &Path, from: u64) -> (u64, Vec<String>) {
     )
 }
 
-fn telling(line: &str) -> bool {
-    const WORDS: [&str; 9] = [
-        "ERROR",
-        "panicked at",
-        "stack overflow",
-        "invariant",
-        "digest",
-        "fenc",
-        "stale",
-        "refus",
-        "snapshot",
-    ];
-    WORDS.iter().any(|word| line.contains(word))
+fn is_worth_recording(line: &str) -> bool {
+    const WORDS: [&str; 7] = ["ERROR", "reject", "digest", "fenc", "stale", "refus", "snapshot"];
+    crate::check::crash::is_alarming(line) || WORDS.iter().any(|word| line.contains(word))
 }
 
 fn ask(shared: &Shared, name: &str, rest: SocketAddr) {
@@ -144,13 +134,13 @@ fn ask(shared: &Shared, name: &str, rest: SocketAddr) {
         let Ok((200, body)) = send_blocking(rest, &HttpRequest::get("/v1/cluster?stale=true"), ANSWER) else {
             continue;
         };
-        let Some(status) = read_status(&body, shared.world.now()) else {
+        let Some(status) = read_status(&body, shared.context.now()) else {
             continue;
         };
         let now = (status.term, status.leader, status.role.clone());
         if now != known {
             let event = note(status.at, &format!("node:{name}"), "cluster", "role");
-            shared.world.record(
+            shared.context.record(
                 event
                     .with("role", status.role.clone())
                     .with("term", status.term)

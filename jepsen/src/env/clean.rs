@@ -69,9 +69,9 @@ pub fn remove(tag: &str) {
     if !is_tag(tag) {
         return;
     }
-    let home = std::env::temp_dir().join(tag);
-    // Whoever waits for a frozen file system cannot be killed, and the harness that would have thawed it is gone.
-    for mount in mounts_below(&home) {
+    let work_dir = std::env::temp_dir().join(tag);
+    // A process that waits for a frozen file system cannot be killed, and the harness that would have thawed it is gone.
+    for mount in mounts_below(&work_dir) {
         if let Ok(dir) = File::open(&mount) {
             let _ = sys::thaw(&dir);
         }
@@ -87,7 +87,7 @@ pub fn remove(tag: &str) {
         }
         netns::remove(std::iter::once(namespace.as_str()));
     }
-    for mount in mounts_below(&home) {
+    for mount in mounts_below(&work_dir) {
         if umount(&mount).is_err() {
             std::thread::sleep(Duration::from_millis(200));
             if umount(&mount).is_err() {
@@ -95,8 +95,8 @@ pub fn remove(tag: &str) {
             }
         }
     }
-    if mounts_below(&home).is_empty() {
-        let _ = std::fs::remove_dir_all(&home);
+    if mounts_below(&work_dir).is_empty() {
+        let _ = std::fs::remove_dir_all(&work_dir);
     }
 }
 

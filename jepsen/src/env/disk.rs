@@ -96,7 +96,7 @@ impl Disk {
         sys::shut_down_ext4(&self.mount)
     }
 
-    /// Gives the power back. Whoever held files here must have been killed.
+    /// Gives the power back. Processes that held files here must have been killed.
     ///
     /// # Errors
     /// If it cannot be mounted again.
@@ -110,7 +110,7 @@ impl Disk {
                 stray.display()
             );
         }
-        // Somebody who still holds the old mount keeps the file system that is shut down: that would be the harness's fault,
+        // A process that still holds the old mount keeps the file system that is shut down: that would be the harness's fault,
         // and must not be taken for the product's.
         let probe = self.mount.join(".powered");
         let written = File::create(&probe).and_then(|file| file.sync_all());
@@ -158,7 +158,7 @@ impl Disk {
         let path = self.ballast();
         let file = File::create(&path).with_context(|| path.display().to_string())?;
         match nix::fcntl::posix_fallocate(&file, 0, i64::try_from(bytes.max(1))?) {
-            // Somebody else took the rest meanwhile: it is full all the same.
+            // Another process took the rest meanwhile: it is full all the same.
             Ok(()) | Err(nix::errno::Errno::ENOSPC) => Ok(file.metadata()?.blocks() * STAT_BLOCK),
             Err(error) => {
                 self.empty()?;
@@ -306,7 +306,7 @@ pub fn flip(at: &Flipped) -> Result<()> {
 }
 
 /// Adds to the log file that was written last what a torn write leaves: either the beginning of a record whose end never
-/// arrived, or zeroes where the file had grown already. What was synced lies before it and stays whole. (A mixture of
+/// arrived, or zeroes where the file had grown already. What was synced is before it and stays whole. (A mixture of
 /// both is refused by the log, since it cannot be told from damage to what was synced.)
 ///
 /// # Errors

@@ -48,7 +48,7 @@ impl Rule {
 
 /// How a frame goes on: one delay per copy that is delivered; none if it is dropped.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Fate {
+pub struct FrameDelivery {
     /// Delays of the copies.
     pub copies: Vec<Duration>,
     /// Whether a rule changed anything.
@@ -96,7 +96,13 @@ impl Table {
 
     /// What becomes of a frame.
     #[must_use]
-    pub fn fate(&self, from: usize, to: usize, plane: Plane, random: &mut Stream) -> Fate {
+    pub fn simulated_outcome(
+        &self,
+        from: usize,
+        to: usize,
+        plane: Plane,
+        random: &mut Stream,
+    ) -> FrameDelivery {
         let rules = self
             .rules
             .get(from * self.ports + to)
@@ -106,7 +112,7 @@ impl Table {
         for rule in rules.iter().filter(|rule| rule.meets(plane)) {
             touched = true;
             if rule.drop || random.per_mille(rule.loss) {
-                return Fate {
+                return FrameDelivery {
                     copies: Vec::new(),
                     touched,
                 };
@@ -122,7 +128,7 @@ impl Table {
         if twice {
             copies.push(delay + Duration::from_micros(random.between(0, 5_000)));
         }
-        Fate { copies, touched }
+        FrameDelivery { copies, touched }
     }
 }
 
@@ -135,13 +141,41 @@ mod tests {
         let mut table = Table::new(3);
         table.add(0, 1, Rule::cut(7, Plane::Control));
         let mut random = Stream::new(1, "test");
-        assert!(table.fate(0, 1, Plane::Control, &mut random).copies.is_empty());
-        assert_eq!(table.fate(1, 0, Plane::Control, &mut random).copies.len(), 1);
-        assert_eq!(table.fate(0, 1, Plane::Data, &mut random).copies.len(), 1);
+        assert!(
+            table
+                .simulated_outcome(0, 1, Plane::Control, &mut random)
+                .copies
+                .is_empty()
+        );
+        assert_eq!(
+            table
+                .simulated_outcome(1, 0, Plane::Control, &mut random)
+                .copies
+                .len(),
+            1
+        );
+        assert_eq!(
+            table
+                .simulated_outcome(0, 1, Plane::Data, &mut random)
+                .copies
+                .len(),
+            1
+        );
         table.remove(8);
-        assert!(table.fate(0, 1, Plane::Control, &mut random).copies.is_empty());
+        assert!(
+            table
+                .simulated_outcome(0, 1, Plane::Control, &mut random)
+                .copies
+                .is_empty()
+        );
         table.remove(7);
-        assert_eq!(table.fate(0, 1, Plane::Control, &mut random).copies.len(), 1);
+        assert_eq!(
+            table
+                .simulated_outcome(0, 1, Plane::Control, &mut random)
+                .copies
+                .len(),
+            1
+        );
     }
 
     #[test]
@@ -163,13 +197,18 @@ mod tests {
         );
         let mut random = Stream::new(1, "test");
         assert_eq!(
-            table.fate(0, 1, Plane::Any, &mut random).copies,
+            table.simulated_outcome(0, 1, Plane::Any, &mut random).copies,
             [Duration::from_millis(40)]
         );
         table.clear();
         table.add(0, 1, Rule { loss: 200, ..slow });
         let arrived = (0..10_000)
-            .filter(|_| !table.fate(0, 1, Plane::Data, &mut random).copies.is_empty())
+            .filter(|_| {
+                !table
+                    .simulated_outcome(0, 1, Plane::Data, &mut random)
+                    .copies
+                    .is_empty()
+            })
             .count();
         assert!((7_800..8_200).contains(&arrived), "{arrived}");
     }

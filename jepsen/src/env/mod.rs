@@ -56,7 +56,7 @@ pub enum Role {
 
 /// A node's addresses.
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct NodeAddresses {
     /// `c1`, `w1`, `obj`, `k1`.
     pub name: String,
     /// What it is for.
@@ -74,8 +74,8 @@ pub struct Place {
 /// A run's nodes, as far as the system knows them. Everything goes when it is dropped; processes must be gone by then.
 pub struct Env {
     tag: String,
-    home: PathBuf,
-    places: Vec<Place>,
+    work_dir: PathBuf,
+    places: Vec<NodeAddresses>,
     switch: Option<Switch>,
     relays: Option<Relays>,
     disks: BTreeMap<String, Mutex<Disk>>,
@@ -90,12 +90,12 @@ impl Env {
     /// # Errors
     /// If something cannot be made; what was made is removed again.
     pub fn create(mode: Mode, swarm: &Swarm, seed: u64, brokers: Option<Arc<Brokers>>) -> Result<Self> {
-        let (tag, home) = new_home()?;
+        let (tag, work_dir) = new_work_dir()?;
         // From here on everything is removed by dropping it.
         let mut env = Self {
             places: places(mode, swarm, &tag)?,
             tag,
-            home,
+            work_dir,
             switch: None,
             relays: None,
             disks: BTreeMap::new(),
@@ -133,8 +133,8 @@ impl Env {
         let mut disks: Vec<(String, u64)> = nodes.map(|p| (p.name.clone(), DISK_MIB)).collect();
         disks.push((SHARED.to_owned(), SHARED_MIB));
         for (name, mib) in disks {
-            let image = self.home.join(format!("{name}.img"));
-            let disk = Disk::create(&image, &self.home.join(&name), mib)?;
+            let image = self.work_dir.join(format!("{name}.img"));
+            let disk = Disk::create(&image, &self.work_dir.join(&name), mib)?;
             self.disks.insert(name, Mutex::new(disk));
         }
         for place in &self.places {
@@ -156,7 +156,7 @@ impl Env {
 
     /// All nodes, in the order of the switch's ports.
     #[must_use]
-    pub fn places(&self) -> &[Place] {
+    pub fn places(&self) -> &[NodeAddresses] {
         &self.places
     }
 
@@ -164,9 +164,9 @@ impl Env {
     ///
     /// # Errors
     /// If there is none of that name.
-    pub fn place(&self, name: &str) -> Result<&Place> {
+    pub fn place(&self, name: &str) -> Result<&NodeAddresses> {
         let found = self.places.iter().find(|place| place.name == name);
-        found.with_context(|| format!("there is no node {name}"))
+        found.with_context(|| format!("unknown node {name}"))
     }
 
     /// Kafka's brokers, if the run has any.
@@ -191,10 +191,10 @@ impl Env {
     /// Where a node connects to reach an address of another: the address itself, or a relay before it.
     #[must_use]
     pub fn reach(&self, from: &str, target: SocketAddr) -> SocketAddr {
-        let door = self
+        let listen_address = self
             .port(from)
-            .and_then(|port| self.relays.as_ref()?.door(port, target));
-        door.unwrap_or(target)
+            .and_then(|port| self.relays.as_ref()?.listen_address(port, target));
+        listen_address.unwrap_or(target)
     }
 
     /// A disk by its node's name, if nodes have disks of their own.
@@ -213,14 +213,14 @@ impl Env {
 
     /// The run's directory for temporary things.
     #[must_use]
-    pub fn home(&self) -> &Path {
-        &self.home
+    pub fn work_dir(&self) -> &Path {
+        &self.work_dir
     }
 
     /// A coordinator's data directory or a worker's for temporary files, on its own disk.
     #[must_use]
     pub fn data_dir(&self, name: &str) -> PathBuf {
-        self.home.join(name).join("data")
+        self.work_dir.join(name).join("data")
     }
 
     /// The disk on which what a worker writes must last: the one that all share, or its own if sinks write to an object
@@ -236,13 +236,13 @@ impl Env {
     /// Where sinks write, if they write files.
     #[must_use]
     pub fn shared_dir(&self) -> PathBuf {
-        self.home.join(SHARED).join("out")
+        self.work_dir.join(SHARED).join("out")
     }
 
     /// Where file snapshots lie.
     #[must_use]
     pub fn checkpoint_dir(&self) -> PathBuf {
-        self.home.join(SHARED).join("checkpoints")
+        self.work_dir.join(SHARED).join("checkpoints")
     }
 
     /// Does something where a node's sockets live.
@@ -314,9 +314,9 @@ impl Drop for Env {
         cgroup::remove_run(&self.tag);
         netns::remove(self.places.iter().filter_map(|place| place.namespace.as_deref()));
         // A mount that could not be released must not have its content deleted.
-        let mounted = clean::mounts_below(&self.home);
+        let mounted = clean::mounts_below(&self.work_dir);
         if mounted.is_empty() {
-            let _ = std::fs::remove_dir_all(&self.home);
+            let _ = std::fs::remove_dir_all(&self.work_dir);
         } else {
             eprintln!("jepsen: still mounted, `jepsen clean` removes it later: {mounted:?}");
         }
@@ -324,27 +324,27 @@ impl Drop for Env {
 }
 
 /// A new tag and its directory, which tells [`clean`] that this process owns both.
-pub(crate) fn new_home() -> Result<(String, PathBuf)> {
+pub(crate) fn new_work_dir() -> Result<(String, PathBuf)> {
     let tag = format!(
         "{PREFIX}{:x}{:03x}",
         std::process::id(),
-        crate::world::monotonic_ns() % 0xfff
+        crate::context::monotonic_ns() % 0xfff
     );
-    let home = std::env::temp_dir().join(&tag);
+    let work_dir = std::env::temp_dir().join(&tag);
     // Brokers that outlive runs have a tag of this process too.
-    if home.exists() {
-        return new_home();
+    if work_dir.exists() {
+        return new_work_dir();
     }
-    std::fs::create_dir_all(&home).with_context(|| home.display().to_string())?;
-    std::fs::write(home.join("owner"), std::process::id().to_string())?;
-    Ok((tag, home))
+    std::fs::create_dir_all(&work_dir).with_context(|| work_dir.display().to_string())?;
+    std::fs::write(work_dir.join("owner"), std::process::id().to_string())?;
+    Ok((tag, work_dir))
 }
 
 fn has_disk(role: Role) -> bool {
     matches!(role, Role::Coordinator | Role::Worker)
 }
 
-fn port_of(place: &Place) -> Option<Port> {
+fn port_of(place: &NodeAddresses) -> Option<Port> {
     let IpAddr::V4(ip) = place.main.ip() else {
         return None;
     };
@@ -355,7 +355,7 @@ fn port_of(place: &Place) -> Option<Port> {
     })
 }
 
-fn places(mode: Mode, swarm: &Swarm, tag: &str) -> Result<Vec<Place>> {
+fn places(mode: Mode, swarm: &Swarm, tag: &str) -> Result<Vec<NodeAddresses>> {
     let mut places = Vec::new();
     let groups = [
         (
@@ -387,7 +387,7 @@ fn places(mode: Mode, swarm: &Swarm, tag: &str) -> Result<Vec<Place>> {
                 Mode::Isolated => (port, frame::REST_PORT),
                 Mode::Loopback => (free_port()?, free_port()?),
             };
-            places.push(Place {
+            places.push(NodeAddresses {
                 name,
                 role,
                 number,

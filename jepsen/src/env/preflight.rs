@@ -6,11 +6,11 @@ use std::net::Ipv4Addr;
 
 /// One ability.
 #[derive(Debug, Clone)]
-pub struct Ability {
+pub struct Capability {
     /// What.
     pub name: &'static str,
     /// Why not, if not.
-    pub trouble: Option<String>,
+    pub error: Option<String>,
     /// What cannot be done without it.
     pub without: &'static str,
 }
@@ -19,7 +19,7 @@ pub struct Ability {
 #[derive(Debug, Clone)]
 pub struct Preflight {
     /// Every ability that was tried.
-    pub abilities: Vec<Ability>,
+    pub capabilities: Vec<Capability>,
 }
 
 impl Preflight {
@@ -27,43 +27,43 @@ impl Preflight {
     #[must_use]
     pub fn look() -> Self {
         let root = nix::unistd::geteuid().is_root();
-        let mut abilities = vec![without_root(
+        let mut capabilities = vec![without_root(
             (!root).then(|| "this process is not root".to_owned()),
         )];
         if root {
-            abilities.push(ability(
+            capabilities.push(capability(
                 "network namespaces and TAP",
                 "partitions, delay, loss",
                 try_network(),
             ));
-            abilities.push(ability(
+            capabilities.push(capability(
                 "ext4 on loop",
                 "power loss, full and stalled disks",
                 try_disk(),
             ));
             let groups = cgroup::available();
-            abilities.push(Ability {
+            capabilities.push(Capability {
                 name: "cgroups",
-                trouble: (groups.len() < 3).then(|| format!("there are only {groups:?}")),
+                error: (groups.len() < 3).then(|| format!("there are only {groups:?}")),
                 without: "CPU and memory squeeze, freezer",
             });
         }
-        Self { abilities }
+        Self { capabilities }
     }
 
     /// What a machine without root can do, on any machine: so that this way is tried, too.
     #[must_use]
     pub fn loopback() -> Self {
         Self {
-            abilities: vec![without_root(Some("loopback was asked for".to_owned()))],
+            capabilities: vec![without_root(Some("loopback was asked for".to_owned()))],
         }
     }
 
     /// The mode that this machine allows.
     #[must_use]
     pub fn mode(&self) -> Mode {
-        let fine = |ability: &Ability| ability.trouble.is_none() || ability.name == "cgroups";
-        if self.abilities.iter().all(fine) {
+        let fine = |capability: &Capability| capability.error.is_none() || capability.name == "cgroups";
+        if self.capabilities.iter().all(fine) {
             Mode::Isolated
         } else {
             Mode::Loopback
@@ -73,30 +73,30 @@ impl Preflight {
     /// What is left out, one sentence each.
     #[must_use]
     pub fn left_out(&self) -> Vec<String> {
-        let missing = self.abilities.iter().filter_map(|ability| {
-            let trouble = ability.trouble.as_ref()?;
+        let missing = self.capabilities.iter().filter_map(|capability| {
+            let error = capability.error.as_ref()?;
             Some(format!(
-                "no {} ({trouble}): left out is {}",
-                ability.name, ability.without
+                "no {} ({error}): left out is {}",
+                capability.name, capability.without
             ))
         });
         missing.collect()
     }
 }
 
-fn without_root(trouble: Option<String>) -> Ability {
-    Ability {
+fn without_root(error: Option<String>) -> Capability {
+    Capability {
         name: "root",
-        trouble,
+        error,
         without: "everything but kill, pause, membership, clocks, failing syncs, damaged checkpoints, and partitions by \
                   relays in front of coordinators (rows between workers and snapshot storage cannot be cut off)",
     }
 }
 
-fn ability(name: &'static str, without: &'static str, tried: anyhow::Result<()>) -> Ability {
-    Ability {
+fn capability(name: &'static str, without: &'static str, tried: anyhow::Result<()>) -> Capability {
+    Capability {
         name,
-        trouble: tried.err().map(|error| format!("{error:#}")),
+        error: tried.err().map(|error| format!("{error:#}")),
         without,
     }
 }

@@ -2,10 +2,10 @@
 //! the rules of the switch decide what a relay passes on.
 //!
 //! A relay carries a stream, not packets. What a rule drops is held and tried again, as TCP would repeat it; a delay holds
-//! the stream up. Nothing can be doubled or overtaken here, and rows between workers pass no relay.
+//! the stream up. Nothing can be duplicated or overtaken here, and rows between workers pass no relay.
 
 use super::links::{Rule, Table};
-use super::{Place, Role};
+use super::{NodeAddresses, Role};
 use crate::plan::Plane;
 use crate::seed::Stream;
 use anyhow::{Context, Result};
@@ -30,7 +30,7 @@ pub struct Relays {
     table: watch::Sender<Table>,
     counters: Arc<Counters>,
     /// Where a process connects to reach an address.
-    doors: BTreeMap<(usize, SocketAddr), SocketAddr>,
+    listen_addresses: BTreeMap<(usize, SocketAddr), SocketAddr>,
 }
 
 struct Counters {
@@ -54,7 +54,7 @@ impl Relays {
     ///
     /// # Errors
     /// If a port cannot be bound.
-    pub fn start(places: &[Place], seed: u64) -> Result<Self> {
+    pub fn start(places: &[NodeAddresses], seed: u64) -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("relays")
@@ -70,7 +70,7 @@ impl Relays {
                 touched: counters(),
                 dropped: counters(),
             }),
-            doors: BTreeMap::new(),
+            listen_addresses: BTreeMap::new(),
         };
         let taken: BTreeSet<u16> = places
             .iter()
@@ -99,7 +99,8 @@ impl Relays {
         let listener = runtime
             .block_on(listen(taken))
             .with_context(|| format!("a relay to {target}"))?;
-        self.doors.insert((from, target), listener.local_addr()?);
+        self.listen_addresses
+            .insert((from, target), listener.local_addr()?);
         let table = self.table.subscribe();
         let counters = Arc::clone(&self.counters);
         runtime.spawn(async move {
@@ -127,8 +128,8 @@ impl Relays {
 
     /// Where a process connects to reach an address.
     #[must_use]
-    pub fn door(&self, from: usize, target: SocketAddr) -> Option<SocketAddr> {
-        self.doors.get(&(from, target)).copied()
+    pub fn listen_address(&self, from: usize, target: SocketAddr) -> Option<SocketAddr> {
+        self.listen_addresses.get(&(from, target)).copied()
     }
 
     /// Adds rules to directed links in one moment.
@@ -176,14 +177,16 @@ impl Lane {
     async fn pass(&mut self) {
         let link = self.from * self.counters.ports + self.to;
         loop {
-            let fate = self
-                .table
-                .borrow_and_update()
-                .fate(self.from, self.to, self.plane, &mut self.random);
-            if fate.touched {
+            let simulated_outcome = self.table.borrow_and_update().simulated_outcome(
+                self.from,
+                self.to,
+                self.plane,
+                &mut self.random,
+            );
+            if simulated_outcome.touched {
                 self.counters.touched[link].fetch_add(1, Ordering::Relaxed);
             }
-            if let Some(delay) = fate.copies.first() {
+            if let Some(delay) = simulated_outcome.copies.first() {
                 if !delay.is_zero() {
                     tokio::time::sleep(*delay).await;
                 }
@@ -244,8 +247,8 @@ mod tests {
     use super::*;
     use std::io::{Read, Write};
 
-    fn place(name: &str, role: Role, main: SocketAddr) -> Place {
-        Place {
+    fn place(name: &str, role: Role, main: SocketAddr) -> NodeAddresses {
+        NodeAddresses {
             name: name.into(),
             role,
             number: 1,
@@ -265,9 +268,12 @@ mod tests {
             place("w1", Role::Worker, nowhere),
         ];
         let relays = Relays::start(&places, 7).unwrap();
-        assert!(relays.door(1, nowhere).is_none(), "workers are reached directly");
-        let door = relays.door(1, target).unwrap();
-        let mut near = std::net::TcpStream::connect(door).unwrap();
+        assert!(
+            relays.listen_address(1, nowhere).is_none(),
+            "workers are reached directly"
+        );
+        let listen_address = relays.listen_address(1, target).unwrap();
+        let mut near = std::net::TcpStream::connect(listen_address).unwrap();
         let (mut far, _) = server.accept().unwrap();
         let mut buffer = [0; 4];
         near.write_all(b"ping").unwrap();

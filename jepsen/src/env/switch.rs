@@ -263,15 +263,15 @@ impl Carrier {
     }
 
     fn carry(&mut self, from: usize, to: usize, plane: Plane, table: &Table, frame: &[u8]) {
-        let fate = table.fate(from, to, plane, &mut self.random);
+        let simulated_outcome = table.simulated_outcome(from, to, plane, &mut self.random);
         let link = from * self.shared.ports + to;
-        if fate.touched {
+        if simulated_outcome.touched {
             self.shared.touched[link].fetch_add(1, Ordering::Relaxed);
         }
-        if fate.copies.is_empty() {
+        if simulated_outcome.copies.is_empty() {
             self.shared.dropped[link].fetch_add(1, Ordering::Relaxed);
         }
-        for delay in fate.copies {
+        for delay in simulated_outcome.copies {
             if delay.is_zero() {
                 self.send(to, frame);
             } else if self.late.len() < QUEUE {

@@ -1,14 +1,15 @@
-//! Damage at rest: a bit of a job's newest checkpoint is flipped while everybody runs, and one of the job's workers is killed, so
-//! that the next attempt comes upon it. The bit is flipped back afterwards. Output that is committed is never touched.
+//! Damage at rest: a bit of a job's newest checkpoint is flipped while all processes run, and one of the job's workers is
+//! killed, so that the next attempt comes upon it. The bit is flipped back afterwards. Output that is committed is never touched.
 
 use super::process::installed;
-use super::{Outcome, Tools, skipped};
+use super::{FaultContext, Outcome, skipped};
 use crate::cluster::Start;
 use crate::env::disk::{self, Flipped, files_below, flip_in};
 use crate::env::{OBJECTS, SHARED};
 use crate::plan::Target;
 use crate::seed::Stream;
 use anyhow::{Context, Result};
+use holdfast_common::markers::NOT_RESTORABLE;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant};
 
 /// Longest answer.
 const ANSWER: Duration = Duration::from_secs(1);
-/// Longest that is waited for somebody to come upon the damage, once the worker is back.
+/// Longest that is waited for a worker to detect the damage, once the worker is back.
 const FOUND: Duration = Duration::from_secs(3);
 
 /// A checkpoint that can be damaged.
@@ -29,15 +30,15 @@ struct Victim {
     worker: String,
 }
 
-pub(super) fn flip(tools: &Tools, target: &Target, at: u64) -> Result<Outcome> {
+pub(super) fn flip(tools: &FaultContext, target: &Target, at: u64) -> Result<Outcome> {
     if tools.cluster.runs(OBJECTS) {
-        return skipped("snapshots lie on an object server in this run");
+        return skipped("snapshots are stored on an object server in this run");
     }
     let mut random = Stream::new(tools.seed ^ at, "flip-checkpoint");
     let Some(victim) = find(tools, target, &mut random) else {
         return skipped("no job runs whose newest checkpoint has a whole one before it");
     };
-    // Nobody else may take the disk away meanwhile.
+    // No other fault may take the disk away meanwhile.
     let leased = [victim.worker.clone(), SHARED.to_owned()];
     let Some(lease) = tools.lease(&leased) else {
         return skipped("the worker or its disk is not free");
@@ -71,7 +72,7 @@ pub(super) fn flip(tools: &Tools, target: &Target, at: u64) -> Result<Outcome> {
 }
 
 /// Any job that runs, has a task on a worker that is meant, and has a way back.
-fn find(tools: &Tools, target: &Target, random: &mut Stream) -> Option<Victim> {
+fn find(tools: &FaultContext, target: &Target, random: &mut Stream) -> Option<Victim> {
     let ask = |path: &str| tools.cluster.ask(path, ANSWER).ok();
     let mut jobs = running(&ask("/v1/jobs/overview")?);
     random.shuffle(&mut jobs);
@@ -125,7 +126,7 @@ pub(super) fn newest(list: &Value, damaged: &BTreeSet<String>) -> Option<(u64, S
 }
 
 /// The file that an `external_path` names.
-pub(super) fn manifest_file(tools: &Tools, external_path: &str) -> PathBuf {
+pub(super) fn manifest_file(tools: &FaultContext, external_path: &str) -> PathBuf {
     // An absolute path replaces the directory. Released versions give one below it.
     tools
         .cluster
@@ -163,13 +164,15 @@ fn choose(files: Vec<(PathBuf, u64)>, random: &mut Stream) -> Option<(PathBuf, u
     random.pick(wanted).cloned()
 }
 
-/// Whether an attempt has come upon the damage; `None` if nobody tells.
-fn was_found(tools: &Tools, job: &str, checkpoint: u64) -> Option<bool> {
-    let told = format!("checkpoint {checkpoint} cannot be restored");
+/// Whether an attempt has come upon the damage; `None` if no coordinator answers.
+fn was_found(tools: &FaultContext, job: &str, checkpoint: u64) -> Option<bool> {
+    let description = format!("checkpoint {checkpoint} {NOT_RESTORABLE}");
     let end = Instant::now() + FOUND;
     loop {
         let exceptions = tools.cluster.ask(&format!("/v1/jobs/{job}/exceptions"), ANSWER);
-        let found = exceptions.ok().map(|view| view.to_string().contains(&told));
+        let found = exceptions
+            .ok()
+            .map(|view| view.to_string().contains(&description));
         if found == Some(true) || Instant::now() > end {
             return found;
         }

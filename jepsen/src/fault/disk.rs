@@ -4,8 +4,8 @@
 use super::effects::waits_for_disk;
 use super::process::{installed, is_coordinator};
 use super::resolve::Disks;
-use super::{Outcome, Tools, skipped};
-use crate::check::words::note;
+use super::{FaultContext, Outcome, skipped};
+use crate::check::events::note;
 use crate::cluster::Start;
 use crate::env::disk as images;
 use crate::plan::Target;
@@ -28,13 +28,13 @@ const NO_DISKS: &str = "nodes have no disks of their own here";
 /// Why nothing happens while another fault has a disk, or who lives there.
 const NOT_FREE: &str = "no such node is free, or its disk is not";
 
-fn have_disks(tools: &Tools, met: &Disks) -> bool {
+fn have_disks(tools: &FaultContext, met: &Disks) -> bool {
     let env = tools.cluster.env();
     met.disks.iter().all(|name| env.disk(name).is_some())
 }
 
 /// Every worker meets the power loss of a disk that they share; others that of their own.
-pub(super) fn power_loss(tools: &Tools, target: &Target, torn: bool) -> Result<Outcome> {
+pub(super) fn power_loss(tools: &FaultContext, target: &Target, torn: bool) -> Result<Outcome> {
     let met = tools.disks_of(target);
     if !have_disks(tools, &met) {
         return skipped(NO_DISKS);
@@ -55,7 +55,12 @@ pub(super) fn power_loss(tools: &Tools, target: &Target, torn: bool) -> Result<O
 }
 
 /// Power goes everywhere at once: first the disks, so that nothing more is written, then the processes.
-pub(super) fn lose_power(tools: &Tools, targets: &[String], disks: &[String], torn: bool) -> Result<()> {
+pub(super) fn lose_power(
+    tools: &FaultContext,
+    targets: &[String],
+    disks: &[String],
+    torn: bool,
+) -> Result<()> {
     let cluster = &tools.cluster;
     for name in targets {
         cluster.expect_exit(name, true)?;
@@ -80,7 +85,7 @@ pub(super) fn lose_power(tools: &Tools, targets: &[String], disks: &[String], to
 }
 
 /// A process that is armed with a loss of power stops itself at its point, after saying so; its power is taken then.
-pub(super) fn power_at_point(tools: &Tools, name: &str) -> Result<()> {
+pub(super) fn power_at_point(tools: &FaultContext, name: &str) -> Result<()> {
     let log = tools.logs.join(format!("{name}.inject"));
     loop {
         // Looked at once more after the end of the phase: a process must not be left standing at its point.
@@ -94,7 +99,7 @@ pub(super) fn power_at_point(tools: &Tools, name: &str) -> Result<()> {
         }
         std::thread::sleep(Duration::from_millis(5));
     }
-    let world = tools.cluster.world();
+    let context = tools.cluster.context();
     // Others may write to the same disk: they lose power with it.
     let met = tools.disks_of(&Target::Node(name.to_owned()));
     let (all, disks) = match have_disks(tools, &met) {
@@ -102,7 +107,7 @@ pub(super) fn power_at_point(tools: &Tools, name: &str) -> Result<()> {
         false => (vec![name.to_owned()], Vec::new()),
     };
     let event = |phase: Option<&str>| {
-        let event = note(world.now(), "nemesis", "nemesis", "power-loss-at-point");
+        let event = note(context.now(), "nemesis", "nemesis", "power-loss-at-point");
         let event = event.with("detail", format!("disks {}", disks.join(", ")));
         let event = event.with("outcome", "installed").with("targets", all.clone());
         phase.map_or(event.clone(), |phase| {
@@ -111,17 +116,17 @@ pub(super) fn power_at_point(tools: &Tools, name: &str) -> Result<()> {
     };
     let mut lost = event(None);
     lose_power(tools, &all, &disks, false)?;
-    lost = lost.with("until", world.now());
-    world.record(lost);
+    lost = lost.with("until", context.now());
+    context.record(lost);
     for name in &all {
         tools.cluster.start_node(name, Start::default())?;
     }
-    world.record(event(Some("heal")));
+    context.record(event(Some("heal")));
     Ok(())
 }
 
 /// A process whose syncs fail or are slow, until it is started again without. A worker syncs its sinks' files and checkpoints.
-pub(super) fn fsync(tools: &Tools, target: &Target, nth: u64, delay_us: u64) -> Result<Outcome> {
+pub(super) fn fsync(tools: &FaultContext, target: &Target, nth: u64, delay_us: u64) -> Result<Outcome> {
     let targets = tools.resolve(target);
     let Some(shim) = tools.shim.clone() else {
         return skipped("there is no library with faults of the disk");
@@ -137,7 +142,7 @@ pub(super) fn fsync(tools: &Tools, target: &Target, nth: u64, delay_us: u64) -> 
             ("LD_PRELOAD".to_owned(), shim.display().to_string()),
             (
                 "SHIM_DIR".to_owned(),
-                tools.cluster.env().home().display().to_string(),
+                tools.cluster.env().work_dir().display().to_string(),
             ),
             ("SHIM_LOG".to_owned(), log.display().to_string()),
         ]);
@@ -173,17 +178,17 @@ pub(super) fn fsync(tools: &Tools, target: &Target, nth: u64, delay_us: u64) -> 
     Ok(installed(targets, detail, heal, Some(lease)))
 }
 
-fn shim_log(tools: &Tools, name: &str) -> PathBuf {
+fn shim_log(tools: &FaultContext, name: &str) -> PathBuf {
     tools.logs.join(format!("{name}.shim"))
 }
 
 /// How much the library has written of faults that fired, over all steps so far.
-fn said_by_shim(tools: &Tools, names: &[String]) -> u64 {
+fn said_by_shim(tools: &FaultContext, names: &[String]) -> u64 {
     let logs = names.iter().map(|name| std::fs::metadata(shim_log(tools, name)));
     logs.map(|log| log.map_or(0, |meta| meta.len())).sum()
 }
 
-pub(super) fn full(tools: &Tools, target: &Target) -> Result<Outcome> {
+pub(super) fn full(tools: &FaultContext, target: &Target) -> Result<Outcome> {
     let met = tools.disks_of(target);
     if !have_disks(tools, &met) {
         return skipped(NO_DISKS);
@@ -217,7 +222,7 @@ pub(super) fn full(tools: &Tools, target: &Target) -> Result<Outcome> {
     Ok(installed(names, detail, heal, Some(lease)))
 }
 
-pub(super) fn stall(tools: &Tools, target: &Target, for_ms: u64) -> Result<Outcome> {
+pub(super) fn stall(tools: &FaultContext, target: &Target, for_ms: u64) -> Result<Outcome> {
     let met = tools.disks_of(target);
     if !have_disks(tools, &met) {
         return skipped(NO_DISKS);
@@ -232,7 +237,7 @@ pub(super) fn stall(tools: &Tools, target: &Target, for_ms: u64) -> Result<Outco
     }
     let (own, names) = (tools.clone(), met.nodes.clone());
     let heal = move || {
-        // Whoever has written since the beginning stands still until the end.
+        // A process that has written since the beginning blocks until the end.
         let mut pids = names.iter().filter_map(|name| own.cluster.pid(name));
         let held = pids.any(waits_for_disk);
         drop(stalls);
@@ -244,7 +249,7 @@ pub(super) fn stall(tools: &Tools, target: &Target, for_ms: u64) -> Result<Outco
 
 /// What a coordinator that finds the damage does is its own affair, as long as nothing wrong is answered: it may refuse
 /// to start. Then the bit is flipped back before it is started again.
-pub(super) fn bit_flip(tools: &Tools, target: &Target, at: u64) -> Result<Outcome> {
+pub(super) fn bit_flip(tools: &FaultContext, target: &Target, at: u64) -> Result<Outcome> {
     let mut targets = tools.resolve(target);
     targets.retain(|name| is_coordinator(tools, name) && tools.cluster.env().disk(name).is_some());
     let Some(lease) = tools.lease(&targets).filter(|_| targets.len() == 1) else {

@@ -1,8 +1,8 @@
-//! What the kernel tells of a process: whether a fault has reached it.
+//! What the kernel reports of a process: whether a fault has reached it.
 
 use std::path::Path;
 
-/// Whether one of its threads waits in the kernel and cannot be disturbed, as whoever writes to a frozen file system does.
+/// Whether one of its threads waits in the kernel and cannot be disturbed, as a process that writes to a frozen file system does.
 pub(super) fn waits_for_disk(pid: u32) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
     threads.into_iter().flatten().flatten().any(|thread| {

@@ -2,8 +2,8 @@
 
 use super::process::{installed, start_all};
 use super::rounds::wait_committed;
-use super::{Lease, Outcome, Tools, skipped};
-use crate::check::words::note;
+use super::{FaultContext, Lease, Outcome, skipped};
+use crate::check::events::note;
 use crate::env::switch::Switch;
 use crate::env::trap::Trap;
 use crate::env::{Net, Role};
@@ -21,7 +21,7 @@ const REQUEST: Duration = Duration::from_secs(3);
 const SUCCESSOR: Duration = Duration::from_secs(20);
 
 /// The chosen broker, unless one is still starting: a second loss would stop Kafka for as long as that takes.
-fn choose(tools: &Tools, number: u64) -> Option<(Arc<Brokers>, String)> {
+fn choose(tools: &FaultContext, number: u64) -> Option<(Arc<Brokers>, String)> {
     let brokers = tools
         .cluster
         .env()
@@ -30,18 +30,18 @@ fn choose(tools: &Tools, number: u64) -> Option<(Arc<Brokers>, String)> {
     Some((Arc::clone(brokers), tools.resolve(&Target::Broker(number)).pop()?))
 }
 
-pub(super) fn kill_broker(tools: &Tools, number: u64) -> Result<Outcome> {
+pub(super) fn kill_broker(tools: &FaultContext, number: u64) -> Result<Outcome> {
     let Some((brokers, name)) = choose(tools, number) else {
         return skipped("a broker is still starting");
     };
     brokers.kill(&name)?;
-    let world = tools.cluster.world();
-    world.record(note(world.now(), &format!("node:{name}"), "cluster", "exit").with("expected", true));
+    let context = tools.cluster.context();
+    context.record(note(context.now(), &format!("node:{name}"), "cluster", "exit").with("expected", true));
     let heal = move || brokers.revive().map(|()| Some(true));
     Ok(installed(vec![name], "SIGKILL", heal, None))
 }
 
-pub(super) fn pause_broker(tools: &Tools, number: u64) -> Result<Outcome> {
+pub(super) fn pause_broker(tools: &FaultContext, number: u64) -> Result<Outcome> {
     let Some((brokers, name)) = choose(tools, number) else {
         return skipped("a broker is still starting");
     };
@@ -51,7 +51,7 @@ pub(super) fn pause_broker(tools: &Tools, number: u64) -> Result<Outcome> {
     Ok(installed(targets, "SIGSTOP", heal, None))
 }
 
-fn switch(tools: &Tools) -> Result<&Switch> {
+fn switch(tools: &FaultContext) -> Result<&Switch> {
     match tools.cluster.env().net() {
         Some(Net::Switch(switch)) => Ok(switch),
         _ => bail!("requests can be held back in network namespaces only"),
@@ -59,7 +59,7 @@ fn switch(tools: &Tools) -> Result<&Switch> {
 }
 
 /// Cuts off the next worker that sends the request, before the request arrives.
-fn catch(tools: &Tools, request: Request) -> Result<Option<(String, Lease)>> {
+fn catch(tools: &FaultContext, request: Request) -> Result<Option<(String, Lease)>> {
     let (env, switch) = (tools.cluster.env(), switch(tools)?);
     let workers = tools.places(Role::Worker);
     let ports = workers.iter().filter_map(|place| env.port(&place.name));
@@ -80,7 +80,7 @@ fn catch(tools: &Tools, request: Request) -> Result<Option<(String, Lease)>> {
 }
 
 /// The worker lives on, unaware. The fault has had its effect only if the job committed without that worker.
-pub(super) fn late(tools: &Tools, request: Request) -> Result<Outcome> {
+pub(super) fn late(tools: &FaultContext, request: Request) -> Result<Outcome> {
     let Some((name, lease)) = catch(tools, request)? else {
         return skipped(format!("no free worker sent {request:?}"));
     };
@@ -99,7 +99,7 @@ pub(super) fn late(tools: &Tools, request: Request) -> Result<Outcome> {
 }
 
 /// The first commit of a checkpoint arrives after its sender's death; another worker has to do the rest.
-pub(super) fn kill_committer(tools: &Tools) -> Result<Outcome> {
+pub(super) fn kill_committer(tools: &FaultContext) -> Result<Outcome> {
     let Some((name, lease)) = catch(tools, Request::EndTxn)? else {
         return skipped("no free worker committed");
     };

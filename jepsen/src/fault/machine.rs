@@ -2,7 +2,7 @@
 
 use super::effects::maps;
 use super::process::installed;
-use super::{Outcome, Tools, skipped};
+use super::{FaultContext, Outcome, skipped};
 use crate::cluster::clock_file;
 use crate::plan::Target;
 use anyhow::{Context, Result};
@@ -29,7 +29,7 @@ fn set(file: &Path, offset_ns: i64, drift_ppm: i64) -> Result<()> {
 }
 
 pub(super) fn clock(
-    tools: &Tools,
+    tools: &FaultContext,
     target: &Target,
     jump_ms: i64,
     drift: i64,
@@ -80,13 +80,13 @@ pub(super) fn clock(
     ))
 }
 
-pub(super) fn cpu(tools: &Tools, target: &Target, percent: u32) -> Result<Outcome> {
+pub(super) fn cpu(tools: &FaultContext, target: &Target, percent: u32) -> Result<Outcome> {
     let targets = tools.resolve(target);
     let env = tools.cluster.env();
     if targets.is_empty() || targets.iter().any(|name| env.cgroup(name).is_none()) {
         return skipped("there are no cgroups here");
     }
-    let throttled = |tools: &Tools, names: &[String]| -> u64 {
+    let throttled = |tools: &FaultContext, names: &[String]| -> u64 {
         let groups = names.iter().filter_map(|name| tools.cluster.env().cgroup(name));
         groups.map(crate::env::cgroup::Cgroup::throttled).sum()
     };
@@ -121,7 +121,7 @@ fn squeeze(cgroup: &crate::env::cgroup::Cgroup, above: u64) -> Result<()> {
 }
 
 /// A process may be killed by the kernel for it; it is started again as after any death.
-pub(super) fn memory(tools: &Tools, target: &Target, above_mib: u32) -> Result<Outcome> {
+pub(super) fn memory(tools: &FaultContext, target: &Target, above_mib: u32) -> Result<Outcome> {
     let targets = tools.resolve(target);
     let env = tools.cluster.env();
     if targets.iter().any(|name| env.cgroup(name).is_none()) {
@@ -130,7 +130,7 @@ pub(super) fn memory(tools: &Tools, target: &Target, above_mib: u32) -> Result<O
     let Some(lease) = tools.lease(&targets).filter(|_| !targets.is_empty()) else {
         return skipped("no such node is free");
     };
-    let failures = |tools: &Tools, names: &[String]| -> u64 {
+    let failures = |tools: &FaultContext, names: &[String]| -> u64 {
         let groups = names.iter().filter_map(|name| tools.cluster.env().cgroup(name));
         groups.map(crate::env::cgroup::Cgroup::memory_failures).sum()
     };

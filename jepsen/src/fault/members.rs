@@ -1,7 +1,7 @@
 //! Changes of membership under fire: a coordinator removed and brought back, a spare one added, leadership handed over.
 
 use super::process::installed;
-use super::{Outcome, Tools, skipped};
+use super::{FaultContext, Outcome, skipped};
 use crate::cluster::Start;
 use crate::env::Role;
 use crate::plan::Target;
@@ -14,7 +14,7 @@ const REQUEST: Duration = Duration::from_secs(5);
 const RESTORE: Duration = Duration::from_secs(40);
 
 /// Asks any coordinator, once each.
-fn ask(tools: &Tools, method: &str, path: &str) -> Result<String> {
+fn ask(tools: &FaultContext, method: &str, path: &str) -> Result<String> {
     let mut said = Vec::new();
     for name in tools.cluster.coordinators() {
         match tools.cluster.rest(&name, method, path, REQUEST) {
@@ -27,7 +27,12 @@ fn ask(tools: &Tools, method: &str, path: &str) -> Result<String> {
 }
 
 /// Until it is so. The cluster may be without a leader when a fault is healed.
-fn insist(tools: &Tools, method: &str, path: &str, done: impl Fn(&Tools) -> bool) -> Result<()> {
+fn insist(
+    tools: &FaultContext,
+    method: &str,
+    path: &str,
+    done: impl Fn(&FaultContext) -> bool,
+) -> Result<()> {
     let end = Instant::now() + RESTORE;
     loop {
         let answer = ask(tools, method, path);
@@ -43,7 +48,7 @@ fn insist(tools: &Tools, method: &str, path: &str, done: impl Fn(&Tools) -> bool
 }
 
 /// Whether a coordinator is among the members, by the word of the one that leads: any other may lag behind.
-fn is_member(tools: &Tools, number: u32) -> Option<bool> {
+fn is_member(tools: &FaultContext, number: u32) -> Option<bool> {
     let leader = tools.cluster.leader()?;
     let (status, body) = tools.cluster.rest(&leader, "GET", "/v1/cluster", REQUEST).ok()?;
     let view: serde_json::Value = serde_json::from_str(&body).ok().filter(|_| status == 200)?;
@@ -56,16 +61,16 @@ fn is_member(tools: &Tools, number: u32) -> Option<bool> {
     Some(own.is_some_and(|member| member["role"] != "learner"))
 }
 
-fn add_path(tools: &Tools, name: &str) -> Result<(u32, String)> {
+fn add_path(tools: &FaultContext, name: &str) -> Result<(u32, String)> {
     let place = tools.cluster.env().place(name)?;
     let id = tools.cluster.member_id(name)?;
     let path = format!("/v1/members/{id}?rpc={}&rest={}", place.main, place.rest);
     Ok((id, path))
 }
 
-/// A member that was removed ends; it comes back with an empty disk under an id that nobody has had, as an operator is
+/// A member that was removed ends; it comes back with an empty disk under an id that no coordinator has had, as an operator is
 /// told to do it.
-fn bring_back(tools: &Tools, name: &str) -> Result<()> {
+fn bring_back(tools: &FaultContext, name: &str) -> Result<()> {
     // What it was told may still be on its way; it is killed if it has not ended by then.
     let _ = tools.cluster.wait_exit(name, REQUEST);
     tools.cluster.kill(name)?;
@@ -75,7 +80,7 @@ fn bring_back(tools: &Tools, name: &str) -> Result<()> {
     insist(tools, "POST", &path, |tools| is_member(tools, id) == Some(true))
 }
 
-pub(super) fn remove(tools: &Tools, target: &Target) -> Result<Outcome> {
+pub(super) fn remove(tools: &FaultContext, target: &Target) -> Result<Outcome> {
     let targets = tools.resolve(target);
     let Some(lease) = tools.lease(&targets).filter(|_| targets.len() == 1) else {
         return skipped("no such node is free");
@@ -106,20 +111,22 @@ pub(super) fn remove(tools: &Tools, target: &Target) -> Result<Outcome> {
 }
 
 /// Whether a member is gone, once the cluster can tell. One whose removal was refused is looked at for longer.
-fn settled(tools: &Tools, id: u32, refused: bool) -> Result<bool> {
+fn settled(tools: &FaultContext, id: u32, refused: bool) -> Result<bool> {
     let end = Instant::now() + RESTORE;
-    let patience = Instant::now() + if refused { REQUEST } else { Duration::ZERO };
+    let timeout = Instant::now() + if refused { REQUEST } else { Duration::ZERO };
     loop {
         match is_member(tools, id) {
             Some(false) => return Ok(true),
-            Some(true) if Instant::now() >= patience => return Ok(false),
-            None if Instant::now() > end => bail!("nobody tells within {RESTORE:?} whether {id} is a member"),
+            Some(true) if Instant::now() >= timeout => return Ok(false),
+            None if Instant::now() > end => {
+                bail!("no coordinator reports within {RESTORE:?} whether {id} is a member")
+            }
             _ => std::thread::sleep(Duration::from_millis(100)),
         }
     }
 }
 
-pub(super) fn add(tools: &Tools) -> Result<Outcome> {
+pub(super) fn add(tools: &FaultContext) -> Result<Outcome> {
     let spare = tools
         .places(Role::Coordinator)
         .into_iter()
@@ -149,10 +156,10 @@ pub(super) fn add(tools: &Tools) -> Result<Outcome> {
     Ok(installed(targets, detail, heal, Some(lease)))
 }
 
-pub(super) fn transfer(tools: &Tools) -> Result<Outcome> {
-    let before = tools.cluster.leader().context("nobody leads");
+pub(super) fn transfer(tools: &FaultContext) -> Result<Outcome> {
+    let before = tools.cluster.leader().context("there is no leader");
     let Ok(before) = before else {
-        return skipped("nobody leads");
+        return skipped("there is no leader");
     };
     let detail = ask(tools, "POST", "/v1/leader/transfer").unwrap_or_else(|error| format!("{error:#}"));
     let (own, old) = (tools.clone(), before.clone());

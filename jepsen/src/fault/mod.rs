@@ -18,7 +18,7 @@ mod rounds;
 mod state;
 mod storage;
 
-use crate::check::words::note;
+use crate::check::events::note;
 use crate::cluster::Cluster;
 use crate::history::Event;
 use crate::plan::{Fault, Plan, Step};
@@ -67,7 +67,7 @@ impl Drop for Lease {
 
 /// What faults work with.
 #[derive(Clone)]
-pub(crate) struct Tools {
+pub(crate) struct FaultContext {
     pub(crate) cluster: Cluster,
     pub(crate) shim: Option<PathBuf>,
     pub(crate) logs: PathBuf,
@@ -78,7 +78,7 @@ pub(crate) struct Tools {
     stop: Arc<AtomicBool>,
 }
 
-impl Tools {
+impl FaultContext {
     /// Takes nodes for oneself, all or none.
     pub(crate) fn lease(&self, names: &[String]) -> Option<Lease> {
         let mut all = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
@@ -112,7 +112,7 @@ impl Tools {
 
 /// Carries out the steps of a plan.
 pub struct Nemesis {
-    tools: Tools,
+    tools: FaultContext,
     threads: Vec<std::thread::JoinHandle<()>>,
     failures: Arc<Mutex<Vec<String>>>,
     /// Nodes with a crash point.
@@ -120,12 +120,12 @@ pub struct Nemesis {
 }
 
 impl Nemesis {
-    /// Makes ready, before the cluster is: whoever is to lose power at a point may come to it at once.
+    /// Makes ready, before the cluster is: a node that is to lose power at a point may reach it at once.
     ///
     /// # Errors
     /// If a thread cannot be started.
     pub fn arm(cluster: &Cluster, plan: &Plan, shim: Option<PathBuf>, logs: PathBuf) -> Result<Self> {
-        let tools = Tools {
+        let tools = FaultContext {
             cluster: cluster.clone(),
             shim,
             logs,
@@ -151,10 +151,10 @@ impl Nemesis {
                 let name = std::thread::Builder::new().name(format!("power-{node}"));
                 threads.push(name.spawn(move || {
                     if let Err(error) = disk::power_at_point(&tools, &node) {
-                        let world = tools.cluster.world();
-                        let event = note(world.now(), "nemesis", "nemesis", "power-loss-at-point");
+                        let context = tools.cluster.context();
+                        let event = note(context.now(), "nemesis", "nemesis", "power-loss-at-point");
                         let event = event.with("outcome", "indeterminate");
-                        world.record(event.because(format!("{error:#}")));
+                        context.record(event.because(format!("{error:#}")));
                         let mut failures = failures.lock().unwrap_or_else(PoisonError::into_inner);
                         failures.push(format!("power loss of {node} at its point: {error:#}"));
                     }
@@ -175,8 +175,8 @@ impl Nemesis {
     /// If a thread cannot be started.
     pub fn begin(&mut self, plan: &Plan) -> Result<()> {
         if plan.steps.is_empty() {
-            let world = self.tools.cluster.world();
-            world.record(note(world.now(), "nemesis", "nemesis", "control"));
+            let context = self.tools.cluster.context();
+            context.record(note(context.now(), "nemesis", "nemesis", "control"));
         }
         if plan.in_rounds || plan.swarm.brokers > 0 {
             let progress = rounds::Progress::of(plan);
@@ -227,16 +227,16 @@ impl Nemesis {
             let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
             failures.push(format!("{error:#}"));
         }
-        let world = self.tools.cluster.world();
+        let context = self.tools.cluster.context();
         if let Some(net) = self.tools.cluster.env().net() {
             net.clear();
         }
-        world.record(note(world.now(), "nemesis", "nemesis", "healed"));
+        context.record(note(context.now(), "nemesis", "nemesis", "healed"));
         let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         failures.clone()
     }
 
-    /// Whoever has not come to its crash point by now may pass it: nobody would bring its power back.
+    /// A node that has not reached its crash point by now may pass it: nothing would restore its power.
     fn disarm(&mut self) {
         if self.armed.is_empty() {
             return;
@@ -264,32 +264,32 @@ impl Drop for Nemesis {
 }
 
 /// One step, from its beginning to its end. Answers why healing failed, if it did.
-fn carry_out(tools: &Tools, step: &Step) -> Option<String> {
-    let world = tools.cluster.world();
+fn carry_out(tools: &FaultContext, step: &Step) -> Option<String> {
+    let context = tools.cluster.context();
     let event = |outcome: &str, targets: &[String]| -> Event {
-        note(world.now(), "nemesis", "nemesis", &step.name)
+        note(context.now(), "nemesis", "nemesis", &step.name)
             .with("step", step.id)
             .with("outcome", outcome)
             .with("targets", targets.to_vec())
     };
-    let begun = world.now();
+    let begun = context.now();
     match install(tools, step) {
         Ok(Outcome::Skipped(reason)) => {
-            world.record(event("skipped", &[]).because(reason));
+            context.record(event("skipped", &[]).because(reason));
             None
         }
         Err(error) => {
             let mut failed = event("indeterminate", &[]).because(format!("{error:#}"));
             failed.t = begun;
-            world.record(failed);
+            context.record(failed);
             Some(format!("step {} ({}): {error:#}", step.id, step.name))
         }
         Ok(Outcome::Installed(installed)) => {
             let mut installing = event("installed", &installed.targets)
                 .with("detail", installed.detail)
-                .with("until", world.now());
+                .with("until", context.now());
             installing.t = begun;
-            world.record(installing);
+            context.record(installing);
             tools.sleep(Duration::from_millis(step.for_ms));
             let healed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(installed.heal))
                 .unwrap_or_else(|_| Err(anyhow!("healing broke")));
@@ -297,11 +297,11 @@ fn carry_out(tools: &Tools, step: &Step) -> Option<String> {
             drop(installed.lease);
             match healed {
                 Ok(effect) => {
-                    world.record(event.with("effect", effect));
+                    context.record(event.with("effect", effect));
                     None
                 }
                 Err(error) => {
-                    world.record(event.because(format!("{error:#}")));
+                    context.record(event.because(format!("{error:#}")));
                     Some(format!("healing of step {} ({}): {error:#}", step.id, step.name))
                 }
             }
@@ -309,7 +309,7 @@ fn carry_out(tools: &Tools, step: &Step) -> Option<String> {
     }
 }
 
-fn install(tools: &Tools, step: &Step) -> Result<Outcome> {
+fn install(tools: &FaultContext, step: &Step) -> Result<Outcome> {
     match &step.fault {
         Fault::Kill {
             target,

@@ -1,7 +1,7 @@
 //! Faults of the network: which directed links are cut or disturbed, and by which rules.
 
 use super::process::installed;
-use super::{Outcome, Tools, skipped};
+use super::{FaultContext, Outcome, skipped};
 use crate::env::links::Rule;
 use crate::env::{Net, OBJECTS, Role};
 use crate::plan::{Fault, Plane, Shape, Target};
@@ -14,7 +14,7 @@ use std::time::Duration;
 type Links = Vec<(String, String)>;
 
 /// Who is there when a partition begins.
-struct Scene {
+struct Topology {
     leader: Option<String>,
     coordinators: Vec<String>,
     workers: Vec<String>,
@@ -37,7 +37,7 @@ fn without(all: &[String], some: &[String]) -> Vec<String> {
 }
 
 /// The links that a shape cuts, and whom it means.
-fn cut(scene: &Scene, shape: &Shape, resolve: impl Fn(&Target) -> Vec<String>) -> (Vec<String>, Links) {
+fn cut(scene: &Topology, shape: &Shape, resolve: impl Fn(&Target) -> Vec<String>) -> (Vec<String>, Links) {
     let mut links = Vec::new();
     let mut ordered: Vec<String> = scene.leader.clone().into_iter().collect();
     ordered.extend(
@@ -138,7 +138,7 @@ fn cut(scene: &Scene, shape: &Shape, resolve: impl Fn(&Target) -> Vec<String>) -
     (targets, links)
 }
 
-fn scene(tools: &Tools) -> Scene {
+fn scene(tools: &FaultContext) -> Topology {
     let names = |role| {
         tools
             .places(role)
@@ -146,7 +146,7 @@ fn scene(tools: &Tools) -> Scene {
             .map(|place| place.name)
             .collect::<Vec<_>>()
     };
-    Scene {
+    Topology {
         leader: tools.cluster.leader(),
         coordinators: names(Role::Coordinator),
         workers: names(Role::Worker),
@@ -161,7 +161,7 @@ fn scene(tools: &Tools) -> Scene {
 }
 
 pub(super) fn partition(
-    tools: &Tools,
+    tools: &FaultContext,
     fault: u64,
     shape: &Shape,
     plane: Plane,
@@ -170,7 +170,7 @@ pub(super) fn partition(
     let env = tools.cluster.env();
     let (targets, links) = cut(&scene(tools), shape, |target| tools.resolve(target));
     if targets.is_empty() || links.is_empty() {
-        return skipped("nobody is there to be parted");
+        return skipped("there are no nodes to partition");
     }
     let ports: Vec<(usize, usize)> = links
         .iter()
@@ -203,7 +203,12 @@ struct Flapping {
 }
 
 impl Flapping {
-    fn start(tools: &Tools, fault: u64, rules: Vec<(usize, usize, Rule)>, every: Duration) -> Result<Self> {
+    fn start(
+        tools: &FaultContext,
+        fault: u64,
+        rules: Vec<(usize, usize, Rule)>,
+        every: Duration,
+    ) -> Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let (own, ended) = (tools.clone(), Arc::clone(&stop));
         let thread = std::thread::Builder::new()
@@ -239,7 +244,7 @@ impl Drop for Flapping {
     }
 }
 
-pub(super) fn packets(tools: &Tools, fault: u64, parameters: &Fault) -> Result<Outcome> {
+pub(super) fn packets(tools: &FaultContext, fault: u64, parameters: &Fault) -> Result<Outcome> {
     let Fault::Packets {
         target,
         delay_ms,
@@ -257,7 +262,7 @@ pub(super) fn packets(tools: &Tools, fault: u64, parameters: &Fault) -> Result<O
     };
     let targets = tools.resolve(target);
     if targets.is_empty() {
-        return skipped("nobody is there");
+        return skipped("no such node is running");
     }
     let rule = Rule {
         drop: false,
@@ -302,7 +307,7 @@ mod tests {
     }
 
     fn links_of(coordinators: &[&str], shape: &Shape) -> Links {
-        let scene = Scene {
+        let scene = Topology {
             leader: Some("c2".into()),
             coordinators: names(coordinators),
             workers: names(&["w1", "w2"]),

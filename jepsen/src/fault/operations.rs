@@ -2,13 +2,13 @@
 //! under the same id until it is answered, and followed to its end. [`crate::check::operations`] judges what came of it.
 
 use super::process::installed;
-use super::{Outcome, Tools, skipped};
+use super::{FaultContext, Outcome, skipped};
+use crate::check::events::note;
 use crate::check::operations::{COMPLETED, FAILED, OPERATIONS, REFUSED, STUCK, wanted_status};
-use crate::check::words::note;
+use crate::context::EndlessJob;
 use crate::history::Event;
 use crate::http::{HttpRequest, send_blocking};
 use crate::plan::operations::Operation;
-use crate::world::EndlessJob;
 use anyhow::Result;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -27,7 +27,7 @@ struct Stuck(String);
 
 /// One operation under way.
 struct Operator<'a> {
-    tools: &'a Tools,
+    tools: &'a FaultContext,
     job: EndlessJob,
     /// The request's id.
     request: String,
@@ -40,25 +40,27 @@ struct Operator<'a> {
 }
 
 pub(super) fn operate(
-    tools: &Tools,
+    tools: &FaultContext,
     step: u32,
     operation: Operation,
     job: u64,
     choice: u64,
 ) -> Result<Outcome> {
-    let world = tools.cluster.world();
-    let names: Vec<String> = world.jobs().into_keys().collect();
+    let context = tools.cluster.context();
+    let names: Vec<String> = context.jobs().into_keys().collect();
     let Some(name) = (job as usize).checked_rem(names.len()).map(|at| &names[at]) else {
         return skipped("no workload has an endless job");
     };
-    let (Some(lease), Some(job)) = (tools.lease(std::slice::from_ref(name)), world.jobs().remove(name))
-    else {
+    let (Some(lease), Some(job)) = (
+        tools.lease(std::slice::from_ref(name)),
+        context.jobs().remove(name),
+    ) else {
         return skipped("the job has another operation");
     };
     let event = note(0, "nemesis", OPERATIONS, operation.name()).with("name", name.as_str());
     let mut operator = Operator {
         tools,
-        event: event.with("job", job.id.as_str()).with("since", world.now()),
+        event: event.with("job", job.id.as_str()).with("since", context.now()),
         job,
         // As Flink's trigger ids.
         request: format!("{:016x}{step:016x}", tools.seed),
@@ -76,9 +78,9 @@ pub(super) fn operate(
         operator.event.error = Some(answer);
         STUCK
     });
-    world.set_job(name, operator.job);
-    world.record(Event {
-        t: world.now(),
+    context.set_job(name, operator.job);
+    context.record(Event {
+        t: context.now(),
         ..operator.event.with("status", status)
     });
     let has_effect = status == wanted_status(operation);
@@ -109,7 +111,7 @@ impl Operator<'_> {
     /// The leader if there is one, else each coordinator in turn.
     fn coordinator(&mut self) -> String {
         self.turn += 1;
-        let all = self.tools.cluster.world().coordinators();
+        let all = self.tools.cluster.context().coordinators();
         self.tools
             .cluster
             .leader()
@@ -305,8 +307,9 @@ impl Operator<'_> {
 
     /// One for which all jobs together have slots.
     fn other_parallelism(&self, now: u64, choice: u64) -> u64 {
-        let world = self.tools.cluster.world();
-        let most = (u64::from(world.slots()) / world.jobs().len().max(1) as u64).clamp(2, PARALLELISM_MAX);
+        let context = self.tools.cluster.context();
+        let most =
+            (u64::from(context.slots()) / context.jobs().len().max(1) as u64).clamp(2, PARALLELISM_MAX);
         (now + choice % (most - 1)) % most + 1
     }
 }

@@ -1,6 +1,6 @@
 //! Faults of processes: kill, orderly stop, rolling restart, pause, freeze.
 
-use super::{Installed, Outcome, Tools, skipped};
+use super::{FaultContext, Installed, Outcome, skipped};
 use crate::cluster::Start;
 use crate::env::Role;
 use crate::plan::Target;
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// take 5 s, what is left of blocking work 2 s more; the rest is for a machine with much to do.
 const STOP: Duration = Duration::from_secs(30);
 
-pub(super) fn kill(tools: &Tools, target: &Target, again: Option<u64>) -> Result<Outcome> {
+pub(super) fn kill(tools: &FaultContext, target: &Target, again: Option<u64>) -> Result<Outcome> {
     let targets = tools.resolve(target);
     let Some(lease) = tools.lease(&targets).filter(|_| !targets.is_empty()) else {
         return skipped("no such node is free");
@@ -40,18 +40,18 @@ pub(super) fn kill(tools: &Tools, target: &Target, again: Option<u64>) -> Result
     Ok(installed(targets, "SIGKILL", heal, Some(lease)))
 }
 
-pub(super) fn start_all(tools: &Tools, names: &[String]) -> Result<()> {
+pub(super) fn start_all(tools: &FaultContext, names: &[String]) -> Result<()> {
     names
         .iter()
         .try_for_each(|name| tools.cluster.start_node(name, Start::default()))
 }
 
-pub(super) fn term(tools: &Tools, target: &Target) -> Result<Outcome> {
+pub(super) fn term(tools: &FaultContext, target: &Target) -> Result<Outcome> {
     let targets = tools.resolve(target);
     let Some(lease) = tools.lease(&targets).filter(|_| !targets.is_empty()) else {
         return skipped("no such node is free");
     };
-    let signalled = tools.cluster.world().now();
+    let signalled = tools.cluster.context().now();
     for name in &targets {
         tools.cluster.expect_exit(name, true)?;
         tools.cluster.signal(name, Signal::SIGTERM)?;
@@ -69,7 +69,7 @@ pub(super) fn term(tools: &Tools, target: &Target) -> Result<Outcome> {
 }
 
 /// One after the other; the step's length does not matter, all are restarted when it is healed.
-pub(super) fn rolling(tools: &Tools, pause_ms: u64, upgrade: bool) -> Result<Outcome> {
+pub(super) fn rolling(tools: &FaultContext, pause_ms: u64, upgrade: bool) -> Result<Outcome> {
     if upgrade && std::env::var_os(crate::runner::OTHER_BINARY).is_none() {
         return skipped(format!(
             "{} names no binary of another release",
@@ -85,7 +85,7 @@ pub(super) fn rolling(tools: &Tools, pause_ms: u64, upgrade: bool) -> Result<Out
     let heal = move || {
         for name in &names {
             own.cluster.expect_exit(name, true)?;
-            let signalled = own.cluster.world().now();
+            let signalled = own.cluster.context().now();
             own.cluster.signal(name, Signal::SIGTERM)?;
             own.cluster.wait_stopped(name, signalled, STOP);
             own.cluster.kill(name)?;
@@ -110,7 +110,7 @@ pub(super) fn rolling(tools: &Tools, pause_ms: u64, upgrade: bool) -> Result<Out
     ))
 }
 
-pub(super) fn pause(tools: &Tools, target: &Target) -> Result<Outcome> {
+pub(super) fn pause(tools: &FaultContext, target: &Target) -> Result<Outcome> {
     let targets = tools.resolve(target);
     let Some(lease) = tools.lease(&targets).filter(|_| !targets.is_empty()) else {
         return skipped("no such node is free");
@@ -129,7 +129,7 @@ pub(super) fn pause(tools: &Tools, target: &Target) -> Result<Outcome> {
     Ok(installed(targets, "SIGSTOP", heal, Some(lease)))
 }
 
-pub(super) fn freeze(tools: &Tools, target: &Target) -> Result<Outcome> {
+pub(super) fn freeze(tools: &FaultContext, target: &Target) -> Result<Outcome> {
     let targets = tools.resolve(target);
     if targets
         .iter()
@@ -171,7 +171,7 @@ pub(super) fn installed(
 }
 
 /// Whether a node is a coordinator.
-pub(super) fn is_coordinator(tools: &Tools, name: &str) -> bool {
+pub(super) fn is_coordinator(tools: &FaultContext, name: &str) -> bool {
     tools
         .cluster
         .env()

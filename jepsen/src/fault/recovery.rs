@@ -2,7 +2,7 @@
 //! that makes up for the first has started.
 
 use super::process::{installed, start_all};
-use super::{Lease, Outcome, Tools, skipped};
+use super::{FaultContext, Lease, Outcome, skipped};
 use crate::plan::Target;
 use anyhow::Result;
 use serde_json::Value;
@@ -16,8 +16,8 @@ const LOOK: Duration = Duration::from_millis(5);
 /// Longest answer.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// Looks until there is something to see, the phase ends, or nobody would wait any longer.
-pub(super) fn wait<T>(tools: &Tools, longest: Duration, look: impl Fn() -> Option<T>) -> Option<T> {
+/// Looks until there is something to see, the phase ends, or the timeout expires.
+pub(super) fn wait<T>(tools: &FaultContext, longest: Duration, look: impl Fn() -> Option<T>) -> Option<T> {
     let end = Instant::now() + longest;
     while !tools.stopping() && Instant::now() < end {
         if let Some(seen) = look() {
@@ -28,13 +28,13 @@ pub(super) fn wait<T>(tools: &Tools, longest: Duration, look: impl Fn() -> Optio
     None
 }
 
-pub(super) fn next_leader(tools: &Tools, after_ms: u64) -> Result<Outcome> {
+pub(super) fn next_leader(tools: &FaultContext, after_ms: u64) -> Result<Outcome> {
     let all = tools.cluster.coordinators();
     let Some(lease) = tools.lease(&all).filter(|_| all.len() > 1) else {
         return skipped("a coordinator is not free");
     };
     let Some(first) = tools.cluster.leader() else {
-        return skipped("nobody leads");
+        return skipped("there is no leader");
     };
     let term = tools.cluster.term();
     tools.cluster.kill(&first)?;
@@ -49,13 +49,13 @@ pub(super) fn next_leader(tools: &Tools, after_ms: u64) -> Result<Outcome> {
     kill_next(tools, first, next.cloned(), after_ms, lease)
 }
 
-pub(super) fn next_worker(tools: &Tools, target: &Target, after_ms: u64) -> Result<Outcome> {
+pub(super) fn next_worker(tools: &FaultContext, target: &Target, after_ms: u64) -> Result<Outcome> {
     let all = tools.cluster.workers();
     let Some(lease) = tools.lease(&all).filter(|_| all.len() > 1) else {
         return skipped("a worker is not free");
     };
     let (Some(busy), Some(before)) = (busy(tools, &all), attempts(tools)) else {
-        return skipped("nobody tells what runs where");
+        return skipped("no coordinator reports where the tasks run");
     };
     let Some(first) = tools.resolve_among(target, &busy).pop() else {
         return skipped("no worker has a task");
@@ -69,9 +69,9 @@ pub(super) fn next_worker(tools: &Tools, target: &Target, after_ms: u64) -> Resu
     kill_next(tools, first, next.cloned(), after_ms, lease)
 }
 
-/// Kills whoever takes part in the recovery from the first kill, and starts both again when the step ends.
+/// Kills a process that takes part in the recovery from the first kill, and starts both again when the step ends.
 fn kill_next(
-    tools: &Tools,
+    tools: &FaultContext,
     first: String,
     next: Option<String>,
     after_ms: u64,
@@ -97,7 +97,7 @@ fn kill_next(
 }
 
 /// Those workers on which tasks run.
-fn busy(tools: &Tools, workers: &[String]) -> Option<Vec<String>> {
+fn busy(tools: &FaultContext, workers: &[String]) -> Option<Vec<String>> {
     let view = tools.cluster.ask("/v1/cluster", ANSWER).ok()?;
     let pids = busy_pids(&view);
     let has_task = |name: &&String| {
@@ -114,7 +114,7 @@ fn busy_pids(view: &Value) -> Vec<u64> {
 }
 
 /// Which attempt every job is at.
-fn attempts(tools: &Tools) -> Option<BTreeMap<String, u64>> {
+fn attempts(tools: &FaultContext) -> Option<BTreeMap<String, u64>> {
     let view = tools.cluster.ask("/v1/jobs/overview", ANSWER).ok()?;
     Some(attempts_of(&view))
 }

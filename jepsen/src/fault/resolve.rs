@@ -1,7 +1,7 @@
 //! From a target to nodes, when a step begins.
 
-use super::{Lease, Tools};
-use crate::env::{Place, Role, SHARED};
+use super::{FaultContext, Lease};
+use crate::env::{NodeAddresses, Role, SHARED};
 use crate::plan::Target;
 
 /// Whom a fault of disks meets.
@@ -13,8 +13,8 @@ pub(crate) struct Disks {
     pub(crate) disks: Vec<String>,
 }
 
-impl Tools {
-    /// The disks that a target means, and everybody who lives on them.
+impl FaultContext {
+    /// The disks that a target means, and all nodes that use them.
     pub(crate) fn disks_of(&self, target: &Target) -> Disks {
         let workers: Vec<String> = self
             .places(Role::Worker)
@@ -26,7 +26,7 @@ impl Tools {
         disks_of(&self.resolve(target), &workers, &self.cluster.workers(), apart)
     }
 
-    /// Takes disks and those who live on them for oneself, all or none. There must be somebody.
+    /// Reserves disks and the nodes that use them, all or none. There must be at least one node.
     pub(crate) fn lease_disks(&self, met: &Disks) -> Option<Lease> {
         let mut names = met.nodes.clone();
         names.extend(met.disks.iter().filter(|disk| *disk == SHARED).cloned());
@@ -53,7 +53,7 @@ impl Tools {
     }
 
     /// Every coordinator and worker that the plan has, running or not.
-    pub(crate) fn places(&self, role: Role) -> Vec<Place> {
+    pub(crate) fn places(&self, role: Role) -> Vec<NodeAddresses> {
         let places = self.cluster.env().places().iter();
         places.filter(|place| place.role == role).cloned().collect()
     }
@@ -100,8 +100,8 @@ fn resolve(
     }
 }
 
-/// A coordinator has a disk of its own. Workers share one unless they live `apart`: whoever means one of them means all that
-/// run.
+/// A coordinator has a disk of its own. Workers share one unless they live `apart`: a target that names one of them names
+/// all that run.
 fn disks_of(targets: &[String], workers: &[String], running: &[String], apart: bool) -> Disks {
     let own = targets.iter().filter(|name| apart || !workers.contains(name));
     let mut nodes: Vec<String> = own.cloned().collect();

@@ -1,9 +1,9 @@
 //! Carries out a plan in rounds (see [`crate::plan::rounds`]). Each round meets a job that has just committed: faults that
 //! only keep a job down would prove nothing.
 
-use super::{Tools, carry_out};
+use super::{FaultContext, carry_out};
+use crate::check::events::note;
 use crate::check::kafka::{RECOVERED, ROUND, SEEN, WORKLOAD};
-use crate::check::words::note;
 use crate::plan::rounds::{ROUND_MS, Request};
 use crate::plan::{Fault, Plan, Step};
 use serde_json::Value;
@@ -43,21 +43,21 @@ impl Progress {
 }
 
 /// Waits for the jobs' first progress, so that starting takes nothing from the fault phase.
-pub(super) fn wait_started(tools: &Tools, progress: Progress) {
+pub(super) fn wait_started(tools: &FaultContext, progress: Progress) {
     if progress == Progress::Checkpoints {
         wait_committed(tools, FIRST_ROWS);
         return;
     }
     let began = Instant::now();
-    while began.elapsed() < FIRST_ROWS && !tools.cluster.world().noted_since(0, WORKLOAD, SEEN) {
+    while began.elapsed() < FIRST_ROWS && !tools.cluster.context().noted_since(0, WORKLOAD, SEEN) {
         std::thread::sleep(LOOK);
     }
 }
 
 /// Plays rounds until the phase ends. Answers what could not be installed or healed.
-pub(super) fn play(tools: &Tools, steps: &[Step], progress: Progress) -> Vec<String> {
-    let world = tools.cluster.world();
-    let record = |f| world.record(note(world.now(), "harness", progress.workload(), f));
+pub(super) fn play(tools: &FaultContext, steps: &[Step], progress: Progress) -> Vec<String> {
+    let context = tools.cluster.context();
+    let record = |f| context.record(note(context.now(), "harness", progress.workload(), f));
     let mut failures = Vec::new();
     let mut rounds = steps.chunk_by(|a, b| a.at_ms / ROUND_MS == b.at_ms / ROUND_MS);
     let mut running = wait_output(tools, progress);
@@ -89,14 +89,14 @@ fn needs_running_job(step: &Step) -> bool {
     }
 }
 
-fn play_round(tools: &Tools, round: &[Step]) -> Vec<String> {
-    let world = tools.cluster.world();
-    let began = world.now();
+fn play_round(tools: &FaultContext, round: &[Step]) -> Vec<String> {
+    let context = tools.cluster.context();
+    let began = context.now();
     let play_step = |step: &Step| {
         if let Some(first) = round.first().filter(|first| {
             first.id != step.id && needs_running_job(first) && !matches!(step.fault, Fault::Operate { .. })
         }) {
-            while !tools.stopping() && !world.noted_since(began, "nemesis", &first.name) {
+            while !tools.stopping() && !context.noted_since(began, "nemesis", &first.name) {
                 std::thread::sleep(LOOK);
             }
         }
@@ -117,11 +117,13 @@ fn play_round(tools: &Tools, round: &[Step]) -> Vec<String> {
 }
 
 /// Waits until every job has made progress; `false` if the phase ends first.
-fn wait_output(tools: &Tools, progress: Progress) -> bool {
-    let world = tools.cluster.world();
-    let since = world.now();
+fn wait_output(tools: &FaultContext, progress: Progress) -> bool {
+    let context = tools.cluster.context();
+    let since = context.now();
     wait_committed(tools, Duration::MAX);
-    while progress == Progress::KafkaOutput && !tools.stopping() && !world.noted_since(since, WORKLOAD, SEEN)
+    while progress == Progress::KafkaOutput
+        && !tools.stopping()
+        && !context.noted_since(since, WORKLOAD, SEEN)
     {
         std::thread::sleep(LOOK);
     }
@@ -130,17 +132,17 @@ fn wait_output(tools: &Tools, progress: Progress) -> bool {
 
 /// Waits until each job has committed a checkpoint that completes from now on. The completion of one more shows that, since
 /// no checkpoint begins before the last one's commit.
-pub(super) fn wait_committed(tools: &Tools, patience: Duration) -> bool {
+pub(super) fn wait_committed(tools: &FaultContext, timeout: Duration) -> bool {
     let began = Instant::now();
-    let world = tools.cluster.world();
+    let context = tools.cluster.context();
     // The checkpoints that were seen of each workload that is still waited for. A restored job goes on with their numbers.
-    let mut waiting: BTreeMap<String, BTreeSet<u64>> = world
+    let mut waiting: BTreeMap<String, BTreeSet<u64>> = context
         .jobs()
         .into_keys()
         .map(|name| (name, BTreeSet::new()))
         .collect();
-    while !tools.stopping() && began.elapsed() < patience {
-        let jobs = world.jobs();
+    while !tools.stopping() && began.elapsed() < timeout {
+        let jobs = context.jobs();
         waiting.retain(|name, seen| {
             seen.extend(jobs.get(name).and_then(|job| latest_checkpoint(tools, &job.id)));
             seen.len() <= 2
@@ -153,12 +155,12 @@ pub(super) fn wait_committed(tools: &Tools, patience: Duration) -> bool {
     false
 }
 
-fn ask_leader(tools: &Tools, path: &str) -> Option<Value> {
+fn ask_leader(tools: &FaultContext, path: &str) -> Option<Value> {
     let leader = tools.cluster.leader()?;
     let (_, body) = tools.cluster.rest(&leader, "GET", path, ANSWER).ok()?;
     serde_json::from_str(&body).ok()
 }
 
-fn latest_checkpoint(tools: &Tools, job: &str) -> Option<u64> {
+fn latest_checkpoint(tools: &FaultContext, job: &str) -> Option<u64> {
     ask_leader(tools, &format!("/v1/jobs/{job}/checkpoints"))?["latest"]["completed"]["id"].as_u64()
 }

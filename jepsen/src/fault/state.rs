@@ -4,10 +4,10 @@
 use super::checkpoints::{is_missing, manifest_file, newest};
 use super::process::{installed, start_all};
 use super::recovery::wait;
-use super::{Outcome, Tools, skipped};
+use super::{FaultContext, Outcome, skipped};
+use crate::check::events::note;
 use crate::check::faults::DAMAGED_OBJECT;
 use crate::check::results::DEBEZIUM;
-use crate::check::words::note;
 use crate::cluster::Start;
 use crate::env::SHARED;
 use crate::env::disk::{Flipped, files_below, flip};
@@ -41,7 +41,7 @@ struct Armed {
 
 impl Armed {
     /// Starts a worker that is down. `arming` is the value of `HOLDFAST_INJECT`.
-    fn start(tools: &Tools, worker: &str, arming: String, ends: bool) -> Result<Self> {
+    fn start(tools: &FaultContext, worker: &str, arming: String, ends: bool) -> Result<Self> {
         let fired_before = inject::times_fired(&tools.logs, worker);
         let start = Start {
             extra: BTreeMap::from([("HOLDFAST_INJECT".to_owned(), arming)]),
@@ -56,21 +56,21 @@ impl Armed {
     }
 
     /// Whether it comes to its point in time.
-    fn fires(&self, tools: &Tools) -> bool {
+    fn fires(&self, tools: &FaultContext) -> bool {
         let has_fired = || (inject::times_fired(&tools.logs, &self.worker) > self.fired_before).then_some(());
         wait(tools, REACHED, has_fired).is_some()
     }
 }
 
 /// One worker, and the others.
-fn choose(tools: &Tools, target: &Target) -> Option<(String, Vec<String>)> {
+fn choose(tools: &FaultContext, target: &Target) -> Option<(String, Vec<String>)> {
     let mut others = tools.cluster.workers();
     let one = tools.resolve_among(target, &others).pop()?;
     others.retain(|other| *other != one);
     Some((one, others))
 }
 
-pub(super) fn kill_at_point(tools: &Tools, target: &Target, point: &str, hit: u64) -> Result<Outcome> {
+pub(super) fn kill_at_point(tools: &FaultContext, target: &Target, point: &str, hit: u64) -> Result<Outcome> {
     let Some((victim, others)) = choose(tools, target) else {
         return skipped("there is no worker");
     };
@@ -97,7 +97,7 @@ pub(super) fn kill_at_point(tools: &Tools, target: &Target, point: &str, hit: u6
     Ok(installed(targets, detail, heal, Some(lease)))
 }
 
-pub(super) fn lag_standby(tools: &Tools, target: &Target) -> Result<Outcome> {
+pub(super) fn lag_standby(tools: &FaultContext, target: &Target) -> Result<Outcome> {
     let targets = tools.cluster.workers();
     let (Some((standby, others)), Some(lease)) = (choose(tools, target), tools.lease(&targets)) else {
         return skipped("a worker is not free");
@@ -122,11 +122,11 @@ struct NewObject {
     file: PathBuf,
 }
 
-pub(super) fn damage_loading(tools: &Tools, target: &Target, at: u64) -> Result<Outcome> {
+pub(super) fn damage_loading(tools: &FaultContext, target: &Target, at: u64) -> Result<Outcome> {
     let Some((worker, _)) = choose(tools, target) else {
         return skipped("there is no worker");
     };
-    // Nobody else may take the disk away meanwhile.
+    // No other fault may take the disk away meanwhile.
     let Some(lease) = tools.lease(&[worker.clone(), SHARED.to_owned()]) else {
         return skipped("the worker or its disk is not free");
     };
@@ -152,11 +152,11 @@ pub(super) fn damage_loading(tools: &Tools, target: &Target, at: u64) -> Result<
     };
     let is_found = wait(tools, REACHED, || outcome_of_damage(tools, &object)).unwrap_or(false);
     flip_if_there(&bit)?;
-    // One more may be under way. If nobody answers, any later one may have named the object.
+    // One more may be under way. If no coordinator answers, any later one may have named the object.
     let last = latest(tools, &object.job).map_or(object.checkpoint + 100, |latest| latest + 1);
-    let world = tools.cluster.world();
-    let damaged = note(world.now(), "harness", "harness", DAMAGED_OBJECT).with("job", object.job);
-    world.record(damaged.with("first", object.checkpoint).with("last", last));
+    let context = tools.cluster.context();
+    let damaged = note(context.now(), "harness", "harness", DAMAGED_OBJECT).with("job", object.job);
+    context.record(damaged.with("first", object.checkpoint).with("last", last));
     let detail = format!("{} byte {}, then SIGKILL", bit.file.display(), bit.offset);
     Ok(installed(
         vec![worker],
@@ -174,7 +174,7 @@ fn flip_if_there(bit: &Flipped) -> Result<bool> {
     }
 }
 
-fn latest(tools: &Tools, job: &str) -> Option<u64> {
+fn latest(tools: &FaultContext, job: &str) -> Option<u64> {
     let list = tools
         .cluster
         .ask(&format!("/v1/jobs/{job}/checkpoints"), ANSWER)
@@ -188,7 +188,7 @@ fn latest(tools: &Tools, job: &str) -> Option<u64> {
 
 /// True once the job has given the checkpoint up. False once it has gone on without reading the object, from a local copy:
 /// soon no retained checkpoint would be whole.
-fn outcome_of_damage(tools: &Tools, object: &NewObject) -> Option<bool> {
+fn outcome_of_damage(tools: &FaultContext, object: &NewObject) -> Option<bool> {
     std::thread::sleep(LOOK);
     let exceptions = tools
         .cluster
@@ -208,7 +208,7 @@ fn outcome_of_damage(tools: &Tools, object: &NewObject) -> Option<bool> {
 }
 
 /// Of any job with a way back. PostgreSQL cannot take rows back, so that job has none.
-fn new_object(tools: &Tools, worker: &str, random: &mut Stream) -> Option<NewObject> {
+fn new_object(tools: &FaultContext, worker: &str, random: &mut Stream) -> Option<NewObject> {
     let ask = |path: &str| tools.cluster.ask(path, ANSWER).ok();
     let overview = ask("/v1/jobs/overview")?;
     let jobs = overview["jobs"]

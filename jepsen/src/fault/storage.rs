@@ -1,13 +1,13 @@
 //! Faults of snapshot storage: lines to the object server.
 
 use super::process::installed;
-use super::{Outcome, Tools, skipped};
+use super::{FaultContext, Outcome, skipped};
 use crate::env::OBJECTS;
 use anyhow::Result;
 
-pub(super) fn misbehave(tools: &Tools, mode: &str, share: u32, ms: u32) -> Result<Outcome> {
+pub(super) fn misbehave(tools: &FaultContext, mode: &str, share: u32, ms: u32) -> Result<Outcome> {
     if !tools.cluster.runs(OBJECTS) {
-        return skipped("snapshots lie in a directory in this run");
+        return skipped("snapshots are stored in a directory in this run");
     }
     let log = tools.logs.join("objects.jsonl");
     let met = move || {

@@ -6,7 +6,7 @@ use super::java::{self, Java};
 use crate::env::frame::KAFKA_PORT;
 use crate::env::netns::{self, Port};
 use crate::env::switch::Switch;
-use crate::env::{self, Place, Role};
+use crate::env::{self, NodeAddresses, Role};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -61,7 +61,7 @@ group.coordinator.threads=1
 /// A Kafka cluster. Dropping it removes everything of it.
 pub struct Brokers {
     tag: String,
-    home: PathBuf,
+    work_dir: PathBuf,
     java: Java,
     /// The tools' node, then the brokers.
     ports: Vec<Port>,
@@ -77,7 +77,7 @@ impl Brokers {
     /// If the jars, Java or namespaces are missing, or a broker does not come up.
     pub fn start(count: u8, cache: &Path) -> Result<Self> {
         let java = Java::find(cache)?;
-        let (tag, home) = env::new_home()?;
+        let (tag, work_dir) = env::new_work_dir()?;
         let port = |number: u8| {
             let node = if number == 0 {
                 TOOLS.to_owned()
@@ -93,7 +93,7 @@ impl Brokers {
         let mut brokers = Self {
             ports: (0..=count).map(port).collect(),
             tag,
-            home,
+            work_dir,
             java,
             taps: Vec::new(),
             between_runs: Mutex::default(),
@@ -106,7 +106,7 @@ impl Brokers {
         }
         brokers.wait_ready()?;
         if !brokers.java.has_archive() {
-            let list = brokers.home.join(CLASS_LIST);
+            let list = brokers.work_dir.join(CLASS_LIST);
             if let Err(error) = brokers.java.write_archive(&brokers.ports[0].namespace, &list) {
                 eprintln!("jepsen: brokers start without an archive of classes: {error:#}");
             }
@@ -119,7 +119,7 @@ impl Brokers {
     }
 
     fn file(&self, port: &Port, extension: &str) -> PathBuf {
-        self.home.join(&port.node).with_extension(extension)
+        self.work_dir.join(&port.node).with_extension(extension)
     }
 
     fn format(&self, id: u32, port: &Port) -> Result<()> {
@@ -163,8 +163,8 @@ transaction.state.log.min.isr={majority}
     }
 
     /// The nodes as a run sees them, in the order of [`Self::plug`].
-    pub(crate) fn places(&self) -> impl Iterator<Item = Place> {
-        (0..).zip(&self.ports).map(|(number, port)| Place {
+    pub(crate) fn places(&self) -> impl Iterator<Item = NodeAddresses> {
+        (0..).zip(&self.ports).map(|(number, port)| NodeAddresses {
             name: port.node.clone(),
             role: Role::Kafka,
             number,
@@ -222,7 +222,7 @@ transaction.state.log.min.isr={majority}
             if processes.is_empty() && !self.java.has_archive() {
                 command.arg(format!(
                     "-XX:DumpLoadedClassList={}",
-                    self.home.join(CLASS_LIST).display()
+                    self.work_dir.join(CLASS_LIST).display()
                 ));
             }
             let log = File::create(log)?;

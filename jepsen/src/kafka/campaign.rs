@@ -2,7 +2,7 @@
 
 use crate::check::faults::bands;
 use crate::check::operations::counted_faults;
-use crate::cli::{Total, tell};
+use crate::cli::{Total, print_outcome};
 use crate::history::Verdict;
 use crate::plan::Mode;
 use crate::plan::operations::OperationArgs;
@@ -61,7 +61,7 @@ impl Campaign {
             let mut plan = rounds::draw_kafka(seed, *brokers, &density)?;
             self.operations.add_to(&mut plan);
             let outcome = runner.run(&plan)?;
-            tell(&outcome);
+            print_outcome(&outcome);
             total.add(&outcome);
             if outcome.info.verdict == Verdict::Valid {
                 sums.add(&outcome);

@@ -56,7 +56,7 @@ impl Multiset {
         all
     }
 
-    /// The net effect of messages, one a line. A line that is no change counts as a row, which no result has.
+    /// The net effect of messages, one a line. A line that is not a change counts as a row, which no result has.
     #[must_use]
     pub fn of_changelog(lines: &str) -> Self {
         let mut all = Self::default();

@@ -17,7 +17,7 @@ pub struct Run {
 }
 
 impl Run {
-    /// As it stands in a history: `[first, step, count]`.
+    /// As it is in a history: `[first, step, count]`.
     #[must_use]
     pub fn to_json(self) -> Value {
         json!([self.first, self.step, self.count])

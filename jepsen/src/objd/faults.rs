@@ -23,7 +23,7 @@ pub(crate) struct Faults {
 
 /// What becomes of one request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Fate {
+pub(crate) struct RequestOutcome {
     /// Waits first.
     pub(crate) wait: Option<Duration>,
     /// Is answered with this status, without effect.
@@ -69,7 +69,7 @@ impl Faults {
                 self.healed += 1;
                 Ok(())
             }
-            _ => Err(format!("'{line}' is no command")),
+            _ => Err(format!("invalid command '{line}'")),
         }
     }
 
@@ -78,25 +78,27 @@ impl Faults {
         self.healed
     }
 
-    pub(crate) fn fate(&mut self, changes: bool, lists: bool) -> Fate {
-        let mut fate = Fate::default();
+    pub(crate) fn simulated_outcome(&mut self, changes: bool, lists: bool) -> RequestOutcome {
+        let mut simulated_outcome = RequestOutcome::default();
         for (mode, on) in &self.on {
             if !self.random.per_mille(on.share) {
                 continue;
             }
             let time = Duration::from_millis(on.ms.into());
             match *mode {
-                "slow" => fate.wait = Some(time),
-                "errors" => fate.status = Some(if self.random.per_mille(500) { 500 } else { 503 }),
-                "hang" => fate.hang = true,
-                "apply-drop" if changes => fate.drop_answer = true,
-                "late-list" if lists => fate.stale = Some(time),
-                "outage" => fate.refuse = true,
+                "slow" => simulated_outcome.wait = Some(time),
+                "errors" => {
+                    simulated_outcome.status = Some(if self.random.per_mille(500) { 500 } else { 503 })
+                }
+                "hang" => simulated_outcome.hang = true,
+                "apply-drop" if changes => simulated_outcome.drop_answer = true,
+                "late-list" if lists => simulated_outcome.stale = Some(time),
+                "outage" => simulated_outcome.refuse = true,
                 _ => continue,
             }
-            fate.met.push(mode);
+            simulated_outcome.met.push(mode);
         }
-        fate
+        simulated_outcome
     }
 }
 
@@ -110,12 +112,15 @@ mod tests {
         let mut faults = Faults::new(1);
         faults.command("fault apply-drop 1000 0").unwrap();
         faults.command("fault late-list 1000 700").unwrap();
-        assert!(faults.fate(true, false).drop_answer);
-        assert!(!faults.fate(false, false).drop_answer);
-        assert_eq!(faults.fate(false, true).stale, Some(Duration::from_millis(700)));
+        assert!(faults.simulated_outcome(true, false).drop_answer);
+        assert!(!faults.simulated_outcome(false, false).drop_answer);
+        assert_eq!(
+            faults.simulated_outcome(false, true).stale,
+            Some(Duration::from_millis(700))
+        );
         faults.command("heal apply-drop").unwrap();
         faults.command("heal late-list").unwrap();
-        assert_eq!(faults.fate(true, true), Fate::default());
+        assert_eq!(faults.simulated_outcome(true, true), RequestOutcome::default());
         for bad in ["fault", "fault melt 1 1", "heal", "fault slow"] {
             assert!(faults.command(bad).is_err(), "{bad}");
         }

@@ -1,7 +1,7 @@
 //! S3's requests and answers. Whatever is not used by the product is answered with 501.
 
-use super::faults::Fate;
-use super::objects::{Listing, Object, Unfit, Wanted};
+use super::faults::RequestOutcome;
+use super::objects::{Listing, Object, UploadError, Wanted};
 use super::{Server, text};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
@@ -44,7 +44,7 @@ pub(super) async fn connection(stream: TcpStream, from: SocketAddr, server: Arc<
 }
 
 /// A request, as far as it matters.
-pub(super) struct Asked {
+pub(super) struct ObjectRequest {
     pub(super) method: Method,
     pub(super) bucket: String,
     pub(super) key: String,
@@ -53,7 +53,7 @@ pub(super) struct Asked {
     pub(super) body: Bytes,
 }
 
-impl Asked {
+impl ObjectRequest {
     fn path(&self) -> String {
         format!("{}/{}", self.bucket, self.key)
     }
@@ -76,55 +76,63 @@ impl Asked {
 }
 
 async fn one(request: Request<Incoming>, from: SocketAddr, server: &Server) -> io::Result<Answer> {
-    let received = crate::world::monotonic_ns();
+    let received = crate::context::monotonic_ns();
     let asked = read(request).await?;
     if asked.has(UNMET) || asked.has(EVERYTHING) {
         return Ok(handle(&asked, None, server));
     }
-    let (fate, healed) = {
+    let (simulated_outcome, healed) = {
         let mut faults = server.faults();
-        (faults.fate(asked.changes(), asked.lists()), faults.healed())
+        (
+            faults.simulated_outcome(asked.changes(), asked.lists()),
+            faults.healed(),
+        )
     };
-    let answer = meet(&asked, &fate, healed, server).await;
+    let answer = meet(&asked, &simulated_outcome, healed, server).await;
     let status = answer.as_ref().map_or(0, |answer| answer.status().as_u16());
     let mut line = serde_json::json!({
-        "received": received, "answered": crate::world::monotonic_ns(), "from": from.ip().to_string(),
+        "received": received, "answered": crate::context::monotonic_ns(), "from": from.ip().to_string(),
         "method": asked.method.as_str(), "path": asked.path(), "size": asked.body.len(), "status": status,
     });
-    if !fate.met.is_empty() {
-        line["fault"] = fate.met.join(",").into();
+    if !simulated_outcome.met.is_empty() {
+        line["fault"] = simulated_outcome.met.join(",").into();
     }
     server.write(&line);
     answer
 }
 
-async fn meet(asked: &Asked, fate: &Fate, healed: u64, server: &Server) -> io::Result<Answer> {
+async fn meet(
+    asked: &ObjectRequest,
+    simulated_outcome: &RequestOutcome,
+    healed: u64,
+    server: &Server,
+) -> io::Result<Answer> {
     let broken = || io::Error::new(io::ErrorKind::ConnectionReset, "a fault");
-    if fate.refuse {
+    if simulated_outcome.refuse {
         return Err(broken());
     }
-    if fate.hang {
+    if simulated_outcome.hang {
         let end = Instant::now() + HANG;
         while Instant::now() < end && server.faults().healed() == healed {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         return Err(broken());
     }
-    if let Some(wait) = fate.wait {
+    if let Some(wait) = simulated_outcome.wait {
         tokio::time::sleep(wait).await;
     }
-    if let Some(status) = fate.status {
+    if let Some(status) = simulated_outcome.status {
         let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         return Ok(refused(status, "SlowDown"));
     }
-    let answer = handle(asked, fate.stale, server);
-    if fate.drop_answer {
+    let answer = handle(asked, simulated_outcome.stale, server);
+    if simulated_outcome.drop_answer {
         return Err(broken());
     }
     Ok(answer)
 }
 
-async fn read(request: Request<Incoming>) -> io::Result<Asked> {
+async fn read(request: Request<Incoming>) -> io::Result<ObjectRequest> {
     let (parts, body) = request.into_parts();
     let body = Limited::new(body, BODY_MAX)
         .collect()
@@ -137,7 +145,7 @@ async fn read(request: Request<Incoming>) -> io::Result<Asked> {
         .split_once('/')
         .unwrap_or((path.trim_start_matches('/'), ""));
     let headers = parts.headers.iter();
-    Ok(Asked {
+    Ok(ObjectRequest {
         method: parts.method,
         bucket: bucket.to_owned(),
         key: key.to_owned(),
@@ -150,7 +158,7 @@ async fn read(request: Request<Incoming>) -> io::Result<Asked> {
 }
 
 /// What a request does, without any fault.
-pub(super) fn handle(asked: &Asked, stale: Option<Duration>, server: &Server) -> Answer {
+pub(super) fn handle(asked: &ObjectRequest, stale: Option<Duration>, server: &Server) -> Answer {
     match asked.method.as_str() {
         "GET" if asked.has(EVERYTHING) => everything(asked, server),
         "GET" if asked.lists() => list(asked, stale, server),
@@ -181,9 +189,9 @@ pub(super) fn handle(asked: &Asked, stale: Option<Duration>, server: &Server) ->
     }
 }
 
-fn put(asked: &Asked, body: Bytes, server: &Server) -> Answer {
+fn put(asked: &ObjectRequest, body: Bytes, server: &Server) -> Answer {
     let only_new = asked.header("if-none-match") == Some("*");
-    let now = (Instant::now(), UNIX_EPOCH + crate::world::unix_time());
+    let now = (Instant::now(), UNIX_EPOCH + crate::context::unix_time());
     let mut objects = server.objects();
     if let Some(wanted) = asked.header("if-match")
         && objects
@@ -198,7 +206,7 @@ fn put(asked: &Asked, body: Bytes, server: &Server) -> Answer {
     }
 }
 
-fn put_part(asked: &Asked, server: &Server) -> Answer {
+fn put_part(asked: &ObjectRequest, server: &Server) -> Answer {
     let number = asked.query.get("partNumber").and_then(|n| n.parse().ok());
     let upload = asked.query.get("uploadId").map_or("", String::as_str);
     let put = number.and_then(|number| server.objects().put_part(upload, number, asked.body.clone()));
@@ -208,7 +216,7 @@ fn put_part(asked: &Asked, server: &Server) -> Answer {
     }
 }
 
-fn everything(asked: &Asked, server: &Server) -> Answer {
+fn everything(asked: &ObjectRequest, server: &Server) -> Answer {
     let prefix = asked.query.get(EVERYTHING).map_or("", String::as_str);
     let mut said = String::new();
     for (key, object) in server.objects().below(&format!("{}/{prefix}", asked.bucket)) {
@@ -221,7 +229,7 @@ fn everything(asked: &Asked, server: &Server) -> Answer {
 
 /// An object is made of the parts that the request names, in their order; one that does not name them as they were answered is
 /// refused.
-fn complete(asked: &Asked, server: &Server) -> Answer {
+fn complete(asked: &ObjectRequest, server: &Server) -> Answer {
     let upload = asked.query.get("uploadId").map_or("", String::as_str);
     let body = String::from_utf8_lossy(&asked.body);
     let numbers = text::elements(&body, "PartNumber").into_iter();
@@ -231,8 +239,8 @@ fn complete(asked: &Asked, server: &Server) -> Answer {
         .collect();
     let whole = match server.objects().end_upload(upload, &parts) {
         Ok(whole) => whole,
-        Err(Unfit::Unknown) => return refused(StatusCode::NOT_FOUND, "NoSuchUpload"),
-        Err(Unfit::Parts) => return refused(StatusCode::BAD_REQUEST, "InvalidPart"),
+        Err(UploadError::Unknown) => return refused(StatusCode::NOT_FOUND, "NoSuchUpload"),
+        Err(UploadError::Parts) => return refused(StatusCode::BAD_REQUEST, "InvalidPart"),
     };
     let answer = put(asked, whole, server);
     if !answer.status().is_success() {
@@ -251,7 +259,7 @@ fn complete(asked: &Asked, server: &Server) -> Answer {
     ))
 }
 
-fn delete_many(asked: &Asked, server: &Server) -> Answer {
+fn delete_many(asked: &ObjectRequest, server: &Server) -> Answer {
     let mut said = String::from("<DeleteResult>");
     for key in text::elements(&String::from_utf8_lossy(&asked.body), "Key") {
         server
@@ -263,7 +271,7 @@ fn delete_many(asked: &Asked, server: &Server) -> Answer {
     xml(said)
 }
 
-fn get(asked: &Asked, server: &Server) -> Answer {
+fn get(asked: &ObjectRequest, server: &Server) -> Answer {
     let objects = server.objects();
     let Some(object) = objects.get(&asked.path()) else {
         return refused(StatusCode::NOT_FOUND, "NoSuchKey");
@@ -301,7 +309,7 @@ fn range_of(text: &str, size: usize) -> Option<(usize, usize)> {
     (from < to).then_some((from, to))
 }
 
-fn list(asked: &Asked, stale: Option<Duration>, server: &Server) -> Answer {
+fn list(asked: &ObjectRequest, stale: Option<Duration>, server: &Server) -> Answer {
     let get = |name: &str| {
         asked
             .query

@@ -149,15 +149,19 @@ impl Objects {
     }
 
     /// The named parts (number, tag) in one.
-    pub(crate) fn end_upload(&mut self, upload: &str, wanted: &[(u32, String)]) -> Result<Bytes, Unfit> {
-        let parts = self.uploads.get(upload).ok_or(Unfit::Unknown)?;
+    pub(crate) fn end_upload(
+        &mut self,
+        upload: &str,
+        wanted: &[(u32, String)],
+    ) -> Result<Bytes, UploadError> {
+        let parts = self.uploads.get(upload).ok_or(UploadError::Unknown)?;
         let mut whole = BytesMut::new();
         for (number, tag) in wanted {
             let part = parts.get(number).filter(|part| etag(part) == *tag);
-            whole.extend_from_slice(part.ok_or(Unfit::Parts)?);
+            whole.extend_from_slice(part.ok_or(UploadError::Parts)?);
         }
         if wanted.is_empty() || !wanted.is_sorted_by(|a, b| a.0 < b.0) {
-            return Err(Unfit::Parts);
+            return Err(UploadError::Parts);
         }
         self.uploads.remove(upload);
         Ok(whole.freeze())
@@ -176,7 +180,7 @@ impl Objects {
 
 /// Why an upload cannot be ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Unfit {
+pub(crate) enum UploadError {
     /// There is none of that name, or not any more.
     Unknown,
     /// Not of these parts.

@@ -1,7 +1,7 @@
 //! The object server over its own HTTP, with and without faults.
 #![allow(clippy::unwrap_used)]
 
-use super::http::{Asked, handle};
+use super::http::{ObjectRequest, handle};
 use super::*;
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -12,8 +12,8 @@ fn server() -> Server {
     Server::new(tempfile::tempfile().unwrap(), 1)
 }
 
-fn asked(method: Method, key: &str, query: &str, headers: &[(&str, &str)], body: &str) -> Asked {
-    Asked {
+fn asked(method: Method, key: &str, query: &str, headers: &[(&str, &str)], body: &str) -> ObjectRequest {
+    ObjectRequest {
         method,
         bucket: "b".into(),
         key: key.into(),
@@ -26,7 +26,7 @@ fn asked(method: Method, key: &str, query: &str, headers: &[(&str, &str)], body:
     }
 }
 
-fn say(server: &Server, asked: &Asked, stale: Option<Duration>) -> (u16, String) {
+fn say(server: &Server, asked: &ObjectRequest, stale: Option<Duration>) -> (u16, String) {
     let answer = handle(asked, stale, server);
     let status = answer.status().as_u16();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 /// What is asked of a plan.
 #[derive(Debug, Clone)]
-pub struct Wishes {
+pub struct PlanOptions {
     /// Faults by name; empty: a control run.
     pub faults: Vec<&'static str>,
     /// Whether half of the faults are left out by the seed, so that runs differ in kind.
@@ -22,7 +22,7 @@ pub struct Wishes {
     pub fault_phase_ms: u64,
     /// How nodes are made.
     pub mode: Mode,
-    /// Whether checkpoints may lie on an object server.
+    /// Whether checkpoints may are on an object server.
     pub object_storage: bool,
 }
 
@@ -59,34 +59,38 @@ const LOOPBACK: &[&str] = &[
 
 /// Draws a plan.
 #[must_use]
-pub fn draw(seed: u64, wishes: &Wishes) -> Plan {
-    let mut faults = wishes.faults.clone();
+pub fn draw(seed: u64, plan_options: &PlanOptions) -> Plan {
+    let mut faults = plan_options.faults.clone();
     // They are shuffled below: in whatever order they are wished for, a seed draws the same.
     faults.sort_unstable();
-    if wishes.mode == Mode::Loopback {
+    if plan_options.mode == Mode::Loopback {
         faults.retain(|name| LOOPBACK.iter().any(|start| name.starts_with(start)));
     }
-    if !wishes.workloads.iter().any(|name| Query::by_name(name).is_some()) {
+    if !plan_options
+        .workloads
+        .iter()
+        .any(|name| Query::by_name(name).is_some())
+    {
         faults.retain(|name| Operation::by_name(name).is_none());
     }
     let mut choice = Stream::new(seed, "choice");
-    if wishes.swarm && faults.len() > 6 {
+    if plan_options.swarm && faults.len() > 6 {
         choice.shuffle(&mut faults);
         faults.truncate(faults.len().div_ceil(2));
         faults.sort_unstable();
     }
-    if wishes.object_storage {
+    if plan_options.object_storage {
         choose_storage(seed, &mut faults);
     }
-    let swarm = draw_swarm(seed, &faults, wishes);
-    let steps = draw_steps(seed, &faults, wishes.fault_phase_ms, &swarm);
+    let swarm = draw_swarm(seed, &faults, plan_options);
+    let steps = draw_steps(seed, &faults, plan_options.fault_phase_ms, &swarm);
     Plan {
         version: 1,
         seed,
-        mode: wishes.mode,
+        mode: plan_options.mode,
         swarm,
-        workloads: wishes.workloads.clone(),
-        fault_phase_ms: wishes.fault_phase_ms,
+        workloads: plan_options.workloads.clone(),
+        fault_phase_ms: plan_options.fault_phase_ms,
         steps,
         in_rounds: false,
         environment: BTreeMap::new(),
@@ -99,7 +103,7 @@ fn is_of_server(name: &str) -> bool {
     name.starts_with("storage-") || name == "partition-storage"
 }
 
-/// Checkpoints lie in one place in a run: in files, which can be damaged, or on an object server, which can misbehave. Of a plan
+/// Checkpoints are in one place in a run: in files, which can be damaged, or on an object server, which can misbehave. Of a plan
 /// that asks for faults of both, the seed keeps those of one.
 fn choose_storage(seed: u64, faults: &mut Vec<&'static str>) {
     if faults.contains(&FLIP_CHECKPOINT) && faults.iter().any(|name| is_of_server(name)) {
@@ -111,7 +115,7 @@ fn choose_storage(seed: u64, faults: &mut Vec<&'static str>) {
     }
 }
 
-fn draw_swarm(seed: u64, faults: &[&str], wishes: &Wishes) -> Swarm {
+fn draw_swarm(seed: u64, faults: &[&str], plan_options: &PlanOptions) -> Swarm {
     let mut random = Stream::new(seed, "swarm");
     let profiles = ["standard", "standard", "fast", "relaxed"];
     let storage_faults = faults.iter().any(|name| is_of_server(name));
@@ -119,13 +123,13 @@ fn draw_swarm(seed: u64, faults: &[&str], wishes: &Wishes) -> Swarm {
     // A number taken by each draw whatever comes of it, so that wishes do not shift the rest.
     let five = random.per_mille(250);
     let pick = |random: &mut Stream, list: &[u64]| random.pick(list).copied().unwrap_or(1);
-    let storage = if object_storage && wishes.object_storage && !faults.contains(&FLIP_CHECKPOINT) {
+    let storage = if object_storage && plan_options.object_storage && !faults.contains(&FLIP_CHECKPOINT) {
         Storage::S3
     } else {
         Storage::File
     };
     Swarm {
-        voters: if five && wishes.mode == Mode::Isolated {
+        voters: if five && plan_options.mode == Mode::Isolated {
             5
         } else {
             3

@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used)]
 use super::*;
 
-fn wishes() -> Wishes {
-    Wishes {
+fn plan_options() -> PlanOptions {
+    PlanOptions {
         faults: every_fault(),
         swarm: true,
         workloads: vec!["register".into(), "join".into()],
@@ -15,9 +15,9 @@ fn wishes() -> Wishes {
 
 #[test]
 fn a_seed_gives_one_plan_and_the_plan_survives_its_file() {
-    let plan = draw(7, &wishes());
-    assert_eq!(plan, draw(7, &wishes()));
-    assert_ne!(plan.steps, draw(8, &wishes()).steps);
+    let plan = draw(7, &plan_options());
+    assert_eq!(plan, draw(7, &plan_options()));
+    assert_ne!(plan.steps, draw(8, &plan_options()).steps);
     let text = serde_json::to_string(&plan).unwrap();
     assert_eq!(serde_json::from_str::<Plan>(&text).unwrap(), plan);
 }
@@ -26,9 +26,9 @@ fn a_seed_gives_one_plan_and_the_plan_survives_its_file() {
 fn every_fault_can_be_drawn_alone_and_is_over_before_the_phase() {
     for name in every_fault() {
         for seed in 0..20 {
-            let one = Wishes {
+            let one = PlanOptions {
                 faults: vec![name],
-                ..wishes()
+                ..plan_options()
             };
             let plan = draw(seed, &one);
             assert!(!plan.steps.is_empty(), "{name}");
@@ -42,7 +42,7 @@ fn every_fault_can_be_drawn_alone_and_is_over_before_the_phase() {
 
 #[test]
 fn the_name_of_a_fault_is_not_taken_for_another() {
-    let swarm = draw(1, &wishes()).swarm;
+    let swarm = draw(1, &plan_options()).swarm;
     for name in every_fault()
         .into_iter()
         .filter(|name| !name.starts_with("kill-"))
@@ -56,7 +56,7 @@ fn the_name_of_a_fault_is_not_taken_for_another() {
 fn pauses_last_from_half_a_lease_to_ten() {
     // The leases are those of the product's profiles.
     for (profile, lease) in [("fast", 100), ("standard", 200), ("relaxed", 800)] {
-        let mut swarm = draw(1, &wishes()).swarm;
+        let mut swarm = draw(1, &plan_options()).swarm;
         profile.clone_into(&mut swarm.profile);
         let lengths: Vec<u64> = (0..500)
             .map(|seed| parameters("pause-leader", &mut Stream::new(seed, "test"), &swarm).1)
@@ -72,7 +72,7 @@ fn pauses_last_from_half_a_lease_to_ten() {
 
 #[test]
 fn recoveries_are_met_in_their_first_moments() {
-    let swarm = draw(1, &wishes()).swarm;
+    let swarm = draw(1, &plan_options()).swarm;
     for seed in 0..200 {
         for (name, longest) in [("kill-next-leader", 500), ("kill-next-worker", 300)] {
             let after = match parameters(name, &mut Stream::new(seed, "test"), &swarm).0 {
@@ -86,9 +86,9 @@ fn recoveries_are_met_in_their_first_moments() {
 
 #[test]
 fn a_run_without_faults_has_no_steps() {
-    let none = Wishes {
+    let none = PlanOptions {
         faults: Vec::new(),
-        ..wishes()
+        ..plan_options()
     };
     assert!(draw(3, &none).steps.is_empty());
 }
@@ -114,11 +114,11 @@ fn groups_and_names_are_expanded_and_others_refused() {
 #[test]
 fn plans_of_named_faults_do_not_change_with_the_list_of_all() {
     let steps = |seed: u64, faults: &[&'static str], fault_phase_ms: u64| -> Vec<(u64, u64)> {
-        let named = Wishes {
+        let named = PlanOptions {
             faults: faults.to_vec(),
             swarm: false,
             fault_phase_ms,
-            ..wishes()
+            ..plan_options()
         };
         let steps = draw(seed, &named).steps;
         steps.iter().map(|step| (step.at_ms, step.for_ms)).collect()
@@ -137,7 +137,7 @@ fn plans_of_named_faults_do_not_change_with_the_list_of_all() {
 fn a_run_has_faults_of_one_place_for_checkpoints() {
     let (mut files, mut server) = (0, 0);
     for seed in 0..200 {
-        let plan = draw(seed, &wishes());
+        let plan = draw(seed, &plan_options());
         let has = |fits: fn(&str) -> bool| plan.steps.iter().any(|step| fits(&step.name));
         let (damaged, misbehaves) = (has(|name| name == FLIP_CHECKPOINT), has(is_of_server));
         assert!(!damaged || plan.swarm.storage == Storage::File, "{seed}");
@@ -150,7 +150,7 @@ fn a_run_has_faults_of_one_place_for_checkpoints() {
 
 #[test]
 fn faults_of_the_shared_disk_last_for_a_checkpoint() {
-    let mut swarm = draw(1, &wishes()).swarm;
+    let mut swarm = draw(1, &plan_options()).swarm;
     swarm.checkpoint_ms = 5_000;
     for name in ["disk-full-workers", "fsync-error-worker", "fsync-slow-worker"] {
         for seed in 0..50 {

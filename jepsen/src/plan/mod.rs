@@ -215,7 +215,7 @@ impl Swarm {
     }
 }
 
-/// Whom a fault meets. Resolved when the step begins. What sinks write into files, and checkpoints in files, lie on one disk
+/// Whom a fault meets. Resolved when the step begins. What sinks write into files, and checkpoints in files, are on one disk
 /// that workers share: a fault of one worker's disk meets them all then, and only that one if everything goes to an object
 /// server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -366,7 +366,7 @@ pub enum Fault {
         /// Cut and healed in turns of so many milliseconds.
         flap_ms: Option<u64>,
     },
-    /// Frames are held up, lost, doubled or overtaken.
+    /// Frames are held up, lost, duplicated or overtaken.
     Packets {
         /// To and from whom.
         target: Target,
@@ -425,8 +425,8 @@ pub enum Fault {
         /// Chooses file and place.
         at: u64,
     },
-    /// A bit of a job's newest checkpoint is flipped while everybody runs, and one of the job's workers is killed, so that
-    /// the next attempt comes upon it. Only where checkpoints lie in files, and an older one is whole.
+    /// A bit of a job's newest checkpoint is flipped while all processes run, and one of the job's workers is killed, so that
+    /// the next attempt comes upon it. Only where checkpoints are in files, and an older one is whole.
     FlipCheckpoint {
         /// Whom of the job's workers.
         target: Target,
@@ -583,7 +583,7 @@ pub fn expand(names: &[String]) -> Result<Vec<&'static str>> {
                     Some((_, members)) => found.extend(members.iter().copied()),
                     None => found.push(single().with_context(|| {
                         let groups: Vec<&str> = FAULTS.iter().map(|(group, _)| *group).collect();
-                        format!("there is no fault '{name}'; groups are {groups:?}")
+                        format!("unknown fault '{name}'; groups are {groups:?}")
                     })?),
                 }
             }

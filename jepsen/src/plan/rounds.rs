@@ -162,7 +162,7 @@ pub fn draw_stateful(
     }
     plan.swarm.checkpoint_ms = Stream::new(seed, "swarm").between(200, 400);
     plan.swarm.state_backend = backend;
-    // The larger tables then lie in keyed objects of their own, and the others in their subtasks' parts.
+    // The larger tables then are in keyed objects of their own, and the others in their subtasks' parts.
     plan.swarm.inline_threshold_kb = Some(64);
     Ok(plan)
 }

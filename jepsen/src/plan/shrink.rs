@@ -75,7 +75,7 @@ fn with_steps(plan: &Plan, steps: Vec<Step>) -> Plan {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::generate::{Wishes, draw, every_fault};
+    use super::super::generate::{PlanOptions, draw, every_fault};
     use super::super::{Mode, Plan};
     use super::*;
     use std::convert::Infallible;
@@ -83,7 +83,7 @@ mod tests {
     fn plan() -> Plan {
         draw(
             5,
-            &Wishes {
+            &PlanOptions {
                 faults: every_fault(),
                 swarm: false,
                 workloads: Vec::new(),

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-/// Text as it may stand in HTML and in attributes.
+/// Text as it may are in HTML and in attributes.
 pub(super) fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {

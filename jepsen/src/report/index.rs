@@ -40,7 +40,7 @@ pub struct RunSummary {
 
 impl RunSummary {
     /// The verdict as a word, unless there is none because the harness failed.
-    fn told(&self) -> &'static str {
+    fn describe(&self) -> &'static str {
         match (self.harness_failed, self.verdict) {
             (true, Verdict::Valid | Verdict::Unknown) => "harness failed",
             (_, verdict) => word(verdict),
@@ -137,7 +137,7 @@ impl Totals {
     fn new<'s>(runs: impl Iterator<Item = &'s RunSummary>) -> Self {
         let mut totals = Self::default();
         for run in runs {
-            *totals.runs.entry(run.told().to_owned()).or_default() += 1;
+            *totals.runs.entry(run.describe().to_owned()).or_default() += 1;
             add(&mut totals.operations, &run.operations);
             add(&mut totals.faults, &run.faults);
             add(&mut totals.installed, &run.installed);
@@ -252,10 +252,10 @@ fn section(out: &mut String, title: &str, runs: &BTreeMap<String, RunSummary>) {
             .map(|(checker, verdict)| format!("{checker} {}", word(*verdict)))
             .collect();
         not_valid.extend(run.harness_failed.then(|| "the harness itself".to_owned()));
-        let (verdict, told) = (word(run.verdict), run.told());
+        let (verdict, description) = (word(run.verdict), run.describe());
         let _ = write!(
             out,
-            "<tr><td><a href=\"{0}/report.html\">{0}</a></td><td class=\"{verdict}\">{told}</td>\
+            "<tr><td><a href=\"{0}/report.html\">{0}</a></td><td class=\"{verdict}\">{description}</td>\
              <td>{1}</td><td>{2}</td><td>{3}</td><td>{4}</td><td>{5}</td></tr>",
             escape(name),
             escape(&run.workloads.join(", ")),

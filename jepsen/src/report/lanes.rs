@@ -27,7 +27,7 @@ pub(super) fn nodes(axis: &Axis, history: &[Event], bands: &[Band]) -> String {
         }
         for event in events.iter().filter(|e| e.f == "start" || e.f == "exit") {
             let x = axis.x(event.t);
-            let told = format!(
+            let description = format!(
                 "{} {} {}",
                 event.process,
                 event.f,
@@ -38,7 +38,7 @@ pub(super) fn nodes(axis: &Axis, history: &[Event], bands: &[Band]) -> String {
                 "<path d=\"M{x:.1} {:.1}v13\" class=\"{}\"><title>{}</title></path>",
                 y - 1.0,
                 event.f,
-                escape(&told)
+                escape(&description)
             );
         }
     }

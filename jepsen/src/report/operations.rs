@@ -102,7 +102,7 @@ fn stroke(out: &mut String, axis: &Axis, op: &Op<'_>, y: f64) {
         out.push_str("/>");
     } else {
         let error = op.done.and_then(|d| d.error.as_deref()).unwrap_or_default();
-        let told: String = format!("{} {error}", op.told()).chars().take(300).collect();
-        let _ = write!(out, "><title>{}</title></path>", escape(&told));
+        let description: String = format!("{} {error}", op.describe()).chars().take(300).collect();
+        let _ = write!(out, "><title>{}</title></path>", escape(&description));
     }
 }

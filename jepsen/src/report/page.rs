@@ -77,7 +77,7 @@ fn findings(out: &mut String, findings: &[Finding]) {
 
 fn about(run: &RunInfo) -> Vec<Vec<String>> {
     let swarm = serde_json::to_value(&run.plan.swarm).unwrap_or_default();
-    let told: Vec<String> = swarm
+    let description: Vec<String> = swarm
         .as_object()
         .map(|fields| {
             fields
@@ -92,7 +92,7 @@ fn about(run: &RunInfo) -> Vec<Vec<String>> {
         vec!["binary".into(), run.binary.clone()],
         vec!["began, ms since 1970".into(), run.started_unix_ms.to_string()],
         vec!["took".into(), format!("{} ms", run.duration_ms)],
-        vec!["cluster".into(), told.join(", ")],
+        vec!["cluster".into(), description.join(", ")],
         vec!["workloads".into(), run.plan.workloads.join(", ")],
         vec!["steps planned".into(), run.plan.steps.len().to_string()],
     ];

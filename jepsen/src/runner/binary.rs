@@ -27,7 +27,7 @@ pub fn find() -> Result<PathBuf> {
     Ok(kept)
 }
 
-/// The build leaves its result where the plain binary lies; that one is put back, so that nobody takes one for the other.
+/// The build leaves its result where the plain binary is; that one is put back, so that the two are not confused.
 fn build(target: &Path, profile: &str, kept: &Path) -> Result<()> {
     let built = target.join(profile).join("holdfast");
     let aside = target.join(profile).join("holdfast.plain");
@@ -83,7 +83,7 @@ pub fn find_shim() -> Option<PathBuf> {
 
 /// The target directory and the profile of this very program.
 fn target_dir() -> Result<(PathBuf, String)> {
-    let me = std::env::current_exe().context("cannot tell where this program lies")?;
+    let me = std::env::current_exe().context("failed to find the path of this program")?;
     let mut dir = me.parent().context("no directory")?;
     if dir.ends_with("deps") {
         dir = dir.parent().context("no directory")?;

@@ -35,7 +35,7 @@ pub(super) fn revive(cluster: &Cluster, plan: &Plan) -> Result<()> {
 
 /// Waits until everything is served, and answers what was missing when time was over (empty: nothing).
 pub(super) fn wait_served(cluster: &Cluster, plan: &Plan, interrupted: &AtomicBool) -> Result<String> {
-    let healed = cluster.world().now();
+    let healed = cluster.context().now();
     let end = Instant::now() + SERVED;
     let mut before: Option<BTreeMap<String, u64>> = None;
     let mut missing = String::from("nothing was looked at");
@@ -78,7 +78,7 @@ fn served(
             bail!("job {job} has completed no checkpoint since: {then}, now {now}");
         }
     }
-    // Whoever is asked answers, through the leader: clients know one of them only.
+    // Any coordinator answers, through the leader: clients know one of them only.
     for name in cluster.coordinators() {
         let (status, body) = cluster.rest(&name, "GET", "/v1/jobs/overview", ANSWER)?;
         if status != 200 {
@@ -87,7 +87,7 @@ fn served(
     }
     for workload in ["register", "jobs"] {
         let asked = plan.workloads.iter().any(|name| name == workload);
-        if asked && !cluster.world().answered_since(healed, workload) {
+        if asked && !cluster.context().answered_since(healed, workload) {
             bail!("no operation of {workload} was answered since");
         }
     }

@@ -10,8 +10,9 @@ mod stalls;
 
 pub use info::{NodeInfo, RunInfo};
 
-use crate::check::words::note;
+use crate::check::events::note;
 use crate::cluster::{Cluster, Setup, config};
+use crate::context::{NodeAddr, ObjectServer, RunContext, RunContextSpec, Sinks};
 use crate::env::preflight::Preflight;
 use crate::env::{Env, OBJECTS, Role};
 use crate::fault::Nemesis;
@@ -21,7 +22,6 @@ use crate::kafka::Brokers;
 use crate::plan::{Plan, Storage};
 use crate::report;
 use crate::workload::{self, Workload};
-use crate::world::{NodeAddr, ObjectServer, Sinks, World, WorldSpec};
 use anyhow::{Context, Result, bail, ensure};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -164,7 +164,7 @@ impl Runner {
     /// # Errors
     /// Only if not even the run's directory can be written.
     pub fn run(&self, plan: &Plan) -> Result<Outcome> {
-        let started_unix_ms = crate::world::unix_time().as_millis() as u64;
+        let started_unix_ms = crate::context::unix_time().as_millis() as u64;
         let dir = self.runs.join(format!("{}-{started_unix_ms}", plan.seed));
         let logs = dir.join("logs");
         std::fs::create_dir_all(&logs).with_context(|| logs.display().to_string())?;
@@ -191,29 +191,29 @@ impl Runner {
             verdict: Verdict::Unknown,
             harness_error: None,
         };
-        let mut material = Material::default();
-        if let Err(error) = self.carry_out(plan, &dir, &mut info, &mut material) {
+        let mut artifacts = RunArtifacts::default();
+        if let Err(error) = self.carry_out(plan, &dir, &mut info, &mut artifacts) {
             info.harness_error = Some(format!("{error:#}"));
         }
         // A broken history is still worth judging: what it shows to be broken is broken.
-        let checkers = std::mem::take(&mut material.checkers);
-        let findings = judge::findings(&material.history, checkers);
+        let checkers = std::mem::take(&mut artifacts.checkers);
+        let findings = judge::findings(&artifacts.history, checkers);
         let harness_failed = info.harness_error.is_some();
-        info.verdict = judge::verdict(plan, &material.history, &findings, harness_failed)?;
+        info.verdict = judge::verdict(plan, &artifacts.history, &findings, harness_failed)?;
         if info.verdict != Verdict::Valid {
             // What this run left open in Kafka must not count against the next one.
             *self.brokers.lock().unwrap_or_else(PoisonError::into_inner) = None;
         }
         info.duration_ms = began.elapsed().as_millis() as u64;
         judge::store(&dir, &info, &findings)?;
-        if let Err(error) = report::write_report(&dir, &info, &material.history, &findings) {
+        if let Err(error) = report::write_report(&dir, &info, &artifacts.history, &findings) {
             eprintln!("jepsen: the report: {error:#}");
         }
         Ok(Outcome {
             info,
             findings,
             dir,
-            history: material.history,
+            history: artifacts.history,
         })
     }
 
@@ -228,11 +228,17 @@ impl Runner {
         Ok(kept.clone())
     }
 
-    fn carry_out(&self, plan: &Plan, dir: &Path, info: &mut RunInfo, material: &mut Material) -> Result<()> {
+    fn carry_out(
+        &self,
+        plan: &Plan,
+        dir: &Path,
+        info: &mut RunInfo,
+        artifacts: &mut RunArtifacts,
+    ) -> Result<()> {
         let logs = dir.join("logs");
         let brokers = self.brokers(plan.swarm.brokers)?;
         let env = Arc::new(Env::create(plan.mode, &plan.swarm, plan.seed, brokers)?);
-        let world = World::new(world_spec(&env, plan), &dir.join("history.jsonl"))?;
+        let context = RunContext::new(world_spec(&env, plan), &dir.join("history.jsonl"))?;
         let setup = Setup {
             plan,
             binary: &self.binary,
@@ -241,33 +247,33 @@ impl Runner {
             logs: &logs,
         };
         // From here on the history is kept whatever happens.
-        let done = Cluster::start(env, world.clone(), &setup).and_then(|cluster| {
+        let done = Cluster::start(env, context.clone(), &setup).and_then(|cluster| {
             info.nodes = nodes(&cluster);
             let mut stage = Stage {
                 runner: self,
                 plan,
                 cluster,
-                world: world.clone(),
+                context: context.clone(),
                 logs,
                 workloads: Vec::new(),
                 running: Vec::new(),
             };
-            let done = stage.play(info, material);
-            world.stop();
+            let done = stage.play(info, artifacts);
+            context.stop();
             drop(stage);
             done
         });
         if let Some(fired) = inject::fired(plan, &dir.join("logs")) {
-            world.record(note(world.now(), "harness", "harness", "points").with("fired", fired));
+            context.record(note(context.now(), "harness", "harness", "points").with("fired", fired));
         }
-        material.history = world.history()?;
+        artifacts.history = context.history()?;
         done
     }
 }
 
 /// What a run leaves to be judged.
 #[derive(Default)]
-struct Material {
+struct RunArtifacts {
     history: Vec<Event>,
     checkers: Vec<Box<dyn Checker>>,
 }
@@ -279,19 +285,19 @@ struct Stage<'a> {
     runner: &'a Runner,
     plan: &'a Plan,
     cluster: Cluster,
-    world: World,
+    context: RunContext,
     logs: PathBuf,
     workloads: Vec<Boxed>,
     running: Vec<JoinHandle<(Boxed, Result<()>)>>,
 }
 
 impl Stage<'_> {
-    fn play(&mut self, info: &mut RunInfo, material: &mut Material) -> Result<()> {
-        let phase = |info: &mut RunInfo, name: &str, from: u64, world: &World| {
+    fn play(&mut self, info: &mut RunInfo, artifacts: &mut RunArtifacts) -> Result<()> {
+        let phase = |info: &mut RunInfo, name: &str, from: u64, context: &RunContext| {
             info.phases
-                .push((name.to_owned(), from / 1_000_000, world.now() / 1_000_000));
+                .push((name.to_owned(), from / 1_000_000, context.now() / 1_000_000));
         };
-        let from = self.world.now();
+        let from = self.context.now();
         let mut nemesis = Nemesis::arm(
             &self.cluster,
             self.plan,
@@ -302,47 +308,47 @@ impl Stage<'_> {
             .wait_ready(self.plan.swarm.workers as usize, READY)
             .inspect_err(|missing| {
                 // No fault has kept it from that.
-                let event = note(self.world.now(), "harness", "cluster", "final");
-                self.world.record(event.with("missing", format!("{missing:#}")));
+                let event = note(self.context.now(), "harness", "cluster", "final");
+                self.context.record(event.with("missing", format!("{missing:#}")));
             })?;
         for name in &self.plan.workloads {
             let workload =
                 workload::by_name(name, self.plan.seed).with_context(|| format!("no workload '{name}'"))?;
-            material.checkers.extend(workload.checkers());
+            artifacts.checkers.extend(workload.checkers());
             self.workloads.push(workload);
         }
-        let world = self.world.clone();
+        let context = self.context.clone();
         for workload in &mut self.workloads {
             let name = workload.name();
             self.runner
                 .runtime
-                .block_on(async { tokio::time::timeout(SET_UP, workload.setup(&world)).await })
+                .block_on(async { tokio::time::timeout(SET_UP, workload.setup(&context)).await })
                 .with_context(|| format!("workload {name} is not set up within {SET_UP:?}"))?
                 .with_context(|| format!("setup of workload {name}"))?;
         }
         self.start_workloads();
-        phase(info, "setup", from, &self.world);
-        let from = self.world.now();
-        let _stalls = stalls::Probe::start(self.world.clone())?;
+        phase(info, "setup", from, &self.context);
+        let from = self.context.now();
+        let _stalls = stalls::Probe::start(self.context.clone())?;
         nemesis.begin(self.plan)?;
         self.wait_fault_phase()?;
         let failures = nemesis.heal_everything();
-        phase(info, "faults", from, &self.world);
-        let from = self.world.now();
+        phase(info, "faults", from, &self.context);
+        let from = self.context.now();
         let revived = final_phase::revive(&self.cluster, self.plan);
         if let Err(error) = &revived {
-            let event = note(self.world.now(), "nemesis", "nemesis", "revive");
+            let event = note(self.context.now(), "nemesis", "nemesis", "revive");
             let event = event.with("outcome", "indeterminate");
-            self.world.record(event.because(format!("{error:#}")));
+            self.context.record(event.because(format!("{error:#}")));
         }
         let said = final_phase::wait_served(&self.cluster, self.plan, &self.runner.interrupted)?;
-        let event = note(self.world.now(), "harness", "cluster", "final").with("missing", said);
-        self.world.record(event);
-        phase(info, "final", from, &self.world);
-        let from = self.world.now();
+        let event = note(self.context.now(), "harness", "cluster", "final").with("missing", said);
+        self.context.record(event);
+        phase(info, "final", from, &self.context);
+        let from = self.context.now();
         self.finish_workloads()?;
         self.cluster.stop(ENDED);
-        phase(info, "finish", from, &self.world);
+        phase(info, "finish", from, &self.context);
         revived?;
         ensure!(
             failures.is_empty(),
@@ -354,9 +360,9 @@ impl Stage<'_> {
 
     fn start_workloads(&mut self) {
         for mut workload in self.workloads.drain(..) {
-            let world = self.world.clone();
+            let context = self.context.clone();
             self.running.push(self.runner.runtime.spawn(async move {
-                let done = workload.run(&world).await;
+                let done = workload.run(&context).await;
                 (workload, done)
             }));
         }
@@ -379,8 +385,8 @@ impl Stage<'_> {
     }
 
     fn finish_workloads(&mut self) -> Result<()> {
-        self.world.stop();
-        let world = self.world.clone();
+        self.context.stop();
+        let context = self.context.clone();
         let running = std::mem::take(&mut self.running);
         let tasks: Vec<_> = running.iter().map(JoinHandle::abort_handle).collect();
         let done = self.runner.runtime.block_on(async {
@@ -395,14 +401,14 @@ impl Stage<'_> {
             }
             for mut workload in workloads {
                 let name = workload.name();
-                tokio::time::timeout(FINISHED, workload.finish(&world))
+                tokio::time::timeout(FINISHED, workload.finish(&context))
                     .await
                     .with_context(|| format!("workload {name} did not finish within {FINISHED:?}"))?
                     .with_context(|| format!("the end of workload {name}"))?;
             }
             Ok(())
         });
-        // After a failure nobody may go on looking at a cluster that is taken down.
+        // After a failure no observer may keep polling a cluster that is taken down.
         tasks.iter().for_each(tokio::task::AbortHandle::abort);
         done
     }
@@ -411,7 +417,7 @@ impl Stage<'_> {
 impl Drop for Stage<'_> {
     /// Clients must be gone before their namespaces go.
     fn drop(&mut self) {
-        self.world.stop();
+        self.context.stop();
         let running = std::mem::take(&mut self.running);
         self.workloads.clear();
         for task in &running {
@@ -422,7 +428,7 @@ impl Drop for Stage<'_> {
                 let _ = tokio::time::timeout(Duration::from_secs(5), task).await;
             }
         });
-        self.world.hear_witnesses(LAST_WORDS);
+        self.context.hear_witnesses(LAST_WORDS);
     }
 }
 
@@ -459,14 +465,14 @@ fn sinks(env: &Env, plan: &Plan) -> Sinks {
     }
 }
 
-fn world_spec(env: &Env, plan: &Plan) -> WorldSpec {
+fn world_spec(env: &Env, plan: &Plan) -> RunContextSpec {
     let of_role = |role| env.places().iter().filter(move |place| place.role == role);
     let coordinators = of_role(Role::Coordinator).filter(|place| place.number <= plan.swarm.voters);
     // Without namespaces all clients live in one place.
     let client = of_role(Role::Client)
         .next()
         .map_or("", |place| place.name.as_str());
-    WorldSpec {
+    RunContextSpec {
         seed: plan.seed,
         coordinators: coordinators
             .map(|place| NodeAddr {

@@ -1,8 +1,8 @@
 //! Whether the machine itself stands still for a while, its disk or its processors: a cluster is not to blame for what fails
 //! then.
 
-use crate::check::words::{STALL, note};
-use crate::world::World;
+use crate::check::events::{STALL, note};
+use crate::context::RunContext;
 use anyhow::{Context, Result};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -27,19 +27,19 @@ impl Probe {
     ///
     /// # Errors
     /// If there can be no file or thread.
-    pub(super) fn start(world: World) -> Result<Self> {
+    pub(super) fn start(context: RunContext) -> Result<Self> {
         let file = tempfile::tempfile().context("a file to sync")?;
         let running = Arc::new(AtomicBool::new(true));
         let goes_on = Arc::clone(&running);
         let look = move || {
             while goes_on.load(Ordering::Relaxed) {
-                let begun = world.now();
+                let begun = context.now();
                 let done = file.write_all_at(b"x", 0).and_then(|()| file.sync_data());
                 std::thread::sleep(EVERY);
-                let until = world.now();
+                let until = context.now();
                 let took = Duration::from_nanos(until - begun).saturating_sub(EVERY);
                 if took > LONG || done.is_err() {
-                    world.record(note(begun, "machine", "harness", STALL).with("until", until));
+                    context.record(note(begun, "machine", "harness", STALL).with("until", until));
                 }
             }
         };

@@ -2,8 +2,8 @@
 //! commands, one JSON line each, on its standard input. It ends when its input ends.
 
 use super::{jobs, observe, register};
+use crate::context::monotonic_ns;
 use crate::history::{Event, Kind};
-use crate::world::monotonic_ns;
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -241,7 +241,7 @@ fn print_line(line: &Line) {
     };
     text.push(b'\n');
     let mut out = std::io::stdout().lock();
-    // The harness has gone: nobody needs the rest.
+    // The harness has gone: the rest is not needed.
     if out.write_all(&text).and_then(|()| out.flush()).is_err() {
         std::process::exit(0);
     }
@@ -283,7 +283,7 @@ pub async fn client_main(args: &[String]) -> Result<()> {
             "register" => register::client(&client).await,
             "jobs" => jobs::client(&client).await,
             "observe" => observe::client(&client, inbox).await,
-            other => bail!("there is no client '{other}'"),
+            other => bail!("unknown client '{other}'"),
         }
     };
     tokio::select! {

@@ -2,8 +2,8 @@
 
 use super::client::{Command, Reply};
 use super::process::ClientProcess;
+use crate::context::{EndlessJob, RunContext};
 use crate::model::script::Script;
-use crate::world::{EndlessJob, World};
 use anyhow::{Context, Result};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 /// For the job to be accepted, and for the observer to end.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// See the module.
+/// The workload of a job without an end.
 pub(super) struct ObservedJob {
     workload: &'static str,
     pub(super) id: String,
@@ -22,25 +22,25 @@ pub(super) struct ObservedJob {
 
 impl ObservedJob {
     pub(super) async fn submit(
-        world: &World,
+        context: &RunContext,
         workload: &'static str,
         script: Script,
         mut observer: ClientProcess,
     ) -> Result<Self> {
-        std::fs::write(world.dir().join(format!("{workload}.sql")), script.text())?;
+        std::fs::write(context.dir().join(format!("{workload}.sql")), script.text())?;
         let submit = Command::Submit {
             tag: workload.to_owned(),
             sql: script.text(),
             // The observer then reports why it ended.
             bounded: true,
         };
-        observer.tell(&submit).await?;
+        observer.send_command(&submit).await?;
         let id = observer
             .reply(TIMEOUT)
             .await
             .context("the job was not accepted")?
             .job;
-        world.set_job(
+        context.set_job(
             workload,
             EndlessJob {
                 id: id.clone(),
@@ -58,13 +58,17 @@ impl ObservedJob {
     }
 
     /// Goes on with the job's successor, if it has one.
-    pub(super) async fn follow(&mut self, world: &World) -> Result<()> {
-        let Some(successor) = world.jobs().remove(self.workload).filter(|job| job.id != self.id) else {
+    pub(super) async fn follow(&mut self, context: &RunContext) -> Result<()> {
+        let Some(successor) = context
+            .jobs()
+            .remove(self.workload)
+            .filter(|job| job.id != self.id)
+        else {
             return Ok(());
         };
         self.id = successor.id;
         self.observer
-            .tell(&Command::Replace {
+            .send_command(&Command::Replace {
                 tag: self.workload.to_owned(),
                 job: self.id.clone(),
             })
@@ -88,23 +92,25 @@ impl ObservedJob {
     pub(super) async fn cancel(&mut self, time: Duration) -> Result<bool> {
         if self.end.is_none() {
             self.observer
-                .tell(&Command::Cancel { job: self.id.clone() })
+                .send_command(&Command::Cancel { job: self.id.clone() })
                 .await?;
         }
         Ok(self.has_ended_within(time).await)
     }
 
     /// Lets the observer read all savepoints, and end.
-    pub(super) async fn close(mut self, world: &World) -> Result<()> {
-        for location in world
+    pub(super) async fn close(mut self, context: &RunContext) -> Result<()> {
+        for location in context
             .jobs()
             .remove(self.workload)
             .into_iter()
             .flat_map(|job| job.savepoints)
         {
-            self.observer.tell(&Command::ReadSavepoint { location }).await?;
+            self.observer
+                .send_command(&Command::ReadSavepoint { location })
+                .await?;
         }
-        self.observer.tell(&Command::Final).await?;
+        self.observer.send_command(&Command::Final).await?;
         self.observer.end(TIMEOUT).await
     }
 }

@@ -15,12 +15,12 @@ use std::time::{Duration, Instant};
 
 /// Between two turns of the writer.
 const TURN: Duration = Duration::from_millis(25);
-/// Turns for which a file stands still: long enough to be at its end for whoever looks every 100 ms.
+/// Turns for which a file stands still: long enough to be at its end for a source that polls every 100 ms.
 const PAUSE: usize = 16;
 /// Each file appears so much later than the one before it, in milliseconds.
 const LATER_MS: u64 = 150;
 
-/// Files that somebody writes until all numbers are there, or until this is dropped.
+/// Files that a thread writes until all numbers are there, or until this is dropped.
 pub(super) struct Input {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<std::io::Result<()>>>,

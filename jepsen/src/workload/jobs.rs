@@ -5,10 +5,10 @@ use super::client::{Client, Command, values};
 use super::process::ClientProcess;
 use super::sql::{Shape, idle};
 use super::{PASSING, Workload, judges};
-use crate::check::words::UNENDED;
+use crate::check::events::UNENDED;
+use crate::context::RunContext;
 use crate::history::{Checker, Kind};
 use crate::http::{HttpRequest, HttpResponse, RequestError, send};
-use crate::world::World;
 use anyhow::Result;
 use hyper::Method;
 use rand::rngs::StdRng;
@@ -24,7 +24,7 @@ const TASKS: u32 = 2;
 const DEADLINE: Duration = Duration::from_secs(4);
 /// Jobs of one client that run at once: slots are for the other workloads.
 const ACTIVE_MAX: usize = 1;
-/// For the ends of cancelled jobs: longer than the product's own patience with sinks that do not commit.
+/// For the ends of cancelled jobs: longer than the product's own timeout with sinks that do not commit.
 const CLEANED: Duration = Duration::from_secs(45);
 /// For the clean-up of all clients.
 const FINISH: Duration = Duration::from_secs(60);
@@ -53,30 +53,30 @@ impl Workload for JobsWorkload {
         judges(&["jobs", "attempts"])
     }
 
-    async fn setup(&mut self, world: &World) -> Result<()> {
+    async fn setup(&mut self, context: &RunContext) -> Result<()> {
         let params = values([
             ("run", self.seed.into()),
-            ("checkpoint_ms", world.checkpoint_ms().into()),
+            ("checkpoint_ms", context.checkpoint_ms().into()),
         ]);
-        self.client = Some(ClientProcess::start(world, "jobs", 2, params)?);
+        self.client = Some(ClientProcess::start(context, "jobs", 2, params)?);
         Ok(())
     }
 
-    async fn run(&mut self, world: &World) -> Result<()> {
-        while !world.stopping() {
+    async fn run(&mut self, context: &RunContext) -> Result<()> {
+        while !context.stopping() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         match &mut self.client {
-            Some(client) => client.tell(&Command::Stop).await,
+            Some(client) => client.send_command(&Command::Stop).await,
             None => Ok(()),
         }
     }
 
-    async fn finish(&mut self, _world: &World) -> Result<()> {
+    async fn finish(&mut self, _world: &RunContext) -> Result<()> {
         let Some(mut client) = self.client.take() else {
             return Ok(());
         };
-        client.tell(&Command::Final).await?;
+        client.send_command(&Command::Final).await?;
         client.end(FINISH).await
     }
 }
@@ -172,12 +172,12 @@ impl Task {
         let answer = send(node.rest, call, DEADLINE).await;
         let (kind, error) = sort(&answer, call.method == Method::GET);
         let body = answer.map(|a| a.json()).unwrap_or(Value::Null);
-        let told = if kind == Kind::Ok {
+        let completion = if kind == Kind::Ok {
             answered(f, &body)
         } else {
             BTreeMap::new()
         };
-        self.client.complete(&op, kind, told, error);
+        self.client.complete(&op, kind, completion, error);
         if kind == Kind::Info {
             self.generation += 1;
         }

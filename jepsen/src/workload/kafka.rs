@@ -5,13 +5,13 @@ use super::client::Reply;
 use super::endless::ObservedJob;
 use super::process::ClientProcess;
 use super::{Workload, judges};
+use crate::check::events::{UNENDED, note};
 use crate::check::kafka::{self, ENDED, KEYS, READ, Record, SEEN, TRANSACTIONS, WINDOW, WORKLOAD};
 use crate::check::operations::Operations;
-use crate::check::words::{UNENDED, note};
+use crate::context::RunContext;
 use crate::history::{Checker, Event};
 use crate::kafka::{Lines, Toolbox};
 use crate::model::script::{Edit, Script};
-use crate::world::World;
 use anyhow::{Context, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -28,7 +28,7 @@ const PERIOD: Duration = Duration::from_millis(100);
 /// Lines of the consumer that come within this time make one event.
 const LOOK: Duration = Duration::from_millis(20);
 /// For the job to end, and for its transactions to end after it.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// For the next due row after healing. Far below the transactions' timeout: Kafka must not clean up for the job.
 const DRAINED: Duration = Duration::from_secs(40);
 /// A consumer that has printed nothing for so long after the job's end has read everything.
@@ -60,12 +60,13 @@ struct Running {
     watcher: Lines,
 }
 
-fn script(world: &World, name: &str, bootstrap: &str) -> Result<Script> {
+fn script(context: &RunContext, name: &str, bootstrap: &str) -> Result<Script> {
     let kafka = format!(
         "'connector' = 'kafka', 'properties.bootstrap.servers' = '{bootstrap}', 'format' = 'json',
   'properties.request.timeout.ms' = '2000'"
     );
-    let (parallelism, checkpoint_ms, step_ms) = (2 + world.seed() % 2, world.checkpoint_ms(), 1000 / WINDOW);
+    let (parallelism, checkpoint_ms, step_ms) =
+        (2 + context.seed() % 2, context.checkpoint_ms(), 1000 / WINDOW);
     let statements = format!(
         "SET 'pipeline.name' = '{name}';
 SET 'execution.checkpointing.interval' = '{checkpoint_ms} ms';
@@ -89,12 +90,12 @@ INSERT INTO windows SELECT MIN(n), COUNT(*), SUM(n)
     Script::new(statements, EDITS, parallelism)
 }
 
-fn event(world: &World, f: &str) -> Event {
-    note(world.now(), "reader", WORKLOAD, f)
+fn event(context: &RunContext, f: &str) -> Event {
+    note(context.now(), "reader", WORKLOAD, f)
 }
 
-fn log(world: &World) -> PathBuf {
-    world.dir().join("logs/tools.log")
+fn log(context: &RunContext) -> PathBuf {
+    context.dir().join("logs/tools.log")
 }
 
 /// Writes numbers until it is aborted. Each is its own key, which spreads them over the partitions.
@@ -115,12 +116,12 @@ async fn feed(mut producer: Child, written: Arc<AtomicU64>) -> Result<()> {
 
 impl Running {
     /// Reads both topics from their beginning, and cancels the job once the due rows are there.
-    async fn read_and_cancel(&mut self, world: &World) -> Result<()> {
+    async fn read_and_cancel(&mut self, context: &RunContext) -> Result<()> {
         let due = self.written.load(Ordering::SeqCst);
         let topics = format!("{}-(in|out)", self.name);
         let mut consumer = self
             .toolbox
-            .consumer(&["--include", &topics, "--from-beginning"], &log(world))?;
+            .consumer(&["--include", &topics, "--from-beginning"], &log(context))?;
         let mut missing: BTreeSet<u64> = kafka::due_results(due).collect();
         let mut lines = Vec::new();
         let mut deadline = Instant::now() + DRAINED;
@@ -137,7 +138,7 @@ impl Running {
         }
         // Rows that appear only with the cancel were behind an open transaction. They must not count as delivered.
         let delivered = missing.is_empty();
-        let ended = self.cancel(world).await?;
+        let ended = self.cancel(context).await?;
         self.feeder.try_join_next().transpose()?.transpose()?;
         self.feeder.shutdown().await;
         while delivered
@@ -146,26 +147,26 @@ impl Running {
         {
             lines.push(line?);
         }
-        world.record(event(world, READ).with("due", due).with("lines", lines));
+        context.record(event(context, READ).with("due", due).with("lines", lines));
         Ok(())
     }
 
     /// Answers whether the job has ended.
-    async fn cancel(&mut self, world: &World) -> Result<bool> {
-        self.job.cancel(PATIENCE).await?;
+    async fn cancel(&mut self, context: &RunContext) -> Result<bool> {
+        self.job.cancel(TIMEOUT).await?;
         let Some(Reply { state, reason, .. }) = self.job.end.take() else {
-            world.record(event(world, UNENDED).with("job", self.job.id.as_str()));
+            context.record(event(context, UNENDED).with("job", self.job.id.as_str()));
             return Ok(false);
         };
-        world.record(Event {
+        context.record(Event {
             error: reason,
-            ..event(world, ENDED).with("state", state)
+            ..event(context, ENDED).with("state", state)
         });
         Ok(true)
     }
 
-    async fn list_transactions(&self, world: &World) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+    async fn list_transactions(&self, context: &RunContext) -> Result<()> {
+        let deadline = Instant::now() + TIMEOUT;
         let list = loop {
             let mut list = self.toolbox.transactions(&["list"]).await?;
             list.retain(|row| row.starts_with(&self.name));
@@ -186,10 +187,10 @@ impl Running {
             find("__consumer_offsets"),
             self.toolbox.markers(&output)
         )?;
-        let told = event(world, TRANSACTIONS)
+        let completion = event(context, TRANSACTIONS)
             .with("list", list)
             .with("hanging", [of_rows, of_marks].concat());
-        world.record(told.with("commits", commits).with("aborts", aborts));
+        context.record(completion.with("commits", commits).with("aborts", aborts));
         Ok(())
     }
 }
@@ -207,24 +208,24 @@ impl Workload for KafkaWorkload {
         checkers
     }
 
-    async fn setup(&mut self, world: &World) -> Result<()> {
-        let toolbox = world.kafka().context("the plan has no brokers")?.clone();
-        let name = format!("run{}", world.epoch_ns());
+    async fn setup(&mut self, context: &RunContext) -> Result<()> {
+        let toolbox = context.kafka().context("the plan has no brokers")?.clone();
+        let name = format!("run{}", context.epoch_ns());
         let (input, output) = (format!("{name}-in"), format!("{name}-out"));
         tokio::try_join!(toolbox.create_topic(&input), toolbox.create_topic(&output))?;
         let (written, mut feeder) = (Arc::default(), JoinSet::new());
         feeder.spawn(feed(
-            toolbox.producer(&input, None, &log(world))?,
+            toolbox.producer(&input, None, &log(context))?,
             Arc::clone(&written),
         ));
         // A consumer of one partition joins no group, whose rebalancing would hold it up after each fault of a broker.
         let partition = ["--topic", &output, "--partition", "0", "--offset", "earliest"];
-        let watcher = toolbox.consumer(&partition, &log(world))?;
-        let observer = ClientProcess::start(world, "observe", 0, BTreeMap::new())?;
+        let watcher = toolbox.consumer(&partition, &log(context))?;
+        let observer = ClientProcess::start(context, "observe", 0, BTreeMap::new())?;
         let job = ObservedJob::submit(
-            world,
+            context,
             WORKLOAD,
-            script(world, &name, &toolbox.bootstrap)?,
+            script(context, &name, &toolbox.bootstrap)?,
             observer,
         )
         .await?;
@@ -239,26 +240,26 @@ impl Workload for KafkaWorkload {
         Ok(())
     }
 
-    async fn run(&mut self, world: &World) -> Result<()> {
+    async fn run(&mut self, context: &RunContext) -> Result<()> {
         let running = self.0.as_mut().context("not set up")?;
-        while !world.stopping() {
+        while !context.stopping() {
             let (mut lines, deadline) = (Vec::new(), Instant::now() + LOOK);
             while let Ok(line) = timeout_at(deadline, running.watcher.next()).await {
                 lines.push(line?);
             }
-            running.job.follow(world).await?;
+            running.job.follow(context).await?;
             if !lines.is_empty() {
-                world.record(event(world, SEEN).with("lines", lines));
+                context.record(event(context, SEEN).with("lines", lines));
             }
         }
         Ok(())
     }
 
-    async fn finish(&mut self, world: &World) -> Result<()> {
+    async fn finish(&mut self, context: &RunContext) -> Result<()> {
         let mut running = self.0.take().context("not set up")?;
-        running.job.follow(world).await?;
-        running.read_and_cancel(world).await?;
-        running.list_transactions(world).await?;
-        running.job.close(world).await
+        running.job.follow(context).await?;
+        running.read_and_cancel(context).await?;
+        running.list_transactions(context).await?;
+        running.job.close(context).await
     }
 }

@@ -14,7 +14,7 @@ pub(super) const DEADLINE: Duration = Duration::from_millis(1000);
 
 /// Why a request was not served.
 #[derive(Debug, Clone)]
-pub(super) enum Trouble {
+pub(super) enum KvError {
     /// It certainly had no effect; the leader's address, if the answer named one.
     Refused { reason: String, leader: Option<String> },
     /// It may have an effect, now or later.
@@ -61,24 +61,24 @@ pub(super) struct Connections {
     open: HashMap<String, ClientClient<Channel>>,
 }
 
-fn not_leader(answer: pb::NotLeader) -> Trouble {
+fn not_leader(answer: pb::NotLeader) -> KvError {
     let leader = Some(answer.leader_rpc).filter(|rpc| !rpc.is_empty());
-    Trouble::Refused {
+    KvError::Refused {
         reason: format!("{NOT_THE_LEADER}{}", answer.reason),
         leader,
     }
 }
 
-fn empty() -> Trouble {
-    Trouble::Unknown("an answer without content".to_owned())
+fn empty() -> KvError {
+    KvError::Unknown("an answer without content".to_owned())
 }
 
 impl Connections {
-    async fn connect(&mut self, node: &Node) -> Result<ClientClient<Channel>, Trouble> {
+    async fn connect(&mut self, node: &Node) -> Result<ClientClient<Channel>, KvError> {
         if let Some(client) = self.open.get(&node.name) {
             return Ok(client.clone());
         }
-        let refused = |reason: String| Trouble::Refused { reason, leader: None };
+        let refused = |reason: String| KvError::Refused { reason, leader: None };
         let endpoint =
             Endpoint::from_shared(format!("http://{}", node.rpc)).map_err(|e| refused(e.to_string()))?;
         let connecting = endpoint.connect_timeout(DEADLINE).tcp_nodelay(true);
@@ -99,25 +99,25 @@ impl Connections {
     }
 
     /// Sorts a failed request; the connection is not used again.
-    fn failed(&mut self, node: &Node, status: &Status) -> Trouble {
+    fn failed(&mut self, node: &Node, status: &Status) -> KvError {
         let reason = format!("{}: {:?} {}", node.name, status.code(), status.message());
         match status.code() {
             Code::ResourceExhausted | Code::InvalidArgument | Code::Unimplemented => {
-                Trouble::Refused { reason, leader: None }
+                KvError::Refused { reason, leader: None }
             }
             _ => {
                 self.open.remove(&node.name);
-                Trouble::Unknown(reason)
+                KvError::Unknown(reason)
             }
         }
     }
 
-    fn late(&mut self, node: &Node) -> Trouble {
+    fn late(&mut self, node: &Node) -> KvError {
         self.open.remove(&node.name);
-        Trouble::Unknown(format!("{}: no answer within {DEADLINE:?}", node.name))
+        KvError::Unknown(format!("{}: no answer within {DEADLINE:?}", node.name))
     }
 
-    pub(super) async fn open_session(&mut self, node: &Node, client: &str) -> Result<u64, Trouble> {
+    pub(super) async fn open_session(&mut self, node: &Node, client: &str) -> Result<u64, KvError> {
         use pb::open_session_response::Result as Wire;
         let mut connection = self.connect(node).await?;
         let request = pb::OpenSessionRequest {
@@ -133,7 +133,7 @@ impl Connections {
         }
     }
 
-    pub(super) async fn put(&mut self, node: &Node, put: &Put) -> Result<Written, Trouble> {
+    pub(super) async fn put(&mut self, node: &Node, put: &Put) -> Result<Written, KvError> {
         use pb::execute_request::Command;
         use pb::execute_response::Result as Wire;
         let mut connection = self.connect(node).await?;
@@ -161,7 +161,7 @@ impl Connections {
         }
     }
 
-    pub(super) async fn read(&mut self, node: &Node, key: &str, stale: bool) -> Result<Seen, Trouble> {
+    pub(super) async fn read(&mut self, node: &Node, key: &str, stale: bool) -> Result<Seen, KvError> {
         use pb::read_response::Result as Wire;
         let mut connection = self.connect(node).await?;
         let consistency = if stale {
@@ -190,7 +190,7 @@ impl Connections {
     }
 }
 
-fn judge(rejected: &pb::Rejected) -> Result<Written, Trouble> {
+fn judge(rejected: &pb::Rejected) -> Result<Written, KvError> {
     use pb::rejected::Kind;
     let reason = rejected.message.clone();
     match rejected.kind() {
@@ -198,6 +198,6 @@ fn judge(rejected: &pb::Rejected) -> Result<Written, Trouble> {
             revision: rejected.revision,
         }),
         Kind::Session | Kind::Forgotten => Ok(Written::Forgotten(reason)),
-        Kind::Limit | Kind::Other | Kind::Unspecified => Err(Trouble::Refused { reason, leader: None }),
+        Kind::Limit | Kind::Other | Kind::Unspecified => Err(KvError::Refused { reason, leader: None }),
     }
 }

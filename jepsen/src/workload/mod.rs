@@ -21,9 +21,9 @@ mod storage;
 mod stream;
 
 use crate::check;
+use crate::context::RunContext;
 use crate::history::Checker;
 use crate::model::queries::Query;
-use crate::world::World;
 use anyhow::Result;
 use stateful::{DebeziumPipeline, FilePipeline, StatefulWorkload};
 
@@ -41,17 +41,17 @@ pub trait Workload: Send {
     ///
     /// # Errors
     /// If the harness cannot: the run has no verdict then.
-    async fn setup(&mut self, world: &World) -> Result<()>;
-    /// Goes on until [`World::stopping`].
+    async fn setup(&mut self, context: &RunContext) -> Result<()>;
+    /// Goes on until [`RunContext::stopping`].
     ///
     /// # Errors
     /// See [`Self::setup`].
-    async fn run(&mut self, world: &World) -> Result<()>;
+    async fn run(&mut self, context: &RunContext) -> Result<()>;
     /// After everything is healed: final reads, the jobs' ends, the clients' ends. Has its own deadline.
     ///
     /// # Errors
     /// See [`Self::setup`].
-    async fn finish(&mut self, world: &World) -> Result<()>;
+    async fn finish(&mut self, context: &RunContext) -> Result<()>;
 }
 
 /// The workloads of `jepsen stateful`. `debezium` comes first: its servers start before any job runs.
@@ -119,16 +119,16 @@ impl Workload for ControlWorkload {
         judges(&["control", "undisturbed"])
     }
 
-    async fn setup(&mut self, world: &World) -> Result<()> {
-        world.note("nemesis", "nemesis", "control", std::collections::BTreeMap::new());
+    async fn setup(&mut self, context: &RunContext) -> Result<()> {
+        context.note("nemesis", "nemesis", "control", std::collections::BTreeMap::new());
         Ok(())
     }
 
-    async fn run(&mut self, _world: &World) -> Result<()> {
+    async fn run(&mut self, _world: &RunContext) -> Result<()> {
         Ok(())
     }
 
-    async fn finish(&mut self, _world: &World) -> Result<()> {
+    async fn finish(&mut self, _world: &RunContext) -> Result<()> {
         Ok(())
     }
 }

@@ -28,7 +28,7 @@ struct Watched {
     tag: String,
     job: String,
     bounded: bool,
-    told: bool,
+    reported: bool,
 }
 
 struct Observer {
@@ -79,7 +79,7 @@ pub(super) async fn client(client: &Client, mut inbox: mpsc::Receiver<Command>) 
                     let (client, accepted) = (client.clone(), accepted.clone());
                     tokio::spawn(async move {
                         let job = submit(&client, &tag, &sql).await;
-                        let _ = accepted.send(Watched { tag, job, bounded, told: false }).await;
+                        let _ = accepted.send(Watched { tag, job, bounded, reported: false }).await;
                     });
                 }
                 Some(Command::Cancel { job }) => {
@@ -88,7 +88,7 @@ pub(super) async fn client(client: &Client, mut inbox: mpsc::Receiver<Command>) 
                 }
                 Some(Command::Replace { tag, job }) => {
                     for watched in observer.watched.iter_mut().filter(|watched| watched.tag == tag) {
-                        (watched.job, watched.told) = (job.clone(), false);
+                        (watched.job, watched.reported) = (job.clone(), false);
                     }
                 }
                 Some(Command::ReadSavepoint { location }) => observer.read_savepoint(&location, text("endpoint")).await,
@@ -174,10 +174,10 @@ impl Observer {
             if let Some(details) = self.ask("job", &path, value.clone(), node.rest).await {
                 let attempt = details["attempt"].as_u64().unwrap_or(0);
                 if attempt > self.attempts.get(&job).copied().unwrap_or(1) {
-                    // A restart needs a reason on record: it is asked for until somebody tells.
+                    // A restart needs a reason on record: it is asked for until a coordinator answers.
                     let path = format!("/v1/jobs/{job}/exceptions");
-                    let told = self.ask("exceptions", &path, value, node.rest).await;
-                    if told.is_some() {
+                    let reported = self.ask("exceptions", &path, value, node.rest).await;
+                    if reported.is_some() {
                         self.attempts.insert(job.clone(), attempt);
                     }
                 }
@@ -253,7 +253,7 @@ impl Observer {
         );
         let fetched = match Storage::new(location, endpoint) {
             Some(storage) => storage.fetch(SAVEPOINT_METADATA).await,
-            None => Fetched::Missing(format!("'{location}' is no URL of this run's storage")),
+            None => Fetched::Missing(format!("'{location}' is not a URL of this run's storage")),
         };
         self.client.complete(&op, Kind::Ok, described(fetched), None);
     }
@@ -262,10 +262,10 @@ impl Observer {
     async fn tell_end(&mut self, at: usize, details: &Value, to: SocketAddr) {
         let state = details["state"].as_str().unwrap_or_default().to_owned();
         let watched = &mut self.watched[at];
-        if watched.told || !matches!(state.as_str(), "FINISHED" | "CANCELED" | "FAILED") {
+        if watched.reported || !matches!(state.as_str(), "FINISHED" | "CANCELED" | "FAILED") {
             return;
         }
-        watched.told = true;
+        watched.reported = true;
         let (tag, job, bounded) = (watched.tag.clone(), watched.job.clone(), watched.bounded);
         let mut reason = None;
         if bounded && state != "FINISHED" {

@@ -1,10 +1,10 @@
 //! Where a sink's output lies, and how a reader sees it: a directory, or a prefix on the run's object server.
 
 use crate::check::visible::is_visible;
+use crate::context::{ObjectServer, Sinks};
 use crate::env::netns;
 use crate::http::{HttpRequest, send_blocking};
 use crate::objd::{EVERYTHING, UNMET};
-use crate::world::{ObjectServer, Sinks};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -15,7 +15,7 @@ use std::time::Duration;
 /// listings that agree are as good as one at a moment between them.
 const LISTINGS_MAX: u32 = 10;
 /// For an answer of the object server, which no fault holds up.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What tells a file's present content from another, without reading it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,7 +93,7 @@ impl Output {
 
 fn ask(server: &ObjectServer, key: &str, query: &str) -> Result<String> {
     let path = format!("/{}/{key}?{query}", server.bucket);
-    let ask = || send_blocking(server.at, &HttpRequest::get(&path), PATIENCE);
+    let ask = || send_blocking(server.at, &HttpRequest::get(&path), TIMEOUT);
     let (status, body) = match &server.namespace {
         Some(namespace) => netns::inside(namespace, ask)?,
         None => ask(),

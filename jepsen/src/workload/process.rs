@@ -1,7 +1,7 @@
 //! The harness's end of a client process.
 
 use super::client::{Command, Line, Node, Reply, Spec};
-use crate::world::World;
+use crate::context::RunContext;
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -26,12 +26,12 @@ pub(super) struct ClientProcess {
 impl ClientProcess {
     /// Starts one.
     pub(super) fn start(
-        world: &World,
+        context: &RunContext,
         kind: &str,
         index: u32,
         params: BTreeMap<String, Value>,
     ) -> Result<Self> {
-        let node = |n: crate::world::NodeAddr| Node {
+        let node = |n: crate::context::NodeAddr| Node {
             name: n.name,
             rpc: n.rpc,
             rest: n.rest,
@@ -39,16 +39,16 @@ impl ClientProcess {
         let spec = Spec {
             kind: kind.to_owned(),
             index,
-            seed: world
+            seed: context
                 .seed()
                 .wrapping_mul(0x9e37_79b9_7f4a_7c15)
                 .wrapping_add(u64::from(index)),
-            epoch_ns: world.epoch_ns(),
-            op_base: world.reserve_ops(OPS_PER_CLIENT),
-            nodes: world.coordinators().into_iter().map(node).collect(),
+            epoch_ns: context.epoch_ns(),
+            op_base: context.reserve_ops(OPS_PER_CLIENT),
+            nodes: context.coordinators().into_iter().map(node).collect(),
             params,
         };
-        let mut command = world.client_command(index, &[serde_json::to_string(&spec)?])?;
+        let mut command = context.client_command(index, &[serde_json::to_string(&spec)?])?;
         let command = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -58,10 +58,10 @@ impl ClientProcess {
             .with_context(|| format!("cannot start client {kind}-{index}"))?;
         let stdout = child.stdout.take().context("no output of a client")?;
         let (sender, replies) = mpsc::unbounded_channel();
-        let sink = world.clone();
-        let witness = world.witness();
+        let sink = context.clone();
+        let event_producer = context.event_producer();
         let output = tokio::spawn(async move {
-            let _until_its_end = witness;
+            let _until_its_end = event_producer;
             let mut lines = BufReader::new(stdout).lines();
             while let Ok(Some(line)) = lines.next_line().await {
                 match serde_json::from_str::<Line>(&line) {
@@ -69,7 +69,7 @@ impl ClientProcess {
                     Ok(Line::Reply(reply)) => {
                         let _ = sender.send(reply);
                     }
-                    Err(error) => eprintln!("a client printed what is no event ({error}): {line}"),
+                    Err(error) => eprintln!("a client printed an invalid event ({error}): {line}"),
                 }
             }
         });
@@ -83,9 +83,9 @@ impl ClientProcess {
     }
 
     /// Tells it something.
-    pub(super) async fn tell(&mut self, command: &Command) -> Result<()> {
+    pub(super) async fn send_command(&mut self, command: &Command) -> Result<()> {
         let Some(input) = &mut self.input else {
-            bail!("the client was told to end already");
+            bail!("the client was already stopped");
         };
         let mut line = serde_json::to_vec(command)?;
         line.push(b'\n');

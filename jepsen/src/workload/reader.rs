@@ -2,10 +2,10 @@
 
 use super::output::{Output, Stamp};
 use super::sql::SPLITS;
-use crate::check::words::note;
+use crate::check::events::note;
+use crate::context::RunContext;
 use crate::history::Event;
 use crate::model::part::runs;
-use crate::world::World;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -56,7 +56,7 @@ impl Reader {
     }
 
     /// One look, `false` if nothing can be seen just now. All that it finds has one time: the look's end.
-    pub(super) fn look(&mut self, world: &World) -> bool {
+    pub(super) fn look(&mut self, context: &RunContext) -> bool {
         let Some(now) = self.spec.output.list() else {
             return false;
         };
@@ -89,10 +89,10 @@ impl Reader {
         }
         self.rows.retain(|file, _| known.contains_key(file));
         self.known = known;
-        let t = world.now();
+        let t = context.now();
         for mut event in events {
             event.t = t;
-            world.record(event);
+            context.record(event);
         }
         is_whole
     }
@@ -101,7 +101,7 @@ impl Reader {
         let event = self.note(0, "visible").with("file", file);
         let numbers = matches!(self.spec.oracle, "numbers" | "filtered");
         let event = if numbers {
-            // What is no number is kept as one that never comes.
+            // What is not a number is kept as one that never comes.
             let parsed = text
                 .lines()
                 .map(|line| line.trim().parse().unwrap_or(u64::MAX))
@@ -135,7 +135,7 @@ mod tests {
             sink: "s".into(),
             oracle,
             rows: 100,
-            output: Output::below(&crate::world::Sinks::Directory(dir.to_owned()), ""),
+            output: Output::below(&crate::context::Sinks::Directory(dir.to_owned()), ""),
         })
     }
 

@@ -2,12 +2,12 @@
 //! client whose operation has an unknown outcome goes on under a new name.
 
 use super::client::{Client, Command, Node, values};
-use super::kv::{Connections, Put, Seen, Trouble, Written};
+use super::kv::{Connections, KvError, Put, Seen, Written};
 use super::process::ClientProcess;
 use super::session::Session;
 use super::{Workload, judges};
+use crate::context::RunContext;
 use crate::history::{Checker, Kind};
-use crate::world::World;
 use anyhow::Result;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -56,28 +56,28 @@ impl Workload for RegisterWorkload {
         judges(&["register-wgl", "register-versioned", "digests", "service"])
     }
 
-    async fn setup(&mut self, world: &World) -> Result<()> {
+    async fn setup(&mut self, context: &RunContext) -> Result<()> {
         for index in 0..PROCESSES {
             let params = values([("keys", self.keys.into())]);
             self.clients
-                .push(ClientProcess::start(world, "register", index, params)?);
+                .push(ClientProcess::start(context, "register", index, params)?);
         }
         Ok(())
     }
 
-    async fn run(&mut self, world: &World) -> Result<()> {
-        while !world.stopping() {
+    async fn run(&mut self, context: &RunContext) -> Result<()> {
+        while !context.stopping() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         for client in &mut self.clients {
-            client.tell(&Command::Stop).await?;
+            client.send_command(&Command::Stop).await?;
         }
         Ok(())
     }
 
-    async fn finish(&mut self, _world: &World) -> Result<()> {
+    async fn finish(&mut self, _world: &RunContext) -> Result<()> {
         for client in &mut self.clients {
-            client.tell(&Command::Final).await?;
+            client.send_command(&Command::Final).await?;
         }
         for client in self.clients.drain(..) {
             client.end(FINISH).await?;
@@ -114,7 +114,7 @@ impl Choice {
     }
 
     /// What a refusal says of the leader.
-    pub(super) fn trouble(&mut self, leader: Option<String>) {
+    pub(super) fn on_failure(&mut self, leader: Option<String>) {
         self.leader = leader;
     }
 }
@@ -216,15 +216,15 @@ impl Task {
                 self.seen.learn(key, seen.value.clone(), seen.revision);
                 Some(seen)
             }
-            Err(Trouble::Refused { reason, leader }) => {
+            Err(KvError::Refused { reason, leader }) => {
                 if f == "read" {
-                    self.choice.trouble(leader);
+                    self.choice.on_failure(leader);
                 }
                 self.client.complete(&op, Kind::Fail, values([]), Some(reason));
                 None
             }
-            Err(Trouble::Unknown(reason)) => {
-                self.choice.trouble(None);
+            Err(KvError::Unknown(reason)) => {
+                self.choice.on_failure(None);
                 self.client.complete(&op, Kind::Fail, values([]), Some(reason));
                 None
             }
@@ -296,12 +296,12 @@ impl Task {
                 self.client.complete(&op, Kind::Info, values([]), Some(reason));
                 self.generation += 1;
             }
-            Err(Trouble::Refused { reason, leader }) => {
-                self.choice.trouble(leader);
+            Err(KvError::Refused { reason, leader }) => {
+                self.choice.on_failure(leader);
                 self.client.complete(&op, Kind::Fail, values([]), Some(reason));
             }
-            Err(Trouble::Unknown(reason)) => {
-                self.choice.trouble(None);
+            Err(KvError::Unknown(reason)) => {
+                self.choice.on_failure(None);
                 self.client.complete(&op, Kind::Info, values([]), Some(reason));
                 self.generation += 1;
             }

@@ -2,7 +2,7 @@
 //! the product promises that it may, and now and then repeats one that was answered long ago.
 
 use super::client::{Client, Node, values};
-use super::kv::{Connections, Put, Trouble, Written};
+use super::kv::{Connections, KvError, Put, Written};
 use super::register::{Choice, Values};
 use crate::history::Kind;
 use serde_json::Value;
@@ -71,7 +71,7 @@ impl Session {
         let (key, value, compare) = wanted;
         let node = choice.node(client);
         if !self.open(connections, &node).await {
-            choice.trouble(None);
+            choice.on_failure(None);
             return;
         }
         let put = Put {
@@ -129,14 +129,14 @@ impl Session {
                     reason = why;
                     break;
                 }
-                Err(Trouble::Refused { reason: why, leader }) => {
+                Err(KvError::Refused { reason: why, leader }) => {
                     reason = why;
-                    choice.trouble(leader);
+                    choice.on_failure(leader);
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
-                Err(Trouble::Unknown(why)) => {
+                Err(KvError::Unknown(why)) => {
                     reason = why;
-                    choice.trouble(None);
+                    choice.on_failure(None);
                 }
             }
         }
@@ -183,12 +183,12 @@ impl Session {
                 );
             }
             Ok(Written::Forgotten(why)) => client.complete(&op, Kind::Fail, values([]), Some(why)),
-            Err(Trouble::Refused { reason, leader }) => {
-                choice.trouble(leader);
+            Err(KvError::Refused { reason, leader }) => {
+                choice.on_failure(leader);
                 client.complete(&op, Kind::Info, values([]), Some(reason));
             }
-            Err(Trouble::Unknown(reason)) => {
-                choice.trouble(None);
+            Err(KvError::Unknown(reason)) => {
+                choice.on_failure(None);
                 client.complete(&op, Kind::Info, values([]), Some(reason));
             }
         }

@@ -19,7 +19,7 @@ pub(super) enum Storage {
 }
 
 /// What became of an object.
-pub(super) enum Got {
+pub(super) enum ObjectFetch {
     Bytes(Vec<u8>),
     Missing,
     /// Storage itself did not answer: nothing can be said.
@@ -52,17 +52,17 @@ impl Storage {
         })
     }
 
-    async fn get(&self, path: &str) -> Got {
+    async fn get(&self, path: &str) -> ObjectFetch {
         match self {
             Self::Directory(root) => get_file(root, path).await,
             Self::Server { at, prefix } => {
                 let key = format!("{prefix}/{path}");
                 match send(*at, &HttpRequest::get(&key), DEADLINE).await {
-                    Ok(answer) if answer.status.is_success() => Got::Bytes(answer.body.to_vec()),
-                    Ok(answer) if answer.status.as_u16() == 404 => Got::Missing,
-                    Ok(answer) => Got::Unavailable(answer.summary()),
+                    Ok(answer) if answer.status.is_success() => ObjectFetch::Bytes(answer.body.to_vec()),
+                    Ok(answer) if answer.status.as_u16() == 404 => ObjectFetch::Missing,
+                    Ok(answer) => ObjectFetch::Unavailable(answer.summary()),
                     Err(RequestError::NotSent(reason) | RequestError::Unknown(reason)) => {
-                        Got::Unavailable(reason)
+                        ObjectFetch::Unavailable(reason)
                     }
                 }
             }
@@ -72,9 +72,9 @@ impl Storage {
     /// Reads a manifest and every object that it names.
     pub(super) async fn fetch(&self, path: &str) -> Fetched {
         let bytes = match self.get(path).await {
-            Got::Bytes(bytes) => bytes,
-            Got::Missing => return Fetched::Missing(path.to_owned()),
-            Got::Unavailable(reason) => return Fetched::Unavailable(reason),
+            ObjectFetch::Bytes(bytes) => bytes,
+            ObjectFetch::Missing => return Fetched::Missing(path.to_owned()),
+            ObjectFetch::Unavailable(reason) => return Fetched::Unavailable(reason),
         };
         let manifest = match manifest::read(&bytes) {
             Ok(manifest) => manifest,
@@ -82,14 +82,14 @@ impl Storage {
         };
         for object in &manifest.objects {
             match self.get(&object.path).await {
-                Got::Bytes(bytes) => {
+                ObjectFetch::Bytes(bytes) => {
                     let found = (bytes.len() as u64, crc32c(&bytes));
                     if found != (object.size, object.crc32c) {
                         return Fetched::Damaged(format!("{object:?} is {found:?}"));
                     }
                 }
-                Got::Missing => return Fetched::Missing(object.path.clone()),
-                Got::Unavailable(reason) => return Fetched::Unavailable(reason),
+                ObjectFetch::Missing => return Fetched::Missing(object.path.clone()),
+                ObjectFetch::Unavailable(reason) => return Fetched::Unavailable(reason),
             }
         }
         Fetched::Whole(manifest)
@@ -98,20 +98,22 @@ impl Storage {
 
 /// A disk that is being mounted again after a loss of power shows an empty directory, or one that was begun meanwhile: a
 /// file is missing only if the cluster's mark is there before and after it was looked for.
-async fn get_file(root: &Path, path: &str) -> Got {
+async fn get_file(root: &Path, path: &str) -> ObjectFetch {
     let mark = root.join(mark_beside(path).unwrap_or_default());
     for _ in 0..2 {
         let there = tokio::fs::try_exists(&mark).await.unwrap_or(false);
         match tokio::fs::read(root.join(path)).await {
-            Ok(bytes) => return Got::Bytes(bytes),
+            Ok(bytes) => return ObjectFetch::Bytes(bytes),
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Got::Unavailable(error.to_string());
+                return ObjectFetch::Unavailable(error.to_string());
             }
-            Err(_) if there && tokio::fs::try_exists(&mark).await.unwrap_or(false) => return Got::Missing,
+            Err(_) if there && tokio::fs::try_exists(&mark).await.unwrap_or(false) => {
+                return ObjectFetch::Missing;
+            }
             Err(_) => {}
         }
     }
-    Got::Unavailable(format!("{} is not there", mark.display()))
+    ObjectFetch::Unavailable(format!("{} is not there", mark.display()))
 }
 
 #[cfg(test)]
@@ -123,12 +125,18 @@ mod tests {
     async fn without_its_mark_nothing_is_missing() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("snapshots");
-        assert!(matches!(get_file(&root, "c/a").await, Got::Unavailable(_)));
+        assert!(matches!(
+            get_file(&root, "c/a").await,
+            ObjectFetch::Unavailable(_)
+        ));
         std::fs::create_dir_all(root.join("c")).unwrap();
-        assert!(matches!(get_file(&root, "c/a").await, Got::Unavailable(_)));
+        assert!(matches!(
+            get_file(&root, "c/a").await,
+            ObjectFetch::Unavailable(_)
+        ));
         std::fs::write(root.join("c/mark"), b"").unwrap();
-        assert!(matches!(get_file(&root, "c/a").await, Got::Missing));
+        assert!(matches!(get_file(&root, "c/a").await, ObjectFetch::Missing));
         std::fs::write(root.join("c/a"), b"x").unwrap();
-        assert!(matches!(get_file(&root, "c/a").await, Got::Bytes(bytes) if bytes == b"x"));
+        assert!(matches!(get_file(&root, "c/a").await, ObjectFetch::Bytes(bytes) if bytes == b"x"));
     }
 }

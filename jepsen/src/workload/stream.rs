@@ -9,10 +9,10 @@ use super::process::ClientProcess;
 use super::reader::{Reader, SinkSpec};
 use super::sql::{self, Shape};
 use super::{Workload, judges};
-use crate::check::words::{UNACCEPTED, UNENDED, note};
+use crate::check::events::{UNACCEPTED, UNENDED, note};
+use crate::context::RunContext;
 use crate::history::Checker;
 use crate::model::oracle;
-use crate::world::World;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const LOOK: Duration = Duration::from_millis(15);
 /// build.
 const RATE: u64 = 4000;
 /// For the first job to be accepted.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// For the last job's end after healing, beyond its own length.
 const ENDED: Duration = Duration::from_secs(90);
 /// For a job that was submitted before the end, which was long after healing.
@@ -143,23 +143,23 @@ impl StreamWorkload {
         }
     }
 
-    fn out(&self, world: &World) -> Output {
-        Output::below(world.sinks(), &format!("{}-{}", self.kind.name(), self.jobs))
+    fn out(&self, context: &RunContext) -> Output {
+        Output::below(context.sinks(), &format!("{}-{}", self.kind.name(), self.jobs))
     }
 
     /// Submits the next job and waits until it is accepted, or the phase ends before.
-    async fn submit(&mut self, world: &World, deadline: Option<Instant>) -> Result<bool> {
+    async fn submit(&mut self, context: &RunContext, deadline: Option<Instant>) -> Result<bool> {
         self.jobs += 1;
-        let (rows, out) = (self.rows(), self.out(world));
+        let (rows, out) = (self.rows(), self.out(context));
         let cancel_at = self.cancel_at(rows);
         let shape = Shape {
             name: format!("{}-{}", self.kind.name(), self.jobs),
             rows,
             rate: RATE,
-            parallelism: if world.slots() >= 4 { 2 } else { 1 },
-            checkpoint_ms: world.checkpoint_ms(),
+            parallelism: if context.slots() >= 4 { 2 } else { 1 },
+            checkpoint_ms: context.checkpoint_ms(),
         };
-        let input = world.dir().join(INPUTS).join(&shape.name);
+        let input = context.dir().join(INPUTS).join(&shape.name);
         let sql = match self.kind {
             Kind::Eos | Kind::Attempts => sql::eos(&shape, &out.path()),
             Kind::Bank => sql::bank(&shape, &out.path()),
@@ -173,7 +173,7 @@ impl StreamWorkload {
         let bounded = self.kind != Kind::Catalogue;
         let observer = self.observer.as_mut().context("no observer")?;
         observer
-            .tell(&Command::Submit {
+            .send_command(&Command::Submit {
                 tag: tag.clone(),
                 sql,
                 bounded,
@@ -201,8 +201,8 @@ impl StreamWorkload {
                     _ => None,
                 };
                 for reader in &readers {
-                    let expected = reader.expect(world.now());
-                    world.record(expected.with("endless", endless.is_some()));
+                    let expected = reader.expect(context.now());
+                    context.record(expected.with("endless", endless.is_some()));
                 }
                 self.current = Some(Current {
                     job: reply.job,
@@ -212,7 +212,7 @@ impl StreamWorkload {
                 });
                 return Ok(true);
             }
-            let over = deadline.map_or_else(|| world.stopping(), |at| Instant::now() >= at);
+            let over = deadline.map_or_else(|| context.stopping(), |at| Instant::now() >= at);
             if over {
                 self.pending = Some(tag);
                 return Ok(false);
@@ -221,22 +221,22 @@ impl StreamWorkload {
     }
 
     /// Reads on until the job ends or `over` says so; `true` if it has ended.
-    async fn follow(&mut self, world: &World, over: impl Fn() -> bool) -> Result<bool> {
+    async fn follow(&mut self, context: &RunContext, over: impl Fn() -> bool) -> Result<bool> {
         loop {
             let observer = self.observer.as_mut().context("no observer")?;
             let reply = observer.reply(LOOK).await;
             let Some(current) = &mut self.current else {
                 return Ok(true);
             };
-            look(world, &mut current.readers).await?;
+            look(context, &mut current.readers).await?;
             current.cancel_when_due(observer).await?;
             let ended = reply
                 .filter(|r| r.job == current.job)
                 .and_then(|r| Some((r.state?, r.reason)));
             if let Some((state, reason)) = ended {
                 // The look that decides begins after the end was known.
-                let whole = look(world, &mut current.readers).await?;
-                let mut event = note(world.now(), "reader", self.kind.history(), "ended")
+                let whole = look(context, &mut current.readers).await?;
+                let mut event = note(context.now(), "reader", self.kind.history(), "ended")
                     .with("job", current.job.as_str())
                     .with("state", state)
                     .with("whole", whole);
@@ -244,7 +244,7 @@ impl StreamWorkload {
                     event = event.with("drained", drained);
                 }
                 event.error = reason;
-                world.record(event);
+                context.record(event);
                 let ended = self.current.take();
                 self.past.extend(ended.into_iter().flat_map(|job| job.readers));
                 return Ok(true);
@@ -272,7 +272,7 @@ impl Current {
             let (_, drained) = endless.cancelled.unwrap_or((Instant::now(), drained));
             endless.cancelled = Some((Instant::now(), drained));
             let job = self.job.clone();
-            observer.tell(&Command::Cancel { job }).await?;
+            observer.send_command(&Command::Cancel { job }).await?;
         }
         Ok(())
     }
@@ -280,7 +280,7 @@ impl Current {
 
 impl StreamWorkload {
     /// Everything was healed long ago: a job that was submitted before has to be accepted. It is not followed any more.
-    async fn settle_pending(&mut self, world: &World) -> Result<()> {
+    async fn settle_pending(&mut self, context: &RunContext) -> Result<()> {
         let Some(tag) = self.pending.take() else {
             return Ok(());
         };
@@ -290,25 +290,25 @@ impl StreamWorkload {
             if let Some(reply) = observer.reply(LOOK).await
                 && reply.tag == tag
             {
-                return observer.tell(&Command::Cancel { job: reply.job }).await;
+                return observer.send_command(&Command::Cancel { job: reply.job }).await;
             }
         }
-        let event = note(world.now(), "reader", self.kind.history(), UNACCEPTED);
-        world.record(event.with("name", tag));
+        let event = note(context.now(), "reader", self.kind.history(), UNACCEPTED);
+        context.record(event.with("name", tag));
         Ok(())
     }
 }
 
 /// Looks at every sink, away from the threads that carry everything else. Answers whether all could be seen.
-async fn look(world: &World, readers: &mut Vec<Reader>) -> Result<bool> {
-    let (mut mine, world) = (std::mem::take(readers), world.clone());
-    let witness = world.witness();
+async fn look(context: &RunContext, readers: &mut Vec<Reader>) -> Result<bool> {
+    let (mut mine, context) = (std::mem::take(readers), context.clone());
+    let event_producer = context.event_producer();
     let seen;
     (*readers, seen) = tokio::task::spawn_blocking(move || {
-        let _until_it_is_told = witness;
+        let _until_it_is_told = event_producer;
         let seen = mine
             .iter_mut()
-            .filter_map(|reader| reader.look(&world).then_some(()));
+            .filter_map(|reader| reader.look(&context).then_some(()));
         let seen = seen.count() == mine.len();
         (mine, seen)
     })
@@ -339,71 +339,71 @@ impl Workload for StreamWorkload {
         }
     }
 
-    async fn setup(&mut self, world: &World) -> Result<()> {
-        let settings = world.storage_settings();
+    async fn setup(&mut self, context: &RunContext) -> Result<()> {
+        let settings = context.storage_settings();
         let endpoint = settings.get("s3.endpoint").cloned().unwrap_or_default();
         let params = values([
-            ("snapshots", Value::from(world.snapshot_url())),
+            ("snapshots", Value::from(context.snapshot_url())),
             ("endpoint", Value::from(endpoint)),
         ]);
         // Observers share the clients' namespaces with others.
         let index = 3 + self.kind as u32;
-        self.observer = Some(ClientProcess::start(world, "observe", index, params)?);
-        let deadline = Instant::now() + PATIENCE;
-        self.submit(world, Some(deadline)).await?;
+        self.observer = Some(ClientProcess::start(context, "observe", index, params)?);
+        let deadline = Instant::now() + TIMEOUT;
+        self.submit(context, Some(deadline)).await?;
         Ok(())
     }
 
-    async fn run(&mut self, world: &World) -> Result<()> {
-        while !world.stopping() {
+    async fn run(&mut self, context: &RunContext) -> Result<()> {
+        while !context.stopping() {
             if self.current.is_some() {
-                self.follow(world, || world.stopping()).await?;
+                self.follow(context, || context.stopping()).await?;
             } else {
-                self.submit(world, None).await?;
+                self.submit(context, None).await?;
             }
         }
         Ok(())
     }
 
-    async fn finish(&mut self, world: &World) -> Result<()> {
+    async fn finish(&mut self, context: &RunContext) -> Result<()> {
         if let Some(current) = &self.current {
             let length = if self.kind == Kind::Catalogue {
                 // Long enough for a few checkpoints more; then it is cancelled.
                 let job = current.job.clone();
-                let wait = Duration::from_millis(world.checkpoint_ms() * 3) + Duration::from_secs(3);
+                let wait = Duration::from_millis(context.checkpoint_ms() * 3) + Duration::from_secs(3);
                 tokio::time::sleep(wait).await;
                 let observer = self.observer.as_mut().context("no observer")?;
-                observer.tell(&Command::Cancel { job }).await?;
+                observer.send_command(&Command::Cancel { job }).await?;
                 Duration::ZERO
             } else {
                 Duration::from_secs(current.rows / RATE)
             };
             let deadline = Instant::now() + length + ENDED;
-            let ended = self.follow(world, || Instant::now() >= deadline).await?;
+            let ended = self.follow(context, || Instant::now() >= deadline).await?;
             if let Some(current) = self.current.as_ref().filter(|_| !ended) {
                 // An endless one was cancelled.
                 let what = match self.kind {
                     Kind::Catalogue => UNENDED,
                     _ => "overdue",
                 };
-                let event = note(world.now(), "reader", self.kind.history(), what);
-                world.record(event.with("job", current.job.as_str()));
+                let event = note(context.now(), "reader", self.kind.history(), what);
+                context.record(event.with("job", current.job.as_str()));
             }
         }
-        self.settle_pending(world).await?;
+        self.settle_pending(context).await?;
         // The look that decides: everything was healed long ago, so that all must be there to be seen.
         let deadline = Instant::now() + VISIBLE;
-        while !look(world, &mut self.past).await? {
+        while !look(context, &mut self.past).await? {
             ensure!(Instant::now() < deadline, "sinks cannot be read after healing");
             tokio::time::sleep(LOOK).await;
         }
         if let Some(mut observer) = self.observer.take() {
-            observer.tell(&Command::Final).await?;
+            observer.send_command(&Command::Final).await?;
             observer.end(FAREWELL).await?;
         }
         if self.kind == Kind::Files {
             self.current = None;
-            std::fs::remove_dir_all(world.dir().join(INPUTS))?;
+            std::fs::remove_dir_all(context.dir().join(INPUTS))?;
         }
         Ok(())
     }

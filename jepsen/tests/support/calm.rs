@@ -1,7 +1,7 @@
-//! A run without faults: nothing fails, nobody is elected, nothing restarts.
+//! A run without faults: nothing fails, there is no election, nothing restarts.
 
 use super::{JOB, MS, Random, Tape, registers};
-use jepsen::check::words::note;
+use jepsen::check::events::note;
 use jepsen::history::{Event, Kind};
 use serde_json::json;
 

@@ -6,7 +6,7 @@ mod workers;
 
 pub use calm::calm;
 
-use jepsen::check::words::{event, note};
+use jepsen::check::events::{event, note};
 use jepsen::history::{Event, Kind, Nanos};
 use jepsen::model::oracle;
 use jepsen::model::part::runs;
@@ -70,11 +70,11 @@ struct Planned {
     key: String,
     span: (Nanos, Nanos),
     at: Nanos,
-    fate: Fate,
+    simulated_outcome: SimulatedOutcome,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Fate {
+enum SimulatedOutcome {
     Ok,
     Fail,
     Unknown { applied: bool },
@@ -88,26 +88,26 @@ fn plan(random: &mut Random, healed: Nanos, end: Nanos) -> Vec<Planned> {
             let f = ["read", "read", "write", "write", "cas"][random.below(5) as usize];
             let at = t + 1 + random.below(4 * MS);
             let span = (t, at + 1 + random.below(4 * MS));
-            let fate = match random.below(12) {
-                0 if t < healed => Fate::Fail,
-                1 if f != "read" && t < healed => Fate::Unknown {
+            let simulated_outcome = match random.below(12) {
+                0 if t < healed => SimulatedOutcome::Fail,
+                1 if f != "read" && t < healed => SimulatedOutcome::Unknown {
                     applied: random.below(2) == 0,
                 },
-                _ => Fate::Ok,
+                _ => SimulatedOutcome::Ok,
             };
             planned.push(Planned {
                 who: format!("kv-{process}.{generation}"),
                 f,
                 key: format!("k{}", random.below(3)),
                 span,
-                at: if matches!(fate, Fate::Unknown { .. }) {
+                at: if matches!(simulated_outcome, SimulatedOutcome::Unknown { .. }) {
                     at + random.below(30 * MS)
                 } else {
                     at
                 },
-                fate,
+                simulated_outcome,
             });
-            generation += u64::from(matches!(fate, Fate::Unknown { .. }));
+            generation += u64::from(matches!(simulated_outcome, SimulatedOutcome::Unknown { .. }));
             t = span.1 + 1 + random.below(3 * MS);
         }
     }
@@ -123,11 +123,14 @@ pub fn registers(tape: &mut Tape, random: &mut Random, healed: Nanos, end: Nanos
         let value = format!("v{number}");
         let now = state.get(&op.key).cloned();
         let ask = json!({ "key": op.key, "value": value, "node": "c1" });
-        let effective = !matches!(op.fate, Fate::Fail | Fate::Unknown { applied: false });
+        let effective = !matches!(
+            op.simulated_outcome,
+            SimulatedOutcome::Fail | SimulatedOutcome::Unknown { applied: false }
+        );
         let (kind, f) = (
-            if op.fate == Fate::Ok {
+            if op.simulated_outcome == SimulatedOutcome::Ok {
                 Kind::Ok
-            } else if op.fate == Fate::Fail {
+            } else if op.simulated_outcome == SimulatedOutcome::Fail {
                 Kind::Fail
             } else {
                 Kind::Info
@@ -137,7 +140,7 @@ pub fn registers(tape: &mut Tape, random: &mut Random, healed: Nanos, end: Nanos
         match f {
             "read" => {
                 let (value, revision) = now.map_or((Value::Null, 0), |(v, r)| (v.into(), r));
-                let answer = if op.fate == Fate::Ok {
+                let answer = if op.simulated_outcome == SimulatedOutcome::Ok {
                     json!({ "value": value, "revision": revision, "applied": index })
                 } else {
                     json!({})

@@ -1,7 +1,7 @@
 //! What the model cluster's workers say of the commands that they accept.
 
 use super::{JOB, MS, Tape};
-use jepsen::check::words::note;
+use jepsen::check::events::note;
 use jepsen::history::Nanos;
 
 /// A process of a worker.

@@ -21,7 +21,7 @@ fn changes_add_up_over_killed_workers() {
                  'fields.id.start' = '1', 'fields.id.end' = '{rows}')"
             )
         };
-        // The right side counts down, so that rows without a pair are emitted and taken back.
+        // The right side counts down, so that rows without a pair are emitted and withdrawn.
         let job = cluster.submit_running(&format!(
             "SET 'parallelism.default' = '3';
              SET 'execution.checkpointing.interval' = '300 ms';

@@ -43,7 +43,7 @@ fn run_follows_a_job_and_commands_show_it() {
             ensure!(value.is_object() || value.is_array(), "{args:?}: {value}");
         }
         cluster.cli(&["jobs"])?.expect_text("numbers")?;
-        // By address, from anywhere; the first one is nobody's.
+        // By address, from anywhere; nothing listens at the first one.
         let addresses = cluster.rest().addresses();
         let urls = format!("http://127.0.0.1:1,http://{}", addresses.join(",http://"));
         let elsewhere = tempfile::tempdir()?;

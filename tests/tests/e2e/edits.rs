@@ -13,7 +13,7 @@ use tests::rest::{Call, Reply};
 use tests::scenario::busy_worker;
 use tests::wait::{self, LATER, SOON};
 
-/// All state lies in runs, as large state does.
+/// All state is in runs, as large state does.
 fn small() -> Options {
     let options = Options {
         coordinators: 1,

@@ -1,4 +1,4 @@
-//! A planned handover of leadership: whoever asks meanwhile, and wherever, waits for the next leader and is answered.
+//! A planned handover of leadership: a request at any coordinator meanwhile waits for the next leader and is answered.
 
 use anyhow::{Result, ensure};
 use hyper::Method;
@@ -69,7 +69,7 @@ fn ask(
         let mut count = answered.lock().unwrap_or_else(PoisonError::into_inner);
         *count += 1;
         drop(count);
-        // Whoever finds no leader for two seconds is told so: the machine stood still, or a handover failed on the way.
+        // A request that finds no leader for two seconds fails: the machine stalled, or a handover failed on the way.
         let in_vain = begun.elapsed() >= Duration::from_secs(2);
         if let Some(failure) = failure.filter(|_| !in_vain) {
             let text = format!("{method} at {address} after {:?}: {failure}", begun.elapsed());

@@ -1,4 +1,4 @@
-//! A process that hangs (SIGSTOP) instead of dying: its peers notice by its silence alone, and its return harms nobody.
+//! A process that hangs (SIGSTOP) instead of dying: its peers notice by its silence alone, and its return does no harm.
 
 use anyhow::{Result, anyhow, ensure};
 use hyper::Method;

@@ -14,7 +14,7 @@ pub const EXACT: &str = "'sink.delivery-guarantee' = 'exactly-once', 'sink.trans
 pub const EARLIEST: &str = "'scan.startup.mode' = 'earliest-offset'";
 pub const BOUNDED: &str = "'scan.startup.mode' = 'earliest-offset', 'scan.bounded.mode' = 'latest-offset'";
 
-/// Runs a story with one coordinator and one worker.
+/// Runs a test with one coordinator and one worker.
 pub fn story(name: &str, test: impl FnOnce(&Kafka, &Cluster) -> Result<()>) {
     let options = Options {
         coordinators: 1,

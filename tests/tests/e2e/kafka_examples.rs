@@ -150,7 +150,7 @@ pub fn becomes(wanted: &str, look: impl Fn() -> Result<String>) -> Result<()> {
     .map(drop)
 }
 
-/// Runs a story with a cluster and a PostgreSQL of its own.
+/// Runs a test with a cluster and a PostgreSQL of its own.
 pub fn with_examples(name: &str, story: impl FnOnce(&mut Examples<'_>, &Server) -> Result<()>) {
     let options = Options {
         coordinators: 1,

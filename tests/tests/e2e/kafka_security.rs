@@ -1,4 +1,4 @@
-//! TLS and logins at the listeners of `.ci/kafka`. Its stores lie beside the folder that `HOLDFAST_KAFKA_LIBS` names.
+//! TLS and logins at the listeners of `.ci/kafka`. Its stores are beside the folder that `HOLDFAST_KAFKA_LIBS` names.
 
 use crate::kafka::{EARLIEST, EXACT, OFTEN, ONCE, fails_with, story, table};
 use anyhow::{Context, Result};

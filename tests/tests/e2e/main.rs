@@ -1,4 +1,4 @@
-//! End-to-end suites: each file is one story of a user, on real processes of the release binary.
+//! End-to-end suites: each file is one test of a user, on real processes of the release binary.
 //!
 //! `cargo build --release && cargo test --release -p tests --test e2e STORY` runs one of them.
 #![allow(clippy::unwrap_used)]

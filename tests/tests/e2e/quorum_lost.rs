@@ -1,5 +1,5 @@
 //! Two of three coordinators gone: the job goes on producing, uncommitted; with the quorum back, nothing was lost,
-//! doubled or restarted.
+//! duplicated or restarted.
 
 use anyhow::{Result, ensure};
 use hyper::Method;

@@ -15,7 +15,7 @@ use tests::wait::{self, LATER, SOON};
 
 const SERVER_VARIABLE: &str = "HOLDFAST_S3_SERVER";
 const BUCKET: &str = "holdfast";
-/// The server checks no signature, but answers strangers otherwise than whoever brings one.
+/// The server checks no signature, but answers unsigned requests differently.
 const SIGNED: &str =
     "AWS4-HMAC-SHA256 Credential=test/20260101/us-east-1/s3/aws4_request, SignedHeaders=host, Signature=00";
 

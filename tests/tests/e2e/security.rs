@@ -1,4 +1,4 @@
-//! A secure cluster works through failures and renewals, and keeps out whoever lacks a certificate or a token.
+//! A secure cluster works through failures and renewals, and rejects a client that lacks a certificate or a token.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};

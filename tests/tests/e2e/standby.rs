@@ -13,7 +13,7 @@ use tests::wait::{self, LATER, SOON};
 
 const KEYS: u64 = 20_000;
 
-/// Workers of one slot, whose state lies in keyed objects although it is small.
+/// Workers of one slot, whose state is in keyed objects although it is small.
 fn options(workers: u32) -> Options {
     let options = Options {
         coordinators: 1,

@@ -1,4 +1,4 @@
-//! The failover timeline tells of a lost worker, the restart and a lost leader, and is in the log: the next leader has it.
+//! The failover timeline reports of a lost worker, the restart and a lost leader, and is in the log: the next leader has it.
 
 use anyhow::{Result, ensure};
 use serde_json::Value;

@@ -26,7 +26,7 @@ fn worker_sigstop_makes_a_harmless_zombie() {
                 if replaced.is_ok() {
                     cluster.wait_checkpoints(&running.id, 2)?;
                 }
-                // Long after its timeout it wakes up, with output that nobody asked for any more.
+                // Long after its timeout it wakes up, with output that is no longer wanted.
                 sleep(Duration::from_secs(1));
                 cluster.signal(&worker, Signal::SIGCONT)?;
                 let attempt = replaced?.attempt;

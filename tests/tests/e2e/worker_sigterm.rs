@@ -1,4 +1,4 @@
-//! SIGTERM of a busy worker: its job takes a checkpoint and moves, with one restart and no row worked twice.
+//! SIGTERM of a busy worker: its job takes a checkpoint and moves, with one restart and no row reprocessed.
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;

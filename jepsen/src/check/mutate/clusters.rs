@@ -1,6 +1,6 @@
 //! Breaking jobs, the catalogue and leadership.
 
-use super::{Draw, pick, places, set};
+use super::{RandomSource, pick, places, set};
 use crate::check::catalogue::completed;
 use crate::check::ops::{Op, ops};
 use crate::history::{Event, Kind, Nanos};
@@ -28,7 +28,7 @@ pub(super) fn jobs_of(event: &mut Event) -> Option<&mut serde_json::Map<String, 
     event.value.get_mut("jobs").and_then(Value::as_object_mut)
 }
 
-pub(super) fn forget_job(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn forget_job(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let ended: Vec<String> = history
         .iter()
         .filter(|e| e.workload == "jobs")
@@ -66,7 +66,7 @@ pub(super) fn forget_job(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
         .is_some()
 }
 
-pub(super) fn second_job(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn second_job(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let lists = later_lists(history);
     let Some(at) = pick(&lists, draw) else {
         return false;
@@ -81,7 +81,7 @@ pub(super) fn second_job(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     true
 }
 
-pub(super) fn foreign_job(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn foreign_job(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let lists = later_lists(history);
     let Some(at) = pick(&lists, draw) else {
         return false;
@@ -101,7 +101,7 @@ pub(super) fn foreign_job(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     true
 }
 
-pub(super) fn resurrect(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn resurrect(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let all = ops(history, "jobs");
     let cancels: Vec<(&str, Nanos)> = all
         .iter()
@@ -138,28 +138,28 @@ pub(super) fn later_of(history: &[Event], f: &str, name: &str) -> Vec<u64> {
     mine.iter().filter(|o| before(o)).map(|o| o.id).collect()
 }
 
-pub(super) fn checkpoint_back(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn checkpoint_back(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let Some(op) = pick(&later_of(history, "checkpoints", "latest"), draw) else {
         return false;
     };
     set(history, op, &[("latest", 0.into())])
 }
 
-pub(super) fn term_back(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn term_back(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let Some(op) = pick(&later_of(history, "cluster", "term"), draw) else {
         return false;
     };
     set(history, op, &[("term", 1.into())])
 }
 
-pub(super) fn attempt_back(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn attempt_back(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let Some(op) = pick(&later_of(history, "job", "attempt_id"), draw) else {
         return false;
     };
     set(history, op, &[("attempt_id", 0.into())])
 }
 
-pub(super) fn two_leaders(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn two_leaders(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let mut led = std::collections::BTreeMap::<u64, Vec<usize>>::new();
     for (at, event) in history
         .iter()
@@ -183,7 +183,7 @@ pub(super) fn two_leaders(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     true
 }
 
-pub(super) fn lose_object(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn lose_object(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let all = ops(history, "catalogue");
     let listed_later = |fetch: &&Op<'_>| {
         let polls = all
@@ -205,7 +205,7 @@ pub(super) fn lose_object(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     set(history, op, &[("outcome", "missing".into())])
 }
 
-pub(super) fn old_restore(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool {
+pub(super) fn old_restore(history: &mut Vec<Event>, _draw: RandomSource<'_>) -> bool {
     let all = ops(history, "catalogue");
     let details: Vec<&Op<'_>> = all
         .iter()
@@ -223,7 +223,7 @@ pub(super) fn old_restore(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool {
         && !changed.is_empty()
 }
 
-pub(super) fn epoch_back(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool {
+pub(super) fn epoch_back(history: &mut Vec<Event>, _draw: RandomSource<'_>) -> bool {
     let all = ops(history, "catalogue");
     let mut fetches: Vec<(u64, u64)> = all
         .iter()

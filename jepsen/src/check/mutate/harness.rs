@@ -1,12 +1,12 @@
 //! Taking a history its worth: what the harness itself got wrong, and runs in which nothing could have been seen. And
 //! breaking runs without faults, in which everything has to succeed.
 
-use super::{Draw, pick, places, set};
+use super::{RandomSource, pick, places, set};
 use crate::check::ops::ops;
 use crate::history::{Event, Kind};
 
-/// Somebody answers an operation for the second time.
-pub(super) fn answer_twice(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+/// An operation is answered a second time.
+pub(super) fn answer_twice(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let Some(at) = pick(&places(history, |e| e.kind == Kind::Ok), draw) else {
         return false;
     };
@@ -16,7 +16,7 @@ pub(super) fn answer_twice(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
 }
 
 /// An answer stays whose question is lost.
-pub(super) fn lose_question(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn lose_question(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let Some(at) = pick(&places(history, |e| e.kind == Kind::Ok), draw) else {
         return false;
     };
@@ -30,7 +30,7 @@ fn is_heal(event: &Event) -> bool {
 }
 
 /// Every fault was there, and none changed anything.
-pub(super) fn without_effect(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool {
+pub(super) fn without_effect(history: &mut Vec<Event>, _draw: RandomSource<'_>) -> bool {
     let mut any = false;
     for event in history.iter_mut().filter(|e| is_heal(e)) {
         event.value.insert("effect".into(), false.into());
@@ -40,7 +40,7 @@ pub(super) fn without_effect(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool 
 }
 
 /// No fault could be installed.
-pub(super) fn skip_faults(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool {
+pub(super) fn skip_faults(history: &mut Vec<Event>, _draw: RandomSource<'_>) -> bool {
     history.retain(|e| !is_heal(e));
     let mut any = false;
     for event in history
@@ -53,8 +53,8 @@ pub(super) fn skip_faults(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool {
     any
 }
 
-/// Whoever was asked did not answer.
-pub(super) fn answer_nothing(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool {
+/// The coordinator that was asked did not answer.
+pub(super) fn answer_nothing(history: &mut Vec<Event>, _draw: RandomSource<'_>) -> bool {
     let mut any = false;
     for event in history.iter_mut().filter(|e| e.kind == Kind::Ok) {
         event.kind = Kind::Info;
@@ -63,8 +63,8 @@ pub(super) fn answer_nothing(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool 
     any
 }
 
-/// Crash points were armed, and nobody came to one.
-pub(super) fn miss_points(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool {
+/// Crash points were armed, and none was reached.
+pub(super) fn miss_points(history: &mut Vec<Event>, _draw: RandomSource<'_>) -> bool {
     let Some(mut event) = history.last().cloned() else {
         return false;
     };
@@ -76,7 +76,7 @@ pub(super) fn miss_points(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool {
 }
 
 /// A request fails though nothing is in its way.
-pub(super) fn fail_calm(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn fail_calm(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let answers = places(history, |e| e.workload == "register" && e.kind == Kind::Ok);
     let Some(at) = pick(&answers, draw) else {
         return false;
@@ -88,7 +88,7 @@ pub(super) fn fail_calm(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
 }
 
 /// Changes a value of one answer of the catalogue's observer.
-fn change(history: &mut [Event], f: &str, name: &str, to: u64, draw: Draw<'_>) -> bool {
+fn change(history: &mut [Event], f: &str, name: &str, to: u64, draw: RandomSource<'_>) -> bool {
     let answers: Vec<u64> = ops(history, "catalogue")
         .iter()
         .filter(|o| o.f == f && o.is_ok() && o.number(name).is_some())
@@ -97,10 +97,10 @@ fn change(history: &mut [Event], f: &str, name: &str, to: u64, draw: Draw<'_>) -
     pick(&answers, draw).is_some_and(|op| set(history, op, &[(name, to.into())]))
 }
 
-pub(super) fn restart_calm(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn restart_calm(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     change(history, "job", "attempt", 2, draw)
 }
 
-pub(super) fn elect_calm(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn elect_calm(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     change(history, "cluster", "term", 99, draw)
 }

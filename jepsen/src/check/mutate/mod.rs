@@ -24,7 +24,7 @@ use serde_json::Value;
 const LATER: Nanos = 60_000_000_000;
 
 /// Draws a number below another.
-pub type Draw<'d> = &'d mut dyn FnMut(u64) -> u64;
+pub type RandomSource<'d> = &'d mut dyn FnMut(u64) -> u64;
 
 /// A way to break a history.
 pub struct Mutator {
@@ -33,7 +33,7 @@ pub struct Mutator {
     /// Who must notice, each.
     pub checkers: &'static [&'static str],
     /// Does it, if the history has a place for it.
-    pub apply: fn(&mut Vec<Event>, Draw<'_>) -> bool,
+    pub apply: fn(&mut Vec<Event>, RandomSource<'_>) -> bool,
 }
 
 /// All of them.
@@ -44,7 +44,7 @@ pub const MUTATORS: &[Mutator] = &[
         apply: swap_reads,
     },
     Mutator {
-        name: "read a value that nobody wrote",
+        name: "read a value that no client wrote",
         checkers: &["register-wgl", "register-versioned"],
         apply: phantom_read,
     },
@@ -209,12 +209,12 @@ pub const MUTATORS: &[Mutator] = &[
         apply: outlive_sigterm,
     },
     Mutator {
-        name: "serve nobody after healing",
+        name: "serve no client after healing",
         checkers: &["liveness"],
         apply: serve_nobody,
     },
     Mutator {
-        name: "serve nobody for a minute beside a dead coordinator",
+        name: "serve no client for a minute beside a dead coordinator",
         checkers: &["service"],
         apply: stand_still,
     },
@@ -306,7 +306,7 @@ pub const SPOILERS: &[Mutator] = &[
 ];
 
 /// Picks one of some places.
-fn pick<T: Copy>(places: &[T], draw: Draw<'_>) -> Option<T> {
+fn pick<T: Copy>(places: &[T], draw: RandomSource<'_>) -> Option<T> {
     let at = draw(places.len().max(1) as u64);
     places.get(usize::try_from(at).ok()?).copied()
 }

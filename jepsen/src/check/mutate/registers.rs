@@ -1,6 +1,6 @@
 //! Breaking registers.
 
-use super::{Draw, LATER, answer, pick, places, set};
+use super::{LATER, RandomSource, answer, pick, places, set};
 use crate::check::ops::{Op, ops};
 use crate::history::{Event, Kind, Nanos};
 use serde_json::Value;
@@ -51,7 +51,7 @@ fn result(history: &[Event], op: u64) -> Option<(Value, Value)> {
 }
 
 /// Reads of one key, the first over before the second began, of two values whose writes were over before both.
-pub(super) fn swap_reads(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn swap_reads(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let all = known(history);
     let settled = |r: &Known, by: Nanos| {
         all.iter()
@@ -82,7 +82,7 @@ pub(super) fn swap_reads(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
         && set(history, second, &[("value", one.0), ("revision", one.1)])
 }
 
-pub(super) fn phantom_read(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn phantom_read(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let reads: Vec<u64> = known(history).iter().filter(|k| !k.write).map(|k| k.op).collect();
     let Some(op) = pick(&reads, draw) else {
         return false;
@@ -94,7 +94,7 @@ pub(super) fn phantom_read(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     )
 }
 
-pub(super) fn fail_seen_write(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn fail_seen_write(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let all = known(history);
     let seen = |w: &&Known| {
         all.iter()
@@ -117,7 +117,7 @@ pub(super) fn fail_seen_write(history: &mut Vec<Event>, draw: Draw<'_>) -> bool 
 }
 
 /// A read sees the value before an acknowledged one; both writes were over, one after the other, before it began.
-pub(super) fn stale_read(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn stale_read(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let all = known(history);
     let mut found = Vec::new();
     for read in all.iter().filter(|k| !k.write) {
@@ -150,7 +150,7 @@ pub(super) fn stale_read(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
 }
 
 /// Reads in a row see a value, another one, and the first again under a new revision.
-pub(super) fn double_write(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn double_write(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let all = known(history);
     let reads: Vec<&Known> = all.iter().filter(|k| !k.write && k.revision > 0).collect();
     let mut found = Vec::new();
@@ -177,7 +177,7 @@ pub(super) fn double_write(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     )
 }
 
-pub(super) fn shared_index(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn shared_index(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let writes: Vec<Known> = known(history).into_iter().filter(|k| k.write).collect();
     let (Some(one), Some(other)) = (pick(&writes, draw), pick(&writes, draw)) else {
         return false;
@@ -185,7 +185,7 @@ pub(super) fn shared_index(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     one.op != other.op && set(history, one.op, &[("revision", other.revision.into())])
 }
 
-pub(super) fn old_state(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn old_state(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let all = known(history);
     let after = |r: &&Known| all.iter().any(|w| w.write && w.end < r.start);
     let reads: Vec<u64> = all
@@ -200,7 +200,7 @@ pub(super) fn old_state(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     set(history, op, &[("applied", 0.into())])
 }
 
-pub(super) fn repeat_applied(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn repeat_applied(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let repeats = places(history, |e| e.f == "repeat" && e.kind == Kind::Ok);
     let Some(at) = pick(&repeats, draw) else {
         return false;
@@ -211,7 +211,7 @@ pub(super) fn repeat_applied(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
 }
 
 /// A coordinator is asked once more a minute later, and has applied nothing of what was acknowledged.
-pub(super) fn lag_behind(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn lag_behind(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let finals = places(history, |e| e.f == "final" && e.kind == Kind::Ok);
     let Some(at) = pick(&finals, draw) else {
         return false;
@@ -230,7 +230,7 @@ pub(super) fn lag_behind(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     true
 }
 
-pub(super) fn differ(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn differ(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let finals = places(history, |e| {
         e.f == "final" && e.kind == Kind::Ok && e.number("revision").unwrap_or(0) > 0
     });
@@ -242,7 +242,7 @@ pub(super) fn differ(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
 }
 
 /// Nothing happens for a while in the midst of the faults' time.
-pub(super) fn stand_still(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn stand_still(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let healed = history.iter().find(|e| e.f == "healed").map_or(0, |e| e.t);
     let written = |e: &Event| e.workload == "register" && e.f == "write" && e.kind == Kind::Ok;
     let first = history.iter().find(|e| written(e)).map_or(healed, |e| e.t);

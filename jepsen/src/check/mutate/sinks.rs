@@ -1,7 +1,7 @@
 //! Breaking what readers see, and what runs.
 
 use super::clusters::later_of;
-use super::{Draw, LATER, pick, places, set};
+use super::{LATER, RandomSource, pick, places, set};
 use crate::check::faults::{bands, healed_at};
 use crate::check::ops::ops;
 use crate::check::undisturbed::may_restart_jobs;
@@ -31,7 +31,7 @@ pub(super) fn rename(event: &mut Event, part: usize, value: u64) -> bool {
     true
 }
 
-pub(super) fn two_writers(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn two_writers(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let Some(at) = pick(&files(history, "eos"), draw) else {
         return false;
     };
@@ -42,7 +42,7 @@ pub(super) fn two_writers(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     done
 }
 
-pub(super) fn early_commit(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn early_commit(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let polls: Vec<(String, Nanos)> = ops(history, "catalogue")
         .iter()
         .filter(|o| o.f == "checkpoints" && o.is_ok())
@@ -61,7 +61,7 @@ pub(super) fn early_commit(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
 }
 
 /// A complete checkpoint names one more file than ever becomes visible.
-pub(super) fn forget_commit(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn forget_commit(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let Some(at) = pick(&places(history, |e| e.value.contains_key("files")), draw) else {
         return false;
     };
@@ -71,7 +71,7 @@ pub(super) fn forget_commit(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
         .is_some()
 }
 
-pub(super) fn lose_file(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn lose_file(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let Some(at) = pick(&files(history, "eos"), draw) else {
         return false;
     };
@@ -79,7 +79,7 @@ pub(super) fn lose_file(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     true
 }
 
-pub(super) fn lose_row(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn lose_row(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let places = places(history, |e| {
         e.workload == "eos" && e.f == "visible" && e.value.contains_key("runs")
     });
@@ -99,7 +99,7 @@ pub(super) fn lose_row(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     true
 }
 
-pub(super) fn duplicate_commit(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn duplicate_commit(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let Some(at) = pick(&files(history, "eos"), draw) else {
         return false;
     };
@@ -109,7 +109,7 @@ pub(super) fn duplicate_commit(history: &mut Vec<Event>, draw: Draw<'_>) -> bool
     done
 }
 
-pub(super) fn vanish(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn vanish(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let Some(at) = pick(&files(history, "eos"), draw) else {
         return false;
     };
@@ -119,7 +119,7 @@ pub(super) fn vanish(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     true
 }
 
-pub(super) fn foreign_row(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn foreign_row(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let Some(at) = pick(&files(history, "eos"), draw) else {
         return false;
     };
@@ -132,7 +132,7 @@ pub(super) fn foreign_row(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     lines.map(|lines| lines.push("0,0,1,1".into())).is_some()
 }
 
-pub(super) fn torn(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn torn(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let Some(at) = pick(&files(history, "eos"), draw) else {
         return false;
     };
@@ -142,7 +142,7 @@ pub(super) fn torn(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     true
 }
 
-pub(super) fn make_money(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn make_money(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let Some(at) = pick(&files(history, "bank"), draw) else {
         return false;
     };
@@ -158,7 +158,7 @@ pub(super) fn make_money(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     true
 }
 
-pub(super) fn end_process(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn end_process(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let starts = places(history, |e| e.workload == "cluster" && e.f == "start");
     let Some(at) = pick(&starts, draw) else {
         return false;
@@ -171,7 +171,7 @@ pub(super) fn end_process(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
 }
 
 /// Nothing is seen of the ends of jobs until long after healing.
-pub(super) fn never_end(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool {
+pub(super) fn never_end(history: &mut Vec<Event>, _draw: RandomSource<'_>) -> bool {
     let late = healed_at(history).unwrap_or(0) + 2 * LATER;
     let mut any = false;
     for event in history.iter_mut().filter(|e| e.f == "ended") {
@@ -182,7 +182,7 @@ pub(super) fn never_end(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool {
     any
 }
 
-pub(super) fn outlive_sigterm(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn outlive_sigterm(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let starts = places(history, |e| e.workload == "cluster" && e.f == "start");
     let Some(at) = pick(&starts, draw) else {
         return false;
@@ -197,7 +197,7 @@ pub(super) fn outlive_sigterm(history: &mut Vec<Event>, draw: Draw<'_>) -> bool 
 }
 
 /// Every success after healing becomes a failure.
-pub(super) fn serve_nobody(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool {
+pub(super) fn serve_nobody(history: &mut Vec<Event>, _draw: RandomSource<'_>) -> bool {
     let Some(healed) = healed_at(history) else {
         return false;
     };
@@ -210,8 +210,8 @@ pub(super) fn serve_nobody(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool {
     any
 }
 
-/// Only in a run whose faults met nobody but coordinators is every new attempt wrong.
-pub(super) fn restart_job(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+/// Only in a run whose faults hit only coordinators is every new attempt wrong.
+pub(super) fn restart_job(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     if bands(history).iter().any(may_restart_jobs) {
         return false;
     }
@@ -223,7 +223,7 @@ pub(super) fn restart_job(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
 }
 
 /// A job is seen twice more, long after everything: it still runs, and then it has another attempt.
-pub(super) fn restart_later(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool {
+pub(super) fn restart_later(history: &mut Vec<Event>, _draw: RandomSource<'_>) -> bool {
     let last = ops(history, "catalogue")
         .iter()
         .rfind(|o| o.f == "job" && o.is_ok() && o.text("state") == Some("RUNNING"))
@@ -233,9 +233,9 @@ pub(super) fn restart_later(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool {
     };
     let end = history.iter().map(|e| e.t).max().unwrap_or(0);
     let op = history.iter().map(|e| e.op).max().unwrap_or(0);
-    let sight: Vec<Event> = history.iter().filter(|e| e.op == last).cloned().collect();
+    let observation: Vec<Event> = history.iter().filter(|e| e.op == last).cloned().collect();
     for (turn, attempt) in [(1, None), (2, Some(5_000_000))] {
-        for mut event in sight.clone() {
+        for mut event in observation.clone() {
             let is_answer = event.kind == Kind::Ok;
             (event.op, event.t) = (op + turn, end + LATER * turn + u64::from(is_answer));
             if let Some(attempt) = attempt.filter(|_| is_answer) {

@@ -1,6 +1,6 @@
 //! Breaking what workers accept and what leaders tell them.
 
-use super::{Draw, pick, places};
+use super::{RandomSource, pick, places};
 use crate::history::Event;
 
 /// Lines of workers about one of these.
@@ -21,7 +21,7 @@ fn without(history: &mut Vec<Event>, what: &[&str]) -> bool {
 }
 
 /// A worker greets its leader first of all, so what is said later comes after a newer epoch.
-pub(super) fn old_leader(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn old_leader(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let Some(at) = pick(&lines(history, &["deploy", "trigger", "commit"]), draw) else {
         return false;
     };
@@ -29,7 +29,7 @@ pub(super) fn old_leader(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     true
 }
 
-pub(super) fn old_attempt(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn old_attempt(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let Some(at) = pick(&lines(history, &["start", "trigger"]), draw) else {
         return false;
     };
@@ -37,19 +37,19 @@ pub(super) fn old_attempt(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
     true
 }
 
-/// Nobody stops an attempt whose successor is deployed on the same worker.
-pub(super) fn beside(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool {
+/// No leader stops an attempt whose successor is deployed on the same worker.
+pub(super) fn beside(history: &mut Vec<Event>, _draw: RandomSource<'_>) -> bool {
     without(history, &["cancel", "stopped"])
 }
 
-pub(super) fn not_undone(history: &mut Vec<Event>, _draw: Draw<'_>) -> bool {
+pub(super) fn not_undone(history: &mut Vec<Event>, _draw: RandomSource<'_>) -> bool {
     without(history, &["recover"])
 }
 
 /// A checkpoint is committed that no list has, between two that every list has for a while.
-pub(super) fn commit_unlogged(history: &mut Vec<Event>, draw: Draw<'_>) -> bool {
+pub(super) fn commit_unlogged(history: &mut Vec<Event>, draw: RandomSource<'_>) -> bool {
     let commits = lines(history, &["commit"]);
-    // After the last ones nobody lists a later checkpoint any more.
+    // After the last ones no coordinator lists a later checkpoint any more.
     let followed = commits.len().saturating_sub(2);
     let Some(at) = pick(&commits[..followed], draw) else {
         return false;

@@ -4,13 +4,13 @@
 use super::messages::{Captured, Encoder, ReplicaIdentity, TOMBSTONE, statement};
 use super::{Pipeline, TIMEOUT, marker};
 use crate::check::results::DEBEZIUM;
+use crate::context::RunContext;
 use crate::history::Event;
 use crate::kafka::Toolbox;
 use crate::model::changelog::Multiset;
 use crate::model::script::Edit;
 use crate::model::shop::{Change, Changes, Customer, Order, Shop};
 use crate::postgres::Postgres;
-use crate::world::World;
 use anyhow::{Context, Result, ensure};
 use std::fs::File;
 use std::path::Path;
@@ -183,11 +183,11 @@ impl Pipeline for DebeziumPipeline {
         DEBEZIUM
     }
 
-    async fn create(&mut self, world: &World) -> Result<String> {
-        let kafka = world.kafka().context("the plan has no brokers")?;
+    async fn create(&mut self, context: &RunContext) -> Result<String> {
+        let kafka = context.kafka().context("the plan has no brokers")?;
         let (logs, prefix) = (
-            world.dir().join("logs"),
-            format!("run{}.public", world.epoch_ns()),
+            context.dir().join("logs"),
+            format!("run{}.public", context.epoch_ns()),
         );
         let postgres = block_in_place(|| {
             let postgres = Postgres::start(&kafka.namespace, kafka.ip, &logs.join("postgres.log"))?;

@@ -1,6 +1,7 @@
 //! A query from growing files into an exactly-once changelog in files.
 
 use super::{Pipeline, marker};
+use crate::context::RunContext;
 use crate::history::Event;
 use crate::model::changelog::Multiset;
 use crate::model::clicks::{Click, Clicks, DELAY_MS};
@@ -8,7 +9,6 @@ use crate::model::queries::{Query, Tables};
 use crate::model::script::Edit;
 use crate::model::shop::{Change, Changes, Keyed, Shop};
 use crate::workload::output::{Output, Stamp};
-use crate::world::World;
 use anyhow::{Context, Result};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -152,8 +152,8 @@ impl Pipeline for FilePipeline {
         self.query.name()
     }
 
-    async fn create(&mut self, world: &World) -> Result<String> {
-        self.input = world.dir().join("stateful-inputs").join(self.name());
+    async fn create(&mut self, context: &RunContext) -> Result<String> {
+        self.input = context.dir().join("stateful-inputs").join(self.name());
         for table in TABLES {
             std::fs::create_dir_all(self.input.join(table))?;
         }
@@ -163,7 +163,7 @@ impl Pipeline for FilePipeline {
             let rows = self.shop.fill();
             self.append_changes(rows)?;
         }
-        let output = Output::below(world.sinks(), self.name());
+        let output = Output::below(context.sinks(), self.name());
         let statements = self.statements(&output);
         self.output = Some(output);
         Ok(statements)

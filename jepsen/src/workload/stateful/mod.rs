@@ -14,15 +14,15 @@ use super::endless::ObservedJob;
 use super::process::ClientProcess;
 use super::{Workload, judges};
 use crate::check::backend::{BACKEND, BackendInUse};
+use crate::check::events::{UNENDED, note};
 use crate::check::operations::Operations;
 use crate::check::results::{BatchResult, RESULT};
 use crate::check::steps::StateSteps;
-use crate::check::words::{UNENDED, note};
+use crate::context::RunContext;
 use crate::history::{Checker, Event};
 use crate::model::changelog::Multiset;
 use crate::model::script::{Edit, Script};
 use crate::seed::Stream;
-use crate::world::World;
 use anyhow::{Context, Result};
 use probe::Probe;
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub(super) trait Pipeline: Send {
     /// The workload's name.
     fn name(&self) -> &'static str;
     /// Creates the sources with their first rows, and returns the job's statements.
-    async fn create(&mut self, world: &World) -> Result<String>;
+    async fn create(&mut self, context: &RunContext) -> Result<String>;
     /// Edits of those statements that change neither state nor result.
     fn edits(&self) -> &'static [Edit];
 
@@ -73,32 +73,32 @@ pub(super) struct StatefulWorkload<P> {
     job: Option<ObservedJob>,
 }
 
-fn script(world: &World, name: &str, statements: &str, edits: &'static [Edit]) -> Result<Script> {
-    let drawn = Stream::new(world.seed(), name).between(2, 3);
-    let parallelism = drawn.min(u64::from(world.slots() / 4).max(1));
+fn script(context: &RunContext, name: &str, statements: &str, edits: &'static [Edit]) -> Result<Script> {
+    let drawn = Stream::new(context.seed(), name).between(2, 3);
+    let parallelism = drawn.min(u64::from(context.slots() / 4).max(1));
     let statements = format!(
         "SET 'pipeline.name' = '{name}';
 SET 'state.backend.type' = '{}';
 SET 'execution.checkpointing.interval' = '{} ms';
 SET 'restart-strategy.exponential-delay.max-backoff' = '100 ms';
 {statements}",
-        world.state_backend().name(),
-        world.checkpoint_ms().clamp(200, 1000)
+        context.state_backend().name(),
+        context.checkpoint_ms().clamp(200, 1000)
     );
     Script::new(statements, edits, parallelism)
 }
 
-fn start_observer(world: &World, name: &str) -> Result<ClientProcess> {
-    let endpoint = world.storage_settings().remove("s3.endpoint");
+fn start_observer(context: &RunContext, name: &str) -> Result<ClientProcess> {
+    let endpoint = context.storage_settings().remove("s3.endpoint");
     let params = values([
-        ("snapshots", world.snapshot_url().into()),
+        ("snapshots", context.snapshot_url().into()),
         ("endpoint", endpoint.unwrap_or_default().into()),
         ("period_ms", OBSERVE_MS.into()),
     ]);
     // The number names the observer in the history; other workloads have those below 10.
     let position = super::STATEFUL.iter().position(|other| *other == name);
     ClientProcess::start(
-        world,
+        context,
         "observe",
         10 + u32::try_from(position.unwrap_or(0))?,
         params,
@@ -116,14 +116,17 @@ impl<P: Pipeline> StatefulWorkload<P> {
     }
 
     /// Ends the input and waits until the result is right or no longer changes. False if neither happens.
-    async fn drain(&mut self, world: &World, job: &mut ObservedJob) -> Result<bool> {
+    async fn drain(&mut self, context: &RunContext, job: &mut ObservedJob) -> Result<bool> {
         let expected = self.pipeline.end_input().await?;
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         let mut rows = Multiset::default();
         let mut changed_at = Instant::now();
-        let mut checkpoints_then = world.completed_checkpoints(&job.id);
+        let mut checkpoints_then = context.completed_checkpoints(&job.id);
         while Instant::now() < deadline && !job.has_ended_within(4 * TICK).await {
-            let (checkpoints, read) = (world.completed_checkpoints(&job.id), self.pipeline.read().await?);
+            let (checkpoints, read) = (
+                context.completed_checkpoints(&job.id),
+                self.pipeline.read().await?,
+            );
             if read != rows {
                 (rows, changed_at, checkpoints_then) = (read, Instant::now(), checkpoints);
             }
@@ -152,35 +155,35 @@ impl<P: Pipeline> Workload for StatefulWorkload<P> {
         checkers
     }
 
-    async fn setup(&mut self, world: &World) -> Result<()> {
+    async fn setup(&mut self, context: &RunContext) -> Result<()> {
         let name = self.name();
-        let statements = self.pipeline.create(world).await?;
-        let script = script(world, name, &statements, self.pipeline.edits())?;
-        self.job = Some(ObservedJob::submit(world, name, script, start_observer(world, name)?).await?);
+        let statements = self.pipeline.create(context).await?;
+        let script = script(context, name, &statements, self.pipeline.edits())?;
+        self.job = Some(ObservedJob::submit(context, name, script, start_observer(context, name)?).await?);
         Ok(())
     }
 
-    async fn run(&mut self, world: &World) -> Result<()> {
-        while !world.stopping() {
+    async fn run(&mut self, context: &RunContext) -> Result<()> {
+        while !context.stopping() {
             self.pipeline.write(CHANGES_PER_TICK).await?;
             self.changes += CHANGES_PER_TICK;
-            tokio::task::block_in_place(|| self.probe.look(world.worker_dirs()));
-            self.job.as_mut().context("not set up")?.follow(world).await?;
+            tokio::task::block_in_place(|| self.probe.look(context.worker_dirs()));
+            self.job.as_mut().context("not set up")?.follow(context).await?;
             sleep(TICK).await;
         }
         Ok(())
     }
 
-    async fn finish(&mut self, world: &World) -> Result<()> {
+    async fn finish(&mut self, context: &RunContext) -> Result<()> {
         let name = self.name();
-        let event = |f| note(world.now(), "reader", name, f);
+        let event = |f| note(context.now(), "reader", name, f);
         let mut job = self.job.take().context("not set up")?;
-        job.follow(world).await?;
-        let drained = self.drain(world, &mut job).await?;
-        let backend = event(BACKEND).with("asked", world.state_backend().name());
-        world.record(self.probe.describe(backend));
+        job.follow(context).await?;
+        let drained = self.drain(context, &mut job).await?;
+        let backend = event(BACKEND).with("asked", context.state_backend().name());
+        context.record(self.probe.describe(backend));
         if !job.cancel(TIMEOUT).await? {
-            world.record(event(UNENDED).with("job", job.id.as_str()));
+            context.record(event(UNENDED).with("job", job.id.as_str()));
         }
         let actual = self.pipeline.read().await?;
         let mut result = event(RESULT)
@@ -192,7 +195,7 @@ impl<P: Pipeline> Workload for StatefulWorkload<P> {
             result = result.with("state", end.state);
             result.error = end.reason;
         }
-        world.record(self.pipeline.describe_input(result)?);
-        job.close(world).await
+        context.record(self.pipeline.describe_input(result)?);
+        job.close(context).await
     }
 }
