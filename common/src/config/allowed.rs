@@ -161,7 +161,7 @@ mod tests {
             (
                 "execution.checkpointing.unaligned.enabled",
                 "perhaps",
-                "'perhaps' is not a Boolean",
+                "invalid Boolean 'perhaps'",
             ),
         ];
         for (key, value, text) in cases {

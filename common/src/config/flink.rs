@@ -233,7 +233,7 @@ mod tests {
     fn the_table_is_sorted_and_leads_to_keys_that_exist() {
         let names: Vec<&str> = TABLE.lines().skip_while(|line| line.starts_with('#')).collect();
         assert!(
-            names.len() > 1000 && names.len() == table().len(),
+            names.len() > 1000 && names.len() + options::ALIASES.len() == table().len(),
             "{}",
             names.len()
         );
