@@ -166,7 +166,7 @@ fn preview(dir: &Path, job: JobId, columns: &[String]) -> std::io::Result<Previe
             .ok()
             .and_then(Path::parent)
             .unwrap_or(Path::new(""));
-        if let Some(binary) = holdfast_connectors::first_rows(path, ROWS.saturating_sub(rows.len())) {
+        if let Some(binary) = holdfast_formats::preview_file(path, ROWS.saturating_sub(rows.len())) {
             let (all, first) = binary?;
             count += all;
             rows.extend(first.into_iter().map(|row| (row, folder)));

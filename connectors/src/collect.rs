@@ -1,7 +1,6 @@
 //! The sink of a bare `SELECT` as planning sees it, and its rows as text. The writer is the worker's own, since it needs
 //! the way to the leader.
 
-use crate::format::{Style, TextColumn};
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType, TimeUnit};
 use arrow::record_batch::RecordBatch;
@@ -10,6 +9,7 @@ use holdfast_dataflow::connector::{
     Cells, Changelog, Committable, ConnectorError, Sink, SinkContext, SinkWriter,
 };
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_formats::{TextColumn, TextStyle};
 
 pub(crate) struct CollectSink;
 
@@ -75,7 +75,7 @@ fn texts(array: &ArrayRef) -> Result<Vec<Option<String>>, ConnectorError> {
         String::from_utf8_lossy(&out).into_owned()
     };
     let text = |row| match array.data_type() {
-        DataType::Boolean => written(row, Style::Sql).to_uppercase(),
+        DataType::Boolean => written(row, TextStyle::Sql).to_uppercase(),
         DataType::Binary => {
             let bytes = array.as_binary::<i32>().value(row).iter();
             format!(
@@ -83,9 +83,9 @@ fn texts(array: &ArrayRef) -> Result<Vec<Option<String>>, ConnectorError> {
                 bytes.map(|byte| format!("{byte:02x}")).collect::<String>()
             )
         }
-        DataType::Timestamp(unit, _) => with_all_digits(&written(row, Style::Sql), *unit),
-        nested if nested.is_nested() => written(row, Style::Java),
-        _ => written(row, Style::Sql),
+        DataType::Timestamp(unit, _) => with_all_digits(&written(row, TextStyle::Sql), *unit),
+        nested if nested.is_nested() => written(row, TextStyle::Java),
+        _ => written(row, TextStyle::Sql),
     };
     Ok((0..array.len())
         .map(|row| (!column.is_null(row)).then(|| text(row)))

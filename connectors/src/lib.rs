@@ -6,19 +6,17 @@
 mod buffer_limit;
 mod collect;
 mod file;
-mod format;
 mod generate;
 #[cfg(feature = "jdbc")]
 mod jdbc;
 mod kafka;
-mod options;
 mod plain;
 mod references;
 mod registry;
 mod snapshot_rows;
 mod steady;
+#[cfg(test)]
+mod testing;
 
-pub use file::{first_rows, is_result_of};
-#[cfg(feature = "fuzz")]
-pub use format::fuzz;
+pub use file::is_result_of;
 pub use registry::{registry, registry_with};

@@ -1,13 +1,13 @@
 //! Sinks without commits: `print` writes rows to the worker's standard output, `blackhole` drops them.
 
-use crate::format::{Style, TextColumn, check_schema};
-use crate::options::Options;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkWriter,
 };
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::options::Options;
+use holdfast_formats::{TextColumn, TextStyle, check_schema};
 use std::io::Write as _;
 
 /// A `print` table.
@@ -87,7 +87,7 @@ fn printed(prefix: &str, rows: &RecordBatch, kinds: &[RowKind]) -> Result<Vec<u8
             if column.is_null(row) {
                 out.extend_from_slice(b"null");
             } else {
-                column.write(&mut out, row, Style::Java);
+                column.write(&mut out, row, TextStyle::Java);
             }
         }
         out.extend_from_slice(b"]\n");
@@ -170,7 +170,7 @@ impl SinkWriter for BlackholeSink {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::options::test_table;
+    use crate::testing::test_table;
     use arrow::array::{Float64Array, StringArray, TimestampMillisecondArray};
     use std::sync::Arc;
 

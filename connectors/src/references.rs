@@ -462,7 +462,7 @@ impl SinkWriter for Discreet<Box<dyn SinkWriter>> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::options::test_table;
+    use crate::testing::test_table;
     use arrow::datatypes::DataType;
 
     fn table(connector: &str, options: &[(&str, &str)]) -> TableSpec {

@@ -1,9 +1,10 @@
 //! Which connectors exist. Knows none of their options.
 
-use crate::{file, generate, kafka, options, plain};
+use crate::{file, generate, kafka, plain};
 use holdfast_common::config::Configuration;
 use holdfast_dataflow::connector::{COLLECT, Cells, ConnectorError, ConnectorRegistry, Sink, Source};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::options;
 use holdfast_storage::S3Settings;
 use std::sync::Arc;
 
@@ -114,7 +115,7 @@ fn unknown(table: &TableSpec) -> ConnectorError {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::options::test_table;
+    use crate::testing::test_table;
 
     #[test]
     fn unknown_connectors_and_wrong_directions_are_named() {

@@ -11,10 +11,12 @@ pub mod identity;
 pub mod nested;
 pub mod notes;
 pub mod operator;
+pub mod options;
 pub mod rejection;
 pub mod replay;
 pub mod retractions;
 pub mod rows;
+pub mod text;
 pub mod zone;
 
 pub use arrow;

@@ -128,6 +128,7 @@ fn is_test_code(path: &str) -> bool {
         || path.contains("/examples/")
         || path.ends_with("/tests.rs")
         || path.ends_with("/testing.rs")
+        || path.ends_with("/fuzzing.rs")
         || path.ends_with("_tests.rs")
         || path.ends_with("/build.rs")
 }
@@ -341,6 +342,11 @@ fn cargo_enforces_the_layers() {
             "SQL is a function from text to graph",
         ),
         ("holdfast-dataflow", &["tokio", "tonic"], "the graph is a value"),
+        (
+            "holdfast-formats",
+            &["holdfast-connectors", "holdfast-jdbc"],
+            "formats are independent of the connectors that use them",
+        ),
         (
             "holdfast-common",
             &["tokio", "tonic", "prost"],

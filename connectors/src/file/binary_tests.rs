@@ -4,7 +4,7 @@
 use super::FileSource;
 use super::sink_tests::{World as Output, prepare, rows};
 use super::world_tests::{World, ids, source};
-use crate::options::test_table;
+use crate::testing::test_table;
 use arrow::array::AsArray as _;
 use arrow::datatypes::{DataType, Int64Type, TimeUnit};
 use arrow::record_batch::RecordBatch;
@@ -81,7 +81,7 @@ fn file_of(format: &str, ids: Range<i64>) -> Vec<u8> {
         .unwrap()
         .unwrap()
         .path();
-    let (count, first) = super::first_rows(&path, 1).unwrap().unwrap();
+    let (count, first) = holdfast_formats::preview_file(&path, 1).unwrap().unwrap();
     assert_eq!(
         (count.cast_signed(), first),
         (ids.end - ids.start, vec![format!("{0},a,{0}", ids.start)])

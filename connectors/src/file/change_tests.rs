@@ -4,7 +4,7 @@
 use super::FileSource;
 use super::sink_tests::{self, COLUMNS, objects, prepare};
 use super::world_tests::{World, append, source};
-use crate::options::test_table;
+use crate::testing::test_table;
 use arrow::array::{AsArray, Int64Array, StringArray};
 use arrow::datatypes::{DataType, Int64Type};
 use arrow::record_batch::RecordBatch;

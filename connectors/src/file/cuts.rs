@@ -1,9 +1,8 @@
 //! Looks into a file for the places where its pieces begin, and counts the lines before them.
 
 use super::stream::WINDOW_BYTES_MAX;
-use crate::format::Format;
-use crate::format::cut::Cut;
 use holdfast_common::limits::SOURCE_CHUNK_BYTES;
+use holdfast_formats::TextCodec;
 use memchr::memchr_iter;
 use std::fs::File;
 use std::io::{ErrorKind, Result};
@@ -16,18 +15,18 @@ const COUNTED_BYTES_MAX: u64 = 8 << 30;
 
 /// Where the first record of a piece begins that is cut off at `at`. Without one the reader of the piece before goes on. Every
 /// reader comes to the same answer, as long as the file does not change.
-pub(super) fn first_record(file: &File, at: u64, format: &Format) -> Result<Option<u64>> {
-    let mut cut = Cut::new(format);
+pub(super) fn first_record(file: &File, at: u64, format: &dyn TextCodec) -> Result<Option<u64>> {
+    let mut cut = format.boundary_finder();
     let mut buffer = vec![0; FIRST_LOOK_BYTES];
     let mut seen = 0;
     let found = loop {
         let length = buffer.len().min(WINDOW_BYTES_MAX - seen);
         let read = match length {
-            0 => break cut.settle(false),
+            0 => break cut.finish(false),
             _ => read_at(file, &mut buffer[..length], at + seen as u64)?,
         };
         if read == 0 {
-            break cut.settle(true);
+            break cut.finish(true);
         }
         if let Some(found) = cut.feed(&buffer[..read]) {
             break Some(found);

@@ -4,8 +4,8 @@ use super::head::BYTE_ORDER_MARK;
 use super::position::{Position, TAIL_BYTES};
 use super::source::Found;
 use super::stream::{beginning_of, checksum, has_text_tail, io_error};
-use crate::format::Decoder;
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_formats::TextDecoder;
 use memchr::memchr;
 use std::fs::File;
 use std::io::ErrorKind;
@@ -14,12 +14,12 @@ use std::path::Path;
 
 /// Hash of the line of a file's first row; `None` as long as there is none. It never changes while the file grows, and is that
 /// of a packed copy, too. Very long lines count by their beginning.
-pub(super) fn first_line(path: &Path, decoder: &Decoder) -> Result<Option<u64>, ConnectorError> {
+pub(super) fn first_line(path: &Path, decoder: &dyn TextDecoder) -> Result<Option<u64>, ConnectorError> {
     let Some((head, is_all)) = beginning_of(path)? else {
         return Ok(None);
     };
     let text = head.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&head);
-    let before = match decoder.beginning(text, false) {
+    let before = match decoder.parse_header(text, false) {
         Ok(beginning) => beginning.map_or(text.len(), |beginning| beginning.before.bytes),
         // Whoever reads it says what is wrong.
         Err(_) => 0,
@@ -43,7 +43,7 @@ pub(super) enum Likeness {
 pub(super) fn likeness(
     found: &Found,
     position: &Position,
-    decoder: &Decoder,
+    decoder: &dyn TextDecoder,
 ) -> Result<Option<Likeness>, ConnectorError> {
     let same = Some(Likeness::Same);
     let Some(tail) = position.tail else {

@@ -3,9 +3,9 @@
 use super::position::Position;
 use super::split::Split;
 use super::stream::Stream;
-use crate::format::{Beginning, Decoded, Decoder, HEAD_BYTES_MAX, ParseFailure, Remark};
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::notes::Notes;
+use holdfast_formats::{Consumed, DecodeWarning, FileHeader, HEAD_BYTES_MAX, ParseFailure, TextDecoder};
 
 /// What some programs put before the first character of a text in UTF-8.
 pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -13,15 +13,15 @@ pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// What stands before a file's first record, as long as the split has not passed it. Learns how the file's records are
 /// read, also when the split goes on in its middle.
 pub(super) fn preamble(
-    decoder: &mut Decoder,
+    decoder: &mut dyn TextDecoder,
     stream: &Stream,
     split: &mut Split,
     at_end: bool,
     notes: &Notes,
-) -> Result<Option<Decoded>, ConnectorError> {
+) -> Result<Option<Consumed>, ConnectorError> {
     let offset = split.position.offset;
     if offset == 0 && stream.window().starts_with(BYTE_ORDER_MARK) {
-        return Ok(Some(Decoded {
+        return Ok(Some(Consumed {
             bytes: BYTE_ORDER_MARK.len(),
             lines: 0,
         }));
@@ -29,49 +29,49 @@ pub(super) fn preamble(
     let may_be_mark =
         stream.window().len() < BYTE_ORDER_MARK.len() && BYTE_ORDER_MARK.starts_with(stream.window());
     if offset == 0 && may_be_mark && !stream.at_end() {
-        return Ok(Some(Decoded::default()));
+        return Ok(Some(Consumed::default()));
     }
     let begins = match offset {
         0 if !stream.has_limit() => beginning(decoder, stream.window(), at_end, split)?,
         _ => head(decoder, split)?,
     };
-    let Some(Beginning {
+    let Some(FileHeader {
         layout,
         before,
-        remarks,
+        warnings,
     }) = begins
     else {
-        return Ok(Some(Decoded::default()));
+        return Ok(Some(Consumed::default()));
     };
     let first_record = before.bytes as u64;
     let left = usize::try_from(first_record.saturating_sub(offset)).unwrap_or(0);
     if left > stream.window().len() {
-        return Ok(Some(Decoded::default()));
+        return Ok(Some(Consumed::default()));
     }
     if offset <= first_record {
-        for remark in remarks {
-            tell(notes, split, remark);
+        for warning in warnings {
+            tell(notes, split, warning);
         }
     }
-    decoder.use_layout(&layout);
+    decoder.set_layout(&layout);
     split.layout = Some(layout);
-    Ok((left > 0).then_some(Decoded {
+    Ok((left > 0).then_some(Consumed {
         bytes: left,
         lines: (before.lines + 1).saturating_sub(split.position.line),
     }))
 }
 
 fn beginning(
-    decoder: &Decoder,
+    decoder: &dyn TextDecoder,
     head: &[u8],
     at_end: bool,
     split: &Split,
-) -> Result<Option<Beginning>, ConnectorError> {
-    decoder.beginning(head, at_end).map_err(|e| failure(split, &e))
+) -> Result<Option<FileHeader>, ConnectorError> {
+    decoder.parse_header(head, at_end).map_err(|e| failure(split, &e))
 }
 
 /// What a split's file begins with, wherever the split is in it.
-pub(super) fn head(decoder: &Decoder, split: &Split) -> Result<Option<Beginning>, ConnectorError> {
+pub(super) fn head(decoder: &dyn TextDecoder, split: &Split) -> Result<Option<FileHeader>, ConnectorError> {
     let (mut stream, _) = Stream::open(&split.path, &Position::default())?;
     loop {
         let mark = match stream.window().starts_with(BYTE_ORDER_MARK) {
@@ -94,9 +94,9 @@ pub(super) fn head(decoder: &Decoder, split: &Split) -> Result<Option<Beginning>
 }
 
 /// Tells people of something in a split's file.
-pub(super) fn tell(notes: &Notes, split: &Split, remark: Remark) {
-    notes.tell(remark.what, remark.count, || {
-        format!("{}: {}", split.place(remark.line), remark.example)
+pub(super) fn tell(notes: &Notes, split: &Split, warning: DecodeWarning) {
+    notes.tell(warning.what, warning.count, || {
+        format!("{}: {}", split.place(warning.line), warning.example)
     });
 }
 

@@ -8,7 +8,6 @@
 
 mod bad_input;
 mod binary;
-mod content;
 mod cuts;
 mod fingerprint;
 mod former;
@@ -40,7 +39,6 @@ mod table;
 mod utf16;
 mod watch;
 
-pub use binary::first_rows;
 pub use names::is_result_of;
 pub(crate) use source::FileSource;
 

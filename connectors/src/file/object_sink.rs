@@ -9,7 +9,6 @@ use super::output::Output;
 use super::part::{Part, PartWriter};
 use super::partition::split_folder;
 use super::stream::io_error;
-use crate::options::Options;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use holdfast_common::limits::{SINK_PART_BYTES, STORAGE_BYTES_PER_SECOND_MIN, STORAGE_DEADLINE};
@@ -17,6 +16,7 @@ use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkWriter,
 };
+use holdfast_dataflow::options::Options;
 use holdfast_storage::object_store::list::PaginatedListOptions;
 use holdfast_storage::object_store::multipart::MultipartStore;
 use holdfast_storage::object_store::path::Path as ObjectPath;
@@ -82,10 +82,10 @@ impl ObjectSink {
         s3: &S3Settings,
         output: Arc<Output>,
     ) -> Result<Self, ConnectorError> {
-        let location =
-            ObjectLocation::open(url, s3).map_err(|e| options.wrong("path", &format!("does not do: {e}")))?;
+        let location = ObjectLocation::open(url, s3)
+            .map_err(|e| options.invalid("path", &format!("does not do: {e}")))?;
         let Some(multipart) = location.multipart.clone() else {
-            return Err(options.wrong("path", "lies in a store without multipart uploads"));
+            return Err(options.invalid("path", "lies in a store without multipart uploads"));
         };
         Ok(Self {
             target: Arc::new(Target {

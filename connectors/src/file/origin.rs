@@ -2,8 +2,6 @@
 
 use super::partition::{DEFAULT_NAME_KEY, Partitioning, split_folder, value_in};
 use super::position::Position;
-use super::table::FileFormat;
-use crate::options::Options;
 use arrow::array::{
     ArrayRef, Int64Array, StringArray, TimestampMillisecondArray, UInt32Array, new_null_array,
 };
@@ -13,6 +11,8 @@ use arrow::error::ArrowError;
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::options::Options;
+use holdfast_formats::FileCodec;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -52,19 +52,20 @@ impl Origins {
         table: &TableSpec,
         options: &Options<'_>,
         partitioning: &Partitioning,
-        format: &mut FileFormat,
+        format: &mut FileCodec,
     ) -> Result<Self, ConnectorError> {
         // These formats find columns by name, and need not know of those that the query does not read.
-        let drops_unread = matches!(format, FileFormat::Binary(_));
+        let drops_unread = matches!(format, FileCodec::Binary(_));
         let (mut origins, mut content, mut unread) = (Vec::new(), Vec::new(), Vec::new());
         for (place, field) in table.schema.fields().iter().enumerate() {
             let is_unread = table.unread.contains(&place);
             let mut key = table.metadata.get(&place);
-            if let FileFormat::Text(format) = format
-                && let Some(name) = key.take_if(|key| format.carries_changes() && !key.starts_with("file."))
+            if let FileCodec::Text(format) = format
+                && let Some(name) = key.take_if(|key| format.is_changelog() && !key.starts_with("file."))
             {
-                let read = format.read_metadata(content.len(), field, name);
-                read.map_err(|reason| options.wrong_column(field.name(), &reason))?;
+                *format = format
+                    .with_metadata(content.len(), field, name)
+                    .map_err(|error| options.invalid_column(field.name(), &error.to_string()))?;
             }
             origins.push(match key {
                 Some(key) => metadata(options, field, key)?,
@@ -152,7 +153,7 @@ impl Origins {
 fn metadata(options: &Options<'_>, field: &Field, key: &str) -> Result<Origin, ConnectorError> {
     let Some((_, origin)) = METADATA.iter().find(|(name, _)| *name == key) else {
         let known = METADATA.map(|(name, _)| name).join(", ");
-        return Err(options.wrong_column(
+        return Err(options.invalid_column(
             field.name(),
             &format!("asks for the metadata '{key}'; files have {known}"),
         ));
@@ -165,7 +166,9 @@ fn metadata(options: &Options<'_>, field: &Field, key: &str) -> Result<Origin, C
     };
     match fits {
         true => Ok(*origin),
-        false => Err(options.wrong_column(field.name(), &format!("holds '{key}': declare it as {own_type}"))),
+        false => {
+            Err(options.invalid_column(field.name(), &format!("holds '{key}': declare it as {own_type}")))
+        }
     }
 }
 
@@ -174,7 +177,7 @@ fn text(value: &str) -> ArrayRef {
 }
 
 /// A cast that fails where Arrow's usual one makes NULL.
-pub(super) fn cast(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
+fn cast(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
     cast_with_options(
         values,
         to,

@@ -1,18 +1,17 @@
 //! What a sink table's files are like, wherever they lie: their columns, encoding, size and folders. Knows no files.
 
-use super::binary::NewEncoder;
 use super::partition::{Partitioning, split_folder};
 use super::success_rule::SuccessRule;
-use super::table::{FileFormat, TableOptions};
-use crate::format::Format;
-use crate::options::Options;
+use super::table::TableOptions;
 use holdfast_dataflow::connector::{Changelog, ConnectorError};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::options::Options;
+use holdfast_formats::{EncoderFactory, FileCodec, TextCodec};
 use std::sync::Arc;
 
 pub(super) enum Encoding {
-    Text(Format),
-    Binary(NewEncoder),
+    Text(Arc<dyn TextCodec>),
+    Binary(EncoderFactory),
 }
 
 pub(super) struct Output {
@@ -31,15 +30,15 @@ impl Output {
         let (options, checked) = TableOptions::new(table)?;
         if let Some(place) = table.metadata.keys().next() {
             let reason = "is metadata, and that of files can only be read: declare it VIRTUAL";
-            return Err(options.wrong_column(table.schema.field(*place).name(), reason));
+            return Err(options.invalid_column(table.schema.field(*place).name(), reason));
         }
         let changelog = checked.format.changelog();
         let (extension, encoding) = match checked.format {
-            FileFormat::Text(format) => {
+            FileCodec::Text(format) => {
                 format.check_sink(&options)?;
                 (format.extension(), Encoding::Text(format))
             }
-            FileFormat::Binary(format) => (
+            FileCodec::Binary(format) => (
                 format.name(),
                 Encoding::Binary(format.encoders(&options, &checked.stored_schema)?),
             ),

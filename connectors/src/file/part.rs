@@ -4,11 +4,9 @@
 //! Rows of a partitioned table are gathered, and then written one partition after the other. So only one file at a time has
 //! buffers, however many partitions there are.
 
-use super::binary::{BinaryEncoder, Reason};
 use super::names::WriterNames;
 use super::output::{Encoding, Output};
 use super::stream::io_error;
-use crate::format::Encoder;
 use arrow::array::{AsArray, BooleanArray, UInt32Array};
 use arrow::compute::{concat_batches, take_record_batch};
 use arrow::datatypes::{DataType, Field, Schema};
@@ -16,6 +14,7 @@ use arrow::error::ArrowError;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::limits::SINK_BUFFER_BYTES;
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind};
+use holdfast_formats::{BinaryEncoder, FileError, LineBatch, TextCodec};
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Write as _};
@@ -304,7 +303,7 @@ impl PartWriter {
             rows: 0,
         };
         let encoder = match &self.output.encoding {
-            Encoding::Text(format) => PartEncoder::Text(format.encoder(), self.output.changelog),
+            Encoding::Text(format) => PartEncoder::Text(format.clone(), self.output.changelog),
             Encoding::Binary(new) => PartEncoder::Binary(new().map_err(not_encoded)?),
         };
         Ok(OpenPart {
@@ -329,12 +328,12 @@ fn not_divided(error: ArrowError) -> ConnectorError {
     ConnectorError::Data(format!("cannot divide rows among partitions: {error}"))
 }
 
-fn not_encoded(reason: Reason) -> ConnectorError {
+fn not_encoded(reason: FileError) -> ConnectorError {
     ConnectorError::Data(format!("cannot encode rows: {reason}"))
 }
 
 enum PartEncoder {
-    Text(Encoder, Changelog),
+    Text(Arc<dyn TextCodec>, Changelog),
     Binary(Box<dyn BinaryEncoder>),
 }
 
@@ -352,32 +351,22 @@ impl OpenPart {
             encoder,
             buffer,
         } = self;
-        let mut count = 0;
+        let count;
         match encoder {
             PartEncoder::Text(encoder, changelog) => {
                 if part.rows == 0 {
-                    encoder.header(buffer, rows.schema_ref())?;
+                    encoder.write_header(buffer, rows.schema_ref())?;
                 }
-                let (mut columns, names) = (encoder.columns(rows)?, encoder.names(rows));
-                let mut adds = None;
-                if *changelog != Changelog::Append {
-                    columns.pop();
-                    adds = Some(rows.column(columns.len()).as_boolean());
-                }
-                let room = roll_bytes.saturating_sub(part.size).min(SINK_BUFFER_BYTES as u64);
-                for row in first..rows.num_rows() {
-                    encoder.row(
-                        buffer,
-                        &columns,
-                        &names,
-                        row,
-                        adds.is_none_or(|adds| adds.value(row)),
-                    )?;
-                    count += 1;
-                    if buffer.len() as u64 >= room {
-                        break;
-                    }
-                }
+                let mut stored = rows.clone();
+                let flags =
+                    (*changelog != Changelog::Append).then(|| stored.remove_column(rows.num_columns() - 1));
+                let batch = LineBatch {
+                    rows: &stored,
+                    accumulates: flags.as_ref().map(AsArray::as_boolean),
+                    first_row: first,
+                    limit_bytes: roll_bytes.saturating_sub(part.size).min(SINK_BUFFER_BYTES as u64) as usize,
+                };
+                count = encoder.write_lines(buffer, &batch)?;
             }
             PartEncoder::Binary(encoder) => {
                 count = STEP_ROWS.min(rows.num_rows() - first);
@@ -396,7 +385,7 @@ impl OpenPart {
     fn held_bytes(&self) -> usize {
         match &self.encoder {
             PartEncoder::Text(..) => 0,
-            PartEncoder::Binary(encoder) => encoder.held_bytes(),
+            PartEncoder::Binary(encoder) => encoder.buffered_bytes(),
         }
     }
 

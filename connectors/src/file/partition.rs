@@ -1,11 +1,11 @@
 //! Folders of a table with `PARTITIONED BY`, as Flink and Hive name them: `day=2025-01-01/hour=07/`. Pure.
 
-use crate::format::{Style, TextColumn};
-use crate::options::Options;
 use arrow::datatypes::DataType;
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::options::Options;
+use holdfast_formats::{TextColumn, TextStyle};
 
 pub(super) const DEFAULT_NAME_KEY: &str = "partition.default-name";
 /// The folder of NULL that Hive, Spark, pyarrow and DuckDB write.
@@ -33,14 +33,14 @@ impl Partitioning {
     pub(super) fn new(table: &TableSpec, options: &Options<'_>) -> Result<Self, ConnectorError> {
         let default_name = options.text(DEFAULT_NAME_KEY).unwrap_or("__DEFAULT_PARTITION__");
         if default_name.is_empty() {
-            return Err(options.wrong(DEFAULT_NAME_KEY, "must not be empty"));
+            return Err(options.invalid(DEFAULT_NAME_KEY, "must not be empty"));
         }
         let mut levels = Vec::new();
         for &column in &table.partitioned_by {
             let field = table.schema.field(column);
             if field.data_type().is_nested() || *field.data_type() == DataType::Binary {
                 let reason = "cannot name a folder: partition by text, numbers, dates or times";
-                return Err(options.wrong_column(field.name(), reason));
+                return Err(options.invalid_column(field.name(), reason));
             }
             let mut prefix = String::new();
             escape(&mut prefix, field.name());
@@ -93,7 +93,7 @@ impl Partitioning {
             for (level, column) in self.levels.iter().zip(&columns) {
                 value.clear();
                 if !column.is_null(row) {
-                    column.write(&mut value, row, Style::Java);
+                    column.write(&mut value, row, TextStyle::Java);
                 }
                 let text = String::from_utf8_lossy(&value);
                 let begin = folder.len();

@@ -4,7 +4,7 @@
 use super::binary_tests::read_all;
 use super::sink_tests::{COLUMNS, World, objects, prepare};
 use super::{FileSource, partition::split_folder, world_tests};
-use crate::options::test_table;
+use crate::testing::test_table;
 use arrow::array::{Int64Array, StringArray};
 use arrow::datatypes::{DataType, TimeUnit};
 use arrow::record_batch::RecordBatch;

@@ -1,7 +1,7 @@
 //! From the option `path` to a path. Knows nothing of what lies there.
 
-use crate::options::Options;
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::options::Options;
 use std::path::PathBuf;
 
 /// The URL of a path on an object store. Flink has a scheme for each of its S3 clients.
@@ -19,17 +19,17 @@ pub(super) fn resolve(options: &Options<'_>, text: &str) -> Result<PathBuf, Conn
         Some(rest) => {
             let rest = rest.strip_prefix("//").unwrap_or(rest);
             if !rest.starts_with('/') {
-                return Err(options.wrong("path", "is no absolute file URL: write file:///path"));
+                return Err(options.invalid("path", "is no absolute file URL: write file:///path"));
             }
             rest
         }
         None if text.contains("://") => {
-            return Err(options.wrong(
+            return Err(options.invalid(
                 "path",
                 "has a scheme that is not supported here: sources read local files, sinks also write memory:// and s3://",
             ));
         }
         None => text,
     };
-    std::path::absolute(path).map_err(|e| options.wrong("path", &format!("cannot be resolved: {e}")))
+    std::path::absolute(path).map_err(|e| options.invalid("path", &format!("cannot be resolved: {e}")))
 }

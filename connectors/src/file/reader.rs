@@ -17,7 +17,6 @@ use super::position::{Identity, LISTED, Position};
 use super::source::{FileTable, Files};
 use super::split::{Split, millis};
 use super::stream::{Stamp, Stream, is_gone};
-use crate::format::{BadRecord, Decoded, Decoder, Format, ParseFailure};
 use crate::snapshot_rows::SnapshotWarning;
 use crate::steady::SteadyTime;
 use holdfast_common::features::FILE_TEXT_TAIL;
@@ -26,6 +25,7 @@ use holdfast_dataflow::connector::{
     ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitState,
 };
 use holdfast_dataflow::rejection::Origins;
+use holdfast_formats::{BadRecord, Consumed, ParseFailure, TextCodec, TextDecoder};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ const REJECTED_PER_POLL_MIN: usize = 256;
 
 pub(super) struct FileReader {
     pub(super) table: Arc<FileTable>,
-    format: Format,
+    format: Arc<dyn TextCodec>,
     pub(super) context: SourceContext,
     /// Of a watched table the newest split of every file.
     pub(super) splits: Vec<Split>,
@@ -49,7 +49,7 @@ pub(super) struct FileReader {
     pub(super) listed: usize,
     /// Open files by their place in `splits`.
     pub(super) open: BTreeMap<usize, Stream>,
-    pub(super) decoder: Decoder,
+    pub(super) decoder: Box<dyn TextDecoder>,
     snapshot_warning: SnapshotWarning,
     /// Numbers of finished splits that were not reported yet.
     pub(super) finished: VecDeque<usize>,
@@ -81,7 +81,7 @@ enum Step {
 impl FileReader {
     pub(super) fn new(
         table: Arc<FileTable>,
-        format: Format,
+        format: Arc<dyn TextCodec>,
         context: SourceContext,
         restored: Vec<SplitState>,
     ) -> Result<Self, ConnectorError> {
@@ -161,7 +161,7 @@ impl FileReader {
             !split.finished && split.rest_until_ms <= now
         });
         match event_time_ms {
-            _ if self.format.carries_changes() => {
+            _ if self.format.is_changelog() => {
                 let open = self.open.keys().next().copied();
                 open.or_else(|| {
                     readable.min_by(|a, b| by_name(self.splits[*a].name(), self.splits[*b].name()))
@@ -183,14 +183,14 @@ impl FileReader {
             return Ok(true);
         }
         let split = &mut self.splits[index];
-        if split.position.piece.is_none() && !split.begin_piece(&self.format)? {
+        if split.position.piece.is_none() && !split.begin_piece(&*self.format)? {
             self.finish(index);
             return Ok(false);
         }
         let opened = Stream::open(&split.path, &split.position);
         let Some(interval) = self.table.monitor else {
             let (mut stream, stamp) = opened?;
-            stream.end_at(split.end(&self.format)?);
+            stream.end_at(split.end(&*self.format)?);
             (split.position.size, split.position.mtime_ns) = (stamp.size, stamp.mtime_ns);
             self.open.insert(index, stream);
             return Ok(true);
@@ -222,7 +222,7 @@ impl FileReader {
         };
         let split = &mut self.splits[index];
         if let Some(layout) = &split.layout {
-            self.decoder.use_layout(layout);
+            self.decoder.set_layout(layout);
         }
         // Whose a watched file is, is asked again when more of it was read.
         let is_claimed = self.table.monitor.is_none() || split.position.first_line().is_some();
@@ -231,7 +231,7 @@ impl FileReader {
             let at_end = split.ends_with(stream);
             let preamble = match split.layout {
                 Some(_) => None,
-                None => preamble(&mut self.decoder, stream, split, at_end, &self.context.notes)?,
+                None => preamble(&mut *self.decoder, stream, split, at_end, &self.context.notes)?,
             };
             let decoded = match preamble {
                 Some(decoded) => decoded,
@@ -260,9 +260,9 @@ impl FileReader {
             }
             if !stream.at_end() {
                 let full = stream.is_full();
-                match full.then(|| self.decoder.drop_line(stream.window())).flatten() {
+                match full.then(|| self.decoder.skip_line(stream.window())).flatten() {
                     Some(line) => split.take(stream, line),
-                    None if full && let Some(bad) = unclosed_quote(&self.format, stream, split) => {
+                    None if full && let Some(bad) = unclosed_quote(&*self.format, stream, split) => {
                         skip_rejected(&self.context, stream, split, bad)?;
                         return Ok(Step::More);
                     }
@@ -286,8 +286,8 @@ impl FileReader {
         let lines = self.decoder.take_lines();
         let (rows, skipped) = self.decoder.flush()?;
         self.context.bad_records.fetch_add(skipped, Ordering::Relaxed);
-        for remark in self.decoder.remarks() {
-            tell(&self.context.notes, &self.splits[index], remark);
+        for warning in self.decoder.take_warnings() {
+            tell(&self.context.notes, &self.splits[index], warning);
         }
         let origin = || self.splits[index].path.display().to_string();
         self.snapshot_warning
@@ -380,17 +380,17 @@ fn skip_rejected(
 }
 
 /// The first line of a CSV record that is too long. The lines after it are probably records of their own.
-fn unclosed_quote(format: &Format, stream: &Stream, split: &Split) -> Option<ParseFailure> {
+fn unclosed_quote(format: &dyn TextCodec, stream: &Stream, split: &Split) -> Option<ParseFailure> {
     let newline = memchr::memchr(b'\n', stream.window())?;
-    let extent = Decoded {
+    let extent = Consumed {
         bytes: newline + 1,
         lines: 1,
     };
-    (matches!(format, Format::Csv(_)) && split.layout.is_some()).then(|| ParseFailure {
+    (format.has_multiline_fields() && split.layout.is_some()).then(|| ParseFailure {
         line: split.position.line,
         reason: stream.too_long(),
         record: Some(BadRecord {
-            before: Decoded::default(),
+            before: Consumed::default(),
             extent,
             length: newline,
         }),

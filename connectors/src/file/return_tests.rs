@@ -5,7 +5,7 @@ use super::FileSource;
 use super::names::WriterNames;
 use super::sink_tests::{COLUMNS, JOB, World, prepare, rows};
 use super::world_tests;
-use crate::options::test_table;
+use crate::testing::test_table;
 use arrow::compute::concat_batches;
 use holdfast_common::{AttemptId, CheckpointId};
 use holdfast_dataflow::connector::SourcePoll;

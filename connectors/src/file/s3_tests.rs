@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::sink_tests::{COLUMNS, JOB, World, prepare, rows};
-use crate::options::test_table;
+use crate::testing::test_table;
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId};
 use holdfast_dataflow::connector::{ConnectorError, Sink};

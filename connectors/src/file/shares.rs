@@ -71,7 +71,10 @@ impl FileReader {
     fn may_be_cut(&self, path: &Path) -> Result<bool, ConnectorError> {
         let (stream, _) = Stream::open(path, &Position::default())?;
         let split = Split::new(String::new(), 0, path.to_owned(), Position::default(), true);
-        Ok(stream.is_plain() && head(&self.decoder, &split)?.is_some_and(|head| head.layout.may_be_cut()))
+        Ok(
+            stream.is_plain()
+                && head(&*self.decoder, &split)?.is_some_and(|head| head.layout.is_splittable()),
+        )
     }
 
     /// What a checkpoint says is left, whatever the number of subtasks was.

@@ -1,8 +1,8 @@
 //! The file sinks: what is visible when, on a local directory and on an object store in memory.
 #![allow(clippy::unwrap_used)]
 
-use crate::options::test_table;
 use crate::registry::registry;
+use crate::testing::test_table;
 use arrow::array::{Int64Array, StringArray};
 use arrow::datatypes::DataType;
 use arrow::record_batch::RecordBatch;

@@ -7,13 +7,14 @@ use super::partition::Partitioning;
 use super::pieces::{PIECE_BYTES, file_of};
 use super::reader::FileReader;
 use super::stream::{Stamp, io_error, is_gone, stamp_of};
-use super::table::{FileFormat, TableOptions};
+use super::table::TableOptions;
 use crate::snapshot_rows::SnapshotRisk;
 use holdfast_common::limits::SOURCE_FILES_MAX;
 use holdfast_dataflow::connector::{
     Changelog, ConnectorError, Source, SourceContext, SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_formats::FileCodec;
 use regex::Regex;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -27,7 +28,7 @@ const DEPTH_MAX: u32 = 16;
 /// A checked source table.
 pub(crate) struct FileSource {
     table: Arc<FileTable>,
-    format: FileFormat,
+    format: FileCodec,
 }
 
 /// What a reader needs of the table.
@@ -118,8 +119,8 @@ impl Source for FileSource {
         }
         let table = self.table.clone();
         Ok(match self.format.clone() {
-            FileFormat::Text(format) => Box::new(FileReader::new(table, format, context, restored)?),
-            FileFormat::Binary(format) => Box::new(BinaryReader::new(table, format, context, restored)?),
+            FileCodec::Text(format) => Box::new(FileReader::new(table, format, context, restored)?),
+            FileCodec::Binary(format) => Box::new(BinaryReader::new(table, format, context, restored)?),
         })
     }
 }

@@ -3,7 +3,7 @@
 
 use super::FileSource;
 use super::world_tests::{World, append, drain, ids, source, write_gz};
-use crate::options::test_table;
+use crate::testing::test_table;
 use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Int64Type};
 use holdfast_dataflow::connector::{ConnectorError, Source, SourcePoll, SplitState};

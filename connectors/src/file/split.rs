@@ -5,8 +5,8 @@ use super::location::Locator;
 use super::pieces::{file_of, id_of, stem_of};
 use super::position::{Piece, Position, Waiting};
 use super::stream::{Stamp, Stream, io_error};
-use crate::format::{Decoded, Format, Layout};
 use holdfast_dataflow::connector::{ConnectorError, SplitState};
+use holdfast_formats::{Consumed, FileLayout, TextCodec};
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(super) struct Split {
     pub(super) position: Position,
     pub(super) finished: bool,
     /// How the open file's records are read, once its head has said so.
-    pub(super) layout: Option<Layout>,
+    pub(super) layout: Option<FileLayout>,
     /// Pieces to read after this one. What comes later in a file may then have been read before only by a subtask whose event
     /// time does not count for it, so that no more rows are late than if one subtask read all.
     pub(super) waiting: Option<Waiting>,
@@ -127,7 +127,7 @@ impl Split {
     }
 
     /// Moves on by what was decoded.
-    pub(super) fn take(&mut self, stream: &mut Stream, decoded: Decoded) {
+    pub(super) fn take(&mut self, stream: &mut Stream, decoded: Consumed) {
         if decoded.bytes == 0 {
             return;
         }
@@ -170,7 +170,7 @@ impl Split {
 /// Of a file that is cut.
 impl Split {
     /// Goes to the first record of the next piece. `false` if it has none.
-    pub(super) fn begin_piece(&mut self, format: &Format) -> Result<bool, ConnectorError> {
+    pub(super) fn begin_piece(&mut self, format: &dyn TextCodec) -> Result<bool, ConnectorError> {
         let Some(waiting) = self.waiting.as_mut().filter(|w| !w.pieces.is_empty()) else {
             return Ok(true);
         };
@@ -195,7 +195,7 @@ impl Split {
     }
 
     /// Where the next piece begins that another split reads; `None` if this one reads to the file's end.
-    pub(super) fn end(&self, format: &Format) -> Result<Option<u64>, ConnectorError> {
+    pub(super) fn end(&self, format: &dyn TextCodec) -> Result<Option<u64>, ConnectorError> {
         let Some(Piece { cutting, number, .. }) = self.position.piece else {
             return Ok(None);
         };
@@ -211,7 +211,7 @@ impl Split {
         Ok(None)
     }
 
-    fn first_record(&self, cut: u64, format: &Format) -> Result<Option<u64>, ConnectorError> {
+    fn first_record(&self, cut: u64, format: &dyn TextCodec) -> Result<Option<u64>, ConnectorError> {
         let failed = |e: std::io::Error| io_error("read", &self.path, &e);
         let file = File::open(&self.path).map_err(failed)?;
         first_record(&file, cut, format).map_err(failed)

@@ -1,12 +1,12 @@
 //! A window that moves over a file's text, unpacked and in UTF-8 whatever the file holds. Knows no format.
 
 use super::bad_input::SKIP_FILE;
-use super::content::{Coding, Foreign, HEAD_BYTES, coding};
 use super::position::{Position, TAIL_BYTES};
 use super::utf16::Utf16Reader;
 use flate2::bufread::MultiGzDecoder;
 use holdfast_common::limits::{FILE_LINE_BYTES_MAX, RECORD_BYTES_MAX, SOURCE_CHUNK_BYTES};
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_formats::{FileEncoding, HEAD_BYTES, UnsupportedContent, detect_encoding};
 use std::fs::File;
 use std::io::{BufReader, Cursor, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -22,7 +22,7 @@ enum Input {
     /// The text is the file's bytes.
     Plain(File),
     /// It comes out of them, and nothing was read yet: a file that is still being written may have only half a beginning.
-    Coded(Option<File>, Coding),
+    Coded(Option<File>, FileEncoding),
     /// It comes out of them.
     Turned(Box<dyn Read + Send>),
 }
@@ -56,10 +56,10 @@ pub(super) struct Stamp {
 }
 
 /// What the beginning of an open file says of it.
-pub(super) fn coding_of(path: &Path, file: &File) -> Result<Coding, ConnectorError> {
+pub(super) fn coding_of(path: &Path, file: &File) -> Result<FileEncoding, ConnectorError> {
     let mut head = [0; HEAD_BYTES];
     let length = read_head(file, &mut head).map_err(|e| io_error("read", path, &e))?;
-    coding(&head[..length]).map_err(|foreign| refuse(path, foreign))
+    detect_encoding(&head[..length]).map_err(|foreign| refuse(path, foreign))
 }
 
 fn read_head(file: &File, head: &mut [u8]) -> std::io::Result<usize> {
@@ -75,7 +75,7 @@ fn read_head(file: &File, head: &mut [u8]) -> std::io::Result<usize> {
     Ok(length)
 }
 
-fn refuse(path: &Path, foreign: Foreign) -> ConnectorError {
+fn refuse(path: &Path, foreign: UnsupportedContent) -> ConnectorError {
     ConnectorError::Data(format!(
         "{} is {}: {}, or leave it out with 'source.path.regex-pattern'",
         path.display(),
@@ -85,7 +85,7 @@ fn refuse(path: &Path, foreign: Foreign) -> ConnectorError {
 }
 
 /// The text of a file whose bytes are something else.
-fn turn(path: &Path, file: File, coding: Coding) -> Result<Box<dyn Read + Send>, ConnectorError> {
+fn turn(path: &Path, file: File, coding: FileEncoding) -> Result<Box<dyn Read + Send>, ConnectorError> {
     let damaged = |e: std::io::Error| {
         let path = path.display();
         ConnectorError::Data(format!(
@@ -94,24 +94,24 @@ fn turn(path: &Path, file: File, coding: Coding) -> Result<Box<dyn Read + Send>,
     };
     let file = BufReader::with_capacity(SOURCE_CHUNK_BYTES / 4, file);
     let mut unpacked: Box<dyn Read + Send> = match coding {
-        Coding::Plain => return Ok(Box::new(file)),
-        Coding::Utf16 { big_endian } => return Ok(Box::new(Utf16Reader::new(file, big_endian))),
-        Coding::Gzip => Box::new(MultiGzDecoder::new(file)),
-        Coding::Zstandard => Box::new(zstd::stream::read::Decoder::with_buffer(file).map_err(damaged)?),
+        FileEncoding::Plain => return Ok(Box::new(file)),
+        FileEncoding::Utf16 { big_endian } => return Ok(Box::new(Utf16Reader::new(file, big_endian))),
+        FileEncoding::Gzip => Box::new(MultiGzDecoder::new(file)),
+        FileEncoding::Zstandard => Box::new(zstd::stream::read::Decoder::with_buffer(file).map_err(damaged)?),
     };
     let mut head = Vec::new();
     (&mut unpacked)
         .take(HEAD_BYTES as u64)
         .read_to_end(&mut head)
         .map_err(damaged)?;
-    let within = super::content::coding(&head).map_err(|foreign| refuse(path, foreign))?;
+    let within = detect_encoding(&head).map_err(|foreign| refuse(path, foreign))?;
     let whole = Cursor::new(head).chain(unpacked);
     match within {
-        Coding::Plain => Ok(Box::new(whole)),
-        Coding::Utf16 { big_endian } => Ok(Box::new(Utf16Reader::new(whole, big_endian))),
-        Coding::Gzip | Coding::Zstandard => Err(refuse(
+        FileEncoding::Plain => Ok(Box::new(whole)),
+        FileEncoding::Utf16 { big_endian } => Ok(Box::new(Utf16Reader::new(whole, big_endian))),
+        FileEncoding::Gzip | FileEncoding::Zstandard => Err(refuse(
             path,
-            Foreign {
+            UnsupportedContent {
                 what: "compressed twice",
                 remedy: "unpack it once",
             },
@@ -127,7 +127,7 @@ pub(super) fn beginning_of(path: &Path) -> Result<Option<(Vec<u8>, bool)>, Conne
     };
     let mut head = Vec::new();
     let read = match coding_of(path, &file)? {
-        Coding::Plain => file.take(HEAD_BYTES as u64).read_to_end(&mut head),
+        FileEncoding::Plain => file.take(HEAD_BYTES as u64).read_to_end(&mut head),
         coding => match turn(path, file, coding) {
             Ok(text) => text.take(HEAD_BYTES as u64).read_to_end(&mut head),
             Err(_) => return Ok(None),
@@ -183,7 +183,7 @@ impl Stream {
         let coding = coding_of(path, &file)?;
         let mut tail = Vec::new();
         let (input, to_skip) = match coding {
-            Coding::Plain => {
+            FileEncoding::Plain => {
                 let failed = |e: std::io::Error| io_error("read", path, &e);
                 if stamp.size >= position.offset {
                     tail = read_tail(&file, position.offset).map_err(failed)?;
@@ -406,12 +406,12 @@ pub(super) fn has_text_tail(path: &Path, position: &Position) -> bool {
 
 fn check_same(
     path: &Path,
-    coding: Coding,
+    coding: FileEncoding,
     stamp: Stamp,
     position: &Position,
     tail: &[u8],
 ) -> Result<(), ConnectorError> {
-    let reason = if coding != Coding::Plain {
+    let reason = if coding != FileEncoding::Plain {
         let same = stamp.size == position.size && stamp.mtime_ns == position.mtime_ns;
         (!same && !has_text_tail(path, position)).then(|| {
             format!(

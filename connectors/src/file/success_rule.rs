@@ -1,10 +1,10 @@
 //! When a partition counts as complete: the options `sink.partition-commit.*` and `partition.time-extractor.*`. Pure.
 
 use super::partition::{Partitioning, value_in};
-use crate::options::Options;
 use chrono::format::{Parsed, StrftimeItems};
 use chrono::{FixedOffset, NaiveDateTime, Offset as _, TimeDelta, TimeZone as _};
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::options::Options;
 use std::time::Duration;
 
 const POLICY: &str = "sink.partition-commit.policy.kind";
@@ -67,20 +67,20 @@ impl SuccessRule {
             .split(',')
             .all(|policy| policy.trim().eq_ignore_ascii_case("success-file"))
         {
-            return Err(options.wrong(
+            return Err(options.invalid(
                 POLICY,
                 "is not possible: there is no metastore and no Java; write 'success-file'",
             ));
         }
         if let Some(key) = CLASSES.iter().find(|key| options.text(key).is_some()) {
-            return Err(options.wrong(key, "is for a Java class, which cannot run here: remove it"));
+            return Err(options.invalid(key, "is for a Java class, which cannot run here: remove it"));
         }
         options.choice(EXTRACTOR, &["default"])?;
         let file_name = options.text(NAME).unwrap_or("_SUCCESS");
         if ["", ".", ".."].contains(&file_name)
             || file_name.contains(|c: char| c.is_control() || "/#".contains(c))
         {
-            return Err(options.wrong(NAME, "is no plain name of a file"));
+            return Err(options.invalid(NAME, "is no plain name of a file"));
         }
         Ok(Some(Self {
             file_name: file_name.to_owned(),
@@ -122,7 +122,7 @@ impl Extractor {
             None => vec!["%Y-%m-%d %H:%M:%S%.f".to_owned(), "%Y-%m-%d".to_owned()],
             Some(Some(format)) => vec![format],
             Some(None) => {
-                return Err(options.wrong(
+                return Err(options.invalid(
                     FORMATTER,
                     "has other letters than yyyy, yy, MM, MMM, dd, HH, mm, ss and SSS",
                 ));
@@ -135,7 +135,7 @@ impl Extractor {
             pattern: options.text(PATTERN).map_or_else(first_column, str::to_owned),
             formats,
             zone: zone
-                .ok_or_else(|| options.wrong(ZONE, "is no time zone like Asia/Shanghai or GMT-08:00"))?,
+                .ok_or_else(|| options.invalid(ZONE, "is no time zone like Asia/Shanghai or GMT-08:00"))?,
         })
     }
 
@@ -226,7 +226,7 @@ fn zone_of(text: &str) -> Option<Zone> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::options::test_table;
+    use crate::testing::test_table;
     use arrow::datatypes::DataType;
 
     fn due_ms(folder: &str, extra: &[(&str, &str)]) -> Result<i64, ConnectorError> {

@@ -1,15 +1,14 @@
 //! The options of a `filesystem` table. One job may write a table and another read it, so it can carry the options of
 //! both sides, and all names are checked whichever side is used. Knows no files.
 
-use super::binary::{self, BinaryFormat};
 use super::partition::{DEFAULT_NAME_KEY, Partitioning};
 use super::success_rule;
-use crate::format::{self, Format};
-use crate::options::Options;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
 use holdfast_common::config::MemorySize;
-use holdfast_dataflow::connector::{Changelog, ConnectorError};
+use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::options::Options;
+use holdfast_formats::FileCodec;
 use regex::Regex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,24 +29,9 @@ const KEYS: [&str; 13] = [
     DEFAULT_NAME_KEY,
 ];
 
-#[derive(Clone)]
-pub(super) enum FileFormat {
-    Text(Format),
-    Binary(Arc<dyn BinaryFormat>),
-}
-
-impl FileFormat {
-    pub(super) fn changelog(&self) -> Changelog {
-        match self {
-            Self::Text(format) if format.carries_changes() => Changelog::Retract,
-            _ => Changelog::Append,
-        }
-    }
-}
-
 /// What both sides need beside the path.
 pub(super) struct TableOptions {
-    pub(super) format: FileFormat,
+    pub(super) format: FileCodec,
     pub(super) partitioning: Partitioning,
     /// Places of the columns that stand in the files.
     pub(super) stored: Vec<usize>,
@@ -63,26 +47,12 @@ pub(super) struct TableOptions {
 impl TableOptions {
     /// Checks a table's columns and options.
     pub(super) fn new(table: &TableSpec) -> Result<(Options<'_>, Self), ConnectorError> {
-        let name = table
-            .options
-            .get("format")
-            .map(|name| name.trim().to_ascii_lowercase());
-        let binary = name.as_deref().and_then(binary::named);
-        if binary.is_none() && name.as_deref() == Some("parquet") {
-            return Err(ConnectorError::Definition(format!(
-                "table '{}': this binary was built without Parquet: build it with the feature 'parquet'",
-                table.name
-            )));
-        }
         let mut known: Vec<String> = KEYS
             .into_iter()
             .chain(success_rule::keys())
             .map(str::to_owned)
             .collect();
-        known.extend(match &binary {
-            Some(format) => format.keys().iter().map(|key| (*key).to_owned()).collect(),
-            None => format::keys_of(table),
-        });
+        known.extend(FileCodec::option_keys(table));
         let options = Options::new(table, &known)?;
         let is_stored =
             |place: &usize| !table.partitioned_by.contains(place) && !table.metadata.contains_key(place);
@@ -98,14 +68,7 @@ impl TableOptions {
             .map(|place| table.schema.fields()[*place].clone())
             .collect();
         let stored_schema = Arc::new(Schema::new(fields));
-        let format = match binary {
-            Some(format) => FileFormat::Binary(format),
-            None => {
-                let format = Format::new(&options)?;
-                format.check(&table.name, &stored_schema)?;
-                FileFormat::Text(format)
-            }
-        };
+        let format = FileCodec::new(&options, &stored_schema)?;
         // Flink closes files by time so that their rows do not wait too long for the checkpoint that shows them. Here every
         // checkpoint closes all files: no row waits longer than it would there, whatever these three say.
         interval(&options, "sink.rolling-policy.rollover-interval")?;
@@ -135,7 +98,7 @@ impl TableOptions {
 fn interval(options: &Options<'_>, key: &str) -> Result<Option<Duration>, ConnectorError> {
     let interval: Option<Duration> = options.value(key)?;
     if interval.is_some_and(|i| i < Duration::from_millis(1)) {
-        return Err(options.wrong(key, "must be at least 1 ms"));
+        return Err(options.invalid(key, "must be at least 1 ms"));
     }
     Ok(interval)
 }
@@ -147,7 +110,7 @@ fn pattern(options: &Options<'_>) -> Result<Option<Regex>, ConnectorError> {
         .map(|text| {
             // Flink's pattern has to match the whole path.
             Regex::new(&format!("^(?:{text})$"))
-                .map_err(|e| options.wrong(key, &format!("is no regular expression: {e}")))
+                .map_err(|e| options.invalid(key, &format!("is no regular expression: {e}")))
         })
         .transpose()
 }
@@ -155,8 +118,8 @@ fn pattern(options: &Options<'_>) -> Result<Option<Regex>, ConnectorError> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use crate::options::test_table;
     use crate::registry::registry;
+    use crate::testing::test_table;
     use arrow::datatypes::DataType;
 
     /// How a table is refused as a source and as a sink; empty if it is not.

@@ -66,7 +66,7 @@ impl FileReader {
             };
             let mut line = position.first_line();
             if line.is_none() && self.shares_by_line() {
-                line = first_line(&path, &self.decoder)?;
+                line = first_line(&path, &*self.decoder)?;
             }
             if self.reads(name, line) {
                 self.push(state.split_id, path, position, state.finished);
@@ -156,7 +156,7 @@ impl FileReader {
             let Some(found) = free.get(&name) else {
                 continue;
             };
-            if let Some(likeness) = likeness(found, &self.splits[index].position, &self.decoder)? {
+            if let Some(likeness) = likeness(found, &self.splits[index].position, &*self.decoder)? {
                 let taken = free.remove_entry(&name);
                 return Ok(taken.map(|(name, found)| (name, found, likeness)));
             }
@@ -241,7 +241,7 @@ impl FileReader {
             return Ok(());
         }
         let is_coded = position.tail.is_none();
-        if is_coded && is_replaced && first_line(&split.path, &self.decoder)? == position.first_line() {
+        if is_coded && is_replaced && first_line(&split.path, &*self.decoder)? == position.first_line() {
             return Err(ConnectorError::Data(format!(
                 "file '{}' was changed after it had been read to its end ({} bytes): files that are compressed or in UTF-16 must \
                  be complete when they appear",
@@ -280,7 +280,7 @@ impl FileReader {
             let mut line = None;
             let is_known = known.get(&name) == Some(&found.stamp);
             if !is_known && self.shares_by_line() {
-                line = first_line(&found.path, &self.decoder)?;
+                line = first_line(&found.path, &*self.decoder)?;
             }
             if is_known || !self.reads(&name, line) {
                 self.others.insert(name, found.stamp);
@@ -352,7 +352,7 @@ impl FileReader {
         if split.position.first_line().is_some() {
             return Ok(true);
         }
-        let line = first_line(&split.path, &self.decoder)?;
+        let line = first_line(&split.path, &*self.decoder)?;
         let is_mine = self.reads(split.name(), line);
         if !is_mine {
             self.drop_split(index);

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::FileSource;
-use crate::options::test_table;
+use crate::testing::test_table;
 use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Int64Type};
 use flate2::Compression;

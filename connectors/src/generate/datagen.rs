@@ -2,11 +2,11 @@
 
 use super::datagen_nested::{ValueRule, inner_fields};
 use super::reader::Generator;
-use crate::options::Options;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::options::Options;
 
 /// What can be set per column, behind `fields.<name>.`.
 const COLUMN_KEYS: [&str; 9] = [
@@ -66,7 +66,7 @@ pub(super) fn splits(options: &Options<'_>) -> Result<u32, ConnectorError> {
     if (1..=SPLITS_MAX).contains(&splits) {
         return Ok(splits);
     }
-    Err(options.wrong("scan.splits", &format!("must be between 1 and {SPLITS_MAX}")))
+    Err(options.invalid("scan.splits", &format!("must be between 1 and {SPLITS_MAX}")))
 }
 
 /// The sum of the options `fields.NAME.length`.
@@ -99,7 +99,7 @@ impl Datagen {
         let seed: u64 = options.value("seed")?.unwrap_or(0);
         let rate: u64 = options.value("rows-per-second")?.unwrap_or(10_000);
         if rate == 0 {
-            return Err(options.wrong("rows-per-second", "must be at least 1"));
+            return Err(options.invalid("rows-per-second", "must be at least 1"));
         }
         let mut rows: Option<u64> = options.value("number-of-rows")?;
         let mut columns = Vec::with_capacity(table.schema.fields().len());

@@ -2,8 +2,6 @@
 
 use super::datagen::RowNumbers;
 use super::hash::Draws;
-use crate::format::{parse_decimal, time};
-use crate::options::Options;
 use arrow::array::{
     ArrayRef, BinaryArray, BooleanArray, Date32Array, Decimal128Array, Float32Array, Float64Array, Int8Array,
     Int16Array, Int32Array, Int64Array, StringArray, Time32MillisecondArray, Time32SecondArray,
@@ -13,6 +11,9 @@ use arrow::array::{
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use holdfast_common::config::ConfigValue;
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::options::Options;
+use holdfast_dataflow::text::decimal::parse_decimal;
+use holdfast_dataflow::text::time;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,7 +90,7 @@ impl Keys<'_, '_> {
             .map(|text| {
                 text.trim()
                     .parse()
-                    .map_err(|_| self.options.wrong(&key, "is no number of this column's type"))
+                    .map_err(|_| self.options.invalid(&key, "is no number of this column's type"))
             })
             .transpose()
     }
@@ -122,7 +123,7 @@ impl Keys<'_, '_> {
     }
 
     fn wrong(&self, what: &str, reason: &str) -> ConnectorError {
-        self.options.wrong(&self.key(what), reason)
+        self.options.invalid(&self.key(what), reason)
     }
 
     pub(super) fn refuse(&self, whats: &[&str], why: &str) -> Result<(), ConnectorError> {
@@ -428,7 +429,7 @@ fn sequence(keys: &Keys<'_, '_>, data_type: &DataType) -> Result<Kind, Connector
         "is for 'kind' = 'random' only",
     )?;
     let missing = |what: &str| {
-        keys.options.wrong_column(
+        keys.options.invalid_column(
             keys.column,
             &format!("is a sequence and needs '{}'", keys.key(what)),
         )
@@ -448,7 +449,7 @@ fn sequence(keys: &Keys<'_, '_>, data_type: &DataType) -> Result<Kind, Connector
             (-most, most)
         }
         other => integer_range(other).ok_or_else(|| {
-            keys.options.wrong_column(
+            keys.options.invalid_column(
                 keys.column,
                 &format!("has type {other}, which cannot be a sequence"),
             )
@@ -518,7 +519,7 @@ fn random(keys: &Keys<'_, '_>, data_type: &DataType, rate: u64) -> Result<Kind, 
             let past_ms = u64::try_from(past.as_millis()).unwrap_or(u64::MAX / 4);
             Ok(Kind::Moment { rate, past_ms })
         }
-        other => Err(keys.options.wrong_column(
+        other => Err(keys.options.invalid_column(
             keys.column,
             &format!("has type {other}, which cannot be generated"),
         )),

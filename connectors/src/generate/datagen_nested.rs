@@ -4,7 +4,6 @@
 use super::datagen::RowNumbers;
 use super::datagen_column::{ColumnRule, Keys};
 use super::hash::{Draws, mix};
-use crate::options::Options;
 use arrow::array::{Array, ArrayRef, AsArray as _, ListArray, MapArray, StructArray, new_empty_array};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::interleave;
@@ -12,6 +11,7 @@ use arrow::datatypes::{DataType, Field, FieldRef};
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, SortField};
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::options::Options;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -91,7 +91,7 @@ impl ValueRule {
         });
         if rule.bytes() > VALUE_BYTES_MAX {
             let reason = format!("would have values of more than {VALUE_BYTES_MAX} bytes: lower its lengths");
-            return Err(options.wrong_column(field.name(), &reason));
+            return Err(options.invalid_column(field.name(), &reason));
         }
         Ok(rule)
     }
@@ -217,7 +217,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::super::{datagen::Datagen, reader::Generator as _};
     use super::*;
-    use crate::options::test_table;
+    use crate::testing::test_table;
     use arrow::datatypes::Int32Type;
     use arrow::util::display::array_value_to_string;
     use holdfast_dataflow::nested;

@@ -3,8 +3,6 @@
 use super::datagen;
 use super::nexmark_events::{Auction, Bid, Entity, Model, Person, Strings};
 use super::reader::Generator;
-use crate::format::time::{self, Separator};
-use crate::options::{Options, nearest};
 use arrow::array::{
     ArrayRef, Int64Array, StringArray, TimestampMicrosecondArray, TimestampMillisecondArray,
     TimestampNanosecondArray, TimestampSecondArray,
@@ -15,6 +13,8 @@ use arrow::record_batch::RecordBatch;
 use holdfast_common::config::ConfigValue as _;
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::options::{Options, nearest};
+use holdfast_dataflow::text::time::{self, Separator};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -121,7 +121,7 @@ fn column(options: &Options<'_>, field: &Field, known: &[(&str, Make)]) -> Resul
         let hint = nearest(name, names.iter().copied())
             .map(|n| format!("; did you mean '{n}'?"))
             .unwrap_or_default();
-        return Err(options.wrong_column(
+        return Err(options.invalid_column(
             name,
             &format!("does not exist{hint} (there are {})", names.join(", ")),
         ));
@@ -137,7 +137,7 @@ fn column(options: &Options<'_>, field: &Field, known: &[(&str, Make)]) -> Resul
     if fits {
         return Ok(*make);
     }
-    Err(options.wrong_column(
+    Err(options.invalid_column(
         name,
         &format!("must have type {wanted}, not {}", field.data_type()),
     ))
@@ -147,7 +147,7 @@ fn base_time_us(options: &Options<'_>) -> Result<i64, ConnectorError> {
     let text = options.text("base-time").unwrap_or("2015-07-15 00:00:00").trim();
     let value = time::parse_timestamp(text.as_bytes(), Separator::Any, true)
         .and_then(|(seconds, nanos)| time::to_unit(seconds, nanos, TimeUnit::Microsecond));
-    value.ok_or_else(|| options.wrong("base-time", "is no timestamp like 2015-07-15 00:00:00"))
+    value.ok_or_else(|| options.invalid("base-time", "is no timestamp like 2015-07-15 00:00:00"))
 }
 
 /// A bare number is in microseconds.
@@ -166,7 +166,7 @@ fn delay_us(options: &Options<'_>) -> Result<u64, ConnectorError> {
     micros
         .filter(|us| (1..=3_600_000_000).contains(us))
         .ok_or_else(|| {
-            options.wrong(
+            options.invalid(
                 key,
                 "is no time between 1 us and 1 h (a bare number is in microseconds)",
             )

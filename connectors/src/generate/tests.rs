@@ -2,14 +2,14 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::format::{Style, TextColumn};
-use crate::options::test_table;
+use crate::testing::test_table;
 use arrow::array::{Array, AsArray};
 use arrow::datatypes::{DataType, Int64Type, TimeUnit, TimestampMillisecondType};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::JobId;
 use holdfast_common::clock::Clock;
 use holdfast_dataflow::connector::{Source, SourceContext, SourcePoll, SourceReader, SplitState, Wake};
+use holdfast_formats::{TextColumn, TextStyle};
 use proptest::prelude::*;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -61,7 +61,7 @@ fn lines(rows: &RecordBatch) -> Vec<String> {
         for column in &columns {
             out.push(b'|');
             if !column.is_null(row) {
-                column.write(&mut out, row, Style::Sql);
+                column.write(&mut out, row, TextStyle::Sql);
             }
         }
         String::from_utf8(out).unwrap()

@@ -1,8 +1,8 @@
 //! What a subtask remembers of its lookups, by Flink's options. Pure.
 
 use super::table;
-use crate::options::Options;
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::options::Options;
 use holdfast_jdbc::Rows;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -50,7 +50,7 @@ impl CacheRule {
         if rule.keys_max.is_none() && rule.after_write.or(rule.after_access).is_none() {
             let reason = "needs one of 'lookup.partial-cache.max-rows', 'lookup.partial-cache.expire-after-write' and \
                           'lookup.partial-cache.expire-after-access'";
-            return Err(options.wrong("lookup.cache", reason));
+            return Err(options.invalid("lookup.cache", reason));
         }
         Ok(Some(rule))
     }
@@ -142,14 +142,14 @@ impl Cache {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::options::test_table;
+    use crate::testing::test_table;
 
     fn rule(options: &str) -> Result<Option<CacheRule>, ConnectorError> {
         let options: Vec<_> = options
             .split(' ')
             .filter_map(|pair| pair.split_once('='))
             .collect();
-        CacheRule::new(&Options::behind(&test_table("jdbc", &options, &[]), ""))
+        CacheRule::new(&Options::with_prefix(&test_table("jdbc", &options, &[]), ""))
     }
 
     /// Asks for each letter a second after the last one. The table lacks `x`. A capital letter is one that the cache had.

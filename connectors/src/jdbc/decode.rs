@@ -1,14 +1,15 @@
 //! The text that databases write, as columns. A column of any type is read if its text is a value of the declared one. Pure.
 
 use super::array;
-use crate::format::time::{self, Separator};
-use crate::format::{parse_decimal, sql_name};
 use arrow::array::{
     ArrayRef, BinaryArray, BooleanArray, Date32Array, Decimal128Array, Float32Array, Float64Array, Int8Array,
     Int16Array, Int32Array, Int64Array, ListArray, StringArray, Time32MillisecondArray,
 };
 use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, TimeUnit};
+use holdfast_dataflow::text::decimal::parse_decimal;
+use holdfast_dataflow::text::time::{self, Separator};
+use holdfast_formats::sql_name;
 use holdfast_jdbc::Dialect;
 use std::str::FromStr;
 use std::sync::Arc;

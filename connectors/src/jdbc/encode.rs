@@ -1,13 +1,13 @@
 //! Values as the text that databases read. Pure.
 
 use super::array;
-use crate::format::time;
 use arrow::array::{Array, AsArray};
 use arrow::datatypes::{
     DataType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type,
     Int64Type, Time32MillisecondType, TimeUnit, TimestampMicrosecondType, TimestampMillisecondType,
     TimestampNanosecondType, TimestampSecondType,
 };
+use holdfast_dataflow::text::time;
 use holdfast_jdbc::Dialect;
 use std::io::{self, Write};
 

@@ -4,10 +4,10 @@
 use super::cache::{Cache, CacheRule};
 use super::source::JdbcSource;
 use super::{decode, encode};
-use crate::options::Options;
 use arrow::array::{Array, ArrayRef};
 use holdfast_common::clock::SharedClock;
 use holdfast_dataflow::connector::{ConnectorError, Found, Lookup, LookupContext};
+use holdfast_dataflow::options::Options;
 use holdfast_jdbc::{Dialect, Error, Finder, Rows};
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -5,7 +5,6 @@ use super::encode;
 use super::flusher::{self, Flush, Progress};
 use super::table::{self, JdbcTable, KEYS};
 use crate::buffer_limit::BufferLimit;
-use crate::options::Options;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
@@ -13,6 +12,7 @@ use holdfast_dataflow::connector::{
     Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkTurn, SinkWriter,
 };
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::options::Options;
 use holdfast_jdbc::{Changes, Seat};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};

@@ -4,7 +4,6 @@ use super::decode;
 use super::fetcher::{Arrival, Fetcher, Position, Split};
 use super::lookup::{JdbcLookup, LookupOptions};
 use super::table::{self, JdbcTable, KEYS};
-use crate::options::Options;
 use arrow::array::new_null_array;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use holdfast_common::limits::BATCH_ROWS;
@@ -13,6 +12,7 @@ use holdfast_dataflow::connector::{
     SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::options::Options;
 use holdfast_jdbc::{Range, Rows};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -98,10 +98,10 @@ fn partitions(options: &Options<'_>) -> Result<Vec<Option<Range>>, ConnectorErro
     let [column_key, count_key, lower_key, upper_key] = keys.each_ref().map(String::as_str);
     let (count, lower, upper) = (number(count_key)?, number(lower_key)?, number(upper_key)?);
     if !(1..=PARTITIONS_MAX).contains(&count) {
-        return Err(options.wrong(count_key, &format!("is not between 1 and {PARTITIONS_MAX}")));
+        return Err(options.invalid(count_key, &format!("is not between 1 and {PARTITIONS_MAX}")));
     }
     if lower > upper {
-        return Err(options.wrong(lower_key, &format!("is above '{upper_key}'")));
+        return Err(options.invalid(lower_key, &format!("is above '{upper_key}'")));
     }
     Ok(ranges(required(column_key)?, lower, upper, count)
         .map(Some)

@@ -1,9 +1,9 @@
 //! What source and sink share: the options, the database's table, and how errors name it. Pure.
 
-use crate::options::Options;
 use arrow::datatypes::{DataType, SchemaRef, TimeUnit};
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::options::Options;
 use holdfast_jdbc::{Column, Database, Dialect, Kind, Table};
 use std::time::Duration;
 
@@ -55,17 +55,17 @@ impl JdbcTable {
         let key = "connection.max-retry-timeout";
         database.reconnect_timeout = options.value(key)?.unwrap_or(database.reconnect_timeout);
         if database.reconnect_timeout < Duration::from_secs(1) {
-            return Err(options.wrong(key, "must be at least 1 s"));
+            return Err(options.invalid(key, "must be at least 1 s"));
         }
         let mut columns = Vec::new();
         for (place, field) in spec.schema.fields().iter().enumerate() {
             let name = field.name().clone();
             if spec.metadata.contains_key(&place) {
-                return Err(options.wrong_column(&name, "is METADATA, and connector 'jdbc' has none"));
+                return Err(options.invalid_column(&name, "is METADATA, and connector 'jdbc' has none"));
             }
             let Some(kind) = kind(field.data_type(), database.dialect) else {
                 let reason = "has a type that connector 'jdbc' does not take: it has no ROW or MAP, and ARRAY only with PostgreSQL";
-                return Err(options.wrong_column(&name, reason));
+                return Err(options.invalid_column(&name, reason));
             };
             columns.push(Column { name, kind });
         }
@@ -147,5 +147,5 @@ pub(super) fn rows(options: &Options<'_>, key: &str, default: i64) -> Result<Opt
 
 pub(super) fn integer(options: &Options<'_>, key: &str) -> Result<Option<i64>, ConnectorError> {
     let number = options.text(key).map(|text| text.trim().parse()).transpose();
-    number.map_err(|_| options.wrong(key, "is no whole number"))
+    number.map_err(|_| options.invalid(key, "is no whole number"))
 }

@@ -3,7 +3,7 @@
 
 use super::fetcher::Position;
 use super::{JdbcSink, JdbcSource, decode, encode, source, table};
-use crate::options::test_table;
+use crate::testing::test_table;
 use arrow::array::{Array, ListBuilder, StringBuilder};
 use arrow::datatypes::DataType;
 use holdfast_dataflow::nested;

@@ -1,7 +1,7 @@
 //! `properties.*`: the settings of Kafka's own client, as people have them in their scripts.
 
-use crate::options::Options;
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::options::Options;
 use holdfast_kafka::{Compression, Sasl, Settings, Store, Tls, TokenSource};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -92,7 +92,7 @@ pub(super) fn settings(options: &Options<'_>, default_id: &str) -> Result<Settin
             .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
     };
     if let Some(wrong) = bootstrap.iter().find(|address| !port(address)) {
-        return Err(options.wrong(
+        return Err(options.invalid(
             "properties.bootstrap.servers",
             &format!("has an address without a port: '{wrong}'; Kafka's usual port is 9092"),
         ));
@@ -190,7 +190,7 @@ fn sasl(options: &Options<'_>) -> Result<Sasl, ConnectorError> {
     let pairs = jaas(options.text("properties.sasl.jaas.config").unwrap_or_default());
     let pair = |name: &str| pairs.get(name).cloned();
     let lacks = |name: &str| {
-        options.wrong(
+        options.invalid(
             key,
             &format!("needs {name}=\"…\" in 'properties.sasl.jaas.config'"),
         )

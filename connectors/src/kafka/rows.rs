@@ -3,7 +3,6 @@
 use super::metadata::{Metadata, cast};
 use super::position::Place;
 use super::table::{Part, RecordLayout};
-use crate::format::message::MessageDecoder;
 use crate::snapshot_rows::SnapshotWarning;
 use arrow::array::{
     ArrayBuilder, ArrayRef, BinaryBuilder, Int32Array, Int64Array, ListArray, MapArray, StringArray,
@@ -16,6 +15,7 @@ use arrow::error::ArrowError;
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, SourceContext, Wake};
 use holdfast_dataflow::nested;
+use holdfast_formats::MessageDecoder;
 use holdfast_kafka::{Batch, Record};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -167,10 +167,10 @@ impl Rows {
         let flush = |decoder: &mut MessageDecoder| -> Result<RecordBatch, ConnectorError> {
             let (rows, skipped) = decoder.flush()?;
             context.bad_records.fetch_add(skipped, Ordering::Relaxed);
-            for remark in decoder.remarks() {
+            for warning in decoder.take_warnings() {
                 context
                     .notes
-                    .tell(remark.what, remark.count, || here(&remark.example));
+                    .tell(warning.what, warning.count, || here(&warning.example));
             }
             Ok(rows)
         };

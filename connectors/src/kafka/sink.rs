@@ -5,11 +5,11 @@ use super::names::JobPrefix;
 use super::table::{self, Part, RecordLayout, Topics};
 use super::writer::KafkaWriter;
 use super::{client, commit};
-use crate::format::message::MessageFormat;
-use crate::options::Options;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{Changelog, Committable, ConnectorError, Sink, SinkContext, SinkWriter};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::options::Options;
+use holdfast_formats::MessageCodec;
 use holdfast_kafka::{Compression, Settings};
 use std::sync::Arc;
 use std::time::Duration;
@@ -182,16 +182,16 @@ fn partitioner(options: &Options<'_>, has_key: bool) -> Result<Partitioner, Conn
         .and_then(|class| class.trim().rsplit('.').next());
     match (options.choice(key, &["default", "fixed", "round-robin"]), class) {
         (Ok("fixed"), _) => Ok(Partitioner::Fixed),
-        (Ok("round-robin"), _) if has_key => Err(options.wrong(key, "works only without 'key.fields'")),
+        (Ok("round-robin"), _) if has_key => Err(options.invalid(key, "works only without 'key.fields'")),
         (Ok("round-robin"), _) | (Ok(_), Some("RoundRobinPartitioner")) => Ok(Partitioner::RoundRobin),
         (Ok(_), Some("UniformStickyPartitioner")) => Ok(Partitioner::Sticky),
         (Ok(_), None) if options.flag("properties.partitioner.ignore.keys")? => Ok(Partitioner::Sticky),
         (Ok(_), None | Some("DefaultPartitioner")) => Ok(Partitioner::ByKey),
-        (Ok(_), Some(_)) => Err(options.wrong(
+        (Ok(_), Some(_)) => Err(options.invalid(
             "properties.partitioner.class",
             "is a class in Java, which cannot be loaded; see 'sink.partitioner'",
         )),
-        (Err(_), _) => Err(options.wrong(
+        (Err(_), _) => Err(options.invalid(
             key,
             "is not one of default, fixed, round-robin; classes in Java cannot be loaded",
         )),
@@ -237,7 +237,7 @@ fn primary_key_as_json(table: &TableSpec) -> Option<Part> {
         ..table.clone()
     };
     let schema = Arc::new(table.schema.project(&columns).ok()?);
-    let format = MessageFormat::new(&with_json_key, "key.", schema, None).ok()?;
+    let format = MessageCodec::new(&with_json_key, "key.", schema, None).ok()?;
     Some(Part { columns, format })
 }
 

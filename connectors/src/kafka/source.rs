@@ -4,12 +4,12 @@ use super::reader::KafkaReader;
 use super::rows::Rows;
 use super::table::{self, RecordLayout, Topics};
 use super::{client, group};
-use crate::options::Options;
 use crate::snapshot_rows::SnapshotRisk;
 use holdfast_dataflow::connector::{
     Changelog, ConnectorError, Source, SourceContext, SourceReader, SplitState,
 };
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::options::Options;
 use holdfast_kafka::{At, FetchLimits, Settings};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -230,14 +230,14 @@ fn edge(options: &Options<'_>, topics: &Topics, side: &str, mode: &str) -> Resul
                 .ok()
                 .filter(|ms| *ms >= 0);
             time.map(|ms| Edge::At(At::Time(ms)))
-                .ok_or_else(|| options.wrong(&key, "is no number of milliseconds"))
+                .ok_or_else(|| options.invalid(&key, "is no number of milliseconds"))
         }
         "specific-offsets" => {
             let key = format!("{side}.specific-offsets");
             let example = "like partition:0,offset:42;partition:1,offset:300";
             let items = table::list(options.required(&key, &format!("offsets, {example}"))?);
             if topics.single().is_none() {
-                return Err(options.wrong(&key, "is for a table with one topic"));
+                return Err(options.invalid(&key, "is for a table with one topic"));
             }
             let pair = |item: &String| -> Option<(i32, i64)> {
                 let (partition, offset) = item.split_once(',')?;
@@ -248,7 +248,7 @@ fn edge(options: &Options<'_>, topics: &Topics, side: &str, mode: &str) -> Resul
             let pairs: Option<_> = items.iter().map(pair).collect();
             pairs
                 .map(Edge::Offsets)
-                .ok_or_else(|| options.wrong(&key, &format!("is not {example}")))
+                .ok_or_else(|| options.invalid(&key, &format!("is not {example}")))
         }
         _ => {
             let meaning =

@@ -3,11 +3,11 @@
 
 use super::client;
 use super::metadata::Metadata;
-use crate::format::message::{self, MessageFormat};
-use crate::options::Options;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use holdfast_dataflow::connector::{Changelog, ConnectorError};
 use holdfast_dataflow::graph::TableSpec;
+use holdfast_dataflow::options::Options;
+use holdfast_formats::MessageCodec;
 use regex::Regex;
 use std::sync::Arc;
 
@@ -78,9 +78,9 @@ pub(super) fn options(table: &TableSpec) -> Result<Options<'_>, ConnectorError> 
     known.extend(
         client::properties(table.options.keys().cloned()).map_err(|e| refuse(table, &e.to_string()))?,
     );
-    known.extend(message::keys(table, value_prefix(table))?);
+    known.extend(MessageCodec::option_keys(table, value_prefix(table))?);
     if has("key.format") {
-        known.extend(message::keys(table, "key.")?);
+        known.extend(MessageCodec::option_keys(table, "key.")?);
     }
     Options::new(table, &known)
 }
@@ -105,17 +105,17 @@ impl Topics {
     pub(super) fn new(options: &Options<'_>) -> Result<Self, ConnectorError> {
         if let Some(pattern) = options.text("topic-pattern") {
             if options.text("topic").is_some() {
-                return Err(options.wrong("topic-pattern", "cannot be set together with 'topic'"));
+                return Err(options.invalid("topic-pattern", "cannot be set together with 'topic'"));
             }
             return Regex::new(&format!("^(?:{pattern})$"))
                 .map(Self::Pattern)
-                .map_err(|e| options.wrong("topic-pattern", &format!("is no regular expression: {e}")));
+                .map_err(|e| options.invalid("topic-pattern", &format!("is no regular expression: {e}")));
         }
         let mut names = list(options.required("topic", "the topic; several as a;b")?);
         names.sort();
         names.dedup();
         if names.is_empty() || !names.iter().all(|name| is_topic_name(name)) {
-            return Err(options.wrong(
+            return Err(options.invalid(
                 "topic",
                 "is no topic: names have letters, digits, '.', '_' and '-'; several stand as a;b",
             ));
@@ -150,7 +150,7 @@ fn is_topic_name(name: &str) -> bool {
 pub(super) struct Part {
     /// Its columns, by their places in the table.
     pub(super) columns: Vec<usize>,
-    pub(super) format: MessageFormat,
+    pub(super) format: MessageCodec,
 }
 
 /// Where a table's columns stand in a record.
@@ -176,7 +176,7 @@ impl RecordLayout {
         let prefix = options.text("key.fields-prefix").unwrap_or_default();
         let all = options.choice("value.fields-include", &["ALL", "EXCEPT_KEY"])? == "ALL";
         if all && !prefix.is_empty() {
-            return Err(options.wrong("key.fields-prefix", "needs 'value.fields-include' = 'EXCEPT_KEY'"));
+            return Err(options.invalid("key.fields-prefix", "needs 'value.fields-include' = 'EXCEPT_KEY'"));
         }
         // Metadata that the value's format has.
         let of_value = |column: &usize| {
@@ -197,7 +197,7 @@ impl RecordLayout {
                 let field = table.schema.field(*column);
                 match field.name().strip_prefix(name_prefix) {
                     Some(name) => Ok(field.clone().with_name(name)),
-                    None => Err(options.wrong_column(
+                    None => Err(options.invalid_column(
                         field.name(),
                         "is in the key, but does not begin with 'key.fields-prefix'",
                     )),
@@ -206,19 +206,21 @@ impl RecordLayout {
             let fields = columns.iter().map(field).collect::<Result<Vec<Field>, _>>()?;
             let subject = topics.single().map(|topic| format!("{topic}-{role}"));
             let mut format =
-                MessageFormat::new(table, options_prefix, Arc::new(Schema::new(fields)), subject)?;
+                MessageCodec::new(table, options_prefix, Arc::new(Schema::new(fields)), subject)?;
             for (place, column) in columns.iter().enumerate() {
                 let read = match of_value(column) {
                     Some(name) if is_sink => Err(format!(
                         "has the metadata 'value.{name}', which cannot be written; declare it VIRTUAL"
                     )),
-                    Some(name) => format.read_metadata(place, name),
+                    Some(name) => format
+                        .read_metadata(place, name)
+                        .map_err(|error| error.to_string()),
                     None => Ok(()),
                 };
-                read.map_err(|reason| options.wrong_column(table.schema.field(*column).name(), &reason))?;
+                read.map_err(|reason| options.invalid_column(table.schema.field(*column).name(), &reason))?;
             }
             if is_sink {
-                format.check_sink(&Options::behind(table, options_prefix))?;
+                format.check_sink(&Options::with_prefix(table, options_prefix))?;
             }
             Ok(Part { columns, format })
         };
@@ -232,7 +234,7 @@ impl RecordLayout {
             let found = Metadata::find(name, field.data_type(), is_sink);
             metadata.push((
                 *column,
-                found.map_err(|reason| options.wrong_column(field.name(), &reason))?,
+                found.map_err(|reason| options.invalid_column(field.name(), &reason))?,
             ));
         }
         Ok(Self {
@@ -256,14 +258,14 @@ impl RecordLayout {
 }
 
 fn changelog(table: &TableSpec, options: &Options<'_>) -> Result<Changelog, ConnectorError> {
-    if message::carries_changes(table, "key.") {
-        return Err(options.wrong(
+    if MessageCodec::is_changelog(table, "key.") {
+        return Err(options.invalid(
             "key.format",
             "carries changes, which a key cannot; take json or avro-confluent",
         ));
     }
-    match (is_upsert(table), message::carries_changes(table, value_prefix(table))) {
-        (true, true) => Err(options.wrong(
+    match (is_upsert(table), MessageCodec::is_changelog(table, value_prefix(table))) {
+        (true, true) => Err(options.invalid(
             "value.format",
             "carries changes, and connector 'upsert-kafka' takes plain rows; connector 'kafka' takes this format",
         )),
@@ -307,7 +309,7 @@ fn key_columns(
             .ok()
             .filter(|column| !table.metadata.contains_key(column));
         found.ok_or_else(|| {
-            options.wrong(
+            options.invalid(
                 "key.fields",
                 &format!("names '{name}', which is no physical column; several stand as a;b"),
             )

@@ -9,7 +9,7 @@ mod writing;
 
 use super::source::{Discovery, Edge};
 use super::{KafkaSink, KafkaSource, client, table};
-use crate::options::test_table;
+use crate::testing::test_table;
 use arrow::datatypes::DataType;
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_kafka::{At, Sasl, TokenSource};

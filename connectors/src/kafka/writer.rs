@@ -8,7 +8,6 @@ use super::sender::{Order, Sender};
 use super::sink::Target;
 use super::table::{Part, RecordLayout};
 use super::{commit, threads};
-use crate::format::message::{MessageEncoder, Messages};
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::TimestampMillisecondType;
 use arrow::record_batch::RecordBatch;
@@ -17,6 +16,7 @@ use holdfast_dataflow::connector::{
     Changelog, ConnectorError, PrepareJob, RowKind, SinkContext, SinkTurn, SinkWriter,
 };
 use holdfast_dataflow::rejection::{Origin, Rejected, Verdict};
+use holdfast_formats::{MessageBatch, MessageEncoder};
 use holdfast_kafka::put_headers;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -202,7 +202,7 @@ impl KafkaWriter {
         put_headers(&mut bytes, std::iter::empty());
         let no_headers = 0..bytes.len();
         for row in 0..count {
-            let mut write = |messages: Option<&Messages<'_>>| -> Result<_, ConnectorError> {
+            let mut write = |messages: Option<&MessageBatch<'_>>| -> Result<_, ConnectorError> {
                 let begin = bytes.len();
                 let is_there = messages.map_or(Ok(false), |messages| messages.write(&mut bytes, row))?;
                 Ok(is_there.then_some(begin..bytes.len()))

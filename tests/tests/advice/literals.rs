@@ -5,11 +5,18 @@ use std::path::Path;
 /// What makes a string literal advice, in any file. In the folder `advice` every phrase is.
 const MARKERS: [&str; 3] = ["declare the column", " and write ", "' = '"];
 /// Parquet and Avro files need binary inputs, which the tests of the file connector have.
-const BINARY_FILES: [&str; 2] = ["conform", "avro/container"];
+const BINARY_FILES: [&str; 6] = [
+    "conform",
+    "avro/container",
+    "avro/file",
+    "parquet",
+    "file/binary",
+    "file/detect",
+];
 
-/// Each file of `connectors/src/format` by its path in there, with its text.
+/// Each file of `formats/src` by its path in there, with its text.
 pub fn sources() -> Vec<(String, String)> {
-    let root = tests::binary::workspace().join("connectors/src/format");
+    let root = tests::binary::workspace().join("formats/src");
     let mut found = Vec::new();
     collect(&root, &root, &mut found);
     found

@@ -4,8 +4,6 @@
 //! In a watched directory a file counts once it has its end. Its fingerprint decides which subtask reads it, so that the
 //! same one sees it again under a new name.
 
-use super::rows::TableRows;
-use super::{BinaryFormat, Chunk, Opened, Reason, Selection, damaged, identify};
 use crate::file::bad_input::{SKIP_FILE, reject, report_removed, was_removed};
 use crate::file::pieces::{Cutting, file_of, id_of, owner, piece_of, stem_of};
 use crate::file::position::{Identity, LISTED, Piece, Position};
@@ -13,7 +11,6 @@ use crate::file::source::{FileTable, Files, Found};
 use crate::file::split::millis;
 use crate::file::stream::{Stamp, io_error, is_gone, stamp_of};
 use crate::file::watch::GONE_FILES_MAX;
-use crate::format::missing_fields;
 use crate::steady::SteadyTime;
 use arrow::datatypes::Fields;
 use arrow::record_batch::RecordBatch;
@@ -21,6 +18,10 @@ use holdfast_dataflow::connector::{
     ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitState,
 };
 use holdfast_dataflow::rejection::Origins;
+use holdfast_formats::{
+    BinaryCodec, ConformingReader, FileError, OpenedFile, RowChunk, Selection, corrupt_file, identify,
+    missing_fields,
+};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -38,7 +39,7 @@ const REJECTED_BYTES_SMALL: usize = 16 << 10;
 
 pub(in crate::file) struct BinaryReader {
     table: Arc<FileTable>,
-    format: Arc<dyn BinaryFormat>,
+    format: Arc<dyn BinaryCodec>,
     context: SourceContext,
     is_one_file: bool,
     /// By their numbers. Of a file that has grown only the newest split is kept.
@@ -63,7 +64,7 @@ struct BinarySplit {
 }
 
 struct OpenFile {
-    rows: TableRows,
+    rows: ConformingReader,
     /// The file's rows before the split.
     rows_before: u64,
 }
@@ -94,9 +95,9 @@ impl BinarySplit {
 }
 
 /// Names the file in what goes wrong. The libraries panic on some damaged files.
-fn reading<T>(path: &Path, work: impl FnOnce() -> Result<T, Reason>) -> Result<T, ConnectorError> {
+fn reading<T>(path: &Path, work: impl FnOnce() -> Result<T, FileError>) -> Result<T, ConnectorError> {
     let result =
-        catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(damaged("it cannot be decoded")));
+        catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(corrupt_file("it cannot be decoded")));
     result.map_err(|reason| match reason.downcast_ref::<std::io::Error>() {
         Some(error) if error.kind() == std::io::ErrorKind::NotFound => ConnectorError::Io(format!(
             "file '{}' is gone. Is its file system mounted here? If it was removed on purpose, {SKIP_FILE}",
@@ -110,7 +111,7 @@ fn reading<T>(path: &Path, work: impl FnOnce() -> Result<T, Reason>) -> Result<T
 impl BinaryReader {
     pub(in crate::file) fn new(
         table: Arc<FileTable>,
-        format: Arc<dyn BinaryFormat>,
+        format: Arc<dyn BinaryCodec>,
         context: SourceContext,
         restored: Vec<SplitState>,
     ) -> Result<Self, ConnectorError> {
@@ -152,7 +153,7 @@ impl BinaryReader {
     }
 
     fn share_out(&mut self, files: &Files) {
-        let unit = if self.format.may_be_cut() {
+        let unit = if self.format.is_splittable() {
             self.table.piece_bytes
         } else {
             u64::MAX
@@ -220,7 +221,7 @@ impl BinaryReader {
                         report_missing_fields(&self.table, &self.context, &split.path, &opened.fields);
                     }
                     *slot = Some(OpenFile {
-                        rows: TableRows::new(opened.chunks, self.table.origins.content.clone()),
+                        rows: ConformingReader::new(opened.chunks, self.table.origins.content.clone()),
                         rows_before: opened.rows_before,
                     });
                 }
@@ -247,14 +248,14 @@ impl BinaryReader {
         for _ in 0..REJECTED_PER_POLL_MAX {
             let first_row = file.rows_before + split.position.offset + 1;
             match reading(&split.path, || file.rows.next(max_rows))? {
-                Some(Chunk::Rows(rows)) => {
+                Some(RowChunk::Rows(rows)) => {
                     let path = split.path.clone();
                     self.origins = Some(Arc::new(move |row| row_origin(&path, first_row + row as u64)));
                     let rows = self.table.origins.complete(rows, &split.path, &split.position)?;
                     split.position.offset += rows.num_rows() as u64;
                     return Ok(Some(rows));
                 }
-                Some(Chunk::Unreadable { reason, bytes }) => {
+                Some(RowChunk::Unreadable { reason, bytes }) => {
                     reject(&self.context, row_origin(&split.path, first_row), reason, &bytes)?;
                     split.position.offset += 1;
                     if bytes.len() > REJECTED_BYTES_SMALL {
@@ -277,7 +278,7 @@ fn row_origin(path: &Path, row: u64) -> String {
 
 /// What opening a file finds.
 enum Opening {
-    Open(Opened),
+    Open(OpenedFile),
     /// It has no bytes. It may have had some when it was listed.
     Empty {
         had_content: bool,
@@ -289,10 +290,10 @@ enum Opening {
 /// Opens a file at a position.
 fn open(
     table: &FileTable,
-    format: &dyn BinaryFormat,
+    format: &dyn BinaryCodec,
     path: &Path,
     position: &mut Position,
-) -> Result<Opening, Reason> {
+) -> Result<Opening, FileError> {
     let is_watched = table.monitor.is_some();
     let file = match File::open(path) {
         Err(_) if is_watched && is_gone(path) => return Ok(Opening::Other),

@@ -1,0 +1,208 @@
+//! The WITH clause of a table, checked: unknown options are refused with the nearest known one. Pure.
+
+use crate::connector::ConnectorError;
+use crate::dead_letter::DEAD_LETTER_TABLE;
+use crate::graph::{SCAN_PARALLELISM, SINK_PARALLELISM, TableSpec};
+use holdfast_common::config::ConfigValue;
+
+/// Options that the planner reads.
+const OF_ALL_TABLES: [&str; 4] = ["connector", DEAD_LETTER_TABLE, SCAN_PARALLELISM, SINK_PARALLELISM];
+
+/// A table's options.
+pub struct Options<'a> {
+    table: &'a TableSpec,
+    /// What stands before every key that is asked for.
+    prefix: &'a str,
+    /// A format whose options are asked for, and the one that has them in its place.
+    alias: Option<(&'static str, &'static str)>,
+}
+
+impl<'a> Options<'a> {
+    /// Takes the table's options if all of them are known.
+    pub fn new<S: AsRef<str>>(table: &'a TableSpec, known: &[S]) -> Result<Self, ConnectorError> {
+        for key in table
+            .options
+            .keys()
+            .filter(|key| !OF_ALL_TABLES.contains(&key.as_str()))
+        {
+            if known.iter().any(|k| k.as_ref() == key) {
+                continue;
+            }
+            let hint = nearest(key, known.iter().map(AsRef::as_ref)).map_or_else(
+                || {
+                    let all: Vec<&str> = known.iter().map(AsRef::as_ref).collect();
+                    format!("; it has {}", all.join(", "))
+                },
+                |name| format!("; did you mean '{name}'?"),
+            );
+            return Err(ConnectorError::Definition(format!(
+                "table '{}': connector '{}' has no option '{key}'{hint}",
+                table.name, table.connector
+            )));
+        }
+        Ok(Self::with_prefix(table, ""))
+    }
+
+    /// The options whose keys begin with `prefix`, by the rest of their keys. The caller has checked their names.
+    pub fn with_prefix(table: &'a TableSpec, prefix: &'a str) -> Self {
+        Self {
+            table,
+            prefix,
+            alias: None,
+        }
+    }
+
+    /// For a format that has the options of another under its own name: `json.x` then means `debezium-json.x`.
+    pub fn with_alias(&self, asked: &'static str, own: &'static str) -> Self {
+        Self {
+            alias: Some((asked, own)),
+            ..*self
+        }
+    }
+
+    /// A key as the table spells it.
+    pub fn key(&self, key: &str) -> String {
+        match self
+            .alias
+            .and_then(|(asked, own)| Some((own, key.strip_prefix(asked)?)))
+        {
+            Some((own, rest)) => format!("{}{own}{rest}", self.prefix),
+            None => format!("{}{key}", self.prefix),
+        }
+    }
+
+    /// The keys of the options that start with the prefix, without it.
+    pub fn keys(&self) -> impl Iterator<Item = &'a str> {
+        let prefix = self.prefix;
+        self.table
+            .options
+            .keys()
+            .filter_map(move |key| key.strip_prefix(prefix))
+    }
+
+    /// The table that has these options.
+    pub fn table(&self) -> &'a TableSpec {
+        self.table
+    }
+
+    /// The `n` of a `CHAR(n)` or `VARCHAR(n)` column.
+    pub fn declared_length(&self, column: &str) -> Option<u64> {
+        self.table.lengths.get(column).copied()
+    }
+
+    /// An option's text.
+    pub fn text(&self, key: &str) -> Option<&'a str> {
+        self.table.options.get(&self.key(key)).map(String::as_str)
+    }
+
+    /// An option that must be there.
+    pub fn required(&self, key: &str, meaning: &str) -> Result<&'a str, ConnectorError> {
+        match self.text(key).map(str::trim) {
+            Some(text) if !text.is_empty() => Ok(text),
+            _ => Err(ConnectorError::Definition(format!(
+                "table '{}': connector '{}' needs the option '{}': {meaning}",
+                self.table.name,
+                self.table.connector,
+                self.key(key)
+            ))),
+        }
+    }
+
+    /// An option as a value.
+    pub fn value<T: ConfigValue>(&self, key: &str) -> Result<Option<T>, ConnectorError> {
+        self.text(key)
+            .map(|text| T::parse(text).map_err(|e| self.invalid(key, &format!("is not a {}: {e}", T::NAME))))
+            .transpose()
+    }
+
+    /// A boolean option that is false if absent.
+    pub fn flag(&self, key: &str) -> Result<bool, ConnectorError> {
+        Ok(self.value(key)?.unwrap_or(false))
+    }
+
+    /// An option with a fixed set of values, the first of which is the default.
+    pub fn choice(&self, key: &str, values: &[&'static str]) -> Result<&'static str, ConnectorError> {
+        Ok(values[self.choice_index(key, values)?])
+    }
+
+    /// Like [`Self::choice`], but returns the index of the value.
+    pub fn choice_index(&self, key: &str, values: &[&str]) -> Result<usize, ConnectorError> {
+        let text = self.text(key).map(str::trim);
+        values
+            .iter()
+            .position(|value| text.is_none_or(|text| text.eq_ignore_ascii_case(value)))
+            .ok_or_else(|| self.invalid(key, &format!("is not one of {}", values.join(", "))))
+    }
+
+    /// The error for an option whose value does not do.
+    pub fn invalid(&self, key: &str, reason: &str) -> ConnectorError {
+        ConnectorError::Definition(format!(
+            "table '{}': option '{}' = '{}' {reason}",
+            self.table.name,
+            self.key(key),
+            holdfast_common::secrets::shown(key, self.text(key).unwrap_or_default())
+        ))
+    }
+
+    /// The error for a column that the connector cannot do.
+    pub fn invalid_column(&self, column: &str, reason: &str) -> ConnectorError {
+        ConnectorError::Definition(format!("table '{}': column '{column}' {reason}", self.table.name))
+    }
+}
+
+/// The name most like `key`, if any is at all like it.
+pub fn nearest<'n>(key: &str, names: impl Iterator<Item = &'n str>) -> Option<&'n str> {
+    names
+        .map(|name| (strsim::normalized_damerau_levenshtein(key, name), name))
+        .filter(|(likeness, _)| *likeness > 0.5)
+        .max_by(|a, b| a.0.total_cmp(&b.0))
+        .map(|(_, name)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn options_are_checked_by_name_and_by_value() {
+        let options = [("rate", "5 s"), ("mode", "B"), ("connector", "x")];
+        let table = TableSpec {
+            options: options
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .into(),
+            ..TableSpec::default()
+        };
+        let error = Options::new(&table, &["rates", "mode"]).err().unwrap();
+        assert!(
+            error
+                .to_string()
+                .contains("no option 'rate'; did you mean 'rates'?"),
+            "{error}"
+        );
+        let error = Options::new(&table, &["mode"]).err().unwrap();
+        assert!(error.to_string().contains("it has mode"), "{error}");
+        let options = Options::new(&table, &["rate", "mode"]).unwrap();
+        assert_eq!(
+            options.value::<Duration>("rate").unwrap(),
+            Some(Duration::from_secs(5))
+        );
+        assert!(options.value::<u64>("rate").is_err());
+        assert_eq!(options.choice("mode", &["a", "b"]).unwrap(), "b");
+        assert_eq!(options.choice("other", &["a", "b"]).unwrap(), "a");
+        let error = options.choice("mode", &["a", "c"]).err().unwrap();
+        assert!(
+            error.to_string().contains("'mode' = 'B' is not one of a, c"),
+            "{error}"
+        );
+        assert!(
+            options
+                .required("path", "where")
+                .err()
+                .unwrap()
+                .to_string()
+                .contains("'path'")
+        );
+    }
+}

@@ -1,0 +1,58 @@
+//! Advice for a text that is no value of its column's type: how to declare the column, and the expression that converts it.
+//! Pure.
+//!
+//! Advice never hides or changes a value. Where a spelling may mean two things, each gets its own clause that starts with
+//! "if", and where its meaning is unknown there is no expression.
+//!
+//! `tests/tests/advice/` executes every clause. It splits a message at "; " and looks for `declare the column TYPE`,
+//! `and write EXPRESSION` and `'option' = 'value'`. It fails for a text of advice in `format/` that none of its cases gives.
+
+pub(crate) mod csv;
+mod number;
+mod time;
+
+pub(crate) use number::base64_number;
+
+use arrow::datatypes::DataType;
+
+/// What reads `text`, which is no value of `column`'s type.
+pub(crate) fn of_value(column: &str, data_type: &DataType, text: &[u8]) -> Option<String> {
+    let text = std::str::from_utf8(text).ok()?.trim();
+    let column = identifier(column);
+    Some(match data_type {
+        DataType::Utf8 | DataType::Struct(_) | DataType::List(_) | DataType::Map(..) => return None,
+        DataType::Boolean => {
+            let compared =
+                |operator: &str| convert("STRING", &format!("{column} {operator} {}", literal(text)));
+            format!(
+                "if it means true, {}; if it means false, {}",
+                compared("="),
+                compared("<>")
+            )
+        }
+        DataType::Date32 | DataType::Timestamp(..) => time::of_date(&column, data_type, text),
+        DataType::Time32(_) | DataType::Time64(_) => time::of_time(&column, text),
+        numeric if numeric.is_numeric() => number::of_number(&column, data_type, text),
+        _ => declare("STRING"),
+    })
+}
+
+fn declare(sql_type: &str) -> String {
+    format!("declare the column {sql_type}")
+}
+
+fn convert(sql_type: &str, expression: &str) -> String {
+    format!("{} and write {expression}", declare(sql_type))
+}
+
+/// A column, or the path of a nested field, as SQL needs it even if a name is a keyword.
+fn identifier(path: &str) -> String {
+    let names = path
+        .split('.')
+        .map(|name| format!("`{}`", name.replace('`', "``")));
+    names.collect::<Vec<_>>().join(".")
+}
+
+fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}

@@ -1,0 +1,151 @@
+//! Advice for a text that is no date or time. Pure.
+
+use super::{convert, declare};
+use crate::builder::lenient;
+use crate::cdc::connect::units::{self, SQL_DAYS};
+use arrow::datatypes::{DataType, TimeUnit};
+use holdfast_dataflow::text::time::{self, SECONDS_PER_DAY};
+
+/// For a `DATE` or `TIMESTAMP` column.
+pub(super) fn of_date(column: &str, data_type: &DataType, text: &str) -> String {
+    if let Ok(count) = text.parse() {
+        return of_count(column, text, count);
+    }
+    let local = lenient::timestamp(text.as_bytes(), false);
+    if let Some((_, nanos)) = lenient::timestamp(text.as_bytes(), true) {
+        let precision = [3, 6]
+            .into_iter()
+            .find(|digits| nanos % 10u32.pow(9 - digits) == 0);
+        let precision = precision.unwrap_or(9);
+        if local.is_none() {
+            return format!(
+                "it names a time zone: {}",
+                declare(&format!("TIMESTAMP_LTZ({precision})"))
+            );
+        }
+        if *data_type == DataType::Date32 && text.contains(':') {
+            return format!("it has a time: {}", declare(&format!("TIMESTAMP({precision})")));
+        }
+    }
+    let function = match *data_type == DataType::Date32 && !text.contains(':') {
+        true => "TO_DATE",
+        false => "TO_TIMESTAMP",
+    };
+    let parse = |pattern: &String| convert("STRING", &format!("{function}({column}, '{pattern}')"));
+    match &patterns(text).unwrap_or_default()[..] {
+        [pattern] => parse(pattern),
+        [day_first, month_first] => format!(
+            "if the day stands first, {}; if the month does, {}",
+            parse(day_first),
+            parse(month_first)
+        ),
+        _ => format!("{function} reads a text by a pattern: {}", declare("STRING")),
+    }
+}
+
+fn of_count(column: &str, text: &str, count: i64) -> String {
+    let digits = text.as_bytes();
+    let starts_with_date =
+        matches!(digits.get(..2), Some(b"19" | b"20")) && digits.get(..8).and_then(lenient::date).is_some();
+    let parse =
+        |function: &str, pattern: &str| convert("STRING", &format!("{function}({column}, '{pattern}')"));
+    match digits.len() {
+        8 if starts_with_date => return parse("TO_DATE", "yyyyMMdd"),
+        14 if starts_with_date => return parse("TO_TIMESTAMP", "yyyyMMddHHmmss"),
+        _ => {}
+    }
+    if SQL_DAYS.contains(&count) {
+        let days_since = |day: &str| convert("INT", &format!("TIMESTAMPADD(DAY, {column}, DATE '{day}')"));
+        return format!(
+            "if it counts days since 1970, as Debezium and Kafka Connect do, {}; if it is a spreadsheet's number of a day, {}",
+            days_since("1970-01-01"),
+            days_since("1899-12-30")
+        );
+    }
+    // The coarsest unit that gives a date within 230 years of 1970, or the calendar's first or last day.
+    let is_likely = |unit: &TimeUnit| units::is_likely(count, *unit);
+    let unit = [TimeUnit::Second, TimeUnit::Millisecond, TimeUnit::Microsecond]
+        .into_iter()
+        .find(is_likely);
+    let unit = unit.unwrap_or(TimeUnit::Nanosecond);
+    format!(
+        "if it counts {} since 1970, {}",
+        units::name(unit),
+        convert(
+            "BIGINT",
+            &format!("TO_TIMESTAMP_LTZ({column}, {})", units::digits(unit))
+        )
+    )
+}
+
+/// For a `TIME` column.
+pub(super) fn of_time(column: &str, text: &str) -> String {
+    let count = text.parse::<i64>().unwrap_or(-1);
+    let clause = |unit: TimeUnit| {
+        let per_millisecond = time::per_second(unit) / 1000;
+        let midnight = "TIMESTAMP '1970-01-01 00:00:00.000'";
+        let expression =
+            format!("CAST(TIMESTAMPADD(MILLISECOND, {column} / {per_millisecond}, {midnight}) AS TIME(3))");
+        format!(
+            "if it counts {} since midnight, {}",
+            units::name(unit),
+            convert("BIGINT", &expression)
+        )
+    };
+    let is_of_day = |unit: &TimeUnit| (0..SECONDS_PER_DAY * time::per_second(*unit)).contains(&count);
+    let possible = [TimeUnit::Millisecond, TimeUnit::Microsecond, TimeUnit::Nanosecond]
+        .into_iter()
+        .filter(is_of_day);
+    let clauses: Vec<String> = possible.take(2).map(clause).collect();
+    match clauses.is_empty() {
+        true => declare("STRING"),
+        false => clauses.join("; "),
+    }
+}
+
+/// The patterns of a date whose year has four digits and stands first or last. They take days, months and hours of one digit
+/// or two, since the functions give NULL for a text that does not match.
+fn patterns(text: &str) -> Option<Vec<String>> {
+    let (day, clock) = match text.split_once(' ') {
+        Some((day, clock)) => (day, format!(" {}", clock_pattern(clock)?)),
+        None => (text, String::new()),
+    };
+    let mark = day.chars().find(|c| matches!(c, '.' | '/' | '-'))?;
+    let &[first, second, third] = &day.split(mark).collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    let is_date = |year: &str, month: &str, day: &str| {
+        let has_lengths = year.len() == 4 && month.len() <= 2 && day.len() <= 2;
+        has_lengths && time::date_of(year.as_bytes(), month.as_bytes(), day.as_bytes()).is_some()
+    };
+    let orders = [
+        (is_date(first, second, third), ["yyyy", "M", "d"]),
+        (is_date(third, second, first), ["d", "M", "yyyy"]),
+        // Nobody writes the month first with dots.
+        (is_date(third, first, second) && mark != '.', ["M", "d", "yyyy"]),
+    ];
+    let fitting = orders.into_iter().filter(|(fits, _)| *fits);
+    Some(
+        fitting
+            .map(|(_, letters)| letters.join(&mark.to_string()) + &clock)
+            .collect(),
+    )
+}
+
+/// `None` for what `TO_TIMESTAMP` would lose: a zone, or more than milliseconds.
+fn clock_pattern(clock: &str) -> Option<String> {
+    let twelve_hours = clock.strip_suffix(" AM").or_else(|| clock.strip_suffix(" PM"));
+    let digits = twelve_hours.unwrap_or(clock);
+    lenient::time_of_day(digits.as_bytes())?;
+    let fraction = digits.split_once('.').map_or(0, |(_, fraction)| fraction.len());
+    let rest = match (digits.matches(':').count(), fraction) {
+        (1, _) => "mm",
+        (_, 0) => "mm:ss",
+        (_, 3) => "mm:ss.SSS",
+        _ => return None,
+    };
+    Some(match twelve_hours {
+        Some(_) => format!("h:{rest} a"),
+        None => format!("H:{rest}"),
+    })
+}

@@ -1,0 +1,307 @@
+//! `debezium-avro-confluent`: records of `avro-confluent` with the row before, the row after, and what happened. Pure.
+
+use super::message::{AvroCodec, AvroDecoder, AvroEncoder};
+use crate::builder::batch::Columns;
+use crate::builder::column::Values;
+use crate::cdc::envelope::{Action, DEBEZIUM};
+use crate::cdc::images::{self, Image, ImageOptions, ImageRules};
+use crate::format::{Format, Medium};
+use crate::message::{DecodeMessage, EncodeMessages, MessageFactory, MessageSpec};
+use crate::registry::{AnyDecoder, AnyWriter};
+use arrow::array::{Array, ArrayRef, AsArray, StringArray, StructArray, make_array};
+use arrow::buffer::NullBuffer;
+use arrow::compute::interleave;
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::error::ArrowError;
+use arrow::record_batch::RecordBatch;
+use holdfast_dataflow::connector::{Changelog, ConnectorError, RowKind, Wake};
+use holdfast_dataflow::nested;
+use holdfast_dataflow::options::Options;
+use std::borrow::Cow;
+use std::sync::Arc;
+
+const NAME: &str = "debezium-avro-confluent";
+
+/// The columns of an envelope.
+const BEFORE: usize = 0;
+const AFTER: usize = 1;
+const OP: usize = 2;
+
+pub(crate) struct DebeziumAvroFormat;
+
+impl Format for DebeziumAvroFormat {
+    fn identifier(&self) -> &'static str {
+        NAME
+    }
+
+    fn media(&self) -> &'static [Medium] {
+        &[Medium::Messages]
+    }
+
+    fn changelog(&self) -> Changelog {
+        Changelog::Retract
+    }
+
+    fn option_keys(&self, _: Medium, options: &Options<'_>) -> Vec<String> {
+        let mut keys = super::confluent_keys(NAME, options);
+        keys.push(format!("{NAME}.{}", images::PLACEHOLDER_OPTION));
+        keys
+    }
+
+    fn message_factory(&self, spec: MessageSpec<'_>) -> Result<Arc<dyn MessageFactory>, ConnectorError> {
+        let table = &spec.options.table().name;
+        let confluent_options = spec.options.with_alias("avro-confluent", NAME);
+        Ok(Arc::new(DebeziumAvroFactory {
+            codec: AvroCodec::confluent(table, &confluent_options, &envelope(&spec.schema), spec.subject)?,
+            images: ImageOptions::new(spec.options, Some(NAME))?,
+            schema: spec.schema,
+        }))
+    }
+}
+
+struct DebeziumAvroFactory {
+    /// Of the envelopes.
+    codec: Arc<AvroCodec>,
+    images: ImageOptions,
+    schema: SchemaRef,
+}
+
+impl MessageFactory for DebeziumAvroFactory {
+    fn decoder(&self, unread: &[usize], wake: Wake) -> AnyDecoder {
+        AnyDecoder::DebeziumAvro(DebeziumAvroDecoder {
+            envelopes: AvroDecoder::new(self.codec.clone(), &[], wake),
+            changes: Unwrapping::new(self.schema.clone(), self.images.clone(), unread),
+        })
+    }
+
+    fn encoder(&self, wake: Wake) -> Result<Box<dyn EncodeMessages>, ConnectorError> {
+        Ok(Box::new(DebeziumAvroEncoder(AvroEncoder::new(
+            self.codec.clone(),
+            wake,
+        )?)))
+    }
+}
+
+/// Decodes envelopes, and extracts the table's rows from them when it is flushed.
+pub struct DebeziumAvroDecoder {
+    envelopes: AvroDecoder,
+    changes: Unwrapping,
+}
+
+impl DecodeMessage for DebeziumAvroDecoder {
+    fn ready(&mut self, message: &[u8]) -> Result<bool, ConnectorError> {
+        self.envelopes.ready(message)
+    }
+
+    fn decode_message(&mut self, message: &[u8]) -> Result<(), String> {
+        let envelopes_before = self.envelopes.rows();
+        self.envelopes.decode_message(message)?;
+        if self.envelopes.rows() > envelopes_before {
+            self.changes.follow(self.envelopes.builder())?;
+        }
+        Ok(())
+    }
+
+    fn builder(&mut self) -> &mut Columns {
+        self.envelopes.builder()
+    }
+
+    fn rows(&self) -> usize {
+        self.changes.rows()
+    }
+
+    fn take_kinds(&mut self) -> Vec<RowKind> {
+        std::mem::take(&mut self.changes.kinds)
+    }
+
+    fn flush(&mut self) -> Result<(RecordBatch, u64), ConnectorError> {
+        let (envelopes, ignored_errors) = self.envelopes.flush()?;
+        Ok((
+            self.changes.finish(&envelopes).map_err(in_envelope)?,
+            ignored_errors,
+        ))
+    }
+}
+
+struct DebeziumAvroEncoder(AvroEncoder);
+
+impl EncodeMessages for DebeziumAvroEncoder {
+    fn ready(&mut self) -> Result<bool, ConnectorError> {
+        self.0.ready()
+    }
+
+    fn batch<'b>(
+        &'b self,
+        rows: &'b RecordBatch,
+        kinds: &'b [RowKind],
+    ) -> Result<AnyWriter<'b>, ConnectorError> {
+        let envelopes = wrap(rows, kinds).map_err(in_envelope)?;
+        self.0.encode(&envelopes).map(AnyWriter::DebeziumAvro)
+    }
+}
+
+fn in_envelope(error: ArrowError) -> ConnectorError {
+    ConnectorError::Data(format!("a row of {NAME} does not fit the table: {error}"))
+}
+
+/// The envelope around a table's rows.
+fn envelope(table: &Schema) -> SchemaRef {
+    let fields = table.fields().iter();
+    let row = nested::row(fields.map(|field| (field.name().as_str(), field.data_type().clone())));
+    let columns = [("before", row.clone()), ("after", row), ("op", DataType::Utf8)];
+    Arc::new(Schema::new(
+        columns.map(|(name, ty)| Field::new(name, ty, true)).to_vec(),
+    ))
+}
+
+/// Rows in their envelopes. Without kinds all are new.
+fn wrap(rows: &RecordBatch, kinds: &[RowKind]) -> Result<RecordBatch, ArrowError> {
+    let schema = envelope(rows.schema_ref());
+    let adds = || (0..rows.num_rows()).map(|row| kinds.get(row).is_none_or(|kind| kind.adds()));
+    let half = |is_after: bool| -> Result<ArrayRef, ArrowError> {
+        let fields = crate::builder::nested::inner_fields(schema.field(AFTER).data_type());
+        let valid: NullBuffer = adds().map(|adds| adds == is_after).collect();
+        Ok(Arc::new(StructArray::try_new(
+            fields.into(),
+            rows.columns().to_vec(),
+            Some(valid),
+        )?))
+    };
+    let words = StringArray::from_iter_values(adds().map(|adds| DEBEZIUM.word(adds)));
+    let columns = vec![half(false)?, half(true)?, Arc::new(words)];
+    RecordBatch::try_new(schema, columns)
+}
+
+/// The rows in the envelopes that were decoded so far.
+struct Unwrapping {
+    table: SchemaRef,
+    rules: ImageRules,
+    /// The columns that are `NOT NULL`; within an envelope none is.
+    required: Vec<usize>,
+    /// Of each row its column and its envelope.
+    places: Vec<(usize, usize)>,
+    /// Values that come from `before` in place of a placeholder: the row, and the table's column.
+    restored: Vec<(usize, usize)>,
+    kinds: Vec<RowKind>,
+}
+
+impl Unwrapping {
+    fn new(table: SchemaRef, images: ImageOptions, unread: &[usize]) -> Self {
+        let columns = 0..table.fields().len();
+        Self {
+            rules: ImageRules::new(images, &table, unread),
+            required: columns
+                .filter(|index| !table.field(*index).is_nullable())
+                .collect(),
+            table,
+            places: Vec::new(),
+            restored: Vec::new(),
+            kinds: Vec::new(),
+        }
+    }
+
+    fn rows(&self) -> usize {
+        self.places.len()
+    }
+
+    /// Notes the rows of the newest envelope.
+    fn follow(&mut self, envelopes: &mut Columns) -> Result<(), String> {
+        let newest = envelopes.rows() - 1;
+        let word = match &envelopes.columns[OP].values {
+            Values::Text(words) => words.get(newest),
+            _ => &[],
+        };
+        let action = DEBEZIUM.action(word)?;
+        let is_snapshot = word == DEBEZIUM.snapshot_word.as_bytes();
+        let image = |half: usize| match &envelopes.columns[half].values {
+            Values::Nested(row) if !images::is_null(&envelopes.columns[half], newest) => Some(Image {
+                columns: &row.columns,
+                row: newest,
+            }),
+            _ => None,
+        };
+        let before = image(BEFORE).filter(|_| action != Action::Insert);
+        let after = image(AFTER).filter(|_| action != Action::Delete);
+        let halves: &[_] = match (action, before, after) {
+            (Action::Nothing, ..) => return Ok(()),
+            (Action::Insert | Action::Update, _, None) => {
+                return Err("the message has no row in 'after'".to_owned());
+            }
+            (Action::Insert, ..) => &[(AFTER, RowKind::Insert)],
+            (Action::Delete, Some(_), _) => &[(BEFORE, RowKind::Delete)],
+            (Action::Update, Some(before), Some(after)) if self.rules.changes_key(before, after) => {
+                &[(BEFORE, RowKind::Delete), (AFTER, RowKind::Insert)]
+            }
+            (Action::Update, Some(_), _) => &[(BEFORE, RowKind::UpdateBefore), (AFTER, RowKind::UpdateAfter)],
+            (Action::Update, None, _) if self.rules.retracts_by_key() => {
+                &[(AFTER, RowKind::UpdateBefore), (AFTER, RowKind::UpdateAfter)]
+            }
+            (_, None, _) => return Err(images::incomplete_before("is missing")),
+        };
+        let looks_partial = before.map_or(Ok(false), |before| self.check_before(before))?;
+        if let Some(after) = after {
+            self.check_not_null(after, |_| true)?;
+            let row = self.places.len() + halves.len() - 1;
+            let unchanged = self.rules.columns_to_restore(before, after)?;
+            self.restored
+                .extend(unchanged.into_iter().map(|column| (row, column)));
+        }
+        if looks_partial {
+            envelopes.warning(images::PARTIAL_BEFORE, images::partial_before);
+        }
+        envelopes.snapshot_rows += u64::from(is_snapshot);
+        self.places.extend(halves.iter().map(|(half, _)| (*half, newest)));
+        self.kinds.extend(halves.iter().map(|(_, kind)| kind));
+        Ok(())
+    }
+
+    /// Refuses a `before` that the query cannot use, and says whether one that it takes looks incomplete.
+    fn check_before(&self, before: Image<'_>) -> Result<bool, String> {
+        self.check_not_null(before, |column| self.rules.key.contains(&column))?;
+        if self.rules.needs_whole_before() {
+            self.check_not_null(before, |_| true)
+                .map_err(|_| images::incomplete_before("lacks a NOT NULL column"))?;
+            self.rules.check_before(before)?;
+        } else if !self.rules.has_blank_key(before) {
+            return Ok(false);
+        }
+        let others = || {
+            let named = self.table.fields().iter().zip(before.columns);
+            named.filter(|(field, _)| !self.rules.is_key(field.name().as_bytes()))
+        };
+        let blanks = others().filter(|(_, column)| images::is_blank(column, before.row));
+        Ok(self.rules.looks_partial(blanks.count(), others().count(), true))
+    }
+
+    fn check_not_null(&self, image: Image<'_>, counts: impl Fn(usize) -> bool) -> Result<(), String> {
+        let mut required = self.required.iter().copied();
+        match required.find(|index| counts(*index) && images::is_null(&image.columns[*index], image.row)) {
+            Some(index) => Err(format!(
+                "column '{}' is NOT NULL and the field is empty or NULL",
+                self.table.field(index).name()
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// The table's rows, out of all envelopes that were followed.
+    fn finish(&mut self, envelopes: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+        let places = std::mem::take(&mut self.places);
+        let restored = std::mem::take(&mut self.restored);
+        let column = |index: usize| -> Result<ArrayRef, ArrowError> {
+            let mut places = Cow::from(&places);
+            for (row, _) in restored.iter().filter(|(_, column)| *column == index) {
+                places.to_mut()[*row].0 = BEFORE;
+            }
+            let half = |half: usize| -> &dyn Array { envelopes.column(half).as_struct().column(index) };
+            let values = interleave(&[half(BEFORE), half(AFTER)], &places)?;
+            match self.table.field(index).is_nullable() || values.null_count() == 0 {
+                true => Ok(values),
+                // Only retractions by key get here. Their NULLs become the type's zero.
+                false => Ok(make_array(values.to_data().into_builder().nulls(None).build()?)),
+            }
+        };
+        let columns = (0..self.table.fields().len()).map(column);
+        RecordBatch::try_new(self.table.clone(), columns.collect::<Result<_, _>>()?)
+    }
+}

@@ -1,0 +1,176 @@
+//! The blocks of an Avro container file, and their decompressed content as a stream.
+
+use super::snappy::SnappyReader;
+use crate::file::binary::{FileError, bytes_at, corrupt_file};
+use arrow_avro::compression::CompressionCodec;
+use arrow_avro::reader::{HeaderInfo, read_header_info};
+use std::fs::File;
+use std::io::{BufReader, Cursor, Read, Seek as _};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+
+const MARKER_BYTES: u64 = 16;
+/// Schemas of thousands of columns have some hundred kilobytes.
+const HEADER_BYTES_MAX: u64 = 16 << 20;
+/// A Snappy block up to this size is decompressed at once, which is faster.
+const SNAPPY_WHOLE_BYTES_MAX: usize = 16 << 20;
+
+/// The decompressed bytes of a block.
+pub(super) type Content = Box<dyn Read + Send>;
+
+/// One block.
+pub(super) struct Block {
+    /// Its offset in the file.
+    pub start: u64,
+    pub records: u64,
+    /// Its compressed content.
+    data: Range<u64>,
+}
+
+/// Walks over the blocks of a file.
+pub(super) struct Blocks {
+    file: Arc<File>,
+    pub header: HeaderInfo,
+    /// Offset of the next block.
+    pub offset: u64,
+    size: u64,
+}
+
+impl Blocks {
+    /// Of the first `size` bytes of a file.
+    pub(super) fn new(mut file: File, size: u64) -> Result<Self, FileError> {
+        file.rewind()?;
+        let header = read_header_info(BufReader::new((&file).take(size.min(HEADER_BYTES_MAX))));
+        let header = header.map_err(|_| corrupt_file("its header is invalid"))?;
+        Ok(Self {
+            file: Arc::new(file),
+            offset: header.header_len(),
+            header,
+            size,
+        })
+    }
+
+    pub(super) fn has_marker_before(&self, end: u64) -> Result<bool, FileError> {
+        Ok(end <= self.size && bytes_at(&self.file, end - MARKER_BYTES..end)? == self.header.sync())
+    }
+
+    pub(super) fn next_block(&mut self) -> Result<Option<Block>, FileError> {
+        let start = self.offset;
+        if start >= self.size {
+            return Ok(None);
+        }
+        let invalid = || corrupt_file(format_args!("the block at byte {start} is invalid"));
+        // Two numbers of up to ten bytes.
+        let head = bytes_at(&self.file, start..self.size.min(start + 20))?;
+        let mut rest = head.as_slice();
+        let (records, length) = take_number(&mut rest)
+            .zip(take_number(&mut rest))
+            .ok_or_else(invalid)?;
+        let data_start = start + (head.len() - rest.len()) as u64;
+        self.offset = data_start + length + MARKER_BYTES;
+        if !self.has_marker_before(self.offset)? {
+            return Err(invalid());
+        }
+        Ok(Some(Block {
+            start,
+            records,
+            data: data_start..data_start + length,
+        }))
+    }
+
+    /// The file's codec, if this build has it.
+    pub(super) fn codec(&self) -> Result<Codec, FileError> {
+        match self.header.compression() {
+            Ok(None) => Ok(Codec::Null),
+            Ok(Some(CompressionCodec::Deflate)) => Ok(Codec::Deflate),
+            Ok(Some(CompressionCodec::Snappy)) => Ok(Codec::Snappy),
+            Ok(Some(CompressionCodec::ZStandard)) => Ok(Codec::Zstandard),
+            _ => Err("it is compressed with bzip2, xz or another codec that is not supported: write it with snappy, \
+                      deflate or zstandard"
+                .into()),
+        }
+    }
+
+    pub(super) fn content(&self, block: &Block, codec: Codec) -> std::io::Result<Content> {
+        let stored = self.section(block.data.clone());
+        Ok(match codec {
+            Codec::Null => Box::new(stored),
+            Codec::Deflate => Box::new(flate2::read::DeflateDecoder::new(stored)),
+            Codec::Zstandard => Box::new(zstd::stream::read::Decoder::new(stored)?),
+            Codec::Snappy => self.snappy_content(&block.data)?,
+        })
+    }
+
+    /// A Snappy block ends with the CRC-32 of its content, which is verified before any record is decoded.
+    fn snappy_content(&self, data: &Range<u64>) -> std::io::Result<Content> {
+        let compressed = data.start..data.end.saturating_sub(4).max(data.start);
+        let (mut length, mut checksum) = ([0; 5], [0; 4]);
+        self.file.read_exact_at(&mut length, data.start)?;
+        self.file.read_exact_at(&mut checksum, compressed.end)?;
+        let stored_length = usize::try_from(compressed.end - compressed.start).unwrap_or(usize::MAX);
+        let mut crc = flate2::CrcWriter::new(std::io::sink());
+        let content: Content =
+            if snap::raw::decompress_len(&length)?.max(stored_length) <= SNAPPY_WHOLE_BYTES_MAX {
+                let mut stored = vec![0; stored_length];
+                self.file.read_exact_at(&mut stored, compressed.start)?;
+                let plain = snap::raw::Decoder::new().decompress_vec(&stored)?;
+                std::io::Write::write_all(&mut crc, &plain)?;
+                Box::new(Cursor::new(plain))
+            } else {
+                let open = || SnappyReader::new(BufReader::new(self.section(compressed.clone())));
+                std::io::copy(&mut open()?, &mut crc)?;
+                Box::new(open()?)
+            };
+        match crc.crc().sum() == u32::from_be_bytes(checksum) {
+            true => Ok(content),
+            false => Err(std::io::Error::other("its checksum does not match")),
+        }
+    }
+
+    fn section(&self, range: Range<u64>) -> Section {
+        Section {
+            file: self.file.clone(),
+            range,
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Codec {
+    Null,
+    Deflate,
+    Snappy,
+    Zstandard,
+}
+
+/// A range of a file's bytes.
+struct Section {
+    file: Arc<File>,
+    range: Range<u64>,
+}
+
+impl Read for Section {
+    fn read(&mut self, target: &mut [u8]) -> std::io::Result<usize> {
+        let left = usize::try_from(self.range.end - self.range.start).unwrap_or(usize::MAX);
+        let length = match left.min(target.len()) {
+            0 => 0,
+            length => self.file.read_at(&mut target[..length], self.range.start)?,
+        };
+        self.range.start += length as u64;
+        Ok(length)
+    }
+}
+
+/// Reads an Avro `long` that is not negative.
+fn take_number(bytes: &mut &[u8]) -> Option<u64> {
+    let mut zigzag = 0;
+    for shift in (0..63).step_by(7) {
+        let byte = bytes.split_off_first()?;
+        zigzag |= u64::from(byte & 0x7f) << shift;
+        if byte & 0x80 == 0 {
+            return (zigzag & 1 == 0).then_some(zigzag >> 1);
+        }
+    }
+    None
+}

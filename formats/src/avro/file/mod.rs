@@ -1,0 +1,167 @@
+//! Avro's container files: a header with the schema, then blocks of records, each ending with the file's own marker.
+//!
+//! Files are read without the library's reader. That takes a truncated file for a complete one, checks no markers, decodes
+//! a whole block at once, and refuses schemas for fields that no column reads.
+
+mod blocks;
+mod records;
+mod snappy;
+
+use super::container::ContainerDecoder;
+use super::shape::Shape;
+use crate::file::binary::{
+    BinaryCodec, BinaryEncoder, EncoderFactory, FileError, OpenedFile, Selection, bytes_at, corrupt_file,
+};
+use arrow::datatypes::SchemaRef;
+use arrow::record_batch::RecordBatch;
+use arrow_avro::compression::CompressionCodec;
+use arrow_avro::writer::{AvroWriter, WriterBuilder};
+use blocks::Blocks;
+use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::options::Options;
+use records::Records;
+use std::fs::File;
+use std::io::Write;
+use std::sync::{Arc, Mutex, PoisonError};
+
+const MAGIC: &[u8] = b"Obj\x01";
+/// Bytes of the first block that a file is known by, beside its header: some writers give all files one marker.
+const KNOWN_BY_BYTES: u64 = 64 << 10;
+
+pub(crate) struct Avro;
+
+impl BinaryCodec for Avro {
+    fn name(&self) -> &'static str {
+        "avro"
+    }
+
+    fn magic(&self) -> &'static [u8] {
+        MAGIC
+    }
+
+    fn is_splittable(&self) -> bool {
+        false
+    }
+
+    fn fingerprint(&self, file: &File, size: u64) -> Result<Option<u64>, FileError> {
+        let Ok(mut blocks) = Blocks::new(file.try_clone()?, size) else {
+            return Ok(None);
+        };
+        if !blocks.has_marker_before(size)? {
+            return Ok(None);
+        }
+        let most = blocks.offset + KNOWN_BY_BYTES;
+        blocks.next_block()?;
+        Ok(Some(xxhash_rust::xxh3::xxh3_64(&bytes_at(
+            file,
+            0..blocks.offset.min(most),
+        )?)))
+    }
+
+    fn read(&self, file: File, selection: &Selection<'_>) -> Result<OpenedFile, FileError> {
+        let blocks = Blocks::new(file, selection.bytes.end)?;
+        let schema = blocks.header.writer_schema();
+        let schema = schema.map_err(|_| corrupt_file("its header has no schema"))?;
+        let decoder = ContainerDecoder::new(&schema.json_string, selection.columns)?;
+        let fields = decoder.fields().clone();
+        let mut records = Records::new(blocks, decoder, selection.skip)?;
+        Ok(OpenedFile {
+            chunks: Box::new(std::iter::from_fn(move || records.next_chunk().transpose())),
+            fields,
+            rows_before: 0,
+        })
+    }
+
+    fn count_rows(&self, file: File) -> Result<u64, FileError> {
+        let size = file.metadata()?.len();
+        let (mut blocks, mut rows) = (Blocks::new(file, size)?, 0u64);
+        while let Some(block) = blocks.next_block()? {
+            rows = block.records.saturating_add(rows);
+        }
+        Ok(rows)
+    }
+
+    fn encoders(&self, options: &Options<'_>, schema: &SchemaRef) -> Result<EncoderFactory, ConnectorError> {
+        options.choice("avro.encoding", &["binary"])?;
+        let codec = options.choice("avro.codec", &["snappy", "null", "deflate", "zstandard"])?;
+        let is_legacy = options.value("avro.timestamp_mapping.legacy")?.unwrap_or(true);
+        let shape = Shape::of_table(schema, is_legacy)
+            .map_err(|e| options.invalid("format", &format!("does not do: {e}")))?;
+        let shape = Arc::new(shape);
+        Ok(Box::new(move || {
+            Ok(Box::new(AvroEncoder::new(shape.clone(), codec)?))
+        }))
+    }
+}
+
+fn put_number(out: &mut Vec<u8>, number: u64) {
+    let mut zigzag = number << 1;
+    while zigzag >= 0x80 {
+        out.push(zigzag as u8 | 0x80);
+        zigzag >>= 7;
+    }
+    out.push(zigzag as u8);
+}
+
+/// Bytes that the library writes and the encoder takes away.
+#[derive(Clone, Default)]
+struct Written(Arc<Mutex<Vec<u8>>>);
+
+impl Written {
+    fn replace(&self, bytes: Vec<u8>) -> Vec<u8> {
+        std::mem::replace(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner), bytes)
+    }
+}
+
+impl Write for Written {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).write(bytes)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+struct AvroEncoder {
+    shape: Arc<Shape>,
+    writer: AvroWriter<Written>,
+    written: Written,
+}
+
+impl AvroEncoder {
+    fn new(shape: Arc<Shape>, codec: &str) -> Result<Self, FileError> {
+        let compression = match codec {
+            "snappy" => Some(CompressionCodec::Snappy),
+            "deflate" => Some(CompressionCodec::Deflate),
+            "zstandard" => Some(CompressionCodec::ZStandard),
+            _ => None,
+        };
+        let written = Written::default();
+        let builder = WriterBuilder::new(shape.arrow().as_ref().clone()).with_compression(compression);
+        let writer: AvroWriter<Written> = builder.build(written.clone())?;
+        // The library encodes by Flink's schema, but puts one of its own making into the header.
+        let mut header = MAGIC.to_vec();
+        put_number(&mut header, 2);
+        for text in ["avro.schema", shape.json(), "avro.codec", codec] {
+            put_number(&mut header, text.len() as u64);
+            header.extend_from_slice(text.as_bytes());
+        }
+        put_number(&mut header, 0);
+        header.extend(writer.sync_marker().into_iter().flatten());
+        written.replace(header);
+        Ok(Self {
+            shape,
+            writer,
+            written,
+        })
+    }
+}
+
+impl BinaryEncoder for AvroEncoder {
+    fn write(&mut self, rows: &RecordBatch, out: &mut Vec<u8>) -> Result<(), FileError> {
+        self.writer.write(&self.shape.cast(rows)?)?;
+        out.extend(self.written.replace(Vec::new()));
+        Ok(())
+    }
+}

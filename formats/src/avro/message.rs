@@ -1,0 +1,327 @@
+//! Messages in the formats `avro`, where both sides derive the schema from the table, and `avro-confluent`, where a zero
+//! byte and the id of a schema in a registry stand before each record.
+
+use super::input::Input;
+use super::json;
+use super::read::RecordReader;
+use super::registry::{Call, Fetched, Registry};
+use super::schema::Types;
+use super::shape::Shape;
+use crate::builder::batch::Columns;
+use crate::builder::nested::check_text_keys;
+use crate::format::invalid_table;
+use crate::message::{DecodeMessage, EncodeMessages, WriteMessage};
+use crate::registry::AnyWriter;
+use arrow::datatypes::{Schema, SchemaRef};
+use arrow::record_batch::RecordBatch;
+use arrow_avro::writer::format::AvroBinaryFormat;
+use arrow_avro::writer::{EncodedRows, WriterBuilder};
+use holdfast_dataflow::connector::{ConnectorError, RowKind, Wake};
+use holdfast_dataflow::options::Options;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Writers' schemas that a decoder keeps, as many as Flink does.
+const SCHEMAS_MAX: usize = 1000;
+
+/// The key of an option that Flink has renamed: the old one if the table has only that.
+pub(super) fn spelling(options: &Options<'_>, name: &str) -> String {
+    let (new, old) = (
+        format!("avro-confluent.{name}"),
+        format!("avro-confluent.schema-registry.{name}"),
+    );
+    match options.text(&new).is_none() && options.text(&old).is_some() {
+        true => old,
+        false => new,
+    }
+}
+
+/// One of the two formats, for one table.
+pub(crate) struct AvroCodec {
+    table: String,
+    schema: SchemaRef,
+    /// What is written. A table that is only read by a registry's schemas need not have one.
+    shape: Result<Shape, ConnectorError>,
+    framing: Framing,
+}
+
+enum Framing {
+    Plain {
+        types: Arc<Types>,
+        is_json: bool,
+    },
+    Confluent {
+        registry: Arc<Registry>,
+        /// Only a sink needs one.
+        subject: Result<String, ConnectorError>,
+        /// The option `schema`.
+        declared: Option<Arc<Types>>,
+    },
+}
+
+impl AvroCodec {
+    pub(crate) fn plain(
+        table: &str,
+        options: &Options<'_>,
+        schema: &SchemaRef,
+    ) -> Result<Arc<Self>, ConnectorError> {
+        let legacy = options.value("avro.timestamp_mapping.legacy")?.unwrap_or(true);
+        let shape = Shape::of_table(schema, legacy).map_err(|reason| invalid_table(table, reason))?;
+        Ok(Arc::new(Self {
+            table: table.to_owned(),
+            schema: schema.clone(),
+            framing: Framing::Plain {
+                types: shape.types.clone(),
+                is_json: options.choice("avro.encoding", &["binary", "json"])? == "json",
+            },
+            shape: Ok(shape),
+        }))
+    }
+
+    pub(crate) fn confluent(
+        table: &str,
+        options: &Options<'_>,
+        schema: &SchemaRef,
+        subject: Option<String>,
+    ) -> Result<Arc<Self>, ConnectorError> {
+        let checked = schema
+            .fields()
+            .iter()
+            .try_for_each(|field| check_text_keys(field, "Avro"));
+        checked.map_err(|reason| invalid_table(table, reason))?;
+        let key = spelling(options, "schema");
+        let wrong = |reason| invalid_table(table, format!("option '{}': {reason}", options.key(&key)));
+        let (declared, shape) = match options.text(&key) {
+            Some(json) => (
+                Some(Types::parse(&[json]).map_err(wrong)?),
+                Shape::given(schema, json).map_err(wrong),
+            ),
+            None => (
+                None,
+                Shape::of_table(schema, true).map_err(|reason| invalid_table(table, reason)),
+            ),
+        };
+        let named = options.required(
+            &spelling(options, "subject"),
+            "the name under which the schema is registered",
+        );
+        Ok(Arc::new(Self {
+            table: table.to_owned(),
+            schema: schema.clone(),
+            shape,
+            framing: Framing::Confluent {
+                registry: Arc::new(Registry::new(options)?),
+                subject: named.map(str::to_owned).or_else(|missing| subject.ok_or(missing)),
+                declared,
+            },
+        }))
+    }
+}
+
+/// The id of a message's schema, and its record.
+fn unframe(message: &[u8]) -> Result<(u32, &[u8]), &'static str> {
+    match message.split_first_chunk::<5>() {
+        Some(([0, id @ ..], record)) => Ok((u32::from_be_bytes(*id), record)),
+        Some(([1, ..], _)) => Err(
+            "the message names its schema by a GUID, which is not supported; let its writer use the schema's id",
+        ),
+        _ => Err(
+            "the message does not begin with a zero byte and a schema's id, as those of avro-confluent do; check the table's format",
+        ),
+    }
+}
+
+/// Decodes Avro messages.
+pub struct AvroDecoder {
+    format: Arc<AvroCodec>,
+    pub(crate) columns: Columns,
+    unread: Vec<usize>,
+    /// By the ids of schemas; without a registry there is one. An error waits here for its message, whose place it names.
+    readers: BTreeMap<u32, Result<RecordReader, String>>,
+    fetching: Option<(u32, Call<Fetched>)>,
+    wake: Wake,
+}
+
+impl AvroDecoder {
+    pub(crate) fn new(format: Arc<AvroCodec>, unread: &[usize], wake: Wake) -> Self {
+        let mut readers = BTreeMap::new();
+        if let Framing::Plain { types, .. } = &format.framing {
+            readers.insert(0, RecordReader::new(types, None, &format.schema, unread));
+        }
+        Self {
+            columns: Columns::new(&format.schema, unread, false),
+            format,
+            unread: unread.to_vec(),
+            readers,
+            fetching: None,
+            wake,
+        }
+    }
+}
+
+impl DecodeMessage for AvroDecoder {
+    #[inline]
+    fn builder(&mut self) -> &mut Columns {
+        &mut self.columns
+    }
+
+    #[inline]
+    fn rows(&self) -> usize {
+        self.columns.rows()
+    }
+
+    fn ready(&mut self, message: &[u8]) -> Result<bool, ConnectorError> {
+        let (
+            Framing::Confluent {
+                registry, declared, ..
+            },
+            Ok((wanted, _)),
+        ) = (&self.format.framing, unframe(message))
+        else {
+            return Ok(true);
+        };
+        // The call under way may be for another partition's message.
+        while !self.readers.contains_key(&wanted) {
+            let (id, call) = self
+                .fetching
+                .get_or_insert_with(|| (wanted, registry.fetch(wanted, &self.wake)));
+            let Some(texts) = call.poll()? else {
+                return Ok(false);
+            };
+            let writer = texts.and_then(|texts| Types::parse(&texts));
+            let reader = writer.and_then(|writer| {
+                RecordReader::new(&writer, declared.as_ref(), &self.format.schema, &self.unread)
+            });
+            if self.readers.len() == SCHEMAS_MAX {
+                self.readers.pop_first();
+            }
+            self.readers.insert(*id, reader);
+            self.fetching = None;
+        }
+        Ok(true)
+    }
+
+    fn decode_message(&mut self, message: &[u8]) -> Result<(), String> {
+        let mut read = |id, record: &[u8]| {
+            let reader = self.readers.get(&id).ok_or("it is not fetched yet")?;
+            let reader = reader.as_ref().map_err(String::clone)?;
+            reader.read(record, &mut self.columns)?;
+            if reader.may_assume {
+                self.columns.report_assumptions();
+            }
+            Ok::<(), String>(())
+        };
+        match &self.format.framing {
+            Framing::Confluent { .. } => {
+                let (id, record) = unframe(message)?;
+                read(id, record).map_err(|reason| format!("schema {id}: {reason}"))
+            }
+            Framing::Plain { types, is_json: true } => {
+                read(0, &json::to_binary(types, types.root, message, json::Unions::Named)?)
+            }
+            Framing::Plain { .. } => read(0, message).map_err(|reason| {
+                format!("{reason}; the format avro needs the writer's columns with their order, types and NOT NULL, and avro-confluent reads what a registry's clients write")
+            }),
+        }
+    }
+}
+
+pub(crate) struct AvroEncoder {
+    format: Arc<AvroCodec>,
+    shape: Shape,
+    /// It keeps nothing from one batch to the next but room.
+    records: RefCell<arrow_avro::writer::Encoder>,
+    /// What stands before each record, once that is known.
+    frame: Option<Vec<u8>>,
+    registering: Option<Call<u32>>,
+    wake: Wake,
+}
+
+impl AvroEncoder {
+    pub(crate) fn new(format: Arc<AvroCodec>, wake: Wake) -> Result<Self, ConnectorError> {
+        let shape = format.shape.clone()?;
+        let frame = match &format.framing {
+            Framing::Plain { .. } => Some(Vec::new()),
+            Framing::Confluent { subject, .. } => subject.clone().map(|_| None)?,
+        };
+        let records = WriterBuilder::new(Schema::clone(&shape.arrow())).build_encoder::<AvroBinaryFormat>();
+        let records = records
+            .map_err(|e| invalid_table(&format.table, format!("cannot write with its Avro schema: {e}")))?;
+        Ok(Self {
+            format,
+            shape,
+            records: RefCell::new(records),
+            frame,
+            registering: None,
+            wake,
+        })
+    }
+
+    pub(crate) fn encode(&self, rows: &RecordBatch) -> Result<AvroMessages<'_>, ConnectorError> {
+        let frame = self
+            .frame
+            .as_deref()
+            .ok_or_else(|| self.failed("its schema is not registered yet"))?;
+        let rows = self.shape.cast(rows).map_err(|reason| self.failed(reason))?;
+        let mut encoder = self.records.borrow_mut();
+        let encoded = encoder.encode(&rows);
+        let records = encoder.flush();
+        encoded.map_err(|e| self.failed(e))?;
+        Ok(AvroMessages {
+            encoder: self,
+            frame,
+            records,
+        })
+    }
+
+    fn failed(&self, reason: impl std::fmt::Display) -> ConnectorError {
+        ConnectorError::Data(format!("table '{}': {reason}", self.format.table))
+    }
+}
+
+impl EncodeMessages for AvroEncoder {
+    fn ready(&mut self) -> Result<bool, ConnectorError> {
+        if let (
+            None,
+            Framing::Confluent {
+                registry,
+                subject: Ok(subject),
+                ..
+            },
+        ) = (&self.frame, &self.format.framing)
+        {
+            let call = self
+                .registering
+                .get_or_insert_with(|| registry.register(subject, self.shape.json(), &self.wake));
+            self.frame = call.poll()?.map(|id| [&[0][..], &id.to_be_bytes()].concat());
+        }
+        Ok(self.frame.is_some())
+    }
+
+    fn batch<'b>(&'b self, rows: &'b RecordBatch, _: &'b [RowKind]) -> Result<AnyWriter<'b>, ConnectorError> {
+        self.encode(rows).map(AnyWriter::Avro)
+    }
+}
+
+/// The rows of a batch as Avro messages.
+pub struct AvroMessages<'e> {
+    encoder: &'e AvroEncoder,
+    frame: &'e [u8],
+    records: EncodedRows,
+}
+
+impl WriteMessage for AvroMessages<'_> {
+    fn write_message(&self, out: &mut Vec<u8>, row: usize) -> Result<bool, ConnectorError> {
+        let offsets = self.records.offsets();
+        let record = &self.records.bytes()[offsets[row]..offsets[row + 1]];
+        if let Framing::Plain { types, is_json: true } = &self.encoder.format.framing {
+            return json::from_binary(types, types.root, &mut Input::new(record), out)
+                .map(|()| true)
+                .map_err(|why| self.encoder.failed(why));
+        }
+        out.extend_from_slice(self.frame);
+        out.extend_from_slice(record);
+        Ok(true)
+    }
+}

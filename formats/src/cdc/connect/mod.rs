@@ -1,0 +1,197 @@
+//! Values as Kafka Connect, Debezium and Canal encode them: decimals in base64, dates and times as counts since 1970, zoned
+//! times in ISO 8601. Pure.
+//!
+//! Each column carries the [`Encoding`] of the message that is being read. It is consulted only for a value that the
+//! ordinary conversions do not take, so a `BIGINT` or `STRING` column gets the count or the base64 as it is written.
+
+mod json;
+mod schema;
+pub(crate) mod units;
+mod value;
+
+pub(crate) use json::put_json;
+pub(crate) use schema::{Schemas, unwrap};
+pub(crate) use value::{put_bits, put_count, put_decimal, put_iso, put_tiny_boolean, unscaled};
+
+use crate::builder::column::{Column, Values};
+use arrow::datatypes::TimeUnit;
+
+/// How a column's values are written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Encoding {
+    /// As Flink's `json` writes them.
+    #[default]
+    Plain,
+    /// By Debezium, in a message without a schema: the column's type and the value decide.
+    Inferred(Database),
+    /// A string. Times are in ISO 8601, and decimals are digits.
+    Text,
+    /// The unscaled value in big-endian two's complement.
+    Decimal { scale: i32 },
+    /// A struct of `scale` and such a `value`.
+    VariableScaleDecimal,
+    /// Days since 1970.
+    Date,
+    /// A count since midnight.
+    Time(TimeUnit),
+    /// A count since 1970.
+    Timestamp(TimeUnit),
+    /// A little-endian number.
+    Bits,
+    /// By a reader of MySQL's binlog other than Debezium: a boolean is 0 or 1.
+    MySql,
+    /// The same, and each character of a text stands for one byte, as Canal writes them.
+    Latin1,
+}
+
+impl Encoding {
+    /// The encoding that a Connect schema's name stands for. `scale` is that parameter of the schema.
+    pub(crate) fn named(name: &str, scale: Option<&str>) -> Option<Self> {
+        let short = [
+            "io.debezium.time.",
+            "io.debezium.data.",
+            "org.apache.kafka.connect.data.",
+        ]
+        .iter()
+        .find_map(|package| name.strip_prefix(package))?;
+        Some(match short {
+            "Decimal" => Self::Decimal {
+                scale: scale?.parse().ok()?,
+            },
+            "VariableScaleDecimal" => Self::VariableScaleDecimal,
+            "Date" => Self::Date,
+            "Time" => Self::Time(TimeUnit::Millisecond),
+            "MicroTime" => Self::Time(TimeUnit::Microsecond),
+            "NanoTime" => Self::Time(TimeUnit::Nanosecond),
+            "Timestamp" => Self::Timestamp(TimeUnit::Millisecond),
+            "MicroTimestamp" => Self::Timestamp(TimeUnit::Microsecond),
+            "NanoTimestamp" => Self::Timestamp(TimeUnit::Nanosecond),
+            "ZonedTime" | "ZonedTimestamp" | "IsoDate" | "IsoTime" | "IsoTimestamp" => Self::Text,
+            "Bits" => Self::Bits,
+            _ => return None,
+        })
+    }
+}
+
+/// The database behind a message. The unit of a time of day depends on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Database {
+    MySql,
+    Postgres,
+    Other,
+}
+
+impl Database {
+    /// From Debezium's `source.connector`.
+    pub(crate) fn of_connector(name: &[u8]) -> Self {
+        match name {
+            b"mysql" | b"mariadb" => Self::MySql,
+            b"postgresql" => Self::Postgres,
+            _ => Self::Other,
+        }
+    }
+}
+
+/// The option `decimal.handling.mode`: what a text in a `DECIMAL` column is if the message has no schema.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DecimalMode {
+    Base64,
+    Digits,
+}
+
+/// What a column knows of its encoding.
+#[derive(Debug, Default)]
+pub(crate) struct ColumnEncoding {
+    /// Of the message that is being read.
+    pub current: Encoding,
+    /// Of a message that says nothing.
+    pub default: Encoding,
+    /// How the last decimal was written that could be read in one way only.
+    last_decimal: Option<DecimalMode>,
+    /// About the current row's value; [`crate::builder::batch::Columns::report_assumptions`] takes it.
+    pub assumption: Option<Assumption>,
+}
+
+/// Sets the encoding of messages without a schema, at every depth.
+pub(crate) fn set_default(columns: &mut [Column], encoding: Encoding, decimals: Option<DecimalMode>) {
+    for_each_column(columns, &mut |column| {
+        column.encoding.default = match (&column.values, decimals) {
+            (Values::Decimal(_, _, scale), Some(DecimalMode::Base64)) => Encoding::Decimal {
+                scale: scale.cast_signed(),
+            },
+            (Values::Decimal(..), Some(DecimalMode::Digits)) => Encoding::Text,
+            _ => encoding,
+        };
+        column.encoding.current = column.encoding.default;
+    });
+}
+
+/// Forgets what the last message said.
+pub(crate) fn reset(columns: &mut [Column]) {
+    for_each_column(columns, &mut |column| {
+        column.encoding.current = column.encoding.default;
+    });
+}
+
+/// Visits the columns and those within them.
+pub(crate) fn for_each_column(columns: &mut [Column], visit: &mut impl FnMut(&mut Column)) {
+    for column in columns {
+        visit(column);
+        if let Values::Nested(nested) = &mut column.values {
+            for_each_column(&mut nested.columns, visit);
+        }
+    }
+}
+
+/// A reading that the message does not prove. Each is counted and reported as a warning.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Assumption {
+    DeclaredScale,
+    DigitsOrBase64,
+    TimestampUnit(TimeUnit),
+    TimeUnit(TimeUnit),
+    Utc,
+    Latin1,
+}
+
+impl Assumption {
+    /// What happened, as a plural that a number can follow.
+    pub(crate) fn what(self) -> &'static str {
+        match self {
+            Self::DeclaredScale => {
+                "base64 decimals read with their column's scale, since the message has no schema"
+            }
+            Self::DigitsOrBase64 => "decimals that are valid both as digits and as base64",
+            Self::TimestampUnit(_) => "timestamps whose unit was inferred, since the message has no schema",
+            Self::TimeUnit(_) => "times whose unit was inferred, since the message has no schema",
+            Self::Utc => "zoned timestamps read as their time in UTC",
+            Self::Latin1 => "binary values read as Canal's ISO-8859-1 that are also valid base64",
+        }
+    }
+
+    /// What was assumed for `column`, and what settles it.
+    pub(crate) fn explain(self, column: &str) -> String {
+        let detail = match self {
+            Self::DeclaredScale => "the values are right if it has the scale of the database's column; \
+                 'debezium-json.decimal.handling.mode' = 'precise' confirms that"
+                .to_owned(),
+            Self::DigitsOrBase64 => {
+                "if Debezium runs with its default, set 'debezium-json.decimal.handling.mode' = 'precise'; \
+                 if it writes digits, set 'debezium-json.decimal.handling.mode' = 'string'"
+                    .to_owned()
+            }
+            Self::TimestampUnit(unit) => format!(
+                "read as {}; if that is the unit, declare the column TIMESTAMP({})",
+                units::name(unit),
+                units::digits(unit)
+            ),
+            Self::TimeUnit(unit) => format!(
+                "read as {}; with Kafka Connect's value.converter.schemas.enable=true each message names the unit",
+                units::name(unit)
+            ),
+            Self::Utc => "the value is an instant: declare the column TIMESTAMP_LTZ(6)".to_owned(),
+            Self::Latin1 => "if the writer encodes it in base64, declare the column STRING".to_owned(),
+        };
+        format!("column '{column}': {detail}")
+    }
+}

@@ -1,0 +1,287 @@
+//! Checks the row images of a change, `before` and `after`, once they are decoded. JSON and Avro share these rules. Pure.
+//!
+//! An image may be incomplete. With PostgreSQL's default replica identity an update has no `before`, and that of a delete has
+//! the key and NULL, zero or the column's default elsewhere. A long value that an update leaves alone (TOAST) is sent as a
+//! placeholder.
+
+use crate::builder::batch::Columns;
+use crate::builder::column::{Column, Values};
+use arrow::datatypes::Schema;
+use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::options::Options;
+
+/// Debezium's default `unavailable.value.placeholder`.
+const PLACEHOLDER: &[u8] = b"__debezium_unavailable_value";
+/// What stands for it in a `uuid[]`, in an `hstore`, and in a `text[]` that is read as `STRING`.
+const TEXT_PLACEHOLDERS: [&[u8]; 4] = [
+    PLACEHOLDER,
+    b"b68a35a7-17ad-35b3-af2a-ae46edb4545a",
+    br#"{"__debezium_unavailable_value":"__debezium_unavailable_value"}"#,
+    br#"["__debezium_unavailable_value"]"#,
+];
+
+/// The option of Debezium's formats that lets the placeholder through, without the format's name.
+pub(crate) const PLACEHOLDER_OPTION: &str = "unavailable-value.mode";
+
+/// The warning for a `before` that looks incomplete, in a query that needs all of it.
+pub(crate) const PARTIAL_BEFORE: &str =
+    "deletes and updates whose 'before' seems to hold only the key, so that results may keep the old row";
+
+/// How a table gets complete retractions.
+const REMEDY: &str = "with PostgreSQL run ALTER TABLE … REPLICA IDENTITY FULL, or give the table its PRIMARY KEY \
+    and SET 'table.exec.source.cdc-events-duplicate' = 'true'";
+
+/// Why a change cannot be retracted. `what` its 'before' is or lacks.
+pub(crate) fn incomplete_before(what: &str) -> String {
+    format!("the message changes a row, and its 'before' {what}; {REMEDY}")
+}
+
+/// The example of [`PARTIAL_BEFORE`].
+pub(crate) fn partial_before() -> String {
+    incomplete_before("has NULL, zero or nothing in other columns")
+}
+
+/// What a table says of its changes.
+#[derive(Debug, Clone)]
+pub(crate) struct ImageOptions {
+    key: Vec<String>,
+    retracts_by_key: bool,
+    /// The option that keeps placeholders, as the table spells it; `None` if placeholders are ordinary values.
+    placeholder_option: Option<String>,
+}
+
+impl ImageOptions {
+    /// `format` is the name under which `options` has the options of one of Debezium's formats, or `None` for other formats.
+    pub(crate) fn new(options: &Options<'_>, format: Option<&str>) -> Result<Self, ConnectorError> {
+        let table = options.table();
+        let mut placeholder_option = None;
+        if let Some(key) = format.map(|format| format!("{format}.{PLACEHOLDER_OPTION}"))
+            && options.choice(&key, &["FAIL", "KEEP"])? == "FAIL"
+        {
+            placeholder_option = Some(options.key(&key));
+        }
+        let name = |column: &usize| table.schema.field(*column).name().clone();
+        Ok(Self {
+            key: table.primary_key.iter().map(name).collect(),
+            retracts_by_key: table.retracts_by_key && !table.primary_key.is_empty(),
+            placeholder_option,
+        })
+    }
+}
+
+/// One decoded row.
+#[derive(Clone, Copy)]
+pub(crate) struct Image<'c> {
+    pub columns: &'c [Column],
+    pub row: usize,
+}
+
+/// The rules for one decoder. Columns go by their indexes in its schema, and only those that the query reads count.
+pub(crate) struct ImageRules {
+    options: ImageOptions,
+    pub key: Vec<usize>,
+    pub others: Vec<usize>,
+    /// Those of a type that has a placeholder.
+    toastable: Vec<usize>,
+}
+
+impl ImageRules {
+    /// The `ignored` columns are unread or metadata.
+    pub(crate) fn new(options: ImageOptions, schema: &Schema, ignored: &[usize]) -> Self {
+        let read = (0..schema.fields().len()).filter(|index| !ignored.contains(index));
+        let (key, others): (Vec<usize>, Vec<usize>) =
+            read.partition(|index| options.key.contains(schema.field(*index).name()));
+        let is_toastable = |index: &usize| {
+            options.placeholder_option.is_some() && !schema.field(*index).data_type().is_primitive()
+        };
+        Self {
+            toastable: key.iter().chain(&others).copied().filter(is_toastable).collect(),
+            options,
+            key,
+            others,
+        }
+    }
+
+    /// Whether the plan needs nothing but the primary key of a retraction.
+    pub(crate) fn retracts_by_key(&self) -> bool {
+        self.options.retracts_by_key
+    }
+
+    /// Whether an incomplete `before` makes the query's result wrong.
+    pub(crate) fn needs_whole_before(&self) -> bool {
+        !self.retracts_by_key() && !self.others.is_empty()
+    }
+
+    /// Whether the key is all zero or empty, as it is when the table's key is not the database's replica identity.
+    pub(crate) fn has_blank_key(&self, before: Image<'_>) -> bool {
+        let is_blank = |index: &usize| is_blank(&before.columns[*index], before.row);
+        !self.key.is_empty() && self.key.iter().all(is_blank)
+    }
+
+    pub(crate) fn is_key(&self, name: &[u8]) -> bool {
+        self.options.key.iter().any(|key| key.as_bytes() == name)
+    }
+
+    fn has_key(&self) -> bool {
+        !self.options.key.is_empty()
+    }
+
+    /// Whether an update moves its row to another primary key. It is a delete and an insert then.
+    pub(crate) fn changes_key(&self, before: Image<'_>, after: Image<'_>) -> bool {
+        let is_same = |index: &usize| {
+            is_equal(
+                &before.columns[*index],
+                before.row,
+                &after.columns[*index],
+                after.row,
+            )
+        };
+        !self.key.iter().all(is_same)
+    }
+
+    /// The columns that hold Debezium's placeholder.
+    pub(crate) fn placeholders(&self, image: Image<'_>) -> Vec<usize> {
+        let found = self.toastable.iter().copied();
+        found
+            .filter(|index| is_placeholder(&image.columns[*index], image.row))
+            .collect()
+    }
+
+    /// Refuses a `before` with a placeholder, unless its key is enough.
+    pub(crate) fn check_before(&self, before: Image<'_>) -> Result<(), String> {
+        match self.retracts_by_key() || self.placeholders(before).is_empty() {
+            true => Ok(()),
+            false => Err(incomplete_before("has Debezium's placeholder for a TOAST value")),
+        }
+    }
+
+    /// The columns of `after` that hold a placeholder, if `before` has the value of each.
+    pub(crate) fn columns_to_restore(
+        &self,
+        before: Option<Image<'_>>,
+        after: Image<'_>,
+    ) -> Result<Vec<usize>, String> {
+        let placeholders = self.placeholders(after);
+        // A value that is too long for its row is not empty.
+        let is_known = |index: usize| {
+            before.is_some_and(|Image { columns, row }| {
+                !is_blank(&columns[index], row) && !is_placeholder(&columns[index], row)
+            })
+        };
+        match placeholders.iter().find(|index| !is_known(**index)) {
+            None => Ok(placeholders),
+            Some(index) => Err(format!(
+                "column '{}' has the placeholder __debezium_unavailable_value for an unchanged TOAST value, and 'before' lacks the value; \
+                 run ALTER TABLE … REPLICA IDENTITY FULL, or pass the placeholder on with '{}' = 'KEEP'",
+                after.columns[*index].name.trim_start_matches("after."),
+                self.options.placeholder_option.as_deref().unwrap_or_default(),
+            )),
+        }
+    }
+
+    /// Whether a `before` looks as if it held only the key, given how many of its `fields` outside the declared key are NULL
+    /// or zero. Columns with a default have that instead, so for PostgreSQL half of them are enough.
+    pub(crate) fn looks_partial(&self, blanks: usize, fields: usize, may_be_postgres: bool) -> bool {
+        let others = fields.saturating_sub(usize::from(!self.has_key()));
+        blanks > 0
+            && blanks
+                >= if may_be_postgres {
+                    others.div_ceil(2)
+                } else {
+                    others
+                }
+    }
+}
+
+/// Reports placeholders in plain rows, such as Debezium's after its `ExtractNewRecordState`. There is no `before` to take
+/// the value from. One search of each text column covers a whole batch.
+pub(crate) fn report_placeholders(columns: &mut Columns) {
+    for index in 0..columns.columns.len() {
+        let column = &columns.columns[index];
+        let (Values::Text(texts) | Values::Bytes(texts)) = &column.values else {
+            continue;
+        };
+        if memchr::memmem::find(&texts.bytes, PLACEHOLDER).is_none() {
+            continue;
+        }
+        let count = (0..texts.len())
+            .filter(|row| is_placeholder(column, *row))
+            .count();
+        let example = format!(
+            "column '{}' is __debezium_unavailable_value; with PostgreSQL run ALTER TABLE … REPLICA IDENTITY FULL",
+            column.name
+        );
+        for _ in 0..count {
+            columns.warning(
+                "placeholders for unchanged TOAST values, passed on as values",
+                || example.clone(),
+            );
+        }
+    }
+}
+
+pub(crate) fn is_null(column: &Column, row: usize) -> bool {
+    column.nulls.binary_search(&row).is_ok()
+}
+
+/// Whether a value is NULL, zero or empty. A NULL is stored as the type's zero.
+pub(crate) fn is_blank(column: &Column, row: usize) -> bool {
+    match &column.values {
+        Values::Bool(values) => !values[row],
+        Values::I8(values) => values[row] == 0,
+        Values::I16(values) => values[row] == 0,
+        Values::I32(values) | Values::Date(values) | Values::Time32(values, _) => values[row] == 0,
+        Values::I64(values) | Values::Time64(values, _) | Values::Timestamp(values, ..) => values[row] == 0,
+        Values::F32(values) => values[row] == 0.0,
+        Values::F64(values) => values[row] == 0.0,
+        Values::Decimal(values, ..) => values[row] == 0,
+        Values::Text(texts) | Values::Bytes(texts) => texts.get(row).is_empty(),
+        Values::Nested(nested) => is_null(column, row) || nested.range(row).is_empty(),
+    }
+}
+
+fn is_placeholder(column: &Column, row: usize) -> bool {
+    match &column.values {
+        Values::Text(texts) => TEXT_PLACEHOLDERS.contains(&texts.get(row)),
+        Values::Bytes(texts) => texts.get(row) == PLACEHOLDER,
+        Values::Nested(nested) if !nested.is_row() => {
+            let (members, range) = (&nested.columns[0], nested.range(row));
+            let numbers = PLACEHOLDER.iter().map(|byte| i64::from(*byte));
+            match &members.values {
+                Values::I16(values) => values[range].iter().map(|value| i64::from(*value)).eq(numbers),
+                Values::I32(values) => values[range].iter().map(|value| i64::from(*value)).eq(numbers),
+                Values::I64(values) => values[range].iter().copied().eq(numbers),
+                _ => range.len() == 1 && is_placeholder(members, range.start),
+            }
+        }
+        _ => false,
+    }
+}
+
+/// Compares values of two columns of one type.
+fn is_equal(left: &Column, i: usize, right: &Column, j: usize) -> bool {
+    use Values as V;
+    let has_same_value = match (&left.values, &right.values) {
+        (V::Bool(a), V::Bool(b)) => a[i] == b[j],
+        (V::I8(a), V::I8(b)) => a[i] == b[j],
+        (V::I16(a), V::I16(b)) => a[i] == b[j],
+        (V::I32(a), V::I32(b)) | (V::Date(a), V::Date(b)) | (V::Time32(a, _), V::Time32(b, _)) => {
+            a[i] == b[j]
+        }
+        (V::I64(a), V::I64(b))
+        | (V::Time64(a, _), V::Time64(b, _))
+        | (V::Timestamp(a, ..), V::Timestamp(b, ..)) => a[i] == b[j],
+        (V::F32(a), V::F32(b)) => a[i].to_bits() == b[j].to_bits(),
+        (V::F64(a), V::F64(b)) => a[i].to_bits() == b[j].to_bits(),
+        (V::Decimal(a, ..), V::Decimal(b, ..)) => a[i] == b[j],
+        (V::Text(a), V::Text(b)) | (V::Bytes(a), V::Bytes(b)) => a.get(i) == b.get(j),
+        (V::Nested(a), V::Nested(b)) => {
+            let pairs = || a.range(i).zip(b.range(j));
+            let mut inner = a.columns.iter().zip(&b.columns);
+            a.range(i).len() == b.range(j).len()
+                && inner.all(|(a, b)| pairs().all(|(i, j)| is_equal(a, i, b, j)))
+        }
+        _ => false,
+    };
+    has_same_value && is_null(left, i) == is_null(right, j)
+}

@@ -1,0 +1,43 @@
+//! Change data capture: `debezium-json`, `canal-json`, `maxwell-json` and `ogg-json`, and the rules that
+//! `debezium-avro-confluent` shares with them. Each JSON format is an [`Envelope`] around rows of the format `json`. Pure.
+
+pub(crate) mod connect;
+pub(crate) mod envelope;
+pub(crate) mod images;
+pub(crate) mod reader;
+
+use crate::FileCodec;
+use crate::format::{Format, Medium};
+use crate::json::{self, options::JsonOptions};
+use crate::message::{MessageFactory, MessageSpec};
+use arrow::datatypes::Schema;
+use envelope::Envelope;
+use holdfast_dataflow::connector::{Changelog, ConnectorError};
+use holdfast_dataflow::options::Options;
+use std::sync::Arc;
+
+impl Format for &'static Envelope {
+    fn identifier(&self) -> &'static str {
+        self.name
+    }
+
+    fn media(&self) -> &'static [Medium] {
+        &[Medium::Files, Medium::Messages]
+    }
+
+    fn changelog(&self) -> Changelog {
+        Changelog::Retract
+    }
+
+    fn option_keys(&self, _: Medium, _: &Options<'_>) -> Vec<String> {
+        self.keys()
+    }
+
+    fn file_codec(&self, options: &Options<'_>, schema: &Schema) -> Result<FileCodec, ConnectorError> {
+        json::file_codec(JsonOptions::within(self, options)?, options, schema)
+    }
+
+    fn message_factory(&self, spec: MessageSpec<'_>) -> Result<Arc<dyn MessageFactory>, ConnectorError> {
+        json::message_factory(JsonOptions::within(self, spec.options)?, spec)
+    }
+}

@@ -1,0 +1,134 @@
+//! Batches to CSV: fields are quoted only where they must be. Pure.
+
+use super::options::CsvOptions;
+use super::records::is_comment;
+use crate::print::{TextColumn, TextStyle};
+use arrow::datatypes::Schema;
+use holdfast_dataflow::connector::ConnectorError;
+
+/// Writes CSV.
+pub(crate) struct CsvEncoder<'o> {
+    options: &'o CsvOptions,
+}
+
+impl<'o> CsvEncoder<'o> {
+    pub(crate) fn new(options: &'o CsvOptions) -> Self {
+        Self { options }
+    }
+
+    /// The line of column names that tables with `csv.skip-header` have.
+    pub(crate) fn header(&self, out: &mut Vec<u8>, schema: &Schema) -> Result<(), ConnectorError> {
+        if !self.options.skip_header {
+            return Ok(());
+        }
+        for (index, field) in schema.fields().iter().enumerate() {
+            if index > 0 {
+                self.options.write_delimiter(out);
+            }
+            let start = out.len();
+            out.extend_from_slice(field.name().as_bytes());
+            if self.must_quote(&out[start..], index == 0) {
+                self.quote(out, start)?;
+            }
+        }
+        out.push(b'\n');
+        Ok(())
+    }
+
+    /// Appends a file's line without its end.
+    pub(crate) fn line(
+        &self,
+        out: &mut Vec<u8>,
+        columns: &[TextColumn<'_>],
+        row: usize,
+    ) -> Result<(), ConnectorError> {
+        let begin = out.len();
+        self.row(out, columns, row)?;
+        // Readers leave out lines without any value.
+        if out.len() - begin < columns.len()
+            && self.options.null_literal.as_deref() != Some(b"")
+            && let Some(quote) = self.options.quote
+        {
+            out.splice(begin..begin, [quote, quote]);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn row(
+        &self,
+        out: &mut Vec<u8>,
+        columns: &[TextColumn<'_>],
+        row: usize,
+    ) -> Result<(), ConnectorError> {
+        let null = self.options.null_literal.as_deref().unwrap_or_default();
+        for (index, column) in columns.iter().enumerate() {
+            if index > 0 {
+                self.options.write_delimiter(out);
+            }
+            if column.is_null(row) {
+                out.extend_from_slice(null);
+                continue;
+            }
+            let start = out.len();
+            match column.inner() {
+                Some(inner) => inner.join(out, row, TextStyle::Sql, &self.options.element_delimiter, null),
+                None => column.write(out, row, TextStyle::Sql),
+            }
+            if self.must_quote(&out[start..], index == 0) {
+                self.quote(out, start)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn must_quote(&self, text: &[u8], first: bool) -> bool {
+        let o = self.options;
+        let special = |b: &u8| {
+            *b == o.delimiter || matches!(b, b'\n' | b'\r') || Some(*b) == o.quote || Some(*b) == o.escape
+        };
+        text.iter().any(special) || o.null_literal.as_deref() == Some(text) || (first && is_comment(o, text))
+    }
+
+    /// Quotes what was written since `start`.
+    fn quote(&self, out: &mut Vec<u8>, start: usize) -> Result<(), ConnectorError> {
+        let text = out.split_off(start);
+        let Some(quote) = self.options.quote else {
+            return self.escape_only(out, &text);
+        };
+        out.push(quote);
+        for byte in text {
+            if byte == quote {
+                out.push(quote);
+            } else if Some(byte) == self.options.escape {
+                out.push(byte);
+            }
+            out.push(byte);
+        }
+        out.push(quote);
+        Ok(())
+    }
+
+    /// Without a quote character only escapes can keep a field whole.
+    fn escape_only(&self, out: &mut Vec<u8>, text: &[u8]) -> Result<(), ConnectorError> {
+        // An empty field or a text equal to the NULL literal reads back as such; there is no way to tell them apart.
+        let Some(escape) = self.options.escape else {
+            if (0..text.len())
+                .any(|at| self.options.is_delimiter_at(text, at) || matches!(text[at], b'\n' | b'\r'))
+            {
+                let shown: String = String::from_utf8_lossy(text).chars().take(80).collect();
+                return Err(ConnectorError::Data(format!(
+                    "'{shown}' cannot be written as a CSV field without a quote or escape character: unset 'csv.disable-quote-character' or set 'csv.escape-character'"
+                )));
+            }
+            out.extend_from_slice(text);
+            return Ok(());
+        };
+        for (at, byte) in text.iter().enumerate() {
+            if self.options.is_delimiter_at(text, at) || *byte == escape || matches!(byte, b'\n' | b'\r') {
+                out.push(escape);
+            }
+            out.push(*byte);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,145 @@
+//! The `csv.*` options. Pure.
+
+use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::options::Options;
+
+pub(crate) const KEYS: &[&str] = &[
+    "csv.field-delimiter",
+    "csv.disable-quote-character",
+    "csv.quote-character",
+    "csv.allow-comments",
+    "csv.ignore-parse-errors",
+    "csv.array-element-delimiter",
+    "csv.escape-character",
+    "csv.null-literal",
+    "csv.skip-header",
+    "csv.ignore-first-line",
+    "csv.write-bigdecimal-in-scientific-notation",
+    "csv.trim-spaces",
+    "csv.empty-string-as-null",
+    "csv.ignore-trailing-unmappable",
+    "csv.allow-trailing-comma",
+    "csv.fail-on-missing-columns",
+];
+
+/// How CSV looks.
+#[derive(Debug, Clone)]
+pub(crate) struct CsvOptions {
+    /// The first of `delimiter_bytes`, and mostly the only one.
+    pub(crate) delimiter: u8,
+    pub(crate) delimiter_bytes: Vec<u8>,
+    pub(crate) quote: Option<u8>,
+    pub(crate) escape: Option<u8>,
+    pub(crate) comments: bool,
+    pub(crate) ignore_errors: bool,
+    pub(crate) null_literal: Option<Vec<u8>>,
+    /// Stands between the members of an `ARRAY` or `ROW`.
+    pub(crate) element_delimiter: Vec<u8>,
+    pub(crate) trim: bool,
+    pub(crate) empty_is_null: bool,
+    /// Fields behind the last column are passed over.
+    pub(crate) ignore_trailing: bool,
+    pub(crate) allow_trailing_delimiter: bool,
+    /// A record with too few fields is no row, even where errors are ignored.
+    pub(crate) fail_on_missing: bool,
+    /// Files begin with a line of column names.
+    pub(crate) skip_header: bool,
+    /// Flink's option: a file's first record is passed over, whatever it holds.
+    pub(crate) ignore_first_line: bool,
+    /// A file's own: blanks stand behind its delimiters, as its line of column names shows, and are no part of the fields.
+    pub(crate) has_blanks: bool,
+}
+
+impl CsvOptions {
+    pub(crate) fn new(options: &Options<'_>) -> Result<Self, ConnectorError> {
+        let element_delimiter = options.text("csv.array-element-delimiter").unwrap_or(";");
+        if element_delimiter.is_empty() {
+            return Err(options.invalid("csv.array-element-delimiter", "must not be empty"));
+        }
+        let trim = options.flag("csv.trim-spaces")?;
+        options.flag("csv.write-bigdecimal-in-scientific-notation")?;
+        let disable_quote = options.flag("csv.disable-quote-character")?;
+        let quote = character(options, "csv.quote-character")?;
+        if disable_quote && quote.is_some() {
+            return Err(options.invalid(
+                "csv.quote-character",
+                "cannot be set together with 'csv.disable-quote-character'",
+            ));
+        }
+        let delimiter = any_character(options, "csv.field-delimiter")?.unwrap_or(',');
+        let delimiter_bytes = delimiter.to_string().into_bytes();
+        let csv = Self {
+            delimiter: delimiter_bytes[0],
+            delimiter_bytes,
+            quote: (!disable_quote).then_some(quote.unwrap_or(b'"')),
+            escape: character(options, "csv.escape-character")?,
+            comments: options.flag("csv.allow-comments")?,
+            ignore_errors: options.flag("csv.ignore-parse-errors")?,
+            null_literal: options.text("csv.null-literal").map(|t| t.as_bytes().to_vec()),
+            skip_header: options.flag("csv.skip-header")?,
+            ignore_first_line: options.flag("csv.ignore-first-line")?,
+            element_delimiter: element_delimiter.into(),
+            trim,
+            empty_is_null: options.flag("csv.empty-string-as-null")?,
+            ignore_trailing: options.flag("csv.ignore-trailing-unmappable")?,
+            allow_trailing_delimiter: options.value("csv.allow-trailing-comma")?.unwrap_or(true),
+            fail_on_missing: options.flag("csv.fail-on-missing-columns")?,
+            has_blanks: trim,
+        };
+        if csv.quote == Some(csv.delimiter) || csv.escape == Some(csv.delimiter) {
+            return Err(options.invalid("csv.field-delimiter", "is also the quote or escape character"));
+        }
+        if csv.escape.is_some() && csv.escape == csv.quote {
+            return Err(options.invalid(
+                "csv.escape-character",
+                "is also the quote character: a doubled quote needs no option",
+            ));
+        }
+        Ok(csv)
+    }
+
+    /// Whether the delimiter is no ASCII character, so that records are read one by one.
+    pub(crate) fn has_wide_delimiter(&self) -> bool {
+        !self.delimiter.is_ascii()
+    }
+
+    #[inline]
+    pub(crate) fn is_delimiter_at(&self, text: &[u8], at: usize) -> bool {
+        text[at] == self.delimiter
+            && (!self.has_wide_delimiter() || text[at..].starts_with(&self.delimiter_bytes))
+    }
+
+    #[inline]
+    pub(crate) fn write_delimiter(&self, out: &mut Vec<u8>) {
+        match self.has_wide_delimiter() {
+            true => out.extend_from_slice(&self.delimiter_bytes),
+            false => out.push(self.delimiter),
+        }
+    }
+}
+
+/// One character, or `\t`, `\u0001` and the like spelled out.
+fn any_character(options: &Options<'_>, key: &str) -> Result<Option<char>, ConnectorError> {
+    let Some(text) = options.text(key) else {
+        return Ok(None);
+    };
+    let character = match (text, text.strip_prefix("\\u")) {
+        ("\\t", _) => Some('\t'),
+        ("\\\\", _) => Some('\\'),
+        (_, Some(hex)) => u32::from_str_radix(hex, 16).ok().and_then(char::from_u32),
+        _ => text.parse().ok(),
+    };
+    match character {
+        Some('\n' | '\r') | None => Err(options.invalid(key, "must be one character that is no line end")),
+        character => Ok(character),
+    }
+}
+
+/// The same in ASCII.
+fn character(options: &Options<'_>, key: &str) -> Result<Option<u8>, ConnectorError> {
+    let ascii = |character: char| {
+        let byte = u8::try_from(character).ok().filter(u8::is_ascii);
+        byte.ok_or_else(|| options.invalid(key, "must be one ASCII character"))
+    };
+    any_character(options, key)?.map(ascii).transpose()
+}

@@ -1,0 +1,228 @@
+//! Finds the fields of many plain CSV records at once: bitmaps of delimiters, quotes and line ends, 64 bytes at a time,
+//! with the vector instructions that every x86-64 and AArch64 processor has. Pure.
+//!
+//! Only records that look the same are taken: the same number of fields, quotes around whole fields only. The first other
+//! one ends the run; it is read by itself.
+
+use wide::u8x16;
+
+/// Input that one run covers at most: it and what is made of it stay in the processor's nearest cache.
+const RUN_BYTES_MAX: usize = 16 << 10;
+const BLOCK: usize = 64;
+
+/// The characters that structure a file.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Marks {
+    pub delimiter: u8,
+    pub quote: Option<u8>,
+    /// Where this stands the run ends.
+    pub escape: Option<u8>,
+}
+
+/// The fields of a run of records.
+#[derive(Debug, Default)]
+pub(crate) struct Cuts {
+    /// Where each field begins, behind one another; each ends one byte before the next begins.
+    pub begins: Vec<u32>,
+    /// Where each record begins, and where the last one ends.
+    pub records: Vec<u32>,
+    /// Some fields are in quotes.
+    pub has_quotes: bool,
+    /// Line ends stand within quotes.
+    pub has_inner_lines: bool,
+}
+
+impl Cuts {
+    /// Cuts the records that `input` begins with, at most `records_max` of `width` fields each; returns how many there are.
+    pub(crate) fn cut(&mut self, input: &[u8], marks: Marks, width: usize, records_max: usize) -> usize {
+        self.find(input, marks, records_max);
+        let regular = self.records[1..]
+            .iter()
+            .zip(self.begins[1..].iter().skip(width - 1).step_by(width))
+            .take(records_max)
+            .take_while(|(record, field)| record == field)
+            .count();
+        self.records.truncate(regular + 1);
+        regular
+    }
+
+    fn find(&mut self, input: &[u8], marks: Marks, records_max: usize) {
+        self.begins.clear();
+        self.records.clear();
+        self.begins.push(0);
+        self.records.push(0);
+        (self.has_quotes, self.has_inner_lines) = (false, false);
+        let mut state = State {
+            within: 0,
+            // The first field begins as if a delimiter stood before it.
+            ended: 1,
+            closed: 0,
+            returned: 0,
+        };
+        let input = &input[..input.len().min(RUN_BYTES_MAX)];
+        let (blocks, rest) = input.as_chunks::<BLOCK>();
+        let mut base = 0;
+        for block in blocks {
+            if !self.block(block, base, marks, &mut state) || self.records.len() > records_max {
+                return;
+            }
+            base += BLOCK as u32;
+        }
+        if !rest.is_empty() {
+            let mut block = [0; BLOCK];
+            block[..rest.len()].copy_from_slice(rest);
+            self.block(&block, base, marks, &mut state);
+        }
+    }
+
+    /// `false` if the run ends in this block.
+    #[inline]
+    fn block(&mut self, block: &[u8; BLOCK], base: u32, marks: Marks, state: &mut State) -> bool {
+        let parts = parts(block);
+        let mut delimiters = equal(&parts, marks.delimiter);
+        let mut line_ends = equal(&parts, b'\n');
+        let mut good = u64::MAX;
+        let mut closes = 0;
+        if let Some(escape) = marks.escape {
+            good &= below(equal(&parts, escape));
+        }
+        if let Some(quote) = marks.quote {
+            let quotes = equal(&parts, quote);
+            if (quotes | state.within | state.closed | state.returned) != 0 {
+                let within = state.within ^ running_parity(quotes);
+                self.has_quotes = true;
+                self.has_inner_lines |= line_ends & within != 0;
+                delimiters &= !within;
+                line_ends &= !within;
+                // An opening quote begins a field, a closing one ends it; a doubled quote looks like one of each.
+                let opens = quotes & within;
+                closes = quotes & !within;
+                let ends = delimiters | line_ends;
+                let may_open = (ends | closes) << 1 | state.ended;
+                let after_close = closes << 1 | state.closed;
+                let returns = after_close & equal(&parts, b'\r');
+                let misplaced = (opens & !may_open)
+                    | (after_close & !(ends | opens | returns))
+                    | ((returns << 1 | state.returned) & !line_ends);
+                good &= below(misplaced);
+                state.returned = returns >> 63;
+                // All ones if the last byte is within quotes.
+                state.within = (within >> 63).wrapping_neg();
+                state.closed = closes >> 63;
+            }
+        }
+        let ends = delimiters | line_ends;
+        state.ended = (ends | closes) >> 63;
+        push_places(&mut self.begins, ends & good, base);
+        push_places(&mut self.records, line_ends & good, base);
+        good == u64::MAX
+    }
+}
+
+/// What one block leaves to the next.
+struct State {
+    /// All ones if it ends within quotes.
+    within: u64,
+    /// 1 if its last byte ended a field.
+    ended: u64,
+    /// 1 if its last byte closed a quote.
+    closed: u64,
+    /// 1 if its last byte is the carriage return behind a closed quote: a line end must follow.
+    returned: u64,
+}
+
+#[inline(always)]
+fn parts(block: &[u8; BLOCK]) -> [u8x16; 4] {
+    let (parts, _) = block.as_chunks::<16>();
+    [
+        u8x16::new(parts[0]),
+        u8x16::new(parts[1]),
+        u8x16::new(parts[2]),
+        u8x16::new(parts[3]),
+    ]
+}
+
+/// One bit for each byte that is `byte`.
+#[inline(always)]
+fn equal(parts: &[u8x16; 4], byte: u8) -> u64 {
+    let wanted = u8x16::splat(byte);
+    let bits = |part: u8x16| u64::from(part.cmp_eq(wanted).move_mask().cast_unsigned() & 0xffff);
+    bits(parts[0]) | bits(parts[1]) << 16 | bits(parts[2]) << 32 | bits(parts[3]) << 48
+}
+
+/// All bits below the lowest one.
+#[inline(always)]
+fn below(bits: u64) -> u64 {
+    (bits & bits.wrapping_neg()).wrapping_sub(1)
+}
+
+/// Each bit is the parity of those up to it: for quotes, whether a byte stands within them.
+#[inline(always)]
+fn running_parity(mut bits: u64) -> u64 {
+    for distance in [1, 2, 4, 8, 16, 32] {
+        bits ^= bits << distance;
+    }
+    bits
+}
+
+/// Appends the places behind the bytes that have a bit.
+#[inline]
+fn push_places(places: &mut Vec<u32>, mut bits: u64, base: u32) {
+    while bits != 0 {
+        places.push(base + bits.trailing_zeros() + 1);
+        bits &= bits - 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    /// The same, byte by byte.
+    fn cut_slowly(input: &[u8], width: usize) -> Vec<Vec<usize>> {
+        let (mut records, mut fields, mut quoted) = (Vec::new(), vec![0], false);
+        let ends_field = |at: usize| {
+            let rest = &input[at..];
+            matches!(
+                rest,
+                [] | [b',' | b'\n' | b'"', ..] | [b'\r'] | [b'\r', b'\n', ..]
+            )
+        };
+        for (at, byte) in input.iter().enumerate() {
+            match byte {
+                b'\\' => break,
+                b'"' if !quoted && at > 0 && !matches!(input[at - 1], b',' | b'\n' | b'"') => break,
+                b'"' if quoted && at + 1 < input.len() && !ends_field(at + 1) => break,
+                b'"' => quoted = !quoted,
+                b',' | b'\n' if !quoted => fields.push(at + 1),
+                _ => {}
+            }
+            if *byte == b'\n' && !quoted {
+                if fields.len() != width + 1 {
+                    break;
+                }
+                records.push(std::mem::replace(&mut fields, vec![at + 1]));
+            }
+        }
+        records
+    }
+
+    proptest! {
+        #[test]
+        fn vectors_cut_as_single_bytes_do(
+            texts in prop::collection::vec(
+                prop::sample::select(vec!["a,b\n", "1,22\n", "x", ",", "\n", "\"", "\"\"", "\r\n", "\\", "\"a,\n\",b\n"]), 0..60),
+            width in 1usize..4,
+        ) {
+            let input = texts.concat();
+            let marks = Marks { delimiter: b',', quote: Some(b'"'), escape: Some(b'\\') };
+            let mut cuts = Cuts::default();
+            let count = cuts.cut(input.as_bytes(), marks, width, usize::MAX);
+            let found: Vec<Vec<usize>> = (0..count)
+                .map(|record| cuts.begins[record * width..=(record + 1) * width].iter().map(|at| *at as usize).collect())
+                .collect();
+            prop_assert_eq!(found, cut_slowly(input.as_bytes(), width), "{:?}", input);
+        }
+    }
+}

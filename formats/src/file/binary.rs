@@ -1,0 +1,176 @@
+//! Formats whose files carry their own schema: Parquet and Avro's container files. Their positions count rows, not bytes.
+
+use super::detect::{FileEncoding, HEAD_BYTES, detect_encoding};
+use crate::format::Medium;
+use crate::registry::formats;
+use arrow::datatypes::{Fields, Schema, SchemaRef};
+use arrow::record_batch::RecordBatch;
+use arrow::util::display::{ArrayFormatter, FormatOptions};
+use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::options::Options;
+use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+/// What is wrong with a file. The caller adds its name.
+pub type FileError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Rows that are decoded at once, unless they are large.
+pub(crate) const BATCH_ROWS: usize = 8192;
+
+/// The next thing in a file.
+pub enum RowChunk {
+    /// Decoded rows.
+    Rows(RecordBatch),
+    /// One row that cannot be read.
+    Unreadable {
+        /// Why it cannot be read.
+        reason: String,
+        /// Its content, for the dead-letter table.
+        bytes: Vec<u8>,
+    },
+}
+
+pub type RowChunks = Box<dyn Iterator<Item = Result<RowChunk, FileError>> + Send>;
+
+/// A file that is being read.
+pub struct OpenedFile {
+    /// In the file's own types.
+    pub chunks: RowChunks,
+    /// All fields of the file. Those that are not decoded have the type `Null`.
+    pub fields: Fields,
+    /// The file's rows before the selected bytes.
+    pub rows_before: u64,
+}
+
+/// Begins a file.
+pub type EncoderFactory = Box<dyn Fn() -> Result<Box<dyn BinaryEncoder>, FileError> + Send + Sync>;
+
+/// What is to be read of a file.
+pub struct Selection<'a> {
+    /// Groups of rows that begin within these bytes.
+    pub bytes: Range<u64>,
+    /// So many of their rows were read before.
+    pub skip: u64,
+    /// Columns by name; `None` for all.
+    pub columns: Option<&'a Schema>,
+}
+
+/// A format with its own schema.
+pub trait BinaryCodec: Send + Sync {
+    /// The option `format`, and the ending of files.
+    fn name(&self) -> &'static str;
+
+    /// What its files begin with.
+    fn magic(&self) -> &'static [u8];
+
+    /// Whether a reader can begin in the middle of a file.
+    fn is_splittable(&self) -> bool;
+
+    /// A hash that tells a file from others and stays when rows are appended; `None` if the file lacks its end.
+    fn fingerprint(&self, file: &File, size: u64) -> Result<Option<u64>, FileError>;
+
+    /// Opens a file for reading.
+    fn read(&self, file: File, selection: &Selection<'_>) -> Result<OpenedFile, FileError>;
+
+    /// Counts the rows of a file without decoding them.
+    fn count_rows(&self, file: File) -> Result<u64, FileError>;
+
+    /// Checks a sink's options and columns.
+    fn encoders(&self, options: &Options<'_>, schema: &SchemaRef) -> Result<EncoderFactory, ConnectorError>;
+}
+
+/// Turns rows into the bytes of one file, which it appends to `out` as they become ready.
+pub trait BinaryEncoder: Send {
+    /// Encodes rows.
+    fn write(&mut self, rows: &RecordBatch, out: &mut Vec<u8>) -> Result<(), FileError>;
+
+    /// Encoded bytes that it holds back.
+    fn buffered_bytes(&self) -> usize {
+        0
+    }
+
+    /// Gives up the rows that it holds back.
+    fn flush(&mut self, _out: &mut Vec<u8>) -> Result<(), FileError> {
+        Ok(())
+    }
+
+    /// Ends the file.
+    fn finish(&mut self, _out: &mut Vec<u8>) -> Result<(), FileError> {
+        Ok(())
+    }
+}
+
+/// The error for a corrupt file.
+pub fn corrupt_file(detail: impl std::fmt::Display) -> FileError {
+    format!("the file is damaged ({detail}): restore it from a copy, or write it again").into()
+}
+
+pub(crate) fn bytes_at(file: &File, range: Range<u64>) -> Result<Vec<u8>, FileError> {
+    let mut bytes = vec![0; usize::try_from(range.end.saturating_sub(range.start))?];
+    file.read_exact_at(&mut bytes, range.start)?;
+    Ok(bytes)
+}
+
+/// As [`BinaryCodec::fingerprint`]; a file of another kind is refused with what it is.
+pub fn identify(format: &dyn BinaryCodec, file: &File, size: u64) -> Result<Option<u64>, FileError> {
+    let head = bytes_at(file, 0..size.min(HEAD_BYTES as u64))?;
+    if format.magic().starts_with(&head) {
+        return Ok(None);
+    }
+    if head.starts_with(format.magic()) {
+        return format.fingerprint(file, size);
+    }
+    let (what, remedy) = match detect_encoding(&head) {
+        _ if head.starts_with(b"PARE") => ("an encrypted Parquet file", "decrypt it"),
+        Ok(FileEncoding::Gzip | FileEncoding::Zstandard) => ("compressed as a whole", "unpack it"),
+        Ok(_) => ("text", "read it with 'format' = 'csv' or 'json'"),
+        Err(foreign) => (foreign.what, foreign.remedy),
+    };
+    let name = format.name();
+    Err(format!("the table's format is {name}, and the file is {what}: {remedy}, or leave it out with 'source.path.regex-pattern'").into())
+}
+
+/// For people: how many rows a file has, and up to `most` of them as text. `None` unless its ending is a binary format's.
+#[must_use]
+pub fn preview_file(path: &Path, most: usize) -> Option<std::io::Result<(u64, Vec<String>)>> {
+    let extension = path.extension()?;
+    let mut codecs = formats(Medium::Files).filter_map(|format| format.binary_codec());
+    let format = codecs.find(|codec| extension == codec.name())?;
+    let look = || -> Result<_, FileError> {
+        let file = File::open(path)?;
+        let selection = Selection {
+            bytes: 0..file.metadata()?.len(),
+            skip: 0,
+            columns: None,
+        };
+        let (mut chunks, mut lines) = (format.read(file, &selection)?.chunks, Vec::new());
+        let time = Some("%F %T%.f");
+        let style = FormatOptions::new()
+            .with_timestamp_format(time)
+            .with_timestamp_tz_format(time);
+        while lines.len() < most
+            && let Some(chunk) = chunks.next().transpose()?
+        {
+            let rows = match chunk {
+                RowChunk::Rows(rows) => rows,
+                RowChunk::Unreadable { reason, .. } => return Err(reason.into()),
+            };
+            let columns = rows
+                .columns()
+                .iter()
+                .map(|column| ArrayFormatter::try_new(column, &style));
+            let columns = columns.collect::<Result<Vec<_>, _>>()?;
+            for row in 0..rows.num_rows().min(most - lines.len()) {
+                let values: Vec<String> = columns
+                    .iter()
+                    .map(|column| column.value(row).to_string())
+                    .collect();
+                lines.push(values.join(","));
+            }
+        }
+        Ok((format.count_rows(File::open(path)?)?, lines))
+    };
+    Some(look().map_err(std::io::Error::other))
+}

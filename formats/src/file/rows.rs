@@ -1,0 +1,79 @@
+//! The rows of one open Parquet or Avro file in the table's types, with each row that does not fit by itself.
+
+use super::binary::{FileError, RowChunk, RowChunks};
+use crate::conform::conform;
+use arrow::datatypes::SchemaRef;
+use arrow::record_batch::RecordBatch;
+use arrow::util::display::{ArrayFormatter, FormatOptions};
+use serde_json::Value;
+
+/// An open file.
+pub struct ConformingReader {
+    chunks: RowChunks,
+    columns: SchemaRef,
+    /// Decoded and not yet returned, in the file's types.
+    pending: Option<RecordBatch>,
+    /// Rows to convert at once. It halves when a value does not fit, until that row is alone.
+    step_rows: usize,
+}
+
+impl ConformingReader {
+    /// Converts `chunks` to the types of `columns`.
+    #[must_use]
+    pub fn new(chunks: RowChunks, columns: SchemaRef) -> Self {
+        Self {
+            chunks,
+            columns,
+            pending: None,
+            step_rows: usize::MAX,
+        }
+    }
+
+    /// Up to `max_rows` rows, or one that cannot be read. An error is the whole file's.
+    pub fn next(&mut self, max_rows: usize) -> Result<Option<RowChunk>, FileError> {
+        let decoded = match self.pending.take() {
+            Some(rows) => rows,
+            None => match self.chunks.next().transpose()? {
+                Some(RowChunk::Rows(rows)) => rows,
+                other => return Ok(other),
+            },
+        };
+        let mut count = decoded.num_rows().min(max_rows).min(self.step_rows);
+        let chunk = loop {
+            let rows = decoded.slice(0, count);
+            match conform(&rows, &self.columns) {
+                Ok(rows) => {
+                    self.step_rows = self.step_rows.saturating_mul(2);
+                    break RowChunk::Rows(rows);
+                }
+                Err(_) if count > 1 => {
+                    count /= 2;
+                    self.step_rows = count;
+                }
+                Err(reason) => {
+                    // A type that does not fit is no fault of this row.
+                    conform(&rows.slice(0, 0), &self.columns)?;
+                    let bytes = as_json(&rows).into_bytes();
+                    break RowChunk::Unreadable { reason, bytes };
+                }
+            }
+        };
+        let left = decoded.num_rows() - count;
+        self.pending = (left > 0).then(|| decoded.slice(count, left));
+        Ok(Some(chunk))
+    }
+}
+
+/// The first row as a JSON object of texts. Bytes are hexadecimal.
+fn as_json(rows: &RecordBatch) -> String {
+    let options = FormatOptions::new();
+    let columns = rows.schema_ref().fields().iter().zip(rows.columns());
+    let members = columns.map(|(field, values)| {
+        let formatter = ArrayFormatter::try_new(values, &options).ok();
+        let text = formatter
+            .filter(|_| values.is_valid(0))
+            .map(|f| f.value(0).to_string());
+        (field.name().clone(), text.map_or(Value::Null, Value::String))
+    });
+    Value::Object(members.collect()).to_string()
+}

@@ -1,0 +1,511 @@
+//! JSON to batches: fields by name. Pure.
+//!
+//! A line is a record, an object or an array of some, unless the file begins with one that goes on in the next line: then
+//! the objects are told apart by their braces. Values go straight into the columns, so that decimals and large integers
+//! keep every digit and no tree is built.
+
+use super::layout::{JsonLayout, Next, next};
+use super::nested::JsonNested;
+use super::object::{Fields, Trouble, Value, names};
+use super::options::JsonOptions;
+use super::scanner::{self as scan, Fault};
+use super::value::Scratch;
+use crate::builder::batch::Columns;
+use crate::builder::column::Column;
+use crate::cdc::connect::{self, Encoding, Schemas};
+use crate::cdc::reader::EnvelopeReader;
+use crate::file::layout::{FileHeader, FileLayout, HEAD_BYTES_MAX};
+use crate::message::DecodeMessage;
+use crate::{BadRecord, Consumed, ParseFailure, TextDecoder};
+use arrow::datatypes::SchemaRef;
+use memchr::{memchr, memchr_iter, memrchr};
+
+/// Characters of the input that an error shows.
+const SHOWN_CHARS_MAX: usize = 60;
+/// Field names that an error lists.
+const NAMES_MAX: usize = 12;
+
+/// Fills batches from JSON.
+pub struct JsonDecoder {
+    options: JsonOptions,
+    pub(crate) columns: Columns,
+    /// One for each column that is nested.
+    nested: Vec<Option<JsonNested>>,
+    fields: Fields,
+    layout: JsonLayout,
+    /// Number of the current row, and of the last one that had each column.
+    row: u64,
+    found_in: Vec<u64>,
+    scratch: Scratch,
+    /// Objects are changes, with the rows within them.
+    envelopes: Option<Box<EnvelopeReader>>,
+    /// For rows in Kafka Connect's envelope; `None` if the table cannot have any.
+    connect_schemas: Option<Box<Schemas>>,
+    /// How often a column that is read had no field.
+    pub(crate) missing_fields: u64,
+}
+
+impl JsonDecoder {
+    pub(crate) fn new(schema: &SchemaRef, unread: &[usize], options: JsonOptions) -> Self {
+        let fields = schema.fields().iter().enumerate();
+        let metadata = options
+            .changes
+            .as_ref()
+            .map_or(&[][..], |changes| &changes.metadata);
+        let by_name = fields
+            .filter(|(index, _)| metadata.iter().all(|(place, _)| place != index))
+            .map(|(index, field)| (field.name().clone(), index))
+            .collect();
+        let mut columns = Columns::new(schema, unread, options.ignore_errors);
+        let changes = options.changes.as_ref();
+        let encoding = changes.map_or(Encoding::Plain, |changes| changes.envelope.dialect.encoding());
+        connect::set_default(&mut columns.columns, encoding, options.decimals);
+        Self {
+            columns,
+            connect_schemas: changes
+                .is_none()
+                .then(|| Box::new(Schemas::new(schema.fields().clone(), false))),
+            missing_fields: 0,
+            scratch: Scratch::new(options.separator(), schema.fields().len()),
+            nested: JsonNested::of_fields(schema.fields(), &options),
+            envelopes: changes.map(|changes| Box::new(EnvelopeReader::new(changes.clone(), schema, unread))),
+            options,
+            fields: Fields::new(by_name),
+            layout: JsonLayout::default(),
+            row: 0,
+            found_in: vec![0; schema.fields().len()],
+        }
+    }
+
+    /// Drops what the current record has added to the first `rows` rows.
+    #[cold]
+    fn bad_record(&mut self, rows: usize, reason: String, record: BadRecord) -> ParseFailure {
+        self.columns.truncate(rows);
+        ParseFailure {
+            line: self.columns.line,
+            reason,
+            record: Some(record),
+        }
+    }
+
+    fn line(&mut self, line: &[u8]) -> Result<(), String> {
+        let mut at = scan::blanks(line, 0);
+        if line.get(at) == Some(&b'{') {
+            at = scan::blanks(line, self.take_row(line, at)?);
+        }
+        if at < line.len() {
+            self.rest_of_line(line, at)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// More objects, an array of some, a comma, or what is no JSON. Flink takes an array's objects, and passes over what
+    /// follows an object; here further objects are rows, too, and people are told of the rest.
+    #[cold]
+    fn rest_of_line(&mut self, line: &[u8], mut at: usize) -> Result<(), String> {
+        let (mut in_array, mut has_row) = (false, at > 0 && line[..at].contains(&b'}'));
+        while at < line.len() {
+            match next(&line[at..], in_array) {
+                Ok(Next::Nothing { total }) => at += total,
+                Ok(Next::Object {
+                    begin,
+                    end,
+                    total,
+                    goes_on,
+                }) => {
+                    self.take_row(&line[..at + end], at + begin)?;
+                    (in_array, has_row, at) = (goes_on, true, at + total);
+                }
+                Err(fault) => {
+                    let is_blank = |byte: &&u8| !matches!(byte, b' ' | b'\t' | b'\r' | b',');
+                    let is_object = matches!(line[at..].iter().find(is_blank), Some(b'{' | b'['));
+                    let rest = &line[at..];
+                    if has_row && !in_array && !is_object {
+                        let example = || format!("'{}'", shown(rest));
+                        self.columns
+                            .warning("texts behind an object that were passed over", example);
+                        return Ok(());
+                    }
+                    let fault = Fault {
+                        at: at + fault.at,
+                        ..fault
+                    };
+                    let reason = malformed(line, fault);
+                    if !self.options.ignore_errors {
+                        return Err(reason);
+                    }
+                    self.columns.drop_row(reason);
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// As [`Self::decode`] where line ends mean nothing.
+    fn objects(
+        &mut self,
+        input: &[u8],
+        at_end: bool,
+        first_line: u64,
+        max_rows: usize,
+    ) -> Result<Consumed, ParseFailure> {
+        let lines_in = |text: &[u8]| memchr_iter(b'\n', text).count() as u64;
+        let mut done = Consumed::default();
+        while done.bytes < input.len() && self.columns.rows() < max_rows {
+            let rest = &input[done.bytes..];
+            let line = first_line + done.lines;
+            let total = match next(rest, self.layout == JsonLayout::Array) {
+                Ok(Next::Nothing { total }) => total,
+                Ok(Next::Object {
+                    begin, end, total, ..
+                }) => {
+                    self.columns.start_record(line + lines_in(&rest[..begin]));
+                    let rows = self.columns.rows();
+                    if let Err(reason) = self.take_row(&rest[..end], begin) {
+                        let before = Consumed {
+                            bytes: done.bytes + begin,
+                            lines: done.lines + lines_in(&rest[..begin]),
+                        };
+                        let extent = Consumed {
+                            bytes: total - begin,
+                            lines: lines_in(&rest[begin..total]),
+                        };
+                        return Err(self.bad_record(
+                            rows,
+                            reason,
+                            BadRecord {
+                                before,
+                                extent,
+                                length: end - begin,
+                            },
+                        ));
+                    }
+                    total
+                }
+                Err(fault) if fault.at >= rest.len() && !at_end => break,
+                // Errors cannot be ignored here: where the next object begins is not known.
+                Err(fault) => {
+                    let line_begin = memrchr(b'\n', &rest[..fault.at]).map_or(0, |at| at + 1);
+                    let in_line = Fault {
+                        at: fault.at - line_begin,
+                        ..fault
+                    };
+                    let line_end = memchr(b'\n', &rest[fault.at..]).map_or(rest.len(), |at| fault.at + at);
+                    return Err(ParseFailure {
+                        line: line + lines_in(&rest[..fault.at]),
+                        reason: malformed(&rest[line_begin..line_end], in_line),
+                        record: None,
+                    });
+                }
+            };
+            done.bytes += total;
+            done.lines += lines_in(&rest[..total]);
+        }
+        Ok(done)
+    }
+
+    /// Takes the object at `at` as a row, or leaves it out if errors are ignored. Returns the place where more may stand.
+    #[inline]
+    fn take_row(&mut self, json: &[u8], at: usize) -> Result<usize, String> {
+        if self.envelopes.is_some() {
+            return self.take_change(json, at);
+        }
+        match self.fill(json, at) {
+            Ok(end) => {
+                self.columns.end_row();
+                Ok(end)
+            }
+            Err(trouble) => self.leave_out(json, at, trouble),
+        }
+    }
+
+    /// As [`Self::take_row`] for an envelope. All its rows count or none: half an update would lose a row.
+    #[inline(never)]
+    fn take_change(&mut self, json: &[u8], at: usize) -> Result<usize, String> {
+        let Some(mut envelopes) = self.envelopes.take() else {
+            return Ok(json.len());
+        };
+        let rows = self.columns.rows();
+        let read = envelopes.read(json, at, self);
+        self.envelopes = Some(envelopes);
+        read.or_else(|trouble| {
+            self.columns.truncate(rows);
+            let name = self
+                .options
+                .changes
+                .as_ref()
+                .map_or("json", |changes| changes.envelope.name);
+            // Advice names the option as `json` has it.
+            let advised = |reason: String| reason.replace("'json.", &format!("'{name}."));
+            self.leave_out(json, at, trouble).map_err(advised)
+        })
+    }
+
+    /// The next row has got its value of a column from outside of its object.
+    pub(crate) fn has_beside(&mut self, index: usize) {
+        self.found_in[index] = self.row + 1;
+    }
+
+    /// Gives the next row such a value.
+    pub(crate) fn put_beside(&mut self, index: usize, value: Value<'_>) -> Result<(), String> {
+        self.has_beside(index);
+        let scratch = &mut self.scratch;
+        if let Some(nested) = &mut self.nested[index] {
+            return self
+                .columns
+                .fill_nested(index, |column, damage| nested.put(column, value, scratch, damage));
+        }
+        let result = scratch.put(&mut self.columns.columns[index], value);
+        self.columns.settle(index, result)
+    }
+
+    #[cold]
+    fn leave_out(&mut self, json: &[u8], at: usize, trouble: Trouble) -> Result<usize, String> {
+        let (reason, end) = match trouble {
+            Trouble::Refused(reason) => (reason, scan::value(json, at).unwrap_or(json.len())),
+            Trouble::Malformed(fault) => (malformed(json, fault), json.len()),
+        };
+        if !self.options.ignore_errors {
+            return Err(reason);
+        }
+        self.columns.drop_row(reason);
+        Ok(end)
+    }
+
+    /// Appends the values of the object at `at`, and returns the place behind it.
+    #[inline(always)]
+    pub(crate) fn fill(&mut self, json: &[u8], at: usize) -> Result<usize, Trouble> {
+        self.row += 1;
+        let (row, mut found) = (self.row, 0);
+        let (columns, found_in, scratch) = (&mut self.columns, &mut self.found_in, &mut self.scratch);
+        let nested = &mut self.nested;
+        let end = self.fields.object(json, at, |index, value| {
+            // Of a field given twice the first counts, as in Flink.
+            if std::mem::replace(&mut found_in[index], row) == row {
+                return Ok(());
+            }
+            found += 1;
+            let column = &mut columns.columns[index];
+            if column.unread || scratch.put_usual(&mut column.values, index, value) {
+                return Ok(());
+            }
+            if let Some(nested) = &mut nested[index] {
+                return columns
+                    .fill_nested(index, |column, damage| nested.put(column, value, scratch, damage));
+            }
+            let result = scratch.put(column, value);
+            columns.settle(index, result)
+        })?;
+        if found < self.found_in.len() {
+            if found == 0 && self.fill_from_payload(&json[at..end])? {
+                return Ok(end);
+            }
+            self.fill_missing(json, at, found).map_err(Trouble::Refused)?;
+        }
+        if std::mem::take(&mut self.scratch.halves) > 0 {
+            let example = || "a text has '\\ud800' to '\\udfff' alone, which is no character".to_owned();
+            self.columns
+                .warning("rows with half a character, which is '?' now", example);
+        }
+        Ok(end)
+    }
+
+    /// Appends the values of `payload`, if `object` is Kafka Connect's envelope. A table with a column `schema` or `payload`
+    /// reads the envelope itself, and does not get here.
+    #[inline(never)]
+    fn fill_from_payload(&mut self, object: &[u8]) -> Result<bool, Trouble> {
+        let Some(wrapped) = connect::unwrap(object) else {
+            return Ok(false);
+        };
+        let Some(mut schemas) = self.connect_schemas.take() else {
+            return Ok(false);
+        };
+        let applied = wrapped
+            .schema
+            .map_or(Ok(()), |schema| schemas.apply(schema, &mut self.columns.columns));
+        let filled = applied
+            .map_err(Trouble::Refused)
+            .and_then(|()| self.fill(wrapped.payload, 0));
+        self.connect_schemas = Some(schemas);
+        connect::reset(&mut self.columns.columns);
+        self.columns.report_assumptions();
+        self.columns.reports_placeholders = true;
+        filled.map(|_| true)
+    }
+
+    /// Columns that the object at `at` has no field for.
+    fn fill_missing(&mut self, json: &[u8], at: usize, found: usize) -> Result<(), String> {
+        let is_read = |column: &Column| !column.unread;
+        for index in 0..self.found_in.len() {
+            let column = &mut self.columns.columns[index];
+            if self.found_in[index] == self.row || column.unread {
+                continue;
+            }
+            self.missing_fields += 1;
+            if self.options.fail_on_missing {
+                let reason = format!("field '{}' is missing", column.name);
+                return Err(reason + &present(&self.fields, json, at));
+            }
+            let result = column.null();
+            let result = result.map_err(|reason| reason + &present(&self.fields, json, at));
+            self.columns.settle(index, result)?;
+            if found > 0 && self.fields.like.contains(&index) {
+                self.columns.warning(OTHER_SPELLING, || {
+                    let name = self.fields.columns()[index];
+                    format!("column '{name}' is NULL{}", present(&self.fields, json, at))
+                });
+            }
+        }
+        if found == 0 && self.columns.columns.iter().any(is_read) {
+            self.columns
+                .warning("rows in which no field has the name of a column", || {
+                    let columns = list(&self.fields.columns());
+                    format!("the columns are {columns}{}", present(&self.fields, json, at))
+                });
+        }
+        Ok(())
+    }
+}
+
+impl TextDecoder for JsonDecoder {
+    fn decode(
+        &mut self,
+        input: &[u8],
+        at_end: bool,
+        first_line: u64,
+        max_rows: usize,
+    ) -> Result<Consumed, ParseFailure> {
+        if self.layout != JsonLayout::Lines {
+            return self.objects(input, at_end, first_line, max_rows);
+        }
+        let mut done = Consumed::default();
+        while done.bytes < input.len() && self.columns.rows() < max_rows {
+            let rest = &input[done.bytes..];
+            let (line, total) = match memchr(b'\n', rest) {
+                Some(at) => (&rest[..at], at + 1),
+                None if at_end => (rest, rest.len()),
+                None => break,
+            };
+            self.columns.start_record(first_line + done.lines);
+            let rows = self.columns.rows();
+            if let Err(reason) = self.line(line) {
+                let extent = Consumed {
+                    bytes: total,
+                    lines: 1,
+                };
+                let length = line.strip_suffix(b"\r").unwrap_or(line).len();
+                return Err(self.bad_record(
+                    rows,
+                    reason,
+                    BadRecord {
+                        before: done,
+                        extent,
+                        length,
+                    },
+                ));
+            }
+            done.bytes += total;
+            done.lines += 1;
+        }
+        Ok(done)
+    }
+
+    fn parse_header(&self, head: &[u8], at_end: bool) -> Result<Option<FileHeader>, ParseFailure> {
+        let Some(json) = JsonLayout::of(head, at_end || head.len() >= HEAD_BYTES_MAX) else {
+            return Ok(None);
+        };
+        let layout = FileLayout {
+            is_one_piece: json != JsonLayout::Lines || self.envelopes.is_some(),
+            json,
+            ..FileLayout::default()
+        };
+        Ok(Some(FileHeader {
+            layout,
+            ..FileHeader::default()
+        }))
+    }
+
+    fn set_layout(&mut self, layout: &FileLayout) {
+        self.layout = layout.json;
+    }
+
+    #[inline]
+    fn rows(&self) -> usize {
+        self.columns.rows()
+    }
+
+    #[inline]
+    fn builder(&mut self) -> &mut Columns {
+        &mut self.columns
+    }
+}
+
+impl DecodeMessage for JsonDecoder {
+    /// Takes a message, in which line ends are blanks.
+    #[inline]
+    fn decode_message(&mut self, message: &[u8]) -> Result<(), String> {
+        self.line(message.strip_prefix(b"\xef\xbb\xbf").unwrap_or(message))
+    }
+
+    #[inline]
+    fn rows(&self) -> usize {
+        self.columns.rows()
+    }
+
+    #[inline]
+    fn builder(&mut self) -> &mut Columns {
+        &mut self.columns
+    }
+}
+
+/// Which fields the object at `at` has, as the end of a sentence, and what reads them.
+#[cold]
+fn present(fields: &Fields, json: &[u8], at: usize) -> String {
+    let (names, rows) = names(json, at);
+    if names.is_empty() {
+        return "; the object is empty".to_owned();
+    }
+    let hint = match rows {
+        _ if !fields.like.is_empty() => {
+            ". Names count to the letter: give the columns the fields' names".to_owned()
+        }
+        Some(name) => format!(". The rows seem to be in '{name}': jq '.[\"{name}\"]' FILE writes them alone"),
+        None => String::new(),
+    };
+    format!("; the object has {}{hint}", list(&names))
+}
+
+const OTHER_SPELLING: &str =
+    "fields not read since their names differ from a column's in letter case, '_' or '-'";
+
+fn list<S: AsRef<str>>(names: &[S]) -> String {
+    let shown: Vec<String> = names
+        .iter()
+        .take(NAMES_MAX)
+        .map(|name| format!("'{}'", name.as_ref()))
+        .collect();
+    let more = if names.len() > NAMES_MAX { " and more" } else { "" };
+    shown.join(", ") + more
+}
+
+fn shown(text: &[u8]) -> String {
+    let text = String::from_utf8_lossy(&text[..text.len().min(4 * SHOWN_CHARS_MAX)]);
+    text.trim().chars().take(SHOWN_CHARS_MAX).collect()
+}
+
+/// The error for a line that is no JSON.
+#[cold]
+fn malformed(line: &[u8], fault: Fault) -> String {
+    let why = fault.why;
+    if fault.at >= line.len() {
+        let tail = line.len().saturating_sub(SHOWN_CHARS_MAX);
+        return format!("no JSON object: {why}; it ends with '{}'", shown(&line[tail..]));
+    }
+    let character = String::from_utf8_lossy(&line[..fault.at]).chars().count() + 1;
+    format!(
+        "no JSON object: {why}, at character {character}: '{}'",
+        shown(&line[fault.at..])
+    )
+}

@@ -1,0 +1,170 @@
+//! Batches to JSON objects. Pure.
+
+use super::options::JsonOptions;
+use crate::cdc::envelope::{Body, Envelope};
+use crate::print::{Inner, Kind, TextColumn, TextStyle};
+use arrow::datatypes::{FieldRef, Schema};
+
+/// Writes JSON objects.
+pub(crate) struct JsonEncoder {
+    envelope: Option<&'static Envelope>,
+    ignore_nulls: bool,
+    style: TextStyle,
+    /// `"name":` of every column.
+    names: Vec<Vec<u8>>,
+}
+
+impl JsonEncoder {
+    pub(crate) fn new(options: &JsonOptions, schema: &Schema) -> Self {
+        let name = |field: &FieldRef| {
+            let mut out = Vec::new();
+            write_string(&mut out, field.name());
+            out.push(b':');
+            out
+        };
+        Self {
+            envelope: options.changes.as_ref().map(|changes| changes.envelope),
+            ignore_nulls: options.ignore_nulls,
+            style: if options.iso_8601 {
+                TextStyle::Iso8601
+            } else {
+                TextStyle::Sql
+            },
+            names: schema.fields().iter().map(name).collect(),
+        }
+    }
+
+    /// Appends a row without a line end.
+    pub(crate) fn row(&self, out: &mut Vec<u8>, columns: &[TextColumn<'_>], row: usize) {
+        self.object(out, columns, row, |out, index| {
+            out.extend_from_slice(&self.names[index])
+        });
+    }
+
+    /// The same within an envelope that says whether the row comes or goes, if the format has one.
+    #[inline]
+    pub(crate) fn change(&self, out: &mut Vec<u8>, columns: &[TextColumn<'_>], row: usize, adds: bool) {
+        let Some(envelope) = self.envelope else {
+            return self.row(out, columns, row);
+        };
+        let (before, behind) = match (envelope.body, adds, self.ignore_nulls) {
+            (Body::Data, ..) => (r#"{"data":"#, ""),
+            (Body::DataArrays, ..) => (r#"{"data":["#, "]"),
+            (Body::BeforeAndAfter, true, false) => (r#"{"before":null,"after":"#, ""),
+            (Body::BeforeAndAfter, true, true) => (r#"{"after":"#, ""),
+            (Body::BeforeAndAfter, false, false) => (r#"{"before":"#, r#","after":null"#),
+            (Body::BeforeAndAfter, false, true) => (r#"{"before":"#, ""),
+        };
+        out.extend_from_slice(before.as_bytes());
+        self.row(out, columns, row);
+        for text in [
+            behind,
+            r#",""#,
+            envelope.action_field,
+            r#"":""#,
+            envelope.word(adds),
+            r#""}"#,
+        ] {
+            out.extend_from_slice(text.as_bytes());
+        }
+    }
+
+    #[inline]
+    fn object(
+        &self,
+        out: &mut Vec<u8>,
+        columns: &[TextColumn<'_>],
+        row: usize,
+        name: impl Fn(&mut Vec<u8>, usize),
+    ) {
+        out.push(b'{');
+        for (index, column) in columns.iter().enumerate() {
+            if self.ignore_nulls && column.is_null(row) {
+                continue;
+            }
+            name(out, index);
+            self.value(out, column, row);
+            out.push(b',');
+        }
+        close(out, b'}');
+    }
+
+    #[inline]
+    fn value(&self, out: &mut Vec<u8>, column: &TextColumn<'_>, row: usize) {
+        if column.is_null(row) {
+            return out.extend_from_slice(b"null");
+        }
+        if let Some(text) = column.str(row) {
+            return write_string(out, text);
+        }
+        if let Some(inner) = column.inner() {
+            return self.nested(out, inner, row);
+        }
+        let style = self.style;
+        if column.kind(row) == Kind::Bare {
+            return column.write(out, row, style);
+        }
+        out.push(b'"');
+        column.write(out, row, style);
+        out.push(b'"');
+    }
+
+    #[inline(never)]
+    fn nested(&self, out: &mut Vec<u8>, inner: &Inner<'_>, row: usize) {
+        match inner {
+            Inner::Row(fields, columns) => self.object(out, columns, row, |out, index| {
+                write_string(out, fields[index].name());
+                out.push(b':');
+            }),
+            Inner::Array(_, elements) => {
+                out.push(b'[');
+                for element in inner.places(row) {
+                    self.value(out, elements, element);
+                    out.push(b',');
+                }
+                close(out, b']');
+            }
+            Inner::Map(_, keys, values) => {
+                out.push(b'{');
+                for entry in inner.places(row) {
+                    let quote: &[u8] = if keys.kind(entry) == Kind::Bare {
+                        b"\""
+                    } else {
+                        b""
+                    };
+                    out.extend_from_slice(quote);
+                    self.value(out, keys, entry);
+                    out.extend_from_slice(quote);
+                    out.push(b':');
+                    self.value(out, values, entry);
+                    out.push(b',');
+                }
+                close(out, b'}');
+            }
+        }
+    }
+}
+
+/// Ends an object or array in which a comma follows every member.
+#[inline]
+pub(crate) fn close(out: &mut Vec<u8>, bracket: u8) {
+    match out.last_mut() {
+        Some(last @ b',') => *last = bracket,
+        _ => out.push(bracket),
+    }
+}
+
+#[inline]
+pub(crate) fn write_string(out: &mut Vec<u8>, text: &str) {
+    // A loop without an early exit is compiled to vector instructions.
+    let needs_escape = |found, byte: u8| found | (byte < b' ') | (byte == b'"') | (byte == b'\\');
+    if !text.bytes().fold(false, needs_escape) {
+        out.push(b'"');
+        out.extend_from_slice(text.as_bytes());
+        return out.push(b'"');
+    }
+    // Strings always serialize, and writing to memory does not fail.
+    if serde_json::to_writer(&mut *out, text).is_err() {
+        out.extend_from_slice(b"null");
+    }
+}

@@ -1,0 +1,80 @@
+//! The options `json.*` of a table.
+
+use crate::cdc::connect::DecimalMode;
+use crate::cdc::envelope::{Envelope, EnvelopeOptions};
+use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::options::Options;
+use holdfast_dataflow::text::time::Separator;
+
+const DECIMAL_MODE: &str = "json.decimal.handling.mode";
+
+pub(crate) const KEYS: &[&str] = &[
+    "json.ignore-parse-errors",
+    "json.fail-on-missing-field",
+    "json.timestamp-format.standard",
+    "json.map-null-key.mode",
+    "json.map-null-key.literal",
+    "json.encode.ignore-null-fields",
+    "json.encode.decimal-as-plain-number",
+    "json.decode.json-parser.enabled",
+    DECIMAL_MODE,
+];
+
+/// How JSON looks.
+#[derive(Debug, Clone)]
+pub(crate) struct JsonOptions {
+    pub(crate) ignore_errors: bool,
+    pub(crate) fail_on_missing: bool,
+    pub(crate) iso_8601: bool,
+    pub(crate) ignore_nulls: bool,
+    /// `None` unless the table says.
+    pub(crate) decimals: Option<DecimalMode>,
+    /// What stands around the rows, if they are changes.
+    pub(crate) changes: Option<EnvelopeOptions>,
+}
+
+impl JsonOptions {
+    pub(crate) fn new(options: &Options<'_>) -> Result<Self, ConnectorError> {
+        options.flag("json.encode.decimal-as-plain-number")?;
+        options.flag("json.decode.json-parser.enabled")?;
+        // No map has NULL as a key, so the modes do not differ.
+        options.choice("json.map-null-key.mode", &["FAIL", "DROP", "LITERAL"])?;
+        let json = Self {
+            ignore_errors: options.flag("json.ignore-parse-errors")?,
+            fail_on_missing: options.flag("json.fail-on-missing-field")?,
+            iso_8601: options.choice("json.timestamp-format.standard", &["SQL", "ISO-8601"])? == "ISO-8601",
+            ignore_nulls: options.flag("json.encode.ignore-null-fields")?,
+            decimals: match options.choice(DECIMAL_MODE, &["auto", "precise", "string", "double"])? {
+                "auto" => None,
+                "precise" => Some(DecimalMode::Base64),
+                _ => Some(DecimalMode::Digits),
+            },
+            changes: None,
+        };
+        if json.ignore_errors && json.fail_on_missing {
+            return Err(options.invalid(
+                "json.fail-on-missing-field",
+                "contradicts 'json.ignore-parse-errors' = 'true'",
+            ));
+        }
+        Ok(json)
+    }
+
+    /// Of a format that carries changes.
+    pub(crate) fn within(envelope: &'static Envelope, options: &Options<'_>) -> Result<Self, ConnectorError> {
+        let options = options.with_alias("json", envelope.name);
+        Ok(Self {
+            changes: Some(EnvelopeOptions::new(envelope, &options)?),
+            ..Self::new(&options)?
+        })
+    }
+
+    /// What stands between date and time.
+    pub(crate) fn separator(&self) -> Separator {
+        if self.iso_8601 {
+            Separator::T
+        } else {
+            Separator::Space
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Parquet files. The library is used with one reader type and one writer type, since each further one is compiled anew.
+
+use super::read;
+use crate::file::binary::{
+    BinaryCodec, BinaryEncoder, EncoderFactory, FileError, OpenedFile, Selection, bytes_at,
+};
+use arrow::compute::{CastOptions, cast_with_options};
+use arrow::datatypes::{DataType, FieldRef, Fields, Schema, SchemaRef, TimeUnit};
+use arrow::record_batch::RecordBatch;
+use holdfast_common::config::MemorySize;
+use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::options::Options;
+use parquet::arrow::ArrowWriter;
+use parquet::arrow::arrow_writer::ArrowWriterOptions;
+use parquet::basic::{Compression, GzipLevel, ZstdLevel};
+use parquet::file::properties::{WriterProperties, WriterVersion};
+use std::fs::File;
+use std::sync::Arc;
+
+const MAGIC: &[u8] = b"PAR1";
+/// Bytes of either end that a file is known by. The last ones hold sizes and statistics of its columns.
+const KNOWN_BY_BYTES: u64 = 16 << 10;
+/// Largest row group or page that options may ask for: it is held in memory.
+const SIZE_MAX: usize = 1 << 30;
+
+pub(crate) struct Parquet;
+
+impl BinaryCodec for Parquet {
+    fn name(&self) -> &'static str {
+        "parquet"
+    }
+
+    fn magic(&self) -> &'static [u8] {
+        MAGIC
+    }
+
+    fn is_splittable(&self) -> bool {
+        true
+    }
+
+    fn fingerprint(&self, file: &File, size: u64) -> Result<Option<u64>, FileError> {
+        let mut ends = bytes_at(file, 0..size.min(KNOWN_BY_BYTES))?;
+        ends.extend(bytes_at(file, size.saturating_sub(KNOWN_BY_BYTES)..size)?);
+        Ok(ends
+            .ends_with(MAGIC)
+            .then(|| xxhash_rust::xxh3::xxh3_64_with_seed(&ends, size)))
+    }
+
+    fn read(&self, file: File, selection: &Selection<'_>) -> Result<OpenedFile, FileError> {
+        read::open(file, selection)
+    }
+
+    fn count_rows(&self, file: File) -> Result<u64, FileError> {
+        Ok(read::rows_in(read::footer(&file)?.row_groups()))
+    }
+
+    fn encoders(&self, options: &Options<'_>, schema: &SchemaRef) -> Result<EncoderFactory, ConnectorError> {
+        let unit = match options.choice("parquet.timestamp.time.unit", &["micros", "millis", "nanos"])? {
+            "millis" => TimeUnit::Millisecond,
+            "nanos" => TimeUnit::Nanosecond,
+            _ => TimeUnit::Microsecond,
+        };
+        // As in Flink, the unit counts only with this option.
+        let has_unit = options.flag("parquet.write.int64.timestamp")?;
+        let mut stored = |leaf: &DataType| match leaf {
+            DataType::Timestamp(_, zone) if has_unit => DataType::Timestamp(unit, zone.clone()),
+            // Parquet has no seconds: they would be plain numbers.
+            DataType::Timestamp(TimeUnit::Second, zone) => {
+                DataType::Timestamp(TimeUnit::Millisecond, zone.clone())
+            }
+            other => other.clone(),
+        };
+        let fields: Fields = schema
+            .fields()
+            .iter()
+            .map(|field| map_leaves(field, &mut stored))
+            .collect();
+        let (schema, properties) = (Arc::new(Schema::new(fields)), properties(options)?);
+        Ok(Box::new(move || {
+            let options = ArrowWriterOptions::new()
+                .with_properties(properties.clone())
+                .with_skip_arrow_metadata(true);
+            let writer = ArrowWriter::try_new_with_options(Vec::new(), schema.clone(), options)?;
+            Ok(Box::new(ParquetEncoder {
+                writer,
+                schema: schema.clone(),
+            }))
+        }))
+    }
+}
+
+/// A field with other types at its leaves, which are visited in the order of Parquet's columns.
+pub(super) fn map_leaves(field: &FieldRef, leaf: &mut dyn FnMut(&DataType) -> DataType) -> FieldRef {
+    let data_type = match field.data_type() {
+        DataType::Struct(fields) => {
+            DataType::Struct(fields.iter().map(|field| map_leaves(field, leaf)).collect())
+        }
+        DataType::List(element) => DataType::List(map_leaves(element, leaf)),
+        DataType::Map(entries, is_sorted) => DataType::Map(map_leaves(entries, leaf), *is_sorted),
+        other => leaf(other),
+    };
+    Arc::new(field.as_ref().clone().with_data_type(data_type))
+}
+
+fn properties(options: &Options<'_>) -> Result<WriterProperties, ConnectorError> {
+    let size = |key: &str, default: usize| match options
+        .value::<MemorySize>(key)?
+        .map(|size| usize::try_from(size.0))
+    {
+        None => Ok(default),
+        Some(Ok(size @ 1..=SIZE_MAX)) => Ok(size),
+        Some(_) => Err(options.invalid(key, "must be between 1 byte and 1 gb")),
+    };
+    let codecs = ["SNAPPY", "UNCOMPRESSED", "GZIP", "ZSTD", "LZ4", "LZ4_RAW"];
+    let compression = match options.choice("parquet.compression", &codecs)? {
+        "SNAPPY" => Compression::SNAPPY,
+        "GZIP" => Compression::GZIP(GzipLevel::default()),
+        "ZSTD" => {
+            let key = "parquet.compression.codec.zstd.level";
+            let level = ZstdLevel::try_new(options.value::<u32>(key)?.unwrap_or(3).cast_signed());
+            Compression::ZSTD(level.map_err(|_| options.invalid(key, "must be between 1 and 22"))?)
+        }
+        "LZ4" => Compression::LZ4,
+        "LZ4_RAW" => Compression::LZ4_RAW,
+        _ => Compression::UNCOMPRESSED,
+    };
+    let version = match options.choice(
+        "parquet.writer.version",
+        &["v1", "v2", "PARQUET_1_0", "PARQUET_2_0"],
+    )? {
+        "v1" | "PARQUET_1_0" => WriterVersion::PARQUET_1_0,
+        _ => WriterVersion::PARQUET_2_0,
+    };
+    Ok(WriterProperties::builder()
+        .set_compression(compression)
+        .set_writer_version(version)
+        .set_max_row_group_bytes(Some(size("parquet.block.size", 128 << 20)?))
+        .set_data_page_size_limit(size("parquet.page.size", 1 << 20)?)
+        .set_dictionary_page_size_limit(size("parquet.dictionary.page.size", 1 << 20)?)
+        .set_dictionary_enabled(options.value("parquet.enable.dictionary")?.unwrap_or(true))
+        // Lists and maps get the inner names that Parquet prescribes.
+        .set_coerce_types(true)
+        .build())
+}
+
+struct ParquetEncoder {
+    /// It counts its offsets itself, so that what it has written can be taken away.
+    writer: ArrowWriter<Vec<u8>>,
+    schema: SchemaRef,
+}
+
+impl ParquetEncoder {
+    fn hand_over(&mut self, out: &mut Vec<u8>) {
+        out.extend(std::mem::take(self.writer.inner_mut()));
+    }
+}
+
+impl BinaryEncoder for ParquetEncoder {
+    fn write(&mut self, rows: &RecordBatch, out: &mut Vec<u8>) -> Result<(), FileError> {
+        let strict = CastOptions {
+            safe: false,
+            ..CastOptions::default()
+        };
+        let columns = rows.columns().iter().zip(self.schema.fields());
+        let columns = columns.map(|(values, field)| {
+            cast_with_options(values, field.data_type(), &strict)
+                .map_err(|e| format!("column '{}': {e}", field.name()))
+        });
+        let rows = RecordBatch::try_new(self.schema.clone(), columns.collect::<Result<_, _>>()?)?;
+        self.writer.write(&rows)?;
+        self.hand_over(out);
+        Ok(())
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        self.writer.in_progress_size()
+    }
+
+    fn flush(&mut self, out: &mut Vec<u8>) -> Result<(), FileError> {
+        self.writer.flush()?;
+        self.hand_over(out);
+        Ok(())
+    }
+
+    fn finish(&mut self, out: &mut Vec<u8>) -> Result<(), FileError> {
+        self.writer.finish()?;
+        self.hand_over(out);
+        Ok(())
+    }
+}

@@ -1,0 +1,298 @@
+//! Reads the selected row groups and columns of a Parquet file.
+
+use super::pages::{Interruption, MeteredRowGroups};
+use crate::conform::{find_field, find_name};
+use crate::file::binary::{BATCH_ROWS, FileError, OpenedFile, RowChunk, Selection, corrupt_file};
+use arrow::datatypes::{DataType, Field, Fields, Schema};
+use arrow::record_batch::RecordBatch;
+use holdfast_common::limits::SOURCE_POLL_BYTES_MAX;
+use holdfast_dataflow::nested::map_types;
+use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, RowSelection, RowSelector};
+use parquet::arrow::{
+    FieldLevels, ProjectionMask, parquet_to_arrow_field_levels, parquet_to_arrow_schema_by_columns,
+};
+use parquet::basic::{Compression, Type as PhysicalType};
+use parquet::errors::ParquetError;
+use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader, RowGroupMetaData};
+use parquet::schema::types::{SchemaDescriptor, Type, TypePtr};
+use std::fs::File;
+use std::ops::Range;
+use std::sync::Arc;
+
+pub(super) fn footer(file: &File) -> Result<ParquetMetaData, FileError> {
+    let metadata = ParquetMetaDataReader::new().parse_and_finish(file);
+    let metadata = metadata.map_err(library_error)?;
+    let is_valid = |group: &RowGroupMetaData| group.num_rows() >= 0 && group.compressed_size() >= 0;
+    match metadata.row_groups().iter().all(is_valid) {
+        true => Ok(metadata),
+        false => Err(corrupt_file("a row group has a negative size")),
+    }
+}
+
+/// The row groups decide: some writers leave the footer's own count at 0.
+pub(super) fn rows_in(groups: &[RowGroupMetaData]) -> u64 {
+    let rows = groups.iter().map(|group| group.num_rows().unsigned_abs());
+    rows.fold(0, u64::saturating_add)
+}
+
+fn library_error(error: ParquetError) -> FileError {
+    match error {
+        ParquetError::External(cause) if cause.is::<std::io::Error>() => cause,
+        other => undecodable(&other),
+    }
+}
+
+fn undecodable(error: &dyn std::fmt::Display) -> FileError {
+    let text = error.to_string();
+    let detail = text.trim_start_matches("Parquet argument error: ");
+    let detail = detail.trim_start_matches("Parquet error: ");
+    format!("the file is damaged, or uses a feature that is not supported ({detail}): restore it from a copy, or write it again")
+        .into()
+}
+
+pub(super) fn open(file: File, selection: &Selection<'_>) -> Result<OpenedFile, FileError> {
+    let metadata = footer(&file)?;
+    let projection = Projection::new(metadata.file_metadata().schema_descr(), selection.columns)?;
+    let all_groups = metadata.row_groups();
+    let groups = groups_within(all_groups, &selection.bytes, file.metadata()?.len());
+    let selected = &all_groups[groups.clone()];
+    let mut chunks = selected
+        .iter()
+        .flat_map(|group| group.columns().iter().enumerate());
+    if chunks.any(|(leaf, chunk)| {
+        projection.mask.leaf_included(leaf)
+            && matches!(chunk.compression(), Compression::BROTLI(_) | Compression::LZO)
+    }) {
+        return Err(
+            "it is compressed with Brotli or LZO: write it with Snappy, Zstandard, gzip or LZ4".into(),
+        );
+    }
+    let stored_row_bytes = |group: &RowGroupMetaData| {
+        group.total_byte_size().unsigned_abs() / group.num_rows().unsigned_abs().max(1)
+    };
+    let row_bytes = selected.iter().map(stored_row_bytes).max().unwrap_or(0);
+    let rows_before = rows_in(&all_groups[..groups.start]);
+    let mut reader = RowReader {
+        file: Arc::new(file),
+        metadata: Arc::new(metadata),
+        levels: projection.levels,
+        groups,
+        offset: selection.skip,
+        batch_rows: rows_per_batch(row_bytes),
+        decoder: None,
+    };
+    let batches = std::iter::from_fn(move || reader.next_batch().transpose());
+    Ok(OpenedFile {
+        chunks: Box::new(batches.map(|rows| rows.map(RowChunk::Rows))),
+        fields: projection.fields,
+        rows_before,
+    })
+}
+
+/// The row groups that start within `bytes`. By sizes, since some writers store wrong offsets. Every group belongs to exactly
+/// one split either way.
+fn groups_within(groups: &[RowGroupMetaData], bytes: &Range<u64>, file_size: u64) -> Range<usize> {
+    let starts = groups.iter().scan(0u64, |next, group| {
+        let start = *next;
+        *next = start.saturating_add(group.compressed_size().unsigned_abs());
+        Some(start.min(file_size.saturating_sub(1)))
+    });
+    let starts: Vec<u64> = starts.collect();
+    let first = starts.partition_point(|start| *start < bytes.start);
+    first..starts.partition_point(|start| *start < bytes.end).max(first)
+}
+
+fn rows_per_batch(row_bytes: u64) -> u64 {
+    (SOURCE_POLL_BYTES_MAX as u64 / row_bytes.max(1)).clamp(1, BATCH_ROWS as u64)
+}
+
+/// The columns that are decoded.
+struct Projection {
+    mask: ProjectionMask,
+    levels: FieldLevels,
+    /// As [`OpenedFile::fields`].
+    fields: Fields,
+}
+
+impl Projection {
+    /// Arrow's own schema in a file is ignored: it only says how the writer held the values in memory.
+    fn new(schema: &SchemaDescriptor, columns: Option<&Schema>) -> Result<Self, FileError> {
+        let names = || schema.root_schema().get_fields().iter().map(|root| root.name());
+        let mut is_read = vec![columns.is_none(); names().count()];
+        for column in columns.iter().flat_map(|columns| columns.fields()) {
+            if let Some(index) = find_name(names(), column.name()) {
+                is_read[index] = true;
+            }
+        }
+        let mask = ProjectionMask::roots(schema, (0..is_read.len()).filter(|root| is_read[*root]));
+        let decoded =
+            parquet_to_arrow_schema_by_columns(schema, mask.clone(), None).map_err(library_error)?;
+        let mut is_timestamp = Vec::new();
+        let declared = columns.map(|columns| DataType::Struct(columns.fields().clone()));
+        mark_timestamps(
+            &DataType::Struct(decoded.fields().clone()),
+            declared.as_ref(),
+            &mut is_timestamp,
+        );
+        let mut is_timestamp = is_timestamp.into_iter();
+        let mut leaves = (0..schema.num_columns())
+            .map(|leaf| mask.leaf_included(leaf) && is_timestamp.next() == Some(true));
+        let root = with_int96_as_bytes(&schema.root_schema_ptr(), &mut leaves);
+        let levels = parquet_to_arrow_field_levels(&SchemaDescriptor::new(root), mask.clone(), None);
+        let field = |name: &str| match decoded.field_with_name(name) {
+            Ok(field) => field.clone(),
+            Err(_) => Field::new(name, DataType::Null, true),
+        };
+        Ok(Self {
+            levels: levels.map_err(library_error)?,
+            fields: names().map(field).collect(),
+            mask,
+        })
+    }
+}
+
+/// For each leaf of `stored`, in the order of Parquet's columns: whether the table declares it as a timestamp.
+fn mark_timestamps(stored: &DataType, declared: Option<&DataType>, marks: &mut Vec<bool>) {
+    match (stored, map_types(stored)) {
+        (DataType::Struct(fields), _) => {
+            let mut columns = vec![None; fields.len()];
+            if let Some(DataType::Struct(declared)) = declared {
+                for column in declared {
+                    if let Some(index) = find_field(fields, column.name()) {
+                        columns[index] = Some(column.data_type());
+                    }
+                }
+            }
+            for (field, column) in fields.iter().zip(columns) {
+                mark_timestamps(field.data_type(), column, marks);
+            }
+        }
+        (DataType::List(element), _) => {
+            let declared = match declared {
+                Some(DataType::List(declared)) => Some(declared.data_type()),
+                _ => None,
+            };
+            mark_timestamps(element.data_type(), declared, marks);
+        }
+        (_, Some((key, value))) => {
+            let (declared_key, declared_value) = declared.and_then(map_types).unzip();
+            mark_timestamps(key, declared_key, marks);
+            mark_timestamps(value, declared_value, marks);
+        }
+        _ => marks.push(matches!(declared, Some(DataType::Timestamp(..)))),
+    }
+}
+
+/// The library turns INT96 timestamps into nanoseconds, which wrap around after the year 2262. So the marked leaves are read
+/// as 12 bytes, which are encoded alike, and converted with a check.
+fn with_int96_as_bytes(node: &TypePtr, marks: &mut dyn Iterator<Item = bool>) -> TypePtr {
+    let mut copy = Type::clone(node);
+    match &mut copy {
+        Type::GroupType { fields, .. } => {
+            for field in fields {
+                *field = with_int96_as_bytes(field, marks);
+            }
+        }
+        Type::PrimitiveType {
+            physical_type,
+            type_length,
+            ..
+        } => {
+            if marks.next() == Some(true) && *physical_type == PhysicalType::INT96 {
+                (*physical_type, *type_length) = (PhysicalType::FIXED_LEN_BYTE_ARRAY, 12);
+            }
+        }
+    }
+    Arc::new(copy)
+}
+
+/// Reads row groups with batches that fit their rows.
+struct RowReader {
+    file: Arc<File>,
+    metadata: Arc<ParquetMetaData>,
+    levels: FieldLevels,
+    /// The groups that are left, and how many of their rows were read.
+    groups: Range<usize>,
+    offset: u64,
+    /// By the footer's sizes. A group with larger rows gets fewer.
+    batch_rows: u64,
+    decoder: Option<Decoder>,
+}
+
+struct Decoder {
+    batches: ParquetRecordBatchReader,
+    pages: MeteredRowGroups,
+    batch_rows: u64,
+    /// By the footer.
+    rows_left: u64,
+}
+
+impl RowReader {
+    fn next_batch(&mut self) -> Result<Option<RecordBatch>, FileError> {
+        loop {
+            let Some(decoder) = &mut self.decoder else {
+                self.drop_finished_groups();
+                if self.groups.is_empty() {
+                    return Ok(None);
+                }
+                self.decoder = Some(self.start(self.groups.clone(), self.batch_rows)?);
+                continue;
+            };
+            let miscounted =
+                || corrupt_file("its columns do not have the number of rows that its footer states");
+            match decoder.batches.next() {
+                Some(Ok(rows)) => {
+                    let count = rows.num_rows() as u64;
+                    decoder.rows_left = decoder.rows_left.checked_sub(count).ok_or_else(miscounted)?;
+                    self.offset += count;
+                    return Ok(Some(rows));
+                }
+                None if decoder.rows_left > 0 => return Err(miscounted()),
+                None => self.decoder = None,
+                Some(Err(error)) => match decoder.pages.take_interruption() {
+                    Some(Interruption::LargeRows(bytes)) => {
+                        let batch_rows = rows_per_batch(bytes).min(decoder.batch_rows / 2);
+                        self.decoder = None;
+                        self.drop_finished_groups();
+                        if !self.groups.is_empty() {
+                            let group = self.groups.start..self.groups.start + 1;
+                            self.decoder = Some(self.start(group, batch_rows)?);
+                        }
+                    }
+                    Some(Interruption::Failed(reason)) => return Err(reason),
+                    None => return Err(undecodable(&error)),
+                },
+            }
+        }
+    }
+
+    fn drop_finished_groups(&mut self) {
+        for group in &self.metadata.row_groups()[self.groups.clone()] {
+            let Some(offset) = self.offset.checked_sub(group.num_rows().unsigned_abs()) else {
+                break;
+            };
+            self.offset = offset;
+            self.groups.start += 1;
+        }
+    }
+
+    /// Decodes `groups` from the offset on.
+    fn start(&self, groups: Range<usize>, batch_rows: u64) -> Result<Decoder, FileError> {
+        let rows_left = rows_in(&self.metadata.row_groups()[groups.clone()]) - self.offset;
+        let selectors = vec![
+            RowSelector::skip(usize::try_from(self.offset)?),
+            RowSelector::select(usize::try_from(rows_left)?),
+        ];
+        let selection = (self.offset > 0).then(|| RowSelection::from(selectors));
+        let pages = MeteredRowGroups::new(self.file.clone(), self.metadata.clone(), groups, batch_rows)?;
+        let batch_size = usize::try_from(batch_rows.min(rows_left))?;
+        let batches =
+            ParquetRecordBatchReader::try_new_with_row_groups(&self.levels, &pages, batch_size, selection);
+        Ok(Decoder {
+            batches: batches.map_err(library_error)?,
+            pages,
+            batch_rows,
+            rows_left,
+        })
+    }
+}

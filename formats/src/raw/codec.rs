@@ -1,0 +1,281 @@
+//! The options of the format `raw`, and the conversion of its one value to and from bytes. Pure.
+
+use super::charset::Charset;
+use crate::builder::batch::Columns;
+use crate::builder::column::{Values, sql_name};
+use crate::builder::nested::split;
+use crate::message::DecodeMessage;
+use crate::print::{self, TextColumn};
+use crate::{BadRecord, Consumed, ParseFailure, TextDecoder};
+use arrow::datatypes::{DataType, Schema, SchemaRef};
+use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::options::Options;
+
+pub(crate) const KEYS: &[&str] = &["raw.charset", "raw.endianness", "raw.line-delimiter"];
+
+/// The options `raw.*`. They are all that writing needs.
+#[derive(Debug, Clone)]
+pub(crate) struct RawOptions {
+    charset: Charset,
+    big_endian: bool,
+    /// Ends each of a message's values.
+    delimiter: Option<String>,
+    in_file: bool,
+}
+
+impl RawOptions {
+    pub(crate) fn new(options: &Options<'_>) -> Result<Self, ConnectorError> {
+        let delimiter = options.text("raw.line-delimiter");
+        if delimiter == Some("") {
+            return Err(options.invalid("raw.line-delimiter", "must not be empty"));
+        }
+        Ok(Self {
+            charset: Charset::new(options)?,
+            big_endian: options.choice("raw.endianness", &["big-endian", "little-endian"])? == "big-endian",
+            delimiter: delimiter.map(|text| {
+                text.replace("\\n", "\n")
+                    .replace("\\r", "\r")
+                    .replace("\\t", "\t")
+            }),
+            in_file: false,
+        })
+    }
+
+    /// For files, each of whose lines is a message.
+    pub(crate) fn of_lines(options: &Options<'_>) -> Result<Self, ConnectorError> {
+        let mut raw = Self::new(options)?;
+        if matches!(raw.charset, Charset::Utf16 { .. }) {
+            return Err(options.invalid(
+                "raw.charset",
+                "is for messages: a file with a byte order mark is read without this option",
+            ));
+        }
+        raw.delimiter.take_if(|delimiter| delimiter == "\n");
+        raw.in_file = true;
+        Ok(raw)
+    }
+
+    pub(crate) fn check(&self, schema: &Schema) -> Result<(), String> {
+        let [field] = &schema.fields()[..] else {
+            let count = schema.fields().len();
+            return Err(format!(
+                "the format raw holds one column, not {count}; json and csv hold several"
+            ));
+        };
+        let ty = field.data_type();
+        let is_number = ty.is_integer() || ty.is_floating() || *ty == DataType::Boolean;
+        let possible = match ty {
+            DataType::Utf8 | DataType::Binary => return Ok(()),
+            // A number's bytes may be those of a line end.
+            _ if self.in_file || self.delimiter.is_some() => "STRING or BYTES in lines",
+            _ if is_number => return Ok(()),
+            _ => "STRING, BYTES, BOOLEAN, integers, FLOAT or DOUBLE",
+        };
+        Err(format!(
+            "column '{}' is {}; the format raw holds {possible}",
+            field.name(),
+            sql_name(ty)
+        ))
+    }
+
+    /// Turns big-endian bytes into those of a message, and back.
+    fn ordered<const N: usize>(&self, mut bytes: [u8; N]) -> [u8; N] {
+        if !self.big_endian {
+            bytes.reverse();
+        }
+        bytes
+    }
+
+    fn number<const N: usize>(&self, column: &str, bytes: &[u8]) -> Result<[u8; N], String> {
+        let wrong = |_| {
+            let length = bytes.len();
+            format!(
+                "column '{column}' takes {N} bytes, and the message has {length}; if it is text, declare the column STRING"
+            )
+        };
+        Ok(self.ordered(bytes.try_into().map_err(wrong)?))
+    }
+
+    /// Appends a message; `false` for NULL, which has none.
+    pub(crate) fn message(
+        &self,
+        out: &mut Vec<u8>,
+        column: &TextColumn<'_>,
+        row: usize,
+    ) -> Result<bool, ConnectorError> {
+        use print::Values as V;
+        if column.is_null(row) {
+            return Ok(false);
+        }
+        match column.values {
+            V::Text(array) => {
+                if matches!(self.charset, Charset::Utf16 { marked: true, .. }) && !array.value(row).is_empty()
+                {
+                    out.extend([0xfe, 0xff]);
+                }
+                self.charset.encode(out, array.value(row))?;
+            }
+            V::Bytes(array) => out.extend_from_slice(array.value(row)),
+            V::Bool(array) => out.push(array.value(row).into()),
+            V::I8(array) => out.extend(array.value(row).to_be_bytes()),
+            V::I16(array) => out.extend(self.ordered(array.value(row).to_be_bytes())),
+            V::I32(array) => out.extend(self.ordered(array.value(row).to_be_bytes())),
+            V::I64(array) => out.extend(self.ordered(array.value(row).to_be_bytes())),
+            V::F32(array) => out.extend(self.ordered(array.value(row).to_be_bytes())),
+            V::F64(array) => out.extend(self.ordered(array.value(row).to_be_bytes())),
+            _ => return Err(ConnectorError::Definition(OTHER_TYPE.to_owned())),
+        }
+        self.charset
+            .encode(out, self.delimiter.as_deref().unwrap_or_default())?;
+        Ok(true)
+    }
+
+    /// Appends a line without its end.
+    pub(crate) fn line(
+        &self,
+        out: &mut Vec<u8>,
+        column: &TextColumn<'_>,
+        row: usize,
+    ) -> Result<(), ConnectorError> {
+        let reason =
+            "the format raw cannot write NULL into a file: leave such rows out with WHERE, or use COALESCE";
+        match self.message(out, column, row)? {
+            true => Ok(()),
+            false => Err(ConnectorError::Data(reason.to_owned())),
+        }
+    }
+}
+
+const OTHER_TYPE: &str = "the format raw does not hold the column's type";
+
+/// Fills batches of one column.
+pub struct RawDecoder {
+    options: RawOptions,
+    pub(crate) columns: Columns,
+}
+
+impl RawDecoder {
+    pub(crate) fn new(schema: &SchemaRef, unread: &[usize], options: RawOptions) -> Self {
+        Self {
+            options,
+            columns: Columns::new(schema, unread, false),
+        }
+    }
+}
+
+impl TextDecoder for RawDecoder {
+    fn decode(
+        &mut self,
+        input: &[u8],
+        at_end: bool,
+        first_line: u64,
+        max_rows: usize,
+    ) -> Result<Consumed, ParseFailure> {
+        let mut done = Consumed::default();
+        while done.bytes < input.len() && self.columns.rows() < max_rows {
+            let rest = &input[done.bytes..];
+            let (text, total) = match memchr::memchr(b'\n', rest) {
+                Some(at) => (rest[..at].strip_suffix(b"\r").unwrap_or(&rest[..at]), at + 1),
+                None if at_end => (rest, rest.len()),
+                None => break,
+            };
+            let line = first_line + done.lines;
+            self.columns.start_record(line);
+            let rows = self.columns.rows();
+            if let Err(reason) = self.decode_message(text) {
+                self.columns.truncate(rows);
+                let extent = Consumed {
+                    bytes: total,
+                    lines: 1,
+                };
+                let record = Some(BadRecord {
+                    before: done,
+                    extent,
+                    length: text.len(),
+                });
+                return Err(ParseFailure { line, reason, record });
+            }
+            done.bytes += total;
+            done.lines += 1;
+        }
+        Ok(done)
+    }
+
+    #[inline]
+    fn rows(&self) -> usize {
+        self.columns.rows()
+    }
+
+    #[inline]
+    fn builder(&mut self) -> &mut Columns {
+        &mut self.columns
+    }
+}
+
+impl DecodeMessage for RawDecoder {
+    fn decode_null(&mut self) -> Result<(), String> {
+        if self.options.delimiter.is_none() {
+            self.columns.columns[0].null()?;
+            self.columns.end_row();
+        }
+        Ok(())
+    }
+
+    fn decode_message(&mut self, message: &[u8]) -> Result<(), String> {
+        let mut message = message;
+        let Self { options, columns } = self;
+        let decoded = columns.columns[0]
+            .is_text()
+            .then(|| options.charset.decode(message));
+        if let Some((text, replaced)) = &decoded {
+            message = text.as_bytes();
+            if *replaced {
+                let example = || {
+                    "for Western European text set 'raw.charset' = 'ISO-8859-1'; to get the bytes, declare the column BYTES".to_owned()
+                };
+                columns.warning(
+                    "texts in which U+FFFD stands for bytes that are no character",
+                    example,
+                );
+            }
+        }
+        match options.delimiter.as_deref().map(str::as_bytes) {
+            None => put(columns, options, message),
+            Some(_) if message.is_empty() => Ok(()),
+            Some(delimiter) => {
+                let values = message.strip_suffix(delimiter).unwrap_or(message);
+                split(values, delimiter).try_for_each(|value| put(columns, options, value))
+            }
+        }
+    }
+
+    #[inline]
+    fn rows(&self) -> usize {
+        self.columns.rows()
+    }
+
+    #[inline]
+    fn builder(&mut self) -> &mut Columns {
+        &mut self.columns
+    }
+}
+
+/// Appends a row. A text is in UTF-8 by now.
+fn put(columns: &mut Columns, options: &RawOptions, bytes: &[u8]) -> Result<(), String> {
+    let column = &mut columns.columns[0];
+    let name = &column.name;
+    match &mut column.values {
+        _ if column.unread => {}
+        Values::Text(values) | Values::Bytes(values) => values.push(bytes),
+        Values::Bool(values) => values.push(options.number::<1>(name, bytes)? != [0]),
+        Values::I8(values) => values.push(i8::from_be_bytes(options.number(name, bytes)?)),
+        Values::I16(values) => values.push(i16::from_be_bytes(options.number(name, bytes)?)),
+        Values::I32(values) => values.push(i32::from_be_bytes(options.number(name, bytes)?)),
+        Values::I64(values) => values.push(i64::from_be_bytes(options.number(name, bytes)?)),
+        Values::F32(values) => values.push(f32::from_be_bytes(options.number(name, bytes)?)),
+        Values::F64(values) => values.push(f64::from_be_bytes(options.number(name, bytes)?)),
+        _ => return Err(OTHER_TYPE.to_owned()),
+    }
+    columns.end_row();
+    Ok(())
+}

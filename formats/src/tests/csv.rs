@@ -1,0 +1,341 @@
+//! CSV files as spreadsheets, editors, databases and people save them.
+#![allow(clippy::unwrap_used)]
+
+use crate::tests::test_table;
+use crate::*;
+use arrow::datatypes::{DataType, TimeUnit};
+use holdfast_dataflow::graph::TableSpec;
+use proptest::prelude::*;
+
+const PEOPLE: [(&str, DataType); 2] = [("id", DataType::Int32), ("name", DataType::Utf8)];
+const TOWNS: [(&str, DataType); 2] = [("name", DataType::Utf8), ("city", DataType::Utf8)];
+const HEADER: (&str, &str) = ("csv.skip-header", "true");
+
+fn table(options: &[(&str, &str)], columns: &[(&str, DataType)]) -> TableSpec {
+    let mut all = vec![("format", "csv")];
+    all.extend_from_slice(options);
+    test_table("filesystem", &all, columns)
+}
+
+/// What a file holds: its rows as Holdfast would write them, NULL as `~`, and what people are told.
+#[derive(Debug, PartialEq)]
+struct Read {
+    rows: Vec<String>,
+    told: Vec<String>,
+    bad: u64,
+}
+
+/// Reads a file as the connector does, showing `step` bytes more each time; with one byte each record is read by itself.
+fn read_by(table: &TableSpec, text: &[u8], step: usize) -> Result<Read, String> {
+    let failed = |e: ParseFailure| format!("{}: {}", e.line, e.reason);
+    let format = super::text_codec(table).unwrap();
+    let mut decoder = format.decoder(&table.schema, &table.unread);
+    let mut end = 0;
+    let begins = loop {
+        end = (end + step).min(text.len());
+        if let Some(begins) = decoder
+            .parse_header(&text[..end], end == text.len())
+            .map_err(failed)?
+        {
+            break begins;
+        }
+    };
+    decoder.set_layout(&begins.layout);
+    if step == 1 {
+        decoder.read_singly();
+    }
+    let (mut start, mut line, mut warnings) = (begins.before.bytes, 1 + begins.before.lines, begins.warnings);
+    loop {
+        let decoded = decoder.decode(&text[start..end], end == text.len(), line, usize::MAX);
+        let decoded = decoded.map_err(failed)?;
+        (start, line) = (start + decoded.bytes, line + decoded.lines);
+        if end == text.len() {
+            break;
+        }
+        end = (end + step).min(text.len());
+    }
+    warnings.extend(decoder.take_warnings());
+    let (batch, bad) = decoder.flush().unwrap();
+    let columns: Vec<TextColumn<'_>> = batch
+        .columns()
+        .iter()
+        .map(|c| TextColumn::new(c).unwrap())
+        .collect();
+    let field = |column: &TextColumn<'_>, row: usize| {
+        let mut out = Vec::new();
+        match column.is_null(row) {
+            true => out.push(b'~'),
+            false => column.write(&mut out, row, TextStyle::Sql),
+        }
+        String::from_utf8(out).unwrap()
+    };
+    let row = |row| {
+        columns
+            .iter()
+            .map(|column| field(column, row))
+            .collect::<Vec<_>>()
+            .join("|")
+    };
+    let told = |r: &DecodeWarning| format!("{}: {} (line {}: {})", r.what, r.count, r.line, r.example);
+    Ok(Read {
+        rows: (0..batch.num_rows()).map(row).collect(),
+        told: warnings.iter().map(told).collect(),
+        bad,
+    })
+}
+
+fn read(options: &[(&str, &str)], columns: &[(&str, DataType)], text: &str) -> Result<Read, String> {
+    read_by(&table(options, columns), text.as_bytes(), text.len().max(1))
+}
+
+/// The rows of a file of which nothing needs telling.
+fn rows(options: &[(&str, &str)], columns: &[(&str, DataType)], text: &str) -> Vec<String> {
+    let read = read(options, columns, text).unwrap();
+    assert_eq!((read.told, read.bad), (vec![], 0), "{text}");
+    read.rows
+}
+
+#[test]
+fn names_order_the_columns() {
+    for text in [
+        "id,name\n1,Anna\n",
+        "name,id\nAnna,1\n",
+        "\"Name\";\"ID\"\nAnna;1\n",
+        "x,i_d, NAME ,y\n9,1,Anna,9\n",
+        "id,name,,\r\n1,Anna,,\r\n",
+        "\n\nid,name\n1,Anna\n",
+        "sep=,\nid,name\n1,Anna\n",
+        "# made today\nid,name\n1,Anna\n",
+    ] {
+        let delimiter = if text.contains(';') { ";" } else { "," };
+        let options = [
+            HEADER,
+            ("csv.field-delimiter", delimiter),
+            ("csv.allow-comments", "true"),
+        ];
+        for step in [1, 7, 1000] {
+            let read = read_by(&table(&options, &PEOPLE), text.as_bytes(), step).unwrap();
+            assert_eq!(
+                (read.rows, read.told),
+                (vec!["1|Anna".to_owned()], vec![]),
+                "{text}"
+            );
+        }
+    }
+}
+
+#[test]
+fn blanks_behind_all_separators_are_no_part_of_the_fields() {
+    let text = "name, city\nAnna, Berlin\nBen, \"a, b\nc\"\nCem,  x \n";
+    for step in [1, 9, 1000] {
+        let read = read_by(&table(&[HEADER], &TOWNS), text.as_bytes(), step).unwrap();
+        assert_eq!(read.rows, ["Anna|Berlin", "Ben|a, b\nc", "Cem|x "], "{step}");
+    }
+    assert_eq!(rows(&[], &TOWNS, "Anna, Berlin\n"), ["Anna| Berlin"]);
+}
+
+#[test]
+fn titles_and_missing_names_are_told() {
+    for (columns, text, wanted, told) in [
+        (
+            &TOWNS,
+            "People 2024\nname,city\nAnna,Berlin\n",
+            &["Anna|Berlin"][..],
+            "titles above column names left out: 1 (line 1: 'People 2024')",
+        ),
+        (
+            &TOWNS,
+            "Anna,Berlin\nBen,Paris\n",
+            &["Ben|Paris"],
+            "first lines taken for column names though none is the table's: 1 (line 1: 'Anna,Berlin' is left out",
+        ),
+        (
+            &PEOPLE,
+            "1,Anna\n2,Ben\n",
+            &["1|Anna", "2|Ben"],
+            "files without a line of column names, though 'csv.skip-header' is set: 1 (line 1: '1,Anna'",
+        ),
+        (
+            &PEOPLE,
+            "Nummer,name\n1,Anna\n",
+            &["1|Anna"],
+            "column names that are not the table's, read by their place: 1 (line 1: 'Nummer' is column 'id')",
+        ),
+        (
+            &TOWNS,
+            "name,city\nAnna,Berlin\nname,city\nBen,Paris\n",
+            &["Anna|Berlin", "Ben|Paris"],
+            "lines left out that repeat the column names: 1 (line 3: name,city)",
+        ),
+    ] {
+        let read = read(&[HEADER], columns, text).unwrap();
+        assert_eq!(read.rows, wanted, "{text}");
+        assert!(
+            read.told.len() == 1 && read.told[0].starts_with(told),
+            "{:?}",
+            read.told
+        );
+    }
+    let joined = read(&[], &TOWNS, "name,city\nAnna,Berlin\nname,city\n").unwrap();
+    assert_eq!(joined.rows, ["name|city", "Anna|Berlin", "name|city"]);
+    assert!(
+        joined.told[0].contains("taken as rows: 2 (line 1: 'name,city'; 'csv.skip-header' = 'true'"),
+        "{joined:?}"
+    );
+}
+
+#[test]
+fn flinks_option_passes_over_the_first_record_whatever_it_holds() {
+    let option = ("csv.ignore-first-line", "true");
+    assert_eq!(
+        rows(&[option], &TOWNS, "city,name\nBerlin,Anna\n"),
+        ["Berlin|Anna"]
+    );
+    assert_eq!(rows(&[option], &PEOPLE, "1,\"a\nb\"\n2,x\n"), ["2|x"]);
+}
+
+#[test]
+fn a_refusal_names_the_option_that_reads_the_file() {
+    let backslash = "id,name\n1,\"Anna \\\"Ann\\\" B\"\n";
+    for (text, line, advice) in [
+        ("id;name\n1;Anna\n", 1, "'csv.field-delimiter' = ';'"),
+        ("Nummer;Vorname\n1;Anna\n", 2, "'csv.field-delimiter' = ';'"),
+        ("id\tname\n1\tAnna\n", 1, "'csv.field-delimiter' = '\\t'"),
+        ("sep=;\nid;name\n1;Anna\n", 1, "'csv.field-delimiter' = ';'"),
+        ("id,name\n1,Anna\nNULL,Ben\n", 3, "'csv.null-literal' = 'NULL'"),
+        ("id,name\n\\N,Ben\n", 2, "'csv.null-literal' = '\\N'"),
+        (backslash, 2, "'csv.escape-character' = '\\'"),
+        ("id,name\n3000000000,Ben\n", 2, "BIGINT"),
+        (
+            "id,name\n1,Ben, Dr.\n",
+            2,
+            "the record has 3 fields, the line of column names has 2; a field that holds ','",
+        ),
+        (
+            "number,id,x\n1,2,3\n",
+            1,
+            "no column here is called 'name': there are number, id, x",
+        ),
+        ("id,name\r1,Anna\r", 1, "carriage returns alone"),
+    ] {
+        let error = read(&[HEADER], &PEOPLE, text).unwrap_err();
+        assert!(
+            error.starts_with(&format!("{line}: ")) && error.contains(advice),
+            "{text}: {error}"
+        );
+        assert!(!error.contains("ignore-parse-errors"), "{error}");
+    }
+    let error = read(&[], &PEOPLE, "id,name\n1,Anna\n").unwrap_err();
+    assert!(
+        error.contains("this line names the columns: set 'csv.skip-header' = 'true'"),
+        "{error}"
+    );
+    let latin = read_by(&table(&[], &PEOPLE), b"1,M\xfcller\n", 100).unwrap_err();
+    assert!(latin.contains("Windows-1252"), "{latin}");
+}
+
+#[test]
+fn rows_that_are_empty_in_the_spreadsheet_are_no_rows() {
+    assert_eq!(rows(&[], &PEOPLE, "1,Anna\n  \n\r\n ,Ben\n"), ["1|Anna", "~|Ben"]);
+    assert_eq!(rows(&[], &PEOPLE, "1,Anna,,\n2,Ben,, \n"), ["1|Anna", "2|Ben"]);
+    let bare = read(&[], &PEOPLE, "1,Anna\n,\n,\r\n").unwrap();
+    assert_eq!((bare.rows.len(), bare.bad), (1, 2));
+    assert!(
+        bare.told[0].starts_with("rows left out that have no values: 2 (line 2:"),
+        "{bare:?}"
+    );
+    let nulls = [("csv.null-literal", "")];
+    assert_eq!(rows(&nulls, &PEOPLE, "1,Anna\n,\n"), ["1|Anna", "~|~"]);
+    let numbers = read(&[HEADER], &PEOPLE[..1], "id\n1\n2\n\n").unwrap();
+    assert_eq!(numbers.rows, ["1", "2"]);
+    assert_eq!(rows(&[], &TOWNS[..1], "a\n\nb\n"), ["a", "", "b"]);
+}
+
+#[test]
+fn what_is_ignored_is_counted_and_told() {
+    let ignore = ("csv.ignore-parse-errors", "true");
+    let read = read(&[ignore], &PEOPLE, "1,Anna\nx,Ben\ny,Cem\n4,D,E\n").unwrap();
+    assert_eq!(
+        (&read.rows[..], read.bad),
+        (&["1|Anna", "~|Ben", "~|Cem"].map(str::to_owned)[..], 3)
+    );
+    assert!(read.told[0].starts_with(
+        "fields that could not be read and are NULL now: 2 (line 2: column 'id': 'x' is no INT"
+    ));
+    assert!(
+        read.told[1]
+            .starts_with("rows left out since they could not be read: 1 (line 4: the record has 3 fields")
+    );
+}
+
+#[test]
+fn nulls_and_comments_are_flinks() {
+    let options = [("csv.null-literal", "NULL"), ("csv.allow-comments", "true")];
+    let text = "  # a comment\n1,\"NULL\"\nNULL,x\n\"NULL\",\"\"\n";
+    assert_eq!(rows(&options, &PEOPLE, text), ["1|~", "~|x", "~|"]);
+}
+
+#[test]
+fn spellings_that_mean_one_thing_are_read() {
+    let time = DataType::Timestamp(TimeUnit::Millisecond, None);
+    let zoned = DataType::Timestamp(TimeUnit::Millisecond, Some("UTC".into()));
+    for (data_type, text, value) in [
+        (DataType::Int32, "3.0", "3"),
+        (time.clone(), "2024-03-16 08:30", "2024-03-16 08:30:00"),
+        (time, "2024-03-16", "2024-03-16 00:00:00"),
+        (DataType::Date32, "2024-03-16 00:00:00", "2024-03-16"),
+        (zoned.clone(), "2024-03-16 08:30:00+00:00", "2024-03-16 08:30:00Z"),
+        (zoned, "2024-03-16T08:30:00+02:00", "2024-03-16 06:30:00Z"),
+        (DataType::Boolean, "yes", "true"),
+        (DataType::Boolean, "f", "false"),
+    ] {
+        assert_eq!(rows(&[], &[("c", data_type)], &format!("{text}\n")), [value]);
+    }
+}
+
+fn column(kind: usize) -> DataType {
+    let time = DataType::Timestamp(TimeUnit::Millisecond, None);
+    [
+        DataType::Int32,
+        DataType::Utf8,
+        DataType::Decimal128(6, 2),
+        DataType::Float64,
+        time,
+        DataType::Boolean,
+    ][kind]
+        .clone()
+}
+
+/// Every line opens a quote, and none is closed. Looking through all that follows for each would take minutes.
+#[test]
+fn quotes_that_nobody_closes_take_no_time() {
+    let table = table(&[("csv.ignore-parse-errors", "true")], &TOWNS);
+    let text = "5\"x,\"y\n".repeat(200_000) + "a,b\n";
+    for step in [1 << 18, usize::MAX / 2] {
+        let read = read_by(&table, text.as_bytes(), step).unwrap();
+        assert_eq!((read.rows, read.bad), (vec!["a|b".to_owned()], 200_000));
+    }
+}
+
+proptest! {
+    /// Runs of records are read as single ones are.
+    #[test]
+    fn runs_are_read_as_single_records(
+        kinds in prop::collection::vec(0usize..6, 1..4),
+        fields in prop::collection::vec(prop::sample::select(vec![
+            "1", "-23", "", " ", "x", "1.5", "\"4\"", "\"a,b\"", "\"a\"\"b\"", "\"\"", "2024-01-02 03:04:05.6",
+            "ü", "NULL", "\"NULL\"", "#", "1,2", "1\n", "\"\n\"", "yes", "12345678901",
+        ]), 0..120),
+        ends in prop::sample::select(vec!["\n", "\r\n"]),
+        ignore in any::<bool>(), null in any::<bool>(),
+    ) {
+        let columns: Vec<(&str, DataType)> = ["a", "b", "c"].into_iter().zip(kinds.iter().map(|kind| column(*kind))).collect();
+        let mut options = vec![("csv.allow-comments", "true")];
+        options.extend(ignore.then_some(("csv.ignore-parse-errors", "true")));
+        options.extend(null.then_some(("csv.null-literal", "NULL")));
+        let text: String = fields.chunks(columns.len()).map(|record| record.join(",") + ends).collect();
+        let table = table(&options, &columns);
+        let whole = read_by(&table, text.as_bytes(), usize::MAX / 2);
+        prop_assert_eq!(whole, read_by(&table, text.as_bytes(), 1), "{}", text);
+    }
+}

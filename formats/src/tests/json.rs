@@ -1,0 +1,443 @@
+//! JSON as people have it, and the walk over an object beside `serde_json`'s.
+
+use super::*;
+use crate::json::object::{Fields, Value};
+use proptest::test_runner::RngSeed;
+
+/// Decodes a file as a reader does, showing `step` bytes more each time.
+fn read_by(table: &TableSpec, text: &str, step: usize) -> Result<(RecordBatch, Vec<DecodeWarning>), String> {
+    let mut decoder = text_codec(table).unwrap().decoder(&table.schema, &table.unread);
+    let text = text.as_bytes();
+    let (mut start, mut end, mut line, mut begun) = (0, 0, 1, false);
+    loop {
+        end = (end + step).min(text.len());
+        let at_end = end == text.len();
+        if !begun && let Some(begins) = decoder.parse_header(&text[..end], at_end).unwrap() {
+            decoder.set_layout(&begins.layout);
+            begun = true;
+        }
+        if begun {
+            // One row at a time: a record may be the last one before a checkpoint.
+            loop {
+                let rows = decoder.rows();
+                let decoded = decoder.decode(&text[start..end], at_end, line, rows + 1);
+                let decoded = decoded.map_err(|e| format!("{}: {}", e.line, e.reason))?;
+                start += decoded.bytes;
+                line += decoded.lines;
+                if decoded.bytes == 0 {
+                    break;
+                }
+            }
+        }
+        if at_end {
+            assert_eq!(start, end, "everything is taken at the end");
+            return Ok((decoder.flush().unwrap().0, decoder.take_warnings()));
+        }
+    }
+}
+
+fn read(table: &TableSpec, text: &str) -> Result<(RecordBatch, Vec<DecodeWarning>), String> {
+    let whole = read_by(table, text, text.len().max(1));
+    for step in [1, 7] {
+        let parts = read_by(table, text, step);
+        match (&parts, &whole) {
+            (Ok(parts), Ok(whole)) => assert_eq!(parts.0, whole.0, "{text}"),
+            // How much of the text an error shows depends on what was read.
+            (Err(part), Err(whole)) => assert_eq!(part.split(':').next(), whole.split(':').next(), "{text}"),
+            _ => panic!("{text}: {parts:?}, but {whole:?}"),
+        }
+    }
+    whole
+}
+
+fn numbers(rows: &RecordBatch) -> Vec<Option<i32>> {
+    rows.column(0).as_primitive::<Int32Type>().iter().collect()
+}
+
+#[test]
+fn what_follows_an_object_is_none_of_its_fields() {
+    let table = table(&[("format", "json")], &AB);
+    for tail in ["\"y\":", " \"y\": 2", "\"y\": [{"] {
+        let (rows, warnings) = read(&table, &format!("{{\"x\": 1}}{tail}\n")).unwrap();
+        assert_eq!(numbers(&rows), [None]);
+        assert!(
+            warnings[0].example.ends_with("the object has 'x'"),
+            "{warnings:?}"
+        );
+    }
+}
+
+#[test]
+fn a_missing_comma_is_noticed_whatever_stood_before() {
+    let table = table(&[("format", "json")], &AB);
+    let error = read(&table, "{\"a\": 1}\n{\"a\": 0\"a\": 1}\n").unwrap_err();
+    assert!(
+        error.starts_with("2: no JSON object: a comma or '}' should stand here"),
+        "{error}"
+    );
+}
+
+#[test]
+fn json_in_every_arrangement() {
+    let table = table(&[("format", "json")], &AB);
+    let wanted = (1..4).map(Some).collect::<Vec<_>>();
+    for text in [
+        "{\"a\":1}\n{\"a\":2}\n{\"a\":3}\n",
+        "{\"a\":1},\n{\"a\":2},\r\n{\"a\":3}",
+        "{\"a\":1}\n,{\"a\":2}\n,{\"a\":3}\n",
+        "{\"a\":1}{\"a\":2} {\"a\":3}",
+        "{\"a\":1}\n[{\"a\":2},{\"a\":3}]\n[]\n",
+        "[{\"a\":1},{\"a\":2},{\"a\":3}]",
+        "[{\"a\":1},{\"a\":2}]\n[{\"a\":3}]\n",
+        "\n[\n  {\n    \"a\": 1\n  },\n  {\n    \"a\": 2\n  },\n  {\"a\": 3},\n]\n\n",
+        "[{\"a\":1}\r\n,{\"a\":2}\r\n,{\"a\":3}]\r\n",
+        "{\n  \"a\": 1,\n  \"c\": [\n    {\"a\": 9}\n  ]\n}\n{\n  \"a\": 2\n}\n{ \"a\": 3 }\n",
+        "{\"a\": 1\n,\"c\": 5}\n{\"a\": 2},\n{\"a\": 3}",
+    ] {
+        let (rows, warnings) = read(&table, text).unwrap_or_else(|e| panic!("{text}: {e}"));
+        assert_eq!((numbers(&rows), warnings), (wanted.clone(), vec![]), "{text}");
+    }
+    for text in ["", "\n", "[]", "[ ]\n"] {
+        assert_eq!(numbers(&read(&table, text).unwrap().0), [], "{text}");
+    }
+}
+
+#[test]
+fn json_that_is_cut_off_or_damaged_is_refused_at_its_place() {
+    let table = table(&[("format", "json")], &AB);
+    for (text, wanted) in [
+        (
+            "[{\"a\":1},\n{\"a\":2}",
+            "2: no JSON object: the array has no end; it ends with '{\"a\":2}'",
+        ),
+        (
+            "[{\"a\":1},\n{\"a\":2},\n",
+            "3: no JSON object: the array has no end",
+        ),
+        (
+            "[\n{\"a\":1},\n{\"a\":",
+            "3: no JSON object: the text ends within a value; it ends with '{\"a\":'",
+        ),
+        (
+            "[{\"a\":1} {\"a\":2}]",
+            "1: no JSON object: a comma or ']' should stand here, at character 10: '{\"a\":2}]'",
+        ),
+        (
+            "{\n\"a\":1\n}\n{\n\"a\" 2\n}",
+            "5: no JSON object: a colon should stand here, at character 5: '2'",
+        ),
+        (
+            "{\"a\":1}\n{\"a\":2",
+            "2: no JSON object: the text ends within a value; it ends with '{\"a\":2'",
+        ),
+        (
+            "{\"a\":1}\n{\"a\":1}{\"a\"",
+            "2: no JSON object: the text ends within a value",
+        ),
+        (
+            "{\"a\":1}\n{'a':2}",
+            "2: no JSON object: a field's name in double quotes should stand here, at character 2: ''a':2}'",
+        ),
+        ("{\"a\":NaN}", "1: no JSON object: JSON has no such number"),
+        (
+            "id,name\n1,x\n",
+            "1: no JSON object: an object should stand here, at character 1: 'id,name'",
+        ),
+        (
+            "{\"a\":1}\n[{\"a\":1},2]",
+            "2: no JSON object: an object should stand here, at character 10: '2]'",
+        ),
+    ] {
+        let error = read(&table, text).unwrap_err();
+        assert!(error.starts_with(wanted), "{text}: {error}");
+        assert!(!error.contains("ignore-parse-errors"), "{error}");
+    }
+}
+
+#[test]
+fn text_behind_an_object_is_told() {
+    let table = table(&[("format", "json")], &AB);
+    let (rows, warnings) = read(&table, "{\"a\":1} # one\n{\"a\":2}}\n").unwrap();
+    assert_eq!(numbers(&rows), [Some(1), Some(2)]);
+    let warning = &warnings[0];
+    assert_eq!(
+        (warning.count, warning.line, warning.example.as_str()),
+        (2, 1, "'# one'")
+    );
+}
+
+#[test]
+fn names_that_are_nearly_a_columns_are_told() {
+    let columns = [("id", DataType::Int32), ("user_name", DataType::Utf8)];
+    let table = table(&[("format", "json")], &columns);
+    let (rows, warnings) = read(&table, "{\"ID\":1,\"userName\":\"x\"}\n{\"ID\":2}\n").unwrap();
+    assert_eq!(numbers(&rows), [None, None]);
+    let wanted = "the columns are 'id', 'user_name'; the object has 'ID', 'userName'. Names count to the letter: give the \
+                  columns the fields' names";
+    assert_eq!(
+        (warnings.len(), warnings[0].count, warnings[0].example.as_str()),
+        (1, 2, wanted)
+    );
+
+    let (rows, warnings) = read(&table, "{\"id\":1,\"user-name\":\"x\"}\n{\"id\":2}\n").unwrap();
+    assert_eq!(
+        (numbers(&rows), strings(&rows, 1)),
+        (vec![Some(1), Some(2)], vec![None, None])
+    );
+    assert_eq!((warnings.len(), warnings[0].count), (1, 1));
+    assert!(
+        warnings[0]
+            .example
+            .starts_with("column 'user_name' is NULL; the object has 'id', 'user-name'")
+    );
+
+    let (_, warnings) = read(&table, "{\"n\":1,\"rows\":[{\"id\":1}]}\n").unwrap();
+    assert!(
+        warnings[0]
+            .example
+            .ends_with("The rows seem to be in 'rows': jq '.[\"rows\"]' FILE writes them alone")
+    );
+
+    let (_, warnings) = read(&table, "{\"x\":1}\n{\"id\":2}\n{}\n").unwrap();
+    assert_eq!((warnings.len(), warnings[0].count), (1, 2));
+    assert!(
+        warnings[0].example.ends_with("the object has 'x'"),
+        "{}",
+        warnings[0].example
+    );
+}
+
+#[test]
+fn json_as_flink_takes_it_or_with_a_word() {
+    let table = table(&[("format", "json")], &AB);
+    let (rows, warnings) = read(&table, "{\"a\":1,\"b\":\"x\\ud83d\\ude00 \\ud83d y\",\"a\":2}\n").unwrap();
+    assert_eq!(
+        numbers(&rows),
+        [Some(1)],
+        "of a field given twice the first counts"
+    );
+    assert_eq!(strings(&rows, 1), some(&["x😀 ? y"]));
+    assert_eq!(warnings[0].count, 1);
+    let floats = super::table(&[("format", "json")], &[("a", DataType::Float64)]);
+    let (rows, _) = read(&floats, "{\"a\":-0}\n{\"a\":12345678901234567}\n").unwrap();
+    let floats = rows.column(0).as_primitive::<arrow::datatypes::Float64Type>();
+    assert!(floats.value(0).is_sign_negative());
+    assert_eq!(floats.value(1), 12_345_678_901_234_567f64);
+}
+
+#[test]
+fn times_name_the_option_that_reads_them() {
+    let read_time = |standard: &str, zone: bool, time: &str| {
+        let zone = zone.then(|| "UTC".into());
+        let columns = [("t", DataType::Timestamp(TimeUnit::Millisecond, zone))];
+        let table = table(
+            &[("format", "json"), ("json.timestamp-format.standard", standard)],
+            &columns,
+        );
+        let (rows, _) = read(&table, &format!("{{\"t\":{time}}}\n"))?;
+        Ok::<_, String>(
+            arrow::compute::cast(rows.column(0), &DataType::Int64)
+                .unwrap()
+                .as_primitive::<Int64Type>()
+                .value(0),
+        )
+    };
+    let noon = 1_714_564_800_000;
+    for text in [
+        "2024-05-01T12:00:00Z",
+        "2024-05-01T14:00:00+02:00",
+        "2024-05-01T14:00:00.000+0200",
+        "2024-05-01T06:30-05:30",
+    ] {
+        assert_eq!(
+            read_time("ISO-8601", true, &format!("\"{text}\"")),
+            Ok(noon),
+            "{text}"
+        );
+        let error = read_time("ISO-8601", false, &format!("\"{text}\"")).unwrap_err();
+        assert!(
+            error.ends_with("; it is an instant: declare the column TIMESTAMP_LTZ"),
+            "{error}"
+        );
+    }
+    assert_eq!(read_time("SQL", true, "\"2024-05-01 14:00:00+02:00\""), Ok(noon));
+    for (standard, zone, text, wanted) in [
+        (
+            "SQL",
+            false,
+            "\"2024-05-01T12:00:00\"",
+            "'json.timestamp-format.standard' = 'ISO-8601' reads times with a 'T'",
+        ),
+        (
+            "SQL",
+            true,
+            "\"2024-05-01T12:00:00+02:00\"",
+            "'json.timestamp-format.standard' = 'ISO-8601' reads times with a 'T'",
+        ),
+        (
+            "ISO-8601",
+            true,
+            "\"2024-05-01 12:00:00\"",
+            "'json.timestamp-format.standard' = 'SQL' reads times with a blank",
+        ),
+        (
+            "SQL",
+            false,
+            "\"2024-05-01T12:00:00Z\"",
+            "declare the column TIMESTAMP_LTZ, and set",
+        ),
+        ("SQL", false, "1714564800000", "TO_TIMESTAMP_LTZ"),
+    ] {
+        let error = read_time(standard, zone, text).unwrap_err();
+        assert!(error.contains(wanted), "{error}");
+    }
+}
+
+/// An object's fields as `serde_json` finds them; of a name that comes twice the first counts.
+fn fields_of(json: &str) -> Option<Vec<(String, String)>> {
+    struct Pairs;
+    impl<'de> serde::de::Visitor<'de> for Pairs {
+        type Value = Vec<(String, String)>;
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("an object")
+        }
+        fn visit_map<A: serde::de::MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+            let mut pairs: Self::Value = Vec::new();
+            while let Some(name) = map.next_key::<String>()? {
+                let raw = map.next_value::<&serde_json::value::RawValue>()?.get().to_owned();
+                if pairs.iter().all(|(known, _)| *known != name) {
+                    pairs.push((name, raw));
+                }
+            }
+            Ok(pairs)
+        }
+    }
+    let mut deserializer = serde_json::Deserializer::from_str(json);
+    let pairs = serde::Deserializer::deserialize_map(&mut deserializer, Pairs).ok()?;
+    deserializer.end().ok()?;
+    Some(pairs)
+}
+
+/// The same as the decoder finds them.
+fn walk(fields: &mut Fields, json: &[u8]) -> Option<Vec<(usize, String)>> {
+    let mut found: Vec<(usize, String)> = Vec::new();
+    let end = fields.object(json, 0, |column, value| {
+        let text = |raw: &[u8]| String::from_utf8(raw.to_vec()).unwrap();
+        let raw = match value {
+            Value::Null => "null".to_owned(),
+            Value::Text(raw) | Value::Escaped(raw) => format!("\"{}\"", text(raw)),
+            Value::Number(raw, whole) => {
+                assert!(
+                    whole.is_none_or(|whole| whole.to_string() == text(raw)),
+                    "{whole:?} {}",
+                    text(raw)
+                );
+                text(raw)
+            }
+            Value::Boolean(raw) | Value::Nested(raw) => text(raw),
+        };
+        if found.iter().all(|(known, _)| *known != column) {
+            found.push((column, raw));
+        }
+        Ok(())
+    });
+    let end = end.ok()?;
+    json[end..].iter().all(u8::is_ascii_whitespace).then_some(found)
+}
+
+const NAMES: [&str; 4] = ["a", "b\"", "a-longer-name-than-most", "ü"];
+
+fn value() -> impl Strategy<Value = String> {
+    let leaf = prop_oneof![
+        any::<i64>().prop_map(|n| n.to_string()),
+        (any::<i16>(), 0u32..30).prop_map(|(n, e)| format!("{n}.{e}e{n}")),
+        (0usize..25).prop_map(|n| "7".repeat(n + 1)),
+        "[a-zü ]{0,20}".prop_map(|text| format!("\"{text}\"")),
+        prop::sample::select(vec![
+            "null",
+            "true",
+            "false",
+            "0",
+            "-0",
+            "01",
+            "\"\\n\\ud800\\\"x\"",
+            "\"\\q\"",
+            "nul",
+            "-",
+            "[]",
+            "{}"
+        ])
+        .prop_map(str::to_owned),
+    ];
+    leaf.prop_recursive(3, 12, 3, |inner| {
+        prop_oneof![
+            prop::collection::vec(inner.clone(), 0..3).prop_map(|items| format!("[{}]", items.join(", "))),
+            prop::collection::vec(inner, 0..3).prop_map(|items| format!(
+                "{{{}}}",
+                items
+                    .iter()
+                    .map(|i| format!("\"k\" :{i}"))
+                    .collect::<Vec<_>>()
+                    .join(",")
+            )),
+        ]
+    })
+}
+
+fn object() -> impl Strategy<Value = String> {
+    let blank = prop::sample::select(vec!["", "", "", " ", "\t\r"]);
+    let name = prop::sample::select(vec![
+        "a",
+        "b\\\"",
+        "a-longer-name-than-most",
+        "ü",
+        "\\u0061",
+        "other",
+        "A",
+    ]);
+    prop::collection::vec((name, blank, value()), 0..6).prop_map(|fields| {
+        let fields = fields
+            .iter()
+            .map(|(name, blank, value)| format!("{blank}\"{name}\":{blank}{value}{blank}"));
+        format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 2000,
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+    #[test]
+    fn the_walk_finds_what_serde_json_finds(
+        objects in prop::collection::vec(object(), 1..5),
+        changes in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), 0usize..3,
+            prop::sample::select(b"\"\\{}[],: 01.eE-+tu\xc3\x28".to_vec())), 0..4),
+    ) {
+        let mut fields = Fields::new(NAMES.iter().enumerate().map(|(index, name)| ((*name).to_owned(), index)).collect());
+        let mut documents: Vec<Vec<u8>> = objects.iter().map(|object| object.clone().into_bytes()).collect();
+        // Sound ones first: what was learnt from them must not let others pass.
+        documents.extend(documents.clone());
+        for (document, place, how, byte) in changes {
+            let mut changed = documents[document.index(documents.len())].clone();
+            let place = place.index(changed.len());
+            match how {
+                0 => changed[place] = byte,
+                1 => changed.insert(place, byte),
+                _ => drop(changed.remove(place)),
+            }
+            if changed.first() == Some(&b'{') {
+                documents.push(changed);
+            }
+        }
+        for document in documents {
+            let wanted = std::str::from_utf8(&document).ok().and_then(fields_of).map(|pairs| {
+                let column = |name: &String| NAMES.iter().position(|known| known == name);
+                pairs.into_iter().filter_map(|(name, raw)| Some((column(&name)?, raw))).collect::<Vec<_>>()
+            });
+            prop_assert_eq!(walk(&mut fields, &document), wanted, "{}", String::from_utf8_lossy(&document));
+        }
+    }
+}
