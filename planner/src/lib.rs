@@ -1,5 +1,5 @@
-//! The planner of a process: REST, the leader and a worker's agent all ask it, and each script is planned once. Planning runs
-//! on threads for blocking work, a few at a time and under a deadline.
+//! The planner of a process. The REST API, the leader and a worker's agent share it, so each script is planned once. Planning
+//! runs on blocking threads, a few at a time and with a timeout.
 
 use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_common::features;
@@ -12,47 +12,60 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Semaphore;
 
-/// A script, planned.
+/// The plan of a job.
 #[derive(Debug, Clone)]
-pub struct Planned {
+pub struct PlannedJob {
     /// Its graph.
     pub graph: Arc<JobGraph>,
     /// See [`JobGraph::fingerprint`].
     pub fingerprint: String,
 }
 
-/// Why there is no plan.
+/// Why a script could not be planned.
 #[derive(Debug, Clone, thiserror::Error)]
-pub enum NoPlan {
-    /// The script is wrong, or asks for what this build does not have.
-    #[error("{0}")]
-    Refused(PlanError),
-    /// The planner has failed.
-    #[error("{0}")]
-    Failed(String),
+pub enum PlannerError {
+    /// The script is invalid, or uses a feature that this build does not have.
+    #[error(transparent)]
+    InvalidScript(PlanError),
+    /// The settings with which a job is stored are invalid.
+    #[error(transparent)]
+    InvalidSettings(Arc<ConfigError>),
+    /// The planning thread panicked.
+    #[error("planning panicked: {message}")]
+    Panicked {
+        /// What the panic said.
+        message: String,
+    },
+    /// Planning took longer than [`PLAN_DEADLINE`].
+    #[error("planning timed out after {} s", PLAN_DEADLINE.as_secs())]
+    TimedOut,
 }
 
-/// A job as the log has it, and its plan once that is made. Whoever asks meanwhile waits for the same one.
-struct Kept {
+/// A job as the log stores it, and its plan once that is made. Concurrent callers wait for the same plan.
+struct CacheEntry {
     sql: String,
     settings: BTreeMap<String, String>,
-    plan: OnceLock<Result<Planned, NoPlan>>,
+    plan: OnceLock<Result<PlannedJob, PlannerError>>,
 }
 
-/// See the module. Clones share the plans.
+/// Plans scripts, and caches the plans of jobs. Clones share the cache.
 #[derive(Clone)]
 pub struct Planner {
     registry: Arc<dyn ConnectorRegistry>,
-    /// Those that were wanted last stand first.
-    kept: Arc<Mutex<VecDeque<Arc<Kept>>>>,
-    /// Jobs have turns of their own, so that no script that is being submitted holds up a failover.
-    job_turns: Arc<Semaphore>,
-    draft_turns: Arc<Semaphore>,
+    /// Most recently used first.
+    cached: Arc<Mutex<VecDeque<Arc<CacheEntry>>>>,
+    /// Jobs have permits of their own, so that a script that is being submitted cannot delay a failover.
+    job_permits: Arc<Semaphore>,
+    script_permits: Arc<Semaphore>,
 }
 
-fn plan(sql: &str, base: &Configuration, registry: &dyn ConnectorRegistry) -> Result<Planned, NoPlan> {
-    let graph = holdfast_sql::plan(sql, base, registry).map_err(NoPlan::Refused)?;
-    Ok(Planned {
+fn plan(
+    sql: &str,
+    base: &Configuration,
+    registry: &dyn ConnectorRegistry,
+) -> Result<PlannedJob, PlannerError> {
+    let graph = holdfast_sql::plan(sql, base, registry).map_err(PlannerError::InvalidScript)?;
+    Ok(PlannedJob {
         fingerprint: graph.fingerprint(),
         graph: Arc::new(graph),
     })
@@ -74,48 +87,57 @@ impl Planner {
     pub fn new(registry: Arc<dyn ConnectorRegistry>) -> Self {
         Self {
             registry,
-            kept: Arc::default(),
-            job_turns: Arc::new(Semaphore::new(PLANS_AT_ONCE)),
-            draft_turns: Arc::new(Semaphore::new(PLANS_AT_ONCE)),
+            cached: Arc::default(),
+            job_permits: Arc::new(Semaphore::new(PLANS_AT_ONCE)),
+            script_permits: Arc::new(Semaphore::new(PLANS_AT_ONCE)),
         }
     }
 
-    /// Plans a script that is no job yet, over the settings `base`. Nothing is kept: see [`Self::keep`].
+    /// Plans a script that is not a job yet, over the settings `base`. Nothing is cached: see [`Self::cache_plan`].
     ///
     /// # Errors
-    /// See [`NoPlan`].
-    pub async fn draft(&self, sql: String, base: Configuration) -> Result<Planned, NoPlan> {
-        self.in_turn(move |registry| plan(&sql, &base, registry)).await?
+    /// See [`PlannerError`].
+    pub async fn plan_script(&self, sql: String, base: Configuration) -> Result<PlannedJob, PlannerError> {
+        self.run_limited(move |registry| plan(&sql, &base, registry))
+            .await?
     }
 
-    /// A draft is about to become a job, whose settings are those of its graph.
-    pub fn keep(&self, sql: &str, planned: &Planned) {
+    /// Caches the plan of a script that is about to become a job, whose settings are those of its graph.
+    pub fn cache_plan(&self, sql: &str, planned: &PlannedJob) {
         let _ = self
             .entry(sql, &planned.graph.settings)
             .plan
             .set(Ok(planned.clone()));
     }
 
-    /// The plan of a job. A refusal is not kept, since what a script refers to may come back.
+    /// The plan of a job. An error is not cached, since what a script refers to may come back.
     ///
     /// # Errors
-    /// See [`NoPlan`].
-    pub async fn of_job(&self, sql: &str, settings: &BTreeMap<String, String>) -> Result<Planned, NoPlan> {
-        let kept = self.entry(sql, settings);
-        if let Some(Ok(planned)) = kept.plan.get() {
+    /// See [`PlannerError`].
+    pub async fn plan_job(
+        &self,
+        sql: &str,
+        settings: &BTreeMap<String, String>,
+    ) -> Result<PlannedJob, PlannerError> {
+        let cached = self.entry(sql, settings);
+        if let Some(Ok(planned)) = cached.plan.get() {
             return Ok(planned.clone());
         }
-        let base = job_configuration(settings).map_err(|error| NoPlan::Failed(error.to_string()))?;
-        let all = Arc::clone(&self.kept);
-        // The plan is kept on that thread: a leader that steps down does not wait for it, and may lead again.
+        let base =
+            job_configuration(settings).map_err(|error| PlannerError::InvalidSettings(Arc::new(error)))?;
+        let all = Arc::clone(&self.cached);
+        // The plan is cached on that thread: a leader that steps down does not wait for it, and may lead again.
         let work = move |registry: &dyn ConnectorRegistry| {
-            let planned = kept.plan.get_or_init(|| plan(&kept.sql, &base, registry)).clone();
+            let planned = cached
+                .plan
+                .get_or_init(|| plan(&cached.sql, &base, registry))
+                .clone();
             if planned.is_err() {
-                all.lock().retain(|other| !Arc::ptr_eq(other, &kept));
+                all.lock().retain(|other| !Arc::ptr_eq(other, &cached));
             }
             planned
         };
-        self.run(&self.job_turns, work).await?
+        self.run(&self.job_permits, work).await?
     }
 
     /// The connectors that it plans with.
@@ -124,54 +146,53 @@ impl Planner {
         Arc::clone(&self.registry)
     }
 
-    fn entry(&self, sql: &str, settings: &BTreeMap<String, String>) -> Arc<Kept> {
-        let mut all = self.kept.lock();
+    fn entry(&self, sql: &str, settings: &BTreeMap<String, String>) -> Arc<CacheEntry> {
+        let mut all = self.cached.lock();
         let known = all
             .iter()
-            .position(|kept| kept.sql == sql && kept.settings == *settings);
-        let kept = known.and_then(|at| all.remove(at)).unwrap_or_else(|| {
-            Arc::new(Kept {
+            .position(|cached| cached.sql == sql && cached.settings == *settings);
+        let cached = known.and_then(|at| all.remove(at)).unwrap_or_else(|| {
+            Arc::new(CacheEntry {
                 sql: sql.to_owned(),
                 settings: settings.clone(),
                 plan: OnceLock::new(),
             })
         });
         all.truncate(PLANS_KEPT_MAX - 1);
-        all.push_front(Arc::clone(&kept));
-        kept
+        all.push_front(Arc::clone(&cached));
+        cached
     }
 
-    /// Does work that is as heavy as a draft.
+    /// Runs work that is as expensive as planning a script, under the same limits.
     ///
     /// # Errors
     /// If it panics or takes too long.
-    pub async fn in_turn<T: Send + 'static>(
+    pub async fn run_limited<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn ConnectorRegistry) -> T + Send + 'static,
-    ) -> Result<T, NoPlan> {
-        self.run(&self.draft_turns, work).await
+    ) -> Result<T, PlannerError> {
+        self.run(&self.script_permits, work).await
     }
 
-    /// The deadline begins with the turn.
+    /// The timeout starts once a permit is acquired.
     async fn run<T: Send + 'static>(
         &self,
-        turns: &Arc<Semaphore>,
+        permits: &Arc<Semaphore>,
         work: impl FnOnce(&dyn ConnectorRegistry) -> T + Send + 'static,
-    ) -> Result<T, NoPlan> {
-        let turn = Arc::clone(turns).acquire_owned().await;
+    ) -> Result<T, PlannerError> {
+        let permit = Arc::clone(permits).acquire_owned().await;
         let registry = Arc::clone(&self.registry);
         let working = holdfast_runtime::blocking(move || {
-            // The caller may be gone: the turn is over when the work is.
-            let _turn = turn;
+            // The caller may be gone: the permit is released when the work ends.
+            let _permit = permit;
             work(registry.as_ref())
         });
         match tokio::time::timeout(PLAN_DEADLINE, working).await {
             Ok(Ok(result)) => Ok(result),
-            Ok(Err(panic)) => Err(NoPlan::Failed(format!("planning has panicked: {panic}"))),
-            Err(_) => Err(NoPlan::Failed(format!(
-                "planning took over {} s",
-                PLAN_DEADLINE.as_secs()
-            ))),
+            Ok(Err(panic)) => Err(PlannerError::Panicked {
+                message: panic.to_string(),
+            }),
+            Err(_) => Err(PlannerError::TimedOut),
         }
     }
 }

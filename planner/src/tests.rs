@@ -11,22 +11,25 @@ fn script(rows: usize) -> String {
 }
 
 #[tokio::test]
-async fn a_job_is_planned_once_until_others_need_its_room() {
+async fn a_job_is_planned_once_until_it_is_evicted() {
     let planner = Planner::new(holdfast_connectors::registry());
-    let draft = planner.draft(script(1), Configuration::new()).await.unwrap();
-    planner.keep(&script(1), &draft);
-    let settings = &draft.graph.settings;
-    let of_job = async |rows| planner.of_job(&script(rows), settings).await.unwrap().graph;
-    assert!(Arc::ptr_eq(&of_job(1).await, &draft.graph));
-    let (first, second) = tokio::join!(of_job(2), of_job(2));
+    let planned = planner
+        .plan_script(script(1), Configuration::new())
+        .await
+        .unwrap();
+    planner.cache_plan(&script(1), &planned);
+    let settings = &planned.graph.settings;
+    let graph_of = async |rows| planner.plan_job(&script(rows), settings).await.unwrap().graph;
+    assert!(Arc::ptr_eq(&graph_of(1).await, &planned.graph));
+    let (first, second) = tokio::join!(graph_of(2), graph_of(2));
     assert!(Arc::ptr_eq(&first, &second));
-    (3..=PLANS_KEPT_MAX + 1).for_each(|rows| planner.keep(&script(rows), &draft));
-    assert!(Arc::ptr_eq(&of_job(2).await, &first));
-    assert!(!Arc::ptr_eq(&of_job(1).await, &draft.graph));
+    (3..=PLANS_KEPT_MAX + 1).for_each(|rows| planner.cache_plan(&script(rows), &planned));
+    assert!(Arc::ptr_eq(&graph_of(2).await, &first));
+    assert!(!Arc::ptr_eq(&graph_of(1).await, &planned.graph));
 
     assert!(matches!(
-        planner.of_job("SELEKT", settings).await,
-        Err(NoPlan::Refused(_))
+        planner.plan_job("SELEKT", settings).await,
+        Err(PlannerError::InvalidScript(_))
     ));
-    assert!(planner.kept.lock().iter().all(|kept| kept.sql != "SELEKT"));
+    assert!(planner.cached.lock().iter().all(|cached| cached.sql != "SELEKT"));
 }

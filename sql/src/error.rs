@@ -1,12 +1,16 @@
 //! Positions in the script and the one error that planning returns. Knows nothing of SQL's meaning.
 
-use crate::parse::characters::hidden;
+use crate::invisible::hidden;
 use datafusion_common::DataFusionError;
+use holdfast_common::config::ConfigError;
 use holdfast_common::limits::SQL_NESTING_MAX;
+use holdfast_common::secrets;
 use sqlparser::ast::{Ident, Spanned};
 use sqlparser::parser::ParserError;
 use sqlparser::tokenizer::{Location, Span};
+use std::error::Error;
 use std::fmt;
+use std::sync::Arc;
 
 /// A place in the script, counted from 1; 0 if there is none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,16 +59,52 @@ impl From<Location> for Pos {
     }
 }
 
-/// Why a script cannot become a job.
+/// The class of a [`PlanError`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PlanError {
-    /// What is wrong and what to do.
-    pub message: String,
-    /// Line, from 1; 0 if the error has no place.
-    pub line: u32,
-    /// Character in the line, from 1; 0 if the error has no place.
-    pub column: u32,
+pub enum PlanErrorKind {
+    /// The text is not SQL in Flink's dialect.
+    Syntax,
+    /// The script parses, but breaks a rule: an unknown name, a wrong type, an exceeded limit.
+    Validation,
+    /// The script uses a feature that is not supported yet.
+    Unsupported,
+    /// A configuration option is invalid.
+    Configuration,
+    /// A table's connector cannot read it.
+    InvalidSource {
+        /// The table's name.
+        table: String,
+    },
+    /// A table's connector cannot write it.
+    InvalidSink {
+        /// The table's name.
+        table: String,
+    },
+    /// The system lacks a resource that planning needs.
+    System,
 }
+
+/// Why a script cannot become a job.
+#[derive(Debug, Clone)]
+pub struct PlanError {
+    /// What is wrong and what to do. It includes the text of the underlying error.
+    pub message: String,
+    /// Line, from 1; 0 if the error has no position.
+    pub line: u32,
+    /// Character in the line, from 1; 0 if the error has no position.
+    pub column: u32,
+    kind: PlanErrorKind,
+    underlying: Option<Arc<dyn Error + Send + Sync>>,
+}
+
+impl PartialEq for PlanError {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.kind, &self.message, self.line, self.column)
+            == (&other.kind, &other.message, other.line, other.column)
+    }
+}
+
+impl Eq for PlanError {}
 
 impl fmt::Display for PlanError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -75,14 +115,68 @@ impl fmt::Display for PlanError {
     }
 }
 
-impl std::error::Error for PlanError {}
+impl Error for PlanError {}
 
 /// The result of a planning step.
 pub(crate) type Result<T> = std::result::Result<T, PlanError>;
 
+/// The result of a call into DataFusion. [`at`] gives its error a position.
+pub(crate) type DataFusionResult<T> = std::result::Result<T, DataFusionError>;
+
 impl PlanError {
-    /// An error at a place. Characters of the script that nobody would see stand in it by their numbers.
+    /// The class of the error.
+    #[must_use]
+    pub fn kind(&self) -> &PlanErrorKind {
+        &self.kind
+    }
+
+    /// The error of a connector, the configuration or DataFusion that caused this one. It is not the error's `source`, because
+    /// the message contains its text already. It is absent if that text shows a secret of the script.
+    #[must_use]
+    pub fn underlying(&self) -> Option<&(dyn Error + Send + Sync + 'static)> {
+        self.underlying.as_deref()
+    }
+
+    /// A [`PlanErrorKind::Validation`] error.
     pub(crate) fn new(pos: Pos, message: impl Into<String>) -> Self {
+        Self::of_kind(PlanErrorKind::Validation, pos, message)
+    }
+
+    /// A [`PlanErrorKind::Syntax`] error.
+    pub(crate) fn syntax(pos: Pos, message: impl Into<String>) -> Self {
+        Self::of_kind(PlanErrorKind::Syntax, pos, message)
+    }
+
+    /// An invalid configuration option that has no position in the script.
+    pub(crate) fn config(error: ConfigError) -> Self {
+        Self::config_at(Pos::default(), error)
+    }
+
+    /// An invalid SET or RESET.
+    pub(crate) fn config_at(pos: Pos, error: ConfigError) -> Self {
+        Self::of_kind(PlanErrorKind::Configuration, pos, error.to_string()).caused_by(error)
+    }
+
+    /// Records the error whose text the message includes.
+    pub(crate) fn caused_by(mut self, error: impl Error + Send + Sync + 'static) -> Self {
+        self.underlying = Some(Arc::new(error));
+        self
+    }
+
+    /// The error with the secrets of the script `sql` masked.
+    pub(crate) fn without_secrets(mut self, sql: &str) -> Self {
+        self.message = secrets::hide_in_error(sql, &self.message);
+        self.underlying.take_if(|error| {
+            let texts = [error.to_string(), format!("{error:?}")];
+            texts
+                .iter()
+                .any(|text| secrets::hide_in_error(sql, text) != *text)
+        });
+        self
+    }
+
+    /// An error at a position. The message shows invisible characters by their code points.
+    pub(crate) fn of_kind(kind: PlanErrorKind, pos: Pos, message: impl Into<String>) -> Self {
         let mut message = message.into();
         if message.contains(hidden) {
             let shown = |c: char| match hidden(c) {
@@ -95,6 +189,8 @@ impl PlanError {
             message,
             line: pos.line,
             column: pos.column,
+            kind,
+            underlying: None,
         }
     }
 
@@ -105,7 +201,11 @@ impl PlanError {
         } else {
             format!("; {advice}")
         };
-        PlanError::new(pos, format!("{feature} is not supported yet{advice}"))
+        PlanError::of_kind(
+            PlanErrorKind::Unsupported,
+            pos,
+            format!("{feature} is not supported yet{advice}"),
+        )
     }
 
     /// The parser's error. Its place stands at the end of its text.
@@ -117,7 +217,7 @@ impl PlanError {
             }
         };
         let (message, place) = split_place(&text);
-        PlanError::new(place.unwrap_or(fallback), format!("syntax error: {message}"))
+        PlanError::syntax(place.unwrap_or(fallback), format!("syntax error: {message}"))
     }
 }
 
@@ -140,7 +240,7 @@ fn split_place(text: &str) -> (&str, Option<Pos>) {
 
 /// Gives an error of DataFusion a place.
 pub(crate) fn at(pos: Pos) -> impl Fn(DataFusionError) -> PlanError {
-    move |error| PlanError::new(pos, error.strip_backtrace())
+    move |error| PlanError::new(pos, error.strip_backtrace()).caused_by(error)
 }
 
 /// `; did you mean 'x'?` for the candidate that is most like `name`, or nothing.

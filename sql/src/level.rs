@@ -6,8 +6,7 @@
 //! Each script is planned on a thread of its own ([`crate::stack`]). The level is a value of that thread, because the type
 //! rules that depend on it are called from everywhere in the binder.
 
-use crate::error::Result;
-use crate::settings::refused;
+use crate::error::{PlanError, Result};
 use holdfast_common::config::{Configuration, options};
 use holdfast_common::features::{EXACT_EXPRESSIONS, FEATURE_LEVEL};
 use std::cell::Cell;
@@ -18,7 +17,9 @@ thread_local! {
 
 /// Plans on this thread at the level that the settings name; without one, at the level of this build.
 pub(crate) fn set(settings: &Configuration) -> Result<()> {
-    let level = settings.get_optional(&options::PLAN_LEVEL).map_err(refused)?;
+    let level = settings
+        .get_optional(&options::PLAN_LEVEL)
+        .map_err(PlanError::config)?;
     LEVEL.set(level.unwrap_or(FEATURE_LEVEL));
     Ok(())
 }

@@ -14,44 +14,45 @@
 
 mod bind;
 mod catalog;
+mod columns;
 mod error;
 mod explain;
 mod functions;
+mod invisible;
 mod level;
-mod lookup;
 mod lower;
-mod nodes;
-mod operation;
 mod parse;
 mod physical;
+mod plan;
 mod session;
 mod settings;
 mod sqltext;
 mod stack;
-#[doc(hidden)]
+#[cfg(feature = "testing")]
 pub mod testing;
 mod types;
 
 #[cfg(test)]
 mod tests;
 
-pub use error::{PlanError, Pos};
+pub use error::{PlanError, PlanErrorKind, Pos};
 pub use explain::explain;
 pub use parse::boundary::{Boundary, boundary};
 pub use parse::encoding::decode;
-pub use session::{Agenda, JobKind, JobScript, Session, Step, StopJob, StopMode, functions};
+pub use parse::statement::StopMode;
+pub use session::{AnalyzedScript, JobKind, JobScript, ScriptStep, SqlSession, StopJob, functions};
 pub use types::name as type_name;
 
 use error::Result;
 use holdfast_common::config::Configuration;
 use holdfast_common::limits::SQL_TEXT_BYTES_MAX;
-use holdfast_common::secrets;
+
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::graph::JobGraph;
-use session::script::Script;
+use session::script::ScriptAnalyzer;
 
 /// Plans the one job of a script. `SET` statements lie over `base`; the graph's settings are all explicit job settings
-/// of both. A [`Session`] takes a script with several jobs apart.
+/// of both. A [`SqlSession`] takes a script with several jobs apart.
 ///
 /// # Errors
 /// If the script is wrong, or asks for what is not supported: with line and column wherever there are some.
@@ -71,7 +72,7 @@ pub fn plan(
 fn with_script<T: Send>(
     sql: &str,
     registry: &dyn ConnectorRegistry,
-    work: impl FnOnce(&mut Script) -> Result<T> + Send,
+    work: impl FnOnce(&mut ScriptAnalyzer) -> Result<T> + Send,
 ) -> Result<T> {
     if sql.len() > SQL_TEXT_BYTES_MAX {
         return Err(PlanError::new(
@@ -83,11 +84,7 @@ fn with_script<T: Send>(
         ));
     }
     stack::deep(|| {
-        let mut script = Script::default();
-        work(&mut script).map_err(|error| {
-            let mut error = script.first_of_all(sql, registry, error);
-            error.message = secrets::hide_in_error(sql, &error.message);
-            error
-        })
+        let mut script = ScriptAnalyzer::default();
+        work(&mut script).map_err(|error| script.earliest_error(sql, registry, error).without_secrets(sql))
     })?
 }

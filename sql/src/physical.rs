@@ -1,10 +1,10 @@
 //! Bound expressions as [`RowExpr`]s: DataFusion evaluates them, errors carry the SQL text, and AND and OR evaluate
 //! their right side only where the left one has not decided, as a user of Flink expects of `b <> 0 AND a / b > 1`.
 
+use crate::columns;
 use crate::error::{self, PlanError, Pos, Result};
 use crate::functions::drawn::{self, Draw, Drawer};
 use crate::functions::{Native, logic};
-use crate::lookup;
 use crate::sqltext;
 use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::compute::kernels::boolean::{and_kleene, or_kleene};
@@ -124,7 +124,7 @@ impl<'a> Compiler<'a> {
     pub(crate) fn new(schema: &'a Schema) -> Self {
         Compiler {
             schema,
-            places: lookup::places(schema),
+            places: columns::indexes_by_name(schema),
         }
     }
 
@@ -291,7 +291,7 @@ fn guard(expr: Arc<dyn PhysicalExpr>) -> std::result::Result<Arc<dyn PhysicalExp
         } else {
             return Ok(Transformed::no(e));
         };
-        Ok(Transformed::yes(Arc::new(Guarded::new(is_and, parts))))
+        Ok(Transformed::yes(Arc::new(ShortCircuitExpr::new(is_and, parts))))
     })
     .map(|t| t.data)
 }
@@ -323,17 +323,17 @@ pub(crate) fn fallible(expr: &Expr) -> bool {
 
 /// AND or OR that spares a condition that can fail the rows on which those before it decide.
 #[derive(Debug, Clone, Eq)]
-struct Guarded {
+struct ShortCircuitExpr {
     is_and: bool,
     conditions: Vec<Arc<dyn PhysicalExpr>>,
     /// Which of them can fail.
     fallible: Vec<bool>,
 }
 
-impl Guarded {
+impl ShortCircuitExpr {
     fn new(is_and: bool, conditions: Vec<Arc<dyn PhysicalExpr>>) -> Self {
         let fallible = conditions.iter().map(physical_fallible).collect();
-        Guarded {
+        ShortCircuitExpr {
             is_and,
             conditions,
             fallible,
@@ -341,20 +341,20 @@ impl Guarded {
     }
 }
 
-impl PartialEq for Guarded {
+impl PartialEq for ShortCircuitExpr {
     fn eq(&self, other: &Self) -> bool {
         self.is_and == other.is_and && self.conditions == other.conditions
     }
 }
 
-impl Hash for Guarded {
+impl Hash for ShortCircuitExpr {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.is_and.hash(state);
         self.conditions.hash(state);
     }
 }
 
-impl fmt::Display for Guarded {
+impl fmt::Display for ShortCircuitExpr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let op = if self.is_and { " AND " } else { " OR " };
         let all: Vec<String> = self.conditions.iter().map(ToString::to_string).collect();
@@ -362,7 +362,7 @@ impl fmt::Display for Guarded {
     }
 }
 
-impl PhysicalExpr for Guarded {
+impl PhysicalExpr for ShortCircuitExpr {
     fn data_type(&self, _schema: &Schema) -> datafusion_common::Result<DataType> {
         Ok(DataType::Boolean)
     }
@@ -417,7 +417,7 @@ impl PhysicalExpr for Guarded {
         self: Arc<Self>,
         children: Vec<Arc<dyn PhysicalExpr>>,
     ) -> datafusion_common::Result<Arc<dyn PhysicalExpr>> {
-        Ok(Arc::new(Guarded::new(self.is_and, children)))
+        Ok(Arc::new(ShortCircuitExpr::new(self.is_and, children)))
     }
 
     fn fmt_sql(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

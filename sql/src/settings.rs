@@ -1,7 +1,7 @@
 //! `SET` and `RESET`: job settings of a script over those of the cluster. Keys, types and allowed values live in
 //! `holdfast_common::config`; a few keys steer only how a script is read, and live here.
 
-use crate::error::{PlanError, Pos, Result};
+use crate::error::{PlanError, PlanErrorKind, Pos, Result};
 use crate::level;
 use holdfast_common::config::backends;
 use holdfast_common::config::{
@@ -35,21 +35,25 @@ pub(crate) enum LengthEnforcer {
 
 /// What a script has set, by the keys' present names.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Settings {
+pub(crate) struct SessionSettings {
     /// Everything, as the script has it.
     pub written: BTreeMap<String, String>,
     /// What a job takes along.
     kept: BTreeMap<&'static str, String>,
 }
 
-impl Settings {
+impl SessionSettings {
     /// Applies one SET. `false` if it has no effect.
     pub(crate) fn set(&mut self, key: &str, value: &str, pos: Pos) -> Result<bool> {
         let (name, value) = (canonical_name(key), value.trim());
         let is = |words: &[&str]| words.iter().any(|word| word.eq_ignore_ascii_case(value));
         let require = |fits: bool, wanted: &str| match fits {
             true => Ok(true),
-            false => Err(PlanError::new(pos, format!("'{key}' is {wanted}, not '{value}'"))),
+            false => Err(PlanError::of_kind(
+                PlanErrorKind::Configuration,
+                pos,
+                format!("'{key}' is {wanted}, not '{value}'"),
+            )),
         };
         let counts = match name {
             DML_SYNC => require(is(&["true", "false"]), "true or false")?,
@@ -60,11 +64,11 @@ impl Settings {
             }
             _ if name == options::PLAN_LEVEL.info.key => {
                 let text = format!("'{key}' is set by the cluster when a job is submitted: remove this SET");
-                return Err(PlanError::new(pos, text));
+                return Err(PlanError::of_kind(PlanErrorKind::Configuration, pos, text));
             }
             _ if name == options::PARALLELISM_OVERRIDE.info.key => {
                 let text = format!("'{key}' is set by a rescale: set 'parallelism.default' instead");
-                return Err(PlanError::new(pos, text));
+                return Err(PlanError::of_kind(PlanErrorKind::Configuration, pos, text));
             }
             _ if COLUMN_WIDTHS.contains(&name) => value.parse::<u16>().is_ok(),
             RESULT_MODE => is(&["table", "changelog", "tableau"]),
@@ -74,12 +78,12 @@ impl Settings {
                 Ok(Resolution::Applied { key, value }) => {
                     self.kept.insert(key, value);
                     Zone::of(&self.over(&Configuration::new())?)
-                        .map_err(|reason| PlanError::new(pos, reason))?;
+                        .map_err(|reason| PlanError::of_kind(PlanErrorKind::Configuration, pos, reason))?;
                     true
                 }
                 // A SET does not change a running cluster of Flink's either.
                 Ok(Resolution::NoEffect) | Err(ConfigError::ProcessOnly { .. }) => false,
-                Err(error) => return Err(PlanError::new(pos, error.to_string())),
+                Err(error) => return Err(PlanError::config_at(pos, error)),
             },
         };
         self.written.insert(name.to_owned(), value.to_owned());
@@ -89,7 +93,7 @@ impl Settings {
     /// Takes back the SET of a key.
     pub(crate) fn reset(&mut self, key: &str, pos: Pos) -> Result<()> {
         if let Err(error @ ConfigError::UnknownKey { .. }) = resolve_for_job(key, "") {
-            return Err(PlanError::new(pos, error.to_string()));
+            return Err(PlanError::config_at(pos, error));
         }
         self.written.remove(canonical_name(key));
         self.kept.remove(canonical_name(key));
@@ -100,7 +104,7 @@ impl Settings {
     pub(crate) fn over(&self, base: &Configuration) -> Result<Configuration> {
         let mut config = base.clone();
         for (key, value) in &self.kept {
-            config.set(key, value).map_err(refused)?;
+            config.set(key, value).map_err(PlanError::config)?;
         }
         Ok(config)
     }
@@ -146,11 +150,6 @@ impl Settings {
     }
 }
 
-/// The refusal of a setting that has no place in the script.
-pub(crate) fn refused(error: ConfigError) -> PlanError {
-    PlanError::new(Pos::default(), error.to_string())
-}
-
 /// Every explicit setting of a job: the graph's `settings`.
 pub(crate) fn job_settings(config: &Configuration) -> BTreeMap<String, String> {
     config
@@ -184,7 +183,7 @@ mod tests {
             ),
             ("table.local-time-zone", "Oslo", "did you mean 'Europe/Oslo'?"),
         ] {
-            let error = Settings::default().set(key, value, pos).expect_err(key);
+            let error = SessionSettings::default().set(key, value, pos).expect_err(key);
             assert_eq!((error.line, error.column), (4, 7), "{error}");
             assert!(error.message.contains(text), "{error}");
         }
@@ -192,7 +191,7 @@ mod tests {
 
     #[test]
     fn rocksdb_counts_where_the_build_has_it() {
-        let counts = Settings::default().set("state.backend", "rocksdb", Pos::default());
+        let counts = SessionSettings::default().set("state.backend", "rocksdb", Pos::default());
         assert_eq!(counts, Ok(false));
     }
 
@@ -205,7 +204,7 @@ mod tests {
             ("execution.checkpointing.incremental", "false"),
         ] {
             assert_eq!(
-                Settings::default().set(key, value, Pos::default()),
+                SessionSettings::default().set(key, value, Pos::default()),
                 Ok(true),
                 "{key}"
             );

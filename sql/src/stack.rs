@@ -2,7 +2,7 @@
 //! and so does whoever drops it; the caller may be a thread of a runtime, whose stack is small, and a stack that overflows
 //! ends the process.
 
-use crate::error::{PlanError, Pos, Result};
+use crate::error::{PlanError, PlanErrorKind, Pos, Result};
 use holdfast_common::limits::PLAN_STACK_BYTES;
 
 /// Does `work` on a thread with a large stack and waits for it. A panic is passed on.
@@ -17,7 +17,7 @@ pub(crate) fn deep<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T> {
                     "the system has no thread with a stack of {} MiB to plan the script on: {error}",
                     PLAN_STACK_BYTES >> 20
                 );
-                PlanError::new(Pos::default(), text)
+                PlanError::of_kind(PlanErrorKind::System, Pos::default(), text).caused_by(error)
             })?;
         match thread.join() {
             Ok(done) => Ok(done),

@@ -212,7 +212,7 @@ fn inner_pairs<'t>(a: &'t DataType, b: &'t DataType) -> Option<Vec<(&'t DataType
 }
 
 /// A ROW keeps the names of the first.
-fn common_nested(a: &DataType, b: &DataType, keep: Keep) -> Option<DataType> {
+fn common_nested(a: &DataType, b: &DataType, keep: OverflowPriority) -> Option<DataType> {
     let inner = inner_pairs(a, b)?
         .into_iter()
         .map(|(a, b)| common_keeping(a, b, keep));
@@ -402,7 +402,7 @@ fn integer_rank(ty: &DataType) -> u8 {
 
 /// Which digits two DECIMALs keep if together they need more than 38.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Keep {
+enum OverflowPriority {
     IntegerDigits,
     Scale,
 }
@@ -411,16 +411,16 @@ enum Keep {
 /// digits together are rounded to a smaller scale.
 pub(crate) fn common(a: &DataType, b: &DataType) -> Option<DataType> {
     let keep = if level::has_exact_expressions() {
-        Keep::IntegerDigits
+        OverflowPriority::IntegerDigits
     } else {
-        Keep::Scale
+        OverflowPriority::Scale
     };
     common_keeping(a, b, keep)
 }
 
 /// The type in which values of both are compared. It never rounds a DECIMAL, so that one side may not fit: see [`may_overflow`].
 pub(crate) fn compared(a: &DataType, b: &DataType) -> Option<DataType> {
-    common_keeping(a, b, Keep::Scale)
+    common_keeping(a, b, OverflowPriority::Scale)
 }
 
 /// Whether an exact number of one type may have more digits before the point than a DECIMAL has room for, also inside of rows,
@@ -432,7 +432,7 @@ pub(crate) fn may_overflow(from: &DataType, to: &DataType) -> bool {
     }
 }
 
-fn common_keeping(a: &DataType, b: &DataType, keep: Keep) -> Option<DataType> {
+fn common_keeping(a: &DataType, b: &DataType, keep: OverflowPriority) -> Option<DataType> {
     if a == b {
         return Some(a.clone());
     }
@@ -454,13 +454,13 @@ fn common_keeping(a: &DataType, b: &DataType, keep: Keep) -> Option<DataType> {
     }
 }
 
-fn common_number(a: &DataType, b: &DataType, keep: Keep) -> DataType {
+fn common_number(a: &DataType, b: &DataType, keep: OverflowPriority) -> DataType {
     match (as_decimal(a), as_decimal(b)) {
         (Some((p1, s1)), Some((p2, s2))) => {
             let digits = (p1 as i8 - s1).max(p2 as i8 - s2);
             let scale = match keep {
-                Keep::IntegerDigits => s1.max(s2).min(DECIMAL_MAX as i8 - digits),
-                Keep::Scale => s1.max(s2),
+                OverflowPriority::IntegerDigits => s1.max(s2).min(DECIMAL_MAX as i8 - digits),
+                OverflowPriority::Scale => s1.max(s2),
             };
             let precision = (digits + scale).unsigned_abs().min(DECIMAL_MAX);
             DataType::Decimal128(precision, scale)

@@ -2,10 +2,11 @@
 
 use super::expr::{Place, Scope};
 use super::{Typed, composed, operator, query};
-use crate::error::{self, PlanError, Pos, Result};
+use crate::error::{self, DataFusionResult, PlanError, Pos, Result};
 use crate::functions::any_arguments;
-use crate::operation::{Action, Operation, Planned};
-use crate::{lookup, nodes, sqltext, types};
+use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
+use crate::plan::{self, ExtensionNode, WindowBound};
+use crate::{columns, sqltext, types};
 use arrow::datatypes::{DataType, Field};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, DataFusionError};
@@ -415,9 +416,9 @@ fn endless(
     calls: Vec<Expr>,
     ttl_ms: Option<i64>,
     pos: Pos,
-) -> Planned<LogicalPlan> {
+) -> DataFusionResult<LogicalPlan> {
     let taken = input.schema().fields().iter().map(|field| field.name().clone());
-    let names = lookup::distinct(taken.chain(calls.iter().map(sqltext::text)), 1, |name, n| {
+    let names = columns::distinct(taken.chain(calls.iter().map(sqltext::text)), 1, |name, n| {
         format!("{name}_{n}")
     });
     let results = calls
@@ -429,14 +430,16 @@ fn endless(
                 Arc::new(Field::new(name, call.get_type(input.schema())?, true)),
             ))
         });
-    let results = results.collect::<Planned<_>>()?;
-    let action = Action::Group {
-        keys: keys.len(),
+    let results = results.collect::<DataFusionResult<_>>()?;
+    LogicalGroupAggregate {
+        input,
+        keys,
+        calls,
+        results,
         ttl_ms,
-    };
-    Operation::new(action, vec![input], [keys, calls].concat(), pos)
-        .adding(results)
-        .plan()
+        pos,
+    }
+    .into_plan()
 }
 
 /// Replaces keys and aggregates by the aggregation's columns; what is neither is an error.
@@ -478,16 +481,16 @@ fn column_pos(column: &Column, fallback: Pos) -> Pos {
 
 /// Whether the start and the end of a window are among some keys.
 fn is_windowed(input: &LogicalPlan, keys: &[Typed]) -> bool {
-    let props = nodes::props(input);
+    let props = plan::time_attributes(input);
     let role = |key: &Typed| match &key.expr {
         Expr::Column(column) => input
             .schema()
             .maybe_index_of_column(column)
-            .and_then(|i| props.role(i)),
+            .and_then(|i| props.bound(i)),
         _ => None,
     };
-    let has = |wanted: usize| keys.iter().any(|key| role(key) == Some(wanted));
-    has(0) && has(1)
+    let has = |wanted: WindowBound| keys.iter().any(|key| role(key) == Some(wanted));
+    has(WindowBound::Start) && has(WindowBound::End)
 }
 
 /// Computes keys and arguments that are no plain columns before the aggregation.

@@ -2,7 +2,7 @@
 
 use super::expr::Scope;
 use super::special;
-use super::{Typed, aggregate, collection, drawn, group_window, grouping, json, nested, operator, rank};
+use super::{Typed, aggregate, collection, drawn, group_window, grouping, json, nested, operator, over};
 use crate::error::{PlanError, Pos, Result, did_you_mean};
 use crate::functions::java_time::{Formatter, Pattern};
 use crate::functions::{self, Arg, Def, Native, bytes, pattern, printf, time_text};
@@ -30,7 +30,7 @@ pub(crate) fn function(scope: &Scope<'_>, call: &ast::Function) -> Result<Typed>
     let name = call.name.to_string().replace('`', "").to_uppercase();
     let pos = scope.pos;
     if let Some(over) = &call.over {
-        return rank::call(scope, &name, call, over);
+        return over::call(scope, &name, call, over);
     }
     if !call.within_group.is_empty() {
         return Err(PlanError::unsupported(pos, "WITHIN GROUP", ""));

@@ -7,16 +7,17 @@
 use super::query::Binder;
 use super::{Typed, aggregate, from, operator};
 use crate::error::{self, PlanError, Pos, Result};
-use crate::nodes;
-use crate::operation::join::{conjuncts, equality};
-use crate::operation::{self, Action, Joining, Operation, filters};
+use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
+use crate::plan::nodes::join::JoinOptions;
+use crate::plan::predicates::{Equality, conjuncts};
+use crate::plan::{self, Decorrelation, ExtensionNode, KeyedNode, pushdown};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, ScalarValue};
 use datafusion_expr::{Expr, LogicalPlan, Operator};
 use holdfast_dataflow::operator::{AggregateFunction, JoinKind};
 
 /// A subquery that can be joined.
-pub(super) struct Detached {
+pub(super) struct Decorrelated {
     /// Its columns have names that no other plan of the statement has.
     pub plan: LogicalPlan,
     /// The columns that the subquery selects.
@@ -27,21 +28,21 @@ pub(super) struct Detached {
 
 /// Frees `plan` from the rows of `outer`. An aggregate without GROUP BY has a row for each outer row, even over no rows. With
 /// `may_lack_empty` the caller does not tell that row from none.
-pub(super) fn detach(
+pub(super) fn decorrelate(
     binder: &Binder<'_>,
     plan: LogicalPlan,
     outer: &LogicalPlan,
     may_lack_empty: bool,
     pos: Pos,
-) -> Result<Detached> {
-    let selected = operation::columns(&plan);
-    let puller = Puller { binder, outer, pos };
-    let pulled = puller.pull(&plan, may_lack_empty)?;
+) -> Result<Decorrelated> {
+    let selected = plan::columns(&plan);
+    let decorrelator = Decorrelator { binder, outer, pos };
+    let pulled = decorrelator.pull(&plan, may_lack_empty)?;
     let renamed: Vec<Expr> = selected
         .into_iter()
         .map(|column| column.alias(binder.fresh_name()))
         .collect();
-    let plan = nodes::projection(
+    let plan = plan::projection(
         renamed.into_iter().chain(pulled.compared()).collect(),
         pulled.plan.clone(),
     );
@@ -58,7 +59,7 @@ pub(super) fn detach(
             outer.schema().has_column(column).then(|| column.clone())
         })
     };
-    Ok(Detached {
+    Ok(Decorrelated {
         outputs: outputs.collect(),
         conditions: pulled.conditions.into_iter().map(inside).collect(),
         plan,
@@ -70,8 +71,8 @@ pub(super) fn with_columns(plan: LogicalPlan, more: Vec<Expr>, pos: Pos) -> Resu
     if more.is_empty() {
         return Ok(plan);
     }
-    let all = operation::columns(&plan).into_iter().chain(more);
-    nodes::projection(all.collect(), plan).map_err(error::at(pos))
+    let all = plan::columns(&plan).into_iter().chain(more);
+    plan::projection(all.collect(), plan).map_err(error::at(pos))
 }
 
 fn reads_outer(node: &LogicalPlan) -> bool {
@@ -125,18 +126,18 @@ impl Pulled {
         let is_key = |a: &Expr, b: &Expr| matches!(a, Expr::Column(_)) && !b.any_column_refs();
         self.conditions.iter().all(|condition| {
             !condition.any_column_refs()
-                || equality(condition).is_some_and(|(a, b, _)| is_key(a, b) || is_key(b, a))
+                || Equality::of(condition).is_some_and(|equality| equality.either_way(is_key))
         })
     }
 }
 
-struct Puller<'a> {
+struct Decorrelator<'a> {
     binder: &'a Binder<'a>,
     outer: &'a LogicalPlan,
     pos: Pos,
 }
 
-impl Puller<'_> {
+impl Decorrelator<'_> {
     fn pull(&self, plan: &LogicalPlan, may_lack_empty: bool) -> Result<Pulled> {
         if !is_correlated(plan) {
             let (plan, conditions) = (plan.clone(), Vec::new());
@@ -155,18 +156,26 @@ impl Puller<'_> {
                 self.projected(input, exprs)
             }
             LogicalPlan::SubqueryAlias(alias) => {
-                let renamed = operation::columns(&alias.input)
-                    .into_iter()
-                    .zip(alias.schema.iter());
+                let renamed = plan::columns(&alias.input).into_iter().zip(alias.schema.iter());
                 let renamed = renamed
                     .map(|(column, (table, field))| column.alias_qualified(table.cloned(), field.name()));
                 self.projected(self.pull(&alias.input, false)?, renamed.collect())
             }
-            _ => match Operation::of(plan) {
-                Some(join) if let Action::Join(joining) = join.action => self.join(join.clone(), joining),
-                Some(operation) => self.operation(operation.clone(), may_lack_empty),
-                _ => Err(self.refusal()),
-            },
+            _ => self.extension(plan, may_lack_empty),
+        }
+    }
+
+    fn extension(&self, plan: &LogicalPlan, may_lack_empty: bool) -> Result<Pulled> {
+        let node = plan::extension(plan).ok_or_else(|| self.refusal())?;
+        let pulled = match node.decorrelation() {
+            Decorrelation::Unsupported => return Err(self.refusal()),
+            Decorrelation::PerRow => self.per_row(node)?,
+            Decorrelation::PerKey(keyed) => self.per_key(keyed, node.inputs()[0])?,
+            Decorrelation::Join(options) => self.join(node, options)?,
+        };
+        match plan::downcast::<LogicalGroupAggregate>(plan) {
+            Some(group) if group.keys.is_empty() && !may_lack_empty => self.with_empty_groups(pulled, group),
+            _ => Ok(pulled),
         }
     }
 
@@ -180,7 +189,7 @@ impl Puller<'_> {
 
     fn projected(&self, input: Pulled, mut exprs: Vec<Expr>) -> Result<Pulled> {
         exprs.extend(input.compared());
-        let plan = nodes::projection(exprs, input.plan).map_err(error::at(self.pos))?;
+        let plan = plan::projection(exprs, input.plan).map_err(error::at(self.pos))?;
         Ok(Pulled { plan, ..input })
     }
 
@@ -206,61 +215,60 @@ impl Puller<'_> {
                 .conditions
                 .push(condition.map_err(error::at(self.pos))?.data);
         }
-        let plan = filters::above(input.plan, local).map_err(error::at(self.pos))?;
+        let plan = pushdown::filter_above(input.plan, local).map_err(error::at(self.pos))?;
         input.plan = with_columns(plan, compared, self.pos)?;
         Ok(input)
     }
 
-    fn join(&self, mut join: Operation, joining: Joining) -> Result<Pulled> {
-        let (mut sides, mut emitted) = (Vec::new(), None);
-        for (side, input) in join.inputs.iter().enumerate() {
+    fn join(&self, join: &(dyn ExtensionNode + 'static), options: JoinOptions) -> Result<Pulled> {
+        let mut on = join.expressions();
+        let mut sides = Vec::new();
+        let mut emitted = None;
+        for (side, input) in join.inputs().into_iter().enumerate() {
             let mut pulled = self.pull(input, false)?;
             // Conditions on a side whose rows may be missing cannot go beyond the join.
-            if joining.pads(side) || (side == 1 && !joining.pairs()) {
-                join.exprs.append(&mut pulled.conditions);
+            if options.pads(side) || (side == 1 && !options.emits_both_sides()) {
+                on.append(&mut pulled.conditions);
             } else {
                 emitted.get_or_insert(side);
             }
             sides.push(pulled);
         }
-        if join.exprs.iter().any(Expr::contains_outer) {
+        if on.iter().any(Expr::contains_outer) {
             let side = emitted.ok_or_else(|| self.refusal())?;
-            let with_domain = self.with_domain(sides.remove(side), &mut join.exprs, JoinKind::Inner)?;
+            let with_domain = self.with_domain(sides.remove(side), &mut on, JoinKind::Inner)?;
             sides.insert(side, with_domain);
         }
         let conditions = sides.iter().flat_map(|side| side.conditions.clone()).collect();
-        join.inputs = sides.into_iter().map(|side| side.plan).collect();
-        let plan = join.plan().map_err(error::at(self.pos))?;
+        let inputs = sides.into_iter().map(|side| side.plan).collect();
+        let plan = join.rebuilt_plan(on, inputs).map_err(error::at(self.pos))?;
         Ok(Pulled { plan, conditions })
     }
 
-    /// A group, a rank or an UNNEST.
-    fn operation(&self, mut operation: Operation, may_lack_empty: bool) -> Result<Pulled> {
-        let is_global = matches!(operation.action, Action::Group { keys: 0, .. });
-        let mut input = self.pull(&operation.inputs[0], false)?;
-        if !matches!(operation.action, Action::Unnest { .. }) {
-            if !input.is_by_keys() {
-                input = self.with_domain(input, &mut [], JoinKind::Inner)?;
-            }
-            if let Action::Group { keys, .. } = &mut operation.action {
-                *keys += input.compared().len();
-            }
-            operation.exprs.splice(0..0, input.compared());
+    fn per_row(&self, node: &(dyn ExtensionNode + 'static)) -> Result<Pulled> {
+        let input = self.pull(node.inputs()[0], false)?;
+        let plan = node
+            .rebuilt_plan(node.expressions(), vec![input.plan])
+            .map_err(error::at(self.pos))?;
+        Ok(Pulled { plan, ..input })
+    }
+
+    fn per_key(&self, node: &dyn KeyedNode, input: &LogicalPlan) -> Result<Pulled> {
+        let mut input = self.pull(input, false)?;
+        if !input.is_by_keys() {
+            input = self.with_domain(input, &mut [], JoinKind::Inner)?;
         }
-        let Pulled {
-            plan: below,
-            conditions,
-        } = input;
-        operation.inputs = vec![below];
-        let plan = operation.clone().plan().map_err(error::at(self.pos))?;
-        let pulled = Pulled { plan, conditions };
-        if !is_global || may_lack_empty {
-            return Ok(pulled);
-        }
+        let keys = input.compared();
+        let plan = node
+            .with_leading_keys(input.plan, keys)
+            .map_err(error::at(self.pos))?;
+        Ok(Pulled { plan, ..input })
+    }
+
+    /// An aggregate without GROUP BY has a row even for an outer row that matches nothing. `pulled` lacks those rows.
+    fn with_empty_groups(&self, pulled: Pulled, group: &LogicalGroupAggregate) -> Result<Pulled> {
         let padded = self.with_domain(pulled, &mut [], JoinKind::Left)?;
-        let calls = operation.exprs[operation.keys().len()..]
-            .iter()
-            .zip(&operation.added);
+        let calls = group.calls.iter().zip(&group.results);
         let results = calls.map(|(call, (_, field))| {
             let column = Expr::Column(Column::new_unqualified(field.name()));
             match aggregate::function_of(call) {
@@ -286,7 +294,7 @@ impl Puller<'_> {
         }
         let values: Vec<(Expr, String)> = values.map(|value| (value, self.binder.fresh_name())).collect();
         let named = values.iter().map(|(value, name)| value.clone().alias(name));
-        let domain = nodes::projection(named.collect(), self.outer.clone()).map_err(error::at(self.pos))?;
+        let domain = plan::projection(named.collect(), self.outer.clone()).map_err(error::at(self.pos))?;
         let domain = aggregate::distinct(domain, self.pos)?;
         let in_domain = |expr: Expr| {
             replaced(expr, |column| {
@@ -307,7 +315,7 @@ impl Puller<'_> {
                 Ok(operator::compare(inner, Operator::IsNotDistinctFrom, typed(outer), self.pos)?.expr)
             });
         let conditions = same.collect::<Result<_>>()?;
-        let plan = from::join(Joining::of(kind), [domain, input.plan], on, self.pos)?;
+        let plan = from::join(JoinOptions::of(kind), [domain, input.plan], on, self.pos)?;
         Ok(Pulled { plan, conditions })
     }
 }

@@ -1,14 +1,14 @@
 //! Binds expressions: resolves columns, and hands operators, constants and calls to their files.
 
 use super::query::UNNAMED;
-use super::subquery::{self, Pending};
+use super::subquery::{self, SelectContext};
 use super::{Typed, call, from, literal, nested, operator, period, size, special};
+use crate::columns::ColumnResolver;
 use crate::error::{PlanError, Pos, Result, did_you_mean, hint};
 use crate::functions::decimal::Op;
 use crate::functions::{Native, cast, math, pattern, time};
 use crate::level;
-use crate::lookup::Columns;
-use crate::lower::precision;
+use crate::plan::precision;
 use crate::types;
 use arrow::datatypes::DataType;
 use datafusion_common::tree_node::{Transformed, TreeNode};
@@ -73,13 +73,13 @@ impl Place {
 #[derive(Clone, Copy)]
 pub(crate) struct Scope<'a> {
     /// The columns.
-    pub columns: &'a Columns<'a>,
+    pub columns: &'a ColumnResolver<'a>,
     /// What the expressions are part of.
     pub place: Place,
     /// Place of nodes for which the parser kept none.
     pub pos: Pos,
     /// The SELECT that they belong to, if any.
-    pub pending: Option<&'a Pending<'a>>,
+    pub pending: Option<&'a SelectContext<'a>>,
 }
 
 impl Scope<'_> {
@@ -288,7 +288,7 @@ impl Scope<'_> {
     /// What a name is in the queries around a subquery, if they have it.
     fn outer(&self, parts: &[Ident]) -> Option<Result<Typed>> {
         let (plan, value) = self.pending?.binder.outer.iter().rev().find_map(|plan| {
-            let columns = &Columns::new(plan.schema());
+            let columns = &ColumnResolver::new(plan.schema());
             Some((plan, Scope { columns, ..*self }.own(parts).ok()?))
         })?;
         let expr = value.expr.transform_up(|part| match part {
@@ -331,7 +331,7 @@ impl Scope<'_> {
                 (self.column(Some(first), name)?, fields)
             }
             [name, fields @ ..] => (self.column(None, name)?, fields),
-            [] => return Err(PlanError::new(self.pos, "syntax error: expected a name")),
+            [] => return Err(PlanError::syntax(self.pos, "syntax error: expected a name")),
         };
         fields.iter().try_fold(column, nested::field)
     }

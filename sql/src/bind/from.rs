@@ -3,17 +3,19 @@
 use super::expr::{Place, Scope};
 use super::query::{Binder, UNNAMED, aliased};
 use super::{Typed, correlation, operator, size, window};
+use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result, hint};
 use crate::functions::drawn::Draw;
 use crate::functions::{Native, listed};
-use crate::lookup::Columns;
-use crate::nodes;
-use crate::operation::{self, Action, Joining, Operation, filters};
 use crate::parse::hints::StateTtl;
 use crate::parse::name;
+use crate::plan::nodes::join::{JoinOptions, LogicalJoin};
+use crate::plan::nodes::lookup_join::LogicalLookupJoin;
+use crate::plan::nodes::unnest::LogicalUnnest;
+use crate::plan::{self, ExtensionNode, pushdown};
 use crate::types;
 use arrow::datatypes::{DataType, Field};
-use datafusion_common::{Column, TableReference};
+use datafusion_common::TableReference;
 use datafusion_expr::{Expr, LogicalPlan, Operator};
 use holdfast_dataflow::nested;
 use holdfast_dataflow::operator::JoinKind;
@@ -50,7 +52,7 @@ fn unnamed(plans: &[&LogicalPlan]) -> TableReference {
 }
 
 /// Gives the columns that have no table one that `other` has not: both may have columns of the same name.
-fn apart(plan: LogicalPlan, other: &LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
+fn disambiguated(plan: LogicalPlan, other: &LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
     let taken = tables(other);
     let is_nameless = |table: Option<&TableReference>| {
         table.is_none_or(|table| table.table().starts_with(UNNAMED) && taken.contains(table.table()))
@@ -66,7 +68,7 @@ fn apart(plan: LogicalPlan, other: &LogicalPlan, pos: Pos) -> Result<LogicalPlan
             column if is_nameless(table) => column.alias_qualified(Some(name.clone()), field.name()),
             column => column,
         });
-    nodes::projection(columns.collect(), plan).map_err(error::at(pos))
+    plan::projection(columns.collect(), plan).map_err(error::at(pos))
 }
 
 /// Refuses a table whose name is there already.
@@ -83,28 +85,37 @@ fn check_names<'a>(left: &LogicalPlan, mut names: impl Iterator<Item = &'a str>,
 
 /// Two plans joined, with conditions as far down as they go.
 pub(super) fn join(
-    joining: Joining,
+    options: JoinOptions,
     inputs: [LogicalPlan; 2],
     conditions: Vec<Expr>,
     pos: Pos,
 ) -> Result<LogicalPlan> {
     // One SELECT may have any number of subqueries, each of which is a level.
     size::check_levels(&inputs[0], pos)?;
-    let plan = Operation::new(Action::Join(joining), inputs.into(), conditions, pos).plan();
-    plan.and_then(|plan| filters::filtered(plan, Vec::new()))
+    let join = LogicalJoin {
+        inputs,
+        conditions,
+        options,
+        pos,
+    };
+    let plan = match options.is_lookup {
+        true => LogicalLookupJoin { join }.into_plan(),
+        false => join.into_plan(),
+    };
+    plan.and_then(|plan| pushdown::filtered(plan, Vec::new()))
         .map_err(error::at(pos))
 }
 
 /// What stands between a table and those before it.
 #[derive(Clone, Copy)]
-struct Link<'a> {
+struct JoinClause<'a> {
     kind: JoinKind,
     constraint: &'a JoinConstraint,
     ttl: &'a StateTtl,
     pos: Pos,
 }
 
-impl Link<'_> {
+impl JoinClause<'_> {
     /// Refuses a join other than those in which each left row looks for its partners.
     fn check_from_left(&self, what: &str) -> Result<()> {
         match self.kind {
@@ -129,28 +140,28 @@ impl Binder<'_> {
     ) -> Result<Option<LogicalPlan>> {
         let mut plan = None;
         for TableWithJoins { relation, joins } in from {
-            let comma = Link {
+            let comma = JoinClause {
                 kind: JoinKind::Inner,
                 constraint: &JoinConstraint::None,
                 ttl,
                 pos: pos.at(relation),
             };
             let mut left = match plan {
-                Some(left) => self.linked(left, relation, comma)?,
+                Some(left) => self.join_factor(left, relation, comma)?,
                 None if unnest_call(relation).is_some() => {
                     // Its arrays are constants, or come from a query around this one.
-                    let nothing = nodes::projection(Vec::new(), super::values::numbers(1, pos)?);
-                    self.linked(nothing.map_err(error::at(pos))?, relation, comma)?
+                    let nothing = plan::projection(Vec::new(), super::values::numbers(1, pos)?);
+                    self.join_factor(nothing.map_err(error::at(pos))?, relation, comma)?
                 }
                 None => self.table_factor(relation, ttl, comma.pos)?,
             };
             for join in joins {
                 let pos = pos.at(&join.relation);
                 let (kind, constraint) = kind_of(&join.join_operator, pos)?;
-                left = self.linked(
+                left = self.join_factor(
                     left,
                     &join.relation,
-                    Link {
+                    JoinClause {
                         kind,
                         constraint,
                         ttl,
@@ -163,12 +174,17 @@ impl Binder<'_> {
         Ok(plan)
     }
 
-    fn linked(&self, left: LogicalPlan, factor: &TableFactor, link: Link<'_>) -> Result<LogicalPlan> {
-        let (pos, mut joining) = (link.pos, Joining::of(link.kind));
+    fn join_factor(
+        &self,
+        left: LogicalPlan,
+        factor: &TableFactor,
+        clause: JoinClause<'_>,
+    ) -> Result<LogicalPlan> {
+        let (pos, mut options) = (clause.pos, JoinOptions::of(clause.kind));
         // A subquery may repeat all that stands to its left.
         size::check_query(&left, pos)?;
         if let Some(call) = unnest_call(factor) {
-            return self.unnest(left, &call, link);
+            return self.unnest(left, &call, clause);
         }
         let right = match factor {
             TableFactor::Derived {
@@ -177,7 +193,7 @@ impl Binder<'_> {
                 alias,
                 sample: None,
             } => {
-                return self.lateral(left, subquery, alias.as_ref(), link);
+                return self.lateral(left, subquery, alias.as_ref(), clause);
             }
             TableFactor::Table {
                 name,
@@ -186,9 +202,9 @@ impl Binder<'_> {
                 version: Some(version),
                 ..
             } => {
-                link.check_from_left("FOR SYSTEM_TIME AS OF")?;
+                clause.check_from_left("FOR SYSTEM_TIME AS OF")?;
                 self.check_processing_time(&left, version, pos)?;
-                joining.looks_up = true;
+                options.is_lookup = true;
                 aliased(self.named(&name::parts(name), pos)?, alias.as_ref(), pos)?
             }
             TableFactor::Function {
@@ -204,22 +220,22 @@ impl Binder<'_> {
                 };
                 aliased(plan, alias.as_ref(), pos)?
             }
-            _ => self.table_factor(factor, link.ttl, pos)?,
+            _ => self.table_factor(factor, clause.ttl, pos)?,
         };
-        let right = apart(right, &left, pos)?;
-        let left = apart(left, &right, pos)?;
+        let right = disambiguated(right, &left, pos)?;
+        let left = disambiguated(left, &right, pos)?;
         check_names(&left, tables(&right).into_iter(), pos)?;
-        joining.ttl_ms = [link.ttl.of(&tables(&left))?, link.ttl.of(&tables(&right))?];
+        options.ttl_ms = [clause.ttl.of(&tables(&left))?, clause.ttl.of(&tables(&right))?];
         let inputs = [left, right];
-        match link.constraint {
-            JoinConstraint::None => join(joining, inputs, Vec::new(), pos),
-            JoinConstraint::On(on) if link.kind == JoinKind::Inner => {
-                self.restricted(join(joining, inputs, Vec::new(), pos)?, on, Place::On, pos)
+        match clause.constraint {
+            JoinConstraint::None => join(options, inputs, Vec::new(), pos),
+            JoinConstraint::On(on) if clause.kind == JoinKind::Inner => {
+                self.restricted(join(options, inputs, Vec::new(), pos)?, on, Place::On, pos)
             }
-            JoinConstraint::On(on) => self.outer_join(joining, inputs, on, pos),
+            JoinConstraint::On(on) => self.outer_join(options, inputs, on, pos),
             JoinConstraint::Using(names) => {
                 let names: Vec<Ident> = names.iter().flat_map(name::parts).collect();
-                using(joining, inputs, &names, pos)
+                using(options, inputs, &names, pos)
             }
             JoinConstraint::Natural => {
                 let [left, right] = inputs
@@ -227,14 +243,14 @@ impl Binder<'_> {
                     .map(|plan| visible(plan).map(|(_, name)| name).collect::<Vec<_>>());
                 let common = left.into_iter().filter(|name| right.contains(name));
                 let names: Vec<Ident> = common.map(Ident::new).collect();
-                using(joining, inputs, &names, pos)
+                using(options, inputs, &names, pos)
             }
         }
     }
 
     fn check_processing_time(&self, left: &LogicalPlan, version: &TableVersion, pos: Pos) -> Result<()> {
         let TableVersion::ForSystemTimeAsOf(time) = version else {
-            return Err(PlanError::new(
+            return Err(PlanError::syntax(
                 pos,
                 "syntax error: expected FOR SYSTEM_TIME AS OF",
             ));
@@ -256,10 +272,10 @@ impl Binder<'_> {
         left: LogicalPlan,
         query: &ast::Query,
         alias: Option<&TableAlias>,
-        link: Link<'_>,
+        clause: JoinClause<'_>,
     ) -> Result<LogicalPlan> {
-        let pos = link.pos;
-        link.check_from_left("LATERAL")?;
+        let pos = clause.pos;
+        clause.check_from_left("LATERAL")?;
         let name = alias.map_or_else(
             || unnamed(&[&left]),
             |alias| TableReference::bare(alias.name.value.clone()),
@@ -272,11 +288,11 @@ impl Binder<'_> {
             .iter()
             .map(|field| field.name().clone())
             .collect();
-        let detached = correlation::detach(self, plan, &left, false, pos)?;
-        let named = detached.outputs.into_iter().zip(names);
+        let decorrelated = correlation::decorrelate(self, plan, &left, false, pos)?;
+        let named = decorrelated.outputs.into_iter().zip(names);
         let named = named.map(|(output, column)| output.expr.alias_qualified(Some(name.clone()), column));
-        let right = correlation::with_columns(detached.plan, named.collect(), pos)?;
-        let mut shown = operation::columns(&left);
+        let right = correlation::with_columns(decorrelated.plan, named.collect(), pos)?;
+        let mut shown = plan::columns(&left);
         shown.extend(
             right
                 .schema()
@@ -284,11 +300,15 @@ impl Binder<'_> {
                 .filter(|(table, _)| table.is_some())
                 .map(Expr::from),
         );
-        let (joining, inputs, mut conditions) = (Joining::of(link.kind), [left, right], detached.conditions);
-        match link.constraint {
+        let (options, inputs, mut conditions) = (
+            JoinOptions::of(clause.kind),
+            [left, right],
+            decorrelated.conditions,
+        );
+        match clause.constraint {
             JoinConstraint::None => {}
             JoinConstraint::On(on) => {
-                let pairs = join(joining, inputs.clone(), Vec::new(), pos)?;
+                let pairs = join(options, inputs.clone(), Vec::new(), pos)?;
                 conditions.push(operator::boolean(self.over(&pairs, on, Place::On, pos)?, "ON")?.expr);
             }
             _ => {
@@ -299,12 +319,17 @@ impl Binder<'_> {
                 ));
             }
         }
-        nodes::projection(shown, join(joining, inputs, conditions, pos)?).map_err(error::at(pos))
+        plan::projection(shown, join(options, inputs, conditions, pos)?).map_err(error::at(pos))
     }
 
-    fn unnest(&self, left: LogicalPlan, call: &UnnestCall<'_>, link: Link<'_>) -> Result<LogicalPlan> {
-        let pos = link.pos;
-        link.check_from_left("UNNEST")?;
+    fn unnest(
+        &self,
+        left: LogicalPlan,
+        call: &UnnestCall<'_>,
+        clause: JoinClause<'_>,
+    ) -> Result<LogicalPlan> {
+        let pos = clause.pos;
+        clause.check_from_left("UNNEST")?;
         let [FunctionArg::Unnamed(FunctionArgExpr::Expr(array))] = call.args else {
             return Err(PlanError::new(pos, "UNNEST takes one ARRAY or MAP"));
         };
@@ -348,11 +373,14 @@ impl Binder<'_> {
             .into_iter()
             .map(|(name, ty)| (Some(table.clone()), Arc::new(Field::new(name, ty, true))));
         let input = correlation::with_columns(left, vec![array.expr.alias(ARRAY)], pos)?;
-        let (ordinality, outer) = (call.ordinality, link.kind == JoinKind::Left);
-        let arrays = vec![Expr::Column(Column::new_unqualified(ARRAY))];
-        let unnest = Operation::new(Action::Unnest { ordinality, outer }, vec![input], arrays, pos);
-        let plan = unnest.adding(added.collect()).plan().map_err(error::at(pos))?;
-        match link.constraint {
+        let outer = clause.kind == JoinKind::Left;
+        let unnest = LogicalUnnest {
+            ordinality: call.ordinality,
+            outer,
+            ..LogicalUnnest::new(input, ARRAY, added.collect(), pos)
+        };
+        let plan = unnest.into_plan().map_err(error::at(pos))?;
+        match clause.constraint {
             JoinConstraint::None => Ok(plan),
             JoinConstraint::On(on) if !outer => self.restricted(plan, on, Place::On, pos),
             JoinConstraint::On(on)
@@ -369,9 +397,9 @@ impl Binder<'_> {
 
     /// Binds an expression without subqueries over the columns of a plan.
     fn over(&self, plan: &LogicalPlan, expr: &ast::Expr, place: Place, pos: Pos) -> Result<Typed> {
-        let pending = super::subquery::Pending::without_subqueries(self, plan);
+        let pending = super::subquery::SelectContext::without_subqueries(self, plan);
         let scope = Scope {
-            columns: &Columns::new(plan.schema()),
+            columns: &ColumnResolver::new(plan.schema()),
             place,
             pos,
             pending: Some(&pending),
@@ -388,8 +416,7 @@ pub(super) fn is_processing_time(plan: &LogicalPlan, expr: &Expr) -> bool {
     let column = expr
         .try_as_col()
         .and_then(|column| plan.schema().maybe_index_of_column(column));
-    Draw::of(expr) == Some(Draw::Proctime)
-        || column.is_some_and(|column| operation::is_proctime(plan, column))
+    Draw::of(expr) == Some(Draw::Proctime) || column.is_some_and(|column| plan::is_proctime(plan, column))
 }
 
 fn kind_of(operator: &JoinOperator, pos: Pos) -> Result<(JoinKind, &JoinConstraint)> {
@@ -403,7 +430,7 @@ fn kind_of(operator: &JoinOperator, pos: Pos) -> Result<(JoinKind, &JoinConstrai
         JoinOperator::CrossJoin(constraint) => return Ok((JoinKind::Inner, constraint)),
         _ => {
             let text = "syntax error: the joins are INNER, LEFT, RIGHT, FULL and CROSS; write IN or EXISTS for a semi join";
-            return Err(PlanError::new(pos, text));
+            return Err(PlanError::syntax(pos, text));
         }
     };
     if *constraint == JoinConstraint::None {
@@ -423,7 +450,7 @@ fn visible(plan: &LogicalPlan) -> impl Iterator<Item = (usize, &str)> + Clone {
 }
 
 /// A join by columns of equal names. Each two become one, and these stand first.
-fn using(joining: Joining, inputs: [LogicalPlan; 2], names: &[Ident], pos: Pos) -> Result<LogicalPlan> {
+fn using(options: JoinOptions, inputs: [LogicalPlan; 2], names: &[Ident], pos: Pos) -> Result<LogicalPlan> {
     let table = unnamed(&[&inputs[0], &inputs[1]]);
     let (mut conditions, mut columns, mut merged) = (Vec::new(), Vec::new(), Vec::new());
     for name in names {
@@ -455,7 +482,7 @@ fn using(joining: Joining, inputs: [LogicalPlan; 2], names: &[Ident], pos: Pos) 
         conditions.push(operator::compare(left.clone(), Operator::Eq, right.clone(), pos)?.expr);
         merged.extend([left.expr.clone(), right.expr.clone()]);
         let ty = types::common(&left.ty, &right.ty).unwrap_or_else(|| left.ty.clone());
-        let value = match joining.kind {
+        let value = match options.kind {
             JoinKind::Full => {
                 let has_left = Typed::new(left.expr.clone().is_not_null(), DataType::Boolean, pos);
                 operator::case(vec![has_left], vec![left], Some(right), pos)?
@@ -465,7 +492,7 @@ fn using(joining: Joining, inputs: [LogicalPlan; 2], names: &[Ident], pos: Pos) 
         };
         columns.push(value.expr.alias_qualified(Some(table.clone()), &name.value));
     }
-    let plan = join(joining, inputs, conditions, pos)?;
+    let plan = join(options, inputs, conditions, pos)?;
     columns.extend(
         plan.schema()
             .iter()
@@ -476,7 +503,7 @@ fn using(joining: Joining, inputs: [LogicalPlan; 2], names: &[Ident], pos: Pos) 
                 (column, _) => column,
             }),
     );
-    nodes::projection(columns, plan).map_err(error::at(pos))
+    plan::projection(columns, plan).map_err(error::at(pos))
 }
 
 /// `UNNEST(…) [WITH ORDINALITY] [AS t (…)]`

@@ -6,7 +6,8 @@ use super::expr::{Place, Scope};
 use super::{Typed, aggregate, window};
 use crate::error::{self, PlanError, Result};
 use crate::functions::{Call, Evaluated, Native};
-use crate::nodes::{Shape, WindowTvf, Windows};
+use crate::plan::nodes::window_tvf::LogicalWindowTvf;
+use crate::plan::{ExtensionNode, LogicalWindow, WindowLayout};
 use arrow::array::{AsArray, BooleanArray};
 use arrow::datatypes::{DataType, TimestampMillisecondType};
 use datafusion_common::Column;
@@ -133,13 +134,21 @@ pub(crate) fn assign(scope: &Scope<'_>, input: LogicalPlan, group_by: &GroupByEx
     // wanted ones are left out.
     let step_ms = greatest_divisor(group.slide_ms, group.size_ms);
     let windows = match group.kind {
-        "SESSION" => Windows::new(Shape::GroupSessions, 1, group.size_ms, 0),
-        _ => Windows::new(Shape::Sliding, step_ms, group.size_ms, 0),
+        "SESSION" => LogicalWindow::new(WindowLayout::GroupSessions, 1, group.size_ms, 0),
+        _ => LogicalWindow::new(WindowLayout::Sliding, step_ms, group.size_ms, 0),
     };
     let (time, windows) = window::over(windows, &input, group.column, &name, pos.ident(group.time))?;
     let names = BOUNDS.map(|bound| group.column_name(bound));
     let start = Expr::Column(Column::new_unqualified(&names[0]));
-    let plan = WindowTvf::plan(input, time, Vec::new(), windows, names).map_err(error::at(pos))?;
+    let plan = LogicalWindowTvf::new(
+        input,
+        time,
+        Vec::new(),
+        windows,
+        names.each_ref().map(String::as_str),
+    )
+    .and_then(LogicalWindowTvf::into_plan)
+    .map_err(error::at(pos))?;
     if step_ms == group.slide_ms {
         return Ok(plan);
     }

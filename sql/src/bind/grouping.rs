@@ -5,7 +5,8 @@ use super::expr::{Place, Scope};
 use super::{Typed, aggregate, correlation, group_window, nested, operator};
 use crate::error::{self, PlanError, Pos, Result};
 use crate::functions::{Call, Evaluated, Native};
-use crate::operation::{Action, Operation};
+use crate::plan::ExtensionNode;
+use crate::plan::nodes::unnest::LogicalUnnest;
 use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Field, Int32Type, Int64Type};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
@@ -37,7 +38,7 @@ impl Grouping {
             GroupByExpr::Expressions(exprs, modifiers) if modifiers.is_empty() => exprs,
             _ => {
                 let text = "syntax error: write GROUP BY a, GROUPING SETS (...), with a comma";
-                return Err(PlanError::new(scope.pos, text));
+                return Err(PlanError::syntax(scope.pos, text));
             }
         };
         let mut grouping = Grouping {
@@ -139,18 +140,11 @@ impl Grouping {
             .map(|(number, _)| Typed::literal(ScalarValue::Int32(Some(number)), pos));
         let numbers = nested::array(numbers.collect(), pos)?.expr.alias(SETS);
         let input = correlation::with_columns(input, vec![numbers], pos)?;
-        let action = Action::Unnest {
-            ordinality: false,
-            outer: false,
-        };
-        let unnest = Operation::new(
-            action,
-            vec![input],
-            vec![Expr::Column(Column::new_unqualified(SETS))],
-            pos,
-        );
+
         let number = (None, Arc::new(Field::new(SET, DataType::Int32, true)));
-        unnest.adding(vec![number]).plan().map_err(error::at(pos))
+        LogicalUnnest::new(input, SETS, vec![number], pos)
+            .into_plan()
+            .map_err(error::at(pos))
     }
 
     /// An output as a set has it: over the keys that are `grouped` by, and with the values of GROUPING. Aggregates keep their

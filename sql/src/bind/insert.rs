@@ -3,14 +3,14 @@
 use super::expr::{Place, Scope};
 use super::query::Binder;
 use super::{Typed, call, operator};
-use crate::catalog::{Catalog, Table};
+use crate::catalog::{Catalog, CatalogTable};
+use crate::columns::{self, ColumnResolver};
 use crate::error::{self, PlanError, Pos, Result, hint};
 use crate::functions::length;
 use crate::level;
-use crate::lookup::{self, Columns};
-use crate::nodes;
 use crate::parse::statement::{Insert, OnConflict};
-use crate::settings::{LengthEnforcer, Settings};
+use crate::plan;
+use crate::settings::{LengthEnforcer, SessionSettings};
 use crate::types::{self, Length, SqlType};
 use arrow::datatypes::DataType;
 use datafusion_common::{Column, DFSchema, ScalarValue};
@@ -23,7 +23,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(crate) struct BoundInsert {
     /// The target.
-    pub table: Arc<Table>,
+    pub table: Arc<CatalogTable>,
     /// The rows.
     pub plan: LogicalPlan,
     /// The statement's place.
@@ -33,7 +33,7 @@ pub(crate) struct BoundInsert {
 }
 
 /// Binds an INSERT. The settings say what becomes of values that violate NOT NULL or the length of their column.
-pub(crate) fn bind(catalog: &Catalog, insert: &Insert, settings: &Settings) -> Result<BoundInsert> {
+pub(crate) fn bind(catalog: &Catalog, insert: &Insert, settings: &SessionSettings) -> Result<BoundInsert> {
     let pos = insert.pos;
     let table = catalog.sink(&insert.table)?;
     let mut constants = partition(&table, insert)?;
@@ -88,7 +88,7 @@ pub(crate) fn bind(catalog: &Catalog, insert: &Insert, settings: &Settings) -> R
         let filter = Filter::try_new(operator::logic(required, true, pos)?.expr, Arc::new(plan));
         plan = LogicalPlan::Filter(filter.map_err(error::at(pos))?);
     }
-    let plan = nodes::projection(outputs, plan).map_err(error::at(pos))?;
+    let plan = plan::projection(outputs, plan).map_err(error::at(pos))?;
     let keeps_first = insert.on_conflict == OnConflict::Nothing;
     if keeps_first && table.spec.primary_key.is_empty() {
         return Err(PlanError::new(
@@ -108,7 +108,7 @@ pub(crate) fn bind(catalog: &Catalog, insert: &Insert, settings: &Settings) -> R
 }
 
 /// The values of `PARTITION (column = constant, …)` by their columns' indexes.
-fn partition(table: &Table, insert: &Insert) -> Result<BTreeMap<usize, Typed>> {
+fn partition(table: &CatalogTable, insert: &Insert) -> Result<BTreeMap<usize, Typed>> {
     let (mut constants, no_columns) = (BTreeMap::new(), DFSchema::empty());
     for (column, value) in &insert.partition {
         let (pos, name) = (insert.pos.ident(column), &column.value);
@@ -126,7 +126,7 @@ fn partition(table: &Table, insert: &Insert) -> Result<BTreeMap<usize, Typed>> {
             ));
         };
         let scope = Scope {
-            columns: &Columns::new(&no_columns),
+            columns: &ColumnResolver::new(&no_columns),
             place: Place::Table,
             pending: None,
             pos,
@@ -143,14 +143,14 @@ fn partition(table: &Table, insert: &Insert) -> Result<BTreeMap<usize, Typed>> {
 }
 
 /// Indexes of the physical columns that the query's columns go to.
-fn targets(table: &Table, insert: &Insert, constants: &BTreeMap<usize, Typed>) -> Result<Vec<usize>> {
+fn targets(table: &CatalogTable, insert: &Insert, constants: &BTreeMap<usize, Typed>) -> Result<Vec<usize>> {
     if insert.columns.is_empty() {
         return Ok((0..table.physical.fields().len())
             .filter(|index| !constants.contains_key(index))
             .collect());
     }
     let mut targets = Vec::with_capacity(insert.columns.len());
-    let (places, mut seen) = (lookup::places(&table.physical), HashSet::new());
+    let (places, mut seen) = (columns::indexes_by_name(&table.physical), HashSet::new());
     for column in &insert.columns {
         let pos = insert.pos.ident(column);
         let Some(index) = places.get(column.value.as_str()).copied() else {
@@ -203,7 +203,7 @@ fn places(insert: &Insert) -> Vec<Pos> {
 
 /// The value of a target column.
 fn assign(
-    table: &Table,
+    table: &CatalogTable,
     field: &arrow::datatypes::Field,
     value: (Typed, bool),
     enforcer: LengthEnforcer,

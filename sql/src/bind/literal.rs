@@ -104,7 +104,7 @@ pub(crate) fn negate(value: &ScalarValue) -> Option<ScalarValue> {
 /// `DATE '...'`, `TIME '...'`, `TIMESTAMP '...'`
 pub(crate) fn typed_string(typed: &TypedString, pos: Pos) -> Result<Typed> {
     let Value::SingleQuotedString(text) = &typed.value.value else {
-        return Err(PlanError::new(
+        return Err(PlanError::syntax(
             pos,
             "syntax error: expected a string in single quotes",
         ));

@@ -16,6 +16,7 @@ pub(crate) mod json;
 pub(crate) mod literal;
 mod nested;
 pub(crate) mod operator;
+mod over;
 mod period;
 pub(crate) mod query;
 mod rank;
@@ -24,6 +25,7 @@ mod sets;
 pub(crate) mod size;
 pub(crate) mod special;
 mod subquery;
+pub(crate) mod table;
 mod values;
 pub(crate) mod window;
 

@@ -3,14 +3,14 @@
 use super::expr::{Place, Scope};
 use super::grouping::{self, Grouping};
 use super::rank::Limit;
-use super::subquery::{self, Pending};
+use super::subquery::{self, SelectContext};
 use super::{Typed, aggregate, from, group_window, operator, sets, size, values, window};
-use crate::catalog::{Catalog, Relation};
+use crate::catalog::{Catalog, Relation, ScanSource};
+use crate::columns::{self, ColumnResolver};
 use crate::error::{self, PlanError, Pos, Result};
-use crate::lookup::{self, Columns};
-use crate::nodes::{self, ScanSource};
 use crate::parse::hints::StateTtl;
-use crate::parse::name::{self, Name};
+use crate::parse::name::{self, QualifiedName};
+use crate::plan;
 use crate::types;
 use arrow::datatypes::DataType;
 use datafusion_common::{Column, TableReference};
@@ -129,11 +129,11 @@ impl<'a> Binder<'a> {
                 let at = pos.at(right.as_ref());
                 let is_all = match (op, set_quantifier) {
                     (SetOperator::Minus, _) => {
-                        return Err(PlanError::new(at, "syntax error: MINUS is written EXCEPT"));
+                        return Err(PlanError::syntax(at, "syntax error: MINUS is written EXCEPT"));
                     }
                     (_, SetQuantifier::All) => true,
                     (_, SetQuantifier::Distinct | SetQuantifier::None) => false,
-                    _ => return Err(PlanError::new(at, "syntax error: BY NAME is not Flink's SQL")),
+                    _ => return Err(PlanError::syntax(at, "syntax error: BY NAME is not Flink's SQL")),
                 };
                 let name = format!("{op}{}", if is_all { " ALL" } else { "" });
                 let (left, right) = (self.set_expr(left, pos)?, self.set_expr(right, at)?);
@@ -158,13 +158,13 @@ impl<'a> Binder<'a> {
                 self.named(&parts.map(Ident::new).collect::<Vec<_>>(), pos)
             }
             SetExpr::Values(rows) => values::bind(rows, pos),
-            _ => Err(PlanError::new(pos, "syntax error: expected SELECT")),
+            _ => Err(PlanError::syntax(pos, "syntax error: expected SELECT")),
         }
     }
 
     /// A table, view or WITH query by name.
     pub(crate) fn named(&self, parts: &[Ident], pos: Pos) -> Result<LogicalPlan> {
-        let name = Name::of(parts, pos)?;
+        let name = QualifiedName::of(parts, pos)?;
         let (pos, bare) = (name.pos, &name.last.value);
         let qualifier = TableReference::bare(bare.clone());
         // Stored scripts may name a WITH query as if it lay in the default database.
@@ -175,21 +175,14 @@ impl<'a> Binder<'a> {
         if may_be_cte && let Some((_, plan)) = self.ctes.iter().rfind(|(known, _)| known == bare) {
             return alias(plan.clone(), qualifier, pos);
         }
-        match self.catalog.relation(&name) {
-            Ok((_, Relation::View { plan, .. })) => alias(LogicalPlan::clone(plan), qualifier, pos),
-            Ok((_, Relation::Table { table, .. })) => {
+        let ctes = self.ctes.iter().map(|(name, _)| name.as_str());
+        match self.catalog.relation_or_suggest(&name, ctes)?.1 {
+            Relation::View { plan, .. } => alias(LogicalPlan::clone(plan), qualifier, pos),
+            Relation::Table { table, .. } => {
                 let source = Arc::new(ScanSource(self.catalog.used(table, &name)?));
                 LogicalPlanBuilder::scan(qualifier, source, None)
                     .and_then(LogicalPlanBuilder::build)
                     .map_err(error::at(pos))
-            }
-            Err(mut error) => {
-                let ctes = self.ctes.iter().map(|(name, _)| name.as_str());
-                let hint = error::did_you_mean(bare, ctes);
-                if !error.message.contains("did you mean") {
-                    error.message += &hint;
-                }
-                Err(error)
             }
         }
     }
@@ -206,16 +199,16 @@ impl<'a> Binder<'a> {
         }
         let schema = Arc::clone(from.schema());
         let scope = Scope {
-            columns: &Columns::new(&schema),
+            columns: &ColumnResolver::new(&schema),
             place: Place::Where,
             pos,
             pending: None,
         };
         let from = group_window::assign(&scope, from, &select.group_by)?;
 
-        let pending = Pending::new(self, &from, &select.named_window);
+        let pending = SelectContext::new(self, &from, &select.named_window);
         let scope = Scope {
-            columns: &Columns::new(from.schema()),
+            columns: &ColumnResolver::new(from.schema()),
             place: Place::Select,
             pos,
             pending: Some(&pending),
@@ -241,7 +234,7 @@ impl<'a> Binder<'a> {
             .take()
             .into_iter()
             .partition(|join| join.is_before_grouping);
-        let mut numberings = pending.numberings.take();
+        let mut over_calls = pending.over_calls.take();
 
         let mut plan = subquery::attach(from.clone(), early)?;
         let mut later: Vec<&mut Typed> = outputs
@@ -250,7 +243,7 @@ impl<'a> Binder<'a> {
             .chain(&mut qualify)
             .collect();
         later.extend(late.iter_mut().map(|join| &mut join.condition));
-        later.extend(numberings.iter_mut().flat_map(|numbering| numbering.values()));
+        later.extend(over_calls.iter_mut().flat_map(|call| call.values()));
         later.extend(order.iter_mut().map(|sorted| &mut sorted.value));
         let aggregates = later
             .iter()
@@ -261,9 +254,9 @@ impl<'a> Binder<'a> {
         plan = having
             .into_iter()
             .try_fold(subquery::attach(plan, late)?, filter)?;
-        plan = numberings
+        plan = over_calls
             .into_iter()
-            .try_fold(plan, |plan, numbering| numbering.attach(plan))?;
+            .try_fold(plan, |plan, call| call.attach(plan))?;
         plan = qualify.into_iter().try_fold(plan, filter)?;
         if select.distinct == Some(ast::Distinct::Distinct) {
             let keys = outputs.clone();
@@ -368,7 +361,7 @@ fn refuse_query_clauses(query: &Query, pos: Pos) -> Result<()> {
         || query.format_clause.is_some()
         || !query.pipe_operators.is_empty()
     {
-        return Err(PlanError::new(
+        return Err(PlanError::syntax(
             pos,
             "syntax error: FOR, SETTINGS, FORMAT and |> are not Flink's SQL",
         ));
@@ -390,13 +383,13 @@ fn refuse_select_clauses(select: &Select, pos: Pos) -> Result<()> {
         || select.value_table_mode.is_some()
         || select.select_modifiers.is_some();
     if foreign {
-        return Err(PlanError::new(
+        return Err(PlanError::syntax(
             pos,
             "syntax error: the SELECT has a clause that is not Flink's SQL",
         ));
     }
     if let GroupByExpr::All(_) = select.group_by {
-        return Err(PlanError::new(
+        return Err(PlanError::syntax(
             pos,
             "syntax error: GROUP BY ALL is not Flink's SQL",
         ));
@@ -418,7 +411,7 @@ fn select_list(scope: &Scope<'_>, items: &[SelectItem]) -> Result<(Vec<String>, 
                     outputs.extend(fields.into_iter().map(|(_, value)| value));
                     continue;
                 }
-                let table = Name::of(&name::parts(table), pos)?.last;
+                let table = QualifiedName::of(&name::parts(table), pos)?.last;
                 expand(scope, Some(&table.value), pos, &mut names, &mut outputs)?;
             }
             SelectItem::UnnamedExpr(expr) => {
@@ -436,7 +429,7 @@ fn select_list(scope: &Scope<'_>, items: &[SelectItem]) -> Result<(Vec<String>, 
                 outputs.push(scope.bind(expr)?);
                 names.push(alias.value.clone());
             }
-            _ => return Err(PlanError::new(pos, "syntax error in the SELECT list")),
+            _ => return Err(PlanError::syntax(pos, "syntax error in the SELECT list")),
         }
     }
     for (typed, name) in outputs.iter().zip(&names) {
@@ -449,7 +442,7 @@ fn select_list(scope: &Scope<'_>, items: &[SelectItem]) -> Result<(Vec<String>, 
         }
     }
     // As Flink does: `a`, `a0`, `a1`.
-    let names = lookup::distinct(names.into_iter(), 0, |name, n| format!("{name}{n}"));
+    let names = columns::distinct(names.into_iter(), 0, |name, n| format!("{name}{n}"));
     Ok((names, outputs))
 }
 
@@ -481,7 +474,7 @@ fn expand(
 
 /// ORDER BY and LIMIT behind a query that is no plain SELECT: they read its columns.
 fn limited(plan: LogicalPlan, limit: Limit<'_>, pos: Pos) -> Result<LogicalPlan> {
-    let (columns, outputs) = (Columns::new(plan.schema()), Typed::columns(&plan, pos));
+    let (columns, outputs) = (ColumnResolver::new(plan.schema()), Typed::columns(&plan, pos));
     let order = limit.order(
         &Scope {
             columns: &columns,
@@ -521,7 +514,7 @@ fn project(plan: LogicalPlan, names: Vec<String>, outputs: Vec<Typed>, pos: Pos)
         .zip(names)
         .map(|(output, name)| output.expr.alias(name))
         .collect();
-    nodes::projection(exprs, plan).map_err(error::at(pos))
+    plan::projection(exprs, plan).map_err(error::at(pos))
 }
 
 pub(super) fn alias(plan: LogicalPlan, name: TableReference, pos: Pos) -> Result<LogicalPlan> {

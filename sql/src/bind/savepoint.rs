@@ -1,8 +1,8 @@
 //! The table function `savepoint_metadata('PATH')`: the operators of a savepoint, in Flink's columns.
 
-use crate::catalog::Table;
+use crate::catalog::{CatalogTable, ScanSource};
 use crate::error::{self, PlanError, Pos, Result};
-use crate::nodes::ScanSource;
+
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_expr::{LogicalPlan, LogicalPlanBuilder};
 use holdfast_dataflow::connector::SAVEPOINT_METADATA;
@@ -41,7 +41,7 @@ pub(super) fn metadata(args: &[FunctionArg], pos: Pos) -> Result<LogicalPlan> {
         schema: Arc::new(Schema::new(fields.to_vec())),
         ..TableSpec::default()
     };
-    let source = Arc::new(ScanSource(Arc::new(Table::plain(spec, pos))));
+    let source = Arc::new(ScanSource(Arc::new(CatalogTable::plain(spec, pos))));
     LogicalPlanBuilder::scan(SAVEPOINT_METADATA, source, None)
         .and_then(LogicalPlanBuilder::build)
         .map_err(error::at(pos))

@@ -6,11 +6,12 @@ use super::{Typed, correlation, from, operator};
 use crate::error::{self, Pos, Result};
 use crate::functions::nested::Lists;
 use crate::functions::{Call, Evaluated, Native};
-use crate::nodes;
-use crate::operation::{self, Action, Joining, Operation};
+use crate::plan::nodes::join::JoinOptions;
+use crate::plan::nodes::unnest::LogicalUnnest;
+use crate::plan::{self, ExtensionNode};
 use arrow::array::{AsArray, BooleanArray};
 use arrow::datatypes::{DataType, Field, Int64Type};
-use datafusion_common::{Column, TableReference};
+use datafusion_common::TableReference;
 use datafusion_expr::{Expr, LogicalPlan, Operator, lit};
 use holdfast_dataflow::nested;
 use holdfast_dataflow::operator::{AggregateFunction, JoinKind};
@@ -43,17 +44,17 @@ pub(super) fn distinct(
     } else {
         JoinKind::Anti
     };
-    let plan = from::join(Joining::of(kind), [left, right], conditions, pos)?;
+    let plan = from::join(JoinOptions::of(kind), [left, right], conditions, pos)?;
     let bare = plan
         .schema()
         .iter()
         .map(|(table, field)| Expr::from((table, field)).alias(field.name()));
-    nodes::projection(bare.collect(), plan).map_err(error::at(pos))
+    plan::projection(bare.collect(), plan).map_err(error::at(pos))
 }
 
 /// The same with ALL: each row is counted on both sides, and comes as often as the two numbers say.
 pub(super) fn all(left: LogicalPlan, right: LogicalPlan, intersects: bool, pos: Pos) -> Result<LogicalPlan> {
-    let shown = operation::columns(&left);
+    let shown = plan::columns(&left);
     let marked =
         |plan, is_left: bool| correlation::with_columns(plan, vec![lit(is_left).alias(IS_LEFT)], pos);
     let both = union(marked(left, true)?, marked(right, false)?, "UNION ALL", pos)?;
@@ -76,23 +77,10 @@ pub(super) fn all(left: LogicalPlan, right: LogicalPlan, intersects: bool, pos: 
     let mut copies = Typed::call(function, counts.into_iter().collect::<Result<_>>()?, pos);
     let counted = aggregate::aggregate(both, keys, vec![&mut copies], None, pos)?;
     let input = correlation::with_columns(counted, vec![copies.expr.alias(COPIES)], pos)?;
-    let action = Action::Unnest {
-        ordinality: false,
-        outer: false,
-    };
-    let unnest = Operation::new(
-        action,
-        vec![input],
-        vec![Expr::Column(Column::new_unqualified(COPIES))],
-        pos,
-    );
-    let unnest = unnest.adding(vec![(
-        None,
-        Arc::new(Field::new("$copy", DataType::Boolean, true)),
-    )]);
-    unnest
-        .plan()
-        .and_then(|plan| nodes::projection(shown, plan))
+    let copy = (None, Arc::new(Field::new("$copy", DataType::Boolean, true)));
+    LogicalUnnest::new(input, COPIES, vec![copy], pos)
+        .into_plan()
+        .and_then(|plan| plan::projection(shown, plan))
         .map_err(error::at(pos))
 }
 

@@ -3,8 +3,8 @@
 //! their arguments: a short script is enough.
 
 use super::Typed;
+use crate::columns::ColumnResolver;
 use crate::error::{PlanError, Pos, Result};
-use crate::lookup::Columns;
 use datafusion_common::Column;
 use datafusion_common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion_expr::{Expr, LogicalPlan};
@@ -15,7 +15,7 @@ use std::rc::Rc;
 
 /// The size of an expression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Size {
+struct ExprSize {
     /// Operators and functions over its deepest column or constant.
     depth: usize,
     /// Columns, constants and operators, as often as the optimizer looks at them.
@@ -24,8 +24,8 @@ struct Size {
     inlined: usize,
 }
 
-impl Size {
-    fn add(&mut self, operand: Size, times: usize) {
+impl ExprSize {
+    fn add(&mut self, operand: ExprSize, times: usize) {
         self.depth = self.depth.max(operand.depth + 1);
         self.parts = self.parts.saturating_add(operand.parts.saturating_mul(times));
         self.inlined = self.inlined.saturating_add(operand.inlined.saturating_mul(times));
@@ -33,8 +33,8 @@ impl Size {
 }
 
 /// Measures an expression; `columns` tells how many parts a column stands for.
-fn measure(expr: &Expr, columns: &dyn Fn(&Column) -> usize) -> Size {
-    let mut size = Size {
+fn measure(expr: &Expr, columns: &dyn Fn(&Column) -> usize) -> ExprSize {
+    let mut size = ExprSize {
         depth: 0,
         parts: 1,
         inlined: 1,
@@ -126,7 +126,7 @@ pub(crate) fn check(typed: &Typed, copies: usize) -> Result<()> {
 
 /// The size of a query with all that it reads.
 #[derive(Debug, Clone)]
-struct Query {
+struct QuerySize {
     /// Queries one inside the other, and of each its deepest expression.
     levels: usize,
     /// Parts of all expressions, as often as the optimizer will have them.
@@ -138,22 +138,22 @@ struct Query {
 }
 
 /// Queries by their address: a view that is read twice is measured once.
-type Known = HashMap<*const LogicalPlan, Rc<Query>>;
+type MeasuredQueries = HashMap<*const LogicalPlan, Rc<QuerySize>>;
 
-fn measure_query(plan: &LogicalPlan, known: &mut Known) -> Rc<Query> {
+fn measure_query(plan: &LogicalPlan, known: &mut MeasuredQueries) -> Rc<QuerySize> {
     let address = std::ptr::from_ref(plan);
     if let Some(query) = known.get(&address) {
         return Rc::clone(query);
     }
     let below = plan.inputs();
-    let inputs: Vec<Rc<Query>> = below.iter().map(|input| measure_query(input, known)).collect();
-    let schema = below.first().map(|input| Columns::new(input.schema()));
+    let inputs: Vec<Rc<QuerySize>> = below.iter().map(|input| measure_query(input, known)).collect();
+    let schema = below.first().map(|input| ColumnResolver::new(input.schema()));
     let parts_of = |column: &Column| {
         let index = schema.as_ref()?.index_of(column)?;
         inputs.first()?.columns.get(index).copied()
     };
     let stands_for = |column: &Column| parts_of(column).unwrap_or(1);
-    let mut exprs: Vec<Size> = Vec::new();
+    let mut exprs: Vec<ExprSize> = Vec::new();
     let _ = plan.apply_expressions(|expr| {
         exprs.push(measure(expr, &stands_for));
         Ok(TreeNodeRecursion::Continue)
@@ -188,7 +188,7 @@ fn measure_query(plan: &LogicalPlan, known: &mut Known) -> Rc<Query> {
     };
     columns.resize(width, 1);
     let deepest = exprs.iter().map(|size| size.depth).max().unwrap_or(0);
-    let query = Rc::new(Query {
+    let query = Rc::new(QuerySize {
         levels: inputs.iter().map(|input| input.levels).max().unwrap_or(0) + 1 + deepest,
         parts: inputs
             .iter()
@@ -203,7 +203,7 @@ fn measure_query(plan: &LogicalPlan, known: &mut Known) -> Rc<Query> {
 
 /// Refuses a query that is too deep or too large with everything that it reads. Returns its parts.
 pub(crate) fn check_query(plan: &LogicalPlan, pos: Pos) -> Result<usize> {
-    let query = measure_query(plan, &mut Known::new());
+    let query = measure_query(plan, &mut MeasuredQueries::new());
     if query.levels > SQL_LEVELS_MAX {
         return Err(PlanError::new(
             pos,

@@ -3,18 +3,19 @@
 //! reads that row's columns.
 
 use super::aggregate::{self, Rows};
-use super::correlation::{self, Detached};
+use super::correlation::{self, Decorrelated};
 use super::expr::{Place, Scope};
+use super::over::OverCall;
 use super::query::Binder;
-use super::rank::Numbering;
 use super::{Typed, from, operator};
+use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result};
 use crate::functions::drawn::Draw;
 use crate::functions::{Call, Evaluated, Native};
-use crate::lookup::Columns;
-use crate::nodes;
-use crate::operation::join::conjuncts;
-use crate::operation::{self, Action, Joining, Operation, filters};
+use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
+use crate::plan::nodes::join::JoinOptions;
+use crate::plan::predicates::{self, conjuncts};
+use crate::plan::{self, pushdown};
 use arrow::array::AsArray;
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion_common::ScalarValue;
@@ -26,7 +27,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 /// What the expressions of one SELECT ask of its plan. Each has got a column that the plan does not have yet.
-pub(crate) struct Pending<'a> {
+pub(crate) struct SelectContext<'a> {
     pub(super) binder: &'a Binder<'a>,
     /// The rows of FROM.
     pub(super) plan: &'a LogicalPlan,
@@ -34,7 +35,7 @@ pub(crate) struct Pending<'a> {
     pub(super) windows: &'a [NamedWindowDefinition],
     takes_subqueries: bool,
     pub(super) joins: RefCell<Vec<SubqueryJoin>>,
-    pub(super) numberings: RefCell<Vec<Numbering>>,
+    pub(super) over_calls: RefCell<Vec<Box<dyn OverCall>>>,
     /// The SELECT list, which QUALIFY and ORDER BY may name.
     pub(super) selected: RefCell<Vec<(String, Typed)>>,
 }
@@ -47,28 +48,28 @@ pub(super) struct SubqueryJoin {
     pub is_before_grouping: bool,
 }
 
-impl<'a> Pending<'a> {
+impl<'a> SelectContext<'a> {
     pub(super) fn new(
         binder: &'a Binder<'a>,
         plan: &'a LogicalPlan,
         windows: &'a [NamedWindowDefinition],
     ) -> Self {
-        Pending {
+        SelectContext {
             binder,
             plan,
             windows,
             takes_subqueries: true,
             joins: RefCell::default(),
-            numberings: RefCell::default(),
+            over_calls: RefCell::default(),
             selected: RefCell::default(),
         }
     }
 
     /// For expressions that have no rows of their own to which a subquery could be joined.
     pub(super) fn without_subqueries(binder: &'a Binder<'a>, plan: &'a LogicalPlan) -> Self {
-        Pending {
+        SelectContext {
             takes_subqueries: false,
-            ..Pending::new(binder, plan, &[])
+            ..SelectContext::new(binder, plan, &[])
         }
     }
 
@@ -76,20 +77,20 @@ impl<'a> Pending<'a> {
         self.binder.inside_of(self.plan).table(query, pos)
     }
 
-    fn detach(&self, plan: LogicalPlan, may_lack_empty: bool, pos: Pos) -> Result<Detached> {
-        correlation::detach(self.binder, plan, self.plan, may_lack_empty, pos)
+    fn decorrelate(&self, plan: LogicalPlan, may_lack_empty: bool, pos: Pos) -> Result<Decorrelated> {
+        correlation::decorrelate(self.binder, plan, self.plan, may_lack_empty, pos)
     }
 
     /// Notes the join with a subquery, and returns the columns that it selects.
-    fn join(&self, scope: &Scope<'_>, detached: Detached) -> Result<Vec<Typed>> {
+    fn join(&self, scope: &Scope<'_>, decorrelated: Decorrelated) -> Result<Vec<Typed>> {
         let pos = scope.pos;
-        let conditions = detached.conditions.into_iter().map(|c| truth(c, pos));
+        let conditions = decorrelated.conditions.into_iter().map(|c| truth(c, pos));
         self.joins.borrow_mut().push(SubqueryJoin {
-            plan: detached.plan,
+            plan: decorrelated.plan,
             condition: operator::logic(conditions.collect(), true, pos)?,
             is_before_grouping: matches!(scope.place, Place::GroupBy | Place::Aggregate),
         });
-        Ok(detached.outputs)
+        Ok(decorrelated.outputs)
     }
 }
 
@@ -99,7 +100,7 @@ pub(super) fn attach(plan: LogicalPlan, joins: Vec<SubqueryJoin>) -> Result<Logi
         .into_iter()
         .try_fold(plan, |left, SubqueryJoin { plan, condition, .. }| {
             from::join(
-                Joining::of(JoinKind::Left),
+                JoinOptions::of(JoinKind::Left),
                 [left, plan],
                 vec![condition.expr],
                 condition.pos,
@@ -112,17 +113,17 @@ fn truth(expr: Expr, pos: Pos) -> Typed {
 }
 
 /// Whether a subquery has a row, or one that compares so with a value.
-struct Test<'a> {
+struct SubqueryPredicate<'a> {
     query: &'a ast::Query,
     comparison: Option<(&'a ast::Expr, Operator)>,
     /// Whether it holds if there is no such row.
     negated: bool,
 }
 
-impl<'a> Test<'a> {
-    fn of(expr: &'a ast::Expr) -> Option<Test<'a>> {
+impl<'a> SubqueryPredicate<'a> {
+    fn of(expr: &'a ast::Expr) -> Option<SubqueryPredicate<'a>> {
         let test = |query, comparison, negated| {
-            Some(Test {
+            Some(SubqueryPredicate {
                 query,
                 comparison,
                 negated,
@@ -148,11 +149,12 @@ impl<'a> Test<'a> {
             )
         };
         match expr {
-            ast::Expr::Nested(inner) => Test::of(inner),
+            ast::Expr::Nested(inner) => SubqueryPredicate::of(inner),
             ast::Expr::UnaryOp {
                 op: UnaryOperator::Not,
                 expr,
-            } => Test::of(expr).and_then(|inner| test(inner.query, inner.comparison, !inner.negated)),
+            } => SubqueryPredicate::of(expr)
+                .and_then(|inner| test(inner.query, inner.comparison, !inner.negated)),
             ast::Expr::Exists { subquery, negated } => test(subquery, None, *negated),
             ast::Expr::InSubquery {
                 expr,
@@ -175,7 +177,7 @@ impl<'a> Test<'a> {
     }
 
     /// The values that are compared, and the subquery with a column for each.
-    fn bind(&self, scope: &Scope<'_>, pending: &Pending<'_>) -> Result<(Vec<Typed>, LogicalPlan)> {
+    fn bind(&self, scope: &Scope<'_>, pending: &SelectContext<'_>) -> Result<(Vec<Typed>, LogicalPlan)> {
         let (pos, plan) = (scope.pos, pending.query(self.query, scope.pos)?);
         let width = plan.schema().fields().len();
         let values = match self.comparison {
@@ -186,7 +188,7 @@ impl<'a> Test<'a> {
                 };
                 return Ok((
                     Vec::new(),
-                    nodes::projection(Vec::new(), rows).map_err(error::at(pos))?,
+                    plan::projection(Vec::new(), rows).map_err(error::at(pos))?,
                 ));
             }
             Some((ast::Expr::Tuple(values), Operator::Eq)) if width > 1 => values
@@ -218,23 +220,23 @@ impl<'a> Test<'a> {
         &self,
         mut plan: LogicalPlan,
         scope: &Scope<'_>,
-        pending: &Pending<'_>,
+        pending: &SelectContext<'_>,
     ) -> Result<LogicalPlan> {
         let pos = scope.pos;
         let (values, rows) = self.bind(scope, pending)?;
         plan = attach(plan, pending.joins.take())?;
-        let Detached {
+        let Decorrelated {
             plan: rows,
             outputs,
             mut conditions,
-        } = pending.detach(rows, false, pos)?;
+        } = pending.decorrelate(rows, false, pos)?;
         let comparisons = self.compare(&values, &outputs, pos)?;
         if !self.negated {
             conditions.extend(comparisons);
-            return from::join(Joining::of(JoinKind::Semi), [plan, rows], conditions, pos);
+            return from::join(JoinOptions::of(JoinKind::Semi), [plan, rows], conditions, pos);
         }
         // A comparison that is unknown makes the whole test unknown, and that drops the row, too.
-        let anti = Joining::of(JoinKind::Anti);
+        let anti = JoinOptions::of(JoinKind::Anti);
         let may_be_null =
             |value: &Typed, plan: &LogicalPlan| value.expr.nullable(plan.schema()).unwrap_or(true);
         match (values.as_slice(), outputs.as_slice(), self.comparison) {
@@ -244,12 +246,12 @@ impl<'a> Test<'a> {
             {
                 let has_nulls = may_be_null(value, &plan) || may_be_null(column, &rows);
                 let is_null = column.expr.clone().is_null().alias(pending.binder.fresh_name());
-                let nulls = nodes::projection(vec![is_null], rows.clone()).map_err(error::at(pos))?;
+                let nulls = plan::projection(vec![is_null], rows.clone()).map_err(error::at(pos))?;
                 plan = from::join(anti, [plan, rows], comparisons, pos)?;
                 if !has_nulls {
                     return Ok(plan);
                 }
-                let is_unknown = operation::columns(&nulls)
+                let is_unknown = plan::columns(&nulls)
                     .into_iter()
                     .fold(value.expr.clone().is_null(), Expr::or);
                 from::join(
@@ -267,7 +269,7 @@ impl<'a> Test<'a> {
     }
 
     /// The test as a value.
-    fn value(&self, scope: &Scope<'_>, pending: &Pending<'_>) -> Result<Typed> {
+    fn value(&self, scope: &Scope<'_>, pending: &SelectContext<'_>) -> Result<Typed> {
         let pos = scope.pos;
         let (values, rows) = self.bind(scope, pending)?;
         let columns = Typed::columns(&rows, pos);
@@ -276,8 +278,8 @@ impl<'a> Test<'a> {
             let named = std::iter::once(lit(true))
                 .chain(exprs)
                 .map(|expr| expr.alias(pending.binder.fresh_name()));
-            let plan = nodes::projection(named.collect(), rows.clone()).map_err(error::at(pos))?;
-            pending.detach(aggregate::distinct(plan, pos)?, false, pos)
+            let plan = plan::projection(named.collect(), rows.clone()).map_err(error::at(pos))?;
+            pending.decorrelate(aggregate::distinct(plan, pos)?, false, pos)
         };
         let (value, column) = match (values.as_slice(), columns.as_slice(), self.comparison) {
             ([], ..) => {
@@ -310,7 +312,7 @@ impl<'a> Test<'a> {
         let mut has_null = [Rows::all(pos).aggregate(AggregateFunction::Max, Some(is_null))?];
         let summary = selected(rows, &mut has_null, pending, pos)?;
         let has_null = pending
-            .join(scope, pending.detach(summary, true, pos)?)?
+            .join(scope, pending.decorrelate(summary, true, pos)?)?
             .remove(0)
             .expr;
         let is_unknown = has_null
@@ -329,17 +331,17 @@ impl<'a> Test<'a> {
 fn selected(
     rows: LogicalPlan,
     value: &mut [Typed; 1],
-    pending: &Pending<'_>,
+    pending: &SelectContext<'_>,
     pos: Pos,
 ) -> Result<LogicalPlan> {
     let plan = aggregate::aggregate(rows, Vec::new(), value.iter_mut().collect(), None, pos)?;
     let value = value[0].expr.clone().alias(pending.binder.fresh_name());
-    nodes::projection(vec![value], plan).map_err(error::at(pos))
+    plan::projection(vec![value], plan).map_err(error::at(pos))
 }
 
 /// Binds an expression that is a subquery, or a test of one; `None` if it is neither.
 pub(super) fn bind(scope: &Scope<'_>, expr: &ast::Expr) -> Option<Result<Typed>> {
-    let test = Test::of(expr);
+    let test = SubqueryPredicate::of(expr);
     if test.is_none() && !matches!(expr, ast::Expr::Subquery(_)) {
         return None;
     }
@@ -361,7 +363,7 @@ pub(super) fn bind(scope: &Scope<'_>, expr: &ast::Expr) -> Option<Result<Typed>>
 }
 
 /// `(SELECT …)` as a value.
-fn scalar(scope: &Scope<'_>, pending: &Pending<'_>, query: &ast::Query) -> Result<Typed> {
+fn scalar(scope: &Scope<'_>, pending: &SelectContext<'_>, query: &ast::Query) -> Result<Typed> {
     let pos = scope.pos;
     let mut plan = pending.query(query, pos)?;
     let columns = Typed::columns(&plan, pos);
@@ -372,8 +374,8 @@ fn scalar(scope: &Scope<'_>, pending: &Pending<'_>, query: &ast::Query) -> Resul
         );
         return Err(PlanError::new(pos, text));
     };
-    let mut over_nothing = over_nothing(&plan);
-    if !has_one_row_at_most(&plan) {
+    let mut value_for_empty_input = value_for_empty_input(&plan);
+    if !plan::has_at_most_one_row(&plan) {
         let value = Rows::all(pos).aggregate(AggregateFunction::Last, Some(column.clone()))?;
         let rows = Rows::all(pos).aggregate(AggregateFunction::Count, None)?;
         let single = Native::new("SINGLE_VALUE", column.ty.clone(), single_value).fallible(true);
@@ -383,13 +385,13 @@ fn scalar(scope: &Scope<'_>, pending: &Pending<'_>, query: &ast::Query) -> Resul
             pending,
             pos,
         )?;
-        over_nothing = Some(ScalarValue::Null);
+        value_for_empty_input = Some(ScalarValue::Null);
     }
-    let detached = pending.detach(plan, over_nothing.is_some(), pos)?;
+    let decorrelated = pending.decorrelate(plan, value_for_empty_input.is_some(), pos)?;
     // As in Flink, a count of no rows has no value at all unless it is one for each outer row.
-    let is_correlated = !detached.conditions.is_empty();
-    let value = pending.join(scope, detached)?.remove(0);
-    match over_nothing {
+    let is_correlated = !decorrelated.conditions.is_empty();
+    let value = pending.join(scope, decorrelated)?.remove(0);
+    match value_for_empty_input {
         Some(ScalarValue::Int64(_)) if is_correlated => correlation::zero_for_null(value.expr, pos),
         _ => Ok(value),
     }
@@ -409,35 +411,21 @@ fn single_value(call: &Call<'_>) -> Evaluated {
     }
 }
 
-fn has_one_row_at_most(plan: &LogicalPlan) -> bool {
-    match (plan, Operation::of(plan)) {
-        (LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_), _) => {
-            plan.inputs().into_iter().all(has_one_row_at_most)
-        }
-        (_, Some(operation)) => match &operation.action {
-            Action::Group { keys, .. } => *keys == 0,
-            Action::Rank(ranking) => operation.keys().is_empty() && ranking.last == Some(ranking.first),
-            _ => false,
-        },
-        _ => false,
-    }
-}
-
 /// The value of `SELECT … FROM nothing` with an aggregate, if it is plainly NULL or a count of 0.
-fn over_nothing(plan: &LogicalPlan) -> Option<ScalarValue> {
+fn value_for_empty_input(plan: &LogicalPlan) -> Option<ScalarValue> {
     let LogicalPlan::Projection(projection) = plan else {
         return None;
     };
-    let group = Operation::of(&projection.input)
-        .filter(|input| matches!(input.action, Action::Group { keys: 0, .. }))?;
-    let columns = Columns::new(projection.input.schema());
+    let group =
+        plan::downcast::<LogicalGroupAggregate>(&projection.input).filter(|group| group.keys.is_empty())?;
+    let columns = ColumnResolver::new(projection.input.schema());
     let function =
-        |column: &Expr| aggregate::function_of(&group.exprs[columns.index_of(nodes::plain_column(column)?)?]);
+        |column: &Expr| aggregate::function_of(&group.calls[columns.index_of(plan::plain_column(column)?)?]);
     let value = projection.expr.first()?;
     if function(value) == Some(AggregateFunction::Count) {
         return Some(ScalarValue::Int64(Some(0)));
     }
-    filters::is_null(value, &|column| {
+    predicates::is_null(value, &|column| {
         function(column) != Some(AggregateFunction::Count)
     })
     .then_some(ScalarValue::Null)
@@ -464,13 +452,16 @@ impl Binder<'_> {
     /// An outer join by its ON. A subquery there is joined with the side that it reads.
     pub(super) fn outer_join(
         &self,
-        joining: Joining,
+        options: JoinOptions,
         mut inputs: [LogicalPlan; 2],
         on: &ast::Expr,
         pos: Pos,
     ) -> Result<LogicalPlan> {
-        let pairs = from::join(joining, inputs.clone(), Vec::new(), pos)?;
-        let (columns, pending) = (Columns::new(pairs.schema()), Pending::new(self, &pairs, &[]));
+        let pairs = from::join(options, inputs.clone(), Vec::new(), pos)?;
+        let (columns, pending) = (
+            ColumnResolver::new(pairs.schema()),
+            SelectContext::new(self, &pairs, &[]),
+        );
         let scope = Scope {
             columns: &columns,
             place: Place::On,
@@ -480,7 +471,7 @@ impl Binder<'_> {
         let on = operator::boolean(scope.bind(on)?, "ON")?;
         let joins = pending.joins.take();
         if joins.is_empty() {
-            return from::join(joining, inputs, vec![on.expr], pos);
+            return from::join(options, inputs, vec![on.expr], pos);
         }
         for join in joins {
             let read = join.condition.expr.column_refs();
@@ -499,9 +490,9 @@ impl Binder<'_> {
             };
             inputs[side] = attach(inputs[side].clone(), vec![join])?;
         }
-        nodes::projection(
-            operation::columns(&pairs),
-            from::join(joining, inputs, vec![on.expr], pos)?,
+        plan::projection(
+            plan::columns(&pairs),
+            from::join(options, inputs, vec![on.expr], pos)?,
         )
         .map_err(error::at(pos))
     }
@@ -514,7 +505,10 @@ impl Binder<'_> {
         place: Place,
         pos: Pos,
     ) -> Result<LogicalPlan> {
-        let (columns, pending) = (Columns::new(plan.schema()), Pending::new(self, &plan, &[]));
+        let (columns, pending) = (
+            ColumnResolver::new(plan.schema()),
+            SelectContext::new(self, &plan, &[]),
+        );
         let scope = Scope {
             columns: &columns,
             place,
@@ -524,35 +518,35 @@ impl Binder<'_> {
         let bind = |condition| operator::boolean(scope.bind(condition)?, place.name());
         let (tests, others): (Vec<_>, Vec<_>) = conditions_of(condition)
             .into_iter()
-            .partition(|c| Test::of(c).is_some());
+            .partition(|c| SubqueryPredicate::of(c).is_some());
         let condition = match tests.is_empty() {
             true => bind(condition)?,
             false => operator::logic(others.into_iter().map(bind).collect::<Result<_>>()?, true, pos)?,
         };
         let joins = pending.joins.take();
         let at = error::at(condition.pos);
-        if tests.is_empty() && joins.is_empty() && Operation::of(&plan).is_none() {
-            return filters::above(plan.clone(), vec![condition.expr]).map_err(at);
+        if tests.is_empty() && joins.is_empty() && !pushdown::is_eager(&plan) {
+            return pushdown::filter_above(plan.clone(), vec![condition.expr]).map_err(at);
         }
         // Conditions go into a join at once: they say whether time bounds it, and so what its columns are to the query around.
         let is_drawn = |c: &Expr| c.exists(|part| Ok(Draw::of(part).is_some())).unwrap_or(true);
         let (late, early) = conjuncts(condition.expr)
             .into_iter()
             .partition(|c| c.contains_outer() || is_drawn(c));
-        let mut rows = filters::filtered(attach(plan.clone(), joins)?, early).map_err(&at)?;
+        let mut rows = pushdown::filtered(attach(plan.clone(), joins)?, early).map_err(&at)?;
         for expr in tests {
             let scope = Scope {
                 pos: pos.at(expr),
                 ..scope
             };
-            if let Some(test) = Test::of(expr) {
+            if let Some(test) = SubqueryPredicate::of(expr) {
                 rows = test.restrict(rows, &scope, &pending)?;
             }
         }
-        rows = filters::above(rows, late).map_err(&at)?;
+        rows = pushdown::filter_above(rows, late).map_err(&at)?;
         if rows.schema().fields().len() == plan.schema().fields().len() {
             return Ok(rows);
         }
-        nodes::projection(operation::columns(&plan), rows).map_err(at)
+        plan::projection(plan::columns(&plan), rows).map_err(at)
     }
 }

@@ -3,11 +3,11 @@
 
 use super::expr::{Place, Scope};
 use super::{Typed, operator};
-use crate::catalog::Table;
+use crate::catalog::{CatalogTable, ScanSource};
+use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result};
 use crate::functions::any_arguments;
-use crate::lookup::Columns;
-use crate::nodes::{self, ScanSource};
+use crate::plan;
 use arrow::array::{Array, AsArray, new_empty_array};
 use arrow::compute::interleave;
 use arrow::datatypes::{DataType, Field, Int64Type, Schema};
@@ -41,7 +41,7 @@ pub(super) fn numbers(rows: usize, pos: Pos) -> Result<LogicalPlan> {
         schema,
         ..TableSpec::default()
     };
-    let table = Table::plain(spec, pos);
+    let table = CatalogTable::plain(spec, pos);
     let scan = LogicalPlanBuilder::scan(TABLE, Arc::new(ScanSource(Arc::new(table))), None);
     scan.and_then(LogicalPlanBuilder::build).map_err(error::at(pos))
 }
@@ -50,7 +50,7 @@ pub(super) fn numbers(rows: usize, pos: Pos) -> Result<LogicalPlan> {
 pub(super) fn bind(values: &ast::Values, pos: Pos) -> Result<LogicalPlan> {
     let nothing = DFSchema::empty();
     let scope = Scope {
-        columns: &Columns::new(&nothing),
+        columns: &ColumnResolver::new(&nothing),
         place: Place::Values,
         pending: None,
         pos,
@@ -86,7 +86,7 @@ pub(super) fn bind(values: &ast::Values, pos: Pos) -> Result<LogicalPlan> {
         });
         Ok(pick.call(args.collect()).alias(format!("EXPR${index}")))
     });
-    nodes::projection(picks.collect::<Result<_>>()?, input).map_err(error::at(pos))
+    plan::projection(picks.collect::<Result<_>>()?, input).map_err(error::at(pos))
 }
 
 /// `VALUES(number, value 0, value 1, …)`. It is no `Native`, which would make a column of each of thousands of constants.

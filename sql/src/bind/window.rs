@@ -4,27 +4,32 @@
 use super::literal;
 use super::query::Binder;
 use crate::error::{self, PlanError, Pos, Result, did_you_mean, hint};
-use crate::nodes::{self, Shape, WINDOW_COLUMNS, WindowTvf, Windows};
 use crate::parse::dialect::{PARTITIONED_ARGUMENT, TABLE_ARGUMENT};
+use crate::plan::nodes::window_tvf::LogicalWindowTvf;
+use crate::plan::{self, ExtensionNode, LogicalWindow, WINDOW_COLUMNS, WindowLayout};
 use crate::types;
 use datafusion_common::{Column, ScalarValue};
 use datafusion_expr::LogicalPlan;
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArguments, Ident};
 
 /// The functions with their arguments.
-const FUNCTIONS: [(&str, Shape, &[&str]); 4] = [
-    ("TUMBLE", Shape::Sliding, &["DATA", "TIMECOL", "SIZE", "OFFSET"]),
+const FUNCTIONS: [(&str, WindowLayout, &[&str]); 4] = [
+    (
+        "TUMBLE",
+        WindowLayout::Sliding,
+        &["DATA", "TIMECOL", "SIZE", "OFFSET"],
+    ),
     (
         "HOP",
-        Shape::Sliding,
+        WindowLayout::Sliding,
         &["DATA", "TIMECOL", "SLIDE", "SIZE", "OFFSET"],
     ),
     (
         "CUMULATE",
-        Shape::Cumulating,
+        WindowLayout::Cumulating,
         &["DATA", "TIMECOL", "STEP", "SIZE", "OFFSET"],
     ),
-    ("SESSION", Shape::Sessions, &["DATA", "TIMECOL", "GAP"]),
+    ("SESSION", WindowLayout::Sessions, &["DATA", "TIMECOL", "GAP"]),
 ];
 
 /// The expression inside of `TABLE(...)`.
@@ -148,7 +153,7 @@ fn usage(names: &[&str]) -> String {
 
 fn bind(
     binder: &Binder<'_>,
-    (name, shape): (&str, Shape),
+    (name, shape): (&str, WindowLayout),
     args: &[FunctionArg],
     names: &[&str],
     pos: Pos,
@@ -162,7 +167,7 @@ fn bind(
     };
     let missing = || PlanError::new(pos, format!("{name}({})", usage(names)));
     let (table, keys) = partitioned(argument("DATA").ok_or_else(missing)?);
-    if let Some(key) = keys.first().filter(|_| shape != Shape::Sessions) {
+    if let Some(key) = keys.first().filter(|_| shape != WindowLayout::Sessions) {
         let text = format!(
             "{name} takes no PARTITION BY, since all rows have the same windows: GROUP BY the columns"
         );
@@ -191,7 +196,9 @@ fn bind(
             ));
         }
     }
-    WindowTvf::plan(input, column, keys, windows, WINDOW_COLUMNS.map(str::to_owned)).map_err(error::at(pos))
+    LogicalWindowTvf::new(input, column, keys, windows, WINDOW_COLUMNS)
+        .and_then(LogicalWindowTvf::into_plan)
+        .map_err(error::at(pos))
 }
 
 /// The first argument without its `PARTITION BY`, and the keys of that.
@@ -243,15 +250,15 @@ fn descriptor<'a>(expr: &'a ast::Expr, name: &str, pos: Pos) -> Result<&'a Ident
 }
 
 fn windows<'a>(
-    (name, shape): (&str, Shape),
+    (name, shape): (&str, WindowLayout),
     argument: &dyn Fn(&str) -> Option<&'a ast::Expr>,
     pos: Pos,
-) -> Result<Windows> {
+) -> Result<LogicalWindow> {
     let length = |key: &str| argument(key).map(|e| length(e, name, key, pos)).transpose();
     if let Some((gap_ms, _)) = length("GAP")? {
-        return Ok(Windows::new(shape, 1, gap_ms, 0));
+        return Ok(LogicalWindow::new(shape, 1, gap_ms, 0));
     }
-    let slide = if shape == Shape::Cumulating {
+    let slide = if shape == WindowLayout::Cumulating {
         "STEP"
     } else {
         "SLIDE"
@@ -269,7 +276,7 @@ fn windows<'a>(
             format!("the SIZE of {name} ({size_ms} ms) must be a multiple of its {slide} ({slide_ms} ms)"),
         ));
     }
-    Ok(Windows::new(shape, slide_ms, size_ms, offset_ms))
+    Ok(LogicalWindow::new(shape, slide_ms, size_ms, offset_ms))
 }
 
 /// A size or a slide in milliseconds, and its place.
@@ -330,15 +337,21 @@ fn place(input: &LogicalPlan, column: &Ident, pos: Pos) -> Result<usize> {
 
 /// The time attribute at `index`, which is named at `pos`, and the windows over it.
 pub(super) fn over(
-    mut windows: Windows,
+    mut windows: LogicalWindow,
     input: &LogicalPlan,
     index: usize,
     name: &str,
     pos: Pos,
-) -> Result<(Column, Windows)> {
+) -> Result<(Column, LogicalWindow)> {
     let (relation, field) = input.schema().qualified_field(index);
-    windows.processing_time = crate::operation::is_proctime(input, index);
-    if !windows.processing_time && !nodes::props(input).rowtime.get(index).copied().unwrap_or(false) {
+    windows.processing_time = plan::is_proctime(input, index);
+    if !windows.processing_time
+        && !plan::time_attributes(input)
+            .rowtime
+            .get(index)
+            .copied()
+            .unwrap_or(false)
+    {
         return Err(PlanError::new(
             pos,
             format!(

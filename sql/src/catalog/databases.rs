@@ -2,7 +2,7 @@
 
 use crate::error::{PlanError, Pos, Result, hint};
 use crate::parse::ddl::TableOption;
-use crate::parse::name::Name;
+use crate::parse::name::QualifiedName;
 use std::collections::{BTreeMap, BTreeSet};
 
 const DEFAULT_CATALOG: &str = "default_catalog";
@@ -11,7 +11,7 @@ const IN_MEMORY: &str = "generic_in_memory";
 
 /// A database's full name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Database {
+pub(crate) struct DatabaseName {
     pub catalog: String,
     pub name: String,
 }
@@ -19,7 +19,7 @@ pub(crate) struct Database {
 /// The full name of a table or view.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FullName {
-    pub database: Database,
+    pub database: DatabaseName,
     pub name: String,
 }
 
@@ -36,14 +36,14 @@ impl FullName {
 
 /// The databases of one catalog.
 #[derive(Debug)]
-struct Members {
+struct CatalogDatabases {
     default: String,
     all: BTreeSet<String>,
 }
 
-impl Members {
+impl CatalogDatabases {
     fn new(default: &str) -> Self {
-        Members {
+        CatalogDatabases {
             default: default.to_owned(),
             all: BTreeSet::from([default.to_owned()]),
         }
@@ -53,15 +53,18 @@ impl Members {
 /// All databases by their catalogs.
 #[derive(Debug)]
 pub(crate) struct Databases {
-    catalogs: BTreeMap<String, Members>,
-    pub current: Database,
+    catalogs: BTreeMap<String, CatalogDatabases>,
+    pub current: DatabaseName,
 }
 
 impl Default for Databases {
     fn default() -> Self {
         Databases {
-            catalogs: BTreeMap::from([(DEFAULT_CATALOG.to_owned(), Members::new(DEFAULT_DATABASE))]),
-            current: Database {
+            catalogs: BTreeMap::from([(
+                DEFAULT_CATALOG.to_owned(),
+                CatalogDatabases::new(DEFAULT_DATABASE),
+            )]),
+            current: DatabaseName {
                 catalog: DEFAULT_CATALOG.to_owned(),
                 name: DEFAULT_DATABASE.to_owned(),
             },
@@ -74,7 +77,7 @@ impl Databases {
         self.catalogs.keys().map(String::as_str)
     }
 
-    fn members(&self, catalog: &str, pos: Pos) -> Result<&Members> {
+    fn members(&self, catalog: &str, pos: Pos) -> Result<&CatalogDatabases> {
         self.catalogs.get(catalog).ok_or_else(|| {
             let hint = hint(catalog, "catalogs", self.catalogs());
             PlanError::new(pos, format!("unknown catalog '{catalog}'{hint}"))
@@ -86,7 +89,7 @@ impl Databases {
     }
 
     /// Refuses a database that is not there.
-    pub(crate) fn check(&self, database: &Database, pos: Pos) -> Result<()> {
+    pub(crate) fn check(&self, database: &DatabaseName, pos: Pos) -> Result<()> {
         let all = self.of_catalog(&database.catalog, pos)?;
         if all.contains(&database.name) {
             return Ok(());
@@ -98,7 +101,7 @@ impl Databases {
         ))
     }
 
-    fn complete(&self, parts: &[String], whole: &Name) -> Result<Database> {
+    fn complete(&self, parts: &[String], whole: &QualifiedName) -> Result<DatabaseName> {
         let (catalog, name) = match parts {
             [] => (&self.current.catalog, &self.current.name),
             [name] => (&self.current.catalog, name),
@@ -109,14 +112,14 @@ impl Databases {
                 return Err(PlanError::new(whole.pos, text));
             }
         };
-        Ok(Database {
+        Ok(DatabaseName {
             catalog: catalog.clone(),
             name: name.clone(),
         })
     }
 
     /// What the name of a table or view means, whether it is there or not.
-    pub(crate) fn full_name(&self, name: &Name) -> Result<FullName> {
+    pub(crate) fn full_name(&self, name: &QualifiedName) -> Result<FullName> {
         Ok(FullName {
             database: self.complete(&name.qualifiers, name)?,
             name: name.last.value.clone(),
@@ -124,20 +127,20 @@ impl Databases {
     }
 
     /// What the name of a database means, whether it is there or not.
-    fn database(&self, name: &Name) -> Result<Database> {
+    fn database(&self, name: &QualifiedName) -> Result<DatabaseName> {
         let mut parts = name.qualifiers.clone();
         parts.push(name.last.value.clone());
         self.complete(&parts, name)
     }
 
     /// The database of a name.
-    pub(crate) fn existing(&self, name: &Name) -> Result<Database> {
+    pub(crate) fn existing(&self, name: &QualifiedName) -> Result<DatabaseName> {
         let database = self.database(name)?;
         self.check(&database, name.pos)?;
         Ok(database)
     }
 
-    pub(crate) fn create(&mut self, name: &Name, if_not_exists: bool) -> Result<()> {
+    pub(crate) fn create(&mut self, name: &QualifiedName, if_not_exists: bool) -> Result<()> {
         let database = self.database(name)?;
         self.members(&database.catalog, name.pos)?;
         let members = self.catalogs.get_mut(&database.catalog);
@@ -150,7 +153,7 @@ impl Databases {
         ))
     }
 
-    pub(super) fn remove(&mut self, database: &Database, pos: Pos) -> Result<()> {
+    pub(super) fn remove(&mut self, database: &DatabaseName, pos: Pos) -> Result<()> {
         if *database == self.current {
             return Err(PlanError::new(
                 pos,
@@ -207,7 +210,7 @@ impl Databases {
         let default = option("default-database").map_or("default", |option| &option.value);
         self.catalogs
             .entry(name.to_owned())
-            .or_insert_with(|| Members::new(default));
+            .or_insert_with(|| CatalogDatabases::new(default));
         Ok(())
     }
 
@@ -227,7 +230,7 @@ impl Databases {
 
     pub(crate) fn use_catalog(&mut self, name: &str, pos: Pos) -> Result<()> {
         if name != self.current.catalog {
-            self.current = Database {
+            self.current = DatabaseName {
                 catalog: name.to_owned(),
                 name: self.members(name, pos)?.default.clone(),
             };

@@ -1,8 +1,8 @@
 //! Resolves the option `dead-letter.table` of a table that a statement uses.
 
-use super::{Catalog, Table};
+use super::{Catalog, CatalogTable};
 use crate::error::{PlanError, Result};
-use crate::parse::name::Name;
+use crate::parse::name::QualifiedName;
 use arrow::error::ArrowError;
 use holdfast_dataflow::dead_letter::{self, DEAD_LETTER_TABLE};
 use sqlparser::ast::Ident;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 impl Catalog {
     /// The table with its dead-letter table, if it names one.
-    pub(super) fn with_dead_letter_table(&self, table: Arc<Table>) -> Result<Arc<Table>> {
+    pub(super) fn with_dead_letter_table(&self, table: Arc<CatalogTable>) -> Result<Arc<CatalogTable>> {
         let Some(written) = table.spec.options.get(DEAD_LETTER_TABLE) else {
             return Ok(table);
         };
@@ -26,7 +26,7 @@ impl Catalog {
         let parts = written
             .split('.')
             .map(|part| Ident::new(part.trim().trim_matches('`')));
-        let name = Name::of(&parts.collect::<Vec<_>>(), pos)?;
+        let name = QualifiedName::of(&parts.collect::<Vec<_>>(), pos)?;
         let (target, _) = self.table(&name, "it").map_err(|error| refuse(&error.message))?;
         target.check_connector()?;
         if target.spec.options.contains_key(DEAD_LETTER_TABLE) {
@@ -41,7 +41,7 @@ impl Catalog {
                 other => refuse(&other.to_string()),
             })?;
         }
-        let mut table = Table::clone(&table);
+        let mut table = CatalogTable::clone(&table);
         table.spec.dead_letter = Some(Arc::new(target));
         Ok(Arc::new(table))
     }

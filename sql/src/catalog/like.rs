@@ -1,12 +1,12 @@
 //! `CREATE TABLE … LIKE`: one definition out of two, by Flink's rules.
 
 use crate::error::{PlanError, Pos, Result};
-use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable, Like, Merging};
+use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable, LikeClause, MergingStrategy};
 use std::collections::{HashMap, HashSet};
 
 /// The definition `own` with what it takes over from `base`.
-pub(super) fn merge(base: &CreateTable, own: &CreateTable, like: &Like) -> Result<CreateTable> {
-    let takes = |part: &str| like.merging(part) != Merging::Excluding;
+pub(super) fn merge(base: &CreateTable, own: &CreateTable, like: &LikeClause) -> Result<CreateTable> {
+    let takes = |part: &str| like.merging(part) != MergingStrategy::Excluding;
     let mut merged = own.clone();
     merged.like = None;
     merged.columns = columns(base, own, like)?;
@@ -45,11 +45,11 @@ pub(super) fn merge(base: &CreateTable, own: &CreateTable, like: &Like) -> Resul
 }
 
 /// Refuses what both tables define, unless the new one may overwrite it.
-fn overwrite(like: &Like, part: &str, what: &str, pos: Pos) -> Result<()> {
-    if like.merging(part) == Merging::Overwriting {
+fn overwrite(like: &LikeClause, part: &str, what: &str, pos: Pos) -> Result<()> {
+    if like.merging(part) == MergingStrategy::Overwriting {
         return Ok(());
     }
-    let how = if Like::can_overwrite(part) {
+    let how = if LikeClause::can_overwrite(part) {
         "OVERWRITING"
     } else {
         "EXCLUDING"
@@ -62,14 +62,14 @@ fn overwrite(like: &Like, part: &str, what: &str, pos: Pos) -> Result<()> {
 }
 
 /// The base's columns, then the new ones. One that overwrites another takes its place.
-fn columns(base: &CreateTable, own: &CreateTable, like: &Like) -> Result<Vec<ColumnDef>> {
+fn columns(base: &CreateTable, own: &CreateTable, like: &LikeClause) -> Result<Vec<ColumnDef>> {
     let part = |column: &ColumnDef| match column.kind {
         ColumnKind::Physical(_) => None,
         ColumnKind::Metadata { .. } => Some("METADATA"),
         ColumnKind::Computed { .. } => Some("GENERATED"),
     };
     let mut columns = base.columns.clone();
-    columns.retain(|column| part(column).is_none_or(|part| like.merging(part) != Merging::Excluding));
+    columns.retain(|column| part(column).is_none_or(|part| like.merging(part) != MergingStrategy::Excluding));
     let mut places: HashMap<String, usize> = columns.iter().map(|c| c.name.value.clone()).zip(0..).collect();
     for column in &own.columns {
         match (places.remove(&column.name.value), part(column)) {

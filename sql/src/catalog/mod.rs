@@ -5,14 +5,14 @@ mod dead_letter;
 mod like;
 mod table;
 
-pub(crate) use databases::{Database, FullName};
-pub(crate) use table::Table;
+pub(crate) use databases::{DatabaseName, FullName};
+pub(crate) use table::{CatalogTable, ScanSource, scanned_table};
 
 use crate::error::{self, PlanError, Pos, Result, did_you_mean};
-use crate::nodes::{self, ScanSource};
+
 use crate::parse::ddl::CreateTable;
 use crate::parse::hints::Hints;
-use crate::parse::name::Name;
+use crate::parse::name::QualifiedName;
 use crate::parse::statement::{Alteration, CreateView};
 use databases::Databases;
 use datafusion_common::tree_node::{Transformed, TreeNode};
@@ -22,11 +22,14 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// What a name stands for.
+/// Binds the definition of a table under a name. The caller passes it in, because the binder depends on the catalog.
+pub(crate) type BindTable = fn(&CreateTable, String, Pos) -> Result<CatalogTable>;
+
+/// What a name refers to.
 #[derive(Debug, Clone)]
 pub(crate) enum Relation {
     Table {
-        table: Arc<Table>,
+        table: Arc<CatalogTable>,
         definition: Arc<CreateTable>,
     },
     View {
@@ -37,7 +40,7 @@ pub(crate) enum Relation {
 
 /// Under what a relation is kept. A temporary one hides a permanent one of the same name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Key {
+pub(crate) struct RelationKey {
     pub name: FullName,
     pub temporary: bool,
 }
@@ -48,20 +51,20 @@ pub(crate) struct Catalog {
     pub databases: Databases,
     /// The hints of the statement that is being bound.
     pub hints: Hints,
-    relations: BTreeMap<Key, Relation>,
+    relations: BTreeMap<RelationKey, Relation>,
     /// Columns and options that LIKE has copied: few words can make many.
     copied: usize,
     dropped: BTreeSet<FullName>,
-    /// Tables to which a hint or LIKE has added options, by [`Table::declared`].
+    /// Tables to which a hint or LIKE has added options, by [`CatalogTable::declared`].
     completed: RefCell<BTreeSet<Pos>>,
 }
 
 impl Catalog {
     /// The relation of a name; of two, the one that is `temporary` or not.
-    fn find(&self, name: &Name, temporary: bool) -> Result<Option<(&Key, &Relation)>> {
+    fn find(&self, name: &QualifiedName, temporary: bool) -> Result<Option<(&RelationKey, &Relation)>> {
         let name = self.databases.full_name(name)?;
         let get = |temporary| {
-            self.relations.get_key_value(&Key {
+            self.relations.get_key_value(&RelationKey {
                 name: name.clone(),
                 temporary,
             })
@@ -70,26 +73,38 @@ impl Catalog {
     }
 
     /// The table or view of a name.
-    pub(crate) fn relation(&self, name: &Name) -> Result<(&Key, &Relation)> {
+    pub(crate) fn relation(&self, name: &QualifiedName) -> Result<(&RelationKey, &Relation)> {
+        self.relation_or_suggest(name, std::iter::empty())
+    }
+
+    /// As [`Self::relation`]. If no name in the catalog is similar to an unknown one, the error suggests one of `others`.
+    pub(crate) fn relation_or_suggest<'a>(
+        &self,
+        name: &QualifiedName,
+        others: impl Iterator<Item = &'a str>,
+    ) -> Result<(&RelationKey, &Relation)> {
         if let Some(found) = self.find(name, true)? {
             return Ok(found);
         }
         let wanted = self.databases.full_name(name)?;
         self.databases.check(&wanted.database, name.pos)?;
-        let hint = match self.relations.keys().find(|key| key.name.name == wanted.name) {
+        let mut hint = match self.relations.keys().find(|key| key.name.name == wanted.name) {
             Some(key) => {
-                let Database { catalog, name } = &key.name.database;
+                let DatabaseName { catalog, name } = &key.name.database;
                 format!("; did you mean '{catalog}.{name}.{}'?", wanted.name)
             }
             None => did_you_mean(&wanted.name, self.within(&wanted.database).map(|(name, _)| name)),
         };
+        if hint.is_empty() {
+            hint = did_you_mean(&wanted.name, others);
+        }
         Err(PlanError::new(name.pos, format!("unknown table '{name}'{hint}")))
     }
 
     /// The relations of a database, in the order of their names.
     pub(crate) fn within<'a>(
         &'a self,
-        database: &'a Database,
+        database: &'a DatabaseName,
     ) -> impl Iterator<Item = (&'a str, &'a Relation)> {
         let within = self
             .relations
@@ -99,7 +114,7 @@ impl Catalog {
     }
 
     /// All tables, with their bare names.
-    pub(crate) fn tables(&self) -> impl Iterator<Item = (&str, &Table)> {
+    pub(crate) fn tables(&self) -> impl Iterator<Item = (&str, &CatalogTable)> {
         self.relations
             .iter()
             .filter_map(|(key, relation)| match relation {
@@ -109,7 +124,7 @@ impl Catalog {
     }
 
     /// A table as a query or an INSERT uses it: with the options of the hint behind its name.
-    pub(crate) fn used(&self, table: &Arc<Table>, name: &Name) -> Result<Arc<Table>> {
+    pub(crate) fn used(&self, table: &Arc<CatalogTable>, name: &QualifiedName) -> Result<Arc<CatalogTable>> {
         let table = match self.hints.take(&name.last) {
             Some(options) => {
                 self.completed.borrow_mut().insert(table.declared);
@@ -122,11 +137,11 @@ impl Catalog {
     }
 
     /// Whether a table may be right although no connector takes its own options.
-    pub(crate) fn may_be_incomplete(&self, table: &Table) -> bool {
+    pub(crate) fn may_be_incomplete(&self, table: &CatalogTable) -> bool {
         table.spec.connector.is_empty() || self.completed.borrow().contains(&table.declared)
     }
 
-    fn table(&self, name: &Name, wanted_by: &str) -> Result<(&Arc<Table>, &CreateTable)> {
+    fn table(&self, name: &QualifiedName, wanted_by: &str) -> Result<(&Arc<CatalogTable>, &CreateTable)> {
         match self.relation(name)?.1 {
             Relation::Table { table, definition } => Ok((table, definition)),
             Relation::View { .. } => Err(PlanError::new(
@@ -137,14 +152,19 @@ impl Catalog {
     }
 
     /// The target of an INSERT.
-    pub(crate) fn sink(&self, name: &Name) -> Result<Arc<Table>> {
+    pub(crate) fn sink(&self, name: &QualifiedName) -> Result<Arc<CatalogTable>> {
         let (table, _) = self.table(name, "INSERT INTO")?;
         Ok(Arc::new(self.used(table, name)?.written()))
     }
 
     /// The key of a new relation; with IF NOT EXISTS, none if the name is taken.
-    fn free(&self, name: &Name, temporary: bool, if_not_exists: bool) -> Result<Option<Key>> {
-        let key = Key {
+    fn free(
+        &self,
+        name: &QualifiedName,
+        temporary: bool,
+        if_not_exists: bool,
+    ) -> Result<Option<RelationKey>> {
+        let key = RelationKey {
             name: self.databases.full_name(name)?,
             temporary,
         };
@@ -169,7 +189,7 @@ impl Catalog {
     }
 
     /// Binds and adds a table.
-    pub(crate) fn add_table(&mut self, mut definition: CreateTable, pos: Pos) -> Result<()> {
+    pub(crate) fn add_table(&mut self, mut definition: CreateTable, bind: BindTable, pos: Pos) -> Result<()> {
         let Some(key) = self.free(&definition.name, definition.temporary, definition.if_not_exists)? else {
             return Ok(());
         };
@@ -179,7 +199,7 @@ impl Catalog {
             definition = like::merge(base, &definition, like)?;
             self.count_copy(&definition, pos)?;
         }
-        let table = Arc::new(table::bind(&definition, key.name.short(), pos)?);
+        let table = Arc::new(bind(&definition, key.name.short(), pos)?);
         let definition = Arc::new(definition);
         self.relations.insert(key, Relation::Table { table, definition });
         Ok(())
@@ -197,7 +217,7 @@ impl Catalog {
     }
 
     /// Forgets a table or view. What has been planned over it stays.
-    pub(crate) fn drop(&mut self, name: &Name, temporary: bool, if_exists: bool) -> Result<()> {
+    pub(crate) fn drop(&mut self, name: &QualifiedName, temporary: bool, if_exists: bool) -> Result<()> {
         let key = self.find(name, temporary)?.map(|(key, _)| key.clone());
         self.dropped.extend(key.iter().map(|key| key.name.clone()));
         if key.and_then(|key| self.relations.remove(&key)).is_some() || if_exists {
@@ -212,7 +232,7 @@ impl Catalog {
     }
 
     /// The views that still read a dropped table of this name. Flink's would read a new one; stored scripts count on ours.
-    pub(crate) fn views_of_dropped(&mut self, name: &Name) -> Result<Vec<String>> {
+    pub(crate) fn views_of_dropped(&mut self, name: &QualifiedName) -> Result<Vec<String>> {
         let Some(name) = self
             .dropped
             .take(&self.databases.full_name(name)?)
@@ -222,7 +242,7 @@ impl Catalog {
         };
         let reads = |node: &LogicalPlan| match node {
             LogicalPlan::TableScan(scan) => {
-                Ok(nodes::scanned(&scan.source).is_some_and(|table| table.name == name))
+                Ok(scanned_table(&scan.source).is_some_and(|table| table.name == name))
             }
             _ => Ok(false),
         };
@@ -233,20 +253,26 @@ impl Catalog {
         Ok(views.map(|(key, _)| key.name.short()).collect())
     }
 
-    pub(crate) fn alter(&mut self, name: &Name, if_exists: bool, change: &Alteration) -> Result<()> {
+    pub(crate) fn alter(
+        &mut self,
+        name: &QualifiedName,
+        if_exists: bool,
+        change: &Alteration,
+        bind: BindTable,
+    ) -> Result<()> {
         if if_exists && self.find(name, true)?.is_none() {
             return Ok(());
         }
         match change {
             Alteration::Rename(to) => self.rename(name, to),
-            Alteration::Set(options) => self.redefine(name, |table| table.set_options(options)),
-            Alteration::Reset(keys) => {
-                self.redefine(name, |table| table.options.retain(|o| !keys.contains(&o.key)))
-            }
+            Alteration::Set(options) => self.redefine(name, bind, |table| table.set_options(options)),
+            Alteration::Reset(keys) => self.redefine(name, bind, |table| {
+                table.options.retain(|o| !keys.contains(&o.key))
+            }),
         }
     }
 
-    fn rename(&mut self, name: &Name, to: &Name) -> Result<()> {
+    fn rename(&mut self, name: &QualifiedName, to: &QualifiedName) -> Result<()> {
         let (old, relation) = self.relation(name)?;
         let (old, mut relation) = (old.clone(), relation.clone());
         let mut new = old.clone();
@@ -271,13 +297,18 @@ impl Catalog {
     }
 
     /// Changes a table's options, also for the views that read it.
-    fn redefine(&mut self, name: &Name, change: impl FnOnce(&mut CreateTable)) -> Result<()> {
+    fn redefine(
+        &mut self,
+        name: &QualifiedName,
+        bind: BindTable,
+        change: impl FnOnce(&mut CreateTable),
+    ) -> Result<()> {
         let key = self.relation(name)?.0.clone();
         let (old, definition) = self.table(name, "ALTER TABLE")?;
         let (declared, mut definition) = (old.declared, definition.clone());
         change(&mut definition);
         self.count_copy(&definition, name.pos)?;
-        let table = Arc::new(table::bind(&definition, key.name.short(), declared)?);
+        let table = Arc::new(bind(&definition, key.name.short(), declared)?);
         for relation in self.relations.values_mut() {
             if let Relation::View { plan, .. } = relation {
                 *plan = Arc::new(reading(plan, &table, name.pos)?);
@@ -288,12 +319,17 @@ impl Catalog {
         Ok(())
     }
 
-    pub(crate) fn drop_database(&mut self, name: &Name, if_exists: bool, cascade: bool) -> Result<()> {
+    pub(crate) fn drop_database(
+        &mut self,
+        name: &QualifiedName,
+        if_exists: bool,
+        cascade: bool,
+    ) -> Result<()> {
         let database = match self.databases.existing(name) {
             Err(_) if if_exists => return Ok(()),
             found => found?,
         };
-        let belongs = |key: &Key| key.name.database == database && !key.temporary;
+        let belongs = |key: &RelationKey| key.name.database == database && !key.temporary;
         if !cascade && self.relations.keys().any(belongs) {
             return Err(PlanError::new(
                 name.pos,
@@ -313,15 +349,15 @@ impl Catalog {
     }
 }
 
-fn taken_already(name: &Name) -> PlanError {
+fn taken_already(name: &QualifiedName) -> PlanError {
     PlanError::new(name.pos, format!("a table or view '{name}' exists already"))
 }
 
 /// A view's plan that reads `table` where it read the table's earlier definition.
-fn reading(plan: &LogicalPlan, table: &Table, pos: Pos) -> Result<LogicalPlan> {
+fn reading(plan: &LogicalPlan, table: &CatalogTable, pos: Pos) -> Result<LogicalPlan> {
     let replaced = plan.clone().transform(|mut node| {
         if let LogicalPlan::TableScan(scan) = &mut node
-            && let Some(old) = nodes::scanned(&scan.source).filter(|old| old.declared == table.declared)
+            && let Some(old) = scanned_table(&scan.source).filter(|old| old.declared == table.declared)
         {
             scan.source = Arc::new(ScanSource(Arc::new(table.hinted(&old.hint))));
             return Ok(Transformed::yes(node));

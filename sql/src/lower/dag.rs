@@ -1,6 +1,6 @@
 //! Operators before they are chained: a graph in which equal operators over equal inputs are one.
 
-use super::retractions::Lineage;
+use super::retractions::OperatorLineage;
 use arrow::datatypes::SchemaRef;
 use datafusion_expr::Expr;
 use holdfast_dataflow::identity::schema_text;
@@ -49,7 +49,7 @@ impl Exchange {
 
 /// One operator.
 #[derive(Debug, Clone)]
-pub(super) struct Node {
+pub(super) struct DagNode {
     /// What it does.
     pub spec: OperatorSpec,
     /// Schema of what it emits.
@@ -64,9 +64,9 @@ pub(super) struct Node {
 #[derive(Debug, Default)]
 pub(super) struct Dag {
     /// The operators.
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<DagNode>,
     /// One for each of them.
-    origins: Vec<Origin>,
+    infos: Vec<DagNodeInfo>,
     known: BTreeMap<String, usize>,
     /// Where the INSERT that is being lowered begins.
     pub statement_line: u32,
@@ -76,70 +76,70 @@ pub(super) struct Dag {
 
 /// Where an operator and its changes come from.
 #[derive(Debug, Clone, Default)]
-struct Origin {
+struct DagNodeInfo {
     lines: BTreeSet<u32>,
     /// Where the first INSERT that needs it begins.
     statement_line: u32,
     /// If it takes rows back: the part of the script that makes it do so, for people.
     changes: Option<String>,
-    lineage: Lineage,
+    lineage: OperatorLineage,
     retractions: RetractionRule,
 }
 
 impl Dag {
     /// Notes a line of the script for the next operator; 0 is none.
-    pub(super) fn note(&mut self, line: u32) {
+    pub(super) fn add_line(&mut self, line: u32) {
         self.lines.extend(Some(line).filter(|line| *line > 0));
     }
 
     /// Notes the lines in which the columns of expressions are named.
-    pub(super) fn note_columns<'a>(&mut self, exprs: impl IntoIterator<Item = &'a Expr>) {
+    pub(super) fn add_lines_of<'a>(&mut self, exprs: impl IntoIterator<Item = &'a Expr>) {
         let spans = exprs
             .into_iter()
             .flat_map(Expr::column_refs)
             .flat_map(|column| column.spans.iter());
-        spans.for_each(|span| self.note(span.start.line.try_into().unwrap_or(0)));
+        spans.for_each(|span| self.add_line(span.start.line.try_into().unwrap_or(0)));
     }
 
     /// Gives the lines that were noted to operators that are there already.
-    pub(super) fn credit(&mut self, ids: &[usize]) {
+    pub(super) fn assign_lines(&mut self, ids: &[usize]) {
         let lines = std::mem::take(&mut self.lines);
-        ids.iter().for_each(|id| self.origins[*id].lines.extend(&lines));
+        ids.iter().for_each(|id| self.infos[*id].lines.extend(&lines));
     }
 
     /// The lines of the script that an operator comes from. One that the script does not name, as that which only leaves
     /// columns out, belongs to the operator before it.
     pub(super) fn lines(&self, id: usize) -> Vec<u32> {
         let mut upstream = std::iter::successors(Some(id), |id| self.nodes[*id].inputs.first().copied());
-        match upstream.find(|id| !self.origins[*id].lines.is_empty()) {
+        match upstream.find(|id| !self.infos[*id].lines.is_empty()) {
             Some(named) if named == id || !self.nodes[named].inputs.is_empty() => {
-                self.origins[named].lines.iter().copied().collect()
+                self.infos[named].lines.iter().copied().collect()
             }
             // The operator before it is a table, whose lines are its declaration.
-            _ => vec![self.origins[id].statement_line],
+            _ => vec![self.infos[id].statement_line],
         }
     }
 
     /// Why any of these operators takes rows back, if one does.
-    pub(super) fn changes(&self, ids: &[usize]) -> Option<&str> {
-        ids.iter().find_map(|id| self.origins[*id].changes.as_deref())
+    pub(super) fn update_cause(&self, ids: &[usize]) -> Option<&str> {
+        ids.iter().find_map(|id| self.infos[*id].changes.as_deref())
     }
 
     /// Names the part of the script that an operator is, if it would take rows back whatever its input does.
-    pub(super) fn blame(&mut self, id: usize, what: String) {
+    pub(super) fn set_update_cause(&mut self, id: usize, what: String) {
         if self.nodes[id].spec.facts().changes(false) {
-            self.origins[id].changes = Some(what);
+            self.infos[id].changes = Some(what);
         }
     }
 
     /// Adds an operator that comes from the lines that were noted.
-    pub(super) fn add(&mut self, node: Node) -> usize {
+    pub(super) fn add(&mut self, node: DagNode) -> usize {
         let lines = std::mem::take(&mut self.lines);
         self.add_from(node, lines)
     }
 
     /// Adds an operator, or finds the equal one. Sinks are never shared: two equal INSERTs write twice.
-    pub(super) fn add_from(&mut self, node: Node, lines: BTreeSet<u32>) -> usize {
+    pub(super) fn add_from(&mut self, node: DagNode, lines: BTreeSet<u32>) -> usize {
         let key = format!(
             "{}|{}|{:?}|{:?}",
             node.spec.facts().text(),
@@ -149,18 +149,18 @@ impl Dag {
         );
         let is_sink = matches!(node.spec, OperatorSpec::Sink(_));
         if !is_sink && let Some(known) = self.known.get(&key) {
-            self.origins[*known].lines.extend(lines);
+            self.infos[*known].lines.extend(lines);
             return *known;
         }
-        let (facts, cause) = (node.spec.facts(), self.changes(&node.inputs));
+        let (facts, cause) = (node.spec.facts(), self.update_cause(&node.inputs));
         let changes = facts
             .changes(cause.is_some())
             .then(|| cause.map_or_else(|| facts.name(), str::to_owned));
-        self.origins.push(Origin {
+        self.infos.push(DagNodeInfo {
             lines,
             statement_line: self.statement_line,
             changes,
-            ..Origin::default()
+            ..DagNodeInfo::default()
         });
         let id = self.nodes.len();
         self.nodes.push(node);
@@ -169,23 +169,23 @@ impl Dag {
     }
 
     /// Records what an operator's specification does not say.
-    pub(super) fn set_lineage(&mut self, id: usize, lineage: Lineage) {
-        self.origins[id].lineage = lineage;
+    pub(super) fn set_lineage(&mut self, id: usize, lineage: OperatorLineage) {
+        self.infos[id].lineage = lineage;
     }
 
     /// See [`Self::set_lineage`].
-    pub(super) fn lineage(&self, id: usize) -> &Lineage {
-        &self.origins[id].lineage
+    pub(super) fn lineage(&self, id: usize) -> &OperatorLineage {
+        &self.infos[id].lineage
     }
 
     /// Records how an operator treats retractions.
     pub(super) fn set_retractions(&mut self, id: usize, rule: RetractionRule) {
-        self.origins[id].retractions = rule;
+        self.infos[id].retractions = rule;
     }
 
     /// See [`Self::set_retractions`].
     pub(super) fn retractions(&self, id: usize) -> &RetractionRule {
-        &self.origins[id].retractions
+        &self.infos[id].retractions
     }
 
     /// The operators that read an operator.
@@ -218,8 +218,8 @@ impl Dag {
                 spec.output = picked.iter().map(|i| spec.output[*i]).collect();
                 merged.schema = schema;
                 self.nodes[id] = merged;
-                let lines = std::mem::take(&mut self.origins[input].lines);
-                self.origins[id].lines.extend(lines);
+                let lines = std::mem::take(&mut self.infos[input].lines);
+                self.infos[id].lines.extend(lines);
                 self.nodes[input].inputs.clear();
             }
         }
@@ -278,7 +278,7 @@ impl Dag {
             })
             .collect();
         let mut kept = read.iter();
-        self.origins.retain(|_| kept.next() == Some(&true));
+        self.infos.retain(|_| kept.next() == Some(&true));
         self.known.clear();
     }
 }

@@ -4,10 +4,10 @@
 //! sink with that key then comes from the deleted row, and no aggregate sees a retraction of what was never emitted.
 
 use super::dag::{Dag, Exchange};
-use super::retractions::Lineage;
-use super::upsert_key::keeps_apart;
+use super::retractions::OperatorLineage;
+use crate::columns::ColumnResolver;
 use crate::functions::Native;
-use crate::lookup::Columns;
+use crate::plan::is_injective;
 use datafusion_common::DFSchema;
 use datafusion_expr::Expr;
 use holdfast_dataflow::graph::TableSpec;
@@ -15,7 +15,7 @@ use holdfast_dataflow::operator::{ForwardedDeletes, OperatorSpec};
 use std::sync::Arc;
 
 /// A side of a join that the sink's key passes.
-struct Passage {
+struct ForwardingSide {
     join: usize,
     side: usize,
     deletes: ForwardedDeletes,
@@ -30,17 +30,17 @@ pub(super) fn mark(dag: &mut Dag, takes_upserts: impl Fn(&TableSpec) -> bool) {
         if table.primary_key.is_empty() || !takes_upserts(table) {
             continue;
         }
-        for passage in trace(dag, id, table.primary_key.clone()).unwrap_or_default() {
-            if let OperatorSpec::Join(join) = &mut dag.nodes[passage.join].spec {
-                join.sides[passage.side].forwards_deletes = Some(passage.deletes);
+        for side_of_join in trace(dag, id, table.primary_key.clone()).unwrap_or_default() {
+            if let OperatorSpec::Join(join) = &mut dag.nodes[side_of_join.join].spec {
+                join.sides[side_of_join.side].forwards_deletes = Some(side_of_join.deletes);
             }
         }
     }
 }
 
 /// Follows a sink's key upstream to an operator in whose rows it is unique; `None` if there is none.
-fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>) -> Option<Vec<Passage>> {
-    let (mut passages, mut inputs) = (Vec::new(), &dag.nodes[sink].inputs[..]);
+fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>) -> Option<Vec<ForwardingSide>> {
+    let (mut sides, mut inputs) = (Vec::new(), &dag.nodes[sink].inputs[..]);
     let (mut is_only_reader, mut pads) = (true, true);
     loop {
         let &[id] = inputs else {
@@ -53,10 +53,10 @@ fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>) -> Option<Vec<Passage>> {
         inputs = &node.inputs;
         match &node.spec {
             OperatorSpec::Materialize(_) | OperatorSpec::Recall(_) => {}
-            OperatorSpec::Calc(_) if let Lineage::Calc { columns, .. } = dag.lineage(id) => {
-                pads &= !refuses_nulls(columns, &key);
+            OperatorSpec::Calc(_) if let OperatorLineage::Calc { columns, .. } = dag.lineage(id) => {
+                pads &= !rejects_nulls(columns, &key);
                 let schema = DFSchema::try_from(Arc::clone(input_schema()?)).ok()?;
-                let input = Columns::new(&schema);
+                let input = ColumnResolver::new(&schema);
                 let copied = key.iter().map(|column| copied_column(&columns[*column], &input));
                 key = copied.collect::<Option<_>>()?;
             }
@@ -73,7 +73,7 @@ fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>) -> Option<Vec<Passage>> {
                     key: key.clone(),
                     pads,
                 };
-                passages.extend(is_only_reader.then_some(Passage {
+                sides.extend(is_only_reader.then_some(ForwardingSide {
                     join: id,
                     side,
                     deletes,
@@ -83,14 +83,14 @@ fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>) -> Option<Vec<Passage>> {
                 let table = &source.table;
                 let column = |key: &usize| node.schema.index_of(table.schema.field(*key).name()).ok();
                 let unique: Vec<usize> = table.primary_key.iter().map(column).collect::<Option<_>>()?;
-                return (!unique.is_empty() && unique_by(&unique)).then_some(passages);
+                return (!unique.is_empty() && unique_by(&unique)).then_some(sides);
             }
-            OperatorSpec::Normalize(spec) => return unique_by(&spec.keys).then_some(passages),
+            OperatorSpec::Normalize(spec) => return unique_by(&spec.keys).then_some(sides),
             OperatorSpec::Rank(spec) if spec.first == spec.last => {
-                return unique_by(&spec.keys).then_some(passages);
+                return unique_by(&spec.keys).then_some(sides);
             }
             OperatorSpec::GroupAggregate(spec) => {
-                return unique_by(&(0..spec.keys.len()).collect::<Vec<_>>()).then_some(passages);
+                return unique_by(&(0..spec.keys.len()).collect::<Vec<_>>()).then_some(sides);
             }
             _ => return None,
         }
@@ -98,17 +98,17 @@ fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>) -> Option<Vec<Passage>> {
 }
 
 /// Whether a projection fails on NULL in a column outside the key, as it does before a sink's `NOT NULL` column.
-fn refuses_nulls(columns: &[Expr], key: &[usize]) -> bool {
+fn rejects_nulls(columns: &[Expr], key: &[usize]) -> bool {
     let is_check = |expr: &Expr| Native::of(expr).is_some_and(|function| function.name == "NOT_NULL");
     let mut columns = columns.iter().enumerate();
     columns.any(|(column, expr)| !key.contains(&column) && is_check(expr))
 }
 
 /// The input's column that an expression copies. A check for NULL or a cast without loss is still a copy.
-fn copied_column(expr: &Expr, input: &Columns<'_>) -> Option<usize> {
+fn copied_column(expr: &Expr, input: &ColumnResolver<'_>) -> Option<usize> {
     match expr {
         Expr::Column(column) => input.index_of(column),
-        Expr::ScalarFunction(call) if keeps_apart(expr, &call.args, input) => {
+        Expr::ScalarFunction(call) if is_injective(expr, &call.args, input) => {
             copied_column(&call.args[0], input)
         }
         _ => None,

@@ -124,7 +124,7 @@ fn edges(dag: &Dag, parallelisms: &[u32], vertex_of: &[usize]) -> Vec<Edge> {
         }
         for (place, from) in node.inputs.iter().enumerate() {
             let (input, exchange) = node.exchange.of(place);
-            let (schema, changes) = (&dag.nodes[*from].schema, dag.changes(&[*from]).is_some());
+            let (schema, changes) = (&dag.nodes[*from].schema, dag.update_cause(&[*from]).is_some());
             let partitioning = match exchange {
                 Exchange::Hash(columns) => Partitioning::Hash(columns),
                 Exchange::Forward if parallelisms[*from] == parallelisms[id] => Partitioning::Forward,

@@ -1,17 +1,18 @@
 //! The rows that an operator takes: the columns that it keeps, and those that it needs computed.
 
-use super::dag::{Exchange, Node};
-use super::flow::{Base, Branch, Lowering, distinct_names, substitute};
+use super::Lowering;
+use super::branch::{Branch, Upstream, distinct_names, substitute};
+use super::dag::{DagNode, Exchange};
+use crate::columns::ColumnResolver;
 use crate::error::{self, Pos, Result};
-use crate::lookup::Columns;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, lit};
 use holdfast_dataflow::operator::OperatorSpec;
 use std::sync::Arc;
 
 /// Operators that emit what another one takes.
-pub(super) struct Input {
-    pub base: Base,
+pub(super) struct OperatorInput {
+    pub upstream: Upstream,
     /// Where the values that were asked for stand.
     pub places: Vec<usize>,
 }
@@ -24,7 +25,7 @@ impl Lowering<'_> {
         kept: Vec<Expr>,
         values: &[Expr],
         pos: Pos,
-    ) -> Result<Input> {
+    ) -> Result<OperatorInput> {
         let mut exprs = kept;
         let mut places = Vec::with_capacity(values.len());
         for value in values {
@@ -37,7 +38,7 @@ impl Lowering<'_> {
         if exprs.is_empty() {
             exprs.push(lit(true));
         }
-        let columns = Columns::new(plan.schema());
+        let columns = ColumnResolver::new(plan.schema());
         let field = |expr: &Expr| match expr.try_as_col().and_then(|column| columns.index_of(column)) {
             Some(place) => {
                 let field = plan.schema().field(place);
@@ -49,24 +50,25 @@ impl Lowering<'_> {
             )),
         };
         let wanted = schema_of(exprs.iter().map(field).collect::<Result<_>>()?);
-        let mut flow = self.flow(plan, pos)?;
-        for branch in &mut flow {
+        let mut branches = self.lower_plan(plan, pos)?;
+        for branch in &mut branches {
             let computed = exprs
                 .iter()
                 .map(|expr| substitute(expr, &columns, &branch.columns, pos));
             branch.columns = computed.collect::<Result<_>>()?;
         }
-        let base = self.materialize(flow, &wanted, pos)?;
-        Ok(Input { base, places })
+        let upstream = self.flush_as(branches, &wanted, pos)?;
+        Ok(OperatorInput { upstream, places })
     }
 
     /// Adds an operator that the script has at `pos`, and returns its columns. If it takes rows back, `what` names it.
-    pub(super) fn operator(&mut self, node: Node, what: &str, pos: Pos) -> Branch {
+    pub(super) fn operator(&mut self, node: DagNode, what: &str, pos: Pos) -> Branch {
         let schema = Arc::clone(&node.schema);
-        self.dag.note(pos.line);
+        self.dag.add_line(pos.line);
         let id = self.dag.add(node);
-        self.dag.blame(id, format!("{what} in line {}", pos.line));
-        Base {
+        self.dag
+            .set_update_cause(id, format!("{what} in line {}", pos.line));
+        Upstream {
             inputs: vec![id],
             schema,
             window: None,
@@ -75,16 +77,16 @@ impl Lowering<'_> {
     }
 
     /// Adds an operator that emits the columns that it takes, and has all rows of a key.
-    pub(super) fn by_key(&mut self, spec: OperatorSpec, base: Base, keys: &[usize]) -> Base {
-        let id = self.dag.add(Node {
+    pub(super) fn by_key(&mut self, spec: OperatorSpec, upstream: Upstream, keys: &[usize]) -> Upstream {
+        let id = self.dag.add(DagNode {
             spec,
-            schema: Arc::clone(&base.schema),
-            inputs: base.inputs,
+            schema: Arc::clone(&upstream.schema),
+            inputs: upstream.inputs,
             exchange: Exchange::by(keys),
         });
-        Base {
+        Upstream {
             inputs: vec![id],
-            ..base
+            ..upstream
         }
     }
 }
@@ -109,7 +111,7 @@ pub(super) fn schema_of(columns: Vec<(String, DataType)>) -> SchemaRef {
 }
 
 /// The columns of several schemas side by side.
-pub(super) fn beside<'a>(fields: impl IntoIterator<Item = &'a Arc<Field>>) -> SchemaRef {
+pub(super) fn concat_fields<'a>(fields: impl IntoIterator<Item = &'a Arc<Field>>) -> SchemaRef {
     schema_of(
         fields
             .into_iter()

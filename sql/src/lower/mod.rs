@@ -1,41 +1,45 @@
-//! Lowering: from optimised logical plans to the job graph. `flow` turns a plan into operators, with a file for each that
-//! does more than compute; `dag` holds them, shares equal ones and knows which take rows back; `graph` chains them into vertices.
-//! Knows nothing of SQL text beyond positions for errors.
+//! Lowering: from bound logical plans to the job graph. `rewrite/` optimises the plans; `nodes/` turns each logical node into
+//! operators; `dag` holds them, shares equal ones and tracks which emit retractions; `graph` chains them into vertices.
 
-mod aggregate;
+mod branch;
 mod dag;
-mod deferred;
-pub(crate) mod drawn;
-mod flow;
+mod exec_options;
 mod forwarded_deletes;
 mod graph;
-mod group_aggregate;
 mod input;
-mod join;
-mod lookup_join;
-mod optimize;
-pub(crate) mod precision;
-mod rank;
+mod nodes;
 mod reads;
 mod retractions;
-mod session;
-mod simplify;
+mod rewrite;
 mod sink;
-mod source;
-mod tuning;
-mod unnest;
-mod upsert_key;
-mod zone;
 
 use crate::bind::insert::BoundInsert;
-use crate::error::{PlanError, Pos, Result};
+use crate::error::{PlanError, PlanErrorKind, Pos, Result};
 use crate::settings;
+use dag::Dag;
+use exec_options::ExecOptions;
 use holdfast_common::config::{Configuration, options};
 use holdfast_common::keygroup;
 use holdfast_common::limits::NAME_BYTES_MAX;
 use holdfast_dataflow::connector::{Changelog, ConnectorRegistry};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::zone::Zone;
+use reads::ReadColumns;
+use sink::SinkPath;
+
+/// Builds the operators of a job.
+struct Lowering<'a> {
+    registry: &'a dyn ConnectorRegistry,
+    dag: Dag,
+    read: ReadColumns,
+    /// `table.local-time-zone`.
+    zone: Zone,
+    exec_options: ExecOptions,
+    /// What lies between the rows that are being lowered and their sink.
+    path: SinkPath,
+    /// Whether the INSERT that is being lowered normalizes a source that earlier releases read as it is.
+    has_added_normalize: bool,
+}
 
 /// The job of a script's INSERTs.
 pub(crate) fn lower(
@@ -43,14 +47,19 @@ pub(crate) fn lower(
     config: &Configuration,
     registry: &dyn ConnectorRegistry,
 ) -> Result<JobGraph> {
-    let bad = |e: holdfast_common::config::ConfigError| PlanError::new(Pos::default(), e.to_string());
-    let parallelism = match config.get_optional(&options::PARALLELISM_OVERRIDE).map_err(bad)? {
+    let parallelism = match config
+        .get_optional(&options::PARALLELISM_OVERRIDE)
+        .map_err(PlanError::config)?
+    {
         Some(rescaled) => rescaled,
-        None => config.get(&options::PARALLELISM).map_err(bad)?.max(1),
+        None => config
+            .get(&options::PARALLELISM)
+            .map_err(PlanError::config)?
+            .max(1),
     };
     let max_parallelism = config
         .get_optional(&options::MAX_PARALLELISM)
-        .map_err(bad)?
+        .map_err(PlanError::config)?
         .unwrap_or_else(|| keygroup::default_max_parallelism(parallelism));
     if parallelism > max_parallelism {
         return Err(PlanError::new(
@@ -61,27 +70,35 @@ pub(crate) fn lower(
         ));
     }
     let sinks: Vec<&str> = inserts.iter().map(|insert| insert.table.name.as_str()).collect();
-    let name = match config.get_optional(&options::JOB_NAME).map_err(bad)? {
+    let name = match config
+        .get_optional(&options::JOB_NAME)
+        .map_err(PlanError::config)?
+    {
         Some(name) => name,
         None => generated_name(&sinks),
     };
     let zone = Zone::of(config).map_err(|reason| PlanError::new(Pos::default(), reason))?;
-    let mut draws = Vec::new();
-    let (mut plans, mut read) = (Vec::new(), reads::Reads::new());
+    let mut known_calls = Vec::new();
+    let mut plans = Vec::new();
+    let mut read = ReadColumns::new();
     for insert in inserts {
-        let plan = precision::plan(insert.plan, insert.pos)?;
-        let plan = deferred::computed_columns(plan, insert.pos)?;
-        let plan = zone::plan(plan, zone, insert.pos)?;
-        let plan = drawn::separate(plan, &mut draws, insert.pos)?;
-        let plan = optimize::optimize(plan, insert.pos)?;
-        reads::note_reads(&mut read, &plan, insert.pos)?;
+        let plan = rewrite::rewrite(insert.plan, zone, &mut known_calls, insert.pos)?;
+        reads::collect_reads(&mut read, &plan, insert.pos)?;
         plans.push(BoundInsert { plan, ..insert });
     }
-    let mut lowering = flow::Lowering::new(registry, read, zone, tuning::Tuning::of(config)?);
+    let mut lowering = Lowering {
+        registry,
+        dag: Dag::default(),
+        read,
+        zone,
+        exec_options: ExecOptions::of(config)?,
+        path: SinkPath::ByValue,
+        has_added_normalize: false,
+    };
     for insert in &plans {
         lowering.insert(insert)?;
     }
-    let mut dag = lowering.finish();
+    let mut dag = lowering.dag;
     dag.absorb_projections();
     let takes_upserts = |table: &_| {
         registry
@@ -90,7 +107,7 @@ pub(crate) fn lower(
     };
     forwarded_deletes::mark(&mut dag, takes_upserts);
     retractions::choose_rules(&mut dag)?;
-    session::check_inserts(&dag)?;
+    nodes::session_window::check_append_only(&dag)?;
     let settings = settings::job_settings(config);
     let graph = graph::build(&dag, name, parallelism, max_parallelism, settings)?;
     check_dead_letter_tables(&graph, registry)?;
@@ -102,8 +119,13 @@ fn check_dead_letter_tables(graph: &JobGraph, registry: &dyn ConnectorRegistry) 
     for node in graph.vertices.iter().flat_map(|vertex| &vertex.chain) {
         if let Some((_, table)) = node.dead_letter_sink() {
             let line = node.lines.first().copied().unwrap_or_default();
-            let refused = |error| PlanError::new(Pos { line, column: 1 }, format!("dead-letter {error}"));
-            registry.sink(table).map_err(refused)?;
+            let kind = PlanErrorKind::InvalidSink {
+                table: table.name.clone(),
+            };
+            registry.sink(table).map_err(|error| {
+                PlanError::of_kind(kind, Pos { line, column: 1 }, format!("dead-letter {error}"))
+                    .caused_by(error)
+            })?;
         }
     }
     Ok(())

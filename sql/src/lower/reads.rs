@@ -1,20 +1,20 @@
 //! Which columns of a table anybody reads: connectors need not parse the others, and what stands there cannot fail a job.
 
-use crate::catalog::Table;
+use crate::catalog::{CatalogTable, scanned_table};
 use crate::error::{self, Pos, Result};
-use crate::nodes;
+
 use datafusion_common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion_expr::{Expr, LogicalPlan};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Which columns of which tables anybody reads, computed ones included.
-pub(super) type Reads = BTreeMap<String, BTreeSet<usize>>;
+pub(super) type ReadColumns = BTreeMap<String, BTreeSet<usize>>;
 
 /// Notes what a plan reads.
-pub(super) fn note_reads(reads: &mut Reads, plan: &LogicalPlan, pos: Pos) -> Result<()> {
-    let note = |plan: &LogicalPlan| {
+pub(super) fn collect_reads(reads: &mut ReadColumns, plan: &LogicalPlan, pos: Pos) -> Result<()> {
+    let add_line = |plan: &LogicalPlan| {
         if let LogicalPlan::TableScan(scan) = plan
-            && let Some(table) = nodes::scanned(&scan.source)
+            && let Some(table) = scanned_table(&scan.source)
         {
             let read = reads.entry(table.name.clone()).or_default();
             match &scan.projection {
@@ -24,11 +24,11 @@ pub(super) fn note_reads(reads: &mut Reads, plan: &LogicalPlan, pos: Pos) -> Res
         }
         Ok(TreeNodeRecursion::Continue)
     };
-    plan.apply(note).map(drop).map_err(error::at(pos))
+    plan.apply(add_line).map(drop).map_err(error::at(pos))
 }
 
 /// Physical columns of a table that are neither among those read, nor needed for them or for the watermark.
-pub(super) fn unread(table: &Table, read: &BTreeSet<usize>) -> Vec<usize> {
+pub(super) fn unread(table: &CatalogTable, read: &BTreeSet<usize>) -> Vec<usize> {
     let mut names: BTreeSet<&str> = BTreeSet::new();
     // The watermark may itself be made of computed columns.
     let mark = table.watermark.iter().flat_map(|(_, expr)| expr.column_refs());

@@ -4,12 +4,12 @@
 //! A forward pass follows the key of a changelog through the operators without state. A backward pass finds the operators whose
 //! consumers all end in an upsert sink with that key.
 
-use super::dag::{Dag, Node};
-use super::flow::ordered_conjunction;
-use super::upsert_key::UpsertKey;
+use super::branch::ordered_conjunction;
+use super::dag::{Dag, DagNode};
+use crate::columns::ColumnResolver;
 use crate::error::{self, Pos, Result};
-use crate::lookup::Columns;
 use crate::physical::Compiler;
+use crate::plan::UpsertKey;
 use datafusion_common::DFSchema;
 use datafusion_expr::Expr;
 use holdfast_dataflow::connector::Changelog;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 /// What the lowering knows of an operator beyond its specification.
 #[derive(Debug, Clone, Default)]
-pub(super) enum Lineage {
+pub(super) enum OperatorLineage {
     /// The specification says all.
     #[default]
     None,
@@ -45,7 +45,7 @@ pub(super) enum Lineage {
 
 /// The changes that an operator emits.
 #[derive(Clone, Default)]
-struct Changes {
+struct ChangelogTraits {
     /// At most one row has each value of this key, or all rows with it come and go together. Its changes are in order.
     key: Option<UpsertKey>,
     inexact: Option<InexactRetractions>,
@@ -61,7 +61,7 @@ struct Changes {
 
 /// What all consumers of an operator need of its retractions.
 #[derive(Clone, Copy, Default)]
-struct Needs {
+struct RetractionNeeds {
     /// They end in upsert sinks with its key, and can delete by that key.
     by_key: bool,
     /// They read nothing but the key, not even of `-U`.
@@ -74,16 +74,16 @@ struct Needs {
 
 /// The rule of each operator of the graph.
 pub(super) fn choose_rules(dag: &mut Dag) -> Result<()> {
-    let mut changes: Vec<Changes> = Vec::with_capacity(dag.nodes.len());
+    let mut changes: Vec<ChangelogTraits> = Vec::with_capacity(dag.nodes.len());
     for id in 0..dag.nodes.len() {
         changes.push(changes_of(dag, id, &changes)?);
     }
-    let mut needs = vec![Needs::default(); dag.nodes.len()];
+    let mut needs = vec![RetractionNeeds::default(); dag.nodes.len()];
     for id in (0..dag.nodes.len()).rev() {
         let of_consumers = dag
             .consumer_ids(id)
             .map(|consumer| needs_of(dag, consumer, id, &changes, needs[consumer]));
-        let of_all = of_consumers.reduce(|a, b| Needs {
+        let of_all = of_consumers.reduce(|a, b| RetractionNeeds {
             by_key: a.by_key && b.by_key,
             key_only: a.key_only && b.key_only,
             forwards_deletes: a.forwards_deletes && b.forwards_deletes,
@@ -96,7 +96,7 @@ pub(super) fn choose_rules(dag: &mut Dag) -> Result<()> {
         if let OperatorSpec::Source(source) = &mut dag.nodes[id].spec {
             source.table.retracts_by_key = needs.key_only;
             source.table.repeated_rows = repeated_rows[id];
-        } else if dag.changes(&dag.nodes[id].inputs).is_some() {
+        } else if dag.update_cause(&dag.nodes[id].inputs).is_some() {
             let rule = rule_of(dag, id, &changes, needs)?;
             dag.set_retractions(id, rule);
         }
@@ -105,22 +105,24 @@ pub(super) fn choose_rules(dag: &mut Dag) -> Result<()> {
 }
 
 /// For each operator: the worst that its consumers do with a row that it inserts twice.
-fn repeated_rows(dag: &Dag, changes: &[Changes]) -> Vec<RepeatedRows> {
+fn repeated_rows(dag: &Dag, changes: &[ChangelogTraits]) -> Vec<RepeatedRows> {
     let mut all = vec![RepeatedRows::Harmless; dag.nodes.len()];
     for (id, node) in dag.nodes.iter().enumerate().rev() {
-        let behind = all[id];
+        let downstream = all[id];
         let here = match &node.spec {
             OperatorSpec::Sink(_) => RepeatedRows::Harmless,
             OperatorSpec::Materialize(spec) if has_key(&input_of(node, changes), &spec.keys) => {
                 RepeatedRows::Harmless
             }
             OperatorSpec::Normalize(spec) => match spec.ttl_ms {
-                Some(ttl_ms) if behind != RepeatedRows::Harmless => RepeatedRows::CountAfterTtl { ttl_ms },
+                Some(ttl_ms) if downstream != RepeatedRows::Harmless => {
+                    RepeatedRows::CountAfterTtl { ttl_ms }
+                }
                 _ => RepeatedRows::Harmless,
             },
-            OperatorSpec::Recall(_) => behind,
+            OperatorSpec::Recall(_) => downstream,
             spec if spec.is_stateful() => RepeatedRows::Count,
-            _ => behind,
+            _ => downstream,
         };
         for input in &node.inputs {
             all[*input] = all[*input].max(here);
@@ -130,19 +132,19 @@ fn repeated_rows(dag: &Dag, changes: &[Changes]) -> Vec<RepeatedRows> {
 }
 
 /// The changes that reach an operator. Those of a union have no key.
-fn input_of(node: &Node, changes: &[Changes]) -> Changes {
+fn input_of(node: &DagNode, changes: &[ChangelogTraits]) -> ChangelogTraits {
     if let [input] = node.inputs[..] {
         return changes[input].clone();
     }
     let mut inputs = node.inputs.iter().map(|input| &changes[*input]);
-    Changes {
+    ChangelogTraits {
         deletes_are_final: inputs.clone().all(|input| input.deletes_are_final),
         are_source_rows: inputs.all(|input| input.are_source_rows),
-        ..Changes::default()
+        ..ChangelogTraits::default()
     }
 }
 
-fn has_key(changes: &Changes, columns: &[usize]) -> bool {
+fn has_key(changes: &ChangelogTraits, columns: &[usize]) -> bool {
     changes.key.as_ref().is_some_and(|key| key.is(columns))
 }
 
@@ -151,30 +153,30 @@ fn input_schema(dag: &Dag, id: usize, pos: Pos) -> Result<DFSchema> {
     DFSchema::try_from(Arc::clone(&input.schema)).map_err(error::at(pos))
 }
 
-fn changes_of(dag: &Dag, id: usize, changes: &[Changes]) -> Result<Changes> {
+fn changes_of(dag: &Dag, id: usize, changes: &[ChangelogTraits]) -> Result<ChangelogTraits> {
     let node = &dag.nodes[id];
     let width = node.schema.fields().len();
-    let input = Changes {
+    let input = ChangelogTraits {
         filters_values: false,
         ..input_of(node, changes)
     };
-    if dag.changes(&[id]).is_none() {
-        return Ok(Changes {
+    if dag.update_cause(&[id]).is_none() {
+        return Ok(ChangelogTraits {
             deletes_are_final: true,
-            ..Changes::default()
+            ..ChangelogTraits::default()
         });
     }
     Ok(match (&node.spec, dag.lineage(id)) {
-        (_, Lineage::Source { key, changelog }) => Changes {
+        (_, OperatorLineage::Source { key, changelog }) => ChangelogTraits {
             key: (!key.is_empty()).then(|| UpsertKey::at(key, width)),
             inexact: Some(InexactRetractions::Deletes),
             deletes_are_final: true,
             are_source_rows: *changelog == Changelog::Retract,
-            ..Changes::default()
+            ..ChangelogTraits::default()
         },
         (
             _,
-            Lineage::Calc {
+            OperatorLineage::Calc {
                 columns,
                 filters,
                 pos,
@@ -184,98 +186,106 @@ fn changes_of(dag: &Dag, id: usize, changes: &[Changes]) -> Result<Changes> {
                 return Ok(input);
             };
             let schema = input_schema(dag, id, *pos)?;
-            let input_columns = Columns::new(&schema);
+            let input_columns = ColumnResolver::new(&schema);
             let filters_values = !filters
                 .iter()
                 .all(|filter| key.determines(filter, &input_columns));
-            Changes {
+            ChangelogTraits {
                 key: Some(key.projected(columns, &input_columns)),
                 only_updates: input.only_updates && !filters_values,
                 filters_values,
                 ..input
             }
         }
-        (OperatorSpec::LookupJoin(spec), _) => Changes {
+        (OperatorSpec::LookupJoin(spec), _) => ChangelogTraits {
             key: input.key.map(|key| key.widened(width)),
             inexact: Some(InexactRetractions::All),
             only_updates: input.only_updates && spec.outer,
             filters_values: !spec.outer,
             ..input
         },
-        (OperatorSpec::Unnest(_), _) => Changes {
+        (OperatorSpec::Unnest(_), _) => ChangelogTraits {
             deletes_are_final: input.deletes_are_final,
-            ..Changes::default()
+            ..ChangelogTraits::default()
         },
-        (OperatorSpec::Recall(spec), _) if has_key(&input, &spec.keys) => Changes {
+        (OperatorSpec::Recall(spec), _) if has_key(&input, &spec.keys) => ChangelogTraits {
             are_source_rows: false,
             ..input
         },
-        (OperatorSpec::Normalize(spec), _) => Changes {
+        (OperatorSpec::Normalize(spec), _) => ChangelogTraits {
             key: Some(UpsertKey::at(&spec.keys, width)),
             inexact: Some(InexactRetractions::Deletes),
             // It emits `-D` for a `-U` at the end of a batch, and before a row that may have expired.
             deletes_are_final: !input.are_source_rows && spec.ttl_ms.is_none(),
-            ..Changes::default()
+            ..ChangelogTraits::default()
         },
-        (OperatorSpec::Materialize(spec), _) => Changes {
+        (OperatorSpec::Materialize(spec), _) => ChangelogTraits {
             key: Some(UpsertKey::at(&spec.keys, width)),
             only_updates: input.only_updates && has_key(&input, &spec.keys),
-            ..Changes::default()
+            ..ChangelogTraits::default()
         },
-        (OperatorSpec::GroupAggregate(spec), _) => Changes {
+        (OperatorSpec::GroupAggregate(spec), _) => ChangelogTraits {
             key: Some(UpsertKey::at(&(0..spec.keys.len()).collect::<Vec<_>>(), width)),
             only_updates: !spec.retracts,
-            ..Changes::default()
+            ..ChangelogTraits::default()
         },
         (OperatorSpec::Rank(spec), _) if spec.numbered || spec.first == spec.last => {
             let mut key = spec.keys.clone();
             key.extend(spec.numbered.then(|| width - 1));
-            Changes {
+            ChangelogTraits {
                 key: Some(UpsertKey::at(&key, width)),
                 only_updates: !spec.retracts,
-                ..Changes::default()
+                ..ChangelogTraits::default()
             }
         }
-        _ => Changes::default(),
+        _ => ChangelogTraits::default(),
     })
 }
 
 /// What an operator needs of the retractions of one of its inputs, given what its own consumers need.
-fn needs_of(dag: &Dag, id: usize, input: usize, changes: &[Changes], behind: Needs) -> Needs {
+fn needs_of(
+    dag: &Dag,
+    id: usize,
+    input: usize,
+    changes: &[ChangelogTraits],
+    downstream: RetractionNeeds,
+) -> RetractionNeeds {
     let node = &dag.nodes[id];
     let ends_at = |key: &[usize]| {
         let by_key = has_key(&input_of(node, changes), key);
-        Needs {
+        RetractionNeeds {
             by_key,
             key_only: by_key,
             takes_unknown: true,
-            ..Needs::default()
+            ..RetractionNeeds::default()
         }
     };
     match (&node.spec, dag.lineage(id)) {
-        (OperatorSpec::Sink(table), Lineage::UpsertSink) => ends_at(&table.primary_key),
+        (OperatorSpec::Sink(table), OperatorLineage::UpsertSink) => ends_at(&table.primary_key),
         (OperatorSpec::Materialize(spec), _) => ends_at(&spec.keys),
-        (_, Lineage::NormalizeForOtherKey | Lineage::ExpiringNormalize) => Needs::default(),
-        (OperatorSpec::Normalize(_), _) => Needs {
+        (_, OperatorLineage::NormalizeForOtherKey | OperatorLineage::ExpiringNormalize) => {
+            RetractionNeeds::default()
+        }
+        (OperatorSpec::Normalize(_), _) => RetractionNeeds {
             key_only: true,
-            ..Needs::default()
+            ..RetractionNeeds::default()
         },
         (OperatorSpec::Join(spec), _) => {
             let mut places = (0..node.inputs.len()).filter(|place| node.inputs[*place] == input);
             let side = |place: usize| &spec.sides[node.exchange.of(place).0 as usize];
-            Needs {
+            RetractionNeeds {
                 forwards_deletes: places.all(|place| side(place).forwards_deletes.is_some()),
-                ..Needs::default()
+                ..RetractionNeeds::default()
             }
         }
         (OperatorSpec::Calc(_) | OperatorSpec::LookupJoin(_) | OperatorSpec::Recall(_), _)
             if changes[id].key.is_some() =>
         {
-            Needs {
-                by_key: behind.by_key,
-                key_only: behind.key_only && !changes[id].filters_values,
-                forwards_deletes: behind.forwards_deletes && picks_columns(dag.lineage(id)),
-                takes_unknown: behind.takes_unknown,
+            RetractionNeeds {
+                by_key: downstream.by_key,
+                key_only: downstream.key_only && !changes[id].filters_values,
+                forwards_deletes: downstream.forwards_deletes && picks_columns(dag.lineage(id)),
+                takes_unknown: downstream.takes_unknown,
             }
         }
         (
@@ -284,32 +294,37 @@ fn needs_of(dag: &Dag, id: usize, input: usize, changes: &[Changes], behind: Nee
             | OperatorSpec::Recall(_)
             | OperatorSpec::Unnest(_),
             _,
-        ) => Needs {
-            takes_unknown: behind.takes_unknown,
-            ..Needs::default()
+        ) => RetractionNeeds {
+            takes_unknown: downstream.takes_unknown,
+            ..RetractionNeeds::default()
         },
-        _ => Needs::default(),
+        _ => RetractionNeeds::default(),
     }
 }
 
 /// Whether an operator is a Calc that can neither drop a row nor fail.
-fn picks_columns(lineage: &Lineage) -> bool {
-    matches!(lineage, Lineage::Calc { columns, filters, .. }
+fn picks_columns(lineage: &OperatorLineage) -> bool {
+    matches!(lineage, OperatorLineage::Calc { columns, filters, .. }
         if filters.is_empty() && columns.iter().all(|column| matches!(column, Expr::Column(_))))
 }
 
-fn rule_of(dag: &Dag, id: usize, changes: &[Changes], needs: Needs) -> Result<RetractionRule> {
+fn rule_of(
+    dag: &Dag,
+    id: usize,
+    changes: &[ChangelogTraits],
+    needs: RetractionNeeds,
+) -> Result<RetractionRule> {
     let node = &dag.nodes[id];
     let input = input_of(node, changes);
     let is_recall = |consumer: usize| matches!(dag.nodes[consumer].spec, OperatorSpec::Recall(_));
     Ok(match (&node.spec, dag.lineage(id)) {
-        (_, Lineage::Calc { filters, pos, .. }) if needs.by_key => {
+        (_, OperatorLineage::Calc { filters, pos, .. }) if needs.by_key => {
             let (Some(input_key), Some(key), Some(inexact)) = (&input.key, &changes[id].key, input.inexact)
             else {
                 return Ok(RetractionRule::ByValue);
             };
             let schema = input_schema(dag, id, *pos)?;
-            let input_columns = Columns::new(&schema);
+            let input_columns = ColumnResolver::new(&schema);
             let of_key = filters
                 .iter()
                 .filter(|filter| input_key.determines(filter, &input_columns));
@@ -329,8 +344,8 @@ fn rule_of(dag: &Dag, id: usize, changes: &[Changes], needs: Needs) -> Result<Re
         (OperatorSpec::Normalize(_), _) if needs.by_key => RetractionRule::NormalizeByKey {
             is_filtered: !needs.key_only,
         },
-        (_, Lineage::ExpiringNormalize) => RetractionRule::NormalizeWhileKnown,
-        (_, Lineage::NormalizeForOtherKey) if needs.takes_unknown => {
+        (_, OperatorLineage::ExpiringNormalize) => RetractionRule::NormalizeWhileKnown,
+        (_, OperatorLineage::NormalizeForOtherKey) if needs.takes_unknown => {
             RetractionRule::NormalizeByKey { is_filtered: true }
         }
         (OperatorSpec::Normalize(_), _) if needs.forwards_deletes => RetractionRule::NormalizeBeforeJoin,
@@ -338,7 +353,7 @@ fn rule_of(dag: &Dag, id: usize, changes: &[Changes], needs: Needs) -> Result<Re
             RetractionRule::MaterializeByKey
         }
         (OperatorSpec::Materialize(_), _) if input.are_source_rows => RetractionRule::MaterializeSourceRows,
-        (OperatorSpec::Sink(table), Lineage::UpsertSink)
+        (OperatorSpec::Sink(table), OperatorLineage::UpsertSink)
             if !(input.only_updates && has_key(&input, &table.primary_key)) =>
         {
             RetractionRule::SinkDeletes {

@@ -1,10 +1,11 @@
 //! Writing a table: whether it takes what the query does to its rows, and what makes upserts of changes.
 
-use super::dag::{Exchange, Node};
-use super::flow::Lowering;
-use super::retractions::Lineage;
+use super::Lowering;
+use super::dag::{DagNode, Exchange};
+use super::exec_options::UpsertMaterialize;
+use super::retractions::OperatorLineage;
 use crate::bind::insert::BoundInsert;
-use crate::catalog::Table;
+use crate::catalog::CatalogTable;
 use crate::error::{PlanError, Pos, Result};
 use holdfast_dataflow::connector::Changelog;
 use holdfast_dataflow::graph::SINK_PARALLELISM;
@@ -38,7 +39,7 @@ impl Lowering<'_> {
         let takes = self
             .registry
             .sink(&table.spec)
-            .map_err(|e| table.refused(&e))?
+            .map_err(|error| table.invalid_sink(error))?
             .changelog();
         let key = &table.spec.primary_key;
         let upserts = takes == Changelog::Upsert && !key.is_empty();
@@ -47,22 +48,29 @@ impl Lowering<'_> {
         let keeps_key = !keeps_first && self.filtered_key(plan).is_some_and(|rows_key| rows_key.is(key));
         self.path = match (upserts, has_key, keeps_key) {
             (false, ..) => SinkPath::ByValue,
-            (true, true, _) if self.tuning.materializes != Some(true) => SinkPath::ByKey,
+            (true, true, _) if self.exec_options.upsert_materialize != UpsertMaterialize::Force => {
+                SinkPath::ByKey
+            }
             (true, _, true) => SinkPath::FilteredByKey,
             (true, _, false) => SinkPath::OtherKey,
         };
         self.dag.statement_line = pos.line;
         self.has_added_normalize = false;
-        let flow = self.flow(plan, *pos)?;
+        let branches = self.lower_plan(plan, *pos)?;
         // The sink itself deletes a row that leaves the filter. Plans of earlier releases keep their materializer for its state.
         let needs_materializer = !(has_key || keeps_key && self.has_added_normalize);
-        let materializes = self.tuning.materializes.unwrap_or(needs_materializer) && !keeps_first;
-        let mut base = self.materialize(flow, &table.physical, *pos)?;
-        let cause = self.dag.changes(&base.inputs);
+        let materializes = !keeps_first
+            && match self.exec_options.upsert_materialize {
+                UpsertMaterialize::Auto => needs_materializer,
+                UpsertMaterialize::None => false,
+                UpsertMaterialize::Force => true,
+            };
+        let mut upstream = self.flush_as(branches, &table.physical, *pos)?;
+        let cause = self.dag.update_cause(&upstream.inputs);
         if let Some(cause) = cause.filter(|_| takes != Changelog::Retract && !upserts) {
             return Err(refusal(table, cause, *pos));
         }
-        let (changes, ttl_ms) = (cause.is_some(), self.tuning.ttl_ms(None));
+        let (changes, ttl_ms) = (cause.is_some(), self.exec_options.ttl_ms(None));
         let before = if keeps_first {
             Some(OperatorSpec::Rank(RankSpec {
                 keys: key.clone(),
@@ -83,22 +91,22 @@ impl Lowering<'_> {
         // One subtask writes all rows of a key: they stay in order, and two writers never wait for each other's locks.
         let is_flat = key
             .iter()
-            .all(|column| !base.schema.field(*column).data_type().is_nested());
+            .all(|column| !upstream.schema.field(*column).data_type().is_nested());
         let mut by_key = if changes {
             !key.is_empty()
         } else {
             upserts && is_flat
         };
         if let Some(spec) = before {
-            base = self.by_key(spec, base, key);
+            upstream = self.by_key(spec, upstream, key);
             by_key = table.spec.options.contains_key(SINK_PARALLELISM);
         }
-        self.dag.note(pos.line);
-        self.dag.note(table.declared.line);
-        let sink = self.dag.add(Node {
+        self.dag.add_line(pos.line);
+        self.dag.add_line(table.declared.line);
+        let sink = self.dag.add(DagNode {
             spec: OperatorSpec::Sink(table.spec.clone()),
             schema: Arc::clone(&table.physical),
-            inputs: base.inputs,
+            inputs: upstream.inputs,
             exchange: if by_key {
                 Exchange::Hash(key.clone())
             } else {
@@ -106,13 +114,13 @@ impl Lowering<'_> {
             },
         });
         if upserts {
-            self.dag.set_lineage(sink, Lineage::UpsertSink);
+            self.dag.set_lineage(sink, OperatorLineage::UpsertSink);
         }
         Ok(())
     }
 }
 
-fn refusal(table: &Table, cause: &str, pos: Pos) -> PlanError {
+fn refusal(table: &CatalogTable, cause: &str, pos: Pos) -> PlanError {
     let advice = match table.spec.connector.as_str() {
         "kafka" => "use the connector 'upsert-kafka' with a PRIMARY KEY, or the format 'debezium-json'",
         "jdbc" => "give the table a PRIMARY KEY (...) NOT ENFORCED",

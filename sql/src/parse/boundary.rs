@@ -2,7 +2,7 @@
 
 use super::characters;
 use super::dialect::FlinkDialect;
-use super::script::Offsets;
+use super::script::ByteOffsets;
 use sqlparser::tokenizer::{Token, Tokenizer};
 
 /// How far a text has come.
@@ -40,7 +40,7 @@ pub fn boundary(text: &str) -> Boundary {
         in_set |= is(at, "STATEMENT") && is(at + 1, "SET");
         let ends_set = || at >= 2 && is(at - 1, "END") && (is(at - 2, ";") || is(at - 2, "BEGIN"));
         if token.token == Token::SemiColon && (!in_set || ends_set()) {
-            let characters = Offsets::of(&plain).character(token.span.end.into());
+            let characters = ByteOffsets::of(&plain).character(token.span.end.into());
             return Boundary::After(text.chars().take(characters).map(char::len_utf8).sum());
         }
     }

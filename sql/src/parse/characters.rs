@@ -3,6 +3,7 @@
 //! quotes, and in comments, stays as it is.
 
 use crate::error::{PlanError, Pos, Result};
+use crate::invisible::{hidden, invisible};
 use std::borrow::Cow;
 
 /// What the scanner is in.
@@ -20,7 +21,7 @@ enum Inside {
 }
 
 /// What a character outside of quotes stands for.
-enum Meaning {
+enum Replacement {
     /// This character, in any place.
     Sure(char),
     /// Nothing, at the border of a word. In the middle of one nobody knows whether it parts two.
@@ -40,50 +41,23 @@ fn ends_line(c: char) -> bool {
     )
 }
 
-/// The name of a character that takes no room.
-fn invisible(c: char) -> Option<&'static str> {
-    Some(match c {
-        '\u{200b}' => "a zero-width space",
-        '\u{200c}' | '\u{200d}' => "a zero-width joiner",
-        '\u{2060}' => "a word joiner",
-        '\u{feff}' => "a byte order mark",
-        '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => "a mark of direction",
-        '\u{61c}' | '\u{180e}' | '\u{2061}'..='\u{2064}' | '\u{fe00}'..='\u{fe0f}' => {
-            "an invisible character"
-        }
-        '\t' | '\n' | '\r' | '\u{b}' | '\u{c}' | '\u{85}' => return None,
-        c if c.is_control() => "a control character",
-        _ => return None,
-    })
-}
-
-/// Whether nobody who reads a message would see this character, or tell it from a space.
-pub(crate) fn hidden(c: char) -> bool {
+fn meaning(c: char) -> Replacement {
     match c {
-        // Parts of emoji.
-        '\u{200d}' | '\u{fe0f}' => false,
-        '\u{ad}' => true,
-        c => invisible(c).is_some() || (c.is_whitespace() && !c.is_ascii()),
-    }
-}
-
-fn meaning(c: char) -> Meaning {
-    match c {
-        '\n' | '\t' | ' '..='~' => Meaning::Sure(c),
-        '\0' => Meaning::Unsure("a NUL character", "save the script as UTF-8, not as UTF-16"),
-        c if ends_line(c) => Meaning::Sure('\n'),
-        c if c.is_whitespace() => Meaning::Sure(' '),
-        '\u{2212}' => Meaning::Sure('-'),
+        '\n' | '\t' | ' '..='~' => Replacement::Sure(c),
+        '\0' => Replacement::Unsure("a NUL character", "save the script as UTF-8, not as UTF-16"),
+        c if ends_line(c) => Replacement::Sure('\n'),
+        c if c.is_whitespace() => Replacement::Sure(' '),
+        '\u{2212}' => Replacement::Sure('-'),
         // In a PDF it may be a hyphen that counts, or one that parts a word at the end of a line.
-        '\u{ad}' => Meaning::Unsure("an invisible soft hyphen", DASHES),
+        '\u{ad}' => Replacement::Unsure("an invisible soft hyphen", DASHES),
         '“' | '”' | '„' | '‟' | '«' | '»' | '´' | '′' | '‵' | '‚' | '‛' | '‹' | '›' => {
-            Meaning::Unsure("a typographic quotation mark", QUOTES)
+            Replacement::Unsure("a typographic quotation mark", QUOTES)
         }
-        '‐' | '‑' | '‒' | '–' | '—' | '―' => Meaning::Unsure("a typographic dash", DASHES),
+        '‐' | '‑' | '‒' | '–' | '—' | '―' => Replacement::Unsure("a typographic dash", DASHES),
         '\u{ff01}'..='\u{ff5e}' if !c.is_alphanumeric() => {
-            Meaning::Unsure("a full-width character", "write the narrow one")
+            Replacement::Unsure("a full-width character", "write the narrow one")
         }
-        c => invisible(c).map_or(Meaning::Sure(c), Meaning::Nothing),
+        c => invisible(c).map_or(Replacement::Sure(c), Replacement::Nothing),
     }
 }
 
@@ -94,7 +68,7 @@ fn is_word(c: Option<char>) -> bool {
 fn unsure(c: char, name: &str, advice: &str, pos: Pos) -> PlanError {
     let code = u32::from(c);
     let shown = if hidden(c) { String::new() } else { format!(" {c}") };
-    PlanError::new(
+    PlanError::syntax(
         pos,
         format!("syntax error: {name}{shown} (U+{code:04X}) stands here; {advice}"),
     )
@@ -104,21 +78,21 @@ fn unsure(c: char, name: &str, advice: &str, pos: Pos) -> PlanError {
 fn outside(c: char, before: Option<char>, next: Option<char>, pos: Pos) -> Result<char> {
     match meaning(c) {
         // Windows ends a line with both.
-        Meaning::Sure(_) if c == '\r' && next == Some('\n') => Ok(' '),
-        Meaning::Sure(same) => Ok(same),
-        Meaning::Nothing(_) if !(is_word(before) && is_word(next)) => Ok(' '),
-        Meaning::Nothing(name) => Err(unsure(
+        Replacement::Sure(_) if c == '\r' && next == Some('\n') => Ok(' '),
+        Replacement::Sure(same) => Ok(same),
+        Replacement::Nothing(_) if !(is_word(before) && is_word(next)) => Ok(' '),
+        Replacement::Nothing(name) => Err(unsure(
             c,
             name,
             "write the word anew, with a space if it is two",
             pos,
         )),
-        Meaning::Unsure(name, advice) => Err(unsure(c, name, advice, pos)),
+        Replacement::Unsure(name, advice) => Err(unsure(c, name, advice, pos)),
     }
 }
 
 /// Reads a script character by character.
-struct Scanner {
+struct CharacterScanner {
     inside: Inside,
     before: Option<char>,
     pos: Pos,
@@ -132,7 +106,7 @@ pub(super) fn read(text: &str) -> Result<Cow<'_, str>> {
     {
         return Ok(Cow::Borrowed(text));
     }
-    let mut scanner = Scanner {
+    let mut scanner = CharacterScanner {
         inside: Inside::Nothing,
         before: None,
         pos: Pos { line: 1, column: 1 },
@@ -145,7 +119,7 @@ pub(super) fn read(text: &str) -> Result<Cow<'_, str>> {
     Ok(Cow::Owned(out))
 }
 
-impl Scanner {
+impl CharacterScanner {
     fn next(&mut self, c: char, next: Option<char>) -> Result<char> {
         // The star of `/*` does not end the comment, too.
         let opening = self.inside == Inside::Block(true);
@@ -217,7 +191,7 @@ impl Scanner {
                 QUOTES,
                 self.pos,
             )),
-            c if ends_line(c) => Err(PlanError::new(
+            c if ends_line(c) => Err(PlanError::syntax(
                 self.pos,
                 format!(
                     "syntax error: a string between typographic quotation marks does not end in its line; {QUOTES}"

@@ -2,16 +2,18 @@
 
 use super::ddl;
 use super::script::ScriptParser;
-use super::statement::{Alteration, CreateView, Definition, Listing, Pattern, Show, StatementKind};
+use super::statement::StopMode;
+use super::statement::{
+    Alteration, CreateView, Definition, ShowListing, ShowPattern, ShowStatement, StatementKind,
+};
 use crate::error::{PlanError, Pos, Result};
-use crate::session::StopMode;
 use sqlparser::tokenizer::Token;
 
 fn define(definition: Definition) -> StatementKind {
     StatementKind::Define(Box::new(definition))
 }
 
-fn show(show: Show) -> StatementKind {
+fn show(show: ShowStatement) -> StatementKind {
     StatementKind::Show(Box::new(show))
 }
 
@@ -25,7 +27,7 @@ impl ScriptParser<'_> {
     /// The rest of the statement that begins with `word` at `pos`.
     pub(super) fn client_statement(&mut self, word: &str, pos: Pos) -> Result<StatementKind> {
         Ok(match word {
-            "SET" if self.at_end() => show(Show::Settings),
+            "SET" if self.at_end() => show(ShowStatement::Settings),
             "SET" => define(self.set()?),
             "RESET" if self.at_end() => define(Definition::Reset(None)),
             "RESET" => {
@@ -44,7 +46,7 @@ impl ScriptParser<'_> {
             "SHOW" => show(self.show(pos)?),
             "DESCRIBE" | "DESC" => {
                 self.take_words(&["EXTENDED"]);
-                show(Show::List(Listing::Columns(self.name()?), None))
+                show(ShowStatement::List(ShowListing::Columns(self.name()?), None))
             }
             "STOP" => self.stop()?,
             "ADD" | "REMOVE" => {
@@ -62,7 +64,7 @@ impl ScriptParser<'_> {
                 return Err(PlanError::unsupported(pos, &format!("the statement {word}"), ""));
             }
             _ => {
-                return Err(PlanError::new(
+                return Err(PlanError::syntax(
                     pos,
                     format!(
                         "syntax error: expected a statement (SET, CREATE, INSERT INTO, SELECT, SHOW, ...), found {word}"
@@ -92,10 +94,9 @@ impl ScriptParser<'_> {
             (key, self.string("a value in single quotes")?)
         } else {
             // Without quotes the value is the text up to the semicolon, as in Flink's old client.
-            let (key, value) = self
-                .rest()
-                .split_once('=')
-                .ok_or_else(|| PlanError::new(key_pos, "syntax error: SET is written SET 'key' = 'value'"))?;
+            let (key, value) = self.rest().split_once('=').ok_or_else(|| {
+                PlanError::syntax(key_pos, "syntax error: SET is written SET 'key' = 'value'")
+            })?;
             (unquote(key), unquote(value))
         };
         Ok(Definition::Set { key, key_pos, value })
@@ -225,49 +226,49 @@ impl ScriptParser<'_> {
         })
     }
 
-    fn show(&mut self, pos: Pos) -> Result<Show> {
+    fn show(&mut self, pos: Pos) -> Result<ShowStatement> {
         let listing = if self.take_words(&["CURRENT", "CATALOG"]) {
-            return Ok(Show::CurrentCatalog);
+            return Ok(ShowStatement::CurrentCatalog);
         } else if self.take_words(&["CURRENT", "DATABASE"]) {
-            return Ok(Show::CurrentDatabase);
+            return Ok(ShowStatement::CurrentDatabase);
         } else if self.take_words(&["CREATE"]) {
             if !self.table_or_view() {
                 return Err(self.refusal(pos, "SHOW CREATE", "TABLE or VIEW"));
             }
-            return Ok(Show::Create(self.name()?));
+            return Ok(ShowStatement::Create(self.name()?));
         } else if self.take_words(&["CATALOGS"]) {
-            Listing::Catalogs
+            ShowListing::Catalogs
         } else if self.take_words(&["DATABASES"]) {
-            Listing::Databases(self.within(Self::ident)?)
+            ShowListing::Databases(self.within(Self::ident)?)
         } else if self.take_words(&["TABLES"]) {
-            Listing::Tables(self.within(Self::name)?)
+            ShowListing::Tables(self.within(Self::name)?)
         } else if self.take_words(&["VIEWS"]) {
-            Listing::Views(self.within(Self::name)?)
+            ShowListing::Views(self.within(Self::name)?)
         } else if self.take_words(&["COLUMNS"]) {
-            Listing::Columns(self.within(Self::name)?.ok_or_else(|| self.unexpected("FROM"))?)
+            ShowListing::Columns(self.within(Self::name)?.ok_or_else(|| self.unexpected("FROM"))?)
         } else if self.take_words(&["FUNCTIONS"]) {
-            Listing::Functions
+            ShowListing::Functions
         } else if self.take_words(&["USER", "FUNCTIONS"]) {
-            Listing::UserFunctions
+            ShowListing::UserFunctions
         } else if self.take_words(&["JARS"]) {
-            Listing::Jars
+            ShowListing::Jars
         } else if self.take_words(&["MODULES"]) {
-            Listing::Modules
+            ShowListing::Modules
         } else {
             let known = "TABLES, VIEWS, COLUMNS, CREATE TABLE, DATABASES, CATALOGS, CURRENT DATABASE, FUNCTIONS or JOBS";
             return Err(self.refusal(pos, "SHOW", known));
         };
         if self.at_end() {
-            return Ok(Show::List(listing, None));
+            return Ok(ShowStatement::List(listing, None));
         }
         let (negated, ignores_case) = (self.take_words(&["NOT"]), self.take_words(&["ILIKE"]));
         if !ignores_case && !self.take_words(&["LIKE"]) {
             return Err(self.unexpected("';' or LIKE"));
         }
         let text = self.string("a pattern in single quotes")?;
-        Ok(Show::List(
+        Ok(ShowStatement::List(
             listing,
-            Some(Pattern {
+            Some(ShowPattern {
                 text,
                 negated,
                 ignores_case,
@@ -291,7 +292,7 @@ impl ScriptParser<'_> {
             (true, false) => StopMode::Savepoint,
             (true, true) => StopMode::Drain,
             (false, true) => {
-                return Err(PlanError::new(
+                return Err(PlanError::syntax(
                     drain_pos,
                     "syntax error: WITH DRAIN can only follow WITH SAVEPOINT",
                 ));

@@ -12,7 +12,7 @@ type Parsed<T> = Result<T, ParserError>;
 
 /// Reads a type. A `NOT NULL` behind it is left to the caller.
 pub(crate) fn read(parser: &mut Parser) -> Parsed<DataType> {
-    let mut reader = Reader {
+    let mut reader = TypeParser {
         parser,
         closed: false,
     };
@@ -28,7 +28,7 @@ pub(super) fn nullability(parser: &mut Parser) {
     let _ = parser.parse_keywords(&[Keyword::NOT, Keyword::NULL]) || parser.parse_keyword(Keyword::NULL);
 }
 
-struct Reader<'p, 'a> {
+struct TypeParser<'p, 'a> {
     parser: &'p mut Parser<'a>,
     /// `>>` is one token: its second half has closed the type around the one that was just read.
     closed: bool,
@@ -43,7 +43,7 @@ fn multiset(element: DataType) -> DataType {
     DataType::Map(Box::new(element), Box::new(DataType::Int(None)))
 }
 
-impl Reader<'_, '_> {
+impl TypeParser<'_, '_> {
     /// `INT`, `INT ARRAY`, `INT NOT NULL ARRAY ARRAY`
     fn with_suffixes(&mut self, mut depth: usize) -> Parsed<DataType> {
         let mut ty = self.single(depth)?;

@@ -1,6 +1,6 @@
 //! The grammar of CREATE TABLE. Checks syntax only; names and types are checked by the catalogue.
 
-use super::name::Name;
+use super::name::QualifiedName;
 use super::script::ScriptParser;
 use crate::error::{PlanError, Pos, Result};
 use crate::types::{self, SqlType};
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashSet};
 /// A table's definition.
 #[derive(Debug, Clone)]
 pub(crate) struct CreateTable {
-    pub name: Name,
+    pub name: QualifiedName,
     pub temporary: bool,
     pub if_not_exists: bool,
     pub columns: Vec<ColumnDef>,
@@ -23,7 +23,7 @@ pub(crate) struct CreateTable {
     pub options: Vec<TableOption>,
     /// Place of WITH, or of the statement's end if there is none.
     pub with_pos: Pos,
-    pub like: Option<Like>,
+    pub like: Option<LikeClause>,
 }
 
 impl CreateTable {
@@ -105,20 +105,20 @@ pub(crate) struct WatermarkDef {
 
 /// `LIKE base (EXCLUDING OPTIONS …)`
 #[derive(Debug, Clone)]
-pub(crate) struct Like {
-    pub base: Name,
-    parts: BTreeMap<&'static str, Merging>,
+pub(crate) struct LikeClause {
+    pub base: QualifiedName,
+    parts: BTreeMap<&'static str, MergingStrategy>,
 }
 
 /// What LIKE does with one part of the base table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Merging {
+pub(crate) enum MergingStrategy {
     Including,
     Excluding,
     Overwriting,
 }
 
-impl Like {
+impl LikeClause {
     const PARTS: [&str; 8] = [
         "ALL",
         "CONSTRAINTS",
@@ -130,11 +130,11 @@ impl Like {
         "WATERMARKS",
     ];
 
-    pub(crate) fn merging(&self, part: &str) -> Merging {
+    pub(crate) fn merging(&self, part: &str) -> MergingStrategy {
         match self.parts.get(part).or(self.parts.get("ALL")) {
             Some(merging) => *merging,
-            None if part == "OPTIONS" => Merging::Overwriting,
-            None => Merging::Including,
+            None if part == "OPTIONS" => MergingStrategy::Overwriting,
+            None => MergingStrategy::Including,
         }
     }
 
@@ -184,30 +184,30 @@ pub(super) fn create_table(script: &mut ScriptParser<'_>, temporary: bool) -> Re
     Ok(table)
 }
 
-fn like(script: &mut ScriptParser<'_>) -> Result<Like> {
+fn like(script: &mut ScriptParser<'_>) -> Result<LikeClause> {
     let (base, mut parts) = (script.name()?, BTreeMap::new());
     let has_parts = script.parser.consume_token(&Token::LParen);
     while has_parts && !script.parser.consume_token(&Token::RParen) {
         let pos = script.pos();
         let merging = match script.peek_word(0).as_deref() {
-            Some("INCLUDING") => Merging::Including,
-            Some("EXCLUDING") => Merging::Excluding,
-            Some("OVERWRITING") => Merging::Overwriting,
+            Some("INCLUDING") => MergingStrategy::Including,
+            Some("EXCLUDING") => MergingStrategy::Excluding,
+            Some("OVERWRITING") => MergingStrategy::Overwriting,
             _ => return Err(script.unexpected("INCLUDING, EXCLUDING, OVERWRITING or ')'")),
         };
         script.parser.next_token();
-        let mut possible = Like::PARTS.to_vec();
-        possible.retain(|part| merging != Merging::Overwriting || Like::can_overwrite(part));
+        let mut possible = LikeClause::PARTS.to_vec();
+        possible.retain(|part| merging != MergingStrategy::Overwriting || LikeClause::can_overwrite(part));
         let Some(part) = possible.iter().find(|part| script.take_words(&[part])) else {
             return Err(script.unexpected(&format!("one of {}", possible.join(", "))));
         };
         if parts.insert(*part, merging).is_some() {
-            return Err(PlanError::new(pos, format!("LIKE names {part} twice")));
+            return Err(PlanError::syntax(pos, format!("LIKE names {part} twice")));
         }
         // Flink's manual has commas here, and its parser has none.
         let _ = script.parser.consume_token(&Token::Comma);
     }
-    Ok(Like { base, parts })
+    Ok(LikeClause { base, parts })
 }
 
 /// A column, a watermark or a constraint.
@@ -242,13 +242,13 @@ fn primary_key(
     columns: Vec<Ident>,
 ) -> Result<()> {
     if !script.take_words(&["NOT", "ENFORCED"]) {
-        return Err(PlanError::new(
+        return Err(PlanError::syntax(
             script.pos(),
             "a PRIMARY KEY is not enforced by a stream: write PRIMARY KEY (...) NOT ENFORCED",
         ));
     }
     if table.primary_key.is_some() {
-        return Err(PlanError::new(pos, "the table has a second PRIMARY KEY"));
+        return Err(PlanError::syntax(pos, "the table has a second PRIMARY KEY"));
     }
     table.primary_key = Some((pos, columns));
     Ok(())
@@ -267,7 +267,7 @@ fn watermark(script: &mut ScriptParser<'_>, table: &mut CreateTable, pos: Pos) -
     script.expect_words(&["AS"])?;
     let (expression, text) = script.expression()?;
     if table.watermark.is_some() {
-        return Err(PlanError::new(pos, "the table has a second WATERMARK"));
+        return Err(PlanError::syntax(pos, "the table has a second WATERMARK"));
     }
     table.watermark = Some(WatermarkDef {
         column,

@@ -18,7 +18,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, PlanError> {
     };
     if let Some(units) = utf_16 {
         return String::from_utf16(&units).map_err(|_| {
-            PlanError::new(
+            PlanError::syntax(
                 Pos::default(),
                 "the script begins as UTF-16 and goes on otherwise: save it as UTF-8",
             )
@@ -35,7 +35,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, PlanError> {
             column: clamp(column),
         };
         let byte = rest.first().copied().unwrap_or_default();
-        PlanError::new(
+        PlanError::syntax(
             pos,
             format!("the byte {byte:#04x} is no character of UTF-8: save the script as UTF-8"),
         )

@@ -36,7 +36,7 @@ impl Hints {
                 Token::Whitespace(Whitespace::MultiLineComment(text)) if text.starts_with('+') => {
                     let pos = token.span.start.into();
                     hints.read(&text[1..], behind, pos).ok_or_else(|| {
-                        PlanError::new(
+                        PlanError::syntax(
                             pos,
                             "syntax error: a hint is written /*+ OPTIONS('key' = 'value', ...) */",
                         )
@@ -101,7 +101,7 @@ impl Hints {
     /// Refuses options that no table has taken.
     pub(crate) fn check_taken(&self) -> Result<()> {
         match self.options.values().find(|hint| !hint.taken.get()) {
-            Some(hint) => Err(PlanError::new(
+            Some(hint) => Err(PlanError::syntax(
                 hint.pos,
                 "the hint OPTIONS belongs directly behind the name of a table, before its alias; a view takes none",
             )),
@@ -122,7 +122,7 @@ impl StateTtl {
             .rfind(|given| tables.len() == 1 && tables.contains(given.key.as_str()));
         let millis = |TableOption { key, pos, value }: &TableOption| match Duration::parse(value) {
             Ok(time) => Ok(i64::try_from(time.as_millis()).unwrap_or(i64::MAX)),
-            Err(_) => Err(PlanError::new(
+            Err(_) => Err(PlanError::syntax(
                 *pos,
                 format!("STATE_TTL of '{key}' is a time like '1 d', not '{value}'"),
             )),
@@ -138,7 +138,7 @@ impl StateTtl {
             return Ok(());
         };
         let known = hint(key, "tables", tables.iter().copied());
-        Err(PlanError::new(
+        Err(PlanError::syntax(
             *pos,
             format!("STATE_TTL names '{key}', and FROM has no table or alias of that name{known}"),
         ))

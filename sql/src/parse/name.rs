@@ -6,20 +6,20 @@ use std::fmt;
 
 /// A name as it is written.
 #[derive(Debug, Clone)]
-pub(crate) struct Name {
+pub(crate) struct QualifiedName {
     /// What stands before the last dot.
     pub qualifiers: Vec<String>,
     pub last: Ident,
     pub pos: Pos,
 }
 
-impl Name {
+impl QualifiedName {
     /// The name of these parts; `pos` stands in where the parser kept no place.
     pub(crate) fn of(parts: &[Ident], pos: Pos) -> Result<Self> {
         let (last, qualifiers) = parts
             .split_last()
-            .ok_or_else(|| PlanError::new(pos, "syntax error: expected a name"))?;
-        Ok(Name {
+            .ok_or_else(|| PlanError::syntax(pos, "syntax error: expected a name"))?;
+        Ok(QualifiedName {
             qualifiers: qualifiers.iter().map(|part| part.value.clone()).collect(),
             last: last.clone(),
             pos: pos.ident(&parts[0]),
@@ -35,7 +35,7 @@ pub(crate) fn parts(name: &ObjectName) -> Vec<Ident> {
         .collect()
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for QualifiedName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.qualifiers.iter().try_for_each(|part| write!(f, "{part}."))?;
         f.write_str(&self.last.value)

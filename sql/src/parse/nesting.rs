@@ -16,7 +16,7 @@ const CONDITION_LEVELS: usize = 8;
 
 /// What stands directly between two brackets, or outside of all.
 #[derive(Debug, Default)]
-struct Level {
+struct NestingLevel {
     /// Operators and brackets since the last comma, AND or OR: each can be a level of the tree.
     chain: usize,
     /// ANDs and ORs since the last comma: each is a level above all that stands between two of them.
@@ -31,7 +31,7 @@ struct Level {
     before: usize,
 }
 
-impl Level {
+impl NestingLevel {
     fn depth(&self) -> usize {
         self.unions + self.before.max(self.since_comma())
     }
@@ -46,10 +46,10 @@ impl Level {
     }
 
     fn comma(&mut self) {
-        *self = Level {
+        *self = NestingLevel {
             unions: self.unions,
             before: self.before.max(self.since_comma()),
-            ..Level::default()
+            ..NestingLevel::default()
         };
     }
 
@@ -64,10 +64,10 @@ impl Level {
 #[derive(Debug, Default)]
 struct Depth {
     /// What is open around the innermost brackets or CASE.
-    around: Vec<Level>,
+    around: Vec<NestingLevel>,
     /// Operators so far around these.
     outside: usize,
-    level: Level,
+    level: NestingLevel,
     cases: usize,
     /// Signs and NOTs directly before the next token.
     signs: usize,
@@ -151,7 +151,7 @@ pub(super) fn check(tokens: &[TokenWithSpan]) -> Result<()> {
             return Err(PlanError::parser(ParserError::RecursionLimitExceeded, pos));
         }
         if depth.tree() > SQL_CHAIN_MAX {
-            return Err(PlanError::new(
+            return Err(PlanError::syntax(
                 pos,
                 format!(
                     "over {SQL_CHAIN_MAX} operators and brackets follow each other without a comma: write IN (...) for \
@@ -171,7 +171,7 @@ fn refuse_uncounted(tokens: &[&TokenWithSpan]) -> Result<()> {
             continue;
         };
         if is(&first.token, Keyword::INTERVAL) && is(&second.token, Keyword::INTERVAL) {
-            return Err(PlanError::new(
+            return Err(PlanError::syntax(
                 second.span.start.into(),
                 "syntax error: expected a value after INTERVAL, found INTERVAL",
             ));

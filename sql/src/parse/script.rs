@@ -2,7 +2,7 @@
 
 use super::dialect::FlinkDialect;
 use super::hints::Hints;
-use super::name::{self, Name};
+use super::name::{self, QualifiedName};
 use super::statement::{Insert, OnConflict, Statement, StatementKind};
 use super::{characters, missing, nesting, zones};
 use crate::error::{PlanError, Pos, Result};
@@ -14,7 +14,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 /// A parser over the whole script, which also keeps its text.
 pub(crate) struct ScriptParser<'a> {
     text: &'a str,
-    offsets: Offsets,
+    offsets: ByteOffsets,
     end: Pos,
     dialect: &'a FlinkDialect,
     pub(crate) parser: Parser<'a>,
@@ -32,7 +32,7 @@ fn read(text: &str, statements: &mut Vec<Statement>) -> Result<()> {
     let text = &*characters::read(text)?;
     let mut tokens = Tokenizer::new(&dialect, text)
         .tokenize_with_location()
-        .map_err(|e| PlanError::new(e.location.into(), format!("syntax error: {}", e.message)))?;
+        .map_err(|e| PlanError::syntax(e.location.into(), format!("syntax error: {}", e.message)))?;
     tokens
         .iter_mut()
         .for_each(|token| super::dialect::plain_string(&mut token.token));
@@ -48,7 +48,7 @@ fn read(text: &str, statements: &mut Vec<Statement>) -> Result<()> {
     let parser = Parser::new(&dialect).with_tokens_with_locations(tokens);
     let mut script = ScriptParser {
         text,
-        offsets: Offsets::of(text),
+        offsets: ByteOffsets::of(text),
         end,
         dialect: &dialect,
         parser,
@@ -74,13 +74,13 @@ fn refuse_strange_tokens(tokens: &[TokenWithSpan]) -> Result<()> {
         let pos = token.span.start.into();
         match &token.token {
             Token::DoubleQuotedString(text) => {
-                return Err(PlanError::new(
+                return Err(PlanError::syntax(
                     pos,
                     format!("syntax error: strings are written '{text}' and quoted identifiers `{text}`"),
                 ));
             }
             Token::Char(c) => {
-                return Err(PlanError::new(
+                return Err(PlanError::syntax(
                     pos,
                     format!("syntax error: unexpected character '{c}'"),
                 ));
@@ -100,7 +100,7 @@ impl<'a> ScriptParser<'a> {
     /// Wraps a parser's error.
     pub(crate) fn lift<T>(&self, result: std::result::Result<T, ParserError>) -> Result<T> {
         result.map_err(|e| match e {
-            ParserError::RecursionLimitExceeded if self.dialect.is_exhausted() => PlanError::new(
+            ParserError::RecursionLimitExceeded if self.dialect.is_exhausted() => PlanError::syntax(
                 self.pos(),
                 "syntax error: there is a mistake deep inside of the expression here; write it with fewer levels",
             ),
@@ -147,7 +147,7 @@ impl<'a> ScriptParser<'a> {
             Token::EOF => "the end of the script".to_owned(),
             token => token.to_string(),
         };
-        PlanError::new(
+        PlanError::syntax(
             self.pos(),
             format!("syntax error: expected {expected}, found {found}"),
         )
@@ -161,10 +161,10 @@ impl<'a> ScriptParser<'a> {
         }
     }
 
-    pub(super) fn name(&mut self) -> Result<Name> {
+    pub(super) fn name(&mut self) -> Result<QualifiedName> {
         let pos = self.pos();
         let name = self.parser.parse_object_name(false);
-        Name::of(&name::parts(&self.lift(name)?), pos)
+        QualifiedName::of(&name::parts(&self.lift(name)?), pos)
     }
 
     pub(super) fn ident(&mut self) -> Result<Ident> {
@@ -390,24 +390,24 @@ impl<'a> ScriptParser<'a> {
             }
         }
         if inserts.is_empty() {
-            return Err(PlanError::new(pos, "the statement set has no INSERT"));
+            return Err(PlanError::syntax(pos, "the statement set has no INSERT"));
         }
         Ok(StatementKind::Inserts(inserts))
     }
 }
 
 /// Where places lie in a text.
-pub(super) struct Offsets {
+pub(super) struct ByteOffsets {
     /// Characters before each line.
     lines: Vec<usize>,
     /// Bytes before each character, and before the end.
     characters: Vec<usize>,
 }
 
-impl Offsets {
+impl ByteOffsets {
     pub(super) fn of(text: &str) -> Self {
         let line_ends = text.chars().zip(1..).filter(|(c, _)| *c == '\n');
-        Offsets {
+        ByteOffsets {
             lines: std::iter::once(0)
                 .chain(line_ends.map(|(_, count)| count))
                 .collect(),

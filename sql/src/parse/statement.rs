@@ -2,9 +2,9 @@
 
 use super::ddl::{CreateTable, TableOption};
 use super::hints::Hints;
-use super::name::Name;
+use super::name::QualifiedName;
 use crate::error::Pos;
-use crate::session::StopMode;
+
 use sqlparser::ast::{Expr, Ident, Query};
 
 /// A statement with its place.
@@ -30,7 +30,7 @@ pub(crate) enum StatementKind {
     CreateTableAs(Box<CreateTable>, Box<Query>),
     /// A query outside of an INSERT.
     Query(Box<Query>),
-    Show(Box<Show>),
+    Show(Box<ShowStatement>),
     ShowJobs,
     StopJob(String, StopMode),
     /// A statement that has nothing to do here, by its name.
@@ -54,25 +54,25 @@ pub(crate) enum Definition {
     CreateView(Box<CreateView>),
     /// `DROP TABLE` or `DROP VIEW`
     Drop {
-        name: Name,
+        name: QualifiedName,
         temporary: bool,
         if_exists: bool,
     },
     Alter {
-        name: Name,
+        name: QualifiedName,
         if_exists: bool,
         change: Alteration,
     },
     CreateDatabase {
-        name: Name,
+        name: QualifiedName,
         if_not_exists: bool,
     },
     DropDatabase {
-        name: Name,
+        name: QualifiedName,
         if_exists: bool,
         cascade: bool,
     },
-    UseDatabase(Name),
+    UseDatabase(QualifiedName),
     CreateCatalog {
         name: Ident,
         if_not_exists: bool,
@@ -88,29 +88,29 @@ pub(crate) enum Definition {
 /// What ALTER changes.
 #[derive(Debug)]
 pub(crate) enum Alteration {
-    Rename(Name),
+    Rename(QualifiedName),
     Set(Vec<TableOption>),
     Reset(Vec<String>),
 }
 
 /// A question about definitions.
 #[derive(Debug)]
-pub(crate) enum Show {
-    List(Listing, Option<Pattern>),
+pub(crate) enum ShowStatement {
+    List(ShowListing, Option<ShowPattern>),
     CurrentCatalog,
     CurrentDatabase,
-    Create(Name),
+    Create(QualifiedName),
     Settings,
 }
 
 /// What SHOW lists, and from where.
 #[derive(Debug)]
-pub(crate) enum Listing {
+pub(crate) enum ShowListing {
     Catalogs,
     Databases(Option<Ident>),
-    Tables(Option<Name>),
-    Views(Option<Name>),
-    Columns(Name),
+    Tables(Option<QualifiedName>),
+    Views(Option<QualifiedName>),
+    Columns(QualifiedName),
     Functions,
     UserFunctions,
     Jars,
@@ -119,7 +119,7 @@ pub(crate) enum Listing {
 
 /// `[NOT] LIKE 'text'`, or ILIKE.
 #[derive(Debug)]
-pub(crate) struct Pattern {
+pub(crate) struct ShowPattern {
     pub text: String,
     pub negated: bool,
     pub ignores_case: bool,
@@ -128,7 +128,7 @@ pub(crate) struct Pattern {
 /// A view's definition.
 #[derive(Debug)]
 pub(crate) struct CreateView {
-    pub name: Name,
+    pub name: QualifiedName,
     pub temporary: bool,
     pub if_not_exists: bool,
     pub columns: Vec<Ident>,
@@ -140,7 +140,7 @@ pub(crate) struct CreateView {
 #[derive(Debug)]
 pub(crate) struct Insert {
     pub pos: Pos,
-    pub table: Name,
+    pub table: QualifiedName,
     /// `PARTITION (column = constant, …)`
     pub partition: Vec<(Ident, Expr)>,
     pub columns: Vec<Ident>,
@@ -158,4 +158,15 @@ pub(crate) enum OnConflict {
     Nothing,
     /// Flink fails the job. Here the last one counts.
     Error,
+}
+
+/// How `STOP JOB` ends a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StopMode {
+    /// Without a savepoint.
+    Cancel,
+    /// With a savepoint.
+    Savepoint,
+    /// With a savepoint, after its windows have closed.
+    Drain,
 }

@@ -4,16 +4,16 @@ use super::JobKind;
 use crate::bind::insert::{self, BoundInsert};
 use crate::bind::query::Binder;
 use crate::bind::{Typed, operator, size};
-use crate::catalog::{Catalog, Table};
+use crate::catalog::{Catalog, CatalogTable};
 use crate::error::{self, PlanError, Pos, Result};
-use crate::operation::Operation;
+
 use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable};
 use crate::parse::statement::{Insert, OnConflict};
-use crate::settings::{Settings, refused};
+use crate::settings::SessionSettings;
 use crate::types::SqlType;
-use crate::{lower, nodes};
+use crate::{lower, plan};
 use arrow::datatypes::{DataType, Field, Fields, Schema};
-use datafusion_common::tree_node::TreeNode;
+
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_common::config::{Configuration, options};
 use holdfast_dataflow::connector::{COLLECT, ConnectorRegistry};
@@ -25,12 +25,16 @@ use std::sync::Arc;
 /// A job with its names and types resolved.
 pub(super) struct BoundJob {
     inserts: Vec<BoundInsert>,
-    pub settings: Settings,
+    pub settings: SessionSettings,
     pub kind: JobKind,
 }
 
 impl BoundJob {
-    pub(super) fn of_inserts(catalog: &Catalog, settings: &Settings, inserts: &[Insert]) -> Result<Self> {
+    pub(super) fn of_inserts(
+        catalog: &Catalog,
+        settings: &SessionSettings,
+        inserts: &[Insert],
+    ) -> Result<Self> {
         let (mut all, mut parts) = (Vec::new(), 0_usize);
         for insert in inserts {
             let bound = insert::bind(catalog, insert, settings)?;
@@ -49,7 +53,7 @@ impl BoundJob {
 
     pub(super) fn of_query(
         catalog: &Catalog,
-        settings: &Settings,
+        settings: &SessionSettings,
         mut query: Query,
         pos: Pos,
     ) -> Result<Self> {
@@ -57,8 +61,7 @@ impl BoundJob {
         let mut limit = take_limit(&mut query, pos)?;
         let mut plan = Binder::new(catalog).query(&query, pos)?;
         // The client counts what it is sent. Where rows change, the job has to count them.
-        let changes = |node: &LogicalPlan| Ok(Operation::of(node).is_some_and(Operation::may_change));
-        if limit.is_some() && plan.exists(changes).unwrap_or(false) {
+        if limit.is_some() && plan::has_updating_node(&plan) {
             (plan, limit) = (Binder::new(catalog).query(&whole, pos)?, None);
         }
         let plan = in_local_time(plan, pos)?;
@@ -72,7 +75,7 @@ impl BoundJob {
             schema: Arc::new(Schema::new(fields)),
             ..TableSpec::default()
         };
-        let table = Arc::new(Table::plain(spec, pos));
+        let table = Arc::new(CatalogTable::plain(spec, pos));
         let column_width = settings.column_width();
         Ok(BoundJob {
             inserts: vec![BoundInsert {
@@ -99,7 +102,7 @@ impl BoundJob {
         let mut graph = lower::lower(self.inserts, &config, registry)?;
         apply_runtime_mode(
             &mut graph,
-            &config.get(&options::RUNTIME_MODE).map_err(refused)?,
+            &config.get(&options::RUNTIME_MODE).map_err(PlanError::config)?,
             pos,
         )?;
         Ok(graph)
@@ -116,17 +119,17 @@ fn in_local_time(plan: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
         }
         outputs.push(value.expr.alias(field.name()));
     }
-    nodes::projection(outputs, plan).map_err(error::at(pos))
+    plan::projection(outputs, plan).map_err(error::at(pos))
 }
 
 /// Flink's name of a query. As there, a failure ends a query unless somebody has asked for checkpoints or restarts.
 fn query_defaults(config: &mut Configuration) -> Result<()> {
     let (name, restarts) = (options::JOB_NAME.info.key, options::RESTART_TYPE.info.key);
     if !config.is_set(name) {
-        config.set(name, COLLECT).map_err(refused)?;
+        config.set(name, COLLECT).map_err(PlanError::config)?;
     }
     if !config.is_set(restarts) && !config.is_set(options::CHECKPOINT_INTERVAL.info.key) {
-        config.set(restarts, "none").map_err(refused)?;
+        config.set(restarts, "none").map_err(PlanError::config)?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! A client's session: turns statements into the steps that they ask for, and runs nothing.
 //!
 //! Every job becomes a script of its own: the definitions before it, then its statement. That script is what the log holds
-//! and what [`crate::plan`] takes. Its statements keep their lines and columns, so an error in it has its place in the
+//! and what [`crate::plan()`] takes. Its statements keep their lines and columns, so an error in it has its place in the
 //! user's text. A session's only state is the text of its definitions, which it reads again before new statements.
 
 mod excerpt;
@@ -12,29 +12,30 @@ mod show;
 pub use show::functions;
 
 use crate::error::{PlanError, Pos};
+use crate::parse::statement::StopMode;
 use excerpt::Excerpt;
 use holdfast_dataflow::connector::ConnectorRegistry;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The definitions and settings that statements have made so far.
 #[derive(Debug, Clone, Default)]
-pub struct Session {
+pub struct SqlSession {
     definitions: Excerpt,
     names: BTreeSet<String>,
 }
 
 /// What a text asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Agenda {
+pub struct AnalyzedScript {
     /// In the order of the text.
-    pub steps: Vec<Step>,
+    pub steps: Vec<ScriptStep>,
     /// Keys, hints and statements that are taken and change nothing.
     pub without_effect: BTreeSet<String>,
 }
 
 /// One thing for a client to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum ScriptStep {
     /// Submit a job.
     Run(JobScript),
     /// Show the plan of this script of one job.
@@ -71,17 +72,6 @@ pub struct StopJob {
     pub directory: Option<String>,
 }
 
-/// How `STOP JOB` ends a job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StopMode {
-    /// Without a savepoint.
-    Cancel,
-    /// With a savepoint.
-    Savepoint,
-    /// With a savepoint, after its windows have closed.
-    Drain,
-}
-
 /// One job as a script of its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobScript {
@@ -114,11 +104,11 @@ pub enum JobKind {
     },
 }
 
-impl Agenda {
+impl AnalyzedScript {
     /// The jobs among the steps.
     pub fn jobs(&self) -> impl Iterator<Item = &JobScript> {
         self.steps.iter().filter_map(|step| match step {
-            Step::Run(job) => Some(job),
+            ScriptStep::Run(job) => Some(job),
             _ => None,
         })
     }
@@ -126,7 +116,7 @@ impl Agenda {
     /// The scripts of all jobs, whether they are to be run or explained.
     pub fn scripts(&self) -> impl Iterator<Item = &str> {
         self.steps.iter().filter_map(|step| match step {
-            Step::Run(JobScript { sql, .. }) | Step::Explain(sql) => Some(sql.as_str()),
+            ScriptStep::Run(JobScript { sql, .. }) | ScriptStep::Explain(sql) => Some(sql.as_str()),
             _ => None,
         })
     }
@@ -140,12 +130,16 @@ impl Agenda {
     }
 }
 
-impl Session {
-    /// Takes all statements of a text, or none. Names and types are checked; [`crate::plan`] checks the rest of each job.
+impl SqlSession {
+    /// Takes all statements of a text, or none. Names and types are checked; [`crate::plan()`] checks the rest of each job.
     ///
     /// # Errors
     /// The first mistake. Its line counts from the session's beginning: see [`Self::next_line`].
-    pub fn read(&mut self, text: &str, registry: &dyn ConnectorRegistry) -> Result<Agenda, PlanError> {
+    pub fn read(
+        &mut self,
+        text: &str,
+        registry: &dyn ConnectorRegistry,
+    ) -> Result<AnalyzedScript, PlanError> {
         let sql = format!("{}{text}", self.definitions.text());
         let first_line = self.next_line();
         let (agenda, session) = crate::with_script(&sql, registry, |script| {
@@ -154,7 +148,7 @@ impl Session {
             let mut definitions = std::mem::take(&mut script.definitions);
             definitions.end_line();
             let names = show::names(&script.catalog);
-            Ok((script.agenda(&sql), Session { definitions, names }))
+            Ok((script.agenda(&sql), SqlSession { definitions, names }))
         })?;
         *self = session;
         Ok(agenda)

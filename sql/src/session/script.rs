@@ -2,14 +2,15 @@
 
 use super::excerpt::Excerpt;
 use super::job::{self, BoundJob};
-use super::{Agenda, JobScript, Step, StopJob, show};
+use super::{AnalyzedScript, JobScript, ScriptStep, StopJob, show};
+use crate::bind;
 use crate::bind::query::{Binder, rename};
 use crate::catalog::Catalog;
-use crate::error::{PlanError, Pos, Result};
+use crate::error::{PlanError, PlanErrorKind, Pos, Result};
 use crate::parse::script::parse;
 use crate::parse::statement::{Definition, OnConflict, Statement, StatementKind};
-use crate::settings::Settings;
-use crate::testing;
+use crate::settings::SessionSettings;
+
 use holdfast_common::config::Configuration;
 use holdfast_common::config::options::SAVEPOINT_DIR;
 use holdfast_common::limits::{SCRIPT_JOBS_MAX, SCRIPT_STEPS_BYTES_MAX};
@@ -19,13 +20,13 @@ use std::collections::HashSet;
 
 /// What the statements so far have made.
 #[derive(Default)]
-pub(crate) struct Script {
+pub(crate) struct ScriptAnalyzer {
     pub catalog: Catalog,
     /// Statements before this line have been read before, and their notes told.
     pub(super) first_line: u32,
     pub(super) definitions: Excerpt,
-    settings: Settings,
-    agenda: Agenda,
+    settings: SessionSettings,
+    agenda: AnalyzedScript,
     steps_bytes: usize,
     first_job: Option<BoundJob>,
 }
@@ -37,7 +38,7 @@ pub(super) fn no_job() -> PlanError {
     )
 }
 
-impl Script {
+impl ScriptAnalyzer {
     /// Takes all statements of a text, up to the first that is wrong.
     pub(crate) fn read(&mut self, sql: &str) -> Result<()> {
         let (statements, end) = parse(sql);
@@ -58,19 +59,22 @@ impl Script {
             ));
         }
         let job = self.first_job.take().ok_or_else(no_job)?;
-        job.lower(base, registry).map(testing::as_planned)
+        let graph = job.lower(base, registry);
+        #[cfg(feature = "testing")]
+        let graph = graph.map(crate::testing::as_planned);
+        graph
     }
 
     /// The steps of `sql`, which has been read.
-    pub(super) fn agenda(&mut self, sql: &str) -> Agenda {
+    pub(super) fn agenda(&mut self, sql: &str) -> AnalyzedScript {
         let mut agenda = std::mem::take(&mut self.agenda);
-        if let [Step::Run(only)] = agenda.steps.as_mut_slice() {
+        if let [ScriptStep::Run(only)] = agenda.steps.as_mut_slice() {
             sql.clone_into(&mut only.sql);
             return agenda;
         }
         let (all, mut number) = (agenda.jobs().count(), 0);
         for step in &mut agenda.steps {
-            if let Step::Run(job) = step {
+            if let ScriptStep::Run(job) = step {
                 number += 1;
                 // A repeated submission is compared job by job. This line tells it from one with more jobs.
                 job.sql += &format!("\n-- job {number} of {all}\n");
@@ -81,7 +85,7 @@ impl Script {
 
     /// Why a script is refused: `error`, unless a table before it is used that no connector can read or write. Whoever has
     /// no such connector need not mend what comes behind it.
-    pub(crate) fn first_of_all(
+    pub(crate) fn earliest_error(
         &self,
         sql: &str,
         registry: &dyn ConnectorRegistry,
@@ -100,14 +104,14 @@ impl Script {
             if table.declared.line < self.first_line || self.catalog.may_be_incomplete(table) {
                 return None;
             }
-            let as_source = registry.source(&table.spec).err()?.to_string();
-            let as_sink = registry.sink(&table.written().spec).err()?.to_string();
-            let reason = if as_sink == error.message || is_written(name) {
-                as_sink
-            } else {
-                as_source
-            };
-            Some(PlanError::new(table.error_pos(&reason), reason)).filter(|_| is_used(name))
+            let as_source = registry.source(&table.spec).err()?;
+            let as_sink = registry.sink(&table.written().spec).err()?;
+            let failed_as_sink =
+                matches!(error.kind(), PlanErrorKind::InvalidSink { table: sink } if *sink == table.name);
+            is_used(name).then(|| match failed_as_sink || is_written(name) {
+                true => table.invalid_sink(as_sink),
+                false => table.invalid_source(as_source),
+            })
         });
         let first = refused.min_by_key(place);
         first
@@ -161,15 +165,15 @@ impl Script {
             StatementKind::Show(what) => {
                 self.step(show::answer(&self.catalog, &self.settings, &what, pos)?, pos)?
             }
-            StatementKind::ShowJobs => self.step(Step::ShowJobs, pos)?,
+            StatementKind::ShowJobs => self.step(ScriptStep::ShowJobs, pos)?,
             StatementKind::StopJob(job, mode) => {
                 let directory = self.settings.written.get(SAVEPOINT_DIR.info.key).cloned();
-                self.step(Step::StopJob(StopJob { job, mode, directory }), pos)?;
+                self.step(ScriptStep::StopJob(StopJob { job, mode, directory }), pos)?;
             }
             StatementKind::NoEffect(name) => self.no_effect(name.to_owned(), pos),
-            StatementKind::Help => self.step(Step::Help, pos)?,
-            StatementKind::Clear => self.step(Step::Clear, pos)?,
-            StatementKind::Quit => self.step(Step::Quit, pos)?,
+            StatementKind::Help => self.step(ScriptStep::Help, pos)?,
+            StatementKind::Clear => self.step(ScriptStep::Clear, pos)?,
+            StatementKind::Quit => self.step(ScriptStep::Quit, pos)?,
         }
         self.catalog.hints.check_taken()
     }
@@ -179,7 +183,7 @@ impl Script {
         match definition {
             Definition::Set { key, key_pos, value } => self.set(&key, &value, key_pos)?,
             Definition::Reset(Some((key, key_pos))) => self.settings.reset(&key, key_pos)?,
-            Definition::Reset(None) => self.settings = Settings::default(),
+            Definition::Reset(None) => self.settings = SessionSettings::default(),
             Definition::CreateTable(table) => {
                 let mut seen = HashSet::new();
                 for option in table
@@ -199,7 +203,7 @@ impl Script {
                         pos,
                     );
                 }
-                self.catalog.add_table(*table, pos)?;
+                self.catalog.add_table(*table, bind::table::bind, pos)?;
             }
             Definition::CreateView(view) => {
                 let plan = Binder::new(catalog).table(&view.query, pos)?;
@@ -215,7 +219,7 @@ impl Script {
                 name,
                 if_exists,
                 change,
-            } => catalog.alter(&name, if_exists, &change)?,
+            } => catalog.alter(&name, if_exists, &change, bind::table::bind)?,
             Definition::CreateDatabase { name, if_not_exists } => {
                 catalog.databases.create(&name, if_not_exists)?
             }
@@ -262,7 +266,7 @@ impl Script {
     fn job(&mut self, job: BoundJob, explained: bool, text: &str, pos: Pos) -> Result<()> {
         let (sql, kind) = (self.definitions.with(pos, text), job.kind);
         if explained {
-            return self.step(Step::Explain(sql), pos);
+            return self.step(ScriptStep::Explain(sql), pos);
         }
         if self.agenda.jobs().count() == SCRIPT_JOBS_MAX {
             return Err(PlanError::new(
@@ -275,7 +279,7 @@ impl Script {
         self.first_job.get_or_insert(job);
         let settings = self.settings.written.clone();
         self.step(
-            Step::Run(JobScript {
+            ScriptStep::Run(JobScript {
                 sql,
                 pos,
                 kind,
@@ -285,10 +289,12 @@ impl Script {
         )
     }
 
-    fn step(&mut self, step: Step, pos: Pos) -> Result<()> {
+    fn step(&mut self, step: ScriptStep, pos: Pos) -> Result<()> {
         self.steps_bytes += match &step {
-            Step::Run(JobScript { sql: text, .. }) | Step::Explain(text) | Step::Text(text) => text.len(),
-            Step::Rows { rows, .. } => rows
+            ScriptStep::Run(JobScript { sql: text, .. })
+            | ScriptStep::Explain(text)
+            | ScriptStep::Text(text) => text.len(),
+            ScriptStep::Rows { rows, .. } => rows
                 .iter()
                 .flatten()
                 .map(|cell| size_of::<String>() + cell.len())

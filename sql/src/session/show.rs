@@ -1,12 +1,12 @@
 //! The answers to SHOW and DESCRIBE, with the headers that Flink gives them.
 
-use super::Step;
+use super::ScriptStep;
 use crate::bind::call;
-use crate::catalog::{Catalog, FullName, Relation, Table};
+use crate::catalog::{Catalog, CatalogTable, FullName, Relation};
 use crate::error::{PlanError, Pos, Result};
 use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable};
-use crate::parse::statement::{Listing, Pattern, Show};
-use crate::settings::Settings;
+use crate::parse::statement::{ShowListing, ShowPattern, ShowStatement};
+use crate::settings::SessionSettings;
 use crate::types::{self, Length, SqlType};
 use arrow::array::StringArray;
 use arrow::compute::kernels::comparison::{ilike, like};
@@ -16,23 +16,28 @@ use sqlparser::ast::Ident;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A header and rows.
-type Rows = (Vec<&'static str>, Vec<Vec<String>>);
+type ResultTable = (Vec<&'static str>, Vec<Vec<String>>);
 
-pub(super) fn answer(catalog: &Catalog, settings: &Settings, what: &Show, pos: Pos) -> Result<Step> {
+pub(super) fn answer(
+    catalog: &Catalog,
+    settings: &SessionSettings,
+    what: &ShowStatement,
+    pos: Pos,
+) -> Result<ScriptStep> {
     let current = &catalog.databases.current;
     let (columns, rows) = match what {
-        Show::List(listing, None) => list(catalog, listing, pos)?,
-        Show::List(listing, Some(pattern)) => matching(list(catalog, listing, pos)?, pattern, pos)?,
-        Show::CurrentCatalog => sorted("current catalog name", [current.catalog.as_str()]),
-        Show::CurrentDatabase => sorted("current database name", [current.name.as_str()]),
-        Show::Settings => {
+        ShowStatement::List(listing, None) => list(catalog, listing, pos)?,
+        ShowStatement::List(listing, Some(pattern)) => matching(list(catalog, listing, pos)?, pattern, pos)?,
+        ShowStatement::CurrentCatalog => sorted("current catalog name", [current.catalog.as_str()]),
+        ShowStatement::CurrentDatabase => sorted("current database name", [current.name.as_str()]),
+        ShowStatement::Settings => {
             let rows = settings
                 .written
                 .iter()
                 .map(|(key, value)| vec![key.clone(), secrets::shown(key, value)]);
             (vec!["key", "value"], rows.collect())
         }
-        Show::Create(name) => {
+        ShowStatement::Create(name) => {
             let (key, relation) = catalog.relation(name)?;
             let (kind, body) = match relation {
                 Relation::Table { definition, .. } => ("TABLE", table_body(definition, "\n")),
@@ -46,13 +51,13 @@ pub(super) fn answer(catalog: &Catalog, settings: &Settings, what: &Show, pos: P
                 create(key.temporary),
                 qualified(&key.name)
             );
-            return Ok(Step::Text(secrets::hide_script(&text)));
+            return Ok(ScriptStep::Text(secrets::hide_script(&text)));
         }
     };
-    Ok(Step::Rows { columns, rows })
+    Ok(ScriptStep::Rows { columns, rows })
 }
 
-fn sorted<'a>(header: &'static str, names: impl IntoIterator<Item = &'a str>) -> Rows {
+fn sorted<'a>(header: &'static str, names: impl IntoIterator<Item = &'a str>) -> ResultTable {
     let names: BTreeSet<&str> = names.into_iter().collect();
     (
         vec![header],
@@ -60,21 +65,21 @@ fn sorted<'a>(header: &'static str, names: impl IntoIterator<Item = &'a str>) ->
     )
 }
 
-fn list(catalog: &Catalog, listing: &Listing, pos: Pos) -> Result<Rows> {
+fn list(catalog: &Catalog, listing: &ShowListing, pos: Pos) -> Result<ResultTable> {
     let databases = &catalog.databases;
     Ok(match listing {
-        Listing::Catalogs => sorted("catalog name", databases.catalogs()),
-        Listing::Databases(of) => {
+        ShowListing::Catalogs => sorted("catalog name", databases.catalogs()),
+        ShowListing::Databases(of) => {
             let of = of.as_ref().map_or(&databases.current.catalog, |name| &name.value);
             sorted(
                 "database name",
                 databases.of_catalog(of, pos)?.iter().map(String::as_str),
             )
         }
-        Listing::Tables(of) | Listing::Views(of) => {
+        ShowListing::Tables(of) | ShowListing::Views(of) => {
             let named = of.as_ref().map(|name| databases.existing(name)).transpose()?;
             // As in Flink, views are among the tables.
-            let all = matches!(listing, Listing::Tables(_));
+            let all = matches!(listing, ShowListing::Tables(_));
             let within = catalog.within(named.as_ref().unwrap_or(&databases.current));
             let wanted = within.filter(|(_, relation)| all || matches!(relation, Relation::View { .. }));
             sorted(
@@ -82,16 +87,16 @@ fn list(catalog: &Catalog, listing: &Listing, pos: Pos) -> Result<Rows> {
                 wanted.map(|(name, _)| name),
             )
         }
-        Listing::Columns(name) => describe(catalog.relation(name)?.1),
-        Listing::Functions => sorted("function name", functions()),
-        Listing::UserFunctions => sorted("function name", []),
-        Listing::Jars => sorted("jars", []),
-        Listing::Modules => sorted("module name", ["core"]),
+        ShowListing::Columns(name) => describe(catalog.relation(name)?.1),
+        ShowListing::Functions => sorted("function name", functions()),
+        ShowListing::UserFunctions => sorted("function name", []),
+        ShowListing::Jars => sorted("jars", []),
+        ShowListing::Modules => sorted("module name", ["core"]),
     })
 }
 
 /// The rows whose first cell fits a pattern.
-fn matching((columns, rows): Rows, pattern: &Pattern, pos: Pos) -> Result<Rows> {
+fn matching((columns, rows): ResultTable, pattern: &ShowPattern, pos: Pos) -> Result<ResultTable> {
     let names = StringArray::from_iter_values(rows.iter().map(|row| &row[0]));
     let compare = if pattern.ignores_case { ilike } else { like };
     let fits = compare(&names, &StringArray::new_scalar(&pattern.text))
@@ -134,7 +139,7 @@ fn fields(relation: &Relation) -> &Fields {
     }
 }
 
-fn describe(relation: &Relation) -> Rows {
+fn describe(relation: &Relation) -> ResultTable {
     let mut columns = vec!["name", "type", "null", "key", "extras", "watermark"];
     let mut rows: Vec<Vec<String>> = match relation {
         Relation::Table { table, definition } => {
@@ -161,7 +166,7 @@ fn nullable(field: &Field) -> String {
     field.is_nullable().to_string().to_uppercase()
 }
 
-fn describe_column(table: &Table, definition: &CreateTable, place: usize) -> Vec<String> {
+fn describe_column(table: &CatalogTable, definition: &CreateTable, place: usize) -> Vec<String> {
     let (column, field) = (&definition.columns[place], table.schema.field(place));
     let ty = column
         .kind

@@ -2,7 +2,7 @@
 
 use super::golden::{check, folder};
 use super::plan_after;
-use crate::Script;
+use crate::ScriptAnalyzer;
 use crate::bind::query::Binder;
 use crate::parse::{script, statement::StatementKind};
 use crate::types;
@@ -110,7 +110,7 @@ fn texts(rows: &RecordBatch) -> String {
 
 /// The type that a query's first column has.
 fn type_of(prelude: &str, query: &str) -> Result<String, String> {
-    let mut job = Script::default();
+    let mut job = ScriptAnalyzer::default();
     job.read(prelude).map_err(|e| e.to_string())?;
     let insert = format!("INSERT INTO t {query}");
     let (mut statements, end) = script::parse(&insert);

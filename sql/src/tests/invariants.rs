@@ -154,19 +154,12 @@ fn check_node(node: &OperatorNode, input: Option<&Schema>, place: usize) {
             ));
         }
         OperatorSpec::WindowAggregate(spec) => check_aggregate(spec, node, input.unwrap()),
-        OperatorSpec::GroupAggregate(_)
-        | OperatorSpec::Join(_)
-        | OperatorSpec::LookupJoin(_)
-        | OperatorSpec::SessionAssign(_)
-        | OperatorSpec::Rank(_)
-        | OperatorSpec::Unnest(_)
-        | OperatorSpec::Normalize(_)
-        | OperatorSpec::Recall(_)
-        | OperatorSpec::Materialize(_) => assert!(input.is_some()),
+
         OperatorSpec::Sink(table) => {
             assert_eq!(node.schema, table.schema);
             assert_eq!(types(input.unwrap()), types(&table.schema));
         }
+        _ => assert!(input.is_some()),
     }
 }
 

@@ -16,7 +16,7 @@ mod sessions;
 mod stable;
 mod uids;
 
-use crate::{PlanError, Script, stack};
+use crate::{PlanError, ScriptAnalyzer, stack};
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
@@ -119,7 +119,7 @@ impl Sink for FakeTable {
 /// Plans a script after a prelude of tables, so that positions are the script's own.
 pub(crate) fn plan_after(prelude: &str, sql: &str) -> Result<JobGraph, PlanError> {
     stack::deep(|| {
-        let mut job = Script::default();
+        let mut job = ScriptAnalyzer::default();
         for text in [prelude, sql] {
             job.read(text)?;
         }

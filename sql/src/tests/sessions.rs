@@ -1,7 +1,7 @@
 //! Scripts as a client sees them: the steps that they ask for, and what each job's own script gives its connectors.
 
 use super::{FakeRegistry, golden};
-use crate::{PlanError, Session, Step, plan};
+use crate::{PlanError, ScriptStep, SqlSession, plan};
 use holdfast_common::config::Configuration;
 use holdfast_common::limits::SCRIPT_JOBS_MAX;
 use holdfast_dataflow::graph::{JobGraph, TableSpec};
@@ -45,7 +45,7 @@ fn columns(table: &TableSpec) -> String {
 }
 
 fn steps(prelude: &str, sql: &str) -> Result<String, PlanError> {
-    let mut session = Session::default();
+    let mut session = SqlSession::default();
     session.read(prelude, &FakeRegistry)?;
     let agenda = session.read(sql, &FakeRegistry)?;
     let mut lines: Vec<String> = agenda
@@ -55,7 +55,7 @@ fn steps(prelude: &str, sql: &str) -> Result<String, PlanError> {
         .collect();
     for step in agenda.steps {
         match step {
-            Step::Run(job) => {
+            ScriptStep::Run(job) => {
                 let graph = planned(&job.sql)?;
                 lines.push(format!(
                     "{:?} {} at parallelism {}",
@@ -70,12 +70,12 @@ fn steps(prelude: &str, sql: &str) -> Result<String, PlanError> {
                     lines.push(format!("  {}{columns}", operator.spec.facts().text()));
                 }
             }
-            Step::Explain(sql) => lines.push(format!("Explain {}", planned(&sql)?.name)),
-            Step::Rows { columns, rows } => {
+            ScriptStep::Explain(sql) => lines.push(format!("Explain {}", planned(&sql)?.name)),
+            ScriptStep::Rows { columns, rows } => {
                 lines.push(columns.join("|"));
                 lines.extend(rows.iter().map(|row| format!("  {}", row.join("|"))));
             }
-            Step::Text(text) => lines.push(text),
+            ScriptStep::Text(text) => lines.push(text),
             other => lines.push(format!("{other:?}")),
         }
     }
@@ -138,9 +138,9 @@ proptest! {
             }
         }
         let mut found = Vec::new();
-        for job in Session::default().read(&sql, &FakeRegistry).unwrap().jobs() {
-            let alone = Session::default().read(&job.sql, &FakeRegistry).unwrap();
-            prop_assert_eq!(alone.steps, [Step::Run(job.clone())]);
+        for job in SqlSession::default().read(&sql, &FakeRegistry).unwrap().jobs() {
+            let alone = SqlSession::default().read(&job.sql, &FakeRegistry).unwrap();
+            prop_assert_eq!(alone.steps, [ScriptStep::Run(job.clone())]);
             let graph = planned(&job.sql).unwrap();
             found.push((graph.parallelism, graph.sinks().next().unwrap().1.options.get("o").cloned()));
         }

@@ -1,0 +1,320 @@
+//! Pending work between two operators. Projections and filters are collected symbolically over the last operator, and become one
+//! Calc where rows enter an exchange, a window or a sink. A union gets one Calc in each of its inputs.
+
+use super::Lowering;
+use super::dag::{DagNode, Exchange};
+use super::retractions::OperatorLineage;
+use crate::columns::{self, ColumnResolver};
+use crate::error::{self, PlanError, Pos, Result};
+use crate::physical::{self, Compiler};
+use crate::plan::{self, LogicalWindow, WINDOW_COLUMNS};
+use arrow::datatypes::{Field, Schema, SchemaRef};
+use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::{Column, DFSchema};
+use datafusion_expr::utils::conjunction;
+use datafusion_expr::{Expr, ExprSchemable};
+use holdfast_dataflow::operator::{CalcSpec, OperatorSpec, WindowAssignSpec};
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// Operators whose rows flow together, and the window that is still to be assigned to them.
+#[derive(Debug, Clone)]
+pub(super) struct Upstream {
+    pub inputs: Vec<usize>,
+    /// Columns with distinct names, including the window's three at the end if there is one.
+    pub schema: SchemaRef,
+    pub window: Option<PendingWindow>,
+}
+
+/// A window table function without an operator yet: an aggregation directly above it assigns the windows itself.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PendingWindow {
+    pub windows: LogicalWindow,
+    pub time_column: usize,
+    /// Its line in the script.
+    pub line: u32,
+}
+
+/// A base with what is still to be computed from it.
+#[derive(Debug, Clone)]
+pub(super) struct Branch {
+    pub upstream: Upstream,
+    pub columns: Vec<Expr>,
+    pub filters: Vec<Expr>,
+}
+
+/// The inputs of a union, one below the other; mostly a single one.
+pub(super) type Branches = Vec<Branch>;
+
+impl Upstream {
+    /// Whether an expression needs the window's columns.
+    pub(super) fn needs_window(&self, expr: &Expr) -> bool {
+        let width = self.schema.fields().len();
+        self.window.is_some()
+            && expr
+                .column_refs()
+                .iter()
+                .any(|c| self.schema.index_of(&c.name).is_ok_and(|i| i + 3 >= width))
+    }
+
+    /// All columns as they are.
+    pub(super) fn all(self) -> Branch {
+        let columns = (0..self.schema.fields().len())
+            .map(|i| column(&self.schema, i))
+            .collect();
+        Branch {
+            upstream: self,
+            columns,
+            filters: Vec::new(),
+        }
+    }
+}
+
+/// A reference to a column of a base.
+pub(super) fn column(schema: &Schema, index: usize) -> Expr {
+    Expr::Column(Column::new_unqualified(schema.field(index).name().clone()))
+}
+
+/// Replaces a plan's columns by the flow's expressions.
+pub(super) fn substitute(
+    expr: &Expr,
+    input: &ColumnResolver<'_>,
+    columns: &[Expr],
+    pos: Pos,
+) -> Result<Expr> {
+    expr.clone()
+        .unalias_nested()
+        .data
+        .transform_up(|e| match &e {
+            Expr::Column(c) => {
+                let index = input
+                    .index_of(c)
+                    .map_or_else(|| input.schema().index_of_column(c), Ok)?;
+                Ok(Transformed::yes(columns[index].clone()))
+            }
+            _ => Ok(Transformed::no(e)),
+        })
+        .map(|t| t.data)
+        .map_err(error::at(pos))
+}
+
+/// Field names made distinct.
+pub(super) fn distinct_names(names: impl Iterator<Item = String>) -> Vec<String> {
+    columns::distinct(names, 1, |name, n| format!("{name}_{n}"))
+}
+
+impl<'a> Lowering<'a> {
+    /// Makes everything pending into operators; the result's columns are plain.
+    pub(super) fn flush(&mut self, branches: Branches, schema: &DFSchema, pos: Pos) -> Result<Branch> {
+        Ok(self.flush_as(branches, &plain_schema(schema), pos)?.all())
+    }
+
+    /// The operators whose output has exactly `wanted`'s columns.
+    pub(super) fn flush_as(&mut self, branches: Branches, wanted: &SchemaRef, pos: Pos) -> Result<Upstream> {
+        let mut inputs = Vec::new();
+        for branch in branches {
+            inputs.extend(self.flush_branch(branch, wanted, pos)?);
+        }
+        Ok(Upstream {
+            inputs,
+            schema: Arc::clone(wanted),
+            window: None,
+        })
+    }
+
+    fn flush_branch(&mut self, branch: Branch, wanted: &SchemaRef, pos: Pos) -> Result<Vec<usize>> {
+        let branch = self.assign_window(branch, pos)?;
+        let upstream = &branch.upstream;
+        let in_place = branch.columns.len() == upstream.schema.fields().len()
+            && branch
+                .columns
+                .iter()
+                .zip(wanted.fields())
+                .enumerate()
+                .all(|(i, (expr, field))| {
+                    let same = upstream.schema.field(i);
+                    matches!(expr, Expr::Column(c) if c.name == *same.name())
+                        && same.name() == field.name()
+                        && same.data_type() == field.data_type()
+                });
+        let filter = ordered_conjunction(branch.filters.clone());
+        if in_place && filter.is_none() {
+            return Ok(branch.upstream.inputs);
+        }
+        let compiler = Compiler::new(&upstream.schema);
+        let projection = compiler.all(&branch.columns, pos)?;
+        let filter = filter.map(|f| compiler.compile(&f, pos)).transpose()?;
+        let spec = OperatorSpec::Calc(CalcSpec {
+            filter,
+            projection: (!in_place).then_some(projection),
+            schema: Arc::clone(wanted),
+        });
+        let calcs = self.forward(&branch.upstream.inputs, &spec, wanted);
+        for calc in &calcs {
+            let (columns, filters) = (branch.columns.clone(), branch.filters.clone());
+            self.dag.set_lineage(
+                *calc,
+                OperatorLineage::Calc {
+                    columns,
+                    filters,
+                    pos,
+                },
+            );
+        }
+        Ok(calcs)
+    }
+
+    /// One operator behind each of these.
+    fn forward(&mut self, inputs: &[usize], spec: &OperatorSpec, schema: &SchemaRef) -> Vec<usize> {
+        let mut add = |input: &usize| {
+            self.dag.add(DagNode {
+                spec: spec.clone(),
+                schema: Arc::clone(schema),
+                inputs: vec![*input],
+                exchange: Exchange::Forward,
+            })
+        };
+        inputs.iter().map(&mut add).collect()
+    }
+
+    /// Appends the window's columns by an operator of its own, if they are still to come. Filters that do not need them
+    /// stay before it, and only columns that are read go through it.
+    fn assign_window(&mut self, branch: Branch, pos: Pos) -> Result<Branch> {
+        let Some(PendingWindow {
+            windows,
+            time_column: time,
+            line,
+        }) = branch.upstream.window
+        else {
+            return Ok(branch);
+        };
+        let (late, early): (Vec<Expr>, Vec<Expr>) = branch
+            .filters
+            .into_iter()
+            .partition(|f| branch.upstream.needs_window(f));
+        let width = branch.upstream.schema.fields().len() - 3;
+        let readers = branch.columns.iter().chain(&late);
+        let names: HashSet<&str> = readers
+            .flat_map(|e| e.column_refs().into_iter().map(|c| c.name.as_str()))
+            .collect();
+        let read = |i: usize| i == time || names.contains(branch.upstream.schema.field(i).name().as_str());
+        let kept: Vec<usize> = (0..width).filter(|i| read(*i)).collect();
+        let time_column = kept.iter().position(|i| *i == time).unwrap_or(0);
+        let below = Branch {
+            columns: kept.iter().map(|i| column(&branch.upstream.schema, *i)).collect(),
+            filters: early,
+            upstream: Upstream {
+                inputs: branch.upstream.inputs,
+                schema: Arc::new(project(&branch.upstream.schema, 0..width)),
+                window: None,
+            },
+        };
+        let wanted = Arc::new(project(&branch.upstream.schema, kept.iter().copied()));
+        let inputs = self.flush_branch(below, &wanted, pos)?;
+        let schema = Arc::new(project(
+            &branch.upstream.schema,
+            kept.into_iter().chain(width..width + 3),
+        ));
+        self.dag.add_line(line);
+        let spec = OperatorSpec::WindowAssign(WindowAssignSpec {
+            kind: windows.kind(),
+            zone: windows.zone(self.zone),
+            time_column,
+        });
+        Ok(Branch {
+            upstream: Upstream {
+                inputs: self.forward(&inputs, &spec, &schema),
+                schema,
+                window: None,
+            },
+            columns: branch.columns,
+            filters: late,
+        })
+    }
+}
+
+fn project(schema: &Schema, indexes: impl IntoIterator<Item = usize>) -> Schema {
+    let fields: Vec<Arc<Field>> = indexes
+        .into_iter()
+        .map(|i| Arc::clone(&schema.fields()[i]))
+        .collect();
+    Schema::new(fields)
+}
+
+/// The columns with the window's three behind them.
+pub(super) fn with_window(schema: &Schema, time: usize) -> SchemaRef {
+    let types = plan::window_types(schema.field(time).data_type());
+    let mut fields: Vec<Arc<Field>> = schema.fields().iter().cloned().collect();
+    let names = fields.iter().map(|f| f.name().clone());
+    let names = distinct_names(names.chain(WINDOW_COLUMNS.iter().map(|n| (*n).to_owned())));
+    for (name, ty) in names[schema.fields().len()..].iter().zip(types) {
+        fields.push(Arc::new(Field::new(name, ty, true)));
+    }
+    Arc::new(Schema::new(fields))
+}
+
+/// The input column that a plain expression is.
+pub(super) fn plain_index(expr: &Expr, input: &ColumnResolver<'_>, pos: Pos) -> Result<usize> {
+    match expr {
+        Expr::Column(c) => {
+            let index = input
+                .index_of(c)
+                .map_or_else(|| input.schema().index_of_column(c), Ok);
+            index.map_err(error::at(pos))
+        }
+        Expr::Alias(alias) => plain_index(&alias.expr, input, pos),
+        other => Err(PlanError::new(pos, format!("{other} is no column"))),
+    }
+}
+
+/// A plan's columns without qualifiers, under distinct names.
+pub(super) fn plain_schema(schema: &DFSchema) -> SchemaRef {
+    let names = distinct_names(schema.fields().iter().map(|f| f.name().clone()));
+    let fields: Vec<Field> = schema
+        .fields()
+        .iter()
+        .zip(names)
+        .map(|(f, name)| Field::new(name, f.data_type().clone(), true))
+        .collect();
+    Arc::new(Schema::new(fields))
+}
+
+/// Fields that hold the values of expressions over a schema.
+pub(super) fn typed_fields(
+    exprs: &[Expr],
+    names: Vec<String>,
+    schema: &SchemaRef,
+    pos: Pos,
+) -> Result<Vec<Field>> {
+    let (places, columns) = (
+        columns::indexes_by_name(schema),
+        DFSchema::try_from(Arc::clone(schema)),
+    );
+    let columns = columns.map_err(error::at(pos))?;
+    let fields = exprs.iter().zip(names).map(|(expr, name)| {
+        let known = match expr {
+            Expr::Column(c) => places
+                .get(c.name.as_str())
+                .map(|i| schema.field(*i).data_type().clone()),
+            _ => None,
+        };
+        let ty = known.map_or_else(|| expr.get_type(&columns), Ok);
+        Ok(Field::new(name, ty.map_err(error::at(pos))?, true))
+    });
+    fields.collect()
+}
+
+/// All conditions; those that cannot fail come first, so that they keep bad rows from the others.
+pub(super) fn ordered_conjunction(filters: Vec<Expr>) -> Option<Expr> {
+    let always = |f: &Expr| {
+        matches!(
+            f,
+            Expr::Literal(datafusion_common::ScalarValue::Boolean(Some(true)), _)
+        )
+    };
+    let (fallible, safe): (Vec<Expr>, Vec<Expr>) = filters
+        .into_iter()
+        .filter(|f| !always(f))
+        .partition(physical::fallible);
+    conjunction(safe.into_iter().chain(fallible))
+}

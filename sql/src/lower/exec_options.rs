@@ -1,0 +1,74 @@
+//! The settings that shape operators with state.
+
+use crate::error::{PlanError, Pos, Result};
+
+use holdfast_common::config::{Configuration, options};
+use holdfast_dataflow::operator::MiniBatch;
+
+/// The `table.exec.*` keys of a job.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ExecOptions {
+    ttl_ms: i64,
+    /// As it is set, if mini-batches are on.
+    mini_batch: Option<MiniBatch>,
+    pub upsert_materialize: UpsertMaterialize,
+    /// Whether a source may repeat its changes.
+    pub has_duplicate_changes: bool,
+}
+
+/// `table.exec.sink.upsert-flush_as`: whether an upsert sink gets a materializer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum UpsertMaterialize {
+    /// If the sink's primary key is not the upsert key of its input.
+    Auto,
+    None,
+    Force,
+}
+
+impl ExecOptions {
+    pub(super) fn of(config: &Configuration) -> Result<Self> {
+        let latency = config
+            .get(&options::MINI_BATCH_LATENCY)
+            .map_err(PlanError::config)?;
+        let mini_batch = MiniBatch {
+            latency_ms: u64::try_from(latency.as_millis()).unwrap_or(u64::MAX),
+            rows: usize::try_from(config.get(&options::MINI_BATCH_SIZE).map_err(PlanError::config)?)
+                .unwrap_or(0),
+        };
+        let ttl = config.get(&options::STATE_TTL).map_err(PlanError::config)?;
+        Ok(ExecOptions {
+            ttl_ms: i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX),
+            mini_batch: config
+                .get(&options::MINI_BATCH)
+                .map_err(PlanError::config)?
+                .then_some(mini_batch),
+            upsert_materialize: match config
+                .get(&options::UPSERT_MATERIALIZE)
+                .map_err(PlanError::config)?
+                .as_str()
+            {
+                "NONE" => UpsertMaterialize::None,
+                "FORCE" => UpsertMaterialize::Force,
+                _ => UpsertMaterialize::Auto,
+            },
+            has_duplicate_changes: config.get(&options::CDC_DUPLICATES).map_err(PlanError::config)?,
+        })
+    }
+
+    /// How long state lives, by a hint or else by the setting. 0 is for ever in both.
+    pub(super) fn ttl_ms(&self, hinted_ms: Option<i64>) -> Option<i64> {
+        Some(hinted_ms.unwrap_or(self.ttl_ms)).filter(|ttl_ms| *ttl_ms > 0)
+    }
+
+    /// The mini-batches of the aggregation at `pos`. A job without one need not have their limits.
+    pub(super) fn mini_batch(&self, pos: Pos) -> Result<Option<MiniBatch>> {
+        match self.mini_batch {
+            Some(batch) if batch.latency_ms == 0 || batch.rows == 0 => Err(PlanError::new(
+                pos,
+                "'table.exec.mini-batch.enabled' is true: set 'table.exec.mini-batch.allow-latency' and \
+                 'table.exec.mini-batch.size' to more than 0",
+            )),
+            batch => Ok(batch),
+        }
+    }
+}

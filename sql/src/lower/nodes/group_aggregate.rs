@@ -1,0 +1,73 @@
+//! GROUP BY without a window, and DISTINCT.
+
+use super::Lower;
+use crate::bind::aggregate::function_of;
+use crate::error::{PlanError, Pos, Result};
+use crate::functions::floats;
+use crate::lower::Lowering;
+use crate::lower::branch::{Branch, Branches, plain_schema};
+use crate::lower::dag::{DagNode, Exchange};
+use crate::lower::input::key;
+use crate::lower::sink::SinkPath;
+use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
+use datafusion_common::DFSchema;
+use datafusion_expr::Expr;
+use holdfast_dataflow::operator::{AggregateSpec, GroupAggregateSpec, OperatorSpec};
+
+impl Lower for LogicalGroupAggregate {
+    fn lower(&self, lowering: &mut Lowering<'_>, output: &DFSchema, _pos: Pos) -> Result<Branches> {
+        lowering.path = SinkPath::ThroughState;
+        let branch = lowering.group_aggregate(self, output)?;
+        Ok(lowering.with_lines(branch, self.keys.iter().chain(&self.calls)))
+    }
+}
+
+impl Lowering<'_> {
+    fn group_aggregate(&mut self, group: &LogicalGroupAggregate, output: &DFSchema) -> Result<Branch> {
+        let pos = group.pos;
+        let keys = &group.keys;
+        let as_key = |value| key(value, &group.input, floats::as_key);
+        let mut values: Vec<Expr> = keys.iter().map(as_key).collect();
+        let mut aggregates = Vec::new();
+        for (call, (_, result)) in group.calls.iter().zip(&group.results) {
+            let (Expr::AggregateFunction(called), Some(function)) = (call, function_of(call)) else {
+                return Err(PlanError::new(pos, format!("{call} is no aggregate")));
+            };
+            let mut ask = |value: &Expr| {
+                values.push(value.clone());
+                values.len() - 1
+            };
+            aggregates.push(AggregateSpec {
+                function,
+                argument: called.params.args.first().map(&mut ask),
+                filter: called.params.filter.as_deref().map(&mut ask),
+                distinct: called.params.distinct,
+                result: result.data_type().clone(),
+            });
+        }
+        let input = self.input(&group.input, Vec::new(), &values, pos)?;
+        for aggregate in &mut aggregates {
+            aggregate.argument = aggregate.argument.map(|value| input.places[value]);
+            aggregate.filter = aggregate.filter.map(|value| input.places[value]);
+        }
+        let keys = input.places[..keys.len()].to_vec();
+        let what = if keys.is_empty() {
+            "the aggregate"
+        } else {
+            "the GROUP BY without window_start and window_end"
+        };
+        let node = DagNode {
+            exchange: Exchange::by(&keys),
+            spec: OperatorSpec::GroupAggregate(GroupAggregateSpec {
+                keys,
+                aggregates,
+                retracts: self.dag.update_cause(&input.upstream.inputs).is_some(),
+                mini_batch: self.exec_options.mini_batch(pos)?,
+                ttl_ms: self.exec_options.ttl_ms(group.ttl_ms),
+            }),
+            schema: plain_schema(output),
+            inputs: input.upstream.inputs,
+        };
+        Ok(self.operator(node, what, pos))
+    }
+}

@@ -1,0 +1,96 @@
+//! Turns logical nodes into operators: one file for each kind of node, and one line in [`LOWERINGS`].
+
+mod calc;
+mod group_aggregate;
+mod join;
+mod lookup_join;
+mod non_deterministic;
+mod rank;
+mod scan;
+pub(super) mod session_window;
+mod union;
+mod unnest;
+mod window_aggregate;
+mod window_tvf;
+
+use super::Lowering;
+use super::branch::{Branch, Branches};
+use crate::error::{PlanError, Pos, Result};
+use crate::plan::{self, KeyContext, LogicalNode, UpsertKey, nodes};
+use datafusion_common::DFSchema;
+use datafusion_expr::{Expr, LogicalPlan};
+
+/// A logical node that can become operators.
+trait Lower {
+    /// Lowers the node's inputs and the node. `output` is its schema, and `pos` the position of the INSERT.
+    ///
+    /// A node whose state needs exact retractions sets `lowering.path` to `SinkPath::ThroughState` before it lowers its inputs.
+    fn lower(&self, lowering: &mut Lowering<'_>, output: &DFSchema, pos: Pos) -> Result<Branches>;
+}
+
+/// Finds the lowering of a plan's root, if that is a node of one kind.
+type FindLowering = fn(&LogicalPlan) -> Option<&dyn Lower>;
+
+/// Every kind of node that can be lowered.
+const LOWERINGS: &[FindLowering] = &[
+    find::<datafusion_expr::Aggregate>,
+    find::<datafusion_expr::Filter>,
+    find::<datafusion_expr::Projection>,
+    find::<datafusion_expr::SubqueryAlias>,
+    find::<datafusion_expr::TableScan>,
+    find::<datafusion_expr::Union>,
+    find::<nodes::group_aggregate::LogicalGroupAggregate>,
+    find::<nodes::join::LogicalJoin>,
+    find::<nodes::lookup_join::LogicalLookupJoin>,
+    find::<nodes::non_deterministic::LogicalNonDeterministic>,
+    find::<nodes::rank::LogicalRank>,
+    find::<nodes::unnest::LogicalUnnest>,
+    find::<nodes::window_tvf::LogicalWindowTvf>,
+];
+
+fn find<N: LogicalNode + Lower>(plan: &LogicalPlan) -> Option<&dyn Lower> {
+    Some(plan::downcast::<N>(plan)?)
+}
+
+impl Lowering<'_> {
+    /// Adds the operators of a plan, and returns what is still to be computed from them.
+    pub(super) fn lower_plan(&mut self, plan: &LogicalPlan, pos: Pos) -> Result<Branches> {
+        match LOWERINGS.iter().find_map(|find| find(plan)) {
+            Some(node) => node.lower(self, plan.schema(), pos),
+            None => Err(PlanError::unsupported(
+                pos,
+                &format!("the plan node {}", plan.display()),
+                "",
+            )),
+        }
+    }
+
+    /// The upsert key of an updating plan, if it is certain to have one.
+    pub(super) fn upsert_key(&self, plan: &LogicalPlan) -> Option<UpsertKey> {
+        plan::upsert_key(
+            plan,
+            KeyContext {
+                registry: self.registry,
+                allows_filters: false,
+            },
+        )
+    }
+
+    /// As [`Self::upsert_key`], but also after filters and inner lookups, where a `-U` may remain without its `+U`.
+    pub(super) fn filtered_key(&self, plan: &LogicalPlan) -> Option<UpsertKey> {
+        plan::upsert_key(
+            plan,
+            KeyContext {
+                registry: self.registry,
+                allows_filters: true,
+            },
+        )
+    }
+
+    /// Attributes the script lines of a node's expressions to its operator, for errors and the web page.
+    fn with_lines<'e>(&mut self, branch: Branch, exprs: impl IntoIterator<Item = &'e Expr>) -> Branches {
+        self.dag.add_lines_of(exprs);
+        self.dag.assign_lines(&branch.upstream.inputs);
+        vec![branch]
+    }
+}

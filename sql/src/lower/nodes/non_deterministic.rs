@@ -1,0 +1,75 @@
+//! Non-deterministic calls: a Calc of their own, then a Recall that gives each retraction the values of its original row.
+
+use super::Lower;
+use crate::error::{Pos, Result};
+use crate::lower::Lowering;
+use crate::lower::branch::{Branch, Branches, Upstream, plain_schema};
+use crate::lower::dag::{DagNode, Exchange};
+use crate::lower::retractions::OperatorLineage;
+use crate::lower::sink::SinkPath;
+use crate::physical::Compiler;
+use crate::plan::nodes::non_deterministic::LogicalNonDeterministic;
+use datafusion_common::DFSchema;
+use datafusion_expr::Expr;
+use holdfast_dataflow::operator::{CalcSpec, OperatorSpec, RecallSpec};
+use std::sync::Arc;
+
+impl Lower for LogicalNonDeterministic {
+    fn lower(&self, lowering: &mut Lowering<'_>, output: &DFSchema, pos: Pos) -> Result<Branches> {
+        Ok(vec![lowering.non_deterministic(self, output, pos)?])
+    }
+}
+
+impl Lowering<'_> {
+    fn non_deterministic(
+        &mut self,
+        node: &LogicalNonDeterministic,
+        output: &DFSchema,
+        pos: Pos,
+    ) -> Result<Branch> {
+        let recalls = self.path != SinkPath::ByKey;
+        let branches = self.lower_plan(&node.input, pos)?;
+        let Branch {
+            upstream,
+            mut columns,
+            ..
+        } = self.flush(branches, node.input.schema(), pos)?;
+        columns.extend(node.calls.iter().cloned().map(Expr::unalias));
+        let schema = plain_schema(output);
+        // One operator for all inputs of a union: equal inputs would share theirs, and two rows one UUID.
+        let id = self.dag.add(DagNode {
+            spec: OperatorSpec::Calc(CalcSpec {
+                filter: None,
+                projection: Some(Compiler::new(&upstream.schema).all(&columns, pos)?),
+                schema: Arc::clone(&schema),
+            }),
+            schema: Arc::clone(&schema),
+            inputs: upstream.inputs,
+            exchange: Exchange::Forward,
+        });
+        let filters = Vec::new();
+        self.dag.set_lineage(
+            id,
+            OperatorLineage::Calc {
+                columns,
+                filters,
+                pos,
+            },
+        );
+        let mut upstream = Upstream {
+            inputs: vec![id],
+            schema,
+            window: None,
+        };
+        if recalls && self.dag.update_cause(&upstream.inputs).is_some() {
+            let key = self.upsert_key(&node.input).and_then(|key| key.columns());
+            let keys = key.unwrap_or_else(|| (0..node.input.schema().fields().len()).collect());
+            let spec = RecallSpec {
+                keys: keys.clone(),
+                ttl_ms: self.exec_options.ttl_ms(None),
+            };
+            upstream = self.by_key(OperatorSpec::Recall(spec), upstream, &keys);
+        }
+        Ok(upstream.all())
+    }
+}

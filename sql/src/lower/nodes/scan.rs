@@ -1,0 +1,204 @@
+//! Reading a table: the source, and the operators that give its retractions the values of the original rows.
+
+use super::Lower;
+use crate::catalog::{CatalogTable, scanned_table};
+use crate::error::{PlanError, Pos, Result};
+use crate::functions::drawn::Draw;
+use crate::lower::Lowering;
+use crate::lower::branch::{Branch, Branches, Upstream, column};
+use crate::lower::dag::{DagNode, Exchange};
+use crate::lower::input::concat_fields;
+use crate::lower::reads::unread;
+use crate::lower::retractions::OperatorLineage;
+use crate::lower::rewrite::time_zone;
+use crate::lower::sink::SinkPath;
+use crate::physical::Compiler;
+use datafusion_common::DFSchema;
+use datafusion_common::tree_node::TreeNode;
+use datafusion_expr::{Expr, TableScan};
+use holdfast_common::features::EXACT_RETRACTIONS;
+use holdfast_dataflow::connector::{Changelog, Source};
+use holdfast_dataflow::operator::{
+    CalcSpec, NormalizeSpec, OperatorSpec, RecallSpec, SourceSpec, WatermarkSpec,
+};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl Lower for TableScan {
+    fn lower(&self, lowering: &mut Lowering<'_>, _output: &DFSchema, pos: Pos) -> Result<Branches> {
+        Ok(vec![lowering.scan(self, pos)?])
+    }
+}
+
+impl Lowering<'_> {
+    /// The connector's view of a table that is read.
+    pub(super) fn connector_of(&self, table: &CatalogTable) -> Result<Arc<dyn Source>> {
+        self.registry
+            .source(&table.spec)
+            .map_err(|error| table.invalid_source(error))
+    }
+
+    fn scan(&mut self, scan: &TableScan, pos: Pos) -> Result<Branch> {
+        let table = scanned_table(&scan.source)
+            .ok_or_else(|| PlanError::new(pos, format!("{} is no table", scan.table_name)))?;
+        let source = self.connector_of(table)?;
+        let mut upstream = Upstream {
+            inputs: vec![self.source(table, source.as_ref())?],
+            schema: Arc::clone(&table.schema),
+            window: None,
+        };
+        let read = scan
+            .projection
+            .clone()
+            .unwrap_or_else(|| (0..table.schema.fields().len()).collect());
+        let (key, ttl_ms) = (table.key(), self.exec_options.ttl_ms(None));
+        let normalizes = match source.changelog() {
+            Changelog::Append => false,
+            Changelog::Upsert => true,
+            Changelog::Retract if self.exec_options.has_duplicate_changes => true,
+            Changelog::Retract => {
+                let is_needed = !matches!(self.path, SinkPath::ByKey | SinkPath::ByValue);
+                let normalizes = is_needed && crate::level::reached(EXACT_RETRACTIONS) && !key.is_empty();
+                self.has_added_normalize |= normalizes;
+                normalizes
+            }
+        };
+        if normalizes && key.is_empty() {
+            let text = format!(
+                "the table '{}' needs a PRIMARY KEY, by which its upserts or repeated changes ('table.exec.source.cdc-events-duplicate') \
+                 find their rows",
+                table.name
+            );
+            return Err(PlanError::new(table.declared, text));
+        }
+        let differs_on_retraction = |column: &usize| differs_on_retraction(table, *column);
+        let recalls = source.changelog() == Changelog::Retract
+            && self.path != SinkPath::ByKey
+            && read.iter().any(differs_on_retraction);
+        if normalizes || recalls {
+            // Only what is read is kept.
+            let kept: Vec<usize> = read
+                .iter()
+                .chain(&key)
+                .copied()
+                .collect::<BTreeSet<_>>()
+                .into_iter()
+                .collect();
+            let is_key = |column: &usize| {
+                if key.is_empty() {
+                    !differs_on_retraction(column)
+                } else {
+                    key.contains(column)
+                }
+            };
+            let keys: Vec<usize> = (0..kept.len()).filter(|place| is_key(&kept[*place])).collect();
+            let columns = kept.iter().map(|place| column(&table.schema, *place)).collect();
+            let schema = concat_fields(kept.iter().map(|place| &table.schema.fields()[*place]));
+            upstream = self.flush_as(
+                vec![Branch {
+                    columns,
+                    ..upstream.all()
+                }],
+                &schema,
+                pos,
+            )?;
+            let spec = match normalizes {
+                true => OperatorSpec::Normalize(NormalizeSpec {
+                    keys: keys.clone(),
+                    ttl_ms,
+                }),
+                false => OperatorSpec::Recall(RecallSpec {
+                    keys: keys.clone(),
+                    ttl_ms,
+                }),
+            };
+            self.dag.add_line(table.declared.line);
+            upstream = self.by_key(spec, upstream, &keys);
+            let is_added =
+                source.changelog() == Changelog::Retract && !self.exec_options.has_duplicate_changes;
+            let lineage = match (self.path, ttl_ms) {
+                (SinkPath::ThroughState | SinkPath::OtherKey, Some(_)) => {
+                    Some(OperatorLineage::ExpiringNormalize)
+                }
+                (SinkPath::OtherKey, None) => Some(OperatorLineage::NormalizeForOtherKey),
+                _ => None,
+            };
+            if let Some(lineage) = lineage.filter(|_| normalizes && is_added) {
+                self.dag.set_lineage(upstream.inputs[0], lineage);
+            }
+        }
+        let columns = read
+            .into_iter()
+            .map(|place| column(&table.schema, place))
+            .collect();
+        Ok(Branch {
+            upstream,
+            columns,
+            filters: Vec::new(),
+        })
+    }
+
+    fn source(&mut self, table: &CatalogTable, source: &dyn Source) -> Result<usize> {
+        let pos = table.with_pos;
+        let local = |expr| time_zone::expr(expr, self.zone, pos);
+        let computed = match &table.computed {
+            Some(exprs) => Some(CalcSpec {
+                filter: None,
+                projection: Some(
+                    Compiler::new(&table.physical)
+                        .all(&exprs.iter().map(local).collect::<Result<Vec<_>>>()?, pos)?,
+                ),
+                schema: Arc::clone(&table.schema),
+            }),
+            None => None,
+        };
+        let watermark = match &table.watermark {
+            Some((column, expr)) => Some(WatermarkSpec {
+                column: *column,
+                expression: Compiler::new(&table.schema).compile(&local(expr)?, pos)?,
+            }),
+            None => None,
+        };
+        let mut spec = table.spec.clone();
+        if let Some(read) = self.read.get(&table.name) {
+            spec.unread = unread(table, read);
+        }
+        let node = DagNode {
+            spec: OperatorSpec::Source(SourceSpec {
+                table: spec,
+                computed,
+                watermark,
+                bounded: source.bounded(),
+                commits_offsets: source.commits_offsets(),
+                changes: source.changelog() != Changelog::Append,
+            }),
+            schema: Arc::clone(&table.schema),
+            inputs: Vec::new(),
+            exchange: Exchange::Forward,
+        };
+        let id = self.dag.add_from(node, [table.declared.line].into());
+        let (key, changelog) = (table.key(), source.changelog());
+        self.dag
+            .set_lineage(id, OperatorLineage::Source { key, changelog });
+        self.dag
+            .set_update_cause(id, format!("the table '{}'", table.name));
+        Ok(id)
+    }
+}
+
+/// Whether a column has another value when its row is taken back than when it came: it is drawn, or it is the message's metadata.
+fn differs_on_retraction(table: &CatalogTable, place: usize) -> bool {
+    let is_metadata = |name: &str| {
+        table
+            .physical
+            .index_of(name)
+            .is_ok_and(|at| table.spec.metadata.contains_key(&at))
+    };
+    let passes = |part: &Expr| {
+        Ok(Draw::of(part).is_some() || part.try_as_col().is_some_and(|column| is_metadata(&column.name)))
+    };
+    match &table.computed {
+        Some(exprs) => exprs[place].exists(passes).unwrap_or(true),
+        None => table.spec.metadata.contains_key(&place),
+    }
+}

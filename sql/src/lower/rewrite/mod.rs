@@ -1,0 +1,27 @@
+//! Rewrites a bound plan into the one that is lowered.
+
+pub(super) mod deferred_columns;
+mod non_deterministic;
+mod optimize;
+mod simplify;
+pub(super) mod time_zone;
+
+use crate::error::{Pos, Result};
+use crate::plan::precision;
+use datafusion_expr::{Expr, LogicalPlan};
+use holdfast_dataflow::zone::Zone;
+
+/// Applies all rewrites. `known_calls` are the non-deterministic calls of the job's earlier INSERTs.
+pub(super) fn rewrite(
+    plan: LogicalPlan,
+    zone: Zone,
+    known_calls: &mut Vec<Expr>,
+    pos: Pos,
+) -> Result<LogicalPlan> {
+    // The optimizer comes last: it folds constants, whose values depend on the steps before it.
+    let plan = precision::plan(plan, pos)?;
+    let plan = deferred_columns::computed_columns(plan, pos)?;
+    let plan = time_zone::plan(plan, zone, pos)?;
+    let plan = non_deterministic::separate(plan, known_calls, pos)?;
+    optimize::optimize(plan, pos)
+}

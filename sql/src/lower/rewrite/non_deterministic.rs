@@ -1,0 +1,80 @@
+//! Moves non-deterministic calls out of projections and filters, into a [`LogicalNonDeterministic`] node below them.
+
+use crate::error::{self, DataFusionResult, Pos, Result};
+use crate::functions::drawn::{self, Draw};
+use crate::plan::nodes::non_deterministic::LogicalNonDeterministic;
+use crate::plan::{ExtensionNode, pushdown};
+use datafusion_common::Column;
+use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_expr::logical_plan::{Filter, Projection};
+use datafusion_expr::utils::{conjunction, split_conjunction_owned};
+use datafusion_expr::{Expr, LogicalPlan, lit};
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// Replaces the non-deterministic calls of a plan by columns. `known` are the job's calls so far: their numbers distinguish the
+/// operators of two calls, which would otherwise be equal and be shared.
+pub(super) fn separate(plan: LogicalPlan, known: &mut Vec<Expr>, pos: Pos) -> Result<LogicalPlan> {
+    let has_call = |expr: &Expr| expr.exists(|e| Ok(Draw::of(e).is_some())).unwrap_or(false);
+    let separated = plan.transform_up(|node| {
+        let projection = match node {
+            LogicalPlan::Projection(p) if p.expr.iter().any(has_call) => {
+                let mut exprs = Vec::new();
+                for expr in p.expr {
+                    let name = expr.schema_name().to_string();
+                    exprs.push(drawn::as_columns(expr, known)?.alias_if_changed(name)?);
+                }
+                let read: HashSet<&Column> = exprs.iter().flat_map(Expr::column_refs).collect();
+                let columns = p
+                    .input
+                    .schema()
+                    .columns()
+                    .into_iter()
+                    .filter(|column| read.contains(column));
+                let below = Projection::try_new(columns.map(Expr::Column).collect(), p.input)?;
+                let input = append_calls(LogicalPlan::Projection(below), &read, known)?;
+                Projection::try_new_with_schema(exprs, input, p.schema)?
+            }
+            LogicalPlan::Filter(filter) if has_call(&filter.predicate) => {
+                let schema = Arc::clone(filter.input.schema());
+                let (mut predicate, mut input) = (filter.predicate, Arc::unwrap_or_clone(filter.input));
+                // The other conditions may be the keys of a join or the bounds of a rank, and have to reach it.
+                if input.exists(|node| Ok(pushdown::is_eager(node)))? {
+                    let (non_deterministic, others): (Vec<Expr>, _) =
+                        split_conjunction_owned(predicate).into_iter().partition(has_call);
+                    (predicate, input) = (
+                        conjunction(non_deterministic).unwrap_or_else(|| lit(true)),
+                        pushdown::filter_above(input, others)?,
+                    );
+                }
+                let predicate = drawn::as_columns(predicate, known)?;
+                let input = append_calls(input, &predicate.column_refs(), known)?;
+                Projection::new_from_schema(
+                    Arc::new(LogicalPlan::Filter(Filter::try_new(predicate, input)?)),
+                    schema,
+                )
+            }
+            other => return Ok(Transformed::no(other)),
+        };
+        Ok(Transformed::yes(LogicalPlan::Projection(projection)))
+    });
+    separated.map(|plan| plan.data).map_err(error::at(pos))
+}
+
+/// Appends the calls whose columns are read.
+fn append_calls(
+    input: LogicalPlan,
+    read: &HashSet<&Column>,
+    known: &[Expr],
+) -> DataFusionResult<Arc<LogicalPlan>> {
+    let named = known
+        .iter()
+        .enumerate()
+        .map(|(n, call)| (drawn::column_name(n), call));
+    let wanted = named.filter(|(name, _)| read.contains(&Column::new_unqualified(name)));
+    let node = LogicalNonDeterministic::new(
+        input,
+        wanted.map(|(name, call)| call.clone().alias(name)).collect(),
+    )?;
+    node.into_plan().map(Arc::new)
+}

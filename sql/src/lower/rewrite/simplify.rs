@@ -1,0 +1,260 @@
+//! DataFusion's simplifications, without those that change a result.
+//!
+//! - It merges the IN lists of one value as sets, and takes an empty set for FALSE. That is wrong where the value or an item is
+//!   NULL: `k NOT IN (1, 2) OR k NOT IN (3, 4)` becomes TRUE. It also makes lists of `k = 1 OR k = 2`, and brings lists together
+//!   by other rewrites. So [`Simplify`] tries each merge out, and hides the lists of a value whose merge loses a NULL.
+//! - Of several comparisons of a column with constants in one filter it keeps the strictest. That needs the constant on the right
+//!   side and not NULL, which [`normalize_comparisons`] ensures.
+
+use crate::error::DataFusionResult;
+use crate::functions::Native;
+use crate::level;
+use arrow::datatypes::DataType;
+use datafusion_common::ScalarValue;
+use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion_expr::expr_rewriter::NamePreserver;
+use datafusion_expr::simplify::SimplifyContext;
+use datafusion_expr::utils::merge_schema;
+use datafusion_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
+use datafusion_optimizer::simplify_expressions::{ExprSimplifier, SimplifyExpressions};
+use datafusion_optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+use std::sync::Arc;
+
+/// The identity function behind which the simplifier does not see a list.
+const OPAQUE: &str = "OPAQUE";
+/// Each try simplifies the whole expression three times. With more values than this, no list is merged.
+const TRIES_MAX: usize = 16;
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct Simplify;
+
+impl OptimizerRule for Simplify {
+    fn name(&self) -> &str {
+        "simplify_expressions"
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        Some(ApplyOrder::BottomUp)
+    }
+
+    fn rewrite(
+        &self,
+        plan: LogicalPlan,
+        config: &dyn OptimizerConfig,
+    ) -> DataFusionResult<Transformed<LogicalPlan>> {
+        let mut has_lists = false;
+        plan.apply_expressions(|expr| {
+            has_lists |= may_have_two_lists(expr);
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        if !has_lists || !level::has_exact_expressions() {
+            return SimplifyExpressions::new().rewrite(plan, config);
+        }
+        let schema = Arc::new(merge_schema(&plan.inputs()));
+        let simplifier = ExprSimplifier::new(SimplifyContext::builder().with_schema(schema).build());
+        let names = NamePreserver::new(&plan);
+        plan.map_expressions(|expr| {
+            let simplified = names.save(&expr).restore(simplify(&expr, &simplifier)?);
+            let is_changed = simplified != expr;
+            Ok(Transformed::new_transformed(simplified, is_changed))
+        })
+    }
+}
+
+/// A test of one value against constants: an IN list, `=` or `<>`.
+struct MembershipTest<'a> {
+    value: &'a Expr,
+    items: &'a [Expr],
+    /// A list counts twice: it takes two comparisons to make one.
+    weight: usize,
+}
+
+/// The weight of two lists.
+const TWO_LISTS: usize = 4;
+
+impl<'a> MembershipTest<'a> {
+    fn of(expr: &'a Expr) -> Option<Self> {
+        match expr {
+            Expr::InList(list) => Some(MembershipTest {
+                value: &list.expr,
+                items: &list.list,
+                weight: 2,
+            }),
+            Expr::BinaryExpr(BinaryExpr {
+                left,
+                op: Operator::Eq | Operator::NotEq,
+                right,
+            }) => {
+                let (value, item) = match (left.any_column_refs(), right.any_column_refs()) {
+                    (true, false) => (left, right),
+                    (false, true) => (right, left),
+                    _ => return None,
+                };
+                Some(MembershipTest {
+                    value,
+                    items: std::slice::from_ref(item),
+                    weight: 1,
+                })
+            }
+            _ => None,
+        }
+    }
+}
+
+fn may_have_two_lists(expr: &Expr) -> bool {
+    let mut weight = 0;
+    let _ = expr.apply(|part| {
+        weight += MembershipTest::of(part).map_or(0, |test| test.weight);
+        Ok(TreeNodeRecursion::Continue)
+    });
+    weight >= TWO_LISTS
+}
+
+/// A value, simplified, and what an expression tests it against.
+struct Tested {
+    value: Expr,
+    weight: usize,
+    /// Whether every item is a constant other than NULL, so that the lists are sets.
+    has_plain_items: bool,
+}
+
+fn simplify(expr: &Expr, simplifier: &ExprSimplifier) -> DataFusionResult<Expr> {
+    let tested = tested_values(expr, simplifier)?;
+    let mut hidden = Vec::new();
+    for candidate in &tested {
+        let others = tested
+            .iter()
+            .map(|other| &other.value)
+            .filter(|other| **other != candidate.value);
+        let is_sound = candidate.has_plain_items
+            && tested.len() <= TRIES_MAX
+            && keeps_null(
+                &hide(expr, &others.collect::<Vec<_>>(), simplifier)?,
+                &candidate.value,
+                simplifier,
+            )?;
+        if !is_sound {
+            hidden.push(&candidate.value);
+        }
+    }
+    let simplified = simplifier.simplify(hide(expr, &hidden, simplifier)?)?;
+    let revealed = simplified.transform_up(|part| {
+        Ok(
+            match (
+                Native::of(&part).is_some_and(|function| function.name == OPAQUE),
+                part,
+            ) {
+                (true, Expr::ScalarFunction(mut call)) => Transformed::yes(call.args.remove(0)),
+                (_, other) => Transformed::no(other),
+            },
+        )
+    })?;
+    Ok(revealed.data)
+}
+
+fn simplified_value(expr: &Expr, simplifier: &ExprSimplifier) -> DataFusionResult<Expr> {
+    match expr {
+        Expr::Column(_) | Expr::Literal(..) => Ok(expr.clone()),
+        _ => simplifier.simplify(expr.clone()),
+    }
+}
+
+/// The values of which an expression may come to have two lists.
+fn tested_values(expr: &Expr, simplifier: &ExprSimplifier) -> DataFusionResult<Vec<Tested>> {
+    let mut tested: Vec<Tested> = Vec::new();
+    if !may_have_two_lists(expr) {
+        return Ok(tested);
+    }
+    expr.apply(|part| {
+        let Some(test) = MembershipTest::of(part) else {
+            return Ok(TreeNodeRecursion::Continue);
+        };
+        let value = simplified_value(test.value, simplifier)?;
+        let mut has_plain_items = true;
+        for item in test.items {
+            has_plain_items &= simplified_value(item, simplifier)?
+                .as_literal()
+                .is_some_and(|item| !item.is_null());
+        }
+        match tested.iter_mut().find(|known| known.value == value) {
+            Some(known) => {
+                known.weight += test.weight;
+                known.has_plain_items &= has_plain_items;
+            }
+            None => tested.push(Tested {
+                value,
+                weight: test.weight,
+                has_plain_items,
+            }),
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    tested.retain(|tested| tested.weight >= TWO_LISTS);
+    Ok(tested)
+}
+
+/// Whether an expression and its simplification agree where `value` is NULL. Elsewhere merging sets is right.
+fn keeps_null(expr: &Expr, value: &Expr, simplifier: &ExprSimplifier) -> DataFusionResult<bool> {
+    let unknown = |_| Expr::Literal(ScalarValue::Boolean(None), None);
+    let where_null = |expr: &Expr| simplifier.simplify(replace_tests(expr, &[value], simplifier, unknown)?);
+    Ok(where_null(expr)? == where_null(&simplifier.simplify(expr.clone())?)?)
+}
+
+fn hide(expr: &Expr, values: &[&Expr], simplifier: &ExprSimplifier) -> DataFusionResult<Expr> {
+    replace_tests(expr, values, simplifier, |test| {
+        Native::new(OPAQUE, DataType::Boolean, |call| Ok(Arc::clone(&call.args[0]))).call(vec![test])
+    })
+}
+
+/// Replaces every [`MembershipTest`] test of one of `values`.
+fn replace_tests(
+    expr: &Expr,
+    values: &[&Expr],
+    simplifier: &ExprSimplifier,
+    replacement: impl Fn(Expr) -> Expr,
+) -> DataFusionResult<Expr> {
+    if values.is_empty() {
+        return Ok(expr.clone());
+    }
+    let replaced = expr.clone().transform_up(|part| {
+        let value = MembershipTest::of(&part).map(|test| simplified_value(test.value, simplifier));
+        Ok(match value.transpose()? {
+            Some(value) if values.contains(&&value) => Transformed::yes(replacement(part)),
+            _ => Transformed::no(part),
+        })
+    })?;
+    Ok(replaced.data)
+}
+
+/// Gives the comparisons in a filter the form that simplification gives them: a constant on the right side, and NULL for a
+/// comparison with NULL. A filter that has just been pushed through a projection of constants has not been simplified yet.
+pub(super) fn normalize_comparisons(plan: LogicalPlan) -> DataFusionResult<Transformed<LogicalPlan>> {
+    if !matches!(plan, LogicalPlan::Filter(_)) || !level::has_exact_expressions() {
+        return Ok(Transformed::no(plan));
+    }
+    plan.map_expressions(|predicate| predicate.transform_up(|part| Ok(normalized(part))))
+}
+
+fn normalized(expr: Expr) -> Transformed<Expr> {
+    use Operator::{Eq, Gt, GtEq, Lt, LtEq};
+    let Expr::BinaryExpr(BinaryExpr {
+        left,
+        op: op @ (Eq | Gt | GtEq | Lt | LtEq),
+        right,
+    }) = &expr
+    else {
+        return Transformed::no(expr);
+    };
+    match (left.as_ref(), op.swap(), right.as_ref()) {
+        (Expr::Literal(value, _), _, Expr::Column(_)) | (Expr::Column(_), _, Expr::Literal(value, _))
+            if value.is_null() =>
+        {
+            Transformed::yes(Expr::Literal(ScalarValue::Boolean(None), None))
+        }
+        (Expr::Literal(..), Some(swapped), Expr::Column(_)) => Transformed::yes(Expr::BinaryExpr(
+            BinaryExpr::new(right.clone(), swapped, left.clone()),
+        )),
+        _ => Transformed::no(expr),
+    }
+}

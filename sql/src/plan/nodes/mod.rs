@@ -1,0 +1,15 @@
+//! One file for each kind of logical node.
+
+mod alias;
+mod filter;
+pub(crate) mod group_aggregate;
+pub(crate) mod join;
+pub(crate) mod lookup_join;
+pub(crate) mod non_deterministic;
+pub(super) mod projection;
+pub(crate) mod rank;
+mod scan;
+mod union;
+pub(crate) mod unnest;
+mod window_aggregate;
+pub(crate) mod window_tvf;

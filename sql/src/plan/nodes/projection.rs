@@ -1,0 +1,59 @@
+//! A SELECT list.
+
+use crate::columns::ColumnResolver;
+use crate::plan::time_attributes::is_proctime_call;
+use crate::plan::{
+    self, ChangelogMode, ColumnLineage, KeyContext, LogicalNode, TimeAttributes, UpsertKey, plain_column,
+};
+use datafusion_common::{DFSchema, DataFusionError};
+use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, Projection};
+use std::sync::Arc;
+
+/// Builds a projection. DataFusion's constructor searches the whole input for each column, which is slow for wide tables.
+pub(crate) fn projection(exprs: Vec<Expr>, input: LogicalPlan) -> Result<LogicalPlan, DataFusionError> {
+    let columns = ColumnResolver::new(input.schema());
+    let field = |expr: &Expr| match (
+        expr,
+        plain_column(expr).and_then(|column| columns.index_of(column)),
+    ) {
+        (Expr::Alias(alias), Some(index)) => {
+            let field = input.schema().field(index).as_ref().clone();
+            Ok((alias.relation.clone(), Arc::new(field.with_name(&alias.name))))
+        }
+        _ => expr.to_field(input.schema()),
+    };
+    let fields = exprs.iter().map(field).collect::<Result<Vec<_>, _>>()?;
+    let schema = DFSchema::new_with_metadata(fields, Default::default())?;
+    Projection::try_new_with_schema(exprs, Arc::new(input), Arc::new(schema)).map(LogicalPlan::Projection)
+}
+
+impl LogicalNode for Projection {
+    fn time_attributes(&self) -> TimeAttributes {
+        TimeAttributes::projected(&self.input, &self.expr)
+    }
+
+    fn is_proctime(&self, column: usize) -> bool {
+        let expr = &self.expr[column];
+        match plain_column(expr).and_then(|column| self.input.schema().maybe_index_of_column(column)) {
+            Some(index) => plan::is_proctime(&self.input, index),
+            None => is_proctime_call(expr),
+        }
+    }
+
+    fn upsert_key(&self, context: KeyContext<'_>) -> Option<UpsertKey> {
+        let key = plan::upsert_key(&self.input, context)?;
+        Some(key.projected(&self.expr, &ColumnResolver::new(self.input.schema())))
+    }
+
+    fn changelog_mode(&self) -> ChangelogMode {
+        ChangelogMode::Inherited
+    }
+
+    fn has_at_most_one_row(&self) -> bool {
+        plan::has_at_most_one_row(&self.input)
+    }
+
+    fn column_lineage(&self, column: usize) -> ColumnLineage<'_> {
+        ColumnLineage::Computed(&self.expr[column])
+    }
+}

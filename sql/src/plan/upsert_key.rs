@@ -1,0 +1,153 @@
+//! The upsert key of a plan: columns that are unique among the current rows, whose changes keep their order, and whose every
+//! `-U` is followed by a `+U` or a `-D` of the same values. A consumer with that key can skip `-U`.
+
+use crate::columns::ColumnResolver;
+use crate::functions::Native;
+use crate::functions::drawn::Draw;
+use crate::types;
+use arrow::datatypes::DataType;
+use datafusion_common::tree_node::TreeNode;
+use datafusion_expr::{Expr, ExprSchemable, LogicalPlan};
+use holdfast_dataflow::connector::ConnectorRegistry;
+
+/// What deriving an upsert key needs beside the plan.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyContext<'a> {
+    /// Knows the changelog mode of each source.
+    pub registry: &'a dyn ConnectorRegistry,
+    /// Whether the key survives filters and inner lookups, after which a `-U` may remain without its `+U`.
+    pub allows_filters: bool,
+}
+
+/// The upsert key of an updating plan, if it is certain to have one.
+pub(crate) fn upsert_key(plan: &LogicalPlan, context: KeyContext<'_>) -> Option<UpsertKey> {
+    super::node(plan)?.upsert_key(context)
+}
+
+/// What a column is to the key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum KeyRole {
+    /// It has another value for each value of this part of the key.
+    Part(usize),
+    /// It follows from the key.
+    Fixed,
+    /// An update may change it.
+    Free,
+}
+
+/// An upsert key.
+#[derive(Debug, Clone)]
+pub(crate) struct UpsertKey {
+    parts: usize,
+    /// One for each column of the plan.
+    roles: Vec<KeyRole>,
+}
+
+impl UpsertKey {
+    /// The key of these columns, among `width` columns in all.
+    pub(crate) fn at(places: &[usize], width: usize) -> Self {
+        let role = |column| {
+            places
+                .iter()
+                .position(|place| *place == column)
+                .map_or(KeyRole::Free, KeyRole::Part)
+        };
+        // A column may be named twice.
+        let mut roles: Vec<KeyRole> = (0..width).map(role).collect();
+        let mut parts = 0;
+        for role in roles.iter_mut().filter(|role| **role != KeyRole::Free) {
+            *role = KeyRole::Part(parts);
+            parts += 1;
+        }
+        UpsertKey { parts, roles }
+    }
+
+    /// Whether these columns tell rows apart exactly as the key does.
+    pub(crate) fn is(&self, columns: &[usize]) -> bool {
+        let has = |role| columns.iter().any(|column| self.roles[*column] == role);
+        !has(KeyRole::Free) && (0..self.parts).all(|part| has(KeyRole::Part(part)))
+    }
+
+    /// A column for each of its parts, if none is lost.
+    pub(crate) fn columns(&self) -> Option<Vec<usize>> {
+        (0..self.parts)
+            .map(|part| self.roles.iter().position(|role| *role == KeyRole::Part(part)))
+            .collect()
+    }
+
+    /// The columns that depend on the key alone.
+    pub(crate) fn determined_columns(&self) -> Vec<usize> {
+        (0..self.roles.len())
+            .filter(|column| self.roles[*column] != KeyRole::Free)
+            .collect()
+    }
+
+    /// Whether an expression depends on the key alone.
+    pub(crate) fn determines(&self, expr: &Expr, input: &ColumnResolver<'_>) -> bool {
+        self.role(expr, input) != KeyRole::Free
+    }
+
+    /// The key behind a projection.
+    pub(crate) fn projected(&self, exprs: &[Expr], input: &ColumnResolver<'_>) -> Self {
+        UpsertKey {
+            parts: self.parts,
+            roles: exprs.iter().map(|expr| self.role(expr, input)).collect(),
+        }
+    }
+
+    /// The key of rows that have only these columns.
+    pub(super) fn selected(&self, columns: &[usize]) -> Self {
+        UpsertKey {
+            parts: self.parts,
+            roles: columns.iter().map(|column| self.roles[*column]).collect(),
+        }
+    }
+
+    /// The key of rows that got further columns, `width` in all.
+    pub(crate) fn widened(mut self, width: usize) -> Self {
+        self.roles.resize(width, KeyRole::Free);
+        self
+    }
+
+    fn role(&self, expr: &Expr, input: &ColumnResolver<'_>) -> KeyRole {
+        let of = |column| {
+            input
+                .index_of(column)
+                .map_or(KeyRole::Free, |place| self.roles[place])
+        };
+        match expr {
+            Expr::Column(column) => of(column),
+            Expr::Alias(alias) => self.role(&alias.expr, input),
+            Expr::ScalarFunction(call) if is_injective(expr, &call.args, input) => {
+                self.role(&call.args[0], input)
+            }
+            _ if expr
+                .column_refs()
+                .into_iter()
+                .any(|column| of(column) == KeyRole::Free) =>
+            {
+                KeyRole::Free
+            }
+            _ if expr.exists(|part| Ok(Draw::of(part).is_some())).unwrap_or(true) => KeyRole::Free,
+            _ => KeyRole::Fixed,
+        }
+    }
+}
+
+/// Whether a call has different results for different arguments.
+pub(crate) fn is_injective(call: &Expr, args: &[Expr], input: &ColumnResolver<'_>) -> bool {
+    let (Some(function), [value]) = (Native::of(call), args) else {
+        return false;
+    };
+    let is_exact = |ty: &DataType| types::as_decimal(ty).is_some();
+    match (function.name, value.get_type(input.schema()), &function.result) {
+        ("NOT_NULL", ..) => true,
+        ("CAST", Ok(from), DataType::Utf8) => {
+            function.text == "STRING" && (is_exact(&from) || from == DataType::Date32)
+        }
+        ("CAST", Ok(from), to) => {
+            is_exact(&from) && is_exact(to) && types::common(&from, to).as_ref() == Some(to)
+        }
+        _ => false,
+    }
+}
