@@ -5,7 +5,7 @@ use crate::client::target;
 use crate::exit::{Exit, Failure};
 use holdfast_common::config::{Scope, options};
 use holdfast_common::secrets::hide_script;
-use holdfast_sql::{Boundary, Session, Step, boundary};
+use holdfast_sql::{Boundary, ScriptStep, SqlSession, boundary};
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -64,7 +64,7 @@ pub async fn converse(mut script: Script, mut runner: Runner) -> Result<Exit, Fa
         let mut statements = statements(&entered).unwrap_or_else(|| vec![&entered]).into_iter();
         for statement in statements.by_ref() {
             match execute(&mut script, &mut runner, statement).await {
-                Ok(Exit::Ok) if script.agenda.steps.contains(&Step::Quit) => return Ok(Exit::Ok),
+                Ok(Exit::Ok) if script.agenda.steps.contains(&ScriptStep::Quit) => return Ok(Exit::Ok),
                 Ok(Exit::Ok) => continue,
                 Ok(_) => {}
                 Err(failure) => say!("error: {}", failure.message),
@@ -115,7 +115,7 @@ fn statements(mut input: &str) -> Option<Vec<&str>> {
 }
 
 /// What the editor knows of SQL and of the session.
-struct Words(Session);
+struct Words(SqlSession);
 
 impl Words {
     /// Where the last word of a text begins, and what it can become.

@@ -14,7 +14,7 @@ use crate::output::moment_or_dash;
 use crate::results;
 use holdfast_common::config::options::{RECOVERY_PATH, SAVEPOINT_DIR};
 use holdfast_coordinator::api::view::jobs::JobsOverview;
-use holdfast_sql::{JobKind, JobScript, Step, StopJob, StopMode};
+use holdfast_sql::{JobKind, JobScript, ScriptStep, StopJob, StopMode};
 use serde_json::json;
 use std::io::IsTerminal;
 
@@ -173,18 +173,18 @@ impl Runner {
         for (place, step) in steps.iter().enumerate() {
             // A single step is planned when it is carried out.
             let bounded = match step {
-                Step::Run(job) if steps.len() > 1 => {
+                ScriptStep::Run(job) if steps.len() > 1 => {
                     let planned = planned_there(&self.client()?, &job.sql, &self.settings).await;
                     planned.map_err(|error| script.locate(error.into()))?.bounded
                 }
-                Step::Explain(sql) if steps.len() > 1 => {
+                ScriptStep::Explain(sql) if steps.len() > 1 => {
                     explain::planned(&self.target, script, sql, &self.settings)
                         .await?
                         .bounded
                 }
                 _ => true,
             };
-            if let Step::Run(job) = step
+            if let ScriptStep::Run(job) = step
                 && let JobKind::Query { limit, .. } = job.kind
                 && (place + 1 == steps.len() || (!bounded && limit.is_none()))
             {
@@ -198,7 +198,7 @@ impl Runner {
         let key = self.key.clone().unwrap_or_else(commands::fresh_key);
         let (steps, mut number) = (&script.agenda.steps, 0);
         for (place, step) in steps.iter().enumerate() {
-            let Step::Run(job) = step else {
+            let ScriptStep::Run(job) = step else {
                 self.answer(script, step).await?;
                 continue;
             };
@@ -352,17 +352,17 @@ impl Runner {
     }
 
     /// Carries out a step that is no job.
-    async fn answer(&self, script: &Script, step: &Step) -> Result<(), Failure> {
+    async fn answer(&self, script: &Script, step: &ScriptStep) -> Result<(), Failure> {
         match step {
-            Step::Rows { columns, rows } => self.rows(columns, rows),
-            Step::Text(text) => self.text(text),
-            Step::Help => self.text(HELP),
-            Step::Explain(sql) => self.text(
+            ScriptStep::Rows { columns, rows } => self.rows(columns, rows),
+            ScriptStep::Text(text) => self.text(text),
+            ScriptStep::Help => self.text(HELP),
+            ScriptStep::Explain(sql) => self.text(
                 &explain::planned(&self.target, script, sql, &self.settings)
                     .await?
                     .text,
             ),
-            Step::ShowJobs => {
+            ScriptStep::ShowJobs => {
                 let mut known: JobsOverview = self.client()?.read(&Call::get("/v1/jobs/overview")).await?;
                 known.jobs.sort_by_key(|job| job.start_time);
                 let rows = known
@@ -374,9 +374,9 @@ impl Runner {
                     &rows.collect::<Vec<_>>(),
                 );
             }
-            Step::StopJob(stop) => self.stop_job(stop).await?,
-            Step::Clear if std::io::stdout().is_terminal() => print("\x1b[H\x1b[J"),
-            Step::Clear | Step::Quit | Step::Run(_) => {}
+            ScriptStep::StopJob(stop) => self.stop_job(stop).await?,
+            ScriptStep::Clear if std::io::stdout().is_terminal() => print("\x1b[H\x1b[J"),
+            ScriptStep::Clear | ScriptStep::Quit | ScriptStep::Run(_) => {}
         }
         Ok(())
     }

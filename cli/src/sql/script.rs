@@ -4,7 +4,7 @@ use super::tableau::printable;
 use crate::commands::{read_script, script_name};
 use crate::exit::Failure;
 use holdfast_common::secrets::hide_script;
-use holdfast_sql::{Agenda, Session};
+use holdfast_sql::{AnalyzedScript, SqlSession};
 use std::path::Path;
 use unicode_width::UnicodeWidthStr;
 
@@ -15,9 +15,9 @@ const QUOTED_CHARS: usize = 36;
 #[derive(Debug, Default)]
 pub struct Script {
     /// What it asks for.
-    pub agenda: Agenda,
+    pub agenda: AnalyzedScript,
     /// Its definitions, and those before it.
-    pub session: Session,
+    pub session: SqlSession,
     /// Each text that the session's lines come from, with the number of its first line.
     origins: Vec<(u32, Origin)>,
 }
@@ -57,7 +57,7 @@ impl Script {
     fn then(&self, text: &str, origin: Origin) -> Result<Self, Failure> {
         let first_line = self.session.next_line();
         let mut next = Script {
-            agenda: Agenda::default(),
+            agenda: AnalyzedScript::default(),
             session: self.session.clone(),
             origins: self.origins.clone(),
         };

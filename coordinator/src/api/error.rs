@@ -5,7 +5,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use holdfast_common::JobId;
 use holdfast_machine::command::Rejection;
-use holdfast_planner::NoPlan;
+use holdfast_planner::PlannerError;
 use holdfast_raft::{MembershipError, ProposeError};
 use holdfast_sql::PlanError;
 use serde_json::json;
@@ -136,11 +136,11 @@ impl From<Rejection> for ApiError {
     }
 }
 
-impl From<NoPlan> for ApiError {
-    fn from(error: NoPlan) -> Self {
+impl From<PlannerError> for ApiError {
+    fn from(error: PlannerError) -> Self {
         match error {
-            NoPlan::Refused(error) => error.into(),
-            NoPlan::Failed(reason) => Self::new(StatusCode::INTERNAL_SERVER_ERROR, reason),
+            PlannerError::InvalidScript(error) => error.into(),
+            other => Self::new(StatusCode::INTERNAL_SERVER_ERROR, other.to_string()),
         }
     }
 }

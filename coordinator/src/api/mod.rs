@@ -137,7 +137,7 @@ impl Api {
     }
 
     async fn graph(&self, job: &Job) -> Option<Arc<JobGraph>> {
-        let planned = self.deps.planner.of_job(&job.sql, &job.settings).await;
+        let planned = self.deps.planner.plan_job(&job.sql, &job.settings).await;
         let warn = |error: &_| tracing::warn!(job = %job.id, %error, "a job cannot be planned for display");
         planned.inspect_err(warn).ok().map(|planned| planned.graph)
     }

@@ -17,9 +17,9 @@ use holdfast_common::limits::{
 };
 use holdfast_common::{JobId, NodeId, features};
 use holdfast_machine::command::{Command, Response as Answered, SubmitOptions};
-use holdfast_planner::Planned;
+use holdfast_planner::PlannedJob;
 use holdfast_raft::{MemberAddr, ProposeError};
-use holdfast_sql::{Agenda, JobKind, Session, Step};
+use holdfast_sql::{AnalyzedScript, JobKind, ScriptStep, SqlSession};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -107,13 +107,13 @@ async fn planned(
     api: &Api,
     sql: &str,
     settings: &BTreeMap<String, String>,
-) -> Result<(Planned, Option<Restore>), ApiError> {
+) -> Result<(PlannedJob, Option<Restore>), ApiError> {
     let draft = planned_with(api, sql.to_owned(), settings, Fixed::default()).await?;
     with_restore(api, sql, settings, draft).await
 }
 
 /// Builds from before savepoints and rescales took these keys without effect, and do not expect them in a job.
-fn drop_later_settings(planned: &mut Planned) {
+fn drop_later_settings(planned: &mut PlannedJob) {
     for key in [
         options::SCHEDULER_MODE.info.key,
         options::RESCALE_STABILIZATION.info.key,
@@ -131,7 +131,7 @@ pub(super) async fn planned_with(
     sql: String,
     settings: &BTreeMap<String, String>,
     fixed: Fixed,
-) -> Result<Planned, ApiError> {
+) -> Result<PlannedJob, ApiError> {
     let pairs = settings.iter().map(|(k, v)| (k.as_str(), v.as_str()));
     let mut base = with_request(&api.deps.config, pairs)?;
     let level = api.deps.handle.state().feature_level;
@@ -143,7 +143,7 @@ pub(super) async fn planned_with(
         let set = value.map(|value| base.set(key, &value.to_string())).transpose();
         set.map_err(|error| ApiError::bad_request(error.to_string()))?;
     }
-    let mut planned = api.deps.planner.draft(sql, base).await?;
+    let mut planned = api.deps.planner.plan_script(sql, base).await?;
     if level < features::OPERATIONS {
         drop_later_settings(&mut planned);
     }
@@ -170,22 +170,26 @@ pub fn key_of_job(key: &str, number: usize) -> String {
 }
 
 /// Takes a script apart into its jobs.
-pub(super) async fn agenda(api: &Api, sql: String) -> Result<Agenda, ApiError> {
+pub(super) async fn agenda(api: &Api, sql: String) -> Result<AnalyzedScript, ApiError> {
     let reading = api
         .deps
         .planner
-        .in_turn(move |registry| Session::default().read(&sql, registry));
+        .run_limited(move |registry| SqlSession::default().read(&sql, registry));
     let agenda = reading.await??;
     agenda.require_job()?;
     Ok(agenda)
 }
 
 /// Refuses what one request cannot do.
-fn check_submission(agenda: &Agenda, key: Option<&str>) -> Result<(), ApiError> {
+fn check_submission(agenda: &AnalyzedScript, key: Option<&str>) -> Result<(), ApiError> {
     let jobs = agenda.jobs().count();
     let refusal = if jobs == 0 {
         "the script only explains its jobs: send it to /v1/sql/explain"
-    } else if agenda.steps.iter().any(|step| matches!(step, Step::StopJob(_))) {
+    } else if agenda
+        .steps
+        .iter()
+        .any(|step| matches!(step, ScriptStep::StopJob(_)))
+    {
         "STOP JOB needs a client: run the script with `holdfast sql`, or send PATCH /v1/jobs/ID"
     } else if agenda
         .jobs()
@@ -215,7 +219,7 @@ fn job_json(job: JobId, existing: bool) -> Value {
 }
 
 /// The first job's fields, and all jobs.
-fn accepted(jobs: Vec<Value>, agenda: &Agenda) -> Response {
+fn accepted(jobs: Vec<Value>, agenda: &AnalyzedScript) -> Response {
     let mut body = jobs.first().cloned().unwrap_or_default();
     body["jobs"] = jobs.into();
     if !agenda.without_effect.is_empty() {
@@ -227,7 +231,7 @@ fn accepted(jobs: Vec<Value>, agenda: &Agenda) -> Response {
 /// A job of a script before any is proposed.
 enum Prepared {
     InLog(JobId),
-    Planned(Planned, Option<String>, SubmitOptions),
+    Planned(PlannedJob, Option<String>, SubmitOptions),
 }
 
 /// `POST /v1/jobs`: all jobs are planned before the first is proposed, so that a wrong script is refused as a whole, with
@@ -249,7 +253,7 @@ pub(crate) async fn submit(
         // A retry may come without its script.
         Err(error) => {
             let job = submitted_before(&api, key, &body)?.ok_or(error)?;
-            return Ok(accepted(vec![job_json(job, true)], &Agenda::default()));
+            return Ok(accepted(vec![job_json(job, true)], &AnalyzedScript::default()));
         }
     };
     let mut prepared = Vec::new();
@@ -313,12 +317,12 @@ pub(crate) async fn submit(
 async fn propose_job(
     api: &Api,
     sql: &str,
-    planned: Planned,
+    planned: PlannedJob,
     key: Option<String>,
     options: SubmitOptions,
 ) -> Result<(JobId, bool), ApiError> {
-    api.deps.planner.keep(sql, &planned);
-    let Planned { graph, fingerprint } = planned;
+    api.deps.planner.cache_plan(sql, &planned);
+    let PlannedJob { graph, fingerprint } = planned;
     let command = Command::SubmitJob {
         job: JobId(api.deps.random.next_u128()),
         name: graph.name.clone(),
@@ -365,7 +369,7 @@ pub(crate) async fn explain(
     let agenda = agenda(&api, sql_text(&headers, &body)?).await?;
     let mut jobs = Vec::new();
     for sql in agenda.scripts().collect::<Vec<_>>() {
-        let (Planned { graph, .. }, restore) = planned(&api, sql, &settings).await?;
+        let (PlannedJob { graph, .. }, restore) = planned(&api, sql, &settings).await?;
         let mut job = explanation(&graph, api.deps.registry.as_ref(), holdfast_sql::explain(&graph));
         if let Some(restore) = restore {
             (job.state, job.refusal) = (Some(restore.report), restore.refusal);

@@ -138,17 +138,17 @@ pub trait Shapes: Send + Sync + 'static {
 #[async_trait]
 impl Shapes for holdfast_planner::Planner {
     async fn shape(&self, job: &Job) -> Result<Shape, String> {
-        let planned = self.of_job(&job.sql, &job.settings).await;
+        let planned = self.plan_job(&job.sql, &job.settings).await;
         Ok(Shape::of(&planned.map_err(|error| error.to_string())?.graph))
     }
 
     async fn graph(&self, sql: &str, settings: &BTreeMap<String, String>) -> Result<Arc<JobGraph>, String> {
-        let planned = self.of_job(sql, settings).await;
+        let planned = self.plan_job(sql, settings).await;
         Ok(planned.map_err(|error| error.to_string())?.graph)
     }
 
     async fn source_uids(&self, job: &Job) -> Vec<String> {
-        let planned = self.of_job(&job.sql, &job.settings).await;
+        let planned = self.plan_job(&job.sql, &job.settings).await;
         let nodes = planned
             .iter()
             .flat_map(|planned| &planned.graph.vertices)
@@ -158,7 +158,7 @@ impl Shapes for holdfast_planner::Planner {
     }
 
     async fn obstacles(&self, job: &Job, rewind: Rewind) -> Vec<String> {
-        let graph = match self.of_job(&job.sql, &job.settings).await {
+        let graph = match self.plan_job(&job.sql, &job.settings).await {
             Ok(planned) => planned.graph,
             Err(error) => return vec![format!("the script cannot be planned: {error}")],
         };

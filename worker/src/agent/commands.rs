@@ -249,7 +249,7 @@ impl Agent {
                     if result.is_ok()
                         && !command.replaced_sql.is_empty()
                         && let Ok(replaced) = planner
-                            .of_job(&command.replaced_sql, &command.replaced_config)
+                            .plan_job(&command.replaced_sql, &command.replaced_config)
                             .await
                     {
                         recover_replaced(

@@ -2,7 +2,7 @@
 //! the leader names.
 
 use holdfast_dataflow::graph::JobGraph;
-use holdfast_planner::{Planned, Planner};
+use holdfast_planner::{PlannedJob, Planner};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -37,8 +37,8 @@ pub async fn as_leader_has(
     fingerprint: &str,
     uids: &[String],
 ) -> Result<Arc<JobGraph>, PlanError> {
-    let planned = planner.of_job(sql, settings).await;
-    let Planned {
+    let planned = planner.plan_job(sql, settings).await;
+    let PlannedJob {
         mut graph,
         fingerprint: reached,
     } = planned.map_err(|reason| format!("the script cannot be planned here: {reason}"))?;

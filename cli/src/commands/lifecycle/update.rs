@@ -11,7 +11,7 @@ use crate::exit::{Exit, Failure};
 use crate::sql::Script;
 use holdfast_coordinator::api::view::operations::OperationInfo;
 use holdfast_dataflow::compatibility::StateReport;
-use holdfast_sql::{JobKind, JobScript, Step};
+use holdfast_sql::{JobKind, JobScript, ScriptStep};
 use hyper::Method;
 use serde::{Deserialize, Serialize};
 
@@ -110,7 +110,7 @@ pub(super) fn inserts(script: &Script) -> Result<Vec<&JobScript>, Failure> {
         .agenda
         .steps
         .iter()
-        .any(|step| matches!(step, Step::StopJob(_)))
+        .any(|step| matches!(step, ScriptStep::StopJob(_)))
     {
         return refuse("STOP JOB describes no job: run it with `holdfast sql`".to_owned());
     }

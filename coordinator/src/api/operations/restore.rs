@@ -11,7 +11,7 @@ use holdfast_dataflow::compatibility::{StateEntry, StateOutcome, StateReport, co
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::operations::{InitialState, Operation, OperationKind, OperationRequest, StateMapping};
 use holdfast_machine::state::JobStatus;
-use holdfast_planner::Planned;
+use holdfast_planner::PlannedJob;
 use holdfast_proto::snapshot::SinkCommittables;
 use holdfast_storage::savepoint::{Savepoint, operator_bytes};
 use std::collections::BTreeMap;
@@ -50,8 +50,8 @@ pub(crate) async fn with_restore(
     api: &Api,
     sql: &str,
     settings: &BTreeMap<String, String>,
-    draft: Planned,
-) -> Result<(Planned, Option<Restore>), ApiError> {
+    draft: PlannedJob,
+) -> Result<(PlannedJob, Option<Restore>), ApiError> {
     let Some(path) = draft.graph.settings.get(options::RECOVERY_PATH.info.key) else {
         return Ok((draft, None));
     };

@@ -19,7 +19,7 @@ use holdfast_common::{features, secrets};
 use holdfast_dataflow::compatibility::{ChangedSetting, StateReport, compare};
 use holdfast_machine::operations::OperationKind;
 use holdfast_machine::state::Job;
-use holdfast_planner::Planned;
+use holdfast_planner::PlannedJob;
 use holdfast_sql::JobKind;
 use holdfast_storage::savepoint::operator_bytes;
 use serde_json::{Value, json};
@@ -30,7 +30,7 @@ type Settings = BTreeMap<String, String>;
 /// A new script, held against its job.
 struct Draft {
     sql: String,
-    planned: Planned,
+    planned: PlannedJob,
     report: StateReport,
     is_unchanged: bool,
 }
@@ -182,7 +182,7 @@ pub(super) async fn update(
         return Err(conflict(format!("job {} is not updated: {reason}", job.id)));
     }
     require_slots(&api, &job, graph.parallelism)?;
-    api.deps.planner.keep(&draft.sql, &draft.planned);
+    api.deps.planner.cache_plan(&draft.sql, &draft.planned);
     let kind = OperationKind::Update {
         sql: draft.sql,
         settings: graph.settings.clone(),
