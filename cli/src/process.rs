@@ -256,7 +256,7 @@ pub fn init_log(config: &Configuration) -> Result<(), Failure> {
     let ansi = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
     tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(|| holdfast_runtime::log_tail::Keeping(std::io::stderr()))
+        .with_writer(|| holdfast_runtime::log_tail::TailWriter(std::io::stderr()))
         .with_ansi(ansi)
         // On a full disk the complaint about a line that cannot be written would end the process.
         .log_internal_errors(false)

@@ -1,12 +1,12 @@
 //! Coordinators that go by names say in snapshot storage at which address they have started, and a process that does not
-//! reach one looks there ([`Names`]). Storage carries the news even when all pods have moved at once, and no process could
+//! reach one looks there ([`AddressBook`]). Storage carries the news even when all pods have moved at once, and no process could
 //! find another to tell it.
 
 use holdfast_common::config::address::{bare, is_loopback};
 use holdfast_common::config::peers::host_of;
 use holdfast_common::config::{Configuration, options, validation};
 use holdfast_common::limits::CONNECT_DEADLINE;
-use holdfast_runtime::Names;
+use holdfast_runtime::AddressBook;
 use holdfast_storage::SnapshotStore;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub fn begin(config: &Configuration, is_coordinator: bool, machine: fn() -> Opti
     if hosts.is_empty() {
         return;
     }
-    let names = Names::install(hosts);
+    let names = AddressBook::install(hosts);
     let own_name = validation::own_entry(config).ok().filter(|_| is_coordinator);
     let own_name = own_name.and_then(|(_, addr)| name_of(&addr));
     let config = config.clone();
@@ -69,16 +69,16 @@ fn bound_address(config: &Configuration) -> Option<IpAddr> {
         .filter(|ip: &IpAddr| !ip.is_unspecified())
 }
 
-async fn look_for_missed(board: &Arc<Board>, names: &'static Names) {
+async fn look_for_missed(board: &Arc<Board>, names: &'static AddressBook) {
     loop {
         let mut looks = JoinSet::new();
-        for host in names.missed().await {
+        for host in names.unreachable().await {
             let board = Arc::clone(board);
             looks.spawn(async move {
                 let name = board.full_name(&host);
                 let told = timeout(CONNECT_DEADLINE, board.store.address(&board.cluster_name, &name)).await;
                 if let Ok(Some(address)) = told
-                    && names.tell(&host, address)
+                    && names.update(&host, address)
                 {
                     tracing::info!(host, %address, "a coordinator has told its address");
                 }

@@ -5,10 +5,16 @@
 
 mod buffer_limit;
 mod collect;
+mod factory;
 mod file;
 mod generate;
 #[cfg(feature = "jdbc")]
 mod jdbc;
+#[cfg(not(feature = "jdbc"))]
+mod jdbc {
+    mod factory;
+    pub(crate) use factory::JdbcFactory;
+}
 mod kafka;
 mod plain;
 mod references;

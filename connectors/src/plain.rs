@@ -1,14 +1,61 @@
 //! Sinks without commits: `print` writes rows to the worker's standard output, `blackhole` drops them.
 
+use crate::factory::{ConnectorFactory, FactoryContext};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkWriter,
 };
+use holdfast_dataflow::descriptor::{ConnectorDescriptor, SinkKind};
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
 use holdfast_formats::{TextColumn, TextStyle, check_schema};
 use std::io::Write as _;
+use std::sync::Arc;
+
+/// `'connector' = 'print'`.
+pub(crate) struct PrintFactory;
+
+impl ConnectorFactory for PrintFactory {
+    fn descriptor(&self) -> &'static ConnectorDescriptor {
+        const {
+            &ConnectorDescriptor {
+                sink: Some(SinkKind::Append),
+                ..ConnectorDescriptor::new("print")
+            }
+        }
+    }
+
+    fn resolves_references(&self) -> bool {
+        false
+    }
+
+    fn sink(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Sink>, ConnectorError> {
+        Ok(Arc::new(PrintSink::new(table)?))
+    }
+}
+
+/// `'connector' = 'blackhole'`.
+pub(crate) struct BlackholeFactory;
+
+impl ConnectorFactory for BlackholeFactory {
+    fn descriptor(&self) -> &'static ConnectorDescriptor {
+        const {
+            &ConnectorDescriptor {
+                sink: Some(SinkKind::Discard),
+                ..ConnectorDescriptor::new("blackhole")
+            }
+        }
+    }
+
+    fn resolves_references(&self) -> bool {
+        false
+    }
+
+    fn sink(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Sink>, ConnectorError> {
+        Ok(Arc::new(BlackholeSink::new(table)?))
+    }
+}
 
 /// A `print` table.
 pub(crate) struct PrintSink {
@@ -97,10 +144,10 @@ fn printed(prefix: &str, rows: &RecordBatch, kinds: &[RowKind]) -> Result<Vec<u8
 
 impl SinkWriter for PrintWriter {
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
-        self.change(rows, &[])
+        self.write_changelog(rows, &[])
     }
 
-    fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+    fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
         let text = printed(&self.prefix, rows, kinds)?;
         let result = if self.to_stderr {
             std::io::stderr().lock().write_all(&text)
@@ -157,7 +204,7 @@ impl SinkWriter for BlackholeSink {
         Ok(())
     }
 
-    fn change(&mut self, _: &RecordBatch, _: &[RowKind]) -> Result<(), ConnectorError> {
+    fn write_changelog(&mut self, _: &RecordBatch, _: &[RowKind]) -> Result<(), ConnectorError> {
         Ok(())
     }
 

@@ -5,26 +5,24 @@
 // A wrapper that leaves a method to its default would change the connector in silence.
 #![warn(clippy::missing_trait_methods)]
 
+use crate::registry::factory_of;
 use arrow::array::ArrayRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::secrets::{self, HIDDEN, REFERENCES};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Cells, Changelog, Committable, ConnectorError, ConnectorRegistry, Found, Lookup, LookupContext,
-    PrepareJob, RowKind, Sink, SinkContext, SinkTurn, SinkWriter, Source, SourceContext, SourcePoll,
+    Cells, Changelog, Committable, ConnectorError, ConnectorRegistry, Lookup, LookupContext, LookupResult,
+    PrepareJob, Readiness, RowKind, Sink, SinkContext, SinkWriter, Source, SourceContext, SourcePoll,
     SourceReader, SplitState,
 };
+use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_dataflow::rejection::{Origins, Rejections};
+use holdfast_dataflow::rejection::{Rejections, RowOrigins};
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
 type Outcome<T> = Result<T, ConnectorError>;
-
-/// The connectors that took such text literally before there were references, and still do. None of them has a secret,
-/// and paths stand in checkpoints.
-const LITERAL: [&str; 5] = ["blackhole", "datagen", "filesystem", "nexmark", "print"];
 
 /// A file with a value: a bundle of certificates fits.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -43,6 +41,10 @@ impl Resolving {
 }
 
 impl ConnectorRegistry for Resolving {
+    fn descriptors(&self) -> Vec<&'static ConnectorDescriptor> {
+        self.0.descriptors()
+    }
+
     fn source(&self, table: &TableSpec) -> Outcome<Arc<dyn Source>> {
         match with_stand_ins(table)? {
             Some(planned) => Ok(self.defer(table, self.0.source(&planned)?)),
@@ -142,7 +144,8 @@ fn refusal(table: &TableSpec, key: &str, reason: &str) -> String {
 /// The table as planning checks it; `None` if it has nothing to resolve.
 fn with_stand_ins(table: &TableSpec) -> Outcome<Option<TableSpec>> {
     let refers = |value: &String| REFERENCES.iter().any(|start| value.contains(start));
-    if LITERAL.contains(&table.connector.as_str()) || !table.options.values().any(refers) {
+    let is_literal = factory_of(table).is_some_and(|factory| !factory.resolves_references());
+    if is_literal || !table.options.values().any(refers) {
         return Ok(None);
     }
     let secures = |key: &str| {
@@ -227,8 +230,8 @@ impl Resolved {
     }
 
     fn hide<T>(&self, mut outcome: Outcome<T>) -> Outcome<T> {
-        use ConnectorError::{Conflict, Data, Definition, Io, Later, Sync};
-        if let Err(Conflict(text) | Data(text) | Definition(text) | Io(text) | Later(text) | Sync(text)) =
+        use ConnectorError::{Conflict, Data, Definition, Io, Postponed, Sync};
+        if let Err(Conflict(text) | Data(text) | Definition(text) | Io(text) | Postponed(text) | Sync(text)) =
             &mut outcome
         {
             self.hide_in(text);
@@ -375,12 +378,12 @@ struct Discreet<T> {
 }
 
 impl Lookup for Discreet<Box<dyn Lookup>> {
-    fn ask(&mut self, keys: &[ArrayRef]) -> Outcome<()> {
-        self.resolved.hide(self.inner.ask(keys))
+    fn request(&mut self, keys: &[ArrayRef]) -> Outcome<()> {
+        self.resolved.hide(self.inner.request(keys))
     }
 
-    fn answer(&mut self) -> Outcome<Option<Found>> {
-        self.resolved.hide(self.inner.answer())
+    fn poll_result(&mut self) -> Outcome<Option<LookupResult>> {
+        self.resolved.hide(self.inner.poll_result())
     }
 }
 
@@ -389,11 +392,16 @@ impl SourceReader for Discreet<Box<dyn SourceReader>> {
         self.resolved.hide(self.inner.poll(max_rows))
     }
 
-    fn poll_least(&mut self, max_rows: usize, event_time_ms: &dyn Fn(usize) -> i64) -> Outcome<SourcePoll> {
-        self.resolved.hide(self.inner.poll_least(max_rows, event_time_ms))
+    fn poll_by_event_time(
+        &mut self,
+        max_rows: usize,
+        event_time_ms: &dyn Fn(usize) -> i64,
+    ) -> Outcome<SourcePoll> {
+        self.resolved
+            .hide(self.inner.poll_by_event_time(max_rows, event_time_ms))
     }
 
-    fn origins(&self) -> Option<Origins> {
+    fn origins(&self) -> Option<RowOrigins> {
         self.inner.origins()
     }
 
@@ -409,20 +417,20 @@ impl SourceReader for Discreet<Box<dyn SourceReader>> {
         self.inner.continued_from()
     }
 
-    fn is_spare(&self) -> bool {
-        self.inner.is_spare()
+    fn has_no_assigned_splits(&self) -> bool {
+        self.inner.has_no_assigned_splits()
     }
 
-    fn silence(&self, split: usize) -> Option<Duration> {
-        self.inner.silence(split)
+    fn idle_time(&self, split: usize) -> Option<Duration> {
+        self.inner.idle_time(split)
     }
 
     fn snapshot(&mut self) -> Outcome<Vec<SplitState>> {
         self.resolved.hide(self.inner.snapshot())
     }
 
-    fn settled(&mut self, checkpoint: CheckpointId) {
-        self.inner.settled(checkpoint);
+    fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
+        self.inner.notify_checkpoint_complete(checkpoint);
     }
 }
 
@@ -431,12 +439,12 @@ impl SinkWriter for Discreet<Box<dyn SinkWriter>> {
         self.inner.debloat(target);
     }
 
-    fn turn(&mut self, now_ms: u64) -> Outcome<SinkTurn> {
-        self.resolved.hide(self.inner.turn(now_ms))
+    fn poll(&mut self, now_ms: u64) -> Outcome<Readiness> {
+        self.resolved.hide(self.inner.poll(now_ms))
     }
 
-    fn settled(&mut self, checkpoint: CheckpointId) {
-        self.inner.settled(checkpoint);
+    fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
+        self.inner.notify_checkpoint_complete(checkpoint);
     }
 
     fn watermark(&mut self, watermark_ms: i64) {
@@ -447,8 +455,8 @@ impl SinkWriter for Discreet<Box<dyn SinkWriter>> {
         self.resolved.hide(self.inner.write(rows))
     }
 
-    fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Outcome<()> {
-        self.resolved.hide(self.inner.change(rows, kinds))
+    fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Outcome<()> {
+        self.resolved.hide(self.inner.write_changelog(rows, kinds))
     }
 
     fn prepare(&mut self, checkpoint: CheckpointId) -> Outcome<PrepareJob> {

@@ -1,28 +1,24 @@
-//! Which connectors exist. Knows none of their options.
+//! The list of connectors. A new connector adds one line to `FACTORIES`.
 
-use crate::{file, generate, kafka, plain};
+use crate::factory::{ConnectorFactory, FactoryContext};
 use holdfast_common::config::Configuration;
 use holdfast_dataflow::connector::{COLLECT, Cells, ConnectorError, ConnectorRegistry, Sink, Source};
+use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options;
 use holdfast_storage::S3Settings;
 use std::sync::Arc;
 
-const SOURCES: [&str; 6] = [
-    "datagen",
-    "filesystem",
-    "jdbc",
-    "kafka",
-    "nexmark",
-    "upsert-kafka",
-];
-const SINKS: [&str; 6] = [
-    "blackhole",
-    "filesystem",
-    "jdbc",
-    "kafka",
-    "print",
-    "upsert-kafka",
+/// In alphabetical order, as messages list them.
+const FACTORIES: &[&dyn ConnectorFactory] = &[
+    &crate::plain::BlackholeFactory,
+    &crate::generate::DatagenFactory,
+    &crate::file::FileSystemFactory,
+    &crate::jdbc::JdbcFactory,
+    &crate::kafka::KafkaFactory,
+    &crate::generate::NexmarkFactory,
+    &crate::plain::PrintFactory,
+    &crate::kafka::UpsertKafkaFactory,
 ];
 
 /// All connectors, with S3 credentials from the environment.
@@ -34,53 +30,61 @@ pub fn registry() -> Arc<dyn ConnectorRegistry> {
 /// All connectors, with the `s3.*` keys of a process's configuration.
 #[must_use]
 pub fn registry_with(config: &Configuration) -> Arc<dyn ConnectorRegistry> {
-    Arc::new(crate::references::Resolving(Arc::new(Registry {
-        s3: S3Settings::from_config(config).unwrap_or_default(),
-    })))
+    let s3 = S3Settings::from_config(config).unwrap_or_default();
+    Arc::new(crate::references::Resolving(Arc::new(FactoryRegistry(
+        FactoryContext { s3 },
+    ))))
 }
 
-struct Registry {
-    s3: S3Settings,
+/// The factory of a table's connector.
+pub(crate) fn factory_of(table: &TableSpec) -> Option<&'static dyn ConnectorFactory> {
+    let mut factories = FACTORIES.iter().copied();
+    factories.find(|factory| factory.descriptor().identifier == table.connector)
 }
 
-impl ConnectorRegistry for Registry {
+fn identifiers(filter: fn(&ConnectorDescriptor) -> bool) -> Vec<&'static str> {
+    let descriptors = FACTORIES.iter().map(|factory| factory.descriptor());
+    descriptors
+        .filter(|descriptor| filter(descriptor))
+        .map(|descriptor| descriptor.identifier)
+        .collect()
+}
+
+struct FactoryRegistry(FactoryContext);
+
+impl ConnectorRegistry for FactoryRegistry {
+    fn descriptors(&self) -> Vec<&'static ConnectorDescriptor> {
+        FACTORIES.iter().map(|factory| factory.descriptor()).collect()
+    }
+
     fn source(&self, table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
-        match table.connector.as_str() {
-            "filesystem" => Ok(Arc::new(file::FileSource::new(table)?)),
-            "kafka" | "upsert-kafka" => Ok(Arc::new(kafka::KafkaSource::new(table)?)),
-            "datagen" => Ok(Arc::new(generate::datagen(table)?)),
-            "nexmark" => Ok(Arc::new(generate::nexmark(table)?)),
-            #[cfg(feature = "jdbc")]
-            "jdbc" => Ok(Arc::new(crate::jdbc::JdbcSource::new(table)?)),
-            #[cfg(not(feature = "jdbc"))]
-            "jdbc" => Err(without_jdbc(table)),
-            other if SINKS.contains(&other) => Err(ConnectorError::Definition(format!(
-                "table '{}': connector '{other}' can only be written to; sources are {}",
+        let factory = factory_of(table).ok_or_else(|| unknown(table))?;
+        if !factory.descriptor().is_source {
+            return Err(ConnectorError::Definition(format!(
+                "table '{}': connector '{}' can only be written to; sources are {}",
                 table.name,
-                SOURCES.join(", ")
-            ))),
-            _ => Err(unknown(table)),
+                table.connector,
+                identifiers(|known| known.is_source).join(", ")
+            )));
         }
+        factory.source(table, &self.0)
     }
 
     fn sink(&self, table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError> {
-        match table.connector.as_str() {
-            "filesystem" => file::sink(table, &self.s3),
-            "kafka" | "upsert-kafka" => Ok(Arc::new(kafka::KafkaSink::new(table)?)),
-            "print" => Ok(Arc::new(plain::PrintSink::new(table)?)),
-            "blackhole" => Ok(Arc::new(plain::BlackholeSink::new(table)?)),
-            COLLECT => Ok(Arc::new(crate::collect::CollectSink::new(table)?)),
-            #[cfg(feature = "jdbc")]
-            "jdbc" => Ok(Arc::new(crate::jdbc::JdbcSink::new(table)?)),
-            #[cfg(not(feature = "jdbc"))]
-            "jdbc" => Err(without_jdbc(table)),
-            other if SOURCES.contains(&other) => Err(ConnectorError::Definition(format!(
-                "table '{}': connector '{other}' can only be read from; sinks are {}",
-                table.name,
-                SINKS.join(", ")
-            ))),
-            _ => Err(unknown(table)),
+        // Scripts cannot name it, so it is not listed.
+        if table.connector == COLLECT {
+            return Ok(Arc::new(crate::collect::CollectSink::new(table)?));
         }
+        let factory = factory_of(table).ok_or_else(|| unknown(table))?;
+        if factory.descriptor().sink.is_none() {
+            return Err(ConnectorError::Definition(format!(
+                "table '{}': connector '{}' can only be read from; sinks are {}",
+                table.name,
+                table.connector,
+                identifiers(|known| known.sink.is_some()).join(", ")
+            )));
+        }
+        factory.sink(table, &self.0)
     }
 
     fn cells(&self, rows: &arrow::record_batch::RecordBatch) -> Result<Vec<Cells>, ConnectorError> {
@@ -88,18 +92,8 @@ impl ConnectorRegistry for Registry {
     }
 }
 
-#[cfg(not(feature = "jdbc"))]
-fn without_jdbc(table: &TableSpec) -> ConnectorError {
-    ConnectorError::Definition(format!(
-        "table '{}': this binary has no connector 'jdbc'; build it with `--features jdbc`",
-        table.name
-    ))
-}
-
 fn unknown(table: &TableSpec) -> ConnectorError {
-    let mut names: Vec<&str> = SOURCES.iter().chain(&SINKS).copied().collect();
-    names.sort_unstable();
-    names.dedup();
+    let names = identifiers(|_| true);
     let hint = options::nearest(&table.connector, names.iter().copied())
         .map(|name| format!("; did you mean '{name}'?"))
         .unwrap_or_default();
@@ -134,6 +128,33 @@ mod tests {
     }
 
     #[test]
+    fn factories_are_sorted_and_unique() {
+        assert!(identifiers(|_| true).is_sorted_by(|a, b| a < b));
+    }
+
+    /// Checkpoints hold digests of these options.
+    #[test]
+    fn the_options_that_identify_positions_stay_as_released() {
+        use holdfast_dataflow::descriptor::LocationOption::{List, Name, Path};
+        let topics = [List("topic"), Name("topic-pattern")];
+        let released: [(&str, &[_], Option<&str>, &[&str]); 8] = [
+            ("blackhole", &[], None, &[]),
+            ("datagen", &[], None, &["scan.splits"]),
+            ("filesystem", &[Path("path")], None, &[]),
+            ("jdbc", &[Name("table-name")], Some("url"), &["scan.partition."]),
+            ("kafka", &topics, None, &[]),
+            ("nexmark", &[], None, &["nexmark.table", "scan.splits"]),
+            ("print", &[], None, &[]),
+            ("upsert-kafka", &topics, None, &[]),
+        ];
+        for (connector, locations, database, splits) in released {
+            let known = factory_of(&test_table(connector, &[], &[])).unwrap().descriptor();
+            let declared = (known.location_options, known.database_option, known.split_options);
+            assert_eq!(declared, (locations, database, splits), "{connector}");
+        }
+    }
+
+    #[test]
     fn the_reference_names_every_option() {
         let page = concat!(
             include_str!("../../docs/reference/connectors/README.md"),
@@ -155,7 +176,7 @@ mod tests {
             let mut options = vec![("~", "")];
             options.extend((!format.is_empty()).then_some(("format", format)));
             let table = test_table(connector, &options, &columns);
-            let refusal = match SOURCES.contains(&connector) {
+            let refusal = match identifiers(|known| known.is_source).contains(&connector) {
                 true => registry.source(&table).err().unwrap().to_string(),
                 false => registry.sink(&table).err().unwrap().to_string(),
             };

@@ -7,7 +7,7 @@ use holdfast_common::config::address::{is_loopback, join};
 use holdfast_common::config::peers::host_of;
 use holdfast_common::config::{ConfigOption, Configuration, options, validation};
 use holdfast_raft::MemberAddr;
-use holdfast_runtime::Bound;
+use holdfast_runtime::BoundListener;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -104,10 +104,10 @@ impl Place {
     }
 
     /// Listens for RPC.
-    pub(crate) async fn listen(&self) -> Result<Bound, RunError> {
+    pub(crate) async fn listen(&self) -> Result<BoundListener, RunError> {
         match holdfast_runtime::bind_simulated(&self.address).await {
             Some(bound) => bound.map_err(|e| self.refuse(e.to_string())),
-            None => self.bind().map(Bound::from),
+            None => self.bind().map(BoundListener::from),
         }
     }
 

@@ -55,7 +55,7 @@ impl LateStorage {
             let (url, config) = (self.url.clone(), self.config.clone());
             let opened = holdfast_runtime::blocking(move || SnapshotStore::open(&url, &config)).await;
             let opened = opened.map_err(|error| StorageError::Unavailable(error.to_string()))?;
-            opened.map(SnapshotStore::guarded)
+            opened.map(SnapshotStore::requiring_marker)
         });
         tokio::time::timeout(STORAGE_DEADLINE, opening)
             .await

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// State and a plan do not fit together.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Misfit {
+pub enum StateMismatch {
     /// Nobody would take it.
     #[error("it holds state of operator '{}' ({}), which the plan does not have", .0.uid, said(.0))]
     Orphan(Identity),
@@ -33,11 +33,11 @@ fn said(operator: &Identity) -> String {
 ///
 /// # Errors
 /// If state would be lost, or an operator had to begin without.
-pub fn adopted(
+pub fn adopted_uids(
     stored: &[Identity],
     planned: &[Identity],
     has_output: impl Fn(&str) -> bool,
-) -> Result<Vec<String>, Misfit> {
+) -> Result<Vec<String>, StateMismatch> {
     let own: BTreeMap<&str, usize> = planned.iter().map(|p| p.uid.as_str()).zip(0..).collect();
     let mut takes: BTreeMap<usize, usize> = BTreeMap::new();
     for (at, operator) in stored.iter().enumerate() {
@@ -61,11 +61,11 @@ pub fn adopted(
         !taken.contains(at) && keeps(o) && (o.kind() != "sink" || has_output(&o.uid))
     };
     if let Some((_, orphan)) = stored.iter().enumerate().find(is_orphan) {
-        return Err(Misfit::Orphan(orphan.clone()));
+        return Err(StateMismatch::Orphan(orphan.clone()));
     }
     let is_missing = |(at, o): &(usize, &Identity)| !takes.contains_key(at) && keeps(o) && o.kind() != "sink";
     if let Some((_, missing)) = planned.iter().enumerate().find(is_missing) {
-        return Err(Misfit::Missing(missing.clone()));
+        return Err(StateMismatch::Missing(missing.clone()));
     }
     let uid = |(at, operator): (usize, &Identity)| {
         let whose = takes.get(&at).map_or(operator, |former| &stored[*former]);
@@ -107,15 +107,28 @@ fn pair(
     }
 }
 
+/// The number of stored uids differs from the number of operators in the plan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{uids} uids were given to {operators} operators")]
+pub struct UidCountMismatch {
+    /// The number of uids.
+    pub uids: usize,
+    /// The number of operators.
+    pub operators: usize,
+}
+
 impl JobGraph {
     /// Gives every operator, vertex by vertex and first to last, the uid under which its state is stored.
     ///
     /// # Errors
     /// If there are not as many as operators.
-    pub fn adopt(&mut self, uids: &[String]) -> Result<(), String> {
+    pub fn adopt(&mut self, uids: &[String]) -> Result<(), UidCountMismatch> {
         let count: usize = self.vertices.iter().map(|vertex| vertex.chain.len()).sum();
         if count != uids.len() {
-            return Err(format!("{} uids were given to {count} operators", uids.len()));
+            return Err(UidCountMismatch {
+                uids: uids.len(),
+                operators: count,
+            });
         }
         let operators = self.vertices.iter_mut().flat_map(|vertex| &mut vertex.chain);
         for (operator, uid) in operators.zip(uids) {
@@ -138,8 +151,8 @@ mod tests {
         }
     }
 
-    fn uids(stored: &[Identity], planned: &[Identity]) -> Result<Vec<String>, Misfit> {
-        adopted(stored, planned, |uid| uid != "sink-idle")
+    fn uids(stored: &[Identity], planned: &[Identity]) -> Result<Vec<String>, StateMismatch> {
+        adopted_uids(stored, planned, |uid| uid != "sink-idle")
     }
 
     #[test]
@@ -206,13 +219,19 @@ mod tests {
         let two = [windows("window-aggregate-1"), windows("window-aggregate-2")];
         let one = [windows("window-aggregate-9")];
         let lost = uids(&two, &one).unwrap_err();
-        assert_eq!(lost, Misfit::Orphan(two[0].clone()));
+        assert_eq!(lost, StateMismatch::Orphan(two[0].clone()));
         assert!(
             lost.to_string().contains("'window-aggregate-1' (windows of [a])"),
             "{lost}"
         );
-        assert_eq!(uids(&one, &two).unwrap_err(), Misfit::Orphan(one[0].clone()));
-        assert_eq!(uids(&[], &one).unwrap_err(), Misfit::Missing(one[0].clone()));
+        assert_eq!(
+            uids(&one, &two).unwrap_err(),
+            StateMismatch::Orphan(one[0].clone())
+        );
+        assert_eq!(
+            uids(&[], &one).unwrap_err(),
+            StateMismatch::Missing(one[0].clone())
+        );
         // Another form of state is not read.
         let other = [operator("window-aggregate-9", "windows 2", "of [a]")];
         assert!(uids(&one[..], &other).is_ok(), "by its uid");

@@ -4,9 +4,10 @@
 //! Readers and writers are stepped by a slot thread: they must not block on the network. What takes time is returned as
 //! a closure that runs elsewhere.
 
+use crate::descriptor::ConnectorDescriptor;
 use crate::graph::TableSpec;
 use crate::notes::Notes;
-use crate::rejection::{Origins, Rejections};
+use crate::rejection::{Rejections, RowOrigins};
 pub use crate::rows::{Changelog, RowKind};
 use arrow::array::ArrayRef;
 use arrow::record_batch::RecordBatch;
@@ -38,7 +39,7 @@ pub enum ConnectorError {
     Sync(String),
     /// Output could not be finished now, and nothing is lost: the writer hands it over with the next checkpoint.
     #[error("{0}")]
-    Later(String),
+    Postponed(String),
     /// What was prepared or recorded does not match what is there; trying again will not help.
     #[error("{0}")]
     Conflict(String),
@@ -46,6 +47,9 @@ pub enum ConnectorError {
 
 /// The connector of a bare `SELECT`'s sink: its rows go to the client.
 pub const COLLECT: &str = "collect";
+
+/// The connector that generates the row numbers of a `VALUES` clause, with Flink's options for sequences.
+pub const SEQUENCE_GENERATOR: &str = "datagen";
 
 /// The connector behind the table function of this name.
 pub const SAVEPOINT_METADATA: &str = "savepoint_metadata";
@@ -55,6 +59,9 @@ pub type Cells = Vec<Option<String>>;
 
 /// All connectors of a process, by name.
 pub trait ConnectorRegistry: Send + Sync {
+    /// The connectors that a script can name. A registry that wraps another one includes its descriptors.
+    fn descriptors(&self) -> Vec<&'static ConnectorDescriptor>;
+
     /// Checks a source table: connector, options (every option of the WITH clause must be known), types.
     ///
     /// # Errors
@@ -146,7 +153,7 @@ pub trait Source: Send + Sync {
     /// If the table cannot be asked.
     fn lookup(&self, _keys: &[usize], _context: LookupContext) -> Result<Box<dyn Lookup>, ConnectorError> {
         Err(ConnectorError::Definition(
-            "only a table of connector 'jdbc' can be looked up".to_owned(),
+            "this connector does not support lookup joins".to_owned(),
         ))
     }
 }
@@ -187,18 +194,18 @@ pub trait Lookup: Send {
     ///
     /// # Errors
     /// The attempt fails.
-    fn ask(&mut self, keys: &[ArrayRef]) -> Result<(), ConnectorError>;
+    fn request(&mut self, keys: &[ArrayRef]) -> Result<(), ConnectorError>;
 
     /// The answer, once. Without a question it only tells of failures.
     ///
     /// # Errors
     /// The attempt fails.
-    fn answer(&mut self) -> Result<Option<Found>, ConnectorError>;
+    fn poll_result(&mut self) -> Result<Option<LookupResult>, ConnectorError>;
 }
 
 /// The answer of a [`Lookup`].
 #[derive(Debug)]
-pub struct Found {
+pub struct LookupResult {
     /// Rows in the table's physical schema.
     pub rows: RecordBatch,
     /// For each key of the question, which of them it has. A key with a NULL has none.
@@ -301,7 +308,7 @@ pub trait SourceReader: Send {
     ///
     /// # Errors
     /// As [`Self::poll`].
-    fn poll_least(
+    fn poll_by_event_time(
         &mut self,
         max_rows: usize,
         _event_time_ms: &dyn Fn(usize) -> i64,
@@ -310,7 +317,7 @@ pub trait SourceReader: Send {
     }
 
     /// Where the rows of the batch came from that the last poll returned. Asked after every batch, so it must be cheap.
-    fn origins(&self) -> Option<Origins> {
+    fn origins(&self) -> Option<RowOrigins> {
         None
     }
 
@@ -330,13 +337,13 @@ pub trait SourceReader: Send {
     }
 
     /// Whether other subtasks have all splits. Such a subtask does not hold event time back, even without an idle timeout.
-    fn is_spare(&self) -> bool {
+    fn has_no_assigned_splits(&self) -> bool {
         false
     }
 
     /// For how long a split has had nothing to read, if the reader knows. A split whose server does not answer is not
     /// silent. With `None` the time counts in which the subtask waited for input.
-    fn silence(&self, _split: usize) -> Option<Duration> {
+    fn idle_time(&self, _split: usize) -> Option<Duration> {
         None
     }
 
@@ -347,7 +354,7 @@ pub trait SourceReader: Send {
     fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError>;
 
     /// A checkpoint is complete in the log.
-    fn settled(&mut self, _checkpoint: CheckpointId) {}
+    fn notify_checkpoint_complete(&mut self, _checkpoint: CheckpointId) {}
 }
 
 /// A checked sink table.
@@ -455,7 +462,7 @@ pub type PrepareJob = Box<dyn FnOnce() -> Result<Vec<Committable>, ConnectorErro
 
 /// Whether a writer takes rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SinkTurn {
+pub enum Readiness {
     /// It does. It wants its next turn after this time at the latest, if it waits for a time.
     Ready(Option<Duration>),
     /// It is full, and calls [`SinkContext::wake`] when it has room. Until then the task takes no input.
@@ -463,7 +470,7 @@ pub enum SinkTurn {
 }
 
 /// Writes one subtask's share of a sink. A call never waits for anybody: what is sent over a network lies in a buffer that
-/// something else empties, and [`Self::turn`] says when that is full.
+/// something else empties, and [`Self::poll`] says when that is full.
 pub trait SinkWriter: Send {
     /// Asks the writer, before its first row, to buffer no more than its server takes in about this time.
     fn debloat(&mut self, _target: Duration) {}
@@ -472,12 +479,12 @@ pub trait SinkWriter: Send {
     ///
     /// # Errors
     /// The attempt fails.
-    fn turn(&mut self, _now_ms: u64) -> Result<SinkTurn, ConnectorError> {
-        Ok(SinkTurn::Ready(None))
+    fn poll(&mut self, _now_ms: u64) -> Result<Readiness, ConnectorError> {
+        Ok(Readiness::Ready(None))
     }
 
     /// A checkpoint is complete in the log: what was prepared for it and for those before it is being committed.
-    fn settled(&mut self, _checkpoint: CheckpointId) {}
+    fn notify_checkpoint_complete(&mut self, _checkpoint: CheckpointId) {}
 
     /// Event time has advanced. The greatest value of all says that the input has ended.
     fn watermark(&mut self, _watermark_ms: i64) {}
@@ -494,7 +501,7 @@ pub trait SinkWriter: Send {
     ///
     /// # Errors
     /// As [`Self::write`].
-    fn change(&mut self, _rows: &RecordBatch, _kinds: &[RowKind]) -> Result<(), ConnectorError> {
+    fn write_changelog(&mut self, _rows: &RecordBatch, _kinds: &[RowKind]) -> Result<(), ConnectorError> {
         Err(ConnectorError::Definition(
             "this sink takes new rows only".to_owned(),
         ))

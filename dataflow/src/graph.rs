@@ -4,6 +4,7 @@
 //! attempt must have the same. Over versions they may differ; then the graph takes over its operators' uids
 //! ([`crate::adopt`]).
 
+use crate::descriptor::ConnectorDescriptor;
 use crate::operator::OperatorSpec;
 use crate::retractions::{RepeatedRows, RetractionRule};
 use arrow::datatypes::{Schema, SchemaRef};
@@ -86,6 +87,8 @@ pub struct TableSpec {
     pub name: String,
     /// The `connector` option.
     pub connector: String,
+    /// What that connector declares about itself. Set on the tables of a planned graph.
+    pub descriptor: &'static ConnectorDescriptor,
     /// All other options of its WITH clause.
     pub options: BTreeMap<String, String>,
     /// Physical columns: what the connector reads or writes (no computed columns).
@@ -121,6 +124,7 @@ impl Default for TableSpec {
         Self {
             name: String::new(),
             connector: String::new(),
+            descriptor: ConnectorDescriptor::UNLISTED,
             options: BTreeMap::new(),
             schema: SchemaRef::new(Schema::empty()),
             unread: Vec::new(),

@@ -5,6 +5,7 @@ pub mod adopt;
 pub mod compatibility;
 pub mod connector;
 pub mod dead_letter;
+pub mod descriptor;
 pub mod expr;
 pub mod graph;
 pub mod identity;

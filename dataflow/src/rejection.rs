@@ -1,20 +1,20 @@
 //! Records that a connector can never read or write, and what becomes of them.
 //!
-//! A connector calls [`Rejections::reject`] and obeys the [`Verdict`]. The worker sets the policy, writes the dead letters
+//! A connector calls [`Rejections::reject`] and obeys the [`RejectionAction`]. The worker sets the policy, writes the dead letters
 //! and reports a sink that holds a row.
 //!
 //! ```
-//! use holdfast_dataflow::rejection::{Origin, Policy, Rejected, Rejections, Verdict};
+//! use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejected, Rejections, RejectionAction};
 //!
 //! let bad = Rejected {
 //!     reason: "'x' is not an INT".to_owned(),
-//!     origin: Origin::Position("in/a.csv, line 3".to_owned()),
+//!     origin: RecordOrigin::Position("in/a.csv, line 3".to_owned()),
 //!     key: None,
 //!     value: Some(b"x,1".to_vec()),
 //! };
-//! assert_eq!(Rejections::default().reject(bad.clone()), Verdict::Fail);
-//! let rejections = Rejections::new(Policy { dead_letters: true, holds: false });
-//! assert_eq!(rejections.reject(bad.clone()), Verdict::DeadLettered);
+//! assert_eq!(Rejections::default().reject(bad.clone()), RejectionAction::Fail);
+//! let rejections = Rejections::new(RejectionPolicy { dead_letters: true, blocks_sink: false });
+//! assert_eq!(rejections.reject(bad.clone()), RejectionAction::DeadLettered);
 //! assert_eq!(rejections.take_dead_letters(u64::MAX), [bad]);
 //! ```
 
@@ -23,15 +23,15 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 /// The pause before a sink tries a row again that it holds.
-pub const HOLD_RETRY: Duration = Duration::from_secs(2);
+pub const BLOCKED_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// For the index of a row in a source's batch: where it came from, such as `topic 'orders', partition 2, offset 17` or
 /// `in/a.csv, line 3`. Called only after an error, from any thread.
-pub type Origins = Arc<dyn Fn(usize) -> String + Send + Sync>;
+pub type RowOrigins = Arc<dyn Fn(usize) -> String + Send + Sync>;
 
 /// Where a rejected record is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Origin {
+pub enum RecordOrigin {
     /// Of a source: topic, partition and offset, or file and line.
     Position(String),
     /// Of a sink: how many rows the writer was given before this one, by `write` and `change` together.
@@ -46,7 +46,7 @@ pub struct Rejected {
     /// What is wrong and what to do about it.
     pub reason: String,
     /// Where the record is.
-    pub origin: Origin,
+    pub origin: RecordOrigin,
     /// The key of a Kafka record.
     pub key: Option<Vec<u8>>,
     /// The record as it was read; of a sink, the row as it would be written, or as JSON.
@@ -56,23 +56,23 @@ pub struct Rejected {
 /// What the connector does with a rejected record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
-pub enum Verdict {
+pub enum RejectionAction {
     /// The dead-letter table takes it: skip the record and go on.
     DeadLettered,
     /// Return [`crate::connector::ConnectorError::Data`].
     Fail,
-    /// Sinks only. Keep the row, write nothing after it and try it again after [`HOLD_RETRY`]. Call
+    /// Sinks only. Keep the row, write nothing after it and try it again after [`BLOCKED_RETRY_INTERVAL`]. Call
     /// [`Rejections::resume`] once it is accepted.
-    Hold,
+    Block,
 }
 
-/// Which verdicts a connector gets besides [`Verdict::Fail`].
+/// Which verdicts a connector gets besides [`RejectionAction::Fail`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Policy {
+pub struct RejectionPolicy {
     /// The table names a dead-letter table.
     pub dead_letters: bool,
     /// A sink holds a row instead of failing the attempt.
-    pub holds: bool,
+    pub blocks_sink: bool,
 }
 
 /// Removes secrets from a text.
@@ -81,17 +81,17 @@ pub type Redact = Box<dyn Fn(&mut String) + Send + Sync>;
 /// The rejected records of one reader or writer. The default fails on each.
 #[derive(Default)]
 pub struct Rejections {
-    policy: Policy,
+    policy: RejectionPolicy,
     redact: OnceLock<Redact>,
-    state: Mutex<State>,
+    state: Mutex<RejectionState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct RejectionState {
     dead_letters: Vec<Rejected>,
     dead_letter_bytes: usize,
-    held: Option<(Origin, String)>,
-    failed: Option<Origin>,
+    blocked_on: Option<(RecordOrigin, String)>,
+    failed: Option<RecordOrigin>,
 }
 
 impl fmt::Debug for Rejections {
@@ -112,7 +112,7 @@ impl Rejected {
 impl Rejections {
     /// With the given policy.
     #[must_use]
-    pub fn new(policy: Policy) -> Self {
+    pub fn new(policy: RejectionPolicy) -> Self {
         Self {
             policy,
             ..Self::default()
@@ -124,7 +124,7 @@ impl Rejections {
         self.redact.get_or_init(|| redact);
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, RejectionState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -137,38 +137,38 @@ impl Rejections {
     /// Decides about a record. A source calls this within the `poll` that moves its position past the record, and a sink
     /// before the prepare job of the next checkpoint returns: the dead letter then belongs to the same checkpoint as the
     /// record.
-    pub fn reject(&self, mut record: Rejected) -> Verdict {
+    pub fn reject(&self, mut record: Rejected) -> RejectionAction {
         if let Some(redact) = self.redact.get() {
             redact(&mut record.reason);
         }
         let mut state = self.lock();
-        if self.policy.dead_letters && record.origin != Origin::Table {
+        if self.policy.dead_letters && record.origin != RecordOrigin::Table {
             state.dead_letter_bytes += record.bytes();
             state.dead_letters.push(record);
-            return Verdict::DeadLettered;
+            return RejectionAction::DeadLettered;
         }
-        if self.policy.holds && !matches!(record.origin, Origin::Position(_)) {
-            state.held = Some((record.origin, record.reason));
-            return Verdict::Hold;
+        if self.policy.blocks_sink && !matches!(record.origin, RecordOrigin::Position(_)) {
+            state.blocked_on = Some((record.origin, record.reason));
+            return RejectionAction::Block;
         }
         state.failed.get_or_insert(record.origin);
-        Verdict::Fail
+        RejectionAction::Fail
     }
 
     /// The row that was held is written.
     pub fn resume(&self) {
-        self.lock().held = None;
+        self.lock().blocked_on = None;
     }
 
     /// The row that the sink holds, and why.
     #[must_use]
-    pub fn held(&self) -> Option<(Origin, String)> {
-        self.lock().held.clone()
+    pub fn blocked_on(&self) -> Option<(RecordOrigin, String)> {
+        self.lock().blocked_on.clone()
     }
 
-    /// Where the first record is that got [`Verdict::Fail`].
+    /// Where the first record is that got [`RejectionAction::Fail`].
     #[must_use]
-    pub fn failed(&self) -> Option<Origin> {
+    pub fn failed(&self) -> Option<RecordOrigin> {
         self.lock().failed.clone()
     }
 
@@ -182,7 +182,8 @@ impl Rejections {
     #[must_use]
     pub fn take_dead_letters(&self, rows_end: u64) -> Vec<Rejected> {
         let mut state = self.lock();
-        let is_due = |record: &mut Rejected| !matches!(record.origin, Origin::Row(row) if row >= rows_end);
+        let is_due =
+            |record: &mut Rejected| !matches!(record.origin, RecordOrigin::Row(row) if row >= rows_end);
         let due: Vec<Rejected> = state.dead_letters.extract_if(.., is_due).collect();
         state.dead_letter_bytes -= due.iter().map(Rejected::bytes).sum::<usize>();
         due

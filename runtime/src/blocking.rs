@@ -1,26 +1,32 @@
 //! Work that blocks: on a thread of its own, or, in a simulator, at once and on the spot.
 
-use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use tokio::runtime::Handle;
 
-/// The work has panicked, or the runtime has ended under it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Panicked(String);
-
-impl fmt::Display for Panicked {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
+/// Why blocking work returned no result.
+#[derive(Debug, thiserror::Error)]
+pub enum BlockingError {
+    /// The work panicked with this message.
+    #[error("{0}")]
+    Panicked(String),
+    /// The work panicked on a tokio thread, or the runtime shut down.
+    #[error(transparent)]
+    Join(#[from] tokio::task::JoinError),
+    /// The thread could not be started.
+    #[error("failed to start a thread: {0}")]
+    Spawn(#[source] std::io::Error),
+    /// The thread ended before it sent the result.
+    #[error("the thread ended without a result")]
+    NoResult,
 }
-
-impl std::error::Error for Panicked {}
 
 /// Runs `work` on a thread for blocking work of the current runtime.
 ///
 /// # Errors
 /// If it panics.
-pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Panicked> {
+pub async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, BlockingError> {
     blocking_on(&Handle::current(), work).await
 }
 
@@ -31,16 +37,14 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 pub async fn blocking_on<T: Send + 'static>(
     runtime: &Handle,
     work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Panicked> {
+) -> Result<T, BlockingError> {
     if crate::is_simulated() {
         // Others get their turn first, as they would if this went to another thread.
         tokio::task::yield_now().await;
-        return catch_unwind(AssertUnwindSafe(work)).map_err(|panic| Panicked(text(panic.as_ref())));
+        return catch_unwind(AssertUnwindSafe(work))
+            .map_err(|panic| BlockingError::Panicked(panic_message(panic.as_ref())));
     }
-    runtime
-        .spawn_blocking(work)
-        .await
-        .map_err(|error| Panicked(error.to_string()))
+    runtime.spawn_blocking(work).await.map_err(BlockingError::Join)
 }
 
 /// Runs `work` on a thread of its own that steps back behind every other one: what takes long and nobody waits for must
@@ -51,30 +55,28 @@ pub async fn blocking_on<T: Send + 'static>(
 pub async fn background<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Panicked> {
+) -> Result<T, BlockingError> {
     if crate::is_simulated() {
         return blocking(work).await;
     }
     let (done, outcome) = tokio::sync::oneshot::channel();
     let run = move || {
-        step_back();
+        lower_priority();
         // Whoever has stopped waiting does not need it.
         let _ = done.send(catch_unwind(AssertUnwindSafe(work)));
     };
     let thread = std::thread::Builder::new().name(name.to_owned());
-    thread
-        .spawn(run)
-        .map_err(|error| Panicked(format!("there is no thread for it: {error}")))?;
+    thread.spawn(run).map_err(BlockingError::Spawn)?;
     match outcome.await {
-        Ok(outcome) => outcome.map_err(|panic| Panicked(text(panic.as_ref()))),
-        Err(_) => Err(Panicked("its thread has ended without an answer".to_owned())),
+        Ok(outcome) => outcome.map_err(|panic| BlockingError::Panicked(panic_message(panic.as_ref()))),
+        Err(_) => Err(BlockingError::NoResult),
     }
 }
 
 /// Lowers the calling thread's priority for good: on Linux a thread has one of its own. It still gets about a tenth of
 /// what a thread at normal priority gets, so that it ends on a busy machine too.
 #[cfg(target_os = "linux")]
-fn step_back() {
+fn lower_priority() {
     const NICE: i32 = 10;
     let this = Some(rustix::thread::gettid());
     // A process that was started further back stays there.
@@ -85,9 +87,9 @@ fn step_back() {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn step_back() {}
+fn lower_priority() {}
 
-fn text(panic: &(dyn std::any::Any + Send)) -> String {
+fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let said = panic
         .downcast_ref::<&str>()
         .copied()

@@ -1,8 +1,9 @@
 //! gRPC over the process's sockets.
 
-use crate::net::{self, BoxFuture, Listener, Pipe};
-use crate::security::{self, Door, Tls};
-use crate::{HttpDialer, Names, simulated};
+use crate::net::{self, BoxFuture, Listener, SimulatedStream};
+use crate::security;
+use crate::tls::TlsContext;
+use crate::{AddressBook, HttpDialer, simulated};
 use holdfast_common::limits::CONNECT_DEADLINE;
 use hyper_util::rt::TokioIo;
 use std::io;
@@ -18,13 +19,13 @@ use tonic::transport::{Channel, Endpoint};
 /// A channel that dials when it is first used.
 #[must_use]
 pub fn channel(endpoint: &Endpoint) -> Channel {
-    channel_with(endpoint, security::tls(Door::Internal))
+    channel_with(endpoint, security::tls(security::Endpoint::Internal))
 }
 
 /// As [`channel`], for a client that is no process of the cluster and brings its own TLS.
 #[must_use]
-pub fn channel_with(endpoint: &Endpoint, tls: Option<Arc<Tls>>) -> Channel {
-    let is_coordinator = endpoint.uri().host().and_then(Names::with).is_some();
+pub fn channel_with(endpoint: &Endpoint, tls: Option<Arc<TlsContext>>) -> Channel {
+    let is_coordinator = endpoint.uri().host().and_then(AddressBook::with).is_some();
     match simulated() {
         Some(_) => endpoint.connect_with_connector_lazy(Dial),
         None if tls.is_some() || is_coordinator => {
@@ -34,7 +35,7 @@ pub fn channel_with(endpoint: &Endpoint, tls: Option<Arc<Tls>>) -> Channel {
     }
 }
 
-impl Connected for net::Stream {
+impl Connected for net::NetStream {
     type ConnectInfo = ();
 
     fn connect_info(&self) {}
@@ -45,9 +46,9 @@ impl Connected for net::Stream {
 struct Dial;
 
 impl Service<Uri> for Dial {
-    type Response = TokioIo<Pipe>;
+    type Response = TokioIo<SimulatedStream>;
     type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<TokioIo<Pipe>>>;
+    type Future = BoxFuture<'static, io::Result<TokioIo<SimulatedStream>>>;
 
     fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
@@ -56,8 +57,11 @@ impl Service<Uri> for Dial {
     fn call(&mut self, uri: Uri) -> Self::Future {
         Box::pin(async move {
             let addr = uri.authority().map(ToString::to_string).unwrap_or_default();
-            let machine = simulated().ok_or_else(|| io::Error::other("not in a simulator"))?;
-            machine.connect(addr).await.map(|io| TokioIo::new(Pipe(io)))
+            let network = simulated().ok_or_else(|| io::Error::other("not in a simulator"))?;
+            network
+                .connect(addr)
+                .await
+                .map(|io| TokioIo::new(SimulatedStream(io)))
         })
     }
 }
@@ -67,22 +71,22 @@ impl Service<Uri> for Dial {
 pub fn incoming(
     listener: Listener,
     refused: impl Fn(&io::Error) + Send + Sync + 'static,
-) -> impl Stream<Item = io::Result<net::Stream>> + Send {
+) -> impl Stream<Item = io::Result<net::NetStream>> + Send {
     Incoming {
         accepting: None,
-        listener: Arc::new(listener.guarded(Door::Internal)),
+        listener: Arc::new(listener.with_tls(security::Endpoint::Internal)),
         refused: Arc::new(refused),
     }
 }
 
 struct Incoming<F> {
-    accepting: Option<BoxFuture<'static, net::Stream>>,
+    accepting: Option<BoxFuture<'static, net::NetStream>>,
     listener: Arc<Listener>,
     refused: Arc<F>,
 }
 
 impl<F: Fn(&io::Error) + Send + Sync + 'static> Stream for Incoming<F> {
-    type Item = io::Result<net::Stream>;
+    type Item = io::Result<net::NetStream>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let mut accepting = self.accepting.take().unwrap_or_else(|| {

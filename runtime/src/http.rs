@@ -1,7 +1,7 @@
 //! Connections for clients of HTTP and gRPC, with TLS or without.
 
-use crate::security::Tls;
-use crate::{BoxFuture, Names, Stream};
+use crate::tls::TlsContext;
+use crate::{AddressBook, BoxFuture, NetStream};
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::rt::TokioIo;
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use tonic::codegen::{Service, StdError};
 #[derive(Clone)]
 pub struct HttpDialer {
     tcp: HttpConnector,
-    tls: Option<Arc<Tls>>,
+    tls: Option<Arc<TlsContext>>,
     deadline: Duration,
 }
 
 impl HttpDialer {
     /// `deadline` is for the TCP connection; the handshake has its own.
     #[must_use]
-    pub fn new(tls: Option<Arc<Tls>>, deadline: Duration) -> Self {
+    pub fn new(tls: Option<Arc<TlsContext>>, deadline: Duration) -> Self {
         let mut tcp = HttpConnector::new();
         tcp.set_connect_timeout(Some(deadline));
         tcp.set_nodelay(true);
@@ -29,16 +29,16 @@ impl HttpDialer {
     }
 }
 
-impl Connection for Stream {
+impl Connection for NetStream {
     fn connected(&self) -> Connected {
         Connected::new()
     }
 }
 
 impl Service<Uri> for HttpDialer {
-    type Response = TokioIo<Stream>;
+    type Response = TokioIo<NetStream>;
     type Error = StdError;
-    type Future = BoxFuture<'static, Result<TokioIo<Stream>, StdError>>;
+    type Future = BoxFuture<'static, Result<TokioIo<NetStream>, StdError>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), StdError>> {
         self.tcp.poll_ready(cx).map_err(Into::into)
@@ -49,7 +49,7 @@ impl Service<Uri> for HttpDialer {
         let deadline = self.deadline;
         Box::pin(async move {
             let host = uri.host().unwrap_or_default();
-            let tcp = match Names::with(host).zip(uri.port_u16()) {
+            let tcp = match AddressBook::with(host).zip(uri.port_u16()) {
                 Some((names, port)) => {
                     let tcp = tokio::time::timeout(deadline, names.connect(host, port)).await;
                     let tcp = tcp.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
@@ -60,7 +60,7 @@ impl Service<Uri> for HttpDialer {
             };
             Ok(TokioIo::new(match tls {
                 Some(tls) => tls.connect(host, tcp).await?,
-                None => Stream::Tcp(tcp),
+                None => NetStream::Tcp(tcp),
             }))
         })
     }

@@ -1,28 +1,30 @@
 //! What a process asks of its machine: memory, sockets, and threads for work that blocks. A process that installs nothing gets
-//! tokio's sockets and threads, without a detour. A simulator installs a [`Machine`] of its own before anything else
+//! tokio's sockets and threads, without a detour. A simulator installs a [`SimulatedNetwork`] of its own before anything else
 //! runs: then every connection goes over its network, and nothing leaves the thread that it runs on.
 //!
 //! Must not know what is sent, nor what the work is.
 //!
 //! The machine is a switch of the whole process instead of an argument, so one process cannot hold simulated and real parts.
 
+mod address_book;
 mod blocking;
 mod grpc;
 pub mod host;
 mod http;
+pub mod io_pool;
 pub mod log_tail;
 pub mod memory;
-mod names;
 mod net;
 pub mod security;
+pub mod tls;
 
-pub use blocking::{Panicked, background, blocking, blocking_on};
+pub use address_book::AddressBook;
+pub use blocking::{BlockingError, background, blocking, blocking_on};
 pub use grpc::{channel, channel_with, incoming};
 pub use http::HttpDialer;
-pub use names::Names;
 pub use net::{
-    Accept, Bound, BoxFuture, Io, Listener, Pipe, Stream, address_to_bind, bind_simulated, connect,
-    connect_internal, listen,
+    BoundListener, BoxFuture, ByteStream, Listener, NetStream, SimulatedListener, SimulatedStream,
+    address_to_bind, bind_simulated, connect, connect_internal, listen,
 };
 
 use std::sync::{Arc, OnceLock};
@@ -33,30 +35,30 @@ use std::sync::{Arc, OnceLock};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A simulated machine, or many: it knows on behalf of which one it is called.
-pub trait Machine: Send + Sync {
+pub trait SimulatedNetwork: Send + Sync {
     /// Listens at `host:port`; port 0 picks a free one.
     ///
     /// # Errors
     /// If the port is taken.
-    fn listen(&self, addr: String) -> BoxFuture<'static, std::io::Result<Box<dyn Accept>>>;
+    fn listen(&self, addr: String) -> BoxFuture<'static, std::io::Result<Box<dyn SimulatedListener>>>;
 
     /// Connects to `host:port`.
     ///
     /// # Errors
     /// If nobody listens there, or the network does not let it through.
-    fn connect(&self, addr: String) -> BoxFuture<'static, std::io::Result<Box<dyn Io>>>;
+    fn connect(&self, addr: String) -> BoxFuture<'static, std::io::Result<Box<dyn ByteStream>>>;
 }
 
-static INSTALLED: OnceLock<Arc<dyn Machine>> = OnceLock::new();
+static INSTALLED: OnceLock<Arc<dyn SimulatedNetwork>> = OnceLock::new();
 
 /// Replaces sockets and threads for the whole process, once. Returns false if that was done before.
 #[doc(hidden)]
-pub fn install(machine: Arc<dyn Machine>) -> bool {
-    INSTALLED.set(machine).is_ok()
+pub fn install(network: Arc<dyn SimulatedNetwork>) -> bool {
+    INSTALLED.set(network).is_ok()
 }
 
 /// The machine that was installed.
-pub(crate) fn simulated() -> Option<&'static Arc<dyn Machine>> {
+pub(crate) fn simulated() -> Option<&'static Arc<dyn SimulatedNetwork>> {
     INSTALLED.get()
 }
 

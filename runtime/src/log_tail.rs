@@ -7,17 +7,17 @@ use std::io::Write;
 /// Some thousand lines.
 pub const BYTES_MAX: usize = 256 << 10;
 
-static TAIL: Mutex<Tail> = Mutex::new(Tail::new());
+static TAIL: Mutex<LogTail> = Mutex::new(LogTail::new());
 
 /// The end of a log.
 #[derive(Debug, Default)]
-pub struct Tail {
+pub struct LogTail {
     bytes: VecDeque<u8>,
     /// Bytes that were ever added.
     end: u64,
 }
 
-impl Tail {
+impl LogTail {
     const fn new() -> Self {
         Self {
             bytes: VecDeque::new(),
@@ -59,9 +59,9 @@ pub fn since(from: u64, bytes_max: usize) -> (Vec<u8>, u64) {
 }
 
 /// A log's writer that also keeps what it is given. Each write is one or more whole lines.
-pub struct Keeping<W>(pub W);
+pub struct TailWriter<W>(pub W);
 
-impl<W: Write> Write for Keeping<W> {
+impl<W: Write> Write for TailWriter<W> {
     fn write(&mut self, lines: &[u8]) -> std::io::Result<usize> {
         TAIL.lock().add(&without_colours(lines), BYTES_MAX);
         self.0.write_all(lines).map(|()| lines.len())
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn only_whole_lines_are_kept_and_given() {
-        let mut tail = Tail::default();
+        let mut tail = LogTail::default();
         for line in ["one\n", "two\n", "three\n"] {
             tail.add(line.as_bytes(), 12);
         }

@@ -1,8 +1,8 @@
 //! Listening, accepting, connecting.
 
-use crate::security::handshakes::Handshakes;
-use crate::security::{self, Door};
-use crate::{names, simulated};
+use crate::security::{self, Endpoint};
+use crate::tls::listener::TlsListener;
+use crate::{address_book, simulated};
 use holdfast_common::config::peers::host_of;
 use std::future::Future;
 use std::io;
@@ -15,56 +15,56 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// Pause after a connection that could not be accepted. The usual reason is that the process is out of descriptors: the system
 /// says so at once, again and again, until others are closed.
-const REFUSED_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A future on the heap.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Bytes in both directions.
-pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
 /// A simulated listener.
-pub trait Accept: Send + Sync {
+pub trait SimulatedListener: Send + Sync {
     /// The next connection.
-    fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn Io>>>;
+    fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn ByteStream>>>;
     /// The port.
     fn port(&self) -> u16;
 }
 
 /// A simulated connection.
-pub struct Pipe(pub(crate) Box<dyn Io>);
+pub struct SimulatedStream(pub(crate) Box<dyn ByteStream>);
 
 /// A connection.
-pub enum Stream {
+pub enum NetStream {
     /// Over TCP.
     Tcp(TcpStream),
     /// Over TLS. What is written may wait until it is flushed.
     Tls(Box<tokio_rustls::TlsStream<TcpStream>>),
     /// In a simulator.
-    Simulated(Pipe),
+    Simulated(SimulatedStream),
 }
 
 /// A listener that belongs to no runtime yet.
-pub enum Bound {
+pub enum BoundListener {
     /// A bound socket.
     Tcp(std::net::TcpListener),
     /// In a simulator.
-    Simulated(Box<dyn Accept>),
+    Simulated(Box<dyn SimulatedListener>),
 }
 
 /// A listener.
 pub enum Listener {
     /// A socket of the current runtime.
     Tcp(TcpListener),
-    /// Such a socket behind TLS: see [`Self::guarded`].
-    Tls(Box<Handshakes>),
+    /// Such a socket behind TLS: see [`Self::with_tls`].
+    Tls(Box<TlsListener>),
     /// In a simulator.
-    Simulated(Box<dyn Accept>),
+    Simulated(Box<dyn SimulatedListener>),
 }
 
-impl From<std::net::TcpListener> for Bound {
+impl From<std::net::TcpListener> for BoundListener {
     fn from(listener: std::net::TcpListener) -> Self {
         Self::Tcp(listener)
     }
@@ -76,7 +76,7 @@ impl From<TcpListener> for Listener {
     }
 }
 
-impl Bound {
+impl BoundListener {
     /// A listener on the current runtime.
     ///
     /// # Errors
@@ -94,21 +94,24 @@ impl Bound {
 
 impl Listener {
     /// The next connection. Those that cannot be accepted are told to `refused`, with a pause after each.
-    pub async fn next(&self, refused: impl Fn(&io::Error)) -> Stream {
+    pub async fn next(&self, refused: impl Fn(&io::Error)) -> NetStream {
         loop {
             match self.accept().await {
                 Ok(stream) => return stream,
                 Err(error) => refused(&error),
             }
-            tokio::time::sleep(REFUSED_PAUSE).await;
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
         }
     }
 
-    async fn accept(&self) -> io::Result<Stream> {
+    async fn accept(&self) -> io::Result<NetStream> {
         match self {
-            Self::Tcp(listener) => listener.accept().await.map(|(stream, _)| Stream::Tcp(stream)),
+            Self::Tcp(listener) => listener.accept().await.map(|(stream, _)| NetStream::Tcp(stream)),
             Self::Tls(listener) => listener.accept().await,
-            Self::Simulated(listener) => listener.accept().await.map(|io| Stream::Simulated(Pipe(io))),
+            Self::Simulated(listener) => listener
+                .accept()
+                .await
+                .map(|io| NetStream::Simulated(SimulatedStream(io))),
         }
     }
 
@@ -146,7 +149,7 @@ fn preferred(addresses: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> 
 /// As the system has it.
 pub async fn listen(addr: &str) -> io::Result<Listener> {
     match simulated() {
-        Some(machine) => machine.listen(addr.to_owned()).await.map(Listener::Simulated),
+        Some(network) => network.listen(addr.to_owned()).await.map(Listener::Simulated),
         None => TcpListener::bind(addr).await.map(Listener::Tcp),
     }
 }
@@ -155,13 +158,13 @@ pub async fn listen(addr: &str) -> io::Result<Listener> {
 ///
 /// # Errors
 /// As the system has it.
-pub async fn connect(addr: &str) -> io::Result<Stream> {
+pub async fn connect(addr: &str) -> io::Result<NetStream> {
     match simulated() {
-        Some(machine) => {
-            let io = machine.connect(addr.to_owned()).await?;
-            Ok(Stream::Simulated(Pipe(io)))
+        Some(network) => {
+            let io = network.connect(addr.to_owned()).await?;
+            Ok(NetStream::Simulated(SimulatedStream(io)))
         }
-        None => names::connect(addr).await.map(Stream::Tcp),
+        None => address_book::connect(addr).await.map(NetStream::Tcp),
     }
 }
 
@@ -169,17 +172,17 @@ pub async fn connect(addr: &str) -> io::Result<Stream> {
 ///
 /// # Errors
 /// As the system has it, or if the handshake fails.
-pub async fn connect_internal(addr: &str) -> io::Result<Stream> {
-    match security::tls(Door::Internal) {
+pub async fn connect_internal(addr: &str) -> io::Result<NetStream> {
+    match security::tls(Endpoint::Internal) {
         Some(tls) => {
-            tls.connect(host_of(addr).unwrap_or(addr), names::connect(addr).await?)
+            tls.connect(host_of(addr).unwrap_or(addr), address_book::connect(addr).await?)
                 .await
         }
         None => connect(addr).await,
     }
 }
 
-impl Stream {
+impl NetStream {
     /// The socket below, for setting its options; `None` in a simulator.
     #[must_use]
     pub fn socket(&self) -> Option<&TcpStream> {
@@ -199,7 +202,7 @@ impl Stream {
     }
 }
 
-impl AsyncRead for Pipe {
+impl AsyncRead for SimulatedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -209,7 +212,7 @@ impl AsyncRead for Pipe {
     }
 }
 
-impl AsyncWrite for Pipe {
+impl AsyncWrite for SimulatedStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut *self.0).poll_write(cx, buf)
     }
@@ -223,7 +226,7 @@ impl AsyncWrite for Pipe {
     }
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for NetStream {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_read(cx, buf),
@@ -237,7 +240,7 @@ impl AsyncRead for Stream {
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for NetStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Tcp(stream) => Pin::new(stream).poll_write(cx, buf),
@@ -264,9 +267,14 @@ impl AsyncWrite for Stream {
 }
 
 /// As [`listen`], for a listener that is handed on; `None` outside of simulators, where the caller binds.
-pub async fn bind_simulated(addr: &str) -> Option<io::Result<Bound>> {
-    let machine = simulated()?;
-    Some(machine.listen(addr.to_owned()).await.map(Bound::Simulated))
+pub async fn bind_simulated(addr: &str) -> Option<io::Result<BoundListener>> {
+    let network = simulated()?;
+    Some(
+        network
+            .listen(addr.to_owned())
+            .await
+            .map(BoundListener::Simulated),
+    )
 }
 
 #[cfg(test)]
@@ -290,12 +298,12 @@ mod tests {
     /// A listener without descriptors for a while.
     struct Exhausted(AtomicU32);
 
-    impl Accept for Exhausted {
-        fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn Io>>> {
+    impl SimulatedListener for Exhausted {
+        fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn ByteStream>>> {
             let left = self.0.fetch_sub(1, Ordering::Relaxed);
             Box::pin(async move {
                 match left {
-                    0 => Ok(Box::new(tokio::io::duplex(1).0) as Box<dyn Io>),
+                    0 => Ok(Box::new(tokio::io::duplex(1).0) as Box<dyn ByteStream>),
                     _ => Err(io::Error::from_raw_os_error(24)),
                 }
             })
@@ -309,13 +317,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_listener_without_descriptors_pauses() {
         let listener = Listener::Simulated(Box::new(Exhausted(AtomicU32::new(3))));
-        let (began, told) = (tokio::time::Instant::now(), AtomicU32::new(0));
+        let (began, announced) = (tokio::time::Instant::now(), AtomicU32::new(0));
         listener
             .next(|_| {
-                told.fetch_add(1, Ordering::Relaxed);
+                announced.fetch_add(1, Ordering::Relaxed);
             })
             .await;
-        assert_eq!(told.load(Ordering::Relaxed), 3);
-        assert!(began.elapsed() >= REFUSED_PAUSE * 3);
+        assert_eq!(announced.load(Ordering::Relaxed), 3);
+        assert!(began.elapsed() >= ACCEPT_RETRY_DELAY * 3);
     }
 }

@@ -59,7 +59,7 @@ impl StorageError {
 /// Whether "not found" comes from the store itself. Whatever stands before an object store may say so too, and that passes;
 /// only the store names its reason: S3's code, what the one in memory says, a file system's error.
 #[must_use]
-pub fn is_certain(error: &object_store::Error) -> bool {
+pub fn is_confirmed_not_found(error: &object_store::Error) -> bool {
     let text = describe(error);
     ["NoSuchKey", "No data in memory", "os error"]
         .iter()

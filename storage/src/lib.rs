@@ -6,6 +6,8 @@
 mod addresses;
 mod directory;
 mod error;
+#[doc(hidden)]
+pub mod fault_injection;
 mod location;
 mod manifest;
 mod mark;
@@ -15,14 +17,12 @@ pub mod savepoint;
 mod staged;
 mod store;
 mod takeover;
-#[doc(hidden)]
-pub mod testing;
 
 pub use directory::{create_dirs_durably, sync_directory, sync_names};
-pub use error::{StorageError, is_certain};
+pub use error::{StorageError, is_confirmed_not_found};
 pub use location::{ObjectLocation, check};
 pub use manifest::{MANIFEST_VERSION, manifest_decode, manifest_encode, manifest_sha256};
 pub use s3::S3Settings;
-pub use store::{SnapshotStore, check_body, checksum, read_twice};
+pub use store::{SnapshotStore, check_body, checksum, retry_if_damaged};
 
 pub use object_store;

@@ -15,9 +15,9 @@ const TEXT: &str =
 impl SnapshotStore {
     /// The same store, which from now on serves only clusters that have marked it.
     #[must_use]
-    pub fn guarded(self) -> Self {
+    pub fn requiring_marker(self) -> Self {
         Self {
-            guarded: true,
+            requires_marker: true,
             ..self
         }
     }
@@ -52,8 +52,8 @@ impl SnapshotStore {
     }
 
     /// Refuses if the cluster of an object has not marked this store.
-    pub(crate) async fn require_mark(&self, path: &str) -> Result<(), StorageError> {
-        let Some(mark) = layout::mark_beside(path).filter(|_| self.guarded) else {
+    pub(crate) async fn require_marker(&self, path: &str) -> Result<(), StorageError> {
+        let Some(mark) = layout::mark_beside(path).filter(|_| self.requires_marker) else {
             return Ok(());
         };
         match self.look(&mark, 0).await {
@@ -85,7 +85,7 @@ mod tests {
         let url = format!("file://{}", dir.display());
         SnapshotStore::open(&url, &Configuration::new())
             .unwrap()
-            .guarded()
+            .requiring_marker()
     }
 
     fn is_another(result: Result<impl Sized, StorageError>) -> bool {

@@ -1,7 +1,7 @@
 //! The snapshot store: create once, read checked, list, delete. Every call has a deadline. Knows no layout.
 
 use crate::location::ObjectLocation;
-use crate::{S3Settings, StorageError, is_certain, staged, testing};
+use crate::{S3Settings, StorageError, fault_injection, is_confirmed_not_found, staged};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use holdfast_common::config::Configuration;
@@ -17,7 +17,7 @@ use std::time::Duration;
 ///
 /// # Errors
 /// As `read`.
-pub async fn read_twice<T, F>(read: impl Fn() -> F) -> Result<T, StorageError>
+pub async fn retry_if_damaged<T, F>(read: impl Fn() -> F) -> Result<T, StorageError>
 where
     F: Future<Output = Result<T, StorageError>>,
 {
@@ -64,7 +64,7 @@ pub fn check_body(object: &ObjectRef, body: &[u8]) -> Result<(), StorageError> {
 pub struct SnapshotStore {
     pub(crate) location: ObjectLocation,
     /// Whether it serves only clusters that have marked it; see [`crate::mark`].
-    pub(crate) guarded: bool,
+    pub(crate) requires_marker: bool,
     /// For savepoints, which lie in other places.
     pub(crate) s3: S3Settings,
 }
@@ -89,7 +89,7 @@ impl SnapshotStore {
     pub(crate) fn open_with(url: &str, s3: S3Settings) -> Result<Self, StorageError> {
         Ok(Self {
             location: ObjectLocation::open(url, &s3)?,
-            guarded: false,
+            requires_marker: false,
             s3,
         })
     }
@@ -112,7 +112,7 @@ impl SnapshotStore {
     /// # Errors
     /// [`StorageError::Conflict`] if it exists with other content.
     pub async fn put_new(&self, path: &str, body: Bytes) -> Result<ObjectRef, StorageError> {
-        self.require_mark(path).await?;
+        self.require_marker(path).await?;
         self.create(path, body).await
     }
 
@@ -171,7 +171,7 @@ impl SnapshotStore {
     /// # Errors
     /// [`StorageError::NotFound`], [`StorageError::Damaged`].
     pub async fn get(&self, object: &ObjectRef) -> Result<Bytes, StorageError> {
-        read_twice(|| self.get_once(object)).await
+        retry_if_damaged(|| self.get_once(object)).await
     }
 
     async fn get_once(&self, object: &ObjectRef) -> Result<Bytes, StorageError> {
@@ -273,7 +273,7 @@ impl SnapshotStore {
         }
         if paths.is_empty() {
             // Whoever deletes what is listed would take a disk that is not mounted for one that is done with.
-            self.require_mark(prefix).await?;
+            self.require_marker(prefix).await?;
         }
         paths.sort_unstable();
         Ok(paths)
@@ -334,7 +334,7 @@ impl SnapshotStore {
     async fn read(&self, path: &str, size_hint: u64) -> Result<Bytes, StorageError> {
         let found = self.look(path, size_hint).await;
         if let Err(StorageError::NotFound(_)) = found {
-            self.require_mark(path).await?;
+            self.require_marker(path).await?;
             // A disk may have been mounted in between, or a proxy have found its store again: what is missing for good, and
             // makes a checkpoint count as damaged, is missing beside the mark.
             return self.look(path, size_hint).await;
@@ -348,9 +348,11 @@ impl SnapshotStore {
         self.within(deadline(size_hint), "read", path, get)
             .await?
             .map_err(|e| match &e {
-                object_store::Error::NotFound { .. } if !is_certain(&e) => StorageError::Unavailable(
-                    format!("'{path}' is not found, and it is not the store that says so: {e}"),
-                ),
+                object_store::Error::NotFound { .. } if !is_confirmed_not_found(&e) => {
+                    StorageError::Unavailable(format!(
+                        "'{path}' is not found, and it is not the store that says so: {e}"
+                    ))
+                }
                 _ => StorageError::from_store(path, "read", &e),
             })
     }
@@ -362,13 +364,13 @@ impl SnapshotStore {
         path: &str,
         work: impl Future<Output = T>,
     ) -> Result<T, StorageError> {
-        let fate = testing::fate(action, path);
-        if fate.fails_before {
-            return Err(testing::failed(action, path));
+        let fault = fault_injection::fault(action, path);
+        if fault.fails_before {
+            return Err(fault_injection::failed(action, path));
         }
         let work = async {
-            if !fate.delay.is_zero() {
-                tokio::time::sleep(fate.delay).await;
+            if !fault.delay.is_zero() {
+                tokio::time::sleep(fault.delay).await;
             }
             work.await
         };
@@ -379,8 +381,8 @@ impl SnapshotStore {
                 deadline.as_secs()
             ))
         })?;
-        if fate.fails_after {
-            return Err(testing::failed(action, path));
+        if fault.fails_after {
+            return Err(fault_injection::failed(action, path));
         }
         Ok(done)
     }

@@ -10,7 +10,7 @@ use arrow::compute::concat_batches;
 use arrow::datatypes::{Decimal128Type, Float64Type, Int64Type};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::config::Configuration;
-use holdfast_dataflow::adopt::adopted;
+use holdfast_dataflow::adopt::adopted_uids;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::identity::{Identity, STATELESS};
 use holdfast_dataflow::operator::OperatorSpec;
@@ -45,7 +45,7 @@ fn its_operators_are_found() {
     let uids = manifest.vertices.iter().flat_map(|vertex| &vertex.operator_uids);
     let stored: Vec<Identity> = uids.map(|uid| Identity::unknown(uid)).collect();
     let planned = graph().identities();
-    let takes = adopted(&stored, &planned, |_| true).unwrap();
+    let takes = adopted_uids(&stored, &planned, |_| true).unwrap();
     let mut uids: Vec<&str> = stored.iter().map(|o| o.uid.as_str()).collect();
     let mut takes: Vec<&str> = takes.iter().map(String::as_str).collect();
     uids.sort_unstable();
@@ -64,7 +64,7 @@ fn its_operators_are_found_by_other_plans_too() {
     for operator in &mut planned {
         operator.uid = format!("{}-9", operator.kind());
     }
-    let takes = adopted(&stored, &planned, |_| true).unwrap();
+    let takes = adopted_uids(&stored, &planned, |_| true).unwrap();
     let pairs = planned.iter().zip(&takes).filter(|(o, _)| o.state != STATELESS);
     for (operator, uid) in pairs {
         assert!(

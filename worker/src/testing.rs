@@ -7,6 +7,7 @@ use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef, TimeUnit, 
 use holdfast_common::clock::{Clock, Random};
 use holdfast_common::{AttemptId, CheckpointId, JobId, VertexId};
 use holdfast_dataflow::connector::*;
+use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::expr::{ExprError, RowExpr};
 use holdfast_dataflow::graph::*;
 use holdfast_dataflow::operator::*;
@@ -24,8 +25,8 @@ pub type Row = (Option<String>, i64, i64, Option<i64>, i64, Option<String>);
 pub async fn slow_reads(is_slow: fn(&str) -> bool, delay: Duration) -> tokio::sync::MutexGuard<'static, ()> {
     static IN_USE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let guard = IN_USE.lock().await;
-    holdfast_storage::testing::set_faults(Some(Box::new(move |action, path| {
-        holdfast_storage::testing::Fate {
+    holdfast_storage::fault_injection::set_faults(Some(Box::new(move |action, path| {
+        holdfast_storage::fault_injection::InjectedFault {
             delay: if action == "read" && is_slow(path) {
                 delay
             } else {
@@ -199,6 +200,10 @@ impl World {
 struct Fakes(Arc<World>);
 
 impl ConnectorRegistry for Fakes {
+    fn descriptors(&self) -> Vec<&'static ConnectorDescriptor> {
+        Vec::new()
+    }
+
     fn source(&self, _table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
         Ok(Arc::new(Fakes(self.0.clone())))
     }

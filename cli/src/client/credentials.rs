@@ -4,7 +4,8 @@ use crate::config_file::{load_file, to_yaml};
 use crate::exit::Failure;
 use anyhow::Context;
 use holdfast_common::config::{Configuration, options};
-use holdfast_runtime::security::{Door, SecurityError, Tls, read_tokens};
+use holdfast_runtime::security::{Endpoint, SecurityError, read_tokens};
+use holdfast_runtime::tls::TlsContext;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ const KEPT: &str = "conf/security.yaml";
 /// A client's TLS and token. The default is neither.
 #[derive(Default)]
 pub struct Credentials {
-    pub(super) tls: Option<Arc<Tls>>,
+    pub(super) tls: Option<Arc<TlsContext>>,
     pub(super) token: Option<String>,
 }
 
@@ -33,7 +34,7 @@ impl Credentials {
     pub fn of_directory(dir: &Path) -> Result<Self, Failure> {
         let config = kept(dir)?;
         Ok(Self {
-            tls: Tls::if_enabled(Door::Rest, &config)?,
+            tls: TlsContext::if_enabled(Endpoint::Rest, &config)?,
             token: configured_token(&config)?,
         })
     }
@@ -51,8 +52,8 @@ impl Credentials {
             (None, None) => configured_token(&config)?,
         };
         let tls = match is_https {
-            true => Some(Tls::load(Door::Rest, &config)?),
-            false => Tls::if_enabled(Door::Rest, &config)?,
+            true => Some(TlsContext::load(Endpoint::Rest, &config)?),
+            false => TlsContext::if_enabled(Endpoint::Rest, &config)?,
         };
         Ok(Self { tls, token })
     }

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use credentials::Credentials;
 use holdfast_runtime::HttpDialer;
-use holdfast_runtime::security::is_refusal;
+use holdfast_runtime::tls::is_certificate_rejection;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::client::legacy::Client as Http;
@@ -338,7 +338,7 @@ impl Client {
         let exchange = async {
             let response = match self.http.request(request).await {
                 Ok(response) => response,
-                Err(error) if is_refusal(&error) => {
+                Err(error) if is_certificate_rejection(&error) => {
                     return Outcome::NotSent(format!(
                         "{}; check the truststore and keystore in the file that {} names",
                         root(&error),

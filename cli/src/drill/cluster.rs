@@ -18,7 +18,8 @@ use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_coordinator::api::view::checkpoints::Checkpoints;
 use holdfast_coordinator::api::view::cluster::ClusterInfo;
 use holdfast_coordinator::api::view::jobs::{Exceptions, JobDetails};
-use holdfast_runtime::security::{Door, Tls};
+use holdfast_runtime::security::Endpoint;
+use holdfast_runtime::tls::TlsContext;
 use hyper::Method;
 use nix::sys::statfs::TMPFS_MAGIC;
 use serde::Deserialize;
@@ -153,8 +154,11 @@ impl Cluster {
     ///
     /// # Errors
     /// If its certificates cannot be read.
-    pub fn tls(&self) -> Result<Option<Arc<Tls>>, Failure> {
-        Ok(Tls::if_enabled(Door::Internal, &credentials::kept(&self.dir)?)?)
+    pub fn tls(&self) -> Result<Option<Arc<TlsContext>>, Failure> {
+        Ok(TlsContext::if_enabled(
+            Endpoint::Internal,
+            &credentials::kept(&self.dir)?,
+        )?)
     }
 
     /// Whether it is the drill's own.

@@ -5,7 +5,7 @@
 use super::time::Timebase;
 use holdfast_proto::client as pb;
 use holdfast_proto::client::client_client::ClientClient;
-use holdfast_runtime::security::Tls;
+use holdfast_runtime::tls::TlsContext;
 use serde::Serialize;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -89,7 +89,7 @@ impl Probe {
     pub fn start(
         kind: Kind,
         addresses: &[String],
-        tls: Option<Arc<Tls>>,
+        tls: Option<Arc<TlsContext>>,
         time: Timebase,
     ) -> anyhow::Result<Self> {
         let clients: Result<Vec<_>, tonic::transport::Error> = addresses
@@ -132,7 +132,10 @@ impl Probe {
     }
 }
 
-fn client(address: &str, tls: Option<Arc<Tls>>) -> Result<ClientClient<Channel>, tonic::transport::Error> {
+fn client(
+    address: &str,
+    tls: Option<Arc<TlsContext>>,
+) -> Result<ClientClient<Channel>, tonic::transport::Error> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?
         .tcp_nodelay(true)
         .connect_timeout(DEADLINE);

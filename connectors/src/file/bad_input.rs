@@ -1,7 +1,7 @@
 //! What a file source does about a record that it cannot read, and about a file that is removed before its end.
 
 use holdfast_dataflow::connector::{ConnectorError, SourceContext};
-use holdfast_dataflow::rejection::{Origin, Rejected, Verdict};
+use holdfast_dataflow::rejection::{RecordOrigin, Rejected, RejectionAction};
 use std::path::Path;
 
 /// The way out for a file that a bounded source cannot read on.
@@ -17,13 +17,13 @@ pub(super) fn reject(
     let error = ConnectorError::Data(format!("{origin}: {reason}"));
     let rejected = Rejected {
         reason,
-        origin: Origin::Position(origin),
+        origin: RecordOrigin::Position(origin),
         key: None,
         value: Some(record.to_vec()),
     };
     match context.rejections.reject(rejected) {
-        Verdict::DeadLettered => Ok(()),
-        Verdict::Fail | Verdict::Hold => Err(error),
+        RejectionAction::DeadLettered => Ok(()),
+        RejectionAction::Fail | RejectionAction::Block => Err(error),
     }
 }
 

@@ -20,7 +20,7 @@ const DEBEZIUM: (&str, &str) = ("format", "debezium-json");
 fn changes(reader: &mut dyn SourceReader, count: usize) -> Vec<String> {
     let mut all = Vec::new();
     while all.len() < count {
-        match reader.poll_least(1, &|split| -(split as i64)).unwrap() {
+        match reader.poll_by_event_time(1, &|split| -(split as i64)).unwrap() {
             SourcePoll::Changes(batch, kinds) => {
                 let ids = batch.rows.column(0).as_primitive::<Int64Type>().values();
                 all.extend(
@@ -77,7 +77,7 @@ fn kinds_stay_with_their_rows_on_the_way_to_partitions() {
     let mut writer = world.writer(1, 0);
     writer.write(&rows.slice(0, 1)).unwrap();
     writer
-        .change(
+        .write_changelog(
             &rows,
             &[RowKind::UpdateBefore, RowKind::Delete, RowKind::UpdateAfter],
         )

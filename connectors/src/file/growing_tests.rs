@@ -160,7 +160,7 @@ fn what_grew_while_the_job_was_down_is_read_in_the_order_of_event_time() {
     let event_time_ms = |split: usize| if split == 1 { 5 } else { i64::MIN };
     let mut read = Vec::new();
     while read.len() < 2 {
-        if let SourcePoll::Batch(batch) = reader.poll_least(10, &event_time_ms).unwrap() {
+        if let SourcePoll::Batch(batch) = reader.poll_by_event_time(10, &event_time_ms).unwrap() {
             read.extend_from_slice(batch.rows.column(0).as_primitive::<Int64Type>().values());
         }
     }

@@ -347,7 +347,7 @@ impl SinkWriter for LocalWriter {
         self.parts.write(rows, &[])
     }
 
-    fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+    fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
         self.parts.write(rows, kinds)
     }
 

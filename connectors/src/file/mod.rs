@@ -9,6 +9,7 @@
 mod bad_input;
 mod binary;
 mod cuts;
+mod factory;
 mod fingerprint;
 mod former;
 mod head;
@@ -39,6 +40,7 @@ mod table;
 mod utf16;
 mod watch;
 
+pub(crate) use factory::FileSystemFactory;
 pub use names::is_result_of;
 pub(crate) use source::FileSource;
 

@@ -77,7 +77,7 @@ pub(super) fn complete_all(target: &Arc<Target>, uploads: Vec<PreparedUpload>) -
                 Some(Ok(Err(error @ ConnectorError::Conflict(_)))) => {
                     conflict.get_or_insert(error);
                 }
-                Some(Ok(Err(ConnectorError::Later(reason)))) => {
+                Some(Ok(Err(ConnectorError::Postponed(reason)))) => {
                     later.get_or_insert(ConnectorError::Io(reason));
                 }
                 Some(Ok(Err(error))) => return Err(error),
@@ -116,7 +116,7 @@ impl Target {
                 );
                 // The store in memory is never in between.
                 if !self.location.url.starts_with("memory://") && gone_for(&prepared.upload) < GONE_FOR {
-                    return Err(ConnectorError::Later(format!("{gone}: it may still be made")));
+                    return Err(ConnectorError::Postponed(format!("{gone}: it may still be made")));
                 }
                 let rows = prepared.rows;
                 Err(ConnectorError::Conflict(format!(
@@ -159,7 +159,9 @@ impl Target {
     async fn is_missing(&self, path: &ObjectPath, prepared: &PreparedUpload) -> Result<bool, ConnectorError> {
         let asked = tokio::time::timeout(STORAGE_DEADLINE, self.location.store.get(path)).await;
         match asked {
-            Ok(Err(error @ object_store::Error::NotFound { .. })) if holdfast_storage::is_certain(&error) => {
+            Ok(Err(error @ object_store::Error::NotFound { .. }))
+                if holdfast_storage::is_confirmed_not_found(&error) =>
+            {
                 Ok(true)
             }
             Ok(Err(error)) => Err(self.failed("look for", &prepared.name, &error)),

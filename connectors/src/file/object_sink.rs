@@ -11,21 +11,23 @@ use super::partition::split_folder;
 use super::stream::io_error;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
+use futures::future::join_all;
 use holdfast_common::limits::{SINK_PART_BYTES, STORAGE_BYTES_PER_SECOND_MIN, STORAGE_DEADLINE};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
     Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkWriter,
 };
 use holdfast_dataflow::options::Options;
+use holdfast_runtime::io_pool::{self, IoPoolError};
 use holdfast_storage::object_store::list::PaginatedListOptions;
 use holdfast_storage::object_store::multipart::MultipartStore;
 use holdfast_storage::object_store::path::Path as ObjectPath;
-use holdfast_storage::object_store::{self, ObjectStore as _, ObjectStoreExt as _, PutPayload};
+use holdfast_storage::object_store::{self, MultipartId, ObjectStore as _, ObjectStoreExt as _, PutPayload};
 use holdfast_storage::{ObjectLocation, S3Settings, StorageError};
 use serde::{Deserialize, Serialize};
 use std::future::{Future, poll_fn};
 use std::os::unix::fs::FileExt;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 const VERSION: u32 = 1;
@@ -276,7 +278,7 @@ impl Target {
             _ => false,
         };
         match self.failed(action, name, error) {
-            ConnectorError::Io(reason) if passes => ConnectorError::Later(reason),
+            ConnectorError::Io(reason) if passes => ConnectorError::Postponed(reason),
             other => other,
         }
     }
@@ -286,73 +288,51 @@ impl Target {
         self: &Arc<Self>,
         files: &[Closed],
     ) -> Result<Vec<Result<Vec<u8>, ConnectorError>>, ConnectorError> {
-        let runtime = runtime()?;
-        let begin = |(_, name, part): Closed| {
-            let (target, (sender, receiver)) = (self.clone(), std::sync::mpsc::sync_channel(1));
-            runtime.spawn_blocking(move || {
-                let uploaded = target.upload(&name, &part);
-                // The caller's copy is the last one, and removes the temporary file.
-                drop(part);
-                let _ = sender.send(uploaded);
-            });
-            receiver
-        };
-        let running: Vec<_> = files.iter().cloned().map(begin).collect();
-        let records = running.into_iter().map(|receiver| {
-            // Every step of an upload has its deadline.
-            let prepared = receiver
-                .recv()
-                .map_err(|_| ConnectorError::Io("an upload has ended early".to_owned()))??;
-            serde_json::to_vec(&prepared)
+        let (target, files) = (self.clone(), files.to_vec());
+        // Each step of an upload has its own timeout. The caller keeps the last reference to each temporary file.
+        let uploads = wait(Duration::MAX, async move {
+            join_all(files.iter().map(|(_, name, part)| target.upload(name, part))).await
+        })?;
+        let records = uploads.into_iter().map(|prepared| {
+            serde_json::to_vec(&prepared?)
                 .map_err(|e| ConnectorError::Conflict(format!("cannot record an upload: {e}")))
         });
         Ok(records.collect())
     }
 
     /// Uploads a file's parts without completing the upload.
-    fn upload(&self, name: &str, part: &Part) -> Result<PreparedUpload, ConnectorError> {
+    async fn upload(&self, name: &str, part: &Arc<Part>) -> Result<PreparedUpload, ConnectorError> {
         let path = self.path(name)?;
-        let (store, target) = (self.multipart.clone(), path.clone());
-        let upload = wait(
-            STORAGE_DEADLINE,
-            async move { store.create_multipart(&target).await },
-        )
-        .map_err(later)?
-        .map_err(|e| self.not_taken("begin the upload of", name, &e))?;
-        let result = self.upload_parts(&path, &upload, name, part);
+        let upload = upload_step(STORAGE_DEADLINE, self.multipart.create_multipart(&path))
+            .await?
+            .map_err(|e| self.not_taken("begin the upload of", name, &e))?;
+        let result = self.upload_parts(&path, &upload, name, part).await;
         if result.is_err() {
-            let (store, id) = (self.multipart.clone(), upload);
             // Best effort: an upload that stays costs space, nothing else.
-            let _ = wait(STORAGE_DEADLINE, async move {
-                store.abort_multipart(&path, &id).await
-            });
+            let _ = upload_step(STORAGE_DEADLINE, self.multipart.abort_multipart(&path, &upload)).await;
         }
         result
     }
 
-    fn upload_parts(
+    async fn upload_parts(
         &self,
         path: &ObjectPath,
-        upload: &str,
+        upload: &MultipartId,
         name: &str,
-        part: &Part,
+        part: &Arc<Part>,
     ) -> Result<PreparedUpload, ConnectorError> {
         let mut ids = Vec::new();
         let mut offset = 0;
         while offset < part.size {
             let length = (part.size - offset).min(SINK_PART_BYTES as u64);
-            let mut body = vec![0; usize::try_from(length).unwrap_or(SINK_PART_BYTES)];
-            part.with_file(|file| file.read_exact_at(&mut body, offset))?
-                .map_err(|e| io_error("read", part.temp.path(), &e))?;
-            let (store, path, upload) = (self.multipart.clone(), path.clone(), upload.to_owned());
-            let index = ids.len();
+            let body = read_range(part.clone(), offset, length).await?;
             let deadline = STORAGE_DEADLINE + Duration::from_secs(length / STORAGE_BYTES_PER_SECOND_MIN);
-            let id = wait(deadline, async move {
-                let payload = PutPayload::from_bytes(Bytes::from(body));
-                store.put_part(&path, &upload, index, payload).await
-            })
-            .map_err(later)?
-            .map_err(|e| self.not_taken("upload", name, &e))?;
+            let put = self
+                .multipart
+                .put_part(path, upload, ids.len(), PutPayload::from_bytes(body));
+            let id = upload_step(deadline, put)
+                .await?
+                .map_err(|e| self.not_taken("upload", name, &e))?;
             ids.push(id.content_id);
             offset += length;
         }
@@ -369,9 +349,16 @@ impl Target {
     }
 }
 
-/// The store has not answered in time.
-fn later(error: ConnectorError) -> ConnectorError {
-    ConnectorError::Later(error.to_string())
+/// Reads from a temporary file without blocking the IO pool.
+async fn read_range(part: Arc<Part>, offset: u64, length: u64) -> Result<Bytes, ConnectorError> {
+    let read = holdfast_runtime::blocking(move || {
+        let mut body = vec![0; usize::try_from(length).unwrap_or(SINK_PART_BYTES)];
+        part.with_file(|file| file.read_exact_at(&mut body, offset))?
+            .map_err(|e| io_error("read", part.temp.path(), &e))?;
+        Ok(Bytes::from(body))
+    });
+    read.await
+        .map_err(|e| ConnectorError::Io(format!("an upload was interrupted: {e}")))?
 }
 
 /// A file to be uploaded, with its checkpoint and its name in the store.
@@ -397,7 +384,7 @@ impl SinkWriter for ObjectWriter {
         self.parts.write(rows, &[])
     }
 
-    fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+    fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
         self.parts.write(rows, kinds)
     }
 
@@ -441,7 +428,7 @@ impl Rest {
         while !waiting.closed.is_empty() {
             if begun.elapsed() >= TURN {
                 let left = waiting.closed.len();
-                return Err(ConnectorError::Later(format!(
+                return Err(ConnectorError::Postponed(format!(
                     "{left} files are still to be uploaded after {} s",
                     TURN.as_secs()
                 )));
@@ -480,34 +467,20 @@ impl Drop for Rest {
     }
 }
 
-/// Runs a call to a store on this crate's own IO thread and waits for it, from any thread, for a limited time.
+/// Runs a request to the store on the IO pool and blocks until it ends.
 pub(super) fn wait<T: Send + 'static>(
     deadline: Duration,
     work: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, ConnectorError> {
-    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-    let task = runtime()?.spawn(async move {
-        let _ = sender.send(work.await);
-    });
-    receiver.recv_timeout(deadline).map_err(|_| {
-        task.abort();
-        ConnectorError::Io(format!(
-            "the object store did not answer within {} s",
-            deadline.as_secs()
-        ))
-    })
+    io_pool::block_on(deadline, move || work).map_err(|e| ConnectorError::Io(request_failed(e)))
 }
 
-fn runtime() -> Result<&'static tokio::runtime::Runtime, ConnectorError> {
-    static RUNTIME: OnceLock<std::io::Result<tokio::runtime::Runtime>> = OnceLock::new();
-    let runtime = RUNTIME.get_or_init(|| {
-        tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .thread_name("object-sink-io")
-            .enable_all()
-            .build()
-    });
-    runtime
-        .as_ref()
-        .map_err(|e| ConnectorError::Io(format!("cannot start a thread for object stores: {e}")))
+/// A step of an upload. After a timeout the next checkpoint repeats the upload.
+async fn upload_step<T>(timeout: Duration, request: impl Future<Output = T>) -> Result<T, ConnectorError> {
+    let result = tokio::time::timeout(timeout, request).await;
+    result.map_err(|_| ConnectorError::Postponed(request_failed(IoPoolError::TimedOut(timeout))))
+}
+
+fn request_failed(error: IoPoolError) -> String {
+    format!("object store request failed: {error}")
 }

@@ -106,7 +106,7 @@ impl Subtask {
         let reached = self.reached.clone();
         let poll = self
             .reader
-            .poll_least(10, &|split| reached.get(split).copied().unwrap_or(i64::MIN));
+            .poll_by_event_time(10, &|split| reached.get(split).copied().unwrap_or(i64::MIN));
         self.reached.resize(self.reader.splits().len(), i64::MIN);
         let mut times = Vec::new();
         match poll.unwrap() {

@@ -24,7 +24,7 @@ use holdfast_common::limits::{SOURCE_FILES_OPEN_MAX, SOURCE_POLL_BYTES_MAX};
 use holdfast_dataflow::connector::{
     ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitState,
 };
-use holdfast_dataflow::rejection::Origins;
+use holdfast_dataflow::rejection::RowOrigins;
 use holdfast_formats::{BadRecord, Consumed, ParseFailure, TextCodec, TextDecoder};
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -65,7 +65,7 @@ pub(super) struct FileReader {
     /// Files at rest wait for it, too: those that have grown are known before more is read, or their rows would be late.
     next_scan_ms: u64,
     /// Of the last batch.
-    origins: Option<Origins>,
+    origins: Option<RowOrigins>,
 }
 
 /// What reading a split for one poll came to.
@@ -452,7 +452,7 @@ impl SourceReader for FileReader {
         self.poll_by(max_rows, None)
     }
 
-    fn poll_least(
+    fn poll_by_event_time(
         &mut self,
         max_rows: usize,
         event_time_ms: &dyn Fn(usize) -> i64,
@@ -460,7 +460,7 @@ impl SourceReader for FileReader {
         self.poll_by(max_rows, Some(event_time_ms))
     }
 
-    fn origins(&self) -> Option<Origins> {
+    fn origins(&self) -> Option<RowOrigins> {
         self.origins.clone()
     }
 

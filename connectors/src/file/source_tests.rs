@@ -249,7 +249,7 @@ fn with_event_time_the_file_that_is_furthest_behind_is_read_next() {
     let mut finished = [false; 3];
     loop {
         let time = |split: usize| reached[split];
-        match reader.poll_least(10, &time).unwrap() {
+        match reader.poll_by_event_time(10, &time).unwrap() {
             SourcePoll::Batch(b) => {
                 let ids = b.rows.column(0).as_primitive::<Int64Type>().values().to_vec();
                 let open = (0..3).filter(|i| !finished[*i]).map(|i| reached[i]);

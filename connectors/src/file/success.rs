@@ -143,8 +143,8 @@ impl SinkWriter for ReportingWriter {
         self.files.write(rows)
     }
 
-    fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
-        self.files.change(rows, kinds)
+    fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+        self.files.write_changelog(rows, kinds)
     }
 
     fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {

@@ -13,7 +13,7 @@ use holdfast_dataflow::connector::{
     ConnectorError, Source, SourceContext, SourcePoll, SourceReader, SplitState, Wake,
 };
 use holdfast_dataflow::notes::Notes;
-use holdfast_dataflow::rejection::{Origin, Policy, Rejections};
+use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections};
 use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -62,9 +62,9 @@ impl World {
 
     /// Its tables have a dead-letter table.
     pub(super) fn with_dead_letters() -> Self {
-        let policy = Policy {
+        let policy = RejectionPolicy {
             dead_letters: true,
-            holds: false,
+            blocks_sink: false,
         };
         Self {
             rejections: Arc::new(Rejections::new(policy)),
@@ -79,7 +79,7 @@ impl World {
             .take_dead_letters(u64::MAX)
             .into_iter()
             .map(|letter| {
-                let Origin::Position(origin) = letter.origin else {
+                let RecordOrigin::Position(origin) = letter.origin else {
                     panic!("a source's record has a position");
                 };
                 (

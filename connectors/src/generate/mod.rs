@@ -8,10 +8,58 @@ mod nexmark;
 mod nexmark_events;
 mod reader;
 
-use holdfast_dataflow::connector::ConnectorError;
+use crate::factory::{ConnectorFactory, FactoryContext};
+use holdfast_dataflow::connector::{ConnectorError, Source};
+use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
 use reader::GeneratedSource;
 use std::sync::Arc;
+
+/// `'connector' = 'datagen'`.
+pub(crate) struct DatagenFactory;
+
+impl ConnectorFactory for DatagenFactory {
+    fn descriptor(&self) -> &'static ConnectorDescriptor {
+        const {
+            &ConnectorDescriptor {
+                is_source: true,
+                split_options: &["scan.splits"],
+                ..ConnectorDescriptor::new("datagen")
+            }
+        }
+    }
+
+    fn resolves_references(&self) -> bool {
+        false
+    }
+
+    fn source(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Source>, ConnectorError> {
+        Ok(Arc::new(datagen(table)?))
+    }
+}
+
+/// `'connector' = 'nexmark'`.
+pub(crate) struct NexmarkFactory;
+
+impl ConnectorFactory for NexmarkFactory {
+    fn descriptor(&self) -> &'static ConnectorDescriptor {
+        const {
+            &ConnectorDescriptor {
+                is_source: true,
+                split_options: &["nexmark.table", "scan.splits"],
+                ..ConnectorDescriptor::new("nexmark")
+            }
+        }
+    }
+
+    fn resolves_references(&self) -> bool {
+        false
+    }
+
+    fn source(&self, table: &TableSpec, _: &FactoryContext) -> Result<Arc<dyn Source>, ConnectorError> {
+        Ok(Arc::new(nexmark(table)?))
+    }
+}
 
 /// A checked `datagen` table.
 pub(crate) fn datagen(table: &TableSpec) -> Result<GeneratedSource, ConnectorError> {

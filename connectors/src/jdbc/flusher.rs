@@ -4,7 +4,7 @@ use super::json;
 use super::table::JdbcTable;
 use crate::buffer_limit::BufferLimit;
 use holdfast_dataflow::connector::{ConnectorError, SinkContext, Wake};
-use holdfast_dataflow::rejection::{HOLD_RETRY, Origin, Rejected, Verdict};
+use holdfast_dataflow::rejection::{BLOCKED_RETRY_INTERVAL, RecordOrigin, Rejected, RejectionAction};
 use holdfast_jdbc::{Changes, Error, Reporter, Seat, Warning, Writer};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -135,7 +135,7 @@ struct Wait {
 impl Flusher<'_> {
     async fn write_all(&mut self) -> Result<(), ConnectorError> {
         while let Err(error) = self.writer.open().await {
-            self.reject(&error, Origin::Table).await?;
+            self.reject(&error, RecordOrigin::Table).await?;
         }
         self.resume();
         while let Some(flush) = self.flushes.recv().await {
@@ -193,8 +193,8 @@ impl Flusher<'_> {
                 continue;
             }
             let origin = match error.cause.is_of_row() {
-                true => Origin::Row(self.ordinal()),
-                false => Origin::Table,
+                true => RecordOrigin::Row(self.ordinal()),
+                false => RecordOrigin::Table,
             };
             self.reject(&error, origin).await?;
         }
@@ -296,14 +296,15 @@ impl Flusher<'_> {
     }
 
     /// Returns when writing may go on: after the dead-lettered row, or with another try of the held one.
-    async fn reject(&mut self, error: &Error, origin: Origin) -> Result<(), ConnectorError> {
+    async fn reject(&mut self, error: &Error, origin: RecordOrigin) -> Result<(), ConnectorError> {
         let failure = self.table.failed(error);
         if !error.cause.is_permanent() {
             return Err(failure);
         }
-        let row = (origin != Origin::Table).then(|| json::row(self.table, &self.pending.rows, self.next));
+        let row =
+            (origin != RecordOrigin::Table).then(|| json::row(self.table, &self.pending.rows, self.next));
         let reason = match origin {
-            Origin::Table => failure.to_string(),
+            RecordOrigin::Table => failure.to_string(),
             _ if self.pending.deletes[self.next] => {
                 format!("{}: cannot delete the row: {error}; {ROW_REMEDY}", self.table)
             }
@@ -317,15 +318,15 @@ impl Flusher<'_> {
         });
         self.progress.wake.wake();
         match verdict {
-            Verdict::Fail => return Err(ConnectorError::Data(reason)),
-            Verdict::DeadLettered => {
+            RejectionAction::Fail => return Err(ConnectorError::Data(reason)),
+            RejectionAction::DeadLettered => {
                 self.next += 1;
                 self.resume();
             }
-            Verdict::Hold => {
+            RejectionAction::Block => {
                 self.held = Some(self.ordinal());
                 self.wait = None;
-                sleep(HOLD_RETRY).await;
+                sleep(BLOCKED_RETRY_INTERVAL).await;
                 // The fix may be a changed table or a setting that only new connections see.
                 self.writer.disconnect();
             }

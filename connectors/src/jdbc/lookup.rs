@@ -6,12 +6,13 @@ use super::source::JdbcSource;
 use super::{decode, encode};
 use arrow::array::{Array, ArrayRef};
 use holdfast_common::clock::SharedClock;
-use holdfast_dataflow::connector::{ConnectorError, Found, Lookup, LookupContext};
+use holdfast_dataflow::connector::{ConnectorError, Lookup, LookupContext, LookupResult};
 use holdfast_dataflow::options::Options;
 use holdfast_jdbc::{Dialect, Error, Finder, Rows};
 use std::collections::HashMap;
 use std::sync::Arc;
-use tokio::sync::mpsc::{self, error::TryRecvError};
+use tokio::sync::mpsc::error::TryRecvError;
+use tokio::sync::mpsc::{self};
 use tokio_util::task::AbortOnDropHandle;
 
 /// The options `lookup.*`.
@@ -72,7 +73,7 @@ impl JdbcLookup {
         let (keys, mut asked) = mpsc::unbounded_channel();
         let (answer, answers) = mpsc::unbounded_channel();
         let (table, columns, key) = (source.table.clone(), source.columns.clone(), key.to_vec());
-        let task = super::spawn(move || async move {
+        let task = holdfast_runtime::io_pool::spawn_owned(move || async move {
             let tell = |result| {
                 // A subtask that is gone ends this task too.
                 let _ = answer.send(result);
@@ -106,7 +107,7 @@ impl JdbcLookup {
         }
     }
 
-    fn found(&self, question: &Question) -> Result<Found, ConnectorError> {
+    fn found(&self, question: &Question) -> Result<LookupResult, ConnectorError> {
         let (mut all, mut ranges) = (Rows::new(self.source.columns.len()), Vec::new());
         for rows in question.known.iter().flatten() {
             let first = all.count();
@@ -116,7 +117,7 @@ impl JdbcLookup {
             ranges.push(first..all.count());
         }
         let range = |number: &Option<usize>| number.map_or(0..0, |number| ranges[number].clone());
-        Ok(Found {
+        Ok(LookupResult {
             rows: self.source.batch(&all)?,
             ranges: question.numbers.iter().map(range).collect(),
         })
@@ -124,7 +125,7 @@ impl JdbcLookup {
 }
 
 impl Lookup for JdbcLookup {
-    fn ask(&mut self, keys: &[ArrayRef]) -> Result<(), ConnectorError> {
+    fn request(&mut self, keys: &[ArrayRef]) -> Result<(), ConnectorError> {
         let (table, now_ms) = (&self.source.table, self.clock.now_ms());
         let (mut question, mut asked) = (Question::default(), Rows::new(keys.len()));
         let mut numbers: HashMap<Arc<[u8]>, usize> = HashMap::new();
@@ -165,7 +166,7 @@ impl Lookup for JdbcLookup {
         Ok(())
     }
 
-    fn answer(&mut self) -> Result<Option<Found>, ConnectorError> {
+    fn poll_result(&mut self) -> Result<Option<LookupResult>, ConnectorError> {
         let answer = match self.answers.try_recv() {
             Ok(answer) => answer.map_err(|error| self.source.table.failed(&error))?,
             Err(TryRecvError::Empty) => Vec::new(),

@@ -5,6 +5,7 @@ mod array;
 mod cache;
 mod decode;
 mod encode;
+mod factory;
 mod fetcher;
 mod flusher;
 mod json;
@@ -15,16 +16,6 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use sink::JdbcSink;
-pub(crate) use source::JdbcSource;
-
-use std::sync::LazyLock;
-use tokio_util::task::{AbortOnDropHandle, LocalPoolHandle};
-
-/// Runs a task until it ends or its handle is dropped.
-fn spawn<F: Future<Output = ()> + 'static>(
-    task: impl FnOnce() -> F + Send + 'static,
-) -> AbortOnDropHandle<()> {
-    static POOL: LazyLock<LocalPoolHandle> = LazyLock::new(|| LocalPoolHandle::new(2));
-    AbortOnDropHandle::new(POOL.spawn_pinned(task))
-}
+pub(crate) use factory::JdbcFactory;
+use sink::JdbcSink;
+use source::JdbcSource;

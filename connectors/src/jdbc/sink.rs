@@ -9,7 +9,7 @@ use arrow::record_batch::RecordBatch;
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    Changelog, Committable, ConnectorError, PrepareJob, RowKind, Sink, SinkContext, SinkTurn, SinkWriter,
+    Changelog, Committable, ConnectorError, PrepareJob, Readiness, RowKind, Sink, SinkContext, SinkWriter,
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::options::Options;
@@ -73,7 +73,7 @@ impl Sink for JdbcSink {
         });
         let (flushes, mut waiting) = mpsc::unbounded_channel();
         let (sink, told) = (self.clone(), progress.clone());
-        let task = super::spawn(move || async move {
+        let task = holdfast_runtime::io_pool::spawn_owned(move || async move {
             flusher::run(&sink.table, seat, sink.retries_max, &context, &mut waiting, &told).await;
         });
         Ok(Box::new(JdbcWriter {
@@ -156,13 +156,13 @@ impl SinkWriter for JdbcWriter {
         *self.progress.limit() = Some(limit);
     }
 
-    fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, ConnectorError> {
+    fn poll(&mut self, now_ms: u64) -> Result<Readiness, ConnectorError> {
         if self.progress.failure.get().is_some() || self.flushes.is_closed() {
             return Err(self.progress.failure(&self.sink.table));
         }
         let rows = self.buffer.rows.count();
         if rows == 0 {
-            return Ok(SinkTurn::Ready(None));
+            return Ok(Readiness::Ready(None));
         }
         // A clock that was set back flushes early, never late.
         let waited = Duration::from_millis(now_ms.abs_diff(*self.waiting_since_ms.get_or_insert(now_ms)));
@@ -172,8 +172,8 @@ impl SinkWriter for JdbcWriter {
         // While the database works on one flush the next one grows, so a slow database gets fewer statements.
         match self.progress.under_way.load(Ordering::SeqCst) {
             0 => {}
-            1 if !is_full => return Ok(SinkTurn::Ready(None)),
-            _ => return Ok(SinkTurn::Full),
+            1 if !is_full => return Ok(Readiness::Ready(None)),
+            _ => return Ok(Readiness::Full),
         }
         let left = self
             .sink
@@ -181,16 +181,16 @@ impl SinkWriter for JdbcWriter {
             .map(|interval| interval.saturating_sub(waited));
         if is_full || rows >= self.sink.flush_rows || left == Some(Duration::ZERO) {
             self.flush()?;
-            return Ok(SinkTurn::Ready(None));
+            return Ok(Readiness::Ready(None));
         }
-        Ok(SinkTurn::Ready(left))
+        Ok(Readiness::Ready(left))
     }
 
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
         self.gather(rows, |_| false)
     }
 
-    fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+    fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
         if self.sink.changelog() == Changelog::Append {
             let table = &self.sink.table;
             return Err(ConnectorError::Definition(format!(

@@ -189,7 +189,7 @@ impl Source for JdbcSource {
             splits: splits.clone(),
             arrivals,
             piece: None,
-            _fetcher: super::spawn(move || fetcher.run(splits)),
+            _fetcher: holdfast_runtime::io_pool::spawn_owned(move || fetcher.run(splits)),
         }))
     }
 }
@@ -265,7 +265,7 @@ impl SourceReader for JdbcReader {
     }
 
     /// A split that waits for the server or for its turn is not idle: its rows would come late.
-    fn silence(&self, _split: usize) -> Option<Duration> {
+    fn idle_time(&self, _split: usize) -> Option<Duration> {
         Some(Duration::ZERO)
     }
 

@@ -8,6 +8,7 @@
 mod backlog;
 mod client;
 mod commit;
+mod factory;
 mod fetcher;
 mod group;
 mod metadata;
@@ -26,8 +27,9 @@ mod table;
 mod threads;
 mod writer;
 
-pub(crate) use sink::KafkaSink;
-pub(crate) use source::KafkaSource;
+pub(crate) use factory::{KafkaFactory, UpsertKafkaFactory};
+use sink::KafkaSink;
+use source::KafkaSource;
 
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@ use super::backlog::Backlog;
 use super::commit::Prepared;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{ConnectorError, Wake};
-use holdfast_dataflow::rejection::{Rejected, Rejections, Verdict};
+use holdfast_dataflow::rejection::{Rejected, RejectionAction, Rejections};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -80,10 +80,10 @@ impl Outbox {
     }
 
     /// Asks what becomes of a row. `is_held` is the caller's record of whether it holds one.
-    pub(super) fn reject(&self, rejected: Rejected, is_held: &mut bool) -> Verdict {
+    pub(super) fn reject(&self, rejected: Rejected, is_held: &mut bool) -> RejectionAction {
         let mut state = self.lock();
         let verdict = self.rejections.reject(rejected);
-        if verdict == Verdict::Hold && !std::mem::replace(is_held, true) {
+        if verdict == RejectionAction::Block && !std::mem::replace(is_held, true) {
             state.holds += 1;
         }
         drop(state);
@@ -142,7 +142,7 @@ impl Outbox {
                 break;
             }
             if state.last_hold(Instant::now()) < Some(began) {
-                return Err(ConnectorError::Later(format!(
+                return Err(ConnectorError::Postponed(format!(
                     "Kafka has not taken all rows after {} s",
                     CHECKPOINT_PATIENCE.as_secs()
                 )));

@@ -11,7 +11,7 @@ use holdfast_common::features::KAFKA_TOPIC_IDS;
 use holdfast_dataflow::connector::{
     ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitState,
 };
-use holdfast_dataflow::rejection::{Origin, Origins, Rejected, Verdict};
+use holdfast_dataflow::rejection::{RecordOrigin, Rejected, RejectionAction, RowOrigins};
 use holdfast_kafka::{Cluster, Record};
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,7 +98,7 @@ impl KafkaReader {
         let (progress, progress_out) = watch::channel(Progress::new());
         let fetcher = Fetcher::new(cluster, reading.clone(), context.clone(), arrivals_in);
         let followed = splits.clone();
-        threads::spawn(move || fetcher.run(followed, is_restored, progress_out));
+        holdfast_runtime::io_pool::spawn(move || fetcher.run(followed, is_restored, progress_out));
         let mut reader = Self {
             context,
             rows,
@@ -277,22 +277,22 @@ fn reject(
     let message = format!("{origin}: {reason}");
     let verdict = context.rejections.reject(Rejected {
         reason,
-        origin: Origin::Position(origin),
+        origin: RecordOrigin::Position(origin),
         key: record.key.map(<[u8]>::to_vec),
         value: record.value.map(<[u8]>::to_vec),
     });
     match verdict {
-        Verdict::DeadLettered => Ok(()),
-        Verdict::Fail | Verdict::Hold => Err(ConnectorError::Data(message)),
+        RejectionAction::DeadLettered => Ok(()),
+        RejectionAction::Fail | RejectionAction::Block => Err(ConnectorError::Data(message)),
     }
 }
 
 impl SourceReader for KafkaReader {
     fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
-        self.poll_least(max_rows, &|_| 0)
+        self.poll_by_event_time(max_rows, &|_| 0)
     }
 
-    fn poll_least(
+    fn poll_by_event_time(
         &mut self,
         max_rows: usize,
         event_time_ms: &dyn Fn(usize) -> i64,
@@ -322,7 +322,7 @@ impl SourceReader for KafkaReader {
         }
     }
 
-    fn origins(&self) -> Option<Origins> {
+    fn origins(&self) -> Option<RowOrigins> {
         let (split, offsets) = self.last_batch.clone()?;
         let place = self.splits[split].place.clone();
         Some(Arc::new(move |row| match offsets.get(row) {
@@ -347,11 +347,11 @@ impl SourceReader for KafkaReader {
             .collect()
     }
 
-    fn is_spare(&self) -> bool {
+    fn has_no_assigned_splits(&self) -> bool {
         self.listed && self.splits.iter().all(|split| split.status != Status::Exists)
     }
 
-    fn silence(&self, split: usize) -> Option<Duration> {
+    fn idle_time(&self, split: usize) -> Option<Duration> {
         Some(
             self.splits
                 .get(split)?
@@ -385,7 +385,7 @@ impl SourceReader for KafkaReader {
         Ok(states)
     }
 
-    fn settled(&mut self, _: CheckpointId) {
+    fn notify_checkpoint_complete(&mut self, _: CheckpointId) {
         // Only one checkpoint is under way at a time.
         self.progress.send_replace(std::mem::take(&mut self.saved));
     }

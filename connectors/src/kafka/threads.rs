@@ -3,22 +3,8 @@
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::notes::Notes;
 use holdfast_kafka::{Error, ResponseError};
-use std::sync::LazyLock;
+use holdfast_runtime::io_pool;
 use std::time::Duration;
-use tokio::task::JoinHandle;
-use tokio_util::task::{AbortOnDropHandle, LocalPoolHandle};
-
-/// Runs a task there.
-pub(super) fn spawn<F: Future<Output = ()> + 'static>(
-    task: impl FnOnce() -> F + Send + 'static,
-) -> JoinHandle<()> {
-    // Senders compress on them, so that their number grows with the machine.
-    static POOL: LazyLock<LocalPoolHandle> = LazyLock::new(|| {
-        let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        LocalPoolHandle::new((processors / 2).clamp(2, 16))
-    });
-    POOL.spawn_pinned(task)
-}
 
 /// Runs calls to brokers and waits for them. For threads that may block, never a slot's. Every failure is
 /// retriable: a commit must outlast an expired password.
@@ -26,17 +12,9 @@ pub(super) fn wait<T: Send + 'static, F: Future<Output = Result<T, Error>> + 'st
     deadline: Duration,
     work: impl FnOnce() -> F + Send + 'static,
 ) -> Result<T, ConnectorError> {
-    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-    let _running = AbortOnDropHandle::new(spawn(move || async move {
-        let _ = sender.send(Box::pin(work()).await);
-    }));
-    match receiver.recv_timeout(deadline) {
-        Ok(result) => result.map_err(|e| ConnectorError::Io(with_advice(&e))),
-        Err(_) => Err(ConnectorError::Io(format!(
-            "Kafka did not answer within {} s",
-            deadline.as_secs()
-        ))),
-    }
+    let result = io_pool::block_on(deadline, work)
+        .map_err(|e| ConnectorError::Io(format!("Kafka request failed: {e}")))?;
+    result.map_err(|e| ConnectorError::Io(with_advice(&e)))
 }
 
 /// What a failure of the client means for a reader or writer.

@@ -1,5 +1,6 @@
 //! Encodes rows as records, on the slot's thread, and hands them to its sender.
 
+use super::commit;
 use super::metadata::{Metadata, cast};
 use super::names::{JobPrefix, Names};
 use super::outbox::Outbox;
@@ -7,17 +8,17 @@ use super::outgoing::{Entry, LastByKey, Outgoing};
 use super::sender::{Order, Sender};
 use super::sink::Target;
 use super::table::{Part, RecordLayout};
-use super::{commit, threads};
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::TimestampMillisecondType;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
-    Changelog, ConnectorError, PrepareJob, RowKind, SinkContext, SinkTurn, SinkWriter,
+    Changelog, ConnectorError, PrepareJob, Readiness, RowKind, SinkContext, SinkWriter,
 };
-use holdfast_dataflow::rejection::{Origin, Rejected, Verdict};
+use holdfast_dataflow::rejection::{RecordOrigin, Rejected, RejectionAction};
 use holdfast_formats::{MessageBatch, MessageEncoder};
 use holdfast_kafka::put_headers;
+use holdfast_runtime::io_pool;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,7 +75,7 @@ impl KafkaWriter {
             .map(|job| Names::new(job, attempt, &context.uid, subtask));
         let sweep = job.filter(|_| subtask == 0).map(|job| {
             let settings = target.settings.clone();
-            AbortOnDropHandle::new(threads::spawn(move || commit::sweep(settings, job, attempt)))
+            io_pool::spawn_owned(move || commit::sweep(settings, job, attempt))
         });
         let outbox = Arc::new(Outbox::new(
             target.buffer_bytes,
@@ -87,7 +88,7 @@ impl KafkaWriter {
         }
         let shared = (target.clone(), outbox.clone(), context.clone());
         // The sender outlives this writer by the time that it takes to abort.
-        threads::spawn(move || Sender::new(shared.0, shared.1, shared.2, names).run(orders_out));
+        io_pool::spawn(move || Sender::new(shared.0, shared.1, shared.2, names).run(orders_out));
         Ok(Self {
             target: target.clone(),
             layout: layout.clone(),
@@ -249,24 +250,24 @@ impl KafkaWriter {
         if count > 1 {
             let half = count / 2;
             let (first, second) = kinds.split_at(half.min(kinds.len()));
-            self.change(&rows.slice(0, half), first)?;
-            return self.change(&rows.slice(half, count - half), second);
+            self.write_changelog(&rows.slice(0, half), first)?;
+            return self.write_changelog(&rows.slice(half, count - half), second);
         }
         let rejected = Rejected {
             reason: reason.clone(),
             origin: if count == 0 {
-                Origin::Table
+                RecordOrigin::Table
             } else {
-                Origin::Row(self.rows)
+                RecordOrigin::Row(self.rows)
             },
             key: None,
             value: as_json(rows),
         };
         self.rows += count as u64;
         match self.outbox.reject(rejected, &mut self.is_held) {
-            Verdict::Fail => return Err(ConnectorError::Data(reason)),
-            Verdict::Hold => self.flush_buffer(),
-            Verdict::DeadLettered => {}
+            RejectionAction::Fail => return Err(ConnectorError::Data(reason)),
+            RejectionAction::Block => self.flush_buffer(),
+            RejectionAction::DeadLettered => {}
         }
         Ok(())
     }
@@ -312,29 +313,29 @@ impl SinkWriter for KafkaWriter {
         }
     }
 
-    fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, ConnectorError> {
+    fn poll(&mut self, now_ms: u64) -> Result<Readiness, ConnectorError> {
         if !(self.outbox.has_room()?
             && self.value.ready()?
             && self.key.as_mut().map_or(Ok(true), MessageEncoder::ready)?)
         {
-            return Ok(SinkTurn::Full);
+            return Ok(Readiness::Full);
         }
         let Some(((_, interval), since_ms)) = self.target.buffer_flush.zip(self.buffered_since_ms) else {
-            return Ok(SinkTurn::Ready(None));
+            return Ok(Readiness::Ready(None));
         };
         // A clock that was set back must not hold rows up.
         let left = interval.saturating_sub(Duration::from_millis(now_ms.abs_diff(since_ms)));
         if left.is_zero() {
             self.flush_buffer();
         }
-        Ok(SinkTurn::Ready((!left.is_zero()).then_some(left)))
+        Ok(Readiness::Ready((!left.is_zero()).then_some(left)))
     }
 
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
-        self.change(rows, &[])
+        self.write_changelog(rows, &[])
     }
 
-    fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+    fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
         if self.is_held {
             return Ok(());
         }
@@ -376,7 +377,7 @@ impl SinkWriter for KafkaWriter {
         }))
     }
 
-    fn settled(&mut self, checkpoint: CheckpointId) {
+    fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
         self.settled = self.settled.max(checkpoint);
     }
 }

@@ -114,7 +114,7 @@ where
     false
 }
 
-async fn dial(addr: &str) -> Result<holdfast_runtime::Stream, ErrorKind> {
+async fn dial(addr: &str) -> Result<holdfast_runtime::NetStream, ErrorKind> {
     match tokio::time::timeout(DIAL_DEADLINE, holdfast_runtime::connect(addr)).await {
         Ok(connected) => connected.map_err(|error| error.kind()),
         Err(_) => Err(ErrorKind::TimedOut),

@@ -19,7 +19,7 @@ use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::limits::RPC_MESSAGE_BYTES_MAX;
 use holdfast_proto::client::client_server::ClientServer;
 use holdfast_proto::raft::raft_server::RaftServer;
-use holdfast_runtime::{Bound, BoxFuture};
+use holdfast_runtime::{BoundListener, BoxFuture};
 use openraft::SnapshotPolicy;
 use openraft::{Config, LogIdOptionExt, StepDownPolicy};
 use parking_lot::Mutex;
@@ -85,7 +85,7 @@ impl RaftNode {
     #[must_use]
     pub fn start(
         config: RaftConfig,
-        listener: Bound,
+        listener: BoundListener,
         extra: tonic::service::Routes,
         clock: SharedClock,
         random: SharedRandom,
@@ -98,7 +98,7 @@ impl RaftNode {
     /// As [`Self::start`], with something between consensus and its log: faults, in tests.
     pub(crate) async fn start_with(
         config: RaftConfig,
-        listener: Bound,
+        listener: BoundListener,
         extra: tonic::service::Routes,
         clock: SharedClock,
         random: SharedRandom,
@@ -145,7 +145,7 @@ impl RaftNode {
     /// On the caller's runtime, which a simulator's host ends together with everything that runs on it.
     async fn start_here(
         config: RaftConfig,
-        listener: Bound,
+        listener: BoundListener,
         extra: tonic::service::Routes,
         clock: SharedClock,
         random: SharedRandom,
@@ -185,7 +185,7 @@ fn check(config: &RaftConfig) -> Result<(), StartError> {
 
 async fn start(
     core: Arc<Core>,
-    listener: Bound,
+    listener: BoundListener,
     extra: tonic::service::Routes,
 ) -> Result<Arc<Core>, StartError> {
     serve(&core, listener, extra)?;
@@ -319,7 +319,7 @@ fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
     .map_err(|error| StartError::Setup(error.to_string()))
 }
 
-fn serve(core: &Arc<Core>, listener: Bound, extra: tonic::service::Routes) -> Result<(), StartError> {
+fn serve(core: &Arc<Core>, listener: BoundListener, extra: tonic::service::Routes) -> Result<(), StartError> {
     let setup = |error: std::io::Error| StartError::Setup(format!("cannot serve the gRPC port: {error}"));
     let listener = listener.into_listener().map_err(setup)?;
     let raft = RaftServer::new(Server {

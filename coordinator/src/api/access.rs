@@ -4,9 +4,9 @@ use super::ApiError;
 use axum::http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
-use holdfast_runtime::security::{Right, tokens};
+use holdfast_runtime::security::{TokenRole, tokens};
 
-fn needed(method: &Method, path: &str) -> Option<Right> {
+fn needed(method: &Method, path: &str) -> Option<TokenRole> {
     let path = path.strip_prefix("/v1").unwrap_or(path);
     let reads = method == Method::GET || method == Method::HEAD;
     // A query's rows are the tables' data, and fetching them takes them away from the query's own client.
@@ -14,9 +14,9 @@ fn needed(method: &Method, path: &str) -> Option<Right> {
     // Flink's dashboard cancels with a GET.
     let cancels = path.starts_with("/jobs/") && path.ends_with("/yarn-cancel");
     match path {
-        _ if !reads || takes_rows || cancels => Some(Right::Change),
+        _ if !reads || takes_rows || cancels => Some(TokenRole::Admin),
         "/health" => None,
-        _ => Some(Right::Look),
+        _ => Some(TokenRole::ReadOnly),
     }
 }
 
@@ -29,7 +29,7 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
 pub(super) fn refusal<B>(request: &Request<B>) -> Option<Response> {
     let tokens = tokens()?;
     let needed = needed(request.method(), request.uri().path())?;
-    let (status, reason) = match bearer(request.headers()).map(|token| tokens.right_of(token)) {
+    let (status, reason) = match bearer(request.headers()).map(|token| tokens.role_of(token)) {
         Some(Some(right)) if right >= needed => return None,
         Some(Some(_)) => (
             StatusCode::FORBIDDEN,
@@ -55,7 +55,7 @@ pub(super) fn refusal<B>(request: &Request<B>) -> Option<Response> {
 
 /// The headers of what this coordinator asks another one on its own behalf.
 pub(super) fn own_headers() -> HeaderMap {
-    let token = tokens().and_then(|tokens| tokens.own());
+    let token = tokens().and_then(|tokens| tokens.internal_token());
     let value = token.and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok());
     value.into_iter().map(|value| (AUTHORIZATION, value)).collect()
 }
@@ -68,12 +68,12 @@ mod tests {
     fn only_health_is_free_and_rows_need_the_right_to_change() {
         for (method, path, right) in [
             (Method::GET, "/health", None),
-            (Method::GET, "/kv/health", Some(Right::Look)),
-            (Method::GET, "/metrics", Some(Right::Look)),
-            (Method::GET, "/jobs/1/result", Some(Right::Change)),
-            (Method::HEAD, "/jobs/1/result", Some(Right::Change)),
-            (Method::GET, "/jobs/1/yarn-cancel", Some(Right::Change)),
-            (Method::PATCH, "/jobs/1", Some(Right::Change)),
+            (Method::GET, "/kv/health", Some(TokenRole::ReadOnly)),
+            (Method::GET, "/metrics", Some(TokenRole::ReadOnly)),
+            (Method::GET, "/jobs/1/result", Some(TokenRole::Admin)),
+            (Method::HEAD, "/jobs/1/result", Some(TokenRole::Admin)),
+            (Method::GET, "/jobs/1/yarn-cancel", Some(TokenRole::Admin)),
+            (Method::PATCH, "/jobs/1", Some(TokenRole::Admin)),
         ] {
             assert_eq!(needed(&method, path), right, "{path}");
             assert_eq!(needed(&method, &format!("/v1{path}")), right, "{path}");

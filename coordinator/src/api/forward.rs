@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::http::{Extensions, HeaderMap, HeaderValue, Method, Request, Response, header};
 use bytes::Bytes;
 use holdfast_runtime::HttpDialer;
-use holdfast_runtime::security::{self, Door};
+use holdfast_runtime::security::{self, Endpoint};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
@@ -46,7 +46,7 @@ pub(crate) struct Forwarder {
 impl Forwarder {
     pub(crate) fn new() -> Self {
         let connector = HttpDialer::new(
-            security::tls(Door::Rest),
+            security::tls(Endpoint::Rest),
             holdfast_common::limits::CONNECT_DEADLINE,
         );
         let client = Client::builder(TokioExecutor::new())
@@ -72,7 +72,7 @@ impl Forwarder {
         let exchange = async {
             let answer = self.client.request(outgoing).await.map_err(|error| {
                 let text = format!("coordinator at {rest}: {error}");
-                if error.is_connect() || security::is_refusal(&error) {
+                if error.is_connect() || holdfast_runtime::tls::is_certificate_rejection(&error) {
                     ForwardError::NotSent(text)
                 } else {
                     ForwardError::Unanswered(text)

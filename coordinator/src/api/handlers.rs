@@ -16,7 +16,7 @@ use holdfast_common::config::options;
 use holdfast_common::limits::EXCEPTIONS_PER_JOB;
 use holdfast_dataflow::graph::{JobGraph, Vertex};
 use holdfast_machine::state::Job;
-use holdfast_runtime::security::{self, Door};
+use holdfast_runtime::security::{self, Endpoint};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -58,10 +58,10 @@ pub(crate) async fn cluster(
 }
 
 fn own_cluster(api: &Api, moment: &Moment) -> cluster_views::ClusterInfo {
-    let certificate = |(door, expires_ms): (Door, u64)| cluster_views::CertificateInfo {
-        name: door.name().to_owned(),
+    let certificate = |(endpoint, expires_ms): (Endpoint, u64)| cluster_views::CertificateInfo {
+        name: endpoint.name().to_owned(),
         expires_ms,
-        warning: security::expiry_warning(door, expires_ms, moment.now_ms),
+        warning: security::expiry_warning(endpoint, expires_ms, moment.now_ms),
     };
     cluster_views::ClusterInfo {
         certificates: security::expiries().map(certificate).collect(),

@@ -288,10 +288,10 @@ fn vertex(page: &mut Page, job: &Job, vertex: &VertexInfo) {
 pub(crate) async fn metrics(State(api): State<Arc<Api>>) -> impl IntoResponse {
     let mut page = Page::default();
     raft(&mut page, &api.deps.handle.metrics());
-    for (door, expires_ms) in holdfast_runtime::security::expiries() {
+    for (endpoint, expires_ms) in holdfast_runtime::security::expiries() {
         page.add(
             Metric::CertificateExpiry,
-            &[("certificate", door.name())],
+            &[("certificate", endpoint.name())],
             expires_ms / 1000,
         );
     }

@@ -12,8 +12,8 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use holdfast_common::limits;
-use holdfast_runtime::security::{self, Door};
-use holdfast_runtime::{Listener, Stream};
+use holdfast_runtime::security::{self, Endpoint};
+use holdfast_runtime::{Listener, NetStream};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::convert::Infallible;
@@ -28,10 +28,10 @@ use tower::Service;
 /// # Errors
 /// If the listener is closed under it.
 pub async fn serve(listener: TcpListener, deps: ApiDeps) -> std::io::Result<()> {
-    let is_secured = security::tokens().is_some() || security::tls(Door::Rest).is_some();
+    let is_secured = security::tokens().is_some() || security::tls(Endpoint::Rest).is_some();
     let is_loopback = listener.local_addr()?.ip().to_canonical().is_loopback();
     let hosts = Arc::new(AllowedHosts::new(&deps.config, is_loopback && !is_secured));
-    let listener = Listener::from(listener).guarded(Door::Rest);
+    let listener = Listener::from(listener).with_tls(Endpoint::Rest);
     let api = Arc::new(Api::new(deps));
     let router = router(api.clone());
     let room = Arc::new(Semaphore::new(limits::REST_CONNECTIONS_MAX));
@@ -56,7 +56,7 @@ pub async fn serve(listener: TcpListener, deps: ApiDeps) -> std::io::Result<()> 
     }
 }
 
-async fn connection(stream: Stream, api: Arc<Api>, router: Router, hosts: Arc<AllowedHosts>) {
+async fn connection(stream: NetStream, api: Arc<Api>, router: Router, hosts: Arc<AllowedHosts>) {
     if let Err(error) = stream.set_nodelay() {
         tracing::debug!(%error, "no TCP_NODELAY on a REST connection");
     }

@@ -15,7 +15,7 @@ use holdfast_machine::command::Command;
 use holdfast_machine::recovery::JobRecord;
 use holdfast_machine::state::{Job, State};
 use holdfast_proto::snapshot::{Manifest, SinkCommittables};
-use holdfast_storage::{StorageError, manifest_decode, manifest_encode, manifest_sha256, read_twice};
+use holdfast_storage::{StorageError, manifest_decode, manifest_encode, manifest_sha256, retry_if_damaged};
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -425,7 +425,7 @@ pub async fn read_manifest(
         let bytes = deadline(store.get(&stored.manifest_path)).await?;
         manifest_decode(&bytes, Some(stored.sha256))
     };
-    let manifest = Arc::new(read_twice(read).await?);
+    let manifest = Arc::new(retry_if_damaged(read).await?);
     manifests.put(job, stored.id, Arc::clone(&manifest));
     Ok(manifest)
 }

@@ -60,7 +60,7 @@ pub async fn operate(io: &Io, work: &OperationWork) -> OperationOutcome {
     let (job, operation) = (&work.job, &work.operation);
     let on_storage = || async {
         let store = io.snapshots.store().await;
-        let store = store.map_err(|error| SavepointError::of("snapshot storage", error))?;
+        let store = store.map_err(|error| SavepointError::from_storage("snapshot storage", error))?;
         match &operation.request.kind {
             OperationKind::Savepoint { location, .. } if operation.is_open() => {
                 export(io, &store, work, location).await
@@ -133,7 +133,7 @@ async fn export(
     let checkpoint = checkpoint
         .ok_or_else(|| SavepointError::Refused(format!("checkpoint {id} is no longer retained")))?;
     let manifest = read_manifest(io.snapshots.as_ref(), &io.manifests, job.id, &stored(checkpoint)).await;
-    let manifest = manifest.map_err(|error| SavepointError::of(store.url(), error))?;
+    let manifest = manifest.map_err(|error| SavepointError::from_storage(store.url(), error))?;
     let shown = |(key, value): (&String, &String)| (key.clone(), secrets::shown(key, value));
     let about = snapshot::Savepoint {
         job_name: job.name.clone(),

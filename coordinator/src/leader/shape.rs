@@ -2,7 +2,7 @@
 
 use super::input::TaskKey;
 use holdfast_common::{Incarnation, VertexId};
-use holdfast_dataflow::adopt::{Misfit, adopted};
+use holdfast_dataflow::adopt::{StateMismatch, adopted_uids};
 use holdfast_dataflow::compatibility::JobDescription;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::identity::Identity;
@@ -123,13 +123,13 @@ impl Shape {
     ///
     /// # Errors
     /// If state of the checkpoint has no operator, or an operator no state.
-    pub fn adopting(mut self, manifest: &Manifest) -> Result<Self, Misfit> {
+    pub fn adopting(mut self, manifest: &Manifest) -> Result<Self, StateMismatch> {
         let all = |shape: &Self| -> Vec<Identity> {
             let operators = shape.vertices.iter().flat_map(|vertex| &vertex.operators);
             operators.cloned().collect()
         };
         let has_output = |uid: &str| manifest.sinks.iter().any(|sink| sink.uid == uid);
-        let uids = adopted(&all(&Self::of_manifest(manifest)), &all(&self), has_output)?;
+        let uids = adopted_uids(&all(&Self::of_manifest(manifest)), &all(&self), has_output)?;
         self.description.adopt(&uids);
         let operators = self.vertices.iter_mut().flat_map(|vertex| &mut vertex.operators);
         operators.zip(uids).for_each(|(operator, uid)| operator.uid = uid);

@@ -8,7 +8,7 @@ use holdfast_common::inject::{self, points};
 use holdfast_common::{ClusterId, JobId, generation, layout};
 use holdfast_machine::State;
 use holdfast_machine::recovery::JobRecord;
-use holdfast_storage::{StorageError, read_twice};
+use holdfast_storage::{StorageError, retry_if_damaged};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ pub(crate) async fn read(
         path: path.clone(),
         reason,
     };
-    let record = read_twice(|| async {
+    let record = retry_if_damaged(|| async {
         JobRecord::decode(&store.get(&path).await?).map_err(|error| damaged(error.to_string()))
     })
     .await?;

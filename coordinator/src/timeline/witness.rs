@@ -7,7 +7,7 @@ use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId};
 use holdfast_machine::state::{Job, State};
 use holdfast_proto::control::worker_message::Body;
 use holdfast_proto::control::{Ack, AttemptReport, Heartbeat, Register};
-use holdfast_runtime::log_tail::Tail;
+use holdfast_runtime::log_tail::LogTail;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,7 +26,7 @@ pub struct Witness {
     pub(super) workers: BTreeMap<Incarnation, Heard>,
     attempts: BTreeMap<JobId, BTreeMap<AttemptId, Seen>>,
     /// By the workers' names: the log of a process that died is followed by its successor's.
-    logs: BTreeMap<String, Tail>,
+    logs: BTreeMap<String, LogTail>,
 }
 
 /// One process of a worker.

@@ -4,6 +4,7 @@ use super::fit::pair;
 use super::lineage::{Route, Traced};
 use super::matching::{Decision, Matcher, Verdict};
 use super::{InputDescription, PathDescription, StatePart, table};
+use crate::descriptor::SinkKind;
 use crate::graph::TableSpec;
 
 const STALE_ROWS: &str = "rows that were written before stay in the table, and will never be retracted";
@@ -32,7 +33,7 @@ impl Matcher<'_> {
             None => traced.routes[0]
                 .iter()
                 .for_each(|route| self.add_route(route, &mut effects)),
-            Some(Some(details)) if table.connector != "blackhole" => {
+            Some(Some(details)) if table.descriptor.sink != Some(SinkKind::Discard) => {
                 self.continue_table(table, &traced, &details.inputs[0], &mut effects);
             }
             Some(_) => {}

@@ -2,23 +2,11 @@
 
 use super::StatePart;
 use super::lineage::digest;
+use crate::descriptor::{LocationOption, SinkKind};
 use crate::graph::TableSpec;
 use holdfast_common::secrets::is_secret;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-
-/// Options that name a table's data. Addresses of servers are not among them.
-const LOCATION_OPTIONS: [&str; 7] = [
-    "topic",
-    "topic-pattern",
-    "path",
-    "table-name",
-    "query",
-    "state.path",
-    "operator.uid",
-];
-/// Beginnings of the options that decide what a source's positions mean.
-const SPLIT_OPTIONS: [&str; 3] = ["nexmark.table", "scan.splits", "scan.partition."];
 
 /// See the module. It has digests in place of options.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,17 +22,21 @@ pub struct TableIdentity {
 
 impl TableIdentity {
     pub(super) fn of(table: &TableSpec) -> Self {
-        let database = table.options.get("url").map_or("", |url| database_of(url));
+        let url = table
+            .descriptor
+            .database_option
+            .and_then(|key| table.options.get(key));
+        let database = url.map_or("", |url| database_of(url));
         let mut locations = BTreeSet::new();
-        for (key, value) in table
-            .options
-            .iter()
-            .filter(|(key, _)| LOCATION_OPTIONS.contains(&key.as_str()))
-        {
-            let names = match key.as_str() {
-                "topic" => value.split(';').map(|topic| topic.trim().to_owned()).collect(),
-                "path" | "state.path" => vec![plain_path(value)],
-                _ => vec![value.clone()],
+        for option in table.descriptor.location_options {
+            let (LocationOption::Name(key) | LocationOption::List(key) | LocationOption::Path(key)) = *option;
+            let Some(value) = table.options.get(key) else {
+                continue;
+            };
+            let names = match option {
+                LocationOption::List(_) => value.split(';').map(|name| name.trim().to_owned()).collect(),
+                LocationOption::Path(_) => vec![plain_path(value)],
+                LocationOption::Name(_) => vec![value.clone()],
             };
             locations.extend(names.iter().map(|name| digest([key, database, name])));
         }
@@ -91,7 +83,13 @@ fn plain_path(path: &str) -> String {
 
 /// The connector of a source, with the options that its positions depend on.
 pub(super) fn source_form(table: &TableSpec) -> String {
-    let is_split_option = |key: &str| SPLIT_OPTIONS.iter().any(|option| key.starts_with(option));
+    let is_split_option = |key: &str| {
+        table
+            .descriptor
+            .split_options
+            .iter()
+            .any(|option| key.starts_with(option))
+    };
     let options = table.options.iter().filter(|(key, _)| is_split_option(key));
     format!(
         "{} {}",
@@ -127,5 +125,5 @@ pub(super) fn same_columns(table: &TableSpec, own: &[StatePart], stored: &[State
 
 /// Whether a sink keeps one row for each key, so that it may get a row twice.
 pub(super) fn takes_upserts(table: &TableSpec) -> bool {
-    !table.primary_key.is_empty() && !matches!(table.connector.as_str(), "kafka" | "filesystem" | "print")
+    !table.primary_key.is_empty() && table.descriptor.sink != Some(SinkKind::Append)
 }

@@ -2,17 +2,12 @@
 //!
 //! [`Security::install`] switches the whole process. Without it, as in the simulators, every connection is plain.
 
-pub mod client;
-pub(crate) mod handshakes;
-pub mod keystore;
-mod plain_certificate;
-mod tls;
 mod tokens;
-mod trust;
 
-pub use tls::{Tls, is_refusal};
-pub use tokens::{Right, Tokens, read_tokens};
+pub use tokens::{TokenRole, Tokens, read_tokens};
 
+use crate::tls::TlsContext;
+use crate::tls::keystore::{self, KeyStoreError};
 use holdfast_common::clock::SharedClock;
 use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_common::limits::CERTIFICATE_EXPIRY_WARNING;
@@ -23,22 +18,22 @@ use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
 /// Between two looks at the files.
-const LOOK: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// A warning that still holds is repeated so often.
-const REMINDER: Duration = Duration::from_secs(6 * 60 * 60);
+const WARNING_REPEAT_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
 
 static INSTALLED: OnceLock<Security> = OnceLock::new();
 
 /// A kind of port. Each has its own certificates, so that a client of REST cannot join the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Door {
+pub enum Endpoint {
     /// A coordinator's RPC and a worker's data port.
     Internal,
     /// A coordinator's REST interface.
     Rest,
 }
 
-impl Door {
+impl Endpoint {
     /// Its word in `security.ssl.*`.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -52,38 +47,79 @@ impl Door {
 /// Why certificates or tokens cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SecurityError {
-    /// A key is missing.
+    /// An option is missing or invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A file is missing or wrong.
-    #[error("cannot use {path} ({key}): {reason}")]
+    /// A file is missing or invalid.
+    #[error("cannot use {path} ({key}): {source}")]
     File {
-        /// The key or variable that names it.
+        /// The option or environment variable that names the file.
         key: &'static str,
         /// The file.
         path: String,
         /// What is wrong with it.
-        reason: String,
+        source: SecurityFileError,
     },
-    /// The library or the system refuses.
-    #[error("cannot set TLS up: {0}")]
-    Setup(String),
+    /// Mutual TLS needs the truststore of this option.
+    #[error("failed to set up TLS: set '{0}'")]
+    MissingTruststore(&'static str),
+    /// Client authentication is enabled on a REST port without TLS.
+    #[error(
+        "failed to set up TLS: 'security.ssl.rest.authentication-enabled' needs 'security.ssl.rest.enabled', too"
+    )]
+    AuthenticationWithoutTls,
+    /// The truststore has no usable certificate.
+    #[error("failed to set up TLS: {0}; name a truststore with certificates in it")]
+    EmptyTruststore(#[from] rustls::server::VerifierBuilderError),
+    /// rustls rejects the configuration.
+    #[error("failed to set up TLS: {0}")]
+    Tls(#[from] rustls::Error),
+    /// The thread for handshakes could not be started.
+    #[error("failed to set up TLS: {0}")]
+    Runtime(#[source] std::io::Error),
+}
+
+/// What is wrong with a keystore, a truststore or a token file.
+#[derive(Debug, thiserror::Error)]
+pub enum SecurityFileError {
+    /// It cannot be read.
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    /// It is not a usable store.
+    #[error(transparent)]
+    KeyStore(#[from] KeyStoreError),
+    /// Its certificate has expired or is not valid yet.
+    #[error("its certificate is valid only from {from} to {until}; renew it, or correct the clock")]
+    OutsideValidity {
+        /// The start of the validity period.
+        from: der::DateTime,
+        /// Its end.
+        until: der::DateTime,
+    },
+    /// A line of a token file is not a token.
+    #[error(
+        "invalid token on line {line}; expected {} or more ASCII characters without spaces",
+        tokens::TOKEN_BYTES_MIN
+    )]
+    InvalidToken {
+        /// Counted from 1.
+        line: usize,
+    },
 }
 
 impl SecurityError {
-    fn file(key: &'static str, path: &str, reason: impl ToString) -> Self {
-        let (path, reason) = (path.to_owned(), reason.to_string());
-        Self::File { key, path, reason }
-    }
-
-    fn setup(reason: impl ToString) -> Self {
-        Self::Setup(reason.to_string())
+    pub(crate) fn file(key: &'static str, path: &str, source: impl Into<SecurityFileError>) -> Self {
+        Self::File {
+            key,
+            path: path.to_owned(),
+            source: source.into(),
+        }
     }
 }
 
 /// The certificates and tokens of a coordinator or a worker.
 pub struct Security {
-    doors: Vec<Arc<Tls>>,
+    contexts: Vec<Arc<TlsContext>>,
     tokens: Option<Tokens>,
     /// Strangers can make this one thread busy with handshakes, and no other.
     runtime: Runtime,
@@ -99,19 +135,17 @@ impl Security {
         serves_rest: bool,
         clock: SharedClock,
     ) -> Result<(), SecurityError> {
-        let mut doors = Vec::from_iter(Tls::if_enabled(Door::Internal, config)?);
+        let mut contexts = Vec::from_iter(TlsContext::if_enabled(Endpoint::Internal, config)?);
         let mut tokens = None;
         if serves_rest {
             // Not checked with the settings' file: `up --secure` adds the second key later.
             if config.get(&options::SSL_REST_MUTUAL)? && !config.get(&options::SSL_REST)? {
-                return Err(SecurityError::setup(
-                    "'security.ssl.rest.authentication-enabled' needs 'security.ssl.rest.enabled', too",
-                ));
+                return Err(SecurityError::AuthenticationWithoutTls);
             }
-            doors.extend(Tls::if_enabled(Door::Rest, config)?);
+            contexts.extend(TlsContext::if_enabled(Endpoint::Rest, config)?);
             tokens = Tokens::load(config)?;
         }
-        if doors.is_empty() && tokens.is_none() {
+        if contexts.is_empty() && tokens.is_none() {
             return Ok(());
         }
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -119,9 +153,9 @@ impl Security {
             .thread_name("handshakes")
             .enable_all()
             .build()
-            .map_err(SecurityError::setup)?;
+            .map_err(SecurityError::Runtime)?;
         let installed = INSTALLED.get_or_init(|| Self {
-            doors,
+            contexts,
             tokens,
             runtime,
         });
@@ -130,44 +164,49 @@ impl Security {
     }
 
     async fn watch(&'static self, clock: SharedClock) {
-        let (mut told, mut since) = (Vec::new(), Instant::now());
+        let (mut logged, mut since) = (Vec::new(), Instant::now());
         loop {
             let now_ms = clock.now_ms();
-            let warnings = tokio::task::spawn_blocking(move || self.renew(now_ms)).await;
+            let warnings = tokio::task::spawn_blocking(move || self.reload(now_ms)).await;
             let warnings = warnings.unwrap_or_else(|error| vec![error.to_string()]);
-            if since.elapsed() > REMINDER {
-                (told, since) = (Vec::new(), Instant::now());
+            if since.elapsed() > WARNING_REPEAT_INTERVAL {
+                (logged, since) = (Vec::new(), Instant::now());
             }
-            for warning in warnings.iter().filter(|warning| !told.contains(*warning)) {
+            for warning in warnings.iter().filter(|warning| !logged.contains(*warning)) {
                 tracing::warn!("{warning}");
             }
-            told = warnings;
-            tokio::time::sleep(LOOK).await;
+            logged = warnings;
+            tokio::time::sleep(RELOAD_INTERVAL).await;
         }
     }
 
     /// Takes the files that have changed. Returns what an operator must see to.
-    fn renew(&self, now_ms: u64) -> Vec<String> {
-        let renewals = self.doors.iter().map(|tls| tls.renew());
+    fn reload(&self, now_ms: u64) -> Vec<String> {
+        let renewals = self.contexts.iter().map(|tls| tls.reload());
         let mut warnings: Vec<String> = renewals
-            .chain(self.tokens.iter().map(Tokens::renew))
+            .chain(self.tokens.iter().map(Tokens::reload))
             .filter_map(Result::err)
             .map(|error| format!("{error}; what was read before stays in force"))
             .collect();
-        warnings.extend(expiries().filter_map(|(door, at_ms)| expiry_warning(door, at_ms, now_ms)));
+        warnings.extend(expiries().filter_map(|(endpoint, at_ms)| expiry_warning(endpoint, at_ms, now_ms)));
         warnings
     }
 }
 
 /// This process's TLS at a door; `None` if that is plain.
 #[must_use]
-pub fn tls(door: Door) -> Option<Arc<Tls>> {
+pub fn tls(endpoint: Endpoint) -> Option<Arc<TlsContext>> {
     INSTALLED
         .get()?
-        .doors
+        .contexts
         .iter()
-        .find(|tls| tls.door == door)
+        .find(|tls| tls.endpoint == endpoint)
         .cloned()
+}
+
+/// The runtime on which handshakes run, if the process has TLS or tokens.
+pub(crate) fn handshake_runtime() -> Option<tokio::runtime::Handle> {
+    Some(INSTALLED.get()?.runtime.handle().clone())
 }
 
 /// This coordinator's tokens; `None` if REST asks for none.
@@ -177,14 +216,17 @@ pub fn tokens() -> Option<&'static Tokens> {
 }
 
 /// When this process's certificates expire, in milliseconds since the epoch.
-pub fn expiries() -> impl Iterator<Item = (Door, u64)> {
-    let doors = INSTALLED.get().into_iter().flat_map(|security| &security.doors);
-    doors.filter_map(|tls| Some((tls.door, tls.expires_ms()?)))
+pub fn expiries() -> impl Iterator<Item = (Endpoint, u64)> {
+    let contexts = INSTALLED
+        .get()
+        .into_iter()
+        .flat_map(|security| &security.contexts);
+    contexts.filter_map(|tls| Some((tls.endpoint, tls.expires_ms()?)))
 }
 
 /// What people are told of a certificate that has expired or soon will.
 #[must_use]
-pub fn expiry_warning(door: Door, expires_ms: u64, now_ms: u64) -> Option<String> {
+pub fn expiry_warning(endpoint: Endpoint, expires_ms: u64, now_ms: u64) -> Option<String> {
     let verb = match expires_ms.checked_sub(now_ms).map(Duration::from_millis) {
         Some(left) if left > CERTIFICATE_EXPIRY_WARNING => return None,
         Some(_) => "expires",
@@ -192,19 +234,19 @@ pub fn expiry_warning(door: Door, expires_ms: u64, now_ms: u64) -> Option<String
     };
     Some(format!(
         "the certificate in 'security.ssl.{}.keystore' {verb} at {}, and new connections fail from then on: replace the file",
-        door.name(),
+        endpoint.name(),
         keystore::date(Duration::from_millis(expires_ms))
     ))
 }
 
 /// Warns of a listener that other machines reach and that lacks a protection.
-pub(crate) fn warn_if_open(door: Door, address: SocketAddr) {
-    let tls = tls(door);
+pub(crate) fn warn_if_open(endpoint: Endpoint, address: SocketAddr) {
+    let tls = tls(endpoint);
     let mut keys = Vec::new();
     if tls.is_none() {
-        keys.push(format!("'security.ssl.{}.enabled'", door.name()));
+        keys.push(format!("'security.ssl.{}.enabled'", endpoint.name()));
     }
-    if door == Door::Rest && tokens().is_none() && !tls.is_some_and(|tls| tls.is_mutual) {
+    if endpoint == Endpoint::Rest && tokens().is_none() && !tls.is_some_and(|tls| tls.is_mutual) {
         keys.push(format!("'{}'", options::REST_ADMIN_TOKENS.info.key));
     }
     if !keys.is_empty() && !address.ip().to_canonical().is_loopback() {
@@ -219,7 +261,7 @@ mod tests {
     #[test]
     fn an_expiry_is_told_from_two_weeks_before() {
         let day_ms = 86_400_000;
-        let on = |day: u64| expiry_warning(Door::Rest, 20 * day_ms, day * day_ms).unwrap_or_default();
+        let on = |day: u64| expiry_warning(Endpoint::Rest, 20 * day_ms, day * day_ms).unwrap_or_default();
         assert_eq!(on(5), "");
         assert!(on(6).contains("expires at 1970-01-21"));
         assert!(on(21).contains("has expired"));

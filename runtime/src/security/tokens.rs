@@ -1,24 +1,25 @@
 //! The tokens of REST, from files with one a line. Must not know which request needs which right.
 
-use super::{SecurityError, keystore};
+use super::{SecurityError, SecurityFileError};
+use crate::tls::keystore;
 use holdfast_common::config::{Configuration, options};
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
 /// Nothing slows guessing down, so a token must be too long for it.
-const TOKEN_BYTES_MIN: usize = 16;
+pub(super) const TOKEN_BYTES_MIN: usize = 16;
 
 /// What a token allows. The greater includes the lesser.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Right {
+pub enum TokenRole {
     /// To see the state of the cluster and its jobs.
-    Look,
+    ReadOnly,
     /// Everything.
-    Change,
+    Admin,
 }
 
 struct TokenFile {
-    right: Right,
+    role: TokenRole,
     key: &'static str,
     path: String,
     tokens: Mutex<Vec<String>>,
@@ -31,15 +32,15 @@ impl Tokens {
     /// `None` if the settings name no file.
     pub(super) fn load(config: &Configuration) -> Result<Option<Self>, SecurityError> {
         let mut files = Vec::new();
-        for (right, option) in [
-            (Right::Change, &options::REST_ADMIN_TOKENS),
-            (Right::Look, &options::REST_READ_ONLY_TOKENS),
+        for (role, option) in [
+            (TokenRole::Admin, &options::REST_ADMIN_TOKENS),
+            (TokenRole::ReadOnly, &options::REST_READ_ONLY_TOKENS),
         ] {
             if let Some(path) = config.get_optional(option)? {
                 let key = option.info.key;
                 let tokens = Mutex::new(read_tokens(key, &path)?);
                 files.push(TokenFile {
-                    right,
+                    role,
                     key,
                     path,
                     tokens,
@@ -50,7 +51,7 @@ impl Tokens {
     }
 
     /// A file that cannot be read does not keep the other one's tokens from being withdrawn.
-    pub(super) fn renew(&self) -> Result<(), SecurityError> {
+    pub(super) fn reload(&self) -> Result<(), SecurityError> {
         let mut outcome = Ok(());
         for file in &self.0 {
             match read_tokens(file.key, &file.path) {
@@ -63,7 +64,7 @@ impl Tokens {
 
     /// What a token allows; `None` for an unknown one.
     #[must_use]
-    pub fn right_of(&self, token: &str) -> Option<Right> {
+    pub fn role_of(&self, token: &str) -> Option<TokenRole> {
         // The time that a comparison of hashes takes says nothing about a token.
         let given = digest(&SHA256, token.as_bytes());
         let matches = |known: &String| digest(&SHA256, known.as_bytes()).as_ref() == given.as_ref();
@@ -71,12 +72,12 @@ impl Tokens {
             .0
             .iter()
             .filter(|file| file.tokens.lock().iter().any(matches));
-        files.map(|file| file.right).max()
+        files.map(|file| file.role).max()
     }
 
     /// The token with which this coordinator looks at the others: the first of the least right.
     #[must_use]
-    pub fn own(&self) -> Option<String> {
+    pub fn internal_token(&self) -> Option<String> {
         self.0
             .iter()
             .rev()
@@ -90,12 +91,8 @@ impl Tokens {
 /// If it cannot be read, or a line is no token.
 pub fn read_tokens(key: &'static str, path: &str) -> Result<Vec<String>, SecurityError> {
     let bytes = keystore::read(path).map_err(|e| SecurityError::file(key, path, e))?;
-    parse(&String::from_utf8_lossy(&bytes)).map_err(|line| {
-        let reason = format!(
-            "line {line} is no token: write {TOKEN_BYTES_MIN} or more ASCII characters without blanks"
-        );
-        SecurityError::file(key, path, reason)
-    })
+    parse(&String::from_utf8_lossy(&bytes))
+        .map_err(|line| SecurityError::file(key, path, SecurityFileError::InvalidToken { line }))
 }
 
 /// The error is the number of a wrong line.

@@ -36,7 +36,7 @@ pub(super) fn numbers(rows: usize, pos: Pos) -> Result<LogicalPlan> {
     ];
     let spec = TableSpec {
         name: TABLE.to_owned(),
-        connector: "datagen".to_owned(),
+        connector: holdfast_dataflow::connector::SEQUENCE_GENERATOR.to_owned(),
         options: options.into(),
         schema,
         ..TableSpec::default()

@@ -109,7 +109,8 @@ pub(crate) fn lower(
     retractions::choose_rules(&mut dag)?;
     nodes::session_window::check_append_only(&dag)?;
     let settings = settings::job_settings(config);
-    let graph = graph::build(&dag, name, parallelism, max_parallelism, settings)?;
+    let mut graph = graph::build(&dag, name, parallelism, max_parallelism, settings)?;
+    graph.attach_descriptors(registry);
     check_dead_letter_tables(&graph, registry)?;
     Ok(graph)
 }

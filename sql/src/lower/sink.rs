@@ -7,7 +7,8 @@ use super::retractions::OperatorLineage;
 use crate::bind::insert::BoundInsert;
 use crate::catalog::CatalogTable;
 use crate::error::{PlanError, Pos, Result};
-use holdfast_dataflow::connector::Changelog;
+use holdfast_dataflow::connector::{Changelog, ConnectorRegistry};
+use holdfast_dataflow::descriptor::{SinkKind, alternatives, descriptor_of};
 use holdfast_dataflow::graph::SINK_PARALLELISM;
 use holdfast_dataflow::operator::{MaterializeSpec, OperatorSpec, RankEmit, RankSpec};
 use std::sync::Arc;
@@ -68,7 +69,7 @@ impl Lowering<'_> {
         let mut upstream = self.flush_as(branches, &table.physical, *pos)?;
         let cause = self.dag.update_cause(&upstream.inputs);
         if let Some(cause) = cause.filter(|_| takes != Changelog::Retract && !upserts) {
-            return Err(refusal(table, cause, *pos));
+            return Err(refusal(self.registry, table, cause, *pos));
         }
         let (changes, ttl_ms) = (cause.is_some(), self.exec_options.ttl_ms(None));
         let before = if keeps_first {
@@ -120,14 +121,13 @@ impl Lowering<'_> {
     }
 }
 
-fn refusal(table: &CatalogTable, cause: &str, pos: Pos) -> PlanError {
-    let advice = match table.spec.connector.as_str() {
-        "kafka" => "use the connector 'upsert-kafka' with a PRIMARY KEY, or the format 'debezium-json'",
-        "jdbc" => "give the table a PRIMARY KEY (...) NOT ENFORCED",
-        "filesystem" => {
-            "use the format 'debezium-json', or write to 'jdbc' or 'upsert-kafka' with a PRIMARY KEY"
-        }
-        _ => "write to 'jdbc' or 'upsert-kafka' with a PRIMARY KEY, or in the format 'debezium-json'",
+fn refusal(registry: &dyn ConnectorRegistry, table: &CatalogTable, cause: &str, pos: Pos) -> PlanError {
+    let advice = match descriptor_of(registry, &table.spec).append_only_advice {
+        Some(advice) => advice.to_owned(),
+        None => format!(
+            "write to {} with a PRIMARY KEY, or in the format 'debezium-json'",
+            alternatives(registry, |connector| connector.sink == Some(SinkKind::Upsert))
+        ),
     };
     let name = &table.name;
     PlanError::new(

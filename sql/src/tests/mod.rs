@@ -23,6 +23,7 @@ use holdfast_dataflow::connector::{
     COLLECT, Changelog, Committable, ConnectorError, ConnectorRegistry, Sink, SinkContext, SinkWriter,
     Source, SourceContext, SourceReader, SplitState,
 };
+use holdfast_dataflow::descriptor::{ConnectorDescriptor, SinkKind};
 use holdfast_dataflow::graph::{JobGraph, TableSpec};
 use std::sync::Arc;
 
@@ -49,6 +50,28 @@ fn check(table: &TableSpec) -> Result<(), ConnectorError> {
 }
 
 impl ConnectorRegistry for FakeRegistry {
+    fn descriptors(&self) -> Vec<&'static ConnectorDescriptor> {
+        const CONNECTORS: &[ConnectorDescriptor] = &[
+            ConnectorDescriptor {
+                append_only_advice: Some(
+                    "use the format 'debezium-json', or write to 'jdbc' or 'upsert-kafka' with a PRIMARY KEY",
+                ),
+                ..ConnectorDescriptor::new("filesystem")
+            },
+            ConnectorDescriptor {
+                is_lookup: true,
+                sink: Some(SinkKind::Upsert),
+                append_only_advice: Some("give the table a PRIMARY KEY (...) NOT ENFORCED"),
+                ..ConnectorDescriptor::new("jdbc")
+            },
+            ConnectorDescriptor {
+                sink: Some(SinkKind::Upsert),
+                ..ConnectorDescriptor::new("upsert-kafka")
+            },
+        ];
+        CONNECTORS.iter().collect()
+    }
+
     fn source(&self, table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
         check(table)?;
         let gives = match table.connector.as_str() {

@@ -44,14 +44,14 @@ impl Copier<'_> {
 
     async fn put(&self, path: &str, body: Bytes) -> Result<ObjectRef, SavepointError> {
         let stored = self.to.put_new(path, body).await;
-        let stored = stored.map_err(|error| SavepointError::of(self.to.url(), error))?;
+        let stored = stored.map_err(|error| SavepointError::from_storage(self.to.url(), error))?;
         crash_point(points::LEADER_SAVEPOINT_OBJECT)?;
         Ok(stored)
     }
 
     async fn copy_keyed(&self, object: &ObjectRef, path: &str) -> Result<(), SavepointError> {
         let body = self.from.get(object).await;
-        let body = body.map_err(|error| SavepointError::of(self.from.url(), error))?;
+        let body = body.map_err(|error| SavepointError::from_storage(self.from.url(), error))?;
         self.put(path, body).await.map(drop)
     }
 
@@ -59,7 +59,7 @@ impl Copier<'_> {
     async fn copy_part(&self, vertex: u32, part: &mut SubtaskPart) -> Result<(), SavepointError> {
         let Some(object) = &part.part else { return Ok(()) };
         let state = read_part(self.from, object).await;
-        let mut state = state.map_err(|error| SavepointError::of(self.from.url(), error))?;
+        let mut state = state.map_err(|error| SavepointError::from_storage(self.from.url(), error))?;
         for operator in &mut state.operators {
             self.rename(&mut operator.objects);
         }
@@ -120,7 +120,7 @@ async fn copy(
     let body = manifest_encode(manifest);
     let sha256 = manifest_sha256(&body);
     let stored = to.put_new(manifest_path, body).await;
-    stored.map_err(|error| SavepointError::of(to.url(), error))?;
+    stored.map_err(|error| SavepointError::from_storage(to.url(), error))?;
     Ok(sha256)
 }
 
@@ -192,7 +192,7 @@ pub async fn probe(store: &SnapshotStore, url: &str) -> Result<(), SavepointErro
         StorageError::NotFound(_) => {
             SavepointError::Refused(format!("cannot write to '{url}': the bucket does not exist"))
         }
-        error => SavepointError::of(url, error),
+        error => SavepointError::from_storage(url, error),
     };
     target.put_new(PROBE, Bytes::new()).await.map_err(refused)?;
     target.delete(vec![PROBE.to_owned()]).await.map_err(refused)?;
@@ -206,7 +206,7 @@ pub async fn probe(store: &SnapshotStore, url: &str) -> Result<(), SavepointErro
 /// If the store refuses.
 pub async fn discard(store: &SnapshotStore, url: &str) -> Result<(), SavepointError> {
     let target = open_store(url, &store.s3, false).await?;
-    let refused = |error| SavepointError::of(url, error);
+    let refused = |error| SavepointError::from_storage(url, error);
     // Without its metadata nobody takes the rest for a savepoint.
     target
         .delete(vec![layout::SAVEPOINT_METADATA.to_owned()])

@@ -27,7 +27,7 @@ pub enum SavepointError {
     #[error(
         "'{0}' is a savepoint of Apache Flink, whose state Holdfast cannot read; start the job from its sources' offsets instead"
     )]
-    OfFlink(String),
+    FlinkFormat(String),
     /// A later release wrote it.
     #[error("'{object}' is too new: {reason}")]
     TooNew {
@@ -52,7 +52,7 @@ pub enum SavepointError {
 impl SavepointError {
     /// From an error of the store at `root`.
     #[must_use]
-    pub fn of(root: &str, error: StorageError) -> Self {
+    pub fn from_storage(root: &str, error: StorageError) -> Self {
         match error {
             StorageError::NotFound(path) => Self::Missing(format!("{root}/{path}")),
             StorageError::Damaged { path, reason } => Self::Damaged {

@@ -11,7 +11,7 @@ mod tests;
 pub use copy::{discard, export, import, probe};
 pub use error::SavepointError;
 
-use crate::{S3Settings, SnapshotStore, StorageError, manifest_decode, manifest_sha256, read_twice};
+use crate::{S3Settings, SnapshotStore, StorageError, manifest_decode, manifest_sha256, retry_if_damaged};
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_common::layout;
 use holdfast_proto::snapshot::{Manifest, ObjectRef, SubtaskState};
@@ -28,7 +28,7 @@ const PARTS_AT_ONCE: usize = 16;
 /// A savepoint or a retained checkpoint whose manifest has been read.
 #[derive(Debug, Clone)]
 pub struct Savepoint {
-    /// As [`url_of`] spells it.
+    /// As [`normalize_url`] spells it.
     pub url: String,
     /// The store that the manifest's paths are relative to.
     pub store: SnapshotStore,
@@ -42,7 +42,7 @@ pub struct Savepoint {
 ///
 /// # Errors
 /// For a relative path or another scheme.
-pub fn url_of(text: &str) -> Result<String, SavepointError> {
+pub fn normalize_url(text: &str) -> Result<String, SavepointError> {
     let text = text.trim().trim_end_matches('/');
     let text = text.strip_suffix("/_metadata").unwrap_or(text);
     let path = text.strip_prefix("file:").unwrap_or(text);
@@ -64,7 +64,7 @@ async fn open_store(url: &str, s3: &S3Settings, creates: bool) -> Result<Snapsho
         if !creates && owned.strip_prefix("file://").is_some_and(is_missing) {
             return Err(SavepointError::Missing(owned));
         }
-        SnapshotStore::open_with(&owned, s3).map_err(|error| SavepointError::of(&owned, error))
+        SnapshotStore::open_with(&owned, s3).map_err(|error| SavepointError::from_storage(&owned, error))
     };
     let opened = tokio::time::timeout(
         holdfast_common::limits::STORAGE_DEADLINE,
@@ -126,7 +126,7 @@ impl Savepoint {
     /// # Errors
     /// If it is missing, damaged, not Holdfast's or too new, or the storage does not answer.
     pub async fn open(location: &str, s3: &S3Settings) -> Result<Self, SavepointError> {
-        let url = url_of(location)?;
+        let url = normalize_url(location)?;
         let (root, path) =
             layout::split_checkpoint_url(&url).unwrap_or((&url, layout::SAVEPOINT_METADATA.to_owned()));
         let store = open_store(root, s3, false).await?;
@@ -138,15 +138,15 @@ impl Savepoint {
             }
             Ok(Some((manifest_decode(&body, None)?, manifest_sha256(&body))))
         };
-        let (manifest, sha256) = match read_twice(read).await {
+        let (manifest, sha256) = match retry_if_damaged(read).await {
             Ok(Some(found)) => found,
-            Ok(None) => return Err(SavepointError::OfFlink(object)),
+            Ok(None) => return Err(SavepointError::FlinkFormat(object)),
             Err(StorageError::NotFound(_)) => return Err(SavepointError::Missing(object)),
             Err(StorageError::Damaged { reason, .. }) => {
                 return Err(SavepointError::Damaged { object, reason });
             }
             Err(StorageError::Invalid(reason)) => return Err(SavepointError::TooNew { object, reason }),
-            Err(error) => return Err(SavepointError::of(root, error)),
+            Err(error) => return Err(SavepointError::from_storage(root, error)),
         };
         if let Some(later) = manifest
             .savepoint
@@ -217,7 +217,7 @@ impl Savepoint {
     /// An error of its store, with the object's full URL.
     #[must_use]
     pub fn error(&self, error: StorageError) -> SavepointError {
-        SavepointError::of(self.store.url(), error)
+        SavepointError::from_storage(self.store.url(), error)
     }
 
     /// Deletes the objects that the metadata names, then the metadata, so that it can be repeated. Other files stay.

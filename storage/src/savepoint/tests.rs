@@ -164,7 +164,7 @@ async fn missing_damaged_foreign_and_too_new_savepoints_name_their_object() {
     .unwrap();
     assert_eq!(
         open(&directory).await.unwrap_err(),
-        SavepointError::OfFlink(format!("{url}/_metadata"))
+        SavepointError::FlinkFormat(format!("{url}/_metadata"))
     );
     assert!(matches!(
         open(&root.path().join("none")).await,
@@ -181,11 +181,11 @@ fn locations_are_taken_as_flink_writes_them() {
         ("file:///a/b/_metadata", "file:///a/b"),
         ("s3a://bucket/b", "s3://bucket/b"),
     ] {
-        assert_eq!(url_of(given).as_deref(), Ok(url));
+        assert_eq!(normalize_url(given).as_deref(), Ok(url));
     }
     for given in ["a/b", "hdfs://host/a", "file://a/b", ""] {
         assert!(
-            matches!(url_of(given), Err(SavepointError::InvalidUrl(_))),
+            matches!(normalize_url(given), Err(SavepointError::InvalidUrl(_))),
             "{given}"
         );
     }

@@ -50,7 +50,7 @@ async fn what_came_damaged_once_is_whole_where_it_lies() {
     };
     let whole_from = async |first: u32| {
         reads.set(0);
-        read_twice(|| async {
+        retry_if_damaged(|| async {
             reads.set(reads.get() + 1);
             if reads.get() >= first {
                 Ok(())

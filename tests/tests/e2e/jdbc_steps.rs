@@ -8,7 +8,7 @@ use holdfast_common::clock::SystemClock;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::RowKind::{Delete, Insert, UpdateAfter, UpdateBefore};
 use holdfast_dataflow::connector::{
-    Lookup, LookupContext, SinkContext, SinkTurn, SinkWriter, SourceContext, SourcePoll, SourceReader,
+    Lookup, LookupContext, Readiness, SinkContext, SinkWriter, SourceContext, SourcePoll, SourceReader,
     SplitState, Wake,
 };
 use holdfast_dataflow::graph::TableSpec;
@@ -152,8 +152,8 @@ pub fn refused(result: Result<()>, parts: &[&str]) {
 
 /// The ids of each key's rows.
 pub fn look_up(lookup: &mut dyn Lookup, keys: &[ArrayRef]) -> Result<Vec<Vec<i64>>> {
-    lookup.ask(keys)?;
-    let found = wait::until("an answer", LATER, || Ok(lookup.answer().transpose()))??;
+    lookup.request(keys)?;
+    let found = wait::until("an answer", LATER, || Ok(lookup.poll_result().transpose()))??;
     let ids = found.rows.column(0).as_primitive::<Int64Type>().values();
     let sorted = |range: std::ops::Range<usize>| {
         let mut ids = ids[range].to_vec();
@@ -221,7 +221,7 @@ fn the_last_change_of_a_key_wins(server: &Server) -> Result<()> {
     let mut items = writer(&table(server, &[]))?;
     put(&mut items, &[(1, "a"), (2, "a"), (3, "a"), (1, "b"), (4, "a")])?;
     let changed = rows(&[(2, "a"), (3, "a"), (3, "c"), (5, "a"), (5, "a"), (4, "a")]);
-    items.change(
+    items.write_changelog(
         &changed,
         &[Delete, UpdateBefore, UpdateAfter, Insert, Delete, Delete],
     )?;
@@ -245,7 +245,7 @@ fn the_last_change_of_a_key_wins(server: &Server) -> Result<()> {
     })?;
     let many: Vec<_> = (0..1002).map(|id| (id, "a")).collect();
     put(&mut pairs, &many)?;
-    pairs.change(&rows(&many[1..]), &[Delete; 1001])?;
+    pairs.write_changelog(&rows(&many[1..]), &[Delete; 1001])?;
     put(&mut pairs, &many[..1])?;
     assert_eq!(server.sql("SELECT * FROM pairs")?, "0\ta");
     Ok(())
@@ -267,12 +267,15 @@ fn an_old_attempt_is_shut_out(server: &Server) -> Result<()> {
 fn rows_are_flushed_by_time_and_number(server: &Server) -> Result<()> {
     let mut writer = writer(&table(server, &[("sink.buffer-flush.max-rows", "2")]))?;
     writer.write(&rows(&[(10, "due")]))?;
-    assert_eq!(writer.turn(0)?, SinkTurn::Ready(Some(Duration::from_secs(1))));
-    assert_eq!(writer.turn(999)?, SinkTurn::Ready(Some(Duration::from_millis(1))));
+    assert_eq!(writer.poll(0)?, Readiness::Ready(Some(Duration::from_secs(1))));
+    assert_eq!(
+        writer.poll(999)?,
+        Readiness::Ready(Some(Duration::from_millis(1)))
+    );
     for (more, expected) in [(&[][..], "1"), (&[(11, "due"), (12, "due")], "3")] {
         writer.write(&rows(more))?;
         wait::until_true("a flush", SOON, || {
-            writer.turn(1000)?;
+            writer.poll(1000)?;
             Ok(server.sql("SELECT COUNT(*) FROM items WHERE word = 'due'")? == expected)
         })?;
     }
@@ -317,7 +320,7 @@ fn an_absent_server_holds_the_writer_back(server: &mut Server) -> Result<()> {
     put(&mut hasty, &[])?;
     server.kill_9()?;
     let mut taken = 0;
-    while patient.turn(0)? != SinkTurn::Full {
+    while patient.poll(0)? != Readiness::Full {
         patient.write(&rows(&[(taken, "held")]))?;
         taken += 1;
         assert!(taken < 10_000, "the writer takes rows without a limit");

@@ -6,7 +6,7 @@ use holdfast_common::{CheckpointId, JobId};
 use holdfast_dataflow::connector::RowKind::{self, Delete, Insert, UpdateAfter};
 use holdfast_dataflow::connector::{ConnectorError, SinkContext, SinkWriter};
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_dataflow::rejection::{Origin, Policy, Rejections};
+use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections};
 use std::sync::Arc;
 use tests::database::{Product, Server};
 use tests::wait::{self, LATER};
@@ -32,9 +32,9 @@ fn jdbc_writes_lose_no_change() -> Result<()> {
     ])
 }
 
-const DEAD_LETTERS: Policy = Policy {
+const DEAD_LETTERS: RejectionPolicy = RejectionPolicy {
     dead_letters: true,
-    holds: false,
+    blocks_sink: false,
 };
 
 struct Sink {
@@ -43,7 +43,7 @@ struct Sink {
 }
 
 impl Sink {
-    fn of(spec: &TableSpec, policy: Policy) -> Result<Self> {
+    fn of(spec: &TableSpec, policy: RejectionPolicy) -> Result<Self> {
         let context = SinkContext {
             uid: spec.options["table-name"].clone(),
             rejections: Arc::new(Rejections::new(policy)),
@@ -55,7 +55,7 @@ impl Sink {
         Ok(Self { writer, context })
     }
 
-    fn new(server: &Server, name: &str, key: &[usize], policy: Policy) -> Result<Self> {
+    fn new(server: &Server, name: &str, key: &[usize], policy: RejectionPolicy) -> Result<Self> {
         let spec = TableSpec {
             primary_key: key.to_vec(),
             ..table(server, &[("table-name", name)])
@@ -69,7 +69,7 @@ impl Sink {
             .iter()
             .map(|(kind, id, word)| (*kind, (*id, *word)))
             .unzip();
-        self.writer.change(&rows(&values), &kinds)?;
+        self.writer.write_changelog(&rows(&values), &kinds)?;
         put(&mut self.writer, &[])
     }
 
@@ -81,8 +81,8 @@ impl Sink {
     /// The ordinals of the rows that were dead-lettered.
     fn dead_letters(&self) -> Vec<u64> {
         let letters = self.context.rejections.take_dead_letters(u64::MAX);
-        let ordinal = |origin: &Origin| match origin {
-            Origin::Row(ordinal) => *ordinal,
+        let ordinal = |origin: &RecordOrigin| match origin {
+            RecordOrigin::Row(ordinal) => *ordinal,
             other => panic!("{other:?} is not a row"),
         };
         letters.iter().map(|letter| ordinal(&letter.origin)).collect()
@@ -101,7 +101,7 @@ fn foreign_keys_see_the_order(server: &mut Server) -> Result<()> {
             "CREATE TABLE {name} (id bigint PRIMARY KEY, word bigint, FOREIGN KEY (word) REFERENCES {name} (id) ON DELETE {action});
              INSERT INTO {name} VALUES (1, NULL), (2, NULL), (3, 1), (4, 3)"
         ))?;
-        let mut sink = Sink::new(server, name, &[0], Policy::default())?;
+        let mut sink = Sink::new(server, name, &[0], RejectionPolicy::default())?;
         sink.apply(&[(UpdateAfter, 3, "2"), (Delete, 1, "")])?;
         assert_eq!(contents(server, name)?, "2=NULL 3=2 4=3");
         // A parent is updated after its child is inserted, and children are deleted before their parents.
@@ -128,7 +128,7 @@ fn foreign_keys_see_the_order(server: &mut Server) -> Result<()> {
 
 fn unique_values_can_be_swapped(server: &mut Server) -> Result<()> {
     server.sql("CREATE TABLE seats (id int PRIMARY KEY, word varchar(5) UNIQUE); INSERT INTO seats VALUES (1, 'a'), (2, 'b')")?;
-    let mut sink = Sink::new(server, "seats", &[0], Policy::default())?;
+    let mut sink = Sink::new(server, "seats", &[0], RejectionPolicy::default())?;
     sink.apply(&[
         (UpdateAfter, 1, "tmp"),
         (UpdateAfter, 2, "a"),
@@ -150,7 +150,7 @@ fn unique_values_can_be_swapped(server: &mut Server) -> Result<()> {
 /// After a restart the table is ahead of the changes.
 fn replayed_changes_converge(server: &mut Server) -> Result<()> {
     server.sql("CREATE TABLE ahead (id int PRIMARY KEY, word varchar(5) UNIQUE); INSERT INTO ahead VALUES (2, 'x'), (3, 'y')")?;
-    let mut sink = Sink::new(server, "ahead", &[0], Policy::default())?;
+    let mut sink = Sink::new(server, "ahead", &[0], RejectionPolicy::default())?;
     sink.writer.write(&rows(&[(1, "x"), (3, "x")]))?;
     let earlier = sink.writer.prepare(CheckpointId(1))?;
     sink.apply(&[(Delete, 1, "x"), (UpdateAfter, 3, "y"), (Insert, 2, "x")])?;
@@ -179,7 +179,7 @@ fn triggers_see_every_change(server: &mut Server) -> Result<()> {
             format!("{trigger} {record}"),
         ))?;
     }
-    let mut sink = Sink::new(server, "watched", &[0], Policy::default())?;
+    let mut sink = Sink::new(server, "watched", &[0], RejectionPolicy::default())?;
     sink.apply(&[
         (Insert, 2, "a"),
         (Insert, 1, "b"),
@@ -201,7 +201,7 @@ fn a_hot_key_takes_several_transactions(server: &mut Server) -> Result<()> {
     server.sql("CREATE TABLE hot (id int PRIMARY KEY, word varchar(5) UNIQUE)")?;
     let words: Vec<_> = (0..2500).map(|count| count.to_string()).collect();
     let updates: Vec<_> = words.iter().map(|word| (1, word.as_str())).collect();
-    let mut sink = Sink::new(server, "hot", &[0], Policy::default())?;
+    let mut sink = Sink::new(server, "hot", &[0], RejectionPolicy::default())?;
     put(
         &mut sink.writer,
         &[&[(2, "2499")], &updates[..2499], &[(2, "0"), (1, "2499")]].concat(),
@@ -215,7 +215,7 @@ fn a_delete_before_an_insert_arrives(server: &mut Server) -> Result<()> {
         "CREATE TABLE plain (id bigint PRIMARY KEY, word text, remark varchar(5), UNIQUE (remark, id));
          INSERT INTO plain VALUES (1, 'a', 'old'), (2, 'a', 'kept')",
     )?;
-    let mut sink = Sink::new(server, "plain", &[0], Policy::default())?;
+    let mut sink = Sink::new(server, "plain", &[0], RejectionPolicy::default())?;
     sink.apply(&[(Delete, 1, "a"), (Insert, 1, "b"), (UpdateAfter, 2, "b")])?;
     assert_eq!(
         server.sql("SELECT * FROM plain ORDER BY id")?,
@@ -264,28 +264,28 @@ fn rejected_rows_are_dead_lettered_alone(server: &mut Server) -> Result<()> {
     assert!(first.reason.contains("column 'word'"), "{}", first.reason);
     assert_eq!(sink.dead_letters(), [1201, 1701, 2500]);
 
-    let mut failing = Sink::new(server, "log", &[], Policy::default())?;
+    let mut failing = Sink::new(server, "log", &[], RejectionPolicy::default())?;
     let error = put(&mut failing.writer, &[(-2, "ok"), (-3, "lengthy"), (-4, "ok")]).unwrap_err();
     assert!(
         matches!(error.downcast_ref(), Some(ConnectorError::Data(_))),
         "{error}"
     );
-    assert_eq!(failing.context.rejections.failed(), Some(Origin::Row(1)));
+    assert_eq!(failing.context.rejections.failed(), Some(RecordOrigin::Row(1)));
     assert_eq!(server.sql("SELECT id FROM log WHERE id < -1")?, "-2");
     Ok(())
 }
 
 fn a_rejected_row_is_held_until_it_fits(server: &mut Server) -> Result<()> {
     server.sql("CREATE TABLE held (id int, word varchar(5))")?;
-    let policy = Policy {
+    let policy = RejectionPolicy {
         dead_letters: false,
-        holds: true,
+        blocks_sink: true,
     };
     let mut sink = Sink::new(server, "held", &[], policy)?;
     sink.writer.write(&rows(&[(1, "a"), (2, "lengthy"), (3, "c")]))?;
     let checkpoint = sink.writer.prepare(CheckpointId(1))?;
-    let held = wait::until("a held row", LATER, || Ok(sink.context.rejections.held()))?;
-    assert_eq!(held.0, Origin::Row(1));
+    let held = wait::until("a held row", LATER, || Ok(sink.context.rejections.blocked_on()))?;
+    assert_eq!(held.0, RecordOrigin::Row(1));
     assert_eq!(contents(server, "held")?, "1=a");
     server.sql(server.either(
         "ALTER TABLE held ALTER word TYPE text",
@@ -293,14 +293,14 @@ fn a_rejected_row_is_held_until_it_fits(server: &mut Server) -> Result<()> {
     ))?;
     checkpoint()?;
     assert_eq!(contents(server, "held")?, "1=a 2=lengthy 3=c");
-    assert_eq!(sink.context.rejections.held(), None);
+    assert_eq!(sink.context.rejections.blocked_on(), None);
     Ok(())
 }
 
 fn errors_of_the_table_are_held_and_not_dead_lettered(server: &mut Server) -> Result<()> {
-    let policy = Policy {
+    let policy = RejectionPolicy {
         dead_letters: true,
-        holds: true,
+        blocks_sink: true,
     };
     let mut sink = Sink::new(server, "later", &[0], policy)?;
     sink.writer.write(&rows(&[(1, "a")]))?;
@@ -316,10 +316,10 @@ fn errors_of_the_table_are_held_and_not_dead_lettered(server: &mut Server) -> Re
             Ok(sink
                 .context
                 .rejections
-                .held()
+                .blocked_on()
                 .filter(|(_, reason)| reason.contains(advice)))
         };
-        assert_eq!(wait::until(advice, LATER, held)?.0, Origin::Table);
+        assert_eq!(wait::until(advice, LATER, held)?.0, RecordOrigin::Table);
         server.sql(fix)?;
     }
     checkpoint()?;
@@ -332,7 +332,7 @@ fn another_unique_index_overwrites_nothing(server: &mut Server) -> Result<()> {
     server.sql(
         "CREATE TABLE phones (id int PRIMARY KEY, word varchar(5), CONSTRAINT one_each UNIQUE (word))",
     )?;
-    let mut sink = Sink::new(server, "phones", &[0], Policy::default())?;
+    let mut sink = Sink::new(server, "phones", &[0], RejectionPolicy::default())?;
     refused(
         put(&mut sink.writer, &[(1, "desk"), (2, "desk")]),
         &["unique", "one_each"],
@@ -356,7 +356,7 @@ fn another_unique_index_overwrites_nothing(server: &mut Server) -> Result<()> {
 
         server.sql("CREATE TABLE counted (id int AUTO_INCREMENT PRIMARY KEY, word text)")?;
         put(
-            &mut Sink::new(server, "counted", &[0], Policy::default())?.writer,
+            &mut Sink::new(server, "counted", &[0], RejectionPolicy::default())?.writer,
             &[(0, "a"), (1, "b")],
         )?;
         assert_eq!(contents(server, "counted")?, "0=a 1=b");
@@ -423,7 +423,7 @@ fn keys_that_are_rounded_are_reported_and_deleted(server: &mut Server) -> Result
         server.sql(&format!(
             "DROP TABLE IF EXISTS coarse; CREATE TABLE coarse (id bigint, word {stored} PRIMARY KEY)"
         ))?;
-        let mut sink = Sink::new(server, "coarse", &[1], Policy::default())?;
+        let mut sink = Sink::new(server, "coarse", &[1], RejectionPolicy::default())?;
         sink.apply(&[(Insert, 1, key), (Delete, 1, impossible)])?;
         assert_eq!(server.sql("SELECT id FROM coarse")?, "1", "{stored}");
         assert!(sink.notes().contains("truncates or respells"), "{}", sink.notes());
@@ -432,7 +432,7 @@ fn keys_that_are_rounded_are_reported_and_deleted(server: &mut Server) -> Result
     }
     // The database must not compare text as numbers.
     server.sql("CREATE TABLE digits (id varchar(5) PRIMARY KEY, word text); INSERT INTO digits VALUES ('7', 'a'), ('07', 'b')")?;
-    Sink::new(server, "digits", &[0], Policy::default())?.apply(&[(Delete, 7, "a")])?;
+    Sink::new(server, "digits", &[0], RejectionPolicy::default())?.apply(&[(Delete, 7, "a")])?;
     assert_eq!(contents(server, "digits")?, "07=b");
     Ok(())
 }
@@ -442,7 +442,7 @@ fn tables_of_mariadb_without_index_or_transactions(server: &mut Server) -> Resul
         return Ok(());
     }
     server.sql("CREATE TABLE totals (n int AUTO_INCREMENT PRIMARY KEY, id bigint, word text)")?;
-    let mut sink = Sink::new(server, "totals", &[0], Policy::default())?;
+    let mut sink = Sink::new(server, "totals", &[0], RejectionPolicy::default())?;
     put(&mut sink.writer, &[(1, "a"), (2, "a"), (3, "a")])?;
     sink.apply(&[
         (UpdateAfter, 1, "b"),
@@ -464,7 +464,7 @@ fn tables_of_mariadb_without_index_or_transactions(server: &mut Server) -> Resul
     let lax = format!("{}?jdbcCompliantTruncation=false", server.url());
     let mut sink = Sink::of(
         &table(server, &[("table-name", "old"), ("url", &lax)]),
-        Policy::default(),
+        RejectionPolicy::default(),
     )?;
     put(&mut sink.writer, &[])?;
     let notes = sink.notes();

@@ -159,6 +159,7 @@ mod tests {
     use holdfast_common::VertexId;
     use holdfast_dataflow::arrow::datatypes::Schema;
     use holdfast_dataflow::connector::{SinkContext, SinkWriter, Source};
+    use holdfast_dataflow::descriptor::ConnectorDescriptor;
     use holdfast_dataflow::graph::{OperatorNode, TableSpec, Vertex};
     use holdfast_dataflow::operator::OperatorSpec;
     use std::sync::Mutex;
@@ -201,6 +202,10 @@ mod tests {
     struct Registry(Arc<Recorder>);
 
     impl ConnectorRegistry for Registry {
+        fn descriptors(&self) -> Vec<&'static ConnectorDescriptor> {
+            Vec::new()
+        }
+
         fn source(&self, _: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
             Err(ConnectorError::Definition("no sources here".into()))
         }

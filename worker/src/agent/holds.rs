@@ -11,7 +11,7 @@ use holdfast_dataflow::connector::{
     Changelog, ConnectorError, Lookup, LookupContext, Replay, Source, SourceContext, SourcePoll,
     SourceReader, SplitState, Wake,
 };
-use holdfast_dataflow::rejection::Origins;
+use holdfast_dataflow::rejection::RowOrigins;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -155,7 +155,7 @@ impl SourceReader for HeldReader {
         self.reader.poll(max_rows)
     }
 
-    fn poll_least(
+    fn poll_by_event_time(
         &mut self,
         max_rows: usize,
         event_time_ms: &dyn Fn(usize) -> i64,
@@ -163,10 +163,10 @@ impl SourceReader for HeldReader {
         if let Some(answer) = self.held.answer() {
             return Ok(answer);
         }
-        self.reader.poll_least(max_rows, event_time_ms)
+        self.reader.poll_by_event_time(max_rows, event_time_ms)
     }
 
-    fn origins(&self) -> Option<Origins> {
+    fn origins(&self) -> Option<RowOrigins> {
         self.reader.origins()
     }
 
@@ -182,19 +182,19 @@ impl SourceReader for HeldReader {
         self.reader.continued_from()
     }
 
-    fn is_spare(&self) -> bool {
-        self.reader.is_spare()
+    fn has_no_assigned_splits(&self) -> bool {
+        self.reader.has_no_assigned_splits()
     }
 
-    fn silence(&self, split: usize) -> Option<Duration> {
-        self.reader.silence(split)
+    fn idle_time(&self, split: usize) -> Option<Duration> {
+        self.reader.idle_time(split)
     }
 
     fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
         self.reader.snapshot()
     }
 
-    fn settled(&mut self, checkpoint: CheckpointId) {
-        self.reader.settled(checkpoint);
+    fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
+        self.reader.notify_checkpoint_complete(checkpoint);
     }
 }

@@ -58,7 +58,7 @@ pub async fn as_leader_has(
         .flat_map(|vertex| &vertex.chain)
         .map(|node| &node.uid);
     if !uids.is_empty() && own.ne(uids) {
-        Arc::make_mut(&mut graph).adopt(uids)?;
+        Arc::make_mut(&mut graph).adopt(uids).map_err(|e| e.to_string())?;
     }
     Ok(graph)
 }

@@ -11,9 +11,10 @@ use holdfast_common::limits::{
 };
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::{
-    COLLECT, Changelog, Committable, ConnectorError, ConnectorRegistry, PrepareJob, RowKind, Sink,
-    SinkContext, SinkTurn, SinkWriter, Source,
+    COLLECT, Changelog, Committable, ConnectorError, ConnectorRegistry, PrepareJob, Readiness, RowKind, Sink,
+    SinkContext, SinkWriter, Source,
 };
+use holdfast_dataflow::descriptor::ConnectorDescriptor;
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_proto::control::results_client::ResultsClient;
 use holdfast_proto::control::{OfferedRows, QueryCell, QueryRow};
@@ -44,6 +45,10 @@ pub(super) struct Collecting {
 }
 
 impl ConnectorRegistry for Collecting {
+    fn descriptors(&self) -> Vec<&'static ConnectorDescriptor> {
+        self.connectors.descriptors()
+    }
+
     fn source(&self, table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
         Ok(self.holds.around(self.connectors.source(table)?))
     }
@@ -168,7 +173,7 @@ impl Outbox {
                 .wait_timeout_while(self.lock(), CHECKPOINT_WAIT, waits);
             match end.saturating_sub(waited.unwrap_or_else(PoisonError::into_inner).0.first) {
                 0 => Ok(Vec::new()),
-                rows => Err(ConnectorError::Later(format!(
+                rows => Err(ConnectorError::Postponed(format!(
                     "the query's client has yet to read {rows} rows"
                 ))),
             }
@@ -183,18 +188,18 @@ struct Writer {
 }
 
 impl SinkWriter for Writer {
-    fn turn(&mut self, _now_ms: u64) -> Result<SinkTurn, ConnectorError> {
+    fn poll(&mut self, _now_ms: u64) -> Result<Readiness, ConnectorError> {
         Ok(match self.outbox.lock().bytes < RESULT_WAITING_BYTES_MAX {
-            true => SinkTurn::Ready(None),
-            false => SinkTurn::Full,
+            true => Readiness::Ready(None),
+            false => Readiness::Full,
         })
     }
 
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
-        self.change(rows, &vec![RowKind::Insert; rows.num_rows()])
+        self.write_changelog(rows, &vec![RowKind::Insert; rows.num_rows()])
     }
 
-    fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+    fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
         for (cells, kind) in self.connectors.cells(rows)?.into_iter().zip(kinds) {
             let cells = cells.into_iter().map(|text| QueryCell { text }).collect();
             self.outbox.push(QueryRow {
@@ -296,7 +301,7 @@ mod tests {
         let outbox = Arc::<Outbox>::default();
         outbox.push(row(1)).unwrap();
         let [older, newer] = [1, 2].map(|id| Arc::clone(&outbox).prepare(CheckpointId(id)));
-        assert!(matches!(older(), Err(ConnectorError::Later(_))));
+        assert!(matches!(older(), Err(ConnectorError::Postponed(_))));
         let waiting = std::thread::spawn(newer);
         outbox.push(row(1)).unwrap();
         outbox.confirm(1);

@@ -132,7 +132,7 @@ async fn run_until(
     let url = config.get(&options::CHECKPOINT_DIR)?;
     let store = SnapshotStore::open(&url, config)
         .map_err(RunError::Storage)?
-        .guarded();
+        .requiring_marker();
     let incarnation = Incarnation(random.next_u128());
     let engine_config = EngineConfig {
         slots,

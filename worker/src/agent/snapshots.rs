@@ -161,7 +161,7 @@ async fn prepare_all(
     for (uid, prepare) in prepares {
         match run_prepare(prepare, &holds_row).await {
             Ok(committables) => tell(uid, committables),
-            Err(ConnectorError::Later(reason)) => {
+            Err(ConnectorError::Postponed(reason)) => {
                 tell(uid, Vec::new());
                 waits = Some(format!("a sink's output waits for the next checkpoint: {reason}"));
             }
@@ -255,7 +255,7 @@ mod tests {
             subtask: 0,
             data: Vec::new(),
         };
-        let late: PrepareJob = Box::new(|| Err(ConnectorError::Later("no answer".to_owned())));
+        let late: PrepareJob = Box::new(|| Err(ConnectorError::Postponed("no answer".to_owned())));
         let fine: PrepareJob = Box::new(move || Ok(vec![committable]));
         let mut told = Vec::new();
         let prepares = vec![("a".to_owned(), late), ("b".to_owned(), fine)];

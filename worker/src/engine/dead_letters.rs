@@ -11,10 +11,10 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::SharedClock;
-use holdfast_dataflow::connector::{Committable, ConnectorError, PrepareJob, SinkTurn, SinkWriter, Wake};
+use holdfast_dataflow::connector::{Committable, ConnectorError, PrepareJob, Readiness, SinkWriter, Wake};
 use holdfast_dataflow::dead_letter::{self, DeadLetter};
 use holdfast_dataflow::notes::Notes;
-use holdfast_dataflow::rejection::{Origin, Rejections};
+use holdfast_dataflow::rejection::{RecordOrigin, Rejections};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -49,9 +49,11 @@ impl DeadLetterRows {
         let letters: Vec<DeadLetter> = records
             .map(|record| DeadLetter {
                 origin: match &record.origin {
-                    Origin::Position(position) => Some(position.clone()),
-                    Origin::Row(number) => self.tracer.as_ref().and_then(|tracer| tracer.origin_of(*number)),
-                    Origin::Table => None,
+                    RecordOrigin::Position(position) => Some(position.clone()),
+                    RecordOrigin::Row(number) => {
+                        self.tracer.as_ref().and_then(|tracer| tracer.origin_of(*number))
+                    }
+                    RecordOrigin::Table => None,
                 },
                 record,
             })
@@ -88,11 +90,11 @@ struct Shared {
 struct Feeder(Arc<Shared>);
 
 impl SinkWriter for Feeder {
-    fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, ConnectorError> {
+    fn poll(&mut self, now_ms: u64) -> Result<Readiness, ConnectorError> {
         let Shared { rows, writer, .. } = &*self.0;
         let mut due = None;
         if let Some(writer) = writer.lock().as_mut()
-            && let SinkTurn::Ready(writer_due) = writer.turn(now_ms)?
+            && let Readiness::Ready(writer_due) = writer.poll(now_ms)?
         {
             due = writer_due;
             if let Some(batch) = rows.take(u64::MAX)? {
@@ -100,8 +102,8 @@ impl SinkWriter for Feeder {
             }
         }
         Ok(match rows.rejections.dead_letter_bytes() > WAITING_BYTES_MAX {
-            true => SinkTurn::Full,
-            false => SinkTurn::Ready(due),
+            true => Readiness::Full,
+            false => Readiness::Ready(due),
         })
     }
 
@@ -133,10 +135,10 @@ impl SinkWriter for Feeder {
         }))
     }
 
-    fn settled(&mut self, checkpoint: CheckpointId) {
+    fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
         // A writer that is away hears of a later checkpoint, which covers this one.
         if let Some(writer) = self.0.writer.lock().as_mut() {
-            writer.settled(checkpoint);
+            writer.notify_checkpoint_complete(checkpoint);
         }
     }
 }
@@ -182,7 +184,7 @@ impl DeadLetters {
     }
 
     /// Writes what waits. The answer is whether the task may take input.
-    pub(super) fn poll(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+    pub(super) fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let polled = self.sink.turn(now_ms);
         polled.map_err(|error| error.with_kind(ErrorKind::Retriable).in_operator(&self.label))
     }

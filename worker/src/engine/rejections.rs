@@ -8,12 +8,12 @@ use crate::operators::{Calc, OperatorError, RowTracer, operator_label};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
-    ConnectorError, ConnectorRegistry, PrepareJob, Sink, SinkContext, SinkTurn, SinkWriter,
+    ConnectorError, ConnectorRegistry, PrepareJob, Readiness, Sink, SinkContext, SinkWriter,
 };
 use holdfast_dataflow::expr::World;
 use holdfast_dataflow::graph::{OperatorNode, TableSpec, Vertex};
 use holdfast_dataflow::operator::OperatorSpec;
-use holdfast_dataflow::rejection::{Origin, Policy, Rejections};
+use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections};
 use std::sync::Arc;
 
 /// The rejections of a task's source and sink.
@@ -36,7 +36,7 @@ pub struct TaskRejections {
 struct Held {
     /// Of the sink or the dead-letter table.
     label: String,
-    origin: Origin,
+    origin: RecordOrigin,
     reason: String,
 }
 
@@ -48,7 +48,7 @@ impl SinkWriter for Discard {
         Ok(())
     }
 
-    fn change(
+    fn write_changelog(
         &mut self,
         _rows: &RecordBatch,
         _kinds: &[holdfast_dataflow::rows::RowKind],
@@ -85,17 +85,17 @@ impl TaskRejections {
                 continue;
             };
             let is_sink = matches!(node.spec, OperatorSpec::Sink(_));
-            let rejections = Arc::new(Rejections::new(Policy {
+            let rejections = Arc::new(Rejections::new(RejectionPolicy {
                 dead_letters: table.dead_letter.is_some(),
-                holds: is_sink && deployment.errors.sinks_hold,
+                blocks_sink: is_sink && deployment.errors.sinks_hold,
             }));
             if let Some((uid, target)) = node.dead_letter_sink() {
                 let sink = registry.sink(target)?;
                 // A dead letter that is itself rejected is held like any row: a restart would repeat the job's output.
                 let context = SinkContext {
-                    rejections: Arc::new(Rejections::new(Policy {
+                    rejections: Arc::new(Rejections::new(RejectionPolicy {
                         dead_letters: false,
-                        holds: deployment.errors.sinks_hold,
+                        blocks_sink: deployment.errors.sinks_hold,
                     })),
                     ..context(uid.clone())
                 };
@@ -146,20 +146,20 @@ impl TaskRejections {
     }
 
     /// Writes the dead letters that wait. The answer is whether the task may take input.
-    pub(super) fn poll(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+    pub(super) fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let mut soonest = None;
         for dead_letters in &mut self.dead_letters {
-            let SinkTurn::Ready(due) = dead_letters.poll(now_ms)? else {
-                return Ok(SinkTurn::Full);
+            let Readiness::Ready(due) = dead_letters.poll(now_ms)? else {
+                return Ok(Readiness::Full);
             };
             soonest = soonest.into_iter().chain(due).min();
         }
-        Ok(SinkTurn::Ready(soonest))
+        Ok(Readiness::Ready(soonest))
     }
 
     /// The row that the sink holds, or else a dead-letter table.
     fn held(&self) -> Option<Held> {
-        if let Some((origin, reason)) = self.of_sink.held() {
+        if let Some((origin, reason)) = self.of_sink.blocked_on() {
             let label = self.sink_label.clone();
             return Some(Held {
                 label,
@@ -168,11 +168,11 @@ impl TaskRejections {
             });
         }
         self.of_dead_letter_tables.iter().find_map(|(label, rejections)| {
-            let (_, reason) = rejections.held()?;
+            let (_, reason) = rejections.blocked_on()?;
             Some(Held {
                 label: label.clone(),
                 // Its row numbers count dead letters, which the tracer does not know.
-                origin: Origin::Table,
+                origin: RecordOrigin::Table,
                 reason,
             })
         })
@@ -204,10 +204,10 @@ impl TaskRejections {
         }
     }
 
-    fn trace(&self, origin: &Origin) -> Option<String> {
+    fn trace(&self, origin: &RecordOrigin) -> Option<String> {
         match origin {
-            Origin::Row(number) => self.tracer.as_ref()?.origin_of(*number),
-            Origin::Position(_) | Origin::Table => None,
+            RecordOrigin::Row(number) => self.tracer.as_ref()?.origin_of(*number),
+            RecordOrigin::Position(_) | RecordOrigin::Table => None,
         }
     }
 }

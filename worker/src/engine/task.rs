@@ -19,7 +19,7 @@ use crate::operators::{
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::SharedClock;
 use holdfast_common::inject::{self, points};
-use holdfast_dataflow::connector::{Committable, PrepareJob, SinkTurn};
+use holdfast_dataflow::connector::{Committable, PrepareJob, Readiness};
 use holdfast_dataflow::rows::Rows;
 use holdfast_proto::control::TaskStatus;
 use std::sync::Arc;
@@ -219,14 +219,14 @@ impl Task {
                 }
                 return Ok(Progress::Blocked);
             }
-            let SinkTurn::Ready(sink_due) = self.chain.turn(now_ms)? else {
+            let Readiness::Ready(sink_due) = self.chain.turn(now_ms)? else {
                 // A lookup's wait does not count: it is for round trips, which smaller batches would only multiply.
                 if self.output.is_empty() && self.chain.is_last_full() {
                     self.begin_wait(Wait::BackPressure);
                 }
                 return Ok(Progress::Blocked);
             };
-            let SinkTurn::Ready(dead_letters_due) = self.rejections.poll(now_ms)? else {
+            let Readiness::Ready(dead_letters_due) = self.rejections.poll(now_ms)? else {
                 return Ok(Progress::Blocked);
             };
             if let Some(idle) = self.turn(now_ms)? {

@@ -8,8 +8,8 @@ use holdfast_common::limits::{
     CONNECT_DEADLINE, DEPLOY_DEADLINE, EXCHANGE_CONNECT_DEADLINE, EXCHANGE_CONNECT_RETRY, RPC_DEADLINE,
 };
 use holdfast_common::{AttemptId, Incarnation, JobId};
-use holdfast_runtime::security::Door;
-use holdfast_runtime::{Listener, Stream};
+use holdfast_runtime::security::Endpoint;
+use holdfast_runtime::{Listener, NetStream};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ impl Hub {
     /// Accepts connections on `listener` as long as the runtime lives.
     #[must_use]
     pub fn start(listener: impl Into<Listener>, me: Peer, runtime: Handle) -> Arc<Self> {
-        let listener = listener.into().guarded(Door::Internal);
+        let listener = listener.into().with_tls(Endpoint::Internal);
         let hub = Arc::new(Self {
             me,
             runtime: runtime.clone(),
@@ -79,7 +79,7 @@ impl Hub {
         self.attempts.lock().remove(&(job, attempt));
     }
 
-    async fn greet(&self, mut stream: Stream) {
+    async fn greet(&self, mut stream: NetStream) {
         let _ = stream.set_nodelay();
         let hello = match timeout(RPC_DEADLINE, Frame::read(&mut stream)).await {
             Ok(Ok(Frame::Hello(hello))) => hello,
@@ -182,24 +182,24 @@ impl Hub {
 }
 
 /// Moves a link's frames over a connection.
-async fn run(link: Arc<Link>, stream: Stream) {
+async fn run(link: Arc<Link>, stream: NetStream) {
     if let Err(error) = socket::prepare(&stream, link.silence()) {
         // The link notices a silent peer by itself; the kernel would only notice it on its own side too.
         tracing::warn!(%error, "the system refuses an option of a data connection");
     }
     match stream {
-        Stream::Tcp(stream) => {
+        NetStream::Tcp(stream) => {
             let (reader, writer) = stream.into_split();
             link.run(reader, writer).await;
         }
-        Stream::Tls(_) | Stream::Simulated(_) => {
+        NetStream::Tls(_) | NetStream::Simulated(_) => {
             let (reader, writer) = tokio::io::split(stream);
             link.run(reader, writer).await;
         }
     }
 }
 
-async fn refuse(mut stream: Stream, reason: String, later: bool) {
+async fn refuse(mut stream: NetStream, reason: String, later: bool) {
     let frame = Frame::Refused { later, reason }.encode();
     let _ = timeout(RPC_DEADLINE, stream.write_all(&frame)).await;
     let _ = timeout(RPC_DEADLINE, stream.shutdown()).await;
@@ -216,7 +216,7 @@ enum Trouble {
 }
 
 /// One try.
-async fn shake_hands(addr: &str, hello: &[u8]) -> Result<Stream, Trouble> {
+async fn shake_hands(addr: &str, hello: &[u8]) -> Result<NetStream, Trouble> {
     let late = |what: &str| Trouble::Unreachable(format!("{what} took too long"));
     let broken = |error: std::io::Error| Trouble::Unreachable(error.to_string());
     let mut stream = timeout(CONNECT_DEADLINE, holdfast_runtime::connect_internal(addr))

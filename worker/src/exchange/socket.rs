@@ -1,6 +1,6 @@
 //! What the kernel is told about a data connection. Must not know what flows over it.
 
-use holdfast_runtime::Stream;
+use holdfast_runtime::NetStream;
 use rustix::net::sockopt;
 use std::io;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 ///
 /// # Errors
 /// As the system has it.
-pub fn prepare(stream: &Stream, silence: Duration) -> io::Result<()> {
+pub fn prepare(stream: &NetStream, silence: Duration) -> io::Result<()> {
     stream.set_nodelay()?;
     let Some(tcp) = stream.socket() else {
         return Ok(());

@@ -11,9 +11,10 @@ use holdfast_dataflow::connector::{
     Cells, ConnectorError, ConnectorRegistry, SAVEPOINT_METADATA, Sink, Source, SourceBatch, SourceContext,
     SourcePoll, SourceReader, SplitState, Wake,
 };
+use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption};
 use holdfast_dataflow::graph::{SCAN_PARALLELISM, TableSpec};
 use holdfast_storage::S3Settings;
-use holdfast_storage::savepoint::{Savepoint, SavepointError, url_of};
+use holdfast_storage::savepoint::{Savepoint, SavepointError, normalize_url};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
@@ -41,7 +42,22 @@ struct Registry {
     s3: S3Settings,
 }
 
+const fn descriptor(identifier: &'static str) -> ConnectorDescriptor {
+    ConnectorDescriptor {
+        is_source: true,
+        location_options: &[LocationOption::Path(PATH), LocationOption::Name(UID)],
+        ..ConnectorDescriptor::new(identifier)
+    }
+}
+
+static SAVEPOINT: ConnectorDescriptor = descriptor(CONNECTOR);
+static METADATA: ConnectorDescriptor = descriptor(SAVEPOINT_METADATA);
+
 impl ConnectorRegistry for Registry {
+    fn descriptors(&self) -> Vec<&'static ConnectorDescriptor> {
+        [self.others.descriptors(), vec![&SAVEPOINT, &METADATA]].concat()
+    }
+
     fn source(&self, table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
         match table.connector.as_str() {
             CONNECTOR | SAVEPOINT_METADATA => Ok(Arc::new(SavepointTable::new(table, &self.s3)?)),
@@ -107,7 +123,7 @@ impl SavepointTable {
         };
         Ok(Self {
             name: table.name.clone(),
-            url: url_of(required(PATH)?).map_err(|error| invalid(table, &error.to_string()))?,
+            url: normalize_url(required(PATH)?).map_err(|error| invalid(table, &error.to_string()))?,
             uid: (table.connector == CONNECTOR)
                 .then(|| required(UID).cloned())
                 .transpose()?,

@@ -6,7 +6,7 @@ use super::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError}
 use crate::flow::meter::{Meters, Stopwatch};
 use crate::flow::rounds::Rounds;
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::{Committable, SinkTurn};
+use holdfast_dataflow::connector::{Committable, Readiness};
 use holdfast_dataflow::rows::Rows;
 use std::time::Duration;
 
@@ -247,7 +247,7 @@ impl Chain {
     ///
     /// # Errors
     /// The attempt fails.
-    pub fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+    pub fn turn(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let mut soonest = None;
         for (place, node) in (self.first..).zip(&mut self.nodes) {
             self.watch.switch(place);
@@ -255,16 +255,16 @@ impl Chain {
                 .operator
                 .turn(now_ms)
                 .map_err(|e| e.in_operator(&node.label))?;
-            let SinkTurn::Ready(again) = turn else {
+            let Readiness::Ready(again) = turn else {
                 self.is_last_full = place == self.watch.last();
-                return Ok(SinkTurn::Full);
+                return Ok(Readiness::Full);
             };
             soonest = match (soonest, again) {
                 (Some(a), Some(b)) => Some(std::cmp::min(a, b)),
                 (a, b) => a.or(b),
             };
         }
-        Ok(SinkTurn::Ready(soonest))
+        Ok(Readiness::Ready(soonest))
     }
 
     /// Captures every operator's state, with its uid.

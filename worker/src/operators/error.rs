@@ -51,7 +51,7 @@ impl OperatorError {
             ConnectorError::Data(_) | ConnectorError::Definition(_) | ConnectorError::Conflict(_) => {
                 ErrorKind::Permanent
             }
-            ConnectorError::Io(_) | ConnectorError::Sync(_) | ConnectorError::Later(_) => {
+            ConnectorError::Io(_) | ConnectorError::Sync(_) | ConnectorError::Postponed(_) => {
                 ErrorKind::Retriable
             }
         };

@@ -26,7 +26,7 @@ use arrow::compute::{concat_batches, take};
 use arrow::datatypes::{Schema, SchemaRef};
 use holdfast_common::CheckpointId;
 use holdfast_common::limits::BATCH_ROWS;
-use holdfast_dataflow::connector::SinkTurn;
+use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{AggregateFunction, GroupAggregateSpec};
 use holdfast_dataflow::rows::{RowKind, Rows};
 use prefetch_index::prefetch_index;
@@ -396,7 +396,7 @@ impl Operator for GroupAggregate {
         Ok(())
     }
 
-    fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+    fn turn(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         self.now_ms = now_ms;
         let tick = self.groups.tick(now_ms);
         self.groups.tidy()?;
@@ -407,7 +407,7 @@ impl Operator for GroupAggregate {
         let left_ms =
             (!self.held.is_empty()).then(|| latency_ms.saturating_sub(now_ms.abs_diff(self.since_ms)));
         self.is_due |= left_ms == Some(0);
-        Ok(SinkTurn::Ready(left_ms.map(Duration::from_millis).or(tick)))
+        Ok(Readiness::Ready(left_ms.map(Duration::from_millis).or(tick)))
     }
 
     fn has_more(&self) -> bool {

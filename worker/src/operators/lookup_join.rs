@@ -18,7 +18,7 @@ use arrow::array::{ArrayRef, UInt32Array, new_null_array};
 use arrow::compute::{take, take_arrays};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
-use holdfast_dataflow::connector::{ConnectorError, Found, Lookup, SinkTurn};
+use holdfast_dataflow::connector::{ConnectorError, Lookup, LookupResult, Readiness};
 use holdfast_dataflow::expr::World;
 use holdfast_dataflow::notes::Notes;
 use holdfast_dataflow::operator::LookupJoinSpec;
@@ -38,7 +38,7 @@ pub struct LookupJoin {
     /// The table was asked for the first of them.
     waiting: VecDeque<Rows>,
     /// Its answer. Ranges shrink as their pairs are emitted.
-    found: Option<Found>,
+    found: Option<LookupResult>,
     /// Its next row, and whether that has had a pair.
     row: usize,
     has_pair: bool,
@@ -96,7 +96,7 @@ impl LookupJoin {
             .iter()
             .map(|key| rows.batch.column(*key).clone())
             .collect();
-        self.lookup.ask(&keys).map_err(failed)
+        self.lookup.request(&keys).map_err(failed)
     }
 
     fn joined(
@@ -118,7 +118,7 @@ impl LookupJoin {
     }
 
     /// The next batch that comes of `input`.
-    fn step(&mut self, input: &Rows, found: &mut Found) -> Result<Rows, OperatorError> {
+    fn step(&mut self, input: &Rows, found: &mut LookupResult) -> Result<Rows, OperatorError> {
         let (first, mut pairs) = (self.row, Vec::<Pair>::new());
         let mut room = fan_out::rows_max(input.batch.columns().iter().chain(found.rows.columns()));
         while self.row < input.len() && room > 0 {
@@ -178,13 +178,13 @@ impl Operator for LookupJoin {
         }
     }
 
-    fn turn(&mut self, _now_ms: u64) -> Result<SinkTurn, OperatorError> {
+    fn turn(&mut self, _now_ms: u64) -> Result<Readiness, OperatorError> {
         if self.found.is_none() {
-            self.found = self.lookup.answer().map_err(failed)?;
+            self.found = self.lookup.poll_result().map_err(failed)?;
         }
         Ok(match self.has_more() && self.found.is_none() {
-            true => SinkTurn::Full,
-            false => SinkTurn::Ready(None),
+            true => Readiness::Full,
+            false => Readiness::Ready(None),
         })
     }
 
@@ -229,18 +229,18 @@ mod tests {
 
     /// The key `n` has the rows 0 to `n - 1`. An answer comes at the second call.
     #[derive(Default)]
-    struct Counting(VecDeque<Option<Found>>);
+    struct Counting(VecDeque<Option<LookupResult>>);
 
     impl Lookup for Counting {
-        fn ask(&mut self, keys: &[ArrayRef]) -> Result<(), ConnectorError> {
+        fn request(&mut self, keys: &[ArrayRef]) -> Result<(), ConnectorError> {
             let keys = keys[0].as_primitive::<Int32Type>().values();
             let rows = numbers(&[&(0..*keys.iter().max().unwrap()).collect::<Vec<_>>()]);
             let ranges = keys.iter().map(|key| 0..*key as usize).collect();
-            self.0.extend([None, Some(Found { rows, ranges })]);
+            self.0.extend([None, Some(LookupResult { rows, ranges })]);
             Ok(())
         }
 
-        fn answer(&mut self) -> Result<Option<Found>, ConnectorError> {
+        fn poll_result(&mut self) -> Result<Option<LookupResult>, ConnectorError> {
             Ok(self.0.pop_front().flatten())
         }
     }
@@ -307,9 +307,9 @@ mod tests {
                 let rows = Rows::new(numbers(&[keys]), keys.iter().copied().map(kind).collect());
                 join.on_rows(0, rows, &mut got).unwrap();
             }
-            assert_eq!(join.turn(0), Ok(SinkTurn::Full));
+            assert_eq!(join.turn(0), Ok(Readiness::Full));
             while join.has_more() {
-                if join.turn(0) != Ok(SinkTurn::Full) {
+                if join.turn(0) != Ok(Readiness::Full) {
                     join.drain(&mut got).unwrap();
                 }
             }

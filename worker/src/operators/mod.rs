@@ -41,7 +41,7 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::{Committable, PrepareJob, SinkTurn};
+use holdfast_dataflow::connector::{Committable, PrepareJob, Readiness};
 use holdfast_dataflow::rows::Rows;
 use holdfast_proto::snapshot::KeyGroupState;
 use std::time::Duration;
@@ -134,8 +134,8 @@ pub trait Operator: Send {
     }
 
     /// Tells the time, before each piece of work of the task. The answer is whether the operator takes rows, and until when.
-    fn turn(&mut self, _now_ms: u64) -> Result<SinkTurn, OperatorError> {
-        Ok(SinkTurn::Ready(None))
+    fn turn(&mut self, _now_ms: u64) -> Result<Readiness, OperatorError> {
+        Ok(Readiness::Ready(None))
     }
 
     /// Whether output is due. Until it is drained or pauses, the operator gets no input and no barrier passes.

@@ -4,7 +4,7 @@
 //! later and knows only its number, so the task remembers the origins of its recent batches.
 
 use super::{Calc, OperatorError};
-use holdfast_dataflow::rejection::Origins;
+use holdfast_dataflow::rejection::RowOrigins;
 use holdfast_dataflow::rows::Rows;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -20,14 +20,14 @@ const KEPT_BYTES_MAX: usize = 16 << 20;
 /// The origins of consecutive rows of a reader's batch.
 #[derive(Clone)]
 pub struct BatchOrigins {
-    origins: Origins,
+    origins: RowOrigins,
     first: usize,
 }
 
 impl BatchOrigins {
     /// Of a whole batch.
     #[must_use]
-    pub fn new(origins: Origins) -> Self {
+    pub fn new(origins: RowOrigins) -> Self {
         Self { origins, first: 0 }
     }
 

@@ -21,7 +21,7 @@ use crate::state::{Home, Restored, StateError};
 use arrow::array::Int64Array;
 use arrow::datatypes::{Schema, SchemaRef};
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::SinkTurn;
+use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{RankEmit, RankSpec};
 use holdfast_dataflow::rows::{RowKind, Rows};
 use std::cmp::Ordering;
@@ -383,12 +383,12 @@ impl Operator for Rank {
         Ok(())
     }
 
-    fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+    fn turn(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let again = self.table.tick(now_ms);
         if self.open.is_none() {
             self.table.tidy()?;
         }
-        Ok(SinkTurn::Ready(again))
+        Ok(Readiness::Ready(again))
     }
 
     fn has_more(&self) -> bool {

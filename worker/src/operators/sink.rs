@@ -9,7 +9,7 @@ use crate::flow::rounds::Rounds;
 use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::COMMITTABLES_PENDING_MAX;
-use holdfast_dataflow::connector::{Committable, ConnectorError, SinkTurn, SinkWriter};
+use holdfast_dataflow::connector::{Committable, ConnectorError, Readiness, SinkWriter};
 use holdfast_dataflow::rows::Rows;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ impl SinkOperator {
         let written = match &rows.kinds {
             _ if rows.is_empty() => Ok(()),
             None => self.writer.write(&rows.batch),
-            Some(kinds) => self.writer.change(&rows.batch, kinds),
+            Some(kinds) => self.writer.write_changelog(&rows.batch, kinds),
         };
         written.map_err(|e| self.failed("the sink refused rows", &e))
     }
@@ -152,12 +152,12 @@ impl Operator for SinkOperator {
         Ok(())
     }
 
-    fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+    fn turn(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let buffer_due = self.upserts.as_mut().and_then(|upserts| upserts.tick(now_ms));
-        let turn = self.writer.turn(now_ms);
+        let turn = self.writer.poll(now_ms);
         Ok(match turn.map_err(|e| self.failed("the sink failed", &e))? {
-            SinkTurn::Ready(writer_due) => SinkTurn::Ready(writer_due.into_iter().chain(buffer_due).min()),
-            SinkTurn::Full => SinkTurn::Full,
+            Readiness::Ready(writer_due) => Readiness::Ready(writer_due.into_iter().chain(buffer_due).min()),
+            Readiness::Full => Readiness::Full,
         })
     }
 
@@ -179,7 +179,7 @@ impl Operator for SinkOperator {
     }
 
     fn settled(&mut self, checkpoint: CheckpointId) {
-        self.writer.settled(checkpoint);
+        self.writer.notify_checkpoint_complete(checkpoint);
         self.unsettled = self.unsettled.split_off(&CheckpointId(checkpoint.0 + 1));
     }
 

@@ -220,7 +220,8 @@ impl SourceHead {
             return self.reader.poll(self.batch_rows);
         }
         let marks = &self.marks;
-        self.reader.poll_least(self.batch_rows, &|split| marks.of(split))
+        self.reader
+            .poll_by_event_time(self.batch_rows, &|split| marks.of(split))
     }
 
     /// The watermark or the silence, when it is time for one.
@@ -237,7 +238,7 @@ impl SourceHead {
         if is_waiting {
             self.marks.tick(self.waited_ms);
         }
-        self.marks.correct(|split| self.reader.silence(split));
+        self.marks.correct(|split| self.reader.idle_time(split));
         let combined = self.marks.combined();
         let clock = SourceClock {
             now_ms,
@@ -249,7 +250,10 @@ impl SourceHead {
             self.idle = false;
             return Some(SourceTurn::Watermark(combined));
         }
-        if is_waiting && !self.idle && (self.reader.is_spare() || self.marks.all_idle(self.waited_ms)) {
+        if is_waiting
+            && !self.idle
+            && (self.reader.has_no_assigned_splits() || self.marks.all_idle(self.waited_ms))
+        {
             self.idle = true;
             return Some(SourceTurn::Idle);
         }
@@ -408,7 +412,7 @@ impl SourceHead {
 
     /// A checkpoint is complete in the log.
     pub fn settled(&mut self, checkpoint: CheckpointId) {
-        self.reader.settled(checkpoint);
+        self.reader.notify_checkpoint_complete(checkpoint);
     }
 }
 

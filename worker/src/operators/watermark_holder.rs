@@ -138,7 +138,7 @@ fn name(reader: &dyn SourceReader, split: usize) -> String {
 
 /// Why the watermark has not moved between two samples; `None` if the subtask had no time to find out.
 fn cause(first: &Standing, now: &Standing, reader: &dyn SourceReader) -> Option<HoldCause> {
-    let silence = now.slowest.and_then(|slowest| reader.silence(slowest.split));
+    let silence = now.slowest.and_then(|slowest| reader.idle_time(slowest.split));
     if silence.is_some_and(|silence| silence >= Duration::from_millis(WAITED_MS)) {
         return Some(HoldCause::NoRows);
     }
@@ -174,7 +174,7 @@ mod tests {
             (0..3).map(|partition| format!("t-{partition}")).collect()
         }
 
-        fn silence(&self, _split: usize) -> Option<Duration> {
+        fn idle_time(&self, _split: usize) -> Option<Duration> {
             self.0
         }
 

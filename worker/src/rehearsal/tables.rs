@@ -14,6 +14,7 @@ use arrow::record_batch::RecordBatch;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use holdfast_dataflow::connector::*;
+use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, SinkKind};
 use holdfast_dataflow::graph::{JobGraph, TableSpec};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -218,6 +219,35 @@ impl Registry {
 }
 
 impl ConnectorRegistry for Registry {
+    fn descriptors(&self) -> Vec<&'static ConnectorDescriptor> {
+        const CONNECTORS: &[ConnectorDescriptor] = &[
+            ConnectorDescriptor {
+                sink: Some(SinkKind::Append),
+                location_options: &[LocationOption::List("topic")],
+                ..ConnectorDescriptor::new("kafka")
+            },
+            ConnectorDescriptor {
+                sink: Some(SinkKind::Append),
+                location_options: &[LocationOption::Path("path")],
+                ..ConnectorDescriptor::new("filesystem")
+            },
+            ConnectorDescriptor {
+                sink: Some(SinkKind::Append),
+                ..ConnectorDescriptor::new("print")
+            },
+            ConnectorDescriptor {
+                sink: Some(SinkKind::Discard),
+                ..ConnectorDescriptor::new("blackhole")
+            },
+            ConnectorDescriptor {
+                is_lookup: true,
+                sink: Some(SinkKind::Upsert),
+                ..ConnectorDescriptor::new("jdbc")
+            },
+        ];
+        CONNECTORS.iter().collect()
+    }
+
     fn source(&self, table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
         Ok(self.table(table))
     }
@@ -274,11 +304,11 @@ impl Source for Table {
 struct Asked {
     table: Table,
     keys: Vec<usize>,
-    found: Option<Found>,
+    found: Option<LookupResult>,
 }
 
 impl Lookup for Asked {
-    fn ask(&mut self, keys: &[ArrayRef]) -> Result<(), ConnectorError> {
+    fn request(&mut self, keys: &[ArrayRef]) -> Result<(), ConnectorError> {
         let Table {
             spec, shared, rows, ..
         } = &self.table;
@@ -297,11 +327,11 @@ impl Lookup for Asked {
             ranges.push(first..rows.len());
         }
         let rows = parse(&rows, &spec.schema).map_err(bad)?;
-        self.found = Some(Found { rows, ranges });
+        self.found = Some(LookupResult { rows, ranges });
         Ok(())
     }
 
-    fn answer(&mut self) -> Result<Option<Found>, ConnectorError> {
+    fn poll_result(&mut self) -> Result<Option<LookupResult>, ConnectorError> {
         Ok(self.found.take())
     }
 }
@@ -383,10 +413,10 @@ impl Sink for Table {
 
 impl SinkWriter for Table {
     fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
-        self.change(rows, &vec![RowKind::Insert; rows.num_rows()])
+        self.write_changelog(rows, &vec![RowKind::Insert; rows.num_rows()])
     }
 
-    fn change(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+    fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
         let columns = rows
             .columns()
             .iter()

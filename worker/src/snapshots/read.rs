@@ -15,7 +15,7 @@ use holdfast_dataflow::compatibility::StateMapping;
 use holdfast_dataflow::graph::{JobGraph, Vertex};
 use holdfast_proto::control::Restore;
 use holdfast_proto::snapshot::{KeyedPieces, Manifest, ObjectRef, SplitState, SubtaskState, VertexState};
-use holdfast_storage::{SnapshotStore, StorageError, manifest_decode, read_twice};
+use holdfast_storage::{SnapshotStore, StorageError, manifest_decode, retry_if_damaged};
 use parking_lot::Mutex;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -384,7 +384,7 @@ pub(super) async fn read_manifest(
         let body = store.get_by_path(path).await?;
         Ok((manifest_decode(&body, Some(sha256))?, body))
     };
-    read_twice(read).await
+    retry_if_damaged(read).await
 }
 
 async fn fetch_vertex(objects: &StoredObjects, vertex: &VertexState) -> Result<VertexRestore, RestoreError> {

@@ -17,7 +17,7 @@ use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::{
     ConnectorError, SourceBatch, SourceContext, SourcePoll, SourceReader, SplitState,
 };
-use holdfast_dataflow::rejection::Origins;
+use holdfast_dataflow::rejection::RowOrigins;
 use holdfast_formats::{
     BinaryCodec, ConformingReader, FileError, OpenedFile, RowChunk, Selection, corrupt_file, identify,
     missing_fields,
@@ -54,7 +54,7 @@ pub(in crate::file) struct BinaryReader {
     time: SteadyTime,
     next_scan_ms: u64,
     /// Of the last batch.
-    origins: Option<Origins>,
+    origins: Option<RowOrigins>,
 }
 
 struct BinarySplit {
@@ -537,10 +537,10 @@ impl BinaryReader {
 
 impl SourceReader for BinaryReader {
     fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
-        self.poll_least(max_rows, &|_| 0)
+        self.poll_by_event_time(max_rows, &|_| 0)
     }
 
-    fn poll_least(
+    fn poll_by_event_time(
         &mut self,
         max_rows: usize,
         event_time_ms: &dyn Fn(usize) -> i64,
@@ -567,7 +567,7 @@ impl SourceReader for BinaryReader {
         })
     }
 
-    fn origins(&self) -> Option<Origins> {
+    fn origins(&self) -> Option<RowOrigins> {
         self.origins.clone()
     }
 

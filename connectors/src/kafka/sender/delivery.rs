@@ -6,7 +6,7 @@ use super::transactions::Transaction;
 use super::{Event, LOOK_INTERVAL, LOOK_PAUSE, LaneId, Sender, table_rejection};
 use crate::kafka::threads::{classify, with_advice};
 use holdfast_dataflow::connector::ConnectorError;
-use holdfast_dataflow::rejection::{HOLD_RETRY, Origin, Rejected, Verdict};
+use holdfast_dataflow::rejection::{BLOCKED_RETRY_INTERVAL, RecordOrigin, Rejected, RejectionAction};
 use holdfast_kafka::{Error, Outbound, Produced, ResponseError as Code, pause};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -237,13 +237,19 @@ impl Sender {
             _ => {
                 let verdict =
                     table_rejection(&error).map(|rejected| self.outbox.reject(rejected, &mut lane.is_held));
-                lane.retry_at = Some(now + HOLD_RETRY);
-                return (verdict == Some(Verdict::Hold))
+                lane.retry_at = Some(now + BLOCKED_RETRY_INTERVAL);
+                return (verdict == Some(RejectionAction::Block))
                     .then_some(())
                     .ok_or_else(|| classify(&error));
             }
         }
-        lane.retry_at = Some(now + if lane.is_held { HOLD_RETRY } else { pause(failures) });
+        lane.retry_at = Some(
+            now + if lane.is_held {
+                BLOCKED_RETRY_INTERVAL
+            } else {
+                pause(failures)
+            },
+        );
         lane.failures = failures + 1;
         if lane.failures.is_multiple_of(FAILURES_LOGGED) {
             tracing::warn!(%error, "Kafka is not accepting writes; retrying");
@@ -298,14 +304,14 @@ impl Sender {
         );
         let rejected = Rejected {
             reason: reason.clone(),
-            origin: Origin::Row(row),
+            origin: RecordOrigin::Row(row),
             key,
             value,
         };
         match self.outbox.reject(rejected, &mut lane.is_held) {
-            Verdict::Fail => return Err(ConnectorError::Data(reason)),
-            Verdict::Hold => lane.retry_at = Some(now + HOLD_RETRY),
-            Verdict::DeadLettered => {
+            RejectionAction::Fail => return Err(ConnectorError::Data(reason)),
+            RejectionAction::Block => lane.retry_at = Some(now + BLOCKED_RETRY_INTERVAL),
+            RejectionAction::DeadLettered => {
                 self.outbox.resume(&mut lane.is_held);
                 lane.pop_rejected();
                 self.finish_parcel(interval, charge);

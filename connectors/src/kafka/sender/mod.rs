@@ -18,7 +18,7 @@ use futures::future::{LocalBoxFuture, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{ConnectorError, SinkContext};
-use holdfast_dataflow::rejection::{HOLD_RETRY, Origin, Rejected, Verdict};
+use holdfast_dataflow::rejection::{BLOCKED_RETRY_INTERVAL, RecordOrigin, Rejected, RejectionAction};
 use holdfast_kafka::{Cluster, Error, Identity, Topic, TopicConfig};
 use route::{Parcel, Route};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -206,10 +206,12 @@ impl Sender {
                     Err(error) => error,
                 };
                 let rejected = table_rejection(&error);
-                if rejected.is_none_or(|rejected| outbox.reject(rejected, &mut is_held) != Verdict::Hold) {
+                if rejected
+                    .is_none_or(|rejected| outbox.reject(rejected, &mut is_held) != RejectionAction::Block)
+                {
                     return Err(error);
                 }
-                sleep(HOLD_RETRY).await;
+                sleep(BLOCKED_RETRY_INTERVAL).await;
             }
         });
     }
@@ -454,7 +456,7 @@ fn table_rejection(error: &Error) -> Option<Rejected> {
     };
     Some(Rejected {
         reason,
-        origin: Origin::Table,
+        origin: RecordOrigin::Table,
         key: None,
         value: None,
     })

@@ -101,7 +101,7 @@ fn a_late_commit_is_no_loss_and_ends_no_later_transaction() {
     for checkpoint in 1..=6 {
         let prepared = prepare(&mut writer, checkpoint, &[checkpoint.cast_signed()]);
         sink.commit(CheckpointId(checkpoint), &prepared).unwrap();
-        writer.settled(CheckpointId(checkpoint));
+        writer.notify_checkpoint_complete(CheckpointId(checkpoint));
         all.extend(prepared);
     }
     prepare(&mut writer, 7, &[7]);
@@ -214,7 +214,7 @@ fn upserts_keep_the_last_row_of_a_key_and_deletions_have_no_value() {
         upsert(world.table("key.format=csv|sink.buffer-flush.max-rows=9|sink.buffer-flush.interval=1 h"));
     let mut writer = world.writer(&KafkaSink::new(&table).unwrap(), 1);
     writer
-        .change(&rows(&[1, 2, 1, 2]), &[Insert, Insert, UpdateAfter, Delete])
+        .write_changelog(&rows(&[1, 2, 1, 2]), &[Insert, Insert, UpdateAfter, Delete])
         .unwrap();
     prepare(&mut writer, 1, &[]);
     let mut raw = world.table(&format!(

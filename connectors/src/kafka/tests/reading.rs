@@ -6,7 +6,7 @@ use super::world::{World, until};
 use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;
 use holdfast_dataflow::connector::{ConnectorError, Replay, Source, SourcePoll, SourceReader, SplitState};
-use holdfast_dataflow::rejection::Origin;
+use holdfast_dataflow::rejection::RecordOrigin;
 use holdfast_dataflow::retractions::RepeatedRows;
 use holdfast_kafka::ResponseError;
 
@@ -214,13 +214,13 @@ fn a_deleted_topic_holds_no_watermark_and_is_read_again_when_it_returns() {
         until("the split's end", || {
             matches!(reader.poll(1).unwrap(), SourcePoll::SplitFinished(0))
         });
-        assert!(reader.is_spare());
+        assert!(reader.has_no_assigned_splits());
         let checkpoint = reader.snapshot().unwrap();
         mock.state().recreate(1);
         mock.state().append(0, 10..17);
         for reader in [&mut open(&world, checkpoint), &mut reader] {
             assert_eq!(read(reader, 7), Vec::from_iter(10..17));
-            assert!(!reader.is_spare());
+            assert!(!reader.has_no_assigned_splits());
             assert_eq!(reader.snapshot().unwrap().len(), 1);
         }
     }
@@ -271,7 +271,7 @@ fn a_bad_record_fails_after_the_rows_before_it_or_is_dead_lettered() {
     let [letter] = &world.rejections.take_dead_letters(u64::MAX)[..] else {
         panic!("not one dead letter");
     };
-    assert_eq!(letter.origin, Origin::Position(bad));
+    assert_eq!(letter.origin, RecordOrigin::Position(bad));
     assert_eq!(letter.key.as_deref(), Some(&b"key"[..]));
     assert_eq!(letter.value.as_deref(), Some(&b"no JSON"[..]));
 }

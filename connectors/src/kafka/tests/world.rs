@@ -12,7 +12,7 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::graph::TableSpec;
 use holdfast_dataflow::notes::Notes;
-use holdfast_dataflow::rejection::{Policy, Rejections};
+use holdfast_dataflow::rejection::{RejectionPolicy, Rejections};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -68,20 +68,20 @@ impl World {
     }
 
     pub(super) fn with_dead_letters(self) -> Self {
-        self.with_policy(Policy {
+        self.with_policy(RejectionPolicy {
             dead_letters: true,
-            ..Policy::default()
+            ..RejectionPolicy::default()
         })
     }
 
     pub(super) fn with_holds(self) -> Self {
-        self.with_policy(Policy {
-            holds: true,
-            ..Policy::default()
+        self.with_policy(RejectionPolicy {
+            blocks_sink: true,
+            ..RejectionPolicy::default()
         })
     }
 
-    fn with_policy(self, policy: Policy) -> Self {
+    fn with_policy(self, policy: RejectionPolicy) -> Self {
         Self {
             rejections: Arc::new(Rejections::new(policy)),
             ..self

@@ -4,9 +4,9 @@ use super::mock::Mock;
 use super::world::{World, prepare, rows, until};
 use super::{KafkaSink, upsert};
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::{ConnectorError, RowKind, SinkTurn};
+use holdfast_dataflow::connector::{ConnectorError, Readiness, RowKind};
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_dataflow::rejection::Origin;
+use holdfast_dataflow::rejection::RecordOrigin;
 use holdfast_kafka::ResponseError;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,7 +75,7 @@ fn a_record_that_is_too_large_fails_or_is_dead_lettered() {
     let letters = world.rejections.take_dead_letters(u64::MAX);
     assert_eq!(
         Vec::from_iter(letters.iter().map(|l| l.origin.clone())),
-        [Origin::Row(2), Origin::Row(5)]
+        [RecordOrigin::Row(2), RecordOrigin::Row(5)]
     );
     assert_eq!(
         letters[0].value,
@@ -87,7 +87,10 @@ fn a_record_that_is_too_large_fails_or_is_dead_lettered() {
 #[test]
 fn what_is_rejected_is_held_until_the_broker_takes_it() {
     let denied = Some(ResponseError::TopicAuthorizationFailed);
-    for (produce_error, origin, written) in [(None, Origin::Row(1), &[1][..]), (denied, Origin::Table, &[])] {
+    for (produce_error, origin, written) in [
+        (None, RecordOrigin::Row(1), &[1][..]),
+        (denied, RecordOrigin::Table, &[]),
+    ] {
         let (world, mock) = World::mocked(1);
         let world = world.with_holds();
         mock.state().batch_bytes_max = Some(LIMIT);
@@ -96,16 +99,16 @@ fn what_is_rejected_is_held_until_the_broker_takes_it() {
         writer.write(&rows(&[1, LARGE, 3])).unwrap();
         let checkpoint = writer.prepare(CheckpointId(1)).unwrap();
         until("a hold", || {
-            world.rejections.held().is_some_and(|held| held.0 == origin)
+            world.rejections.blocked_on().is_some_and(|held| held.0 == origin)
         });
-        assert_eq!(writer.turn(0), Ok(SinkTurn::Full));
+        assert_eq!(writer.poll(0), Ok(Readiness::Full));
         assert_eq!(ids(&mock), written);
         mock.state().batch_bytes_max = None;
         mock.state().produce_error = None;
         checkpoint().unwrap();
         assert_eq!(ids(&mock), [1, LARGE, 3]);
-        assert_eq!(world.rejections.held(), None);
-        assert_eq!(writer.turn(0), Ok(SinkTurn::Ready(None)));
+        assert_eq!(world.rejections.blocked_on(), None);
+        assert_eq!(writer.poll(0), Ok(Readiness::Ready(None)));
     }
 }
 
@@ -126,7 +129,7 @@ fn a_row_that_cannot_be_encoded_is_dead_lettered_alone() {
     let [letter] = &world.rejections.take_dead_letters(u64::MAX)[..] else {
         panic!("not one dead letter");
     };
-    assert_eq!(letter.origin, Origin::Row(2));
+    assert_eq!(letter.origin, RecordOrigin::Row(2));
     assert_eq!(letter.value.as_deref(), Some(&br#"{"id":"-1","n":"2"}"#[..]));
 }
 
@@ -186,7 +189,7 @@ fn all_changes_of_a_key_go_to_one_partition() {
             let mut ids = Vec::from_iter(0..30);
             ids.rotate_left(subtask as usize);
             let mut writer = world.writer(&sink, 1);
-            writer.change(&rows(&ids), &[kind; 30]).unwrap();
+            writer.write_changelog(&rows(&ids), &[kind; 30]).unwrap();
             prepare(&mut writer, 1, &[]);
             mock.state().logs.iter_mut().for_each(|log| log.producer = None);
         }

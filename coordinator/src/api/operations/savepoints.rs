@@ -136,7 +136,8 @@ async fn request_savepoint(
         .into_iter()
         .flatten()
         .find(|directory| !directory.trim().is_empty());
-    let directory = savepoint::url_of(&directory.unwrap_or_else(|| format!("{}/savepoints", store.url())))?;
+    let directory =
+        savepoint::normalize_url(&directory.unwrap_or_else(|| format!("{}/savepoints", store.url())))?;
     let location = format!(
         "{}/{}",
         directory.trim_end_matches('/'),

@@ -9,6 +9,7 @@ use crate::live::LiveTasks;
 use chrono::DateTime;
 use holdfast_common::VertexId;
 use holdfast_common::config::format_duration;
+use holdfast_dataflow::descriptor::SplitKind;
 use holdfast_dataflow::graph::{JobGraph, TableSpec, Vertex};
 use holdfast_dataflow::operator::{JoinTime, OperatorSpec, RankEmit, WindowKind};
 use holdfast_dataflow::zone::Zone;
@@ -262,10 +263,14 @@ fn describe(subtasks: &BTreeMap<u32, Lagging<'_>>) -> Option<EventTimeStall> {
             source.vertex.parallelism,
             table.name
         ),
-        split => format!("{} (table '{}')", split_name(table, split), table.name),
+        split => format!(
+            "{} (table '{}')",
+            table.descriptor.splits.describe(split),
+            table.name
+        ),
     };
     let state = match (holder.cause(), holder.watermark_ms) {
-        _ if holder.split.is_empty() && table.connector == "filesystem" => "has no file to read",
+        _ if holder.split.is_empty() && table.descriptor.splits == SplitKind::File => "has no file to read",
         _ if holder.split.is_empty() => "has nothing to read",
         (HoldCause::Unavailable, _) => "cannot be read",
         (HoldCause::NoLaterTime, NO_WATERMARK) => "has only rows whose time is NULL",
@@ -303,28 +308,14 @@ fn describe(subtasks: &BTreeMap<u32, Lagging<'_>>) -> Option<EventTimeStall> {
     })
 }
 
-fn is_kafka(table: &TableSpec) -> bool {
-    matches!(table.connector.as_str(), "kafka" | "upsert-kafka")
-}
-
-fn split_name(table: &TableSpec, split: &str) -> String {
-    match split.rsplit_once('-') {
-        Some((topic, partition)) if is_kafka(table) => format!("partition {partition} of topic '{topic}'"),
-        // What follows two slashes is a position within the file.
-        _ if table.connector == "filesystem" => {
-            format!(
-                "file '{}'",
-                split.split_once("//").map_or(split, |(file, _)| file)
-            )
-        }
-        _ => format!("split '{split}'"),
-    }
+fn has_partitions(table: &TableSpec) -> bool {
+    table.descriptor.splits == SplitKind::TopicPartition
 }
 
 fn advice(table: &TableSpec, holder: &WatermarkHolder) -> String {
     const LATE: &str = "rows that it delivers afterwards may be late";
     match holder.cause() {
-        HoldCause::Unavailable if is_kafka(table) => {
+        HoldCause::Unavailable if has_partitions(table) => {
             "check that the partition has a reachable leader and no open transaction; \
             an idle timeout does not apply to a partition that may still have rows"
                 .to_owned()
@@ -346,7 +337,7 @@ fn advice(table: &TableSpec, holder: &WatermarkHolder) -> String {
                 false => "'table.exec.source.idle-timeout'",
             }
         ),
-        _ if is_kafka(table) => format!(
+        _ if has_partitions(table) => format!(
             "give the table the option 'scan.watermark.idle-timeout' = '1 min', or SET 'table.exec.source.idle-timeout' = \
              '1 min', so that event time goes on without an idle partition; {LATE}"
         ),

@@ -9,6 +9,7 @@ use holdfast_dataflow::connector::{
     Changelog, Committable, ConnectorError, ConnectorRegistry, Sink, SinkContext, SinkWriter, Source,
     SourceContext, SourceReader, SplitState,
 };
+use holdfast_dataflow::descriptor::{ConnectorDescriptor, SplitKind};
 use holdfast_proto::control::TaskReport;
 use std::sync::Arc;
 
@@ -21,6 +22,20 @@ const JOINED: &str =
 struct AnyTable;
 
 impl ConnectorRegistry for AnyTable {
+    fn descriptors(&self) -> Vec<&'static ConnectorDescriptor> {
+        const CONNECTORS: &[ConnectorDescriptor] = &[
+            ConnectorDescriptor {
+                splits: SplitKind::TopicPartition,
+                ..ConnectorDescriptor::new("kafka")
+            },
+            ConnectorDescriptor {
+                splits: SplitKind::File,
+                ..ConnectorDescriptor::new("filesystem")
+            },
+        ];
+        CONNECTORS.iter().collect()
+    }
+
     fn source(&self, _: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
         Ok(Arc::new(AnyTable))
     }

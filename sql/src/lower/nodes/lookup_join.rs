@@ -50,10 +50,12 @@ impl Lowering<'_> {
             .has_lookup()
             .map_err(|error| table.invalid_source(error))?
         {
+            let supported =
+                holdfast_dataflow::descriptor::alternatives(self.registry, |known| known.is_lookup);
             let (name, connector) = (&table.name, &table.spec.connector);
             let text = format!(
                 "the table '{name}' cannot be looked up, since its connector '{connector}' only reads it whole: leave FOR \
-                 SYSTEM_TIME AS OF out, or use the connector 'jdbc'"
+                 SYSTEM_TIME AS OF out, or use the connector {supported}"
             );
             return Err(PlanError::new(pos, text));
         }

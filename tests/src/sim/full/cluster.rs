@@ -11,7 +11,7 @@ use holdfast_common::NodeId;
 use holdfast_common::clock::{Clock, Random, SharedClock, SharedRandom};
 use holdfast_common::config::{ConfigError, Configuration};
 use holdfast_raft::testing::{self, LogReader};
-use holdfast_storage::testing::{Fate, set_faults};
+use holdfast_storage::fault_injection::{InjectedFault, set_faults};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -484,7 +484,7 @@ impl Cluster {
             }
             Fault::Storage(percent) => {
                 let (percent, mut dice) = (*percent, Dice::new(self.dice.roll(), "storage"));
-                set_faults(Some(Box::new(move |_: &str, _: &str| Fate {
+                set_faults(Some(Box::new(move |_: &str, _: &str| InjectedFault {
                     delay: Duration::from_millis(dice.below(200)),
                     fails_before: dice.percent(percent),
                     fails_after: dice.percent(percent / 3),

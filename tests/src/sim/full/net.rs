@@ -1,7 +1,7 @@
 //! The simulated network as the product's processes see it: turmoil's sockets, with every byte in the trace.
 
 use super::trace;
-use holdfast_runtime::{Accept, BoxFuture, Io, Machine};
+use holdfast_runtime::{BoxFuture, ByteStream, SimulatedListener, SimulatedNetwork};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -13,18 +13,18 @@ use turmoil::net::{TcpListener, TcpStream};
 #[derive(Debug, Clone, Copy)]
 pub struct Network;
 
-impl Machine for Network {
-    fn listen(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
+impl SimulatedNetwork for Network {
+    fn listen(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn SimulatedListener>>> {
         Box::pin(async move {
             // A simulated host has one address, whatever it is told to bind.
             let port = port_of(&addr)?;
             let listener = TcpListener::bind(("0.0.0.0", port)).await?;
             let port = listener.local_addr()?.port();
-            Ok(Box::new(Listening { listener, port }) as Box<dyn Accept>)
+            Ok(Box::new(Listening { listener, port }) as Box<dyn SimulatedListener>)
         })
     }
 
-    fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn Io>>> {
+    fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
         Box::pin(async move {
             let to: SocketAddr = addr.parse().map_err(|_| {
                 io::Error::new(io::ErrorKind::InvalidInput, format!("'{addr}' is no address"))
@@ -52,8 +52,8 @@ struct Listening {
     port: u16,
 }
 
-impl Accept for Listening {
-    fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn Io>>> {
+impl SimulatedListener for Listening {
+    fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn ByteStream>>> {
         Box::pin(async move {
             let (stream, _) = self.listener.accept().await?;
             Traced::boxed(stream)
@@ -73,7 +73,7 @@ struct Traced {
 }
 
 impl Traced {
-    fn boxed(stream: TcpStream) -> io::Result<Box<dyn Io>> {
+    fn boxed(stream: TcpStream) -> io::Result<Box<dyn ByteStream>> {
         let (local, remote) = (number(stream.local_addr()?), number(stream.peer_addr()?));
         Ok(Box::new(Self {
             stream,

@@ -8,7 +8,7 @@ use holdfast_common::config::Configuration;
 use holdfast_common::inject::points;
 use holdfast_common::layout;
 use holdfast_machine::State;
-use holdfast_storage::testing::{Fate, set_faults};
+use holdfast_storage::fault_injection::{InjectedFault, set_faults};
 use holdfast_storage::{SnapshotStore, StorageError};
 use std::time::Duration;
 
@@ -229,9 +229,9 @@ impl StateFaults {
 
     fn slow_storage(&mut self, mut delay_ms: impl FnMut(&str, &str) -> u64 + Send + 'static) {
         self.holds_storage = true;
-        set_faults(Some(Box::new(move |action: &str, path: &str| Fate {
+        set_faults(Some(Box::new(move |action: &str, path: &str| InjectedFault {
             delay: Duration::from_millis(delay_ms(action, path)),
-            ..Fate::default()
+            ..InjectedFault::default()
         })));
     }
 

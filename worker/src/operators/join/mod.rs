@@ -39,7 +39,7 @@ use crate::state::{Home, Restored};
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::datatypes::{Schema, SchemaRef};
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::SinkTurn;
+use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::expr::World;
 use holdfast_dataflow::operator::{JoinKind, JoinSpec, JoinTime};
 use holdfast_dataflow::rows::{RowKind, Rows};
@@ -274,7 +274,7 @@ impl Operator for Join {
         input_ms.saturating_sub(kept_ms.unwrap_or_default().max(0))
     }
 
-    fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+    fn turn(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let mut again = self.table.tick(now_ms);
         if self.probe.is_none() {
             self.table.tidy()?;
@@ -287,7 +287,7 @@ impl Operator for Join {
                 .map(|due_ms| due_ms.saturating_sub(self.time_ms));
             again = left_ms.map(|left_ms| Duration::from_millis(left_ms.max(1) as u64));
         }
-        Ok(SinkTurn::Ready(again))
+        Ok(Readiness::Ready(again))
     }
 
     fn has_more(&self) -> bool {

@@ -22,7 +22,7 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use arrow::util::display::array_value_to_string;
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::connector::SinkTurn;
+use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::rows::{RowKind, Rows};
 pub(super) use versions::Versions;
 
@@ -90,10 +90,10 @@ impl<R: Rule> Operator for ByKey<R> {
         out.emit(Rows::new(batch, kinds))
     }
 
-    fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+    fn turn(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let again = self.state.table.tick(now_ms);
         self.state.table.tidy()?;
-        Ok(SinkTurn::Ready(again))
+        Ok(Readiness::Ready(again))
     }
 
     fn snapshot(&mut self, _checkpoint: CheckpointId) -> Result<OperatorSnapshot, SnapshotError> {

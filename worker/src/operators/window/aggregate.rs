@@ -30,7 +30,7 @@ use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::{BATCH_ROWS, FIRING_KEYS_PER_STEP};
-use holdfast_dataflow::connector::SinkTurn;
+use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{WindowAggregateSpec, WindowOutput};
 use holdfast_dataflow::rows::Rows;
 use holdfast_proto::snapshot::KeyGroupState;
@@ -343,7 +343,7 @@ impl Operator for WindowAggregate {
         Ok(())
     }
 
-    fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+    fn turn(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         if self.time.on_clock(now_ms) {
             self.look_for_due();
         }
@@ -352,7 +352,7 @@ impl Operator for WindowAggregate {
         let due = self
             .time
             .wait(|| next_end().map(|end_ms| self.windows.rowtime(end_ms)));
-        Ok(SinkTurn::Ready(due.into_iter().chain(tick).min()))
+        Ok(Readiness::Ready(due.into_iter().chain(tick).min()))
     }
 
     fn has_more(&self) -> bool {

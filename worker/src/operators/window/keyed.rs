@@ -38,7 +38,7 @@ use arrow::record_batch::RecordBatch;
 use holdfast_common::CheckpointId;
 use holdfast_common::features::FIRST_LEVEL;
 use holdfast_common::limits::BATCH_ROWS;
-use holdfast_dataflow::connector::SinkTurn;
+use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{SessionAssignSpec, WindowAggregateSpec, WindowKind, WindowOutput};
 use holdfast_dataflow::rows::Rows;
 use holdfast_dataflow::zone::Zone;
@@ -397,12 +397,12 @@ impl Operator for KeyedWindows {
         Ok(())
     }
 
-    fn turn(&mut self, now_ms: u64) -> Result<SinkTurn, OperatorError> {
+    fn turn(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         self.time.on_clock(now_ms);
         let tick = self.table.tick(now_ms);
         self.table.tidy()?;
         let due = self.time.wait(|| self.table.next_due_ms());
-        Ok(SinkTurn::Ready(due.into_iter().chain(tick).min()))
+        Ok(Readiness::Ready(due.into_iter().chain(tick).min()))
     }
 
     fn has_more(&self) -> bool {

@@ -1,8 +1,8 @@
 //! Dialling a coordinator whose name is out of date. A pod comes back under a new address, and DNS caches give the old one
 //! for half a minute. So a connection has two ways: the name, and the address that the coordinator has told.
 //!
-//! Must not know how addresses are told: the process asks [`Names::missed`] whose are wanted, and brings them to
-//! [`Names::tell`].
+//! Must not know how addresses are told: the process asks [`AddressBook::unreachable`] whose are wanted, and brings them to
+//! [`AddressBook::update`].
 
 use holdfast_common::config::peers::host_of;
 use parking_lot::Mutex;
@@ -20,31 +20,31 @@ use tokio::time::{Instant, sleep, timeout};
 const HEAD_START: Duration = Duration::from_millis(25);
 /// A told address goes before the name for this long: caches forget sooner. Then the name counts again, since it is what
 /// an operator can correct.
-const TOLD_FIRST: Duration = Duration::from_secs(60);
+const ANNOUNCED_PREFERRED_FOR: Duration = Duration::from_secs(60);
 
-static INSTALLED: OnceLock<Names> = OnceLock::new();
+static INSTALLED: OnceLock<AddressBook> = OnceLock::new();
 
 /// What coordinators have told of their addresses.
 #[derive(Debug)]
-pub struct Names {
-    told: BTreeMap<String, watch::Sender<Option<Told>>>,
-    missed: Mutex<BTreeSet<String>>,
-    news: Notify,
+pub struct AddressBook {
+    announced: BTreeMap<String, watch::Sender<Option<Announced>>>,
+    unreachable: Mutex<BTreeSet<String>>,
+    changed: Notify,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Told {
+struct Announced {
     address: IpAddr,
     first_until: Instant,
 }
 
-impl Names {
+impl AddressBook {
     fn new(hosts: impl IntoIterator<Item = String>) -> Self {
-        let untold = |host| (host, watch::Sender::new(None));
+        let unannounced = |host| (host, watch::Sender::new(None));
         Self {
-            told: hosts.into_iter().map(untold).collect(),
-            missed: Mutex::default(),
-            news: Notify::new(),
+            announced: hosts.into_iter().map(unannounced).collect(),
+            unreachable: Mutex::default(),
+            changed: Notify::new(),
         }
     }
 
@@ -55,32 +55,32 @@ impl Names {
 
     /// The installed names, if `host` is among them.
     pub(crate) fn with(host: &str) -> Option<&'static Self> {
-        INSTALLED.get().filter(|names| names.told.contains_key(host))
+        INSTALLED.get().filter(|names| names.announced.contains_key(host))
     }
 
     /// Waits until hosts were dialled without a prompt answer, and names them.
-    pub async fn missed(&self) -> BTreeSet<String> {
-        self.news.notified().await;
-        std::mem::take(&mut *self.missed.lock())
+    pub async fn unreachable(&self) -> BTreeSet<String> {
+        self.changed.notified().await;
+        std::mem::take(&mut *self.unreachable.lock())
     }
 
     /// Notes where a host says that it is; connections that are being made to it start over. False if that is no news.
-    pub fn tell(&self, host: &str, address: IpAddr) -> bool {
-        let first_until = Instant::now() + TOLD_FIRST;
-        self.told.get(host).is_some_and(|told| {
-            told.send_if_modified(|told| {
-                let is_news = told.is_none_or(|told| told.address != address);
-                if is_news {
-                    *told = Some(Told { address, first_until });
+    pub fn update(&self, host: &str, address: IpAddr) -> bool {
+        let first_until = Instant::now() + ANNOUNCED_PREFERRED_FOR;
+        self.announced.get(host).is_some_and(|announced| {
+            announced.send_if_modified(|announced| {
+                let is_changed = announced.is_none_or(|announced| announced.address != address);
+                if is_changed {
+                    *announced = Some(Announced { address, first_until });
                 }
-                is_news
+                is_changed
             })
         })
     }
 
-    fn miss(&self, host: &str) {
-        if self.missed.lock().insert(host.to_owned()) {
-            self.news.notify_one();
+    fn mark_unreachable(&self, host: &str) {
+        if self.unreachable.lock().insert(host.to_owned()) {
+            self.changed.notify_one();
         }
     }
 
@@ -101,30 +101,32 @@ impl Names {
         N: Future<Output = io::Result<T>>,
         A: Future<Output = io::Result<T>>,
     {
-        let Some(entry) = self.told.get(host) else {
+        let Some(entry) = self.announced.get(host) else {
             return by_name().await;
         };
         let mut changes = entry.subscribe();
         // Who goes first is no reason for other connections to start over.
         let put_first_for = |time: Duration| {
-            entry.send_if_modified(|told| {
-                if let Some(told) = told {
-                    told.first_until = Instant::now() + time;
+            entry.send_if_modified(|announced| {
+                if let Some(announced) = announced {
+                    announced.first_until = Instant::now() + time;
                 }
                 false
             });
         };
         loop {
-            let told = *changes.borrow_and_update();
+            let announced = *changes.borrow_and_update();
             let dialling = async {
-                let Some(told) = told else { return by_name().await };
-                let is_told_first = Instant::now() < told.first_until;
-                let (connected, second_won) = match is_told_first {
-                    true => race(by_address(told.address), by_name()).await,
-                    false => race(by_name(), by_address(told.address)).await,
+                let Some(announced) = announced else {
+                    return by_name().await;
                 };
-                match (is_told_first, second_won) {
-                    (false, true) => put_first_for(TOLD_FIRST),
+                let is_announced_first = Instant::now() < announced.first_until;
+                let (connected, second_won) = match is_announced_first {
+                    true => race(by_address(announced.address), by_name()).await,
+                    false => race(by_name(), by_address(announced.address)).await,
+                };
+                match (is_announced_first, second_won) {
+                    (false, true) => put_first_for(ANNOUNCED_PREFERRED_FOR),
                     (true, _) if second_won || connected.is_err() => put_first_for(Duration::ZERO),
                     _ => {}
                 }
@@ -133,12 +135,12 @@ impl Names {
             let asking = async {
                 loop {
                     sleep(HEAD_START).await;
-                    self.miss(host);
+                    self.mark_unreachable(host);
                 }
             };
             tokio::select! {
                 biased;
-                connected = dialling => return connected.inspect_err(|_| self.miss(host)),
+                connected = dialling => return connected.inspect_err(|_| self.mark_unreachable(host)),
                 _ = changes.changed() => {}
                 () = asking => {}
             }
@@ -170,14 +172,14 @@ async fn race<T>(
         Ok(connection) => return (Ok(connection), false),
         Err(error) => error,
     };
-    let is_refusal = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
-    let second_done = match is_refusal(&error) {
+    let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+    let second_done = match is_refused(&error) {
         true => timeout(HEAD_START, second).await.ok(),
         false => Some(second.await),
     };
     match second_done {
         Some(Ok(connection)) => (Ok(connection), true),
-        Some(Err(other)) if is_refusal(&other) => (Err(other), false),
+        Some(Err(other)) if is_refused(&other) => (Err(other), false),
         _ => (Err(error), false),
     }
 }
@@ -186,7 +188,7 @@ async fn race<T>(
 pub(crate) async fn connect(addr: &str) -> io::Result<TcpStream> {
     let port = addr.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     if let Some((host, port)) = host_of(addr).zip(port)
-        && let Some(names) = Names::with(host)
+        && let Some(names) = AddressBook::with(host)
     {
         return names.connect(host, port).await;
     }
@@ -222,7 +224,7 @@ mod tests {
         Ok(name)
     }
 
-    async fn dial(names: &Names, by_name: Way, at_new: Way) -> Result<&'static str, io::ErrorKind> {
+    async fn dial(names: &AddressBook, by_name: Way, at_new: Way) -> Result<&'static str, io::ErrorKind> {
         let by_address = |address| go(if address == NEW { at_new } else { Silent }, "told");
         let dialling = names.dial("c", || go(by_name, "name"), by_address);
         let done = timeout(Duration::from_secs(2), dialling).await;
@@ -248,13 +250,13 @@ mod tests {
             ),
         ];
         for (by_name, at_new, expected) in cases {
-            let names = Names::new(["c".to_owned()]);
-            assert!(names.tell("c", NEW) && !names.tell("c", NEW));
+            let names = AddressBook::new(["c".to_owned()]);
+            assert!(names.update("c", NEW) && !names.update("c", NEW));
             let (first, second) = (
                 dial(&names, by_name, at_new).await,
                 dial(&names, by_name, at_new).await,
             );
-            sleep(TOLD_FIRST).await;
+            sleep(ANNOUNCED_PREFERRED_FOR).await;
             let later = dial(&names, by_name, at_new).await;
             assert_eq!([first, second, later], expected, "{by_name:?}, {at_new:?}");
         }
@@ -262,11 +264,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_that_hangs_asks_until_the_new_address_is_told() {
-        let names = Names::new(["c".to_owned()]);
+        let names = AddressBook::new(["c".to_owned()]);
         let telling = async {
             for address in [OLD, OLD, NEW] {
-                assert_eq!(names.missed().await, BTreeSet::from(["c".to_owned()]));
-                names.tell("c", address);
+                assert_eq!(names.unreachable().await, BTreeSet::from(["c".to_owned()]));
+                names.update("c", address);
             }
         };
         let (connected, ()) = tokio::join!(dial(&names, Silent, Open), telling);

@@ -23,14 +23,14 @@ const SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.
 type Algorithms<'a> = &'a [&'static dyn SignatureVerificationAlgorithm];
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct PlainCertificate(Certificate);
+pub(super) struct LegacyCertificate(Certificate);
 
 /// rustls names an algorithm by the contents of its identifier.
 fn is_algorithm(identifier: &AlgorithmIdentifierOwned, contents: &[u8]) -> bool {
     Any::encode_from(identifier).is_ok_and(|encoded| encoded.value() == contents)
 }
 
-impl PlainCertificate {
+impl LegacyCertificate {
     pub(super) fn parse(der: &CertificateDer<'_>) -> Option<Self> {
         Certificate::from_der(der).ok().map(Self)
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// What becomes of one call.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Fate {
+pub struct InjectedFault {
     /// It takes so much longer.
     pub delay: Duration,
     /// It fails without having had an effect.
@@ -16,7 +16,7 @@ pub struct Fate {
     pub fails_after: bool,
 }
 
-type Decide = Box<dyn FnMut(&str, &str) -> Fate + Send>;
+type Decide = Box<dyn FnMut(&str, &str) -> InjectedFault + Send>;
 
 static DECIDE: OnceLock<Mutex<Option<Decide>>> = OnceLock::new();
 
@@ -27,14 +27,14 @@ pub fn set_faults(decide: Option<Decide>) {
     *place.lock().unwrap_or_else(PoisonError::into_inner) = decide;
 }
 
-pub(crate) fn fate(action: &str, path: &str) -> Fate {
+pub(crate) fn fault(action: &str, path: &str) -> InjectedFault {
     let Some(place) = DECIDE.get() else {
-        return Fate::default();
+        return InjectedFault::default();
     };
     let mut decide = place.lock().unwrap_or_else(PoisonError::into_inner);
     decide
         .as_mut()
-        .map_or_else(Fate::default, |decide| decide(action, path))
+        .map_or_else(InjectedFault::default, |decide| decide(action, path))
 }
 
 pub(crate) fn failed(action: &str, path: &str) -> StorageError {

@@ -1,8 +1,7 @@
 //! How much a connection is protected, and the certificates for it.
 
 use crate::{Cause, Error};
-use holdfast_runtime::security::client::{self, ServerCheck};
-use holdfast_runtime::security::keystore;
+use holdfast_runtime::tls::{ServerCheck, client, keystore};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -63,12 +62,22 @@ fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
 }
 
 impl Tls {
+    /// Runs `read` off the IO pool: the certificate files may be on a slow mount.
+    pub(crate) async fn load<T: Send + 'static>(
+        &self,
+        read: fn(&Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let settings = self.clone();
+        let loaded = holdfast_runtime::blocking(move || read(&settings)).await;
+        loaded.map_err(|e| unusable("the certificates", e))?
+    }
+
     /// The trusted certificates; none if the mode checks nothing.
     pub(crate) fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, Error> {
         match &self.authorities {
             _ if self.mode < Mode::VerifyCa => Ok(Vec::new()),
             Some(path) => certificates(path),
-            None => Ok(client::machine_authorities()),
+            None => Ok(client::system_roots()),
         }
     }
 

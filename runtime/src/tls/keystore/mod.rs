@@ -22,8 +22,8 @@ const SHROUDED_KEY_BAG: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840
 const CERTIFICATE_BAG: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.12.10.1.3");
 
 /// Why a store does not open.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unreadable {
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum KeyStoreError {
     /// Its bytes make no sense.
     #[error("it is damaged, or none of PEM, JKS and PKCS#12")]
     Damaged,
@@ -35,9 +35,18 @@ pub enum Unreadable {
         "it is encrypted with an old cipher instead of AES; write it anew with a current `keytool -importkeystore` or `openssl pkcs8 -topk8`"
     )]
     Cipher,
+    /// A keystore has no key.
+    #[error("it has no private key")]
+    NoKey,
+    /// The key is of a type that rustls cannot sign with.
+    #[error(transparent)]
+    UnsupportedKey(rustls::Error),
+    /// No certificate matches the key.
+    #[error("it has no certificate for its key")]
+    NoCertificate,
 }
 
-impl From<der::Error> for Unreadable {
+impl From<der::Error> for KeyStoreError {
     fn from(_: der::Error) -> Self {
         Self::Damaged
     }
@@ -45,7 +54,7 @@ impl From<der::Error> for Unreadable {
 
 /// What a store holds: all certificates, and its first key.
 #[derive(Default)]
-pub struct Contents {
+pub struct KeyStoreContents {
     /// In the store's order.
     pub certificates: Vec<CertificateDer<'static>>,
     /// Decrypted.
@@ -70,9 +79,13 @@ pub fn read(path: &str) -> io::Result<Vec<u8>> {
 /// Opens a store. Without a `key_password` keys are passed over.
 ///
 /// # Errors
-/// See [`Unreadable`].
-pub fn open(bytes: &[u8], password: &str, key_password: Option<&str>) -> Result<Contents, Unreadable> {
-    let mut contents = Contents::default();
+/// See [`KeyStoreError`].
+pub fn open(
+    bytes: &[u8],
+    password: &str,
+    key_password: Option<&str>,
+) -> Result<KeyStoreContents, KeyStoreError> {
+    let mut contents = KeyStoreContents::default();
     let text = String::from_utf8_lossy(bytes);
     if bytes.starts_with(JKS_MAGIC) {
         contents.read_jks(bytes, password, key_password)?;
@@ -84,40 +97,41 @@ pub fn open(bytes: &[u8], password: &str, key_password: Option<&str>) -> Result<
     Ok(contents)
 }
 
-impl Contents {
+impl KeyStoreContents {
     /// The key with its certificate and that one's issuers.
     ///
     /// # Errors
     /// What the store lacks.
-    pub fn identity(&self) -> Result<CertifiedKey, String> {
-        let key = self.key.as_ref().ok_or("it has no private key")?;
-        let key = rustls::crypto::ring::sign::any_supported_type(key).map_err(|e| e.to_string())?;
+    pub fn identity(&self) -> Result<CertifiedKey, KeyStoreError> {
+        let key = self.key.as_ref().ok_or(KeyStoreError::NoKey)?;
+        let key =
+            rustls::crypto::ring::sign::any_supported_type(key).map_err(KeyStoreError::UnsupportedKey)?;
         let chain = key
             .public_key()
             .map(|public| self.chain(&public))
             .unwrap_or_default();
         if chain.is_empty() {
-            return Err("it has no certificate for its key".to_owned());
+            return Err(KeyStoreError::NoCertificate);
         }
         Ok(CertifiedKey::new(chain, key))
     }
 
-    fn set_key(&mut self, der: Vec<u8>) -> Result<(), Unreadable> {
-        self.key = Some(PrivateKeyDer::try_from(der).map_err(|_| Unreadable::Damaged)?);
+    fn set_key(&mut self, der: Vec<u8>) -> Result<(), KeyStoreError> {
+        self.key = Some(PrivateKeyDer::try_from(der).map_err(|_| KeyStoreError::Damaged)?);
         Ok(())
     }
 
     /// Line ends do not count: scripts hold PEM on one line, with spaces or `\n` in their place.
-    fn read_pem(&mut self, text: &str, key_password: Option<&str>) -> Result<(), Unreadable> {
+    fn read_pem(&mut self, text: &str, key_password: Option<&str>) -> Result<(), KeyStoreError> {
         for block in text.replace("\\n", "\n").split("-----BEGIN ").skip(1) {
-            let (label, rest) = block.split_once("-----").ok_or(Unreadable::Damaged)?;
-            let (body, _) = rest.split_once("-----END ").ok_or(Unreadable::Damaged)?;
+            let (label, rest) = block.split_once("-----").ok_or(KeyStoreError::Damaged)?;
+            let (body, _) = rest.split_once("-----END ").ok_or(KeyStoreError::Damaged)?;
             if body.contains("DEK-Info") {
-                return Err(Unreadable::Cipher);
+                return Err(KeyStoreError::Cipher);
             }
             let der = STANDARD
                 .decode(body.split_whitespace().collect::<String>())
-                .map_err(|_| Unreadable::Damaged)?;
+                .map_err(|_| KeyStoreError::Damaged)?;
             match (label, key_password.filter(|_| self.key.is_none())) {
                 ("CERTIFICATE", _) => self.certificates.push(der.into()),
                 ("ENCRYPTED PRIVATE KEY", Some(password)) => {
@@ -136,7 +150,7 @@ impl Contents {
         bytes: &[u8],
         password: &str,
         key_password: Option<&str>,
-    ) -> Result<(), Unreadable> {
+    ) -> Result<(), KeyStoreError> {
         // PFX, authSafe, [0], OCTET STRING, AuthenticatedSafe.
         for part in children(descend(AnyRef::from_der(bytes)?, &[1, 1, 0, 0])?)? {
             let content = descend(part, &[1, 0])?;
@@ -164,13 +178,13 @@ impl Contents {
         bytes: &[u8],
         password: &str,
         key_password: Option<&str>,
-    ) -> Result<(), Unreadable> {
+    ) -> Result<(), KeyStoreError> {
         let (mut rest, checksum) = bytes
             .split_last_chunk::<SHA1_BYTES>()
-            .ok_or(Unreadable::Damaged)?;
+            .ok_or(KeyStoreError::Damaged)?;
         // The two words are part of the format. Java, too, reads certificates without a password.
         if !password.is_empty() && jks_hash(password, &[b"Mighty Aphrodite", rest].concat()) != checksum {
-            return Err(Unreadable::Password);
+            return Err(KeyStoreError::Password);
         }
         let rest = &mut rest;
         let _magic_and_version = take(rest, 8)?;
@@ -214,8 +228,8 @@ impl Contents {
 /// The first and the last moment of a certificate, since the epoch.
 pub(super) fn validity(certificate: &[u8]) -> Option<(Duration, Duration)> {
     let field = certificate_field(certificate, 3)?;
-    let moment = |place| {
-        let time = descend(AnyRef::from_der(&field).ok()?, &[place]).ok()?;
+    let moment = |index| {
+        let time = descend(AnyRef::from_der(&field).ok()?, &[index]).ok()?;
         let short = time.decode_as::<UtcTime>().map(|at| at.to_unix_duration());
         short
             .or_else(|_| {
@@ -227,7 +241,7 @@ pub(super) fn validity(certificate: &[u8]) -> Option<(Duration, Duration)> {
     moment(0).zip(moment(1))
 }
 
-pub(super) fn date(since_epoch: Duration) -> der::DateTime {
+pub(crate) fn date(since_epoch: Duration) -> der::DateTime {
     der::DateTime::from_unix_duration(since_epoch).unwrap_or(der::DateTime::INFINITY)
 }
 
@@ -241,7 +255,7 @@ fn certificate_field(certificate: &[u8], field: usize) -> Option<Vec<u8>> {
         .ok()
 }
 
-fn children(parent: AnyRef<'_>) -> Result<Vec<AnyRef<'_>>, Unreadable> {
+fn children(parent: AnyRef<'_>) -> Result<Vec<AnyRef<'_>>, KeyStoreError> {
     let mut reader = SliceReader::new(parent.value())?;
     let mut children = Vec::new();
     while !reader.is_finished() {
@@ -250,43 +264,46 @@ fn children(parent: AnyRef<'_>) -> Result<Vec<AnyRef<'_>>, Unreadable> {
     Ok(children)
 }
 
-fn descend<'a>(from: AnyRef<'a>, path: &[usize]) -> Result<AnyRef<'a>, Unreadable> {
-    path.iter().try_fold(from, |parent, place| {
-        children(parent)?.get(*place).copied().ok_or(Unreadable::Damaged)
+fn descend<'a>(from: AnyRef<'a>, path: &[usize]) -> Result<AnyRef<'a>, KeyStoreError> {
+    path.iter().try_fold(from, |parent, index| {
+        children(parent)?
+            .get(*index)
+            .copied()
+            .ok_or(KeyStoreError::Damaged)
     })
 }
 
-fn kind(sequence: AnyRef<'_>) -> Result<ObjectIdentifier, Unreadable> {
+fn kind(sequence: AnyRef<'_>) -> Result<ObjectIdentifier, KeyStoreError> {
     Ok(descend(sequence, &[0])?.decode_as::<ObjectIdentifier>()?)
 }
 
 /// Decrypts a sequence that ends with an algorithm and what it has encrypted.
-fn decrypt(sequence: AnyRef<'_>, password: &str) -> Result<Vec<u8>, Unreadable> {
+fn decrypt(sequence: AnyRef<'_>, password: &str) -> Result<Vec<u8>, KeyStoreError> {
     let [.., algorithm, encrypted] = children(sequence)?[..] else {
-        return Err(Unreadable::Damaged);
+        return Err(KeyStoreError::Damaged);
     };
-    let scheme = EncryptionScheme::from_der(&algorithm.to_der()?).map_err(|_| Unreadable::Cipher)?;
+    let scheme = EncryptionScheme::from_der(&algorithm.to_der()?).map_err(|_| KeyStoreError::Cipher)?;
     match scheme.decrypt(password, encrypted.value()) {
         // One wrong password in 256 leaves a valid padding.
         Ok(plain) if AnyRef::from_der(&plain).is_ok() => Ok(plain),
         Err(pkcs5::Error::UnsupportedAlgorithm { .. } | pkcs5::Error::NoPbes1CryptSupport) => {
-            Err(Unreadable::Cipher)
+            Err(KeyStoreError::Cipher)
         }
-        _ => Err(Unreadable::Password),
+        _ => Err(KeyStoreError::Password),
     }
 }
 
-fn take<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8], Unreadable> {
-    rest.split_off(..length).ok_or(Unreadable::Damaged)
+fn take<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8], KeyStoreError> {
+    rest.split_off(..length).ok_or(KeyStoreError::Damaged)
 }
 
-fn number(rest: &mut &[u8], bytes: usize) -> Result<usize, Unreadable> {
+fn number(rest: &mut &[u8], bytes: usize) -> Result<usize, KeyStoreError> {
     Ok(take(rest, bytes)?
         .iter()
         .fold(0, |sum, byte| (sum << 8) | usize::from(*byte)))
 }
 
-fn sized<'a>(rest: &mut &'a [u8], length_bytes: usize) -> Result<&'a [u8], Unreadable> {
+fn sized<'a>(rest: &mut &'a [u8], length_bytes: usize) -> Result<&'a [u8], KeyStoreError> {
     let length = number(rest, length_bytes)?;
     take(rest, length)
 }
@@ -298,10 +315,12 @@ fn jks_hash(password: &str, bytes: &[u8]) -> Vec<u8> {
 }
 
 /// JKS keeps a salt, the key under a chain of hashes that begins at the salt, and a hash of the key.
-fn jks_key(protected: &[u8], password: &str) -> Result<Vec<u8>, Unreadable> {
+fn jks_key(protected: &[u8], password: &str) -> Result<Vec<u8>, KeyStoreError> {
     let mut rest = descend(AnyRef::from_der(protected)?, &[1])?.value();
     let mut mask = take(&mut rest, SHA1_BYTES)?.to_vec();
-    let (masked, checksum) = rest.split_last_chunk::<SHA1_BYTES>().ok_or(Unreadable::Damaged)?;
+    let (masked, checksum) = rest
+        .split_last_chunk::<SHA1_BYTES>()
+        .ok_or(KeyStoreError::Damaged)?;
     let mut key = Vec::new();
     for block in masked.chunks(SHA1_BYTES) {
         mask = jks_hash(password, &mask);
@@ -309,7 +328,7 @@ fn jks_key(protected: &[u8], password: &str) -> Result<Vec<u8>, Unreadable> {
     }
     (jks_hash(password, &key) == checksum)
         .then_some(key)
-        .ok_or(Unreadable::Password)
+        .ok_or(KeyStoreError::Password)
 }
 
 #[cfg(test)]
@@ -347,7 +366,7 @@ mod tests {
             JKS_MAGIC,
             &endless,
         ] {
-            assert_eq!(open(bytes, "", Some("")).err(), Some(Unreadable::Damaged));
+            assert_eq!(open(bytes, "", Some("")).err(), Some(KeyStoreError::Damaged));
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Tokens for OAUTHBEARER, by OAuth's client credentials grant (RFC 6749, section 4.4).
 
 use crate::error::Error;
-use crate::security::{Tls, for_token_endpoint};
+use crate::security;
+use holdfast_runtime::tls::ClientTls;
 use reqwest::header::{ACCEPT, CONTENT_TYPE};
 use reqwest::{StatusCode, Url};
 use serde_json::Value;
@@ -33,7 +34,7 @@ pub enum TokenSource {
 
 impl TokenSource {
     /// A token, and how long it is good for.
-    pub(crate) async fn issue(&self, tls: Option<&Tls>) -> Result<(String, Duration), Error> {
+    pub(crate) async fn issue(&self, tls: Option<&ClientTls>) -> Result<(String, Duration), Error> {
         let (url, client_id, client_secret, scope) = match self {
             Self::Given(token) => return Ok((token.clone(), Duration::ZERO)),
             Self::Endpoint {
@@ -64,8 +65,14 @@ impl TokenSource {
             .clear()
             .append_pair("grant_type", "client_credentials")
             .extend_pairs(scope.iter().map(|scope| ("scope", scope)));
+        // An authorisation server has a public certificate, or one from the brokers' authority.
+        let tls = security::load(
+            tls.cloned().unwrap_or_default(),
+            ClientTls::load_with_system_roots,
+        )
+        .await?;
         let client = reqwest::Client::builder()
-            .tls_backend_preconfigured(for_token_endpoint(tls)?)
+            .tls_backend_preconfigured(tls)
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy()
             .timeout(DEADLINE);

@@ -4,8 +4,9 @@
 //! so that silent connections keep nobody out. The port accepts and holds plain connections as it does without TLS: followers
 //! watch the leader's process by one.
 
-use super::{Door, INSTALLED, Tls};
-use crate::{Listener, Stream};
+use super::TlsContext;
+use crate::security::{self, Endpoint};
+use crate::{Listener, NetStream};
 use holdfast_common::limits::{HANDSHAKE_DEADLINE, HANDSHAKES_MAX};
 use std::collections::VecDeque;
 use std::io;
@@ -24,32 +25,32 @@ const DRAINED_BYTES_MAX: u64 = 64 << 10;
 const USE_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n{\"errors\":[\"this port speaks TLS: use https://\"]}";
 
 /// A socket with its handshakes.
-pub struct Handshakes {
+pub struct TlsListener {
     pub(crate) socket: TcpListener,
-    tls: Arc<Tls>,
+    tls: Arc<TlsContext>,
     runtime: Handle,
-    pending: Mutex<Pending>,
+    pending: Mutex<PendingHandshakes>,
 }
 
 #[derive(Default)]
-struct Pending {
-    tasks: JoinSet<Option<Stream>>,
+struct PendingHandshakes {
+    tasks: JoinSet<Option<NetStream>>,
     oldest_first: VecDeque<AbortHandle>,
 }
 
 impl Listener {
-    /// This listener behind the process's TLS for `door`, if it has any. Warns if it stays open to other machines.
+    /// This listener behind the process's TLS for `endpoint`, if it has any. Warns if it stays open to other machines.
     #[must_use]
-    pub fn guarded(self, door: Door) -> Self {
+    pub fn with_tls(self, endpoint: Endpoint) -> Self {
         let Self::Tcp(socket) = self else { return self };
         if let Ok(address) = socket.local_addr() {
-            super::warn_if_open(door, address);
+            security::warn_if_open(endpoint, address);
         }
-        match INSTALLED.get().zip(super::tls(door)) {
-            Some((security, tls)) => Self::Tls(Box::new(Handshakes {
+        match security::handshake_runtime().zip(security::tls(endpoint)) {
+            Some((runtime, tls)) => Self::Tls(Box::new(TlsListener {
                 socket,
                 tls,
-                runtime: security.runtime.handle().clone(),
+                runtime,
                 pending: Mutex::default(),
             })),
             None => Self::Tcp(socket),
@@ -57,8 +58,8 @@ impl Listener {
     }
 }
 
-impl Handshakes {
-    pub(crate) async fn accept(&self) -> io::Result<Stream> {
+impl TlsListener {
+    pub(crate) async fn accept(&self) -> io::Result<NetStream> {
         let mut pending = self.pending.lock().await;
         loop {
             let (tcp, peer) = tokio::select! {
@@ -78,7 +79,7 @@ impl Handshakes {
             }
             let tls = self.tls.clone();
             let in_time = async move {
-                tokio::time::timeout(HANDSHAKE_DEADLINE, shake_hands(&tls, tcp, peer))
+                tokio::time::timeout(HANDSHAKE_DEADLINE, handshake(&tls, tcp, peer))
                     .await
                     .ok()?
             };
@@ -88,22 +89,22 @@ impl Handshakes {
     }
 }
 
-async fn shake_hands(tls: &Tls, mut tcp: TcpStream, peer: SocketAddr) -> Option<Stream> {
+async fn handshake(tls: &TlsContext, mut tcp: TcpStream, peer: SocketAddr) -> Option<NetStream> {
     tcp.set_nodelay(true).ok()?;
     let mut first = [0];
     // A peer that leaves without a word has only looked whether this process lives.
     tcp.peek(&mut first).await.ok().filter(|bytes| *bytes > 0)?;
     if first == [HANDSHAKE_RECORD] {
         match tls.acceptor()?.accept(tcp).into_fallible().await {
-            Ok(stream) => return Some(Stream::Tls(Box::new(stream.into()))),
+            Ok(stream) => return Some(NetStream::Tls(Box::new(stream.into()))),
             Err((error, refused)) => {
-                tls.complain(&peer.to_string(), &error);
+                tls.log_failed_handshake(&peer.to_string(), &error);
                 tcp = refused;
             }
         }
     } else {
-        tls.complain(&peer.to_string(), &"the peer speaks without TLS");
-        if tls.door == Door::Rest {
+        tls.log_failed_handshake(&peer.to_string(), &"the peer speaks without TLS");
+        if tls.endpoint == Endpoint::Rest {
             tcp.write_all(USE_HTTPS).await.ok()?;
         }
     }

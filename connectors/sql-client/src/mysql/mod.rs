@@ -135,6 +135,10 @@ fn text(value: Value, stored: ColumnType, wanted: Kind, zero_is_null: bool) -> O
 impl MySql {
     pub(crate) async fn open(table: &Table, host: &str, port: u16, mode: Mode) -> Result<Self, Error> {
         let database = &table.database;
+        let ssl = match mode {
+            Mode::Disable => None,
+            _ => Some(database.tls.load(ssl_options).await?),
+        };
         let options = OptsBuilder::default()
             .ip_or_hostname(host)
             .tcp_port(port)
@@ -147,11 +151,7 @@ impl MySql {
             // An update counts the rows that it finds, also if it does not change them.
             .client_found_rows(true)
             .stmt_cache_size(STATEMENTS_KEPT)
-            .ssl_opts(
-                (mode != Mode::Disable)
-                    .then(|| ssl_options(&database.tls))
-                    .transpose()?,
-            )
+            .ssl_opts(ssl)
             .setup(setup(table));
         Ok(Self(Some(Conn::new(options).await?)))
     }

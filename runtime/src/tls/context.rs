@@ -1,9 +1,9 @@
 //! One door's TLS, for listening and for dialling: from the settings over the files to rustls.
 
-use super::keystore::{self, Contents};
-use super::trust::Trust;
-use super::{Door, SecurityError};
-use crate::Stream;
+use super::keystore::{self, KeyStoreContents};
+use super::verifier::CertificateVerifier;
+use crate::NetStream;
+use crate::security::{Endpoint, SecurityError, SecurityFileError};
 use holdfast_common::config::address::bare;
 use holdfast_common::config::{ConfigOption, Configuration, options};
 use holdfast_common::limits::CONNECT_DEADLINE;
@@ -21,24 +21,24 @@ use tokio::time::Instant;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// The log takes one failed handshake in this time, so that strangers cannot fill it.
-const COMPLAINT_PAUSE: Duration = Duration::from_secs(10);
+const HANDSHAKE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-type Key = &'static ConfigOption<String>;
+type StringOption = &'static ConfigOption<String>;
 
-struct Keys {
+struct SslOptions {
     enabled: &'static ConfigOption<bool>,
-    keystore: Key,
-    keystore_password: Key,
-    key_file: Key,
-    key_password: Key,
-    truststore: Key,
-    truststore_password: Key,
-    fingerprint: Key,
+    keystore: StringOption,
+    keystore_password: StringOption,
+    key_file: StringOption,
+    key_password: StringOption,
+    truststore: StringOption,
+    truststore_password: StringOption,
+    fingerprint: StringOption,
 }
 
-fn keys(door: Door) -> Keys {
-    match door {
-        Door::Internal => Keys {
+fn keys(endpoint: Endpoint) -> SslOptions {
+    match endpoint {
+        Endpoint::Internal => SslOptions {
             enabled: &options::SSL_INTERNAL,
             keystore: &options::SSL_INTERNAL_KEYSTORE,
             keystore_password: &options::SSL_INTERNAL_KEYSTORE_PASSWORD,
@@ -48,7 +48,7 @@ fn keys(door: Door) -> Keys {
             truststore_password: &options::SSL_INTERNAL_TRUSTSTORE_PASSWORD,
             fingerprint: &options::SSL_INTERNAL_FINGERPRINT,
         },
-        Door::Rest => Keys {
+        Endpoint::Rest => SslOptions {
             enabled: &options::SSL_REST,
             keystore: &options::SSL_REST_KEYSTORE,
             keystore_password: &options::SSL_REST_KEYSTORE_PASSWORD,
@@ -63,14 +63,14 @@ fn keys(door: Door) -> Keys {
 
 /// A file as it was read.
 #[derive(PartialEq)]
-struct Store {
+struct StoreFile {
     key: &'static str,
     path: String,
     bytes: Vec<u8>,
 }
 
-impl Store {
-    fn read(config: &Configuration, option: Key) -> Result<Option<Self>, SecurityError> {
+impl StoreFile {
+    fn read(config: &Configuration, option: StringOption) -> Result<Option<Self>, SecurityError> {
         let Some(path) = config.get_optional(option)? else {
             return Ok(None);
         };
@@ -79,28 +79,28 @@ impl Store {
         Ok(Some(Self { key, path, bytes }))
     }
 
-    fn wrong(&self, reason: impl ToString) -> SecurityError {
+    fn invalid(&self, reason: impl Into<SecurityFileError>) -> SecurityError {
         SecurityError::file(self.key, &self.path, reason)
     }
 
-    fn open(&self, password: &str, key_password: Option<&str>) -> Result<Contents, SecurityError> {
-        keystore::open(&self.bytes, password, key_password).map_err(|e| self.wrong(e))
+    fn open(&self, password: &str, key_password: Option<&str>) -> Result<KeyStoreContents, SecurityError> {
+        keystore::open(&self.bytes, password, key_password).map_err(|e| self.invalid(e))
     }
 }
 
 #[derive(PartialEq)]
-struct Stores {
-    keystore: Option<Store>,
-    key_file: Option<Store>,
-    truststore: Option<Store>,
+struct StoreFiles {
+    keystore: Option<StoreFile>,
+    key_file: Option<StoreFile>,
+    truststore: Option<StoreFile>,
 }
 
-impl Stores {
-    fn read(config: &Configuration, keys: &Keys) -> Result<Self, SecurityError> {
+impl StoreFiles {
+    fn read(config: &Configuration, keys: &SslOptions) -> Result<Self, SecurityError> {
         Ok(Self {
-            keystore: Store::read(config, keys.keystore)?,
-            key_file: Store::read(config, keys.key_file)?,
-            truststore: Store::read(config, keys.truststore)?,
+            keystore: StoreFile::read(config, keys.keystore)?,
+            key_file: StoreFile::read(config, keys.key_file)?,
+            truststore: StoreFile::read(config, keys.truststore)?,
         })
     }
 
@@ -108,7 +108,7 @@ impl Stores {
     fn identity(
         &self,
         config: &Configuration,
-        keys: &Keys,
+        keys: &SslOptions,
     ) -> Result<Option<(CertifiedKey, Duration)>, SecurityError> {
         let Some(store) = &self.keystore else {
             return Ok(None);
@@ -120,59 +120,52 @@ impl Stores {
         if let Some(file) = &self.key_file {
             contents.key = file.open(&password, key_password)?.key;
         }
-        let identity = contents.identity().map_err(|e| store.wrong(e))?;
+        let identity = contents.identity().map_err(|e| store.invalid(e))?;
         let (from, until) = (identity.cert.iter())
             .filter_map(|certificate| keystore::validity(certificate))
             .reduce(|a, b| (a.0.max(b.0), a.1.min(b.1)))
-            .ok_or_else(|| store.wrong(keystore::Unreadable::Damaged))?;
+            .ok_or_else(|| store.invalid(keystore::KeyStoreError::Damaged))?;
         if !(from.as_secs()..=until.as_secs()).contains(&UnixTime::now().as_secs()) {
             let (from, until) = (keystore::date(from), keystore::date(until));
-            return Err(store.wrong(format!(
-                "its certificate is valid only from {from} to {until}; renew it, or correct the clock"
-            )));
+            return Err(store.invalid(SecurityFileError::OutsideValidity { from, until }));
         }
         Ok(Some((identity, until)))
     }
 }
 
 /// What new connections use.
-struct InForce {
-    stores: Stores,
+struct LoadedConfig {
+    stores: StoreFiles,
     client: Arc<ClientConfig>,
     /// `None` for a client without a certificate, as is the expiry.
     server: Option<Arc<ServerConfig>>,
     expires: Option<Duration>,
 }
 
-impl InForce {
+impl LoadedConfig {
     fn new(
-        door: Door,
+        endpoint: Endpoint,
         is_mutual: bool,
         config: &Configuration,
-        stores: Stores,
+        stores: StoreFiles,
     ) -> Result<Self, SecurityError> {
-        let keys = keys(door);
+        let keys = keys(endpoint);
         let (identity, expires) = stores.identity(config, &keys)?.unzip();
         let password = config.get_optional(keys.truststore_password)?.unwrap_or_default();
         let (listed, checks_host) = match &stores.truststore {
             Some(store) => (
                 store.open(&password, None)?.certificates,
-                door == Door::Rest && config.get(&options::SSL_REST_VERIFY_HOST)?,
+                endpoint == Endpoint::Rest && config.get(&options::SSL_REST_VERIFY_HOST)?,
             ),
             // Anybody gets a certificate from a public authority: it admits no client, and a server only by its name.
             None if is_mutual => {
-                return Err(SecurityError::setup(format!(
-                    "set '{}'",
-                    keys.truststore.info.key
-                )));
+                return Err(SecurityError::MissingTruststore(keys.truststore.info.key));
             }
-            None => (super::client::machine_authorities(), true),
+            None => (super::client::system_roots(), true),
         };
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
         let own = identity.as_ref().and_then(|own| own.cert.first().cloned());
         let fingerprints = config.get_optional(keys.fingerprint)?.unwrap_or_default();
-        let trust = Arc::new(Trust::new(
-            provider.clone(),
+        let verifier = Arc::new(CertificateVerifier::for_cluster(
             listed,
             own,
             &fingerprints,
@@ -180,30 +173,21 @@ impl InForce {
         )?);
         let identity = identity.map(|own| Arc::new(SingleCertAndKey::from(own)));
 
-        let client = ClientConfig::builder_with_provider(provider.clone())
-            .with_safe_default_protocol_versions()
-            .map_err(SecurityError::setup)?
-            .dangerous()
-            .with_custom_certificate_verifier(trust.clone());
-        let mut client = match identity.clone() {
-            Some(own) => client.with_client_cert_resolver(own),
-            None => client.with_no_client_auth(),
-        };
+        let mut client = super::client::with_verifier(verifier.clone(), identity.clone())?;
         // A resumed session would not check whether the certificate has expired since.
         client.resumption = Resumption::disabled();
 
-        let server = ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(SecurityError::setup)?;
+        let server = ServerConfig::builder_with_provider(super::crypto_provider())
+            .with_safe_default_protocol_versions()?;
         let server = match is_mutual {
-            true => server.with_client_cert_verifier(trust),
+            true => server.with_client_cert_verifier(verifier),
             false => server.with_no_client_auth(),
         };
         let server = identity.map(|own| {
             let mut server = server.with_cert_resolver(own);
             server.session_storage = Arc::new(NoServerSessionStorage {});
             server.send_tls13_tickets = 0;
-            if door == Door::Internal {
+            if endpoint == Endpoint::Internal {
                 // Other gRPC libraries insist on it.
                 server.alpn_protocols = vec![b"h2".to_vec()];
             }
@@ -219,28 +203,28 @@ impl InForce {
 }
 
 /// The certificate that is shown at a door, and those that are accepted there.
-pub struct Tls {
-    pub(super) door: Door,
-    pub(super) is_mutual: bool,
+pub struct TlsContext {
+    pub(crate) endpoint: Endpoint,
+    pub(crate) is_mutual: bool,
     config: Configuration,
-    in_force: Mutex<InForce>,
-    complained: Mutex<Option<Instant>>,
+    loaded: Mutex<LoadedConfig>,
+    last_logged: Mutex<Option<Instant>>,
 }
 
-impl Tls {
+impl TlsContext {
     /// Reads the files that the settings name for a door.
     ///
     /// # Errors
     /// If one cannot be used, or the own certificate is not valid now.
-    pub fn load(door: Door, config: &Configuration) -> Result<Arc<Self>, SecurityError> {
-        let is_mutual = door == Door::Internal || config.get(&options::SSL_REST_MUTUAL)?;
-        let stores = Stores::read(config, &keys(door))?;
+    pub fn load(endpoint: Endpoint, config: &Configuration) -> Result<Arc<Self>, SecurityError> {
+        let is_mutual = endpoint == Endpoint::Internal || config.get(&options::SSL_REST_MUTUAL)?;
+        let stores = StoreFiles::read(config, &keys(endpoint))?;
         Ok(Arc::new(Self {
-            door,
+            endpoint,
             is_mutual,
             config: config.clone(),
-            in_force: Mutex::new(InForce::new(door, is_mutual, config, stores)?),
-            complained: Mutex::default(),
+            loaded: Mutex::new(LoadedConfig::new(endpoint, is_mutual, config, stores)?),
+            last_logged: Mutex::default(),
         }))
     }
 
@@ -248,50 +232,53 @@ impl Tls {
     ///
     /// # Errors
     /// As there.
-    pub fn if_enabled(door: Door, config: &Configuration) -> Result<Option<Arc<Self>>, SecurityError> {
+    pub fn if_enabled(
+        endpoint: Endpoint,
+        config: &Configuration,
+    ) -> Result<Option<Arc<Self>>, SecurityError> {
         config
-            .get(keys(door).enabled)?
-            .then(|| Self::load(door, config))
+            .get(keys(endpoint).enabled)?
+            .then(|| Self::load(endpoint, config))
             .transpose()
     }
 
     /// Compares contents: Kubernetes renews a Secret by swapping links.
-    pub(super) fn renew(&self) -> Result<(), SecurityError> {
-        let stores = Stores::read(&self.config, &keys(self.door))?;
-        if self.in_force.lock().stores != stores {
-            let renewed = InForce::new(self.door, self.is_mutual, &self.config, stores)?;
-            *self.in_force.lock() = renewed;
-            tracing::info!("renewed {} certificates are in force", self.door.name());
+    pub(crate) fn reload(&self) -> Result<(), SecurityError> {
+        let stores = StoreFiles::read(&self.config, &keys(self.endpoint))?;
+        if self.loaded.lock().stores != stores {
+            let renewed = LoadedConfig::new(self.endpoint, self.is_mutual, &self.config, stores)?;
+            *self.loaded.lock() = renewed;
+            tracing::info!("renewed {} certificates are in force", self.endpoint.name());
         }
         Ok(())
     }
 
-    pub(super) fn expires_ms(&self) -> Option<u64> {
-        self.in_force.lock().expires.map(|at| at.as_secs() * 1000)
+    pub(crate) fn expires_ms(&self) -> Option<u64> {
+        self.loaded.lock().expires.map(|at| at.as_secs() * 1000)
     }
 
-    pub(super) fn acceptor(&self) -> Option<TlsAcceptor> {
-        self.in_force.lock().server.clone().map(TlsAcceptor::from)
+    pub(crate) fn acceptor(&self) -> Option<TlsAcceptor> {
+        self.loaded.lock().server.clone().map(TlsAcceptor::from)
     }
 
     /// The dialling side's handshake.
-    pub(crate) async fn connect(&self, host: &str, tcp: TcpStream) -> io::Result<Stream> {
+    pub(crate) async fn connect(&self, host: &str, tcp: TcpStream) -> io::Result<NetStream> {
         tcp.set_nodelay(true)?;
         let name = ServerName::try_from(bare(host).to_owned()).map_err(io::Error::other)?;
-        let connector = TlsConnector::from(self.in_force.lock().client.clone());
+        let connector = TlsConnector::from(self.loaded.lock().client.clone());
         let stream = tokio::time::timeout(CONNECT_DEADLINE, connector.connect(name, tcp))
             .await
             .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no answer to the TLS handshake"))?
-            .inspect_err(|error| self.complain(host, error))?;
-        Ok(Stream::Tls(Box::new(stream.into())))
+            .inspect_err(|error| self.log_failed_handshake(host, error))?;
+        Ok(NetStream::Tls(Box::new(stream.into())))
     }
 
-    pub(super) fn complain(&self, peer: &str, error: &dyn std::fmt::Display) {
-        let mut last = self.complained.lock();
-        if last.is_none_or(|at| at.elapsed() > COMPLAINT_PAUSE) {
+    pub(crate) fn log_failed_handshake(&self, peer: &str, error: &dyn std::fmt::Display) {
+        let mut last = self.last_logged.lock();
+        if last.is_none_or(|at| at.elapsed() > HANDSHAKE_LOG_INTERVAL) {
             *last = Some(Instant::now());
             drop(last);
-            tracing::warn!(peer, %error, "a TLS handshake failed: compare 'security.ssl.{}.*' on both sides", self.door.name());
+            tracing::warn!(peer, %error, "a TLS handshake failed: compare 'security.ssl.{}.*' on both sides", self.endpoint.name());
         }
     }
 }
@@ -299,7 +286,7 @@ impl Tls {
 /// Whether a request failed because one side refuses the other's certificate, so that it had no effect. In TLS 1.3 a client
 /// learns of that only after it has sent the request.
 #[must_use]
-pub fn is_refusal(error: &(dyn std::error::Error + 'static)) -> bool {
+pub fn is_certificate_rejection(error: &(dyn std::error::Error + 'static)) -> bool {
     use rustls::AlertDescription::{
         AccessDenied, BadCertificate, CertificateExpired, CertificateRequired, DecryptError, UnknownCA,
     };
@@ -315,6 +302,6 @@ pub fn is_refusal(error: &(dyn std::error::Error + 'static)) -> bool {
             UnknownCA,
         ]
         .contains(alert),
-        _ => error.source().is_some_and(is_refusal),
+        _ => error.source().is_some_and(is_certificate_rejection),
     }
 }

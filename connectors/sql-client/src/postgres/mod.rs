@@ -10,7 +10,7 @@ mod inspect;
 use crate::connection::KEEPALIVE;
 use crate::scan::RowStream;
 use crate::table::Parameter;
-use crate::tls::Mode;
+use crate::tls::{Mode, Tls};
 use crate::{Database, Error, Kind, Table};
 use bytes::BytesMut;
 use futures::{StreamExt, TryStreamExt, future};
@@ -134,7 +134,7 @@ impl Postgres {
         mode: Mode,
         label: &str,
     ) -> Result<Self, Error> {
-        let tls = MakeRustlsConnect::new(database.tls.config()?);
+        let tls = MakeRustlsConnect::new(database.tls.load(Tls::config).await?);
         let (client, socket) = config(database, mode, label)
             .host(host)
             .port(port)

@@ -3,9 +3,10 @@
 use crate::error::Error;
 use crate::oauth::TokenSource;
 use crate::sasl::{self, Sasl};
-use crate::security::{self, Tls};
+use crate::security;
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_runtime::Io;
+use holdfast_runtime::ByteStream;
+use holdfast_runtime::tls::ClientTls;
 use kafka_protocol::messages::{ApiVersionsRequest, RequestHeader, ResponseHeader};
 use kafka_protocol::protocol::{
     Decodable, HeaderVersion, Request, StrBytes, VersionRange, encode_request_header_into_buffer,
@@ -35,7 +36,7 @@ pub struct Settings {
     /// Time for an answer, and for opening a connection.
     pub request_timeout: Duration,
     /// TLS, if it is spoken.
-    pub tls: Option<Tls>,
+    pub tls: Option<ClientTls>,
     /// The login, if there is one.
     pub sasl: Option<Sasl>,
 }
@@ -72,7 +73,7 @@ impl Access {
     async fn tls(&self) -> Result<Option<Arc<ClientConfig>>, Error> {
         let mut config = self.tls.lock().await;
         if let (None, Some(tls)) = (&*config, &self.settings.tls) {
-            *config = Some(Arc::new(tls.load()?));
+            *config = Some(Arc::new(security::load(tls.clone(), ClientTls::load).await?));
         }
         Ok(config.clone())
     }
@@ -91,7 +92,7 @@ impl Access {
 
 /// See the module. After an error it is of no further use.
 pub(crate) struct Connection {
-    io: Box<dyn Io>,
+    io: Box<dyn ByteStream>,
     address: String,
     client_id: StrBytes,
     protocol: &'static str,

@@ -1,0 +1,44 @@
+//! The interface between a connector and the registry, like Flink's `DynamicTableFactory`.
+
+use holdfast_dataflow::connector::{ConnectorError, Sink, Source};
+use holdfast_dataflow::descriptor::ConnectorDescriptor;
+use holdfast_dataflow::graph::TableSpec;
+use holdfast_storage::S3Settings;
+use std::sync::Arc;
+
+/// What the process's configuration contributes to a connector.
+pub(crate) struct FactoryContext {
+    pub s3: S3Settings,
+}
+
+/// Validates the tables of one connector. It does no IO: planning calls it too.
+pub(crate) trait ConnectorFactory: Sync {
+    fn descriptor(&self) -> &'static ConnectorDescriptor;
+
+    /// Whether `${env:…}` and `${file:…}` in its options are resolved. Connectors that were released before references
+    /// existed take such text literally.
+    fn resolves_references(&self) -> bool {
+        true
+    }
+
+    /// Called only if the descriptor says `is_source`.
+    fn source(
+        &self,
+        table: &TableSpec,
+        _context: &FactoryContext,
+    ) -> Result<Arc<dyn Source>, ConnectorError> {
+        Err(unsupported(table, "a source"))
+    }
+
+    /// Called only if the descriptor has a `sink`.
+    fn sink(&self, table: &TableSpec, _context: &FactoryContext) -> Result<Arc<dyn Sink>, ConnectorError> {
+        Err(unsupported(table, "a sink"))
+    }
+}
+
+fn unsupported(table: &TableSpec, role: &str) -> ConnectorError {
+    let TableSpec { name, connector, .. } = table;
+    ConnectorError::Definition(format!(
+        "table '{name}': connector '{connector}' is not supported as {role}"
+    ))
+}

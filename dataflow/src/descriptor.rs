@@ -1,0 +1,148 @@
+//! What a connector declares about itself, so that the planner, state compatibility and diagnostics need not know its name.
+//!
+//! The planner attaches a descriptor to every table of a job graph ([`JobGraph::attach_descriptors`]). What depends on a table's
+//! options, such as its changelog mode, is asked of the table's `Source` or `Sink` instead.
+
+use crate::connector::ConnectorRegistry;
+use crate::graph::{JobGraph, TableSpec};
+use crate::operator::OperatorSpec;
+use std::sync::Arc;
+
+/// The static description of a connector.
+///
+/// `location_options`, `database_option` and `split_options` are hashed into checkpoints: changing them for a released connector
+/// makes its stored positions unusable.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ConnectorDescriptor {
+    /// The value of the option `connector`.
+    pub identifier: &'static str,
+    /// Whether its tables can be scanned.
+    pub is_source: bool,
+    /// Whether its tables can be the right side of a lookup join.
+    pub is_lookup: bool,
+    /// How it applies rows; `None` if its tables cannot be written.
+    pub sink: Option<SinkKind>,
+    /// What to do when an updating query writes to an append-only table of this connector.
+    pub append_only_advice: Option<&'static str>,
+    /// The options that name a table's data. Server addresses are not among them.
+    pub location_options: &'static [LocationOption],
+    /// The option with a URL whose path is the database that those names are relative to.
+    pub database_option: Option<&'static str>,
+    /// Prefixes of the options that decide what a source's positions mean.
+    pub split_options: &'static [&'static str],
+    /// What a source's splits are.
+    pub splits: SplitKind,
+}
+
+/// How a sink applies rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SinkKind {
+    /// Every row or change is a new record, even with a PRIMARY KEY.
+    Append,
+    /// With a PRIMARY KEY it keeps one row per key, so writing a row twice is harmless.
+    Upsert,
+    /// It keeps nothing.
+    Discard,
+}
+
+/// An option that names a table's data, by its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LocationOption {
+    /// One name.
+    Name(&'static str),
+    /// Names separated by `;`.
+    List(&'static str),
+    /// A path or the URL of an object store.
+    Path(&'static str),
+}
+
+/// What the splits of a source are, for messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SplitKind {
+    /// The id is a file's name, optionally followed by `//` and a position within the file.
+    File,
+    /// The id is `TOPIC-PARTITION`.
+    TopicPartition,
+    /// The id has no structure.
+    Opaque,
+}
+
+impl SplitKind {
+    /// Names a split in a message.
+    #[must_use]
+    pub fn describe(self, split_id: &str) -> String {
+        match (self, split_id.rsplit_once('-')) {
+            (Self::TopicPartition, Some((topic, partition))) => {
+                format!("partition {partition} of topic '{topic}'")
+            }
+            (Self::File, _) => format!(
+                "file '{}'",
+                split_id.split_once("//").map_or(split_id, |(file, _)| file)
+            ),
+            _ => format!("split '{split_id}'"),
+        }
+    }
+}
+
+impl ConnectorDescriptor {
+    /// For tables whose connector is not listed by the registry, such as the sink of a bare `SELECT`.
+    pub const UNLISTED: &'static Self = &Self::new("");
+
+    /// A connector that declares nothing; the base for a struct update.
+    #[must_use]
+    pub const fn new(identifier: &'static str) -> Self {
+        Self {
+            identifier,
+            is_source: false,
+            is_lookup: false,
+            sink: None,
+            append_only_advice: None,
+            location_options: &[],
+            database_option: None,
+            split_options: &[],
+            splits: SplitKind::Opaque,
+        }
+    }
+}
+
+/// The identifiers of the connectors that satisfy `filter`, for messages: `'a' or 'b'`.
+#[must_use]
+pub fn alternatives(
+    registry: &dyn ConnectorRegistry,
+    filter: impl Fn(&ConnectorDescriptor) -> bool,
+) -> String {
+    let matching = registry
+        .descriptors()
+        .into_iter()
+        .filter(|descriptor| filter(descriptor));
+    let quoted: Vec<String> = matching
+        .map(|descriptor| format!("'{}'", descriptor.identifier))
+        .collect();
+    quoted.join(" or ")
+}
+
+/// The descriptor of a table's connector.
+#[must_use]
+pub fn descriptor_of(registry: &dyn ConnectorRegistry, table: &TableSpec) -> &'static ConnectorDescriptor {
+    let mut descriptors = registry.descriptors().into_iter();
+    let found = descriptors.find(|descriptor| descriptor.identifier == table.connector);
+    found.unwrap_or(ConnectorDescriptor::UNLISTED)
+}
+
+impl JobGraph {
+    /// Sets [`TableSpec::descriptor`] of every table.
+    pub fn attach_descriptors(&mut self, registry: &dyn ConnectorRegistry) {
+        for operator in self.vertices.iter_mut().flat_map(|vertex| &mut vertex.chain) {
+            let table = match &mut operator.spec {
+                OperatorSpec::Source(source) => &mut source.table,
+                OperatorSpec::LookupJoin(lookup) => &mut lookup.table,
+                OperatorSpec::Sink(table) => table,
+                _ => continue,
+            };
+            table.descriptor = descriptor_of(registry, table);
+            if let Some(dead_letter) = table.dead_letter.as_mut().map(Arc::make_mut) {
+                dead_letter.descriptor = descriptor_of(registry, dead_letter);
+            }
+        }
+    }
+}
