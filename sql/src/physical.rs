@@ -3,8 +3,9 @@
 
 use crate::columns;
 use crate::error::{self, PlanError, Pos, Result};
-use crate::functions::drawn::{self, Draw, Drawer};
-use crate::functions::{Native, logic};
+use crate::functions::BoundFunction;
+use crate::functions::nondeterministic::{self, NonDeterministic, ValueGenerator};
+use crate::functions::operators::logic;
 use crate::sqltext;
 use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::compute::kernels::boolean::{and_kleene, or_kleene};
@@ -56,9 +57,9 @@ struct DrawingExpr {
     text: String,
     terms: Vec<Term>,
     over_columns: ExprRef,
-    draws: Vec<Draw>,
+    draws: Vec<NonDeterministic>,
     /// One for each draw, once a subtask has the expression.
-    drawers: Vec<Drawer>,
+    drawers: Vec<ValueGenerator>,
 }
 
 impl RowExpr for DrawingExpr {
@@ -68,7 +69,7 @@ impl RowExpr for DrawingExpr {
             reason,
         };
         if self.drawers.is_empty() {
-            return Err(failed(drawn::NO_WORLD.into()));
+            return Err(failed(nondeterministic::NO_RUNTIME_CONTEXT.into()));
         }
         let drawn = self.drawers.iter().map(|drawer| drawer.next(batch.num_rows()));
         let columns = drawn.chain(batch.columns().iter().cloned()).collect();
@@ -91,16 +92,23 @@ impl RowExpr for DrawingExpr {
             terms: self.terms.clone(),
             over_columns: Arc::clone(&self.over_columns),
             draws: self.draws.clone(),
-            drawers: self.draws.iter().map(|draw| Drawer::new(*draw, world)).collect(),
+            drawers: self
+                .draws
+                .iter()
+                .map(|draw| ValueGenerator::new(*draw, world))
+                .collect(),
         }))
     }
 }
 
-fn with_draws(draws: &[Draw], schema: &Schema) -> Schema {
-    let drawn = draws
-        .iter()
-        .enumerate()
-        .map(|(n, draw)| Arc::new(Field::new(drawn::column_name(n), draw.data_type(), true)));
+fn with_draws(draws: &[NonDeterministic], schema: &Schema) -> Schema {
+    let drawn = draws.iter().enumerate().map(|(n, draw)| {
+        Arc::new(Field::new(
+            nondeterministic::column_name(n),
+            draw.data_type(),
+            true,
+        ))
+    });
     Schema::new(drawn.chain(schema.fields().iter().cloned()).collect::<Vec<_>>())
 }
 
@@ -147,7 +155,7 @@ impl<'a> Compiler<'a> {
                 Expr::Alias(_) => None,
                 // The check changes no value, and its text has the name of a sink.
                 Expr::ScalarFunction(_)
-                    if Native::of(&node).is_some_and(|function| function.name == "NOT_NULL") =>
+                    if BoundFunction::of(&node).is_some_and(|function| function.name == "NOT_NULL") =>
                 {
                     None
                 }
@@ -182,9 +190,9 @@ impl<'a> Compiler<'a> {
             }));
         }
         let mut draws = Vec::new();
-        let plain = drawn::as_columns(expr.clone(), &mut draws).map_err(error::at(pos))?;
+        let plain = nondeterministic::as_columns(expr.clone(), &mut draws).map_err(error::at(pos))?;
         if !draws.is_empty() {
-            let draws: Vec<Draw> = draws.iter().filter_map(Draw::of).collect();
+            let draws: Vec<NonDeterministic> = draws.iter().filter_map(NonDeterministic::of).collect();
             let over_columns = Compiler::new(&with_draws(&draws, self.schema)).compile(&plain, pos)?;
             return Ok(Arc::new(DrawingExpr {
                 text,
@@ -296,8 +304,8 @@ fn guard(expr: Arc<dyn PhysicalExpr>) -> std::result::Result<Arc<dyn PhysicalExp
     .map(|t| t.data)
 }
 
-fn native(function: &ScalarFunctionExpr) -> Option<&Native> {
-    function.fun().inner().downcast_ref::<Native>()
+fn native(function: &ScalarFunctionExpr) -> Option<&BoundFunction> {
+    function.fun().inner().downcast_ref::<BoundFunction>()
 }
 
 fn physical_fallible(expr: &Arc<dyn PhysicalExpr>) -> bool {
@@ -313,7 +321,11 @@ fn physical_fallible(expr: &Arc<dyn PhysicalExpr>) -> bool {
 pub(crate) fn fallible(expr: &Expr) -> bool {
     expr.exists(|e| {
         Ok(match e {
-            Expr::ScalarFunction(f) => f.func.inner().downcast_ref::<Native>().is_none_or(|f| f.fallible),
+            Expr::ScalarFunction(f) => f
+                .func
+                .inner()
+                .downcast_ref::<BoundFunction>()
+                .is_none_or(|f| f.fallible),
             Expr::Cast(_) => true,
             _ => false,
         })

@@ -1,7 +1,7 @@
 //! Bound expressions as SQL text: for EXPLAIN, for evaluation errors, and for the plan's fingerprint. The text depends
 //! on nothing but the expression.
 
-use crate::functions::Native;
+use crate::functions::BoundFunction;
 use crate::types;
 use arrow::array::ArrayRef;
 use datafusion_common::ScalarValue;
@@ -47,7 +47,7 @@ pub(crate) fn text(expr: &Expr) -> String {
                 types::name(cast.field.data_type())
             )
         }
-        Expr::ScalarFunction(f) => match f.func.inner().downcast_ref::<Native>() {
+        Expr::ScalarFunction(f) => match f.func.inner().downcast_ref::<BoundFunction>() {
             Some(function) => native(function, &f.args),
             None => format!("{}({})", f.name(), list(&f.args)),
         },
@@ -134,7 +134,7 @@ fn aggregate(f: &AggregateFunction) -> String {
 }
 
 /// The text of one of our functions applied to arguments.
-pub(crate) fn native(function: &Native, args: &[Expr]) -> String {
+pub(crate) fn native(function: &BoundFunction, args: &[Expr]) -> String {
     let fixed = &function.text;
     match (function.name, args) {
         ("CAST" | "TRY_CAST", [arg]) => format!("{}({} AS {fixed})", function.name, text(arg)),

@@ -2,7 +2,7 @@
 #![no_main]
 #![allow(dead_code)]
 
-use aggregates::accumulator::Plan;
+use aggregates::accumulator::AggregateCall;
 use arrow::datatypes::{DataType, Field, Schema};
 use holdfast_dataflow::operator::{AggregateFunction, AggregateSpec};
 use holdfast_proto::snapshot::KeyGroupState;
@@ -65,7 +65,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     }
     let plans = plans(choice >> 1);
     // The state's first bytes say which version and which aggregates it has.
-    let codes: Vec<u8> = plans.iter().map(Plan::code).collect();
+    let codes: Vec<u8> = plans.iter().map(AggregateCall::code).collect();
     let mut data = vec![1];
     data.extend_from_slice(&(codes.len() as u32).to_le_bytes());
     data.extend_from_slice(&codes);
@@ -76,7 +76,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
 });
 
 /// Reads a key group and writes it. One group has all keys.
-fn again(data: &[u8], plans: &[Plan]) -> Option<Vec<u8>> {
+fn again(data: &[u8], plans: &[AggregateCall]) -> Option<Vec<u8>> {
     let state = KeyGroupState {
         table: "windows".to_owned(),
         key_group: 0,
@@ -90,7 +90,7 @@ fn again(data: &[u8], plans: &[Plan]) -> Option<Vec<u8>> {
     Some(pane::encode(&sorted.collect::<Vec<_>>(), 0, plans)?.data.to_vec())
 }
 
-fn plans(choice: u8) -> Vec<Plan> {
+fn plans(choice: u8) -> Vec<AggregateCall> {
     use AggregateFunction as F;
     let schema = Schema::new(vec![
         Field::new("i", DataType::Int64, true),
@@ -116,7 +116,7 @@ fn plans(choice: u8) -> Vec<Plan> {
             distinct,
             result: DataType::Int64,
         };
-        Plan::new(&spec, &schema).expect("a plan")
+        AggregateCall::new(&spec, &schema).expect("a plan")
     };
     chosen.map(|(_, spec)| plan(*spec)).collect()
 }

@@ -7,6 +7,7 @@
 use super::query::Binder;
 use super::{Typed, aggregate, from, operator};
 use crate::error::{self, PlanError, Pos, Result};
+use crate::functions::aggregate::function_of;
 use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
 use crate::plan::nodes::join::JoinOptions;
 use crate::plan::predicates::{Equality, conjuncts};
@@ -271,7 +272,7 @@ impl Decorrelator<'_> {
         let calls = group.calls.iter().zip(&group.results);
         let results = calls.map(|(call, (_, field))| {
             let column = Expr::Column(Column::new_unqualified(field.name()));
-            match aggregate::function_of(call) {
+            match function_of(call) {
                 Some(AggregateFunction::Count) => {
                     Ok(zero_for_null(column, self.pos)?.expr.alias(field.name()))
                 }

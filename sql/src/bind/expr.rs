@@ -1,33 +1,34 @@
-//! Binds expressions: resolves columns, and hands operators, constants and calls to their files.
+//! Binds expressions: dispatches names, operators, literals and calls to their files.
 
-use super::query::UNNAMED;
 use super::subquery::{self, SelectContext};
-use super::{Typed, call, from, literal, nested, operator, period, size, special};
+use super::{Typed, call, literal, nested, operator, period, size};
 use crate::columns::ColumnResolver;
-use crate::error::{PlanError, Pos, Result, did_you_mean, hint};
-use crate::functions::decimal::Op;
-use crate::functions::{Native, cast, math, pattern, time};
+use crate::error::{PlanError, Pos, Result};
+use crate::functions::operators::decimal::ArithmeticOp;
+use crate::functions::operators::like;
+use crate::functions::scalar::math::{self, Rounding};
+use crate::functions::scalar::temporal::field::{TimeField, bind_extract, bind_round_to};
+use crate::functions::{BoundFunction, cast};
 use crate::level;
 use crate::plan::precision;
 use crate::types;
 use arrow::datatypes::DataType;
-use datafusion_common::tree_node::{Transformed, TreeNode};
-use datafusion_common::{Column, ScalarValue};
+use datafusion_common::ScalarValue;
 use datafusion_expr::{Expr, Operator};
 use sqlparser::ast::{
-    self, BinaryOperator, CaseWhen, CastKind, CeilFloorKind, Ident, TrimWhereField, UnaryOperator, Value,
+    self, BinaryOperator, CaseWhen, CastKind, CeilFloorKind, TrimWhereField, UnaryOperator, Value,
 };
 
-/// Where an expression stands.
+/// The clause that contains an expression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum Clause {
     /// SELECT list.
     Select,
     /// HAVING.
     Having,
     /// WHERE.
     Where,
-    /// ON, and whatever else stands in FROM.
+    /// ON, and any other expression in FROM.
     On,
     /// QUALIFY.
     Qualify,
@@ -35,7 +36,7 @@ pub(crate) enum Place {
     OrderBy,
     /// GROUP BY.
     GroupBy,
-    /// Inside of an aggregate.
+    /// The argument of an aggregate function.
     Aggregate,
     /// A computed column or a watermark.
     Table,
@@ -43,62 +44,62 @@ pub(crate) enum Place {
     Values,
 }
 
-impl Place {
+impl Clause {
     /// How errors name it.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Place::Select => "SELECT",
-            Place::Having => "HAVING",
-            Place::Where => "WHERE",
-            Place::On => "ON",
-            Place::Qualify => "QUALIFY",
-            Place::OrderBy => "ORDER BY",
-            Place::GroupBy => "GROUP BY",
-            Place::Aggregate => "an aggregate function",
-            Place::Values => "VALUES",
-            Place::Table => "a table's definition",
+            Clause::Select => "SELECT",
+            Clause::Having => "HAVING",
+            Clause::Where => "WHERE",
+            Clause::On => "ON",
+            Clause::Qualify => "QUALIFY",
+            Clause::OrderBy => "ORDER BY",
+            Clause::GroupBy => "GROUP BY",
+            Clause::Aggregate => "an aggregate function",
+            Clause::Values => "VALUES",
+            Clause::Table => "a table definition",
         }
     }
 
-    /// Whether aggregates may stand there.
-    pub(crate) fn aggregates(self) -> bool {
+    /// Whether aggregate functions are allowed in it.
+    pub(crate) fn allows_aggregates(self) -> bool {
         matches!(
             self,
-            Place::Select | Place::Having | Place::Qualify | Place::OrderBy
+            Clause::Select | Clause::Having | Clause::Qualify | Clause::OrderBy
         )
     }
 }
 
 /// Binds expressions over one set of columns.
 #[derive(Clone, Copy)]
-pub(crate) struct Scope<'a> {
+pub(crate) struct ExprScope<'a> {
     /// The columns.
     pub columns: &'a ColumnResolver<'a>,
     /// What the expressions are part of.
-    pub place: Place,
-    /// Place of nodes for which the parser kept none.
+    pub clause: Clause,
+    /// The position of nodes for which the parser kept none.
     pub pos: Pos,
     /// The SELECT that they belong to, if any.
     pub pending: Option<&'a SelectContext<'a>>,
 }
 
-impl Scope<'_> {
-    /// The same columns elsewhere.
-    pub(crate) fn at(self, place: Place) -> Self {
-        Scope { place, ..self }
+impl ExprScope<'_> {
+    /// The same columns in another clause.
+    pub(crate) fn at(self, clause: Clause) -> Self {
+        ExprScope { clause, ..self }
     }
 
     /// Binds an expression.
     pub(crate) fn bind(&self, expr: &ast::Expr) -> Result<Typed> {
         let pos = self.pos.at(expr);
         size::check_chain(expr, pos)?;
-        let bound = Scope { pos, ..*self }.any(expr)?;
+        let bound = ExprScope { pos, ..*self }.dispatch(expr)?;
         size::check(&bound, 1)?;
         Ok(bound)
     }
 
-    /// Binds an expression that stands at `pos`.
-    fn any(&self, expr: &ast::Expr) -> Result<Typed> {
+    /// Binds an expression whose position is `self.pos`.
+    fn dispatch(&self, expr: &ast::Expr) -> Result<Typed> {
         let (scope, pos) = (self, self.pos);
         if let Some(subquery) = subquery::bind(scope, expr) {
             return subquery;
@@ -107,7 +108,7 @@ impl Scope<'_> {
             ast::Expr::Identifier(name)
                 if name.value.eq_ignore_ascii_case("PI") && self.columns.named(&name.value).is_empty() =>
             {
-                call::plain(scope, "PI", Vec::new())
+                call::by_name(scope, "PI", Vec::new())
             }
             ast::Expr::Identifier(name) => scope.name(name),
             ast::Expr::CompoundIdentifier(parts) => scope.compound(parts),
@@ -174,12 +175,12 @@ impl Scope<'_> {
                 array: false,
                 format: None,
             } => scope.cast(kind, expr, data_type),
-            _ => scope.special(expr),
+            _ => scope.function_syntax(expr),
         }
     }
 
-    /// Syntax that stands for a function.
-    fn special(&self, expr: &ast::Expr) -> Result<Typed> {
+    /// Special syntax that is bound as a function call.
+    fn function_syntax(&self, expr: &ast::Expr) -> Result<Typed> {
         let pos = self.pos;
         let truth = |e: &ast::Expr, f: fn(Box<Expr>) -> Expr| {
             let value = operator::boolean(self.bind(e)?, "IS TRUE, IS FALSE and IS UNKNOWN")?;
@@ -196,8 +197,8 @@ impl Scope<'_> {
             ast::Expr::IsNotUnknown(e) => truth(e, Expr::IsNotUnknown),
             ast::Expr::Function(function) => call::function(self, function),
             ast::Expr::Extract { field, expr, .. } => self.extract(&field.to_string(), expr),
-            ast::Expr::Ceil { expr, field } => self.floor_ceil("CEIL", expr, field),
-            ast::Expr::Floor { expr, field } => self.floor_ceil("FLOOR", expr, field),
+            ast::Expr::Ceil { expr, field } => self.floor_ceil(Rounding::Ceil, expr, field),
+            ast::Expr::Floor { expr, field } => self.floor_ceil(Rounding::Floor, expr, field),
             ast::Expr::SimilarTo {
                 negated,
                 expr,
@@ -213,7 +214,7 @@ impl Scope<'_> {
                 overlay_for,
             } => {
                 let args = [expr, overlay_what, overlay_from].into_iter().chain(overlay_for);
-                call::plain(
+                call::by_name(
                     self,
                     "OVERLAY",
                     args.map(|e| self.bind(e)).collect::<Result<_>>()?,
@@ -229,7 +230,7 @@ impl Scope<'_> {
                 for part in [substring_from, substring_for].into_iter().flatten() {
                     args.push(self.bind(part)?);
                 }
-                call::plain(self, "SUBSTRING", args)
+                call::by_name(self, "SUBSTRING", args)
             }
             ast::Expr::Trim {
                 trim_where,
@@ -246,180 +247,15 @@ impl Scope<'_> {
                 if let Some(what) = trim_what {
                     args.push(self.bind(what)?);
                 }
-                call::plain(self, name, args)
+                call::by_name(self, name, args)
             }
-            other => Err(refused(other, pos)),
+            other => Err(unsupported(other, pos)),
         }
     }
 
     fn is_null(&self, expr: &ast::Expr, f: fn(Box<Expr>) -> Expr) -> Result<Typed> {
         let value = self.bind(expr)?;
         Ok(Typed::new(f(Box::new(value.expr)), DataType::Boolean, self.pos))
-    }
-
-    /// A name by itself. ORDER BY looks among the selected columns first, QUALIFY last.
-    fn name(&self, name: &Ident) -> Result<Typed> {
-        let is_known = !self.columns.named(&name.value).is_empty();
-        let is_selected = self.place == Place::OrderBy || (self.place == Place::Qualify && !is_known);
-        if let Some(pending) = self.pending.filter(|_| is_selected)
-            && let Some((_, value)) = pending
-                .selected
-                .borrow()
-                .iter()
-                .find(|(alias, _)| *alias == name.value)
-        {
-            return Ok(Typed {
-                pos: self.pos,
-                ..value.clone()
-            });
-        }
-        match self.column(None, name) {
-            Err(error) if !is_known => self.outer(std::slice::from_ref(name)).unwrap_or(Err(error)),
-            own => own,
-        }
-    }
-
-    /// `[[[catalog.]database.]table.]column[.field …]`, of this query or of one around it.
-    pub(super) fn compound(&self, parts: &[Ident]) -> Result<Typed> {
-        self.own(parts)
-            .or_else(|error| self.outer(parts).unwrap_or(Err(error)))
-    }
-
-    /// What a name is in the queries around a subquery, if they have it.
-    fn outer(&self, parts: &[Ident]) -> Option<Result<Typed>> {
-        let (plan, value) = self.pending?.binder.outer.iter().rev().find_map(|plan| {
-            let columns = &ColumnResolver::new(plan.schema());
-            Some((plan, Scope { columns, ..*self }.own(parts).ok()?))
-        })?;
-        let expr = value.expr.transform_up(|part| match part {
-            Expr::Column(column) => {
-                let field = plan.schema().field(plan.schema().index_of_column(&column)?);
-                Ok(Transformed::yes(Expr::OuterReferenceColumn(
-                    field.clone(),
-                    column,
-                )))
-            }
-            other => Ok(Transformed::no(other)),
-        });
-        Some(
-            expr.map(|expr| Typed::new(expr.data, value.ty, value.pos))
-                .map_err(crate::error::at(self.pos)),
-        )
-    }
-
-    /// A table with that column goes before a column with that field.
-    fn own(&self, parts: &[Ident]) -> Result<Typed> {
-        let is_qualified = |pair: &[Ident]| {
-            let mut named = self.columns.named(&pair[1].value).iter();
-            named.any(|i| {
-                self.columns
-                    .schema()
-                    .qualified_field(*i)
-                    .0
-                    .is_some_and(|r| r.table() == pair[0].value)
-            })
-        };
-        let is_column = parts
-            .first()
-            .is_some_and(|first| !self.columns.named(&first.value).is_empty());
-        let table = parts
-            .windows(2)
-            .take(if is_column { 1 } else { 3 })
-            .position(is_qualified);
-        let (column, fields) = match &parts[table.unwrap_or(0)..] {
-            [first, name, fields @ ..] if table.is_some() || !is_column => {
-                (self.column(Some(first), name)?, fields)
-            }
-            [name, fields @ ..] => (self.column(None, name)?, fields),
-            [] => return Err(PlanError::syntax(self.pos, "syntax error: expected a name")),
-        };
-        fields.iter().try_fold(column, nested::field)
-    }
-
-    /// The fields that `name.*` stands for, unless the name is a table's.
-    pub(super) fn row_fields(&self, name: &ast::ObjectName) -> Result<Option<Vec<(String, Typed)>>> {
-        let parts: Vec<Ident> = name
-            .0
-            .iter()
-            .filter_map(|part| part.as_ident().cloned())
-            .collect();
-        let is_table = |name: &Ident| {
-            self.columns
-                .schema()
-                .iter()
-                .any(|(r, _)| r.is_some_and(|r| r.table() == name.value))
-        };
-        match (parts.as_slice(), self.own(&parts)) {
-            ([only], _) if is_table(only) => Ok(None),
-            ([.., last], Err(_)) if parts.len() == 1 || is_table(last) => Ok(None),
-            (_, row) => nested::all_fields(&row?).map(Some),
-        }
-    }
-
-    /// Resolves a column, by Flink's rules: names are case-sensitive.
-    fn column(&self, table: Option<&Ident>, name: &Ident) -> Result<Typed> {
-        let pos = self.pos.ident(name);
-        let mut found = None;
-        for index in self.columns.named(&name.value) {
-            let (relation, field) = self.columns.schema().qualified_field(*index);
-            if table.map_or(!from::is_merged(relation), |t| {
-                relation.is_some_and(|r| r.table() == t.value)
-            }) {
-                if found.is_some() {
-                    return Err(PlanError::new(
-                        pos,
-                        format!(
-                            "the column '{}' is ambiguous: write it with its table",
-                            name.value
-                        ),
-                    ));
-                }
-                found = Some((relation, field));
-            }
-        }
-        let Some((relation, field)) = found else {
-            return Err(self.unknown_column(table, name, pos));
-        };
-        let column = Column::new(relation.cloned(), field.name()).with_spans(pos.spans());
-        Ok(Typed::new(Expr::Column(column), field.data_type().clone(), pos))
-    }
-
-    fn unknown_column(&self, table: Option<&Ident>, name: &Ident, pos: Pos) -> PlanError {
-        let schema = self.columns.schema();
-        if let Some(table) = table
-            && !schema
-                .iter()
-                .any(|(relation, _)| relation.is_some_and(|r| r.table() == table.value))
-        {
-            let mut tables: Vec<&str> = schema
-                .iter()
-                .filter_map(|(r, _)| r.map(|r| r.table()))
-                .filter(|table| !table.starts_with(UNNAMED))
-                .collect();
-            tables.dedup();
-            let rows = schema
-                .fields()
-                .iter()
-                .filter(|f| matches!(f.data_type(), DataType::Struct(_)));
-            let row = did_you_mean(&table.value, rows.map(|f| f.name().as_str()));
-            if !row.is_empty() {
-                return PlanError::new(
-                    self.pos.ident(table),
-                    format!("unknown column '{}'{row}", table.value),
-                );
-            }
-            let here = match tables.as_slice() {
-                [only] => format!("; the table here is called '{only}'"),
-                all => did_you_mean(&table.value, all.iter().copied()),
-            };
-            return PlanError::new(
-                self.pos.ident(table),
-                format!("unknown table '{}' in '{table}.{name}'{here}", table.value),
-            );
-        }
-        let names = schema.fields().iter().map(|f| f.name().as_str());
-        let columns = hint(&name.value, "columns", names);
-        PlanError::new(pos, format!("unknown column '{}'{columns}", name.value))
     }
 
     fn unary(&self, op: &UnaryOperator, expr: &ast::Expr) -> Result<Typed> {
@@ -442,11 +278,11 @@ impl Scope<'_> {
                 if !types::is_numeric(&value.ty) {
                     return Err(PlanError::new(
                         pos,
-                        format!("the operator - does not exist for {}", types::name(&value.ty)),
+                        format!("the operator - cannot be applied to {}", types::name(&value.ty)),
                     ));
                 }
                 if matches!(value.ty, DataType::Decimal128(..)) {
-                    let function = Native::new("-", value.ty.clone(), math::negate_decimal);
+                    let function = BoundFunction::new("-", value.ty.clone(), math::negate_decimal);
                     return Ok(Typed::new(function.call(vec![value.expr]), value.ty, pos));
                 }
                 // As 0 - x, which wraps for the least integer as in Java.
@@ -457,7 +293,7 @@ impl Scope<'_> {
                 }
                 let zero = Typed::literal(zero, pos);
                 let ty = value.ty.clone();
-                let negative = operator::arithmetic(zero, Op::Subtract, value, pos)?;
+                let negative = operator::arithmetic(zero, ArithmeticOp::Subtract, value, pos)?;
                 operator::coerce(negative, &ty)
             }
             other => Err(PlanError::unsupported(pos, &format!("the operator {other}"), "")),
@@ -490,11 +326,11 @@ impl Scope<'_> {
             BinaryOperator::LtEq => operator::compare(a, Operator::LtEq, b, pos),
             BinaryOperator::Gt => operator::compare(a, Operator::Gt, b, pos),
             BinaryOperator::GtEq => operator::compare(a, Operator::GtEq, b, pos),
-            BinaryOperator::Plus => operator::arithmetic(a, Op::Add, b, pos),
-            BinaryOperator::Minus => operator::arithmetic(a, Op::Subtract, b, pos),
-            BinaryOperator::Multiply => operator::arithmetic(a, Op::Multiply, b, pos),
-            BinaryOperator::Divide => operator::arithmetic(a, Op::Divide, b, pos),
-            BinaryOperator::Modulo => operator::arithmetic(a, Op::Modulo, b, pos),
+            BinaryOperator::Plus => operator::arithmetic(a, ArithmeticOp::Add, b, pos),
+            BinaryOperator::Minus => operator::arithmetic(a, ArithmeticOp::Subtract, b, pos),
+            BinaryOperator::Multiply => operator::arithmetic(a, ArithmeticOp::Multiply, b, pos),
+            BinaryOperator::Divide => operator::arithmetic(a, ArithmeticOp::Divide, b, pos),
+            BinaryOperator::Modulo => operator::arithmetic(a, ArithmeticOp::Modulo, b, pos),
             BinaryOperator::StringConcat => operator::concat(a, b, pos),
             other => Err(PlanError::unsupported(pos, &format!("the operator {other}"), "")),
         }
@@ -525,14 +361,14 @@ impl Scope<'_> {
         operator::case(whens, results, otherwise, self.pos)
     }
 
-    /// The character behind ESCAPE; empty without one.
-    fn escape(&self, escape: Option<&Value>) -> Result<String> {
+    /// The character of an ESCAPE clause.
+    fn escape(&self, escape: Option<&Value>) -> Result<Option<char>> {
         match escape {
-            None => Ok(String::new()),
-            Some(Value::SingleQuotedString(text)) if text.chars().count() == 1 => Ok(text.clone()),
+            None => Ok(None),
+            Some(Value::SingleQuotedString(text)) if text.chars().count() == 1 => Ok(text.chars().next()),
             Some(other) => Err(PlanError::new(
                 self.pos,
-                format!("ESCAPE takes one character, not {other}"),
+                format!("invalid ESCAPE {other}; expected one character"),
             )),
         }
     }
@@ -542,13 +378,13 @@ impl Scope<'_> {
         let Some(text) = pattern.as_text() else {
             return Err(PlanError::unsupported(
                 pattern.pos,
-                "SIMILAR TO a pattern that is no constant",
+                "SIMILAR TO with a non-constant pattern",
                 "use REGEXP(text, pattern)",
             ));
         };
-        let regex = pattern::similar_regex(text, self.escape(escape)?.chars().next())
-            .map_err(|e| PlanError::new(pattern.pos, e))?;
-        call::plain(
+        let regex =
+            like::similar_regex(text, self.escape(escape)?).map_err(|e| PlanError::new(pattern.pos, e))?;
+        call::by_name(
             self,
             "REGEXP",
             vec![self.bind(value)?, Typed::literal(regex.into(), pattern.pos)],
@@ -568,22 +404,22 @@ impl Scope<'_> {
             if !matches!(side.ty, DataType::Utf8 | DataType::Null) {
                 return Err(PlanError::new(
                     side.pos,
-                    format!("LIKE takes STRING, not {}", types::name(&side.ty)),
+                    format!(
+                        "invalid operand type {} for LIKE; expected STRING",
+                        types::name(&side.ty)
+                    ),
                 ));
             }
         }
         let escape = self.escape(escape)?;
         if let Some(text) = pattern.as_text() {
-            pattern::like_regex(text, escape.chars().next()).map_err(|e| PlanError::new(pattern.pos, e))?;
+            like::like_regex(text, escape).map_err(|e| PlanError::new(pattern.pos, e))?;
         }
         let args = vec![
             operator::coerce(value, &DataType::Utf8)?.expr,
             operator::coerce(pattern, &DataType::Utf8)?.expr,
         ];
-        let like = Native::new("LIKE", DataType::Boolean, pattern::like)
-            .text(&escape)
-            .fallible(!escape.is_empty())
-            .call(args);
+        let like = like::function(escape).call(args);
         let expr = if negated { Expr::Not(Box::new(like)) } else { like };
         Ok(Typed::new(expr, DataType::Boolean, pos))
     }
@@ -594,12 +430,14 @@ impl Scope<'_> {
             CastKind::Cast => false,
             CastKind::TryCast => true,
             CastKind::SafeCast => {
+                return Err(PlanError::new(pos, "SAFE_CAST is not Flink SQL; use TRY_CAST"));
+            }
+            CastKind::DoubleColon => {
                 return Err(PlanError::new(
                     pos,
-                    "SAFE_CAST is written TRY_CAST in Flink's SQL",
+                    "the operator :: is not Flink SQL; use CAST(x AS type)",
                 ));
             }
-            CastKind::DoubleColon => return Err(PlanError::new(pos, "a cast is written CAST(x AS type)")),
         };
         let value = self.bind(expr)?;
         let target = types::from_ast(ty, pos)?;
@@ -630,7 +468,7 @@ impl Scope<'_> {
                 false => Typed { pos, ..value },
             });
         }
-        let digits = spelled_digits(expr).filter(|_| level::has_exact_expressions());
+        let digits = literal_digits(expr).filter(|_| level::has_exact_expressions());
         let mut cast = operator::cast_to(value, &target, is_try);
         if let Some(digits) = digits {
             cast.expr = cast::with_source_digits(cast.expr, digits);
@@ -641,23 +479,24 @@ impl Scope<'_> {
     /// `EXTRACT(part FROM time)`
     pub(crate) fn extract(&self, part: &str, expr: &ast::Expr) -> Result<Typed> {
         let value = self.bind(expr)?;
-        let part = time::Part::parse(part)
+        let part = TimeField::parse(part)
             .ok_or_else(|| PlanError::unsupported(self.pos, &format!("EXTRACT({part} FROM ...)"), ""))?;
-        special::extract(part, value, self.pos)
+        bind_extract(part, value, self.pos)
     }
 
-    fn floor_ceil(&self, name: &'static str, expr: &ast::Expr, field: &CeilFloorKind) -> Result<Typed> {
+    fn floor_ceil(&self, rounding: Rounding, expr: &ast::Expr, field: &CeilFloorKind) -> Result<Typed> {
+        let name = rounding.name();
         let value = self.bind(expr)?;
         match field {
             CeilFloorKind::DateTimeField(ast::DateTimeField::NoDateTime) => {
-                special::floor_ceil(name, value, self.pos)
+                math::bind_floor_ceil(rounding, value, self.pos)
             }
             CeilFloorKind::DateTimeField(field) => {
-                let part = time::Part::parse(&field.to_string()).filter(|part| part.can_round());
+                let part = TimeField::parse(&field.to_string()).filter(|part| part.can_round());
                 let part = part.ok_or_else(|| {
                     PlanError::unsupported(self.pos, &format!("{name}(... TO {field})"), "")
                 })?;
-                special::round_to(name, part, value, self.pos)
+                bind_round_to(rounding, part, value, self.pos)
             }
             CeilFloorKind::Scale(_) => Err(PlanError::new(
                 self.pos,
@@ -667,10 +506,10 @@ impl Scope<'_> {
     }
 }
 
-/// The precision of a constant time, which only its spelling shows.
-fn spelled_digits(expr: &ast::Expr) -> Option<u64> {
+/// The precision of a time literal, which only its text shows.
+fn literal_digits(expr: &ast::Expr) -> Option<u64> {
     match expr {
-        ast::Expr::Nested(inner) => spelled_digits(inner),
+        ast::Expr::Nested(inner) => literal_digits(inner),
         ast::Expr::TypedString(typed) => match &typed.value.value {
             Value::SingleQuotedString(text) => Some(text.rsplit_once('.')?.1.len() as u64),
             _ => None,
@@ -679,11 +518,12 @@ fn spelled_digits(expr: &ast::Expr) -> Option<u64> {
     }
 }
 
-/// The refusal of an expression by its name.
-fn refused(expr: &ast::Expr, pos: Pos) -> PlanError {
+/// The error for an expression that is not supported.
+fn unsupported(expr: &ast::Expr, pos: Pos) -> PlanError {
     let (name, advice) = match expr {
         ast::Expr::ILike { .. } => ("ILIKE", "use LOWER(text) LIKE pattern"),
         ast::Expr::RLike { .. } => ("RLIKE", "use REGEXP(text, pattern)"),
+
         ast::Expr::AtTimeZone { .. } => ("AT TIME ZONE", ""),
         ast::Expr::AnyOp { .. } | ast::Expr::AllOp { .. } => {
             ("ANY or ALL without a subquery", "write IN (...)")

@@ -1,12 +1,12 @@
 //! FROM with several tables: joins of every kind, LATERAL, UNNEST, and lookups by `FOR SYSTEM_TIME AS OF`.
 
-use super::expr::{Place, Scope};
+use super::expr::{Clause, ExprScope};
 use super::query::{Binder, UNNAMED, aliased};
 use super::{Typed, correlation, operator, size, window};
 use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result, hint};
-use crate::functions::drawn::Draw;
-use crate::functions::{Native, listed};
+use crate::functions::internal;
+use crate::functions::nondeterministic::NonDeterministic;
 use crate::parse::hints::StateTtl;
 use crate::parse::name;
 use crate::plan::nodes::join::{JoinOptions, LogicalJoin};
@@ -230,7 +230,7 @@ impl Binder<'_> {
         match clause.constraint {
             JoinConstraint::None => join(options, inputs, Vec::new(), pos),
             JoinConstraint::On(on) if clause.kind == JoinKind::Inner => {
-                self.restricted(join(options, inputs, Vec::new(), pos)?, on, Place::On, pos)
+                self.restricted(join(options, inputs, Vec::new(), pos)?, on, Clause::On, pos)
             }
             JoinConstraint::On(on) => self.outer_join(options, inputs, on, pos),
             JoinConstraint::Using(names) => {
@@ -255,7 +255,7 @@ impl Binder<'_> {
                 "syntax error: expected FOR SYSTEM_TIME AS OF",
             ));
         };
-        let time = self.over(left, time, Place::On, pos)?;
+        let time = self.over(left, time, Clause::On, pos)?;
         if is_processing_time(left, &time.expr) {
             return Ok(());
         }
@@ -309,7 +309,7 @@ impl Binder<'_> {
             JoinConstraint::None => {}
             JoinConstraint::On(on) => {
                 let pairs = join(options, inputs.clone(), Vec::new(), pos)?;
-                conditions.push(operator::boolean(self.over(&pairs, on, Place::On, pos)?, "ON")?.expr);
+                conditions.push(operator::boolean(self.over(&pairs, on, Clause::On, pos)?, "ON")?.expr);
             }
             _ => {
                 return Err(PlanError::unsupported(
@@ -333,13 +333,13 @@ impl Binder<'_> {
         let [FunctionArg::Unnamed(FunctionArgExpr::Expr(array))] = call.args else {
             return Err(PlanError::new(pos, "UNNEST takes one ARRAY or MAP"));
         };
-        let mut array = self.over(&left, array, Place::On, pos)?;
+        let mut array = self.over(&left, array, Clause::On, pos)?;
         let names = call.alias.map_or(&[][..], |alias| &alias.columns);
         // A MULTISET is a map to numbers. It has one column, where a map has two.
         if let Some((element, DataType::Int32)) = nested::map_types(&array.ty)
             && names.len() == 1 + usize::from(call.ordinality)
         {
-            let elements = Native::new("ELEMENTS", nested::array(element.clone()), listed::elements);
+            let elements = internal::multiset_elements(element.clone());
             array = Typed::call(elements, vec![array], pos);
         }
         let mut columns = element_columns(&array)?;
@@ -382,9 +382,9 @@ impl Binder<'_> {
         let plan = unnest.into_plan().map_err(error::at(pos))?;
         match clause.constraint {
             JoinConstraint::None => Ok(plan),
-            JoinConstraint::On(on) if !outer => self.restricted(plan, on, Place::On, pos),
+            JoinConstraint::On(on) if !outer => self.restricted(plan, on, Clause::On, pos),
             JoinConstraint::On(on)
-                if self.over(&plan, on, Place::On, pos)?.expr == datafusion_expr::lit(true) =>
+                if self.over(&plan, on, Clause::On, pos)?.expr == datafusion_expr::lit(true) =>
             {
                 Ok(plan)
             }
@@ -396,11 +396,11 @@ impl Binder<'_> {
     }
 
     /// Binds an expression without subqueries over the columns of a plan.
-    fn over(&self, plan: &LogicalPlan, expr: &ast::Expr, place: Place, pos: Pos) -> Result<Typed> {
+    fn over(&self, plan: &LogicalPlan, expr: &ast::Expr, clause: Clause, pos: Pos) -> Result<Typed> {
         let pending = super::subquery::SelectContext::without_subqueries(self, plan);
-        let scope = Scope {
+        let scope = ExprScope {
             columns: &ColumnResolver::new(plan.schema()),
-            place,
+            clause,
             pos,
             pending: Some(&pending),
         };
@@ -416,7 +416,8 @@ pub(super) fn is_processing_time(plan: &LogicalPlan, expr: &Expr) -> bool {
     let column = expr
         .try_as_col()
         .and_then(|column| plan.schema().maybe_index_of_column(column));
-    Draw::of(expr) == Some(Draw::Proctime) || column.is_some_and(|column| plan::is_proctime(plan, column))
+    NonDeterministic::of(expr) == Some(NonDeterministic::Proctime)
+        || column.is_some_and(|column| plan::is_proctime(plan, column))
 }
 
 fn kind_of(operator: &JoinOperator, pos: Pos) -> Result<(JoinKind, &JoinConstraint)> {

@@ -2,14 +2,13 @@
 //! become a window table function whose three columns are named after the call, so that `TUMBLE_START` finds its column
 //! exactly if its arguments are those of GROUP BY.
 
-use super::expr::{Place, Scope};
+use super::expr::{Clause, ExprScope};
 use super::{Typed, aggregate, window};
 use crate::error::{self, PlanError, Result};
-use crate::functions::{Call, Evaluated, Native};
+use crate::functions::internal;
 use crate::plan::nodes::window_tvf::LogicalWindowTvf;
 use crate::plan::{ExtensionNode, LogicalWindow, WindowLayout};
-use arrow::array::{AsArray, BooleanArray};
-use arrow::datatypes::{DataType, TimestampMillisecondType};
+
 use datafusion_common::Column;
 use datafusion_expr::logical_plan::Filter;
 use datafusion_expr::{Expr, LogicalPlan};
@@ -31,7 +30,7 @@ struct GroupWindow<'a> {
 
 impl<'a> GroupWindow<'a> {
     /// Reads the arguments of `name`, which is the window or one of its bounds.
-    fn new(scope: &Scope<'_>, name: &'a str, call: &'a ast::Function) -> Result<Self> {
+    fn new(scope: &ExprScope<'_>, name: &'a str, call: &'a ast::Function) -> Result<Self> {
         let pos = scope.pos;
         let kind = name.split('_').next().unwrap_or(name);
         let usage = || {
@@ -59,7 +58,7 @@ impl<'a> GroupWindow<'a> {
             ("HOP", &[time, slide, size]) => (time, slide, size),
             _ => return Err(usage()),
         };
-        let bound = scope.at(Place::GroupBy).bind(time)?.expr;
+        let bound = scope.at(Clause::GroupBy).bind(time)?.expr;
         let column = bound
             .try_as_col()
             .and_then(|column| scope.columns.index_of(column));
@@ -86,7 +85,7 @@ impl<'a> GroupWindow<'a> {
     }
 
     /// A bound's column, if GROUP BY has this window.
-    fn column(&self, scope: &Scope<'_>, bound: &str) -> Option<Typed> {
+    fn column(&self, scope: &ExprScope<'_>, bound: &str) -> Option<Typed> {
         let name = self.column_name(bound);
         let index = *scope.columns.named(&name).first()?;
         let ty = scope.columns.schema().field(index).data_type().clone();
@@ -114,7 +113,11 @@ pub(crate) fn window_call(expr: &ast::Expr) -> Option<(String, &ast::Function)> 
 }
 
 /// `input` with the columns of the window that GROUP BY names, if it names one.
-pub(crate) fn assign(scope: &Scope<'_>, input: LogicalPlan, group_by: &GroupByExpr) -> Result<LogicalPlan> {
+pub(crate) fn assign(
+    scope: &ExprScope<'_>,
+    input: LogicalPlan,
+    group_by: &GroupByExpr,
+) -> Result<LogicalPlan> {
     let GroupByExpr::Expressions(exprs, _) = group_by else {
         return Ok(input);
     };
@@ -129,7 +132,7 @@ pub(crate) fn assign(scope: &Scope<'_>, input: LogicalPlan, group_by: &GroupByEx
             "GROUP BY takes one window: aggregate over the other one in a subquery",
         ));
     }
-    let group = GroupWindow::new(&Scope { pos, ..*scope }, &name, call)?;
+    let group = GroupWindow::new(&ExprScope { pos, ..*scope }, &name, call)?;
     // Here the size need not be a multiple of the slide. Windows then slide by a divisor of both, and those between the
     // wanted ones are left out.
     let step_ms = greatest_divisor(group.slide_ms, group.size_ms);
@@ -152,8 +155,7 @@ pub(crate) fn assign(scope: &Scope<'_>, input: LogicalPlan, group_by: &GroupByEx
     if step_ms == group.slide_ms {
         return Ok(plan);
     }
-    let wanted =
-        Native::new("STARTS_A_SLIDE", DataType::Boolean, starts_a_slide).params(vec![group.slide_ms]);
+    let wanted = internal::starts_a_slide(group.slide_ms);
     let filter = Filter::try_new(wanted.call(vec![start]), Arc::new(plan));
     filter.map(LogicalPlan::Filter).map_err(error::at(pos))
 }
@@ -162,15 +164,8 @@ fn greatest_divisor(a: i64, b: i64) -> i64 {
     if b == 0 { a } else { greatest_divisor(b, a % b) }
 }
 
-fn starts_a_slide(call: &Call<'_>) -> Evaluated {
-    let starts = call.args[0].as_primitive::<TimestampMillisecondType>();
-    Ok(Arc::new(BooleanArray::from_unary(starts, |start_ms| {
-        start_ms % call.params[0] == 0
-    })))
-}
-
 /// What a window in GROUP BY groups by: the columns that [`assign`] has added.
-pub(crate) fn keys(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Result<Vec<Typed>> {
+pub(crate) fn keys(scope: &ExprScope<'_>, name: &str, call: &ast::Function) -> Result<Vec<Typed>> {
     let group = GroupWindow::new(scope, name, call)?;
     Ok(BOUNDS
         .iter()
@@ -179,7 +174,7 @@ pub(crate) fn keys(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Resul
 }
 
 /// Binds `TUMBLE_START(…)` and its like.
-pub(crate) fn bound(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Result<Typed> {
+pub(crate) fn bound(scope: &ExprScope<'_>, name: &str, call: &ast::Function) -> Result<Typed> {
     let pos = scope.pos;
     let group = GroupWindow::new(scope, name, call)?;
     match name.split_once('_') {
@@ -189,7 +184,7 @@ pub(crate) fn bound(scope: &Scope<'_>, name: &str, call: &ast::Function) -> Resu
         )),
         // A result's processing time is the moment at which it comes out.
         Some((_, "PROCTIME")) if group.column(scope, "END").is_some() => {
-            super::drawn::bind("PROCTIME", Vec::new(), pos)
+            super::call::by_name(scope, "PROCTIME", Vec::new())
         }
         Some((kind, bound)) => group.column(scope, bound).ok_or_else(|| {
             PlanError::new(

@@ -1,14 +1,15 @@
 //! GROUP BY with its GROUPING SETS, ROLLUP and CUBE. With several sets each row is repeated for each of them, with the set's
 //! number as a further key and NULL for the keys that the set lacks.
 
-use super::expr::{Place, Scope};
+use super::expr::{Clause, ExprScope};
 use super::{Typed, aggregate, correlation, group_window, nested, operator};
 use crate::error::{self, PlanError, Pos, Result};
-use crate::functions::{Call, Evaluated, Native};
+use crate::functions::BoundFunction;
+use crate::functions::aggregate::grouping::{self, UNRESOLVED};
 use crate::plan::ExtensionNode;
 use crate::plan::nodes::unnest::LogicalUnnest;
-use arrow::array::AsArray;
-use arrow::datatypes::{DataType, Field, Int32Type, Int64Type};
+
+use arrow::datatypes::{DataType, Field};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, ScalarValue};
 use datafusion_expr::{Expr, LogicalPlan, lit};
@@ -33,7 +34,7 @@ pub(super) struct Grouping {
 }
 
 impl Grouping {
-    pub(super) fn bind(scope: &Scope<'_>, group_by: &GroupByExpr) -> Result<Self> {
+    pub(super) fn bind(scope: &ExprScope<'_>, group_by: &GroupByExpr) -> Result<Self> {
         let exprs = match group_by {
             GroupByExpr::Expressions(exprs, modifiers) if modifiers.is_empty() => exprs,
             _ => {
@@ -86,12 +87,12 @@ impl Grouping {
     }
 
     /// Binds the keys of one set. Generated SQL may name a key twice.
-    fn set(&mut self, scope: &Scope<'_>, exprs: &[ast::Expr]) -> Result<BTreeSet<usize>> {
+    fn set(&mut self, scope: &ExprScope<'_>, exprs: &[ast::Expr]) -> Result<BTreeSet<usize>> {
         let mut set = BTreeSet::new();
         for expr in aggregate::unbracketed(exprs) {
             let keys = match group_window::window_call(expr) {
                 Some((name, call)) => group_window::keys(scope, &name, call)?,
-                None => vec![scope.at(Place::GroupBy).bind(expr)?],
+                None => vec![scope.at(Clause::GroupBy).bind(expr)?],
             };
             for key in keys {
                 if key.as_literal().is_some() && key.as_text().is_none() {
@@ -158,7 +159,7 @@ impl Grouping {
                 (_, Some(place)) => done(grouped[place].expr.clone()),
                 (Expr::AggregateFunction(_), _) => done(expr),
                 (Expr::ScalarFunction(call), _)
-                    if Native::of(&expr).is_some_and(|f| f.name == UNRESOLVED) =>
+                    if BoundFunction::of(&expr).is_some_and(|f| f.name == UNRESOLVED) =>
                 {
                     let places: Option<Vec<usize>> = call.args.iter().map(place).collect();
                     has_stray |= places.is_none();
@@ -184,13 +185,7 @@ impl Grouping {
         };
         match self.sets.iter().map(of_set).collect::<Vec<i64>>() {
             values if values.len() == 1 => lit(values[0]),
-            values => {
-                let text = format!("{values:?}");
-                Native::new("GROUPING", DataType::Int64, value_of_set)
-                    .params(values)
-                    .text(text)
-                    .call(vec![set_number()])
-            }
+            values => grouping::resolved(values).call(vec![set_number()]),
         }
     }
 }
@@ -204,33 +199,9 @@ fn product(a: &[BTreeSet<usize>], b: &[BTreeSet<usize>]) -> Vec<BTreeSet<usize>>
     a.iter().flat_map(|a| b.iter().map(move |b| a | b)).collect()
 }
 
-fn value_of_set(call: &Call<'_>) -> Evaluated {
-    let sets = call.args[0].as_primitive::<Int32Type>();
-    Ok(Arc::new(sets.unary::<_, Int64Type>(|set| {
-        call.params.get(set as usize).copied().unwrap_or(0)
-    })))
-}
-
-/// The functions of this file.
-pub(super) const NAMES: &[&str] = &["GROUPING", "GROUPING_ID"];
-
-/// The name of such a call until its sets are known.
-const UNRESOLVED: &str = "GROUPING_OF";
-
-/// Binds `GROUPING(…)`.
-pub(super) fn call(scope: &Scope<'_>, name: &str, args: Vec<Typed>) -> Result<Typed> {
-    if !scope.place.aggregates() || !(1..64).contains(&args.len()) {
-        let text = format!("{name} takes 1 to 63 expressions of GROUP BY, and stands in SELECT or HAVING");
-        return Err(PlanError::new(scope.pos, text));
-    }
-    let function = Native::new(UNRESOLVED, DataType::Int64, |_| {
-        Err("GROUPING needs GROUP BY".to_owned())
-    });
-    Ok(Typed::call(function, args, scope.pos))
-}
-
 /// Whether an expression calls GROUPING.
 pub(super) fn is_called(expr: &Expr) -> bool {
-    let is_call = |part: &Expr| Ok(Native::of(part).is_some_and(|function| function.name == UNRESOLVED));
+    let is_call =
+        |part: &Expr| Ok(BoundFunction::of(part).is_some_and(|function| function.name == UNRESOLVED));
     expr.exists(is_call).unwrap_or(false)
 }

@@ -1,12 +1,12 @@
 //! INSERT INTO: maps a query's columns to the table's, with the casts that Flink does by itself.
 
-use super::expr::{Place, Scope};
+use super::expr::{Clause, ExprScope};
 use super::query::Binder;
-use super::{Typed, call, operator};
+use super::{Typed, operator};
 use crate::catalog::{Catalog, CatalogTable};
 use crate::columns::{self, ColumnResolver};
 use crate::error::{self, PlanError, Pos, Result, hint};
-use crate::functions::length;
+use crate::functions::{internal, length};
 use crate::level;
 use crate::parse::statement::{Insert, OnConflict};
 use crate::plan;
@@ -125,9 +125,9 @@ fn partition(table: &CatalogTable, insert: &Insert) -> Result<BTreeMap<usize, Ty
                 table.name
             ));
         };
-        let scope = Scope {
+        let scope = ExprScope {
             columns: &ColumnResolver::new(&no_columns),
-            place: Place::Table,
+            clause: Clause::Table,
             pending: None,
             pos,
         };
@@ -235,7 +235,7 @@ fn assign(
     };
     let value = fitted(value, &declared, enforcer, &column)?;
     if nullable && !field.is_nullable() {
-        return Ok(call::require_not_null(value, &column).expr);
+        return Ok(internal::not_null(value.ty, &column).call(vec![value.expr]));
     }
     Ok(value.expr)
 }

@@ -1,4 +1,4 @@
-//! Constants: numbers, strings, typed strings and intervals.
+//! Literals: numbers, strings, dates, times and intervals.
 
 use super::Typed;
 use crate::error::{PlanError, Pos, Result};
@@ -8,7 +8,7 @@ use arrow::datatypes::{DataType, TimeUnit};
 use datafusion_common::ScalarValue;
 use sqlparser::ast::{DateTimeField, Expr as AstExpr, Interval, TypedString, Value};
 
-/// A constant of the grammar.
+/// An untyped literal.
 pub(crate) fn value(value: &Value, pos: Pos) -> Result<Typed> {
     let scalar = match value {
         Value::Number(text, _) => return number(text, pos),
@@ -17,9 +17,9 @@ pub(crate) fn value(value: &Value, pos: Pos) -> Result<Typed> {
         Value::Null => ScalarValue::Null,
         Value::HexStringLiteral(text) => ScalarValue::Binary(Some(hex(text, pos)?)),
         other => {
-            return Err(PlanError::new(
+            return Err(PlanError::syntax(
                 pos,
-                format!("syntax error: {other} is no constant of Flink's SQL"),
+                format!("syntax error: {other} is not a valid literal in Flink SQL"),
             ));
         }
     };
@@ -37,14 +37,19 @@ fn hex(text: &str, pos: Pos) -> Result<Vec<u8>> {
         }
         _ => Err(PlanError::new(
             pos,
-            format!("X'{text}' is no even number of hexadecimal digits"),
+            format!("invalid binary literal X'{text}'; expected an even number of hexadecimal digits"),
         )),
     }
 }
 
 /// INT if it fits, else BIGINT; DECIMAL with a point; DOUBLE with an exponent.
 fn number(text: &str, pos: Pos) -> Result<Typed> {
-    let bad = || PlanError::new(pos, format!("the number {text} is not possible"));
+    let bad = || {
+        PlanError::new(
+            pos,
+            format!("the numeric literal {text} is invalid or out of range"),
+        )
+    };
     if text.contains(['e', 'E']) {
         let value = text.parse().map_err(|_| bad())?;
         return Ok(Typed::literal(ScalarValue::Float64(Some(value)), pos));
@@ -131,23 +136,23 @@ pub(crate) fn typed_string(typed: &TypedString, pos: Pos) -> Result<Typed> {
         other => {
             return Err(PlanError::unsupported(
                 pos,
-                &format!("a constant {other} '{text}'"),
+                &format!("the literal {other} '{text}'"),
                 "write CAST('...' AS ...)",
             ));
         }
     };
-    let value = temporal(text, &ty).filter(|_| names_a_day(text, &ty));
+    let value = temporal(text, &ty).filter(|_| date_exists(text, &ty));
     let value = value.ok_or_else(|| {
         PlanError::new(
             pos,
-            format!("'{text}' is no {}: the form is {form}", types::name(&ty)),
+            format!("invalid {} literal '{text}'; expected {form}", types::name(&ty)),
         )
     })?;
     Ok(Typed::literal(value, pos))
 }
 
 /// Whether the date in a constant exists. A text that is cast may name a day beyond its month, a constant may not.
-fn names_a_day(text: &str, ty: &DataType) -> bool {
+fn date_exists(text: &str, ty: &DataType) -> bool {
     let date = match ty {
         DataType::Time32(_) => return true,
         DataType::Date32 => text,
@@ -209,11 +214,11 @@ pub(crate) fn interval(interval: &Interval, pos: Pos) -> Result<Typed> {
             Some(last) => format!("{leading} TO {last}"),
             None => leading.to_string(),
         };
-        PlanError::new(pos, format!("'{text}' is no INTERVAL {unit}"))
+        PlanError::new(pos, format!("invalid literal '{text}' for INTERVAL {unit}"))
     })?;
     let sign = if negative { -1 } else { 1 };
     if i32::try_from(months).is_err() || i32::try_from(millis / 86_400_000).is_err() {
-        return Err(PlanError::new(pos, format!("INTERVAL '{text}' is too long")));
+        return Err(PlanError::new(pos, format!("INTERVAL '{text}' is out of range")));
     }
     Ok(Typed::literal(interval_scalar(sign * months, sign * millis), pos))
 }
@@ -221,7 +226,7 @@ pub(crate) fn interval(interval: &Interval, pos: Pos) -> Result<Typed> {
 fn interval_form(pos: Pos) -> PlanError {
     PlanError::new(
         pos,
-        "an interval is written INTERVAL '1' HOUR or INTERVAL '1:30' HOUR TO MINUTE",
+        "invalid interval literal; expected a form such as INTERVAL '1' HOUR or INTERVAL '1:30' HOUR TO MINUTE",
     )
 }
 

@@ -3,18 +3,15 @@
 
 pub(crate) mod aggregate;
 pub(crate) mod call;
-pub(crate) mod collection;
-mod composed;
+mod column;
 mod correlation;
-pub(crate) mod drawn;
 pub(crate) mod expr;
 mod from;
 pub(crate) mod group_window;
 mod grouping;
 pub(crate) mod insert;
-pub(crate) mod json;
 pub(crate) mod literal;
-mod nested;
+pub(crate) mod nested;
 pub(crate) mod operator;
 mod over;
 mod period;
@@ -23,14 +20,13 @@ mod rank;
 mod savepoint;
 mod sets;
 pub(crate) mod size;
-pub(crate) mod special;
 mod subquery;
 pub(crate) mod table;
 mod values;
 pub(crate) mod window;
 
 use crate::error::Pos;
-use crate::functions::Native;
+use crate::functions::BoundFunction;
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
 use datafusion_expr::{Expr, LogicalPlan};
@@ -53,7 +49,7 @@ impl Typed {
     }
 
     /// A function applied to arguments of the types that it wants.
-    pub(crate) fn call(function: Native, args: Vec<Typed>, pos: Pos) -> Self {
+    pub(crate) fn call(function: BoundFunction, args: Vec<Typed>, pos: Pos) -> Self {
         let ty = function.result.clone();
         Typed::new(
             function.call(args.into_iter().map(|arg| arg.expr).collect()),

@@ -1,9 +1,9 @@
 //! ROW, ARRAY and MAP in expressions: their constructors, their fields and elements, their equality.
 
-use super::expr::Scope;
+use super::expr::ExprScope;
 use super::{Typed, operator};
 use crate::error::{PlanError, Pos, Result, hint};
-use crate::functions::{Native, nested as values};
+use crate::functions::{BoundFunction, nested as values};
 use crate::types;
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
@@ -11,17 +11,17 @@ use datafusion_expr::Operator;
 use holdfast_dataflow::nested;
 use sqlparser::ast::{self, AccessExpr, Ident, Subscript};
 
-fn constructed(function: Native, args: Vec<Typed>, pos: Pos) -> Result<Typed> {
+fn constructed(function: BoundFunction, args: Vec<Typed>, pos: Pos) -> Result<Typed> {
     if args.is_empty() {
         return Err(PlanError::new(
             pos,
-            format!("{} needs at least one value", function.name),
+            format!("{} requires at least one value", function.name),
         ));
     }
     if let Some(interval) = args.iter().find(|arg| types::is_interval(&arg.ty)) {
         return Err(PlanError::unsupported(
             interval.pos,
-            &format!("an INTERVAL inside of {}", function.name),
+            &format!("an INTERVAL inside {}", function.name),
             "",
         ));
     }
@@ -30,33 +30,31 @@ fn constructed(function: Native, args: Vec<Typed>, pos: Pos) -> Result<Typed> {
 }
 
 /// `ROW(a, b)` and `(a, b)`
-pub(super) fn row(args: Vec<Typed>, pos: Pos) -> Result<Typed> {
+pub(crate) fn row(args: Vec<Typed>, pos: Pos) -> Result<Typed> {
     let fields = args
         .iter()
         .enumerate()
         .map(|(i, arg)| (format!("EXPR${i}"), arg.ty.clone()));
-    let function = Native::new("ROW", nested::row(fields), |c| {
-        values::rows(c.args.to_vec(), None, c.result)
-    });
+    let function = BoundFunction::new("ROW", nested::row(fields), values::row);
     constructed(function, args, pos)
 }
 
 /// `ARRAY[a, b]`
-pub(super) fn array(args: Vec<Typed>, pos: Pos) -> Result<Typed> {
+pub(crate) fn array(args: Vec<Typed>, pos: Pos) -> Result<Typed> {
     let (args, element) = operator::unify(args, "ARRAY")?;
     constructed(
-        Native::new("ARRAY", nested::array(element), values::array),
+        BoundFunction::new("ARRAY", nested::array(element), values::array),
         args,
         pos,
     )
 }
 
 /// `MAP[key, value, …]`
-pub(super) fn map(args: Vec<Typed>, pos: Pos) -> Result<Typed> {
+pub(crate) fn map(args: Vec<Typed>, pos: Pos) -> Result<Typed> {
     if !args.len().is_multiple_of(2) {
         return Err(PlanError::new(
             pos,
-            "MAP takes a value for each key: MAP['a', 1, 'b', 2]",
+            "MAP requires a value for each key, as in MAP['a', 1, 'b', 2]",
         ));
     }
     let side = |first| operator::unify(args.iter().skip(first).step_by(2).cloned().collect(), "MAP");
@@ -73,7 +71,7 @@ pub(super) fn map(args: Vec<Typed>, pos: Pos) -> Result<Typed> {
         .flat_map(<[Typed; 2]>::from)
         .collect();
     constructed(
-        Native::new("MAP", nested::map(key, value), values::map).fallible(true),
+        BoundFunction::new("MAP", nested::map(key, value), values::map).fallible(true),
         args,
         pos,
     )
@@ -95,15 +93,9 @@ pub(super) fn field(row: Typed, name: &Ident) -> Result<Typed> {
         let names = fields.iter().map(|field| field.name().as_str());
         return wrong(format!("unknown field '{name}'{}", hint(name, "fields", names)));
     };
-    let function = Native::new(".", found.data_type().clone(), |c| {
-        values::field(&c.args[0], c.params[0] as usize)
-    });
+    let function = BoundFunction::with_parameters(".", found.data_type().clone(), index, values::field_at);
     let pos = row.pos;
-    Ok(Typed::call(
-        function.params(vec![index as i64]).text(name),
-        vec![row],
-        pos,
-    ))
+    Ok(Typed::call(function.text(name), vec![row], pos))
 }
 
 /// `row.*`: names and values.
@@ -111,7 +103,7 @@ pub(super) fn all_fields(row: &Typed) -> Result<Vec<(String, Typed)>> {
     let DataType::Struct(fields) = &row.ty else {
         return Err(PlanError::new(
             row.pos,
-            format!(".* takes a table or a ROW, not {}", types::name(&row.ty)),
+            format!(".* requires a table or a ROW, not {}", types::name(&row.ty)),
         ));
     };
     let named = |name: &String| Ok((name.clone(), field(row.clone(), &Ident::new(name))?));
@@ -128,16 +120,16 @@ fn item(of: Typed, index: Typed) -> Result<Typed> {
         if let Some(ScalarValue::Int64(Some(n @ ..=0))) = index.as_literal() {
             return Err(PlanError::new(
                 index.pos,
-                format!("the elements of an ARRAY are counted from 1, there is no [{n}]"),
+                format!("invalid array index {n}; indexes start at 1"),
             ));
         }
-        let function = Native::new("[]", element.data_type().clone(), values::element_at);
+        let function = BoundFunction::new("[]", element.data_type().clone(), values::element_at);
         return Ok(Typed::call(function, vec![of, index], pos));
     }
     if let Some((key, value)) = nested::map_types(&of.ty)
         && let Some(key) = types::compared(key, &index.ty)
     {
-        let function = Native::new("[]", value.clone(), values::value_at);
+        let function = BoundFunction::new("[]", value.clone(), values::value_at);
         let map = nested::map(key.clone(), value.clone());
         return Ok(Typed::call(
             function,
@@ -151,12 +143,12 @@ fn item(of: Typed, index: Typed) -> Result<Typed> {
     let (of, by) = (types::name(&of.ty), types::name(&index.ty));
     Err(PlanError::new(
         index.pos,
-        format!("[] takes an ARRAY and an integer, or a MAP and its key, not {of} and {by}"),
+        format!("[] requires an ARRAY and an integer, or a MAP and its key, not {of} and {by}"),
     ))
 }
 
 /// `t.items[1].price`
-pub(super) fn access(scope: &Scope<'_>, root: &ast::Expr, mut chain: &[AccessExpr]) -> Result<Typed> {
+pub(super) fn access(scope: &ExprScope<'_>, root: &ast::Expr, mut chain: &[AccessExpr]) -> Result<Typed> {
     let mut value = match root {
         ast::Expr::Identifier(first) => {
             let mut parts = vec![first.clone()];
@@ -173,7 +165,7 @@ pub(super) fn access(scope: &Scope<'_>, root: &ast::Expr, mut chain: &[AccessExp
             AccessExpr::Dot(ast::Expr::Identifier(name)) => field(value, name)?,
             AccessExpr::Subscript(Subscript::Index { index }) => item(value, scope.bind(index)?)?,
             other => {
-                return Err(PlanError::new(
+                return Err(PlanError::syntax(
                     scope.pos.at(other),
                     format!("syntax error: expected .field or [index], found {other}"),
                 ));
@@ -185,20 +177,25 @@ pub(super) fn access(scope: &Scope<'_>, root: &ast::Expr, mut chain: &[AccessExp
 
 /// A comparison of two nested values of one type.
 pub(super) fn compare(left: Typed, op: Operator, right: Typed, pos: Pos) -> Result<Typed> {
-    let (name, null_is_value) = match op {
-        Operator::Eq | Operator::NotEq => ("=", 0),
-        Operator::IsNotDistinctFrom | Operator::IsDistinctFrom => ("IS NOT DISTINCT FROM", 1),
+    let function = match op {
+        Operator::Eq | Operator::NotEq => BoundFunction::new("=", DataType::Boolean, values::equal),
+        Operator::IsNotDistinctFrom | Operator::IsDistinctFrom => {
+            BoundFunction::new("IS NOT DISTINCT FROM", DataType::Boolean, values::not_distinct)
+        }
         _ => return Err(unordered(&left.ty, pos)),
     };
-    let function = Native::new(name, DataType::Boolean, values::equal).params(vec![null_is_value]);
+
     Ok(Typed::call(function, vec![left, right], pos)
         .negated(matches!(op, Operator::NotEq | Operator::IsDistinctFrom)))
 }
 
-/// The refusal of `<` and its like.
+/// The error for `<` and the other ordering operators.
 pub(super) fn unordered(ty: &DataType, pos: Pos) -> PlanError {
     PlanError::new(
         pos,
-        format!("values of {} have no order: compare their parts", types::name(ty)),
+        format!(
+            "values of {} cannot be ordered; compare their fields or elements",
+            types::name(ty)
+        ),
     )
 }

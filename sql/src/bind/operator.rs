@@ -2,8 +2,11 @@
 
 use super::{Typed, literal, nested, period, size};
 use crate::error::{PlanError, Pos, Result};
-use crate::functions::decimal::{self, Op};
-use crate::functions::{Native, cast, compare as comparison, floats, integer, logic, text, time};
+use crate::functions::operators::decimal::{self, ArithmeticOp};
+use crate::functions::operators::interval::{self, Interval};
+use crate::functions::operators::{compare as comparison, integer, logic};
+use crate::functions::scalar::string;
+use crate::functions::{BoundFunction, cast, floats};
 use crate::level;
 use crate::physical;
 use crate::types::{self, SqlType};
@@ -42,8 +45,9 @@ pub(crate) fn coerce(typed: Typed, to: &DataType) -> Result<Typed> {
         if let Some(text) = typed.as_text()
             && types::is_temporal(to)
         {
-            let value = literal::temporal(text, to)
-                .ok_or_else(|| PlanError::new(pos, format!("'{text}' is no {}", types::name(to))))?;
+            let value = literal::temporal(text, to).ok_or_else(|| {
+                PlanError::new(pos, format!("invalid {} literal '{text}'", types::name(to)))
+            })?;
             return Ok(Typed::literal(value, pos));
         }
     }
@@ -55,7 +59,7 @@ pub(crate) fn coerce(typed: Typed, to: &DataType) -> Result<Typed> {
     Ok(cast_to(typed, &target, false))
 }
 
-/// CAST or TRY_CAST, whose possibility the caller has checked.
+/// CAST or TRY_CAST, which the caller has checked to be valid.
 pub(crate) fn cast_to(typed: Typed, to: &SqlType, is_try: bool) -> Typed {
     let function = cast::cast(&typed.ty, to, is_try);
     Typed::new(function.call(vec![typed.expr]), to.data.clone(), typed.pos)
@@ -73,7 +77,7 @@ fn comparable(left: Typed, right: Typed, pos: Pos) -> Result<(Typed, Typed)> {
         return Err(PlanError::new(
             pos,
             format!(
-                "cannot compare {} with {}: write a CAST",
+                "cannot compare {} with {}; add a CAST",
                 types::name(&left.ty),
                 types::name(&right.ty)
             ),
@@ -82,9 +86,9 @@ fn comparable(left: Typed, right: Typed, pos: Pos) -> Result<(Typed, Typed)> {
     Ok((comparand(left, &ty)?, comparand(right, &ty)?))
 }
 
-/// A value in the type in which it is compared. A column of texts is compared with a time where it names one, and is NULL
-/// elsewhere: one row must not end the job. A constant that names none is a mistake in the statement.
-pub(super) fn comparand(typed: Typed, to: &DataType) -> Result<Typed> {
+/// A value in the type in which it is compared. A string that is compared with a time is NULL if it cannot be parsed, because
+/// one row must not fail the job. A literal that cannot be parsed is an error in the statement.
+pub(crate) fn comparand(typed: Typed, to: &DataType) -> Result<Typed> {
     if typed.ty == DataType::Utf8 && types::is_temporal(to) && typed.as_literal().is_none() {
         let target = SqlType {
             data: to.clone(),
@@ -109,7 +113,7 @@ pub(super) fn saturates(typed: &Typed, to: &DataType) -> bool {
 
 /// `=`, `<>`, `<`, `<=`, `>`, `>=`, IS [NOT] DISTINCT FROM
 pub(crate) fn compare(left: Typed, op: Operator, right: Typed, pos: Pos) -> Result<Typed> {
-    // Flink reads a text as a number where it asks which is greater, and refuses to ask whether they are equal.
+    // Flink casts a string to a number for <, <=, > and >=, but rejects = and <> between them.
     let orders = matches!(op, Operator::Lt | Operator::LtEq | Operator::Gt | Operator::GtEq);
     let (left, right) = match (left.ty.clone(), right.ty.clone()) {
         (DataType::Utf8, number) | (number, DataType::Utf8) if orders && types::is_numeric(&number) => {
@@ -144,7 +148,7 @@ fn binary(left: Expr, op: Operator, right: Expr) -> Expr {
     Expr::BinaryExpr(BinaryExpr::new(Box::new(left), op, Box::new(right)))
 }
 
-/// AND or OR between all these. A chain that would be too deep as a tree is one function.
+/// AND or OR of all conditions. A chain that would be too deep as a tree is one function.
 pub(crate) fn logic(conditions: Vec<Typed>, is_and: bool, pos: Pos) -> Result<Typed> {
     let op = if is_and { Operator::And } else { Operator::Or };
     let depths = conditions.iter().map(size::depth);
@@ -162,11 +166,11 @@ pub(crate) fn logic(conditions: Vec<Typed>, is_and: bool, pos: Pos) -> Result<Ty
 }
 
 /// A condition.
-pub(crate) fn boolean(typed: Typed, place: &str) -> Result<Typed> {
+pub(crate) fn boolean(typed: Typed, context: &str) -> Result<Typed> {
     if !matches!(typed.ty, DataType::Boolean | DataType::Null) {
         return Err(PlanError::new(
             typed.pos,
-            format!("{place} takes BOOLEAN, not {}", types::name(&typed.ty)),
+            format!("{context} requires BOOLEAN, not {}", types::name(&typed.ty)),
         ));
     }
     coerce(typed, &DataType::Boolean)
@@ -213,7 +217,7 @@ pub(crate) fn in_list(value: Typed, list: Vec<Typed>, negated: bool, pos: Pos) -
                 PlanError::new(
                     item.pos,
                     format!(
-                        "cannot compare {} with {}: write a CAST",
+                        "cannot compare {} with {}; add a CAST",
                         types::name(&value.ty),
                         types::name(&item.ty)
                     ),
@@ -284,7 +288,7 @@ pub(crate) fn unify(values: Vec<Typed>, what: &str) -> Result<(Vec<Typed>, DataT
             PlanError::new(
                 value.pos,
                 format!(
-                    "the values of {what} have no common type: {} and {}; write a CAST",
+                    "the values of {what} have no common type: {} and {}; add a CAST",
                     types::name(&ty),
                     types::name(&value.ty)
                 ),
@@ -324,7 +328,7 @@ pub(crate) fn case(
 /// Longest CASE that is nested by [`in_order`]: the optimizer goes through each level again and again.
 const NESTED_MAX: usize = 16;
 
-/// A CASE whose conditions are looked at in their order.
+/// A CASE whose conditions are evaluated in their order.
 ///
 /// The optimizer makes AND and OR of some, with the later condition in front, where it is evaluated for rows that an earlier
 /// one has decided: `CASE WHEN j = 0 THEN FALSE WHEN i / j > 1 THEN TRUE END` would fail. From each later condition that
@@ -351,7 +355,7 @@ fn in_order(branches: Vec<(Box<Expr>, Box<Expr>)>, otherwise: Option<Box<Expr>>,
 }
 
 /// `+`, `-`, `*`, `/`, `%`
-pub(crate) fn arithmetic(left: Typed, op: Op, right: Typed, pos: Pos) -> Result<Typed> {
+pub(crate) fn arithmetic(left: Typed, op: ArithmeticOp, right: Typed, pos: Pos) -> Result<Typed> {
     if types::is_interval(&left.ty) || types::is_interval(&right.ty) {
         return with_interval(left, op, right, pos);
     }
@@ -371,50 +375,50 @@ pub(crate) fn arithmetic(left: Typed, op: Op, right: Typed, pos: Pos) -> Result<
         let ty = DataType::Decimal128(precision, scale);
         let left = coerce(left, &DataType::Decimal128(a.0, a.1))?;
         let right = coerce(right, &DataType::Decimal128(b.0, b.1))?;
-        let function = Native::new(op.sign(), ty.clone(), decimal::eval(op))
-            .fallible(matches!(op, Op::Divide | Op::Modulo));
+        let function = BoundFunction::new(op.symbol(), ty.clone(), decimal::kernel(op))
+            .fallible(matches!(op, ArithmeticOp::Divide | ArithmeticOp::Modulo));
         return Ok(Typed::new(function.call(vec![left.expr, right.expr]), ty, pos));
     }
     let ty = types::common(&left.ty, &right.ty).ok_or_else(|| no_arithmetic(&left, op, &right, pos))?;
     let divisor = right.ty.clone();
     let (left, right) = (coerce(left, &ty)?, coerce(right, &ty)?);
     let operator = match op {
-        Op::Divide if types::is_integer(&ty) => return Ok(divided(left, op, right, ty, pos)),
-        Op::Modulo if types::is_integer(&ty) => return Ok(divided(left, op, right, divisor, pos)),
-        Op::Add => Operator::Plus,
-        Op::Subtract => Operator::Minus,
-        Op::Multiply => Operator::Multiply,
-        Op::Divide => Operator::Divide,
-        Op::Modulo => Operator::Modulo,
+        ArithmeticOp::Divide if types::is_integer(&ty) => return Ok(divided(left, op, right, ty, pos)),
+        ArithmeticOp::Modulo if types::is_integer(&ty) => return Ok(divided(left, op, right, divisor, pos)),
+        ArithmeticOp::Add => Operator::Plus,
+        ArithmeticOp::Subtract => Operator::Minus,
+        ArithmeticOp::Multiply => Operator::Multiply,
+        ArithmeticOp::Divide => Operator::Divide,
+        ArithmeticOp::Modulo => Operator::Modulo,
     };
     Ok(Typed::new(binary(left.expr, operator, right.expr), ty, pos))
 }
 
 /// `/` or `%` of two integers, which fails on a zero.
-fn divided(left: Typed, op: Op, right: Typed, ty: DataType, pos: Pos) -> Typed {
-    let eval = if op == Op::Divide {
+fn divided(left: Typed, op: ArithmeticOp, right: Typed, ty: DataType, pos: Pos) -> Typed {
+    let kernel = if op == ArithmeticOp::Divide {
         integer::divide
     } else {
         integer::modulo
     };
-    let function = Native::new(op.sign(), ty.clone(), eval).fallible(true);
+    let function = BoundFunction::new(op.symbol(), ty.clone(), kernel).fallible(true);
     Typed::new(function.call(vec![left.expr, right.expr]), ty, pos)
 }
 
-fn no_arithmetic(left: &Typed, op: Op, right: &Typed, pos: Pos) -> PlanError {
+fn no_arithmetic(left: &Typed, op: ArithmeticOp, right: &Typed, pos: Pos) -> PlanError {
     let advice = match (&left.ty, &right.ty, op) {
-        (a, b, Op::Subtract) if types::is_temporal(a) && types::is_temporal(b) => {
-            ": write TIMESTAMPDIFF(SECOND, earlier, later)"
+        (a, b, ArithmeticOp::Subtract) if types::is_temporal(a) && types::is_temporal(b) => {
+            "; use TIMESTAMPDIFF(SECOND, earlier, later)"
         }
-        (DataType::Utf8, DataType::Utf8, Op::Add) => ": strings are joined with ||",
-        (DataType::Utf8, _, _) | (_, DataType::Utf8, _) => ": write a CAST",
+        (DataType::Utf8, DataType::Utf8, ArithmeticOp::Add) => "; concatenate strings with ||",
+        (DataType::Utf8, _, _) | (_, DataType::Utf8, _) => "; add a CAST",
         _ => "",
     };
     PlanError::new(
         pos,
         format!(
-            "the operator {} does not exist for {} and {}{advice}",
-            op.sign(),
+            "the operator {} cannot be applied to {} and {}{advice}",
+            op.symbol(),
             types::name(&left.ty),
             types::name(&right.ty)
         ),
@@ -422,16 +426,16 @@ fn no_arithmetic(left: &Typed, op: Op, right: &Typed, pos: Pos) -> PlanError {
 }
 
 /// A time plus or minus a constant interval.
-fn with_interval(left: Typed, op: Op, right: Typed, pos: Pos) -> Result<Typed> {
+fn with_interval(left: Typed, op: ArithmeticOp, right: Typed, pos: Pos) -> Result<Typed> {
     let (at, interval, sign) = match op {
-        Op::Multiply => {
+        ArithmeticOp::Multiply => {
             let multiple =
                 period::multiple(&left, &right, pos).or_else(|| period::multiple(&right, &left, pos));
             return multiple.ok_or_else(|| no_arithmetic(&left, op, &right, pos));
         }
-        Op::Add if types::is_interval(&left.ty) => (right, left, 1),
-        Op::Add => (left, right, 1),
-        Op::Subtract if types::is_interval(&right.ty) => (left, right, -1),
+        ArithmeticOp::Add if types::is_interval(&left.ty) => (right, left, 1),
+        ArithmeticOp::Add => (left, right, 1),
+        ArithmeticOp::Subtract if types::is_interval(&right.ty) => (left, right, -1),
         _ => return Err(no_arithmetic(&left, op, &right, pos)),
     };
     let Some(ScalarValue::IntervalMonthDayNano(Some(value))) = interval.as_literal() else {
@@ -457,7 +461,7 @@ fn with_interval(left: Typed, op: Op, right: Typed, pos: Pos) -> Result<Typed> {
         ));
     }
     let (months, millis) = (sign * months, sign * millis);
-    // A TIMESTAMP(0) has no room for a part of a second.
+    // A TIMESTAMP(0) cannot hold a fraction of a second.
     let at = match &at.ty {
         DataType::Timestamp(TimeUnit::Second, zone) if millis % 1000 != 0 => {
             let ty = DataType::Timestamp(TimeUnit::Millisecond, zone.clone());
@@ -466,36 +470,14 @@ fn with_interval(left: Typed, op: Op, right: Typed, pos: Pos) -> Result<Typed> {
         _ => at,
     };
     let ty = at.ty.clone();
-    let function = Native::new("INTERVAL", ty.clone(), time::add_interval)
-        .params(vec![months, millis])
-        .text(interval_text(months, millis))
-        .fallible(true);
+    let function = interval::add(ty.clone(), Interval { months, millis });
     Ok(Typed::new(function.call(vec![at.expr]), ty, pos))
 }
 
-/// `- INTERVAL '24' HOUR`, in the largest unit that divides it.
-fn interval_text(months: i64, millis: i64) -> String {
-    let sign = if months < 0 || millis < 0 { "-" } else { "+" };
-    let (months, millis) = (months.abs(), millis.abs());
-    if months > 0 {
-        return format!("{sign} INTERVAL '{months}' MONTH");
-    }
-    for (size, unit) in [(86_400_000, "DAY"), (3_600_000, "HOUR"), (60_000, "MINUTE")] {
-        if millis > 0 && millis % size == 0 {
-            return format!("{sign} INTERVAL '{}' {unit}", millis / size);
-        }
-    }
-    let fraction = match millis % 1000 {
-        0 => String::new(),
-        rest => format!(".{rest:03}"),
-    };
-    format!("{sign} INTERVAL '{}{fraction}' SECOND", millis / 1000)
-}
-
-/// `a || b`: values that are no strings are cast.
+/// `a || b`: values that are not strings are cast.
 pub(crate) fn concat(left: Typed, right: Typed, pos: Pos) -> Result<Typed> {
     let (left, right) = (as_text(left, "||")?, as_text(right, "||")?);
-    let function = Native::new("||", DataType::Utf8, text::CONCAT);
+    let function = BoundFunction::new("||", DataType::Utf8, string::kernels::concat);
     Ok(Typed::new(
         function.call(vec![left.expr, right.expr]),
         DataType::Utf8,
@@ -508,14 +490,14 @@ pub(crate) fn as_text(typed: Typed, what: &str) -> Result<Typed> {
     if types::is_interval(&typed.ty) {
         return Err(PlanError::new(
             typed.pos,
-            format!("{what} does not take an INTERVAL"),
+            format!("invalid argument type INTERVAL for {what}"),
         ));
     }
     if typed.ty.is_nested() {
         return Err(PlanError::new(
             typed.pos,
             format!(
-                "{what} does not take {}: write CAST(... AS STRING)",
+                "invalid argument type {} for {what}; use CAST(... AS STRING)",
                 types::name(&typed.ty)
             ),
         ));

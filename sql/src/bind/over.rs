@@ -1,6 +1,6 @@
 //! Calls with OVER. A call is bound to a fresh column, and adds the node that computes this column once the SELECT is grouped.
 
-use super::expr::Scope;
+use super::expr::ExprScope;
 use super::subquery::SelectContext;
 use super::{Typed, nested};
 use crate::error::{PlanError, Result};
@@ -9,7 +9,7 @@ use sqlparser::ast::{self, NamedWindowExpr, OrderByExpr, WindowType};
 use std::any::Any;
 
 /// Binds a call by the function's name in capitals, and adds its [`OverCall`] to the SELECT; `None` for another function.
-type BindOverCall = fn(&Scope<'_>, &str, &ast::Function, &WindowType) -> Option<Result<Typed>>;
+type BindOverCall = fn(&ExprScope<'_>, &str, &ast::Function, &WindowType) -> Option<Result<Typed>>;
 
 /// Every kind of call with OVER.
 const BINDERS: &[BindOverCall] = &[super::rank::bind];
@@ -24,7 +24,12 @@ pub(super) trait OverCall: Any {
 }
 
 /// Binds a call with OVER.
-pub(super) fn call(scope: &Scope<'_>, name: &str, call: &ast::Function, over: &WindowType) -> Result<Typed> {
+pub(super) fn call(
+    scope: &ExprScope<'_>,
+    name: &str,
+    call: &ast::Function,
+    over: &WindowType,
+) -> Result<Typed> {
     if let Some(bound) = BINDERS.iter().find_map(|bind| bind(scope, name, call, over)) {
         return bound;
     }
@@ -47,7 +52,11 @@ pub(super) struct OverWindow {
 }
 
 impl OverWindow {
-    pub(super) fn bind(scope: &Scope<'_>, pending: &SelectContext<'_>, over: &WindowType) -> Result<Self> {
+    pub(super) fn bind(
+        scope: &ExprScope<'_>,
+        pending: &SelectContext<'_>,
+        over: &WindowType,
+    ) -> Result<Self> {
         let pos = scope.pos;
         let named = |name: &ast::Ident| {
             let found = pending.windows.iter().find_map(|window| match &window.1 {

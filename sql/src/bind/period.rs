@@ -1,10 +1,12 @@
-//! Spans of time beyond a constant interval: `n * INTERVAL …`, and `OVERLAPS`.
+//! Multiples of an interval (`n * INTERVAL …`), and `OVERLAPS`.
 
-use super::expr::Scope;
-use super::{Typed, literal, operator, special};
+use super::expr::ExprScope;
+use super::{Typed, call, literal, operator};
 use crate::error::{PlanError, Pos, Result};
-use crate::functions::decimal::Op;
-use crate::functions::{Native, time};
+use crate::functions::operators::decimal::ArithmeticOp;
+use crate::functions::operators::interval;
+use crate::functions::scalar::temporal::arithmetic::add_function;
+use crate::functions::scalar::temporal::field::TimeField;
 use crate::types;
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion_common::ScalarValue;
@@ -16,9 +18,7 @@ pub(super) fn multiple(interval: &Typed, factor: &Typed, pos: Pos) -> Option<Typ
     if interval.as_literal().is_none() || !types::is_integer(&factor.ty) {
         return None;
     }
-    let function = Native::new("*", interval.ty.clone(), |_| {
-        Err("a multiple of an INTERVAL can only be added to a time".into())
-    });
+    let function = interval::multiple(interval.ty.clone());
     let factor = operator::coerce(factor.clone(), &DataType::Int64).ok()?;
     Some(Typed::call(function, vec![interval.clone(), factor], pos))
 }
@@ -48,23 +48,21 @@ pub(super) fn add_multiple(at: &Typed, multiple: &Typed, sign: i64, pos: Pos) ->
         _ => return None,
     };
     let (part, each) = if months == 0 {
-        (time::Part::Millisecond, millis)
+        (TimeField::Millisecond, millis)
     } else {
-        (time::Part::Month, months)
+        (TimeField::Month, months)
     };
     let count = Typed::new(
         factor.clone() * datafusion_expr::lit(sign * each),
         DataType::Int64,
         pos,
     );
-    let function = Native::new("TIMESTAMPADD", ty, time::timestamp_add)
-        .text(part.name())
-        .fallible(true);
+    let function = add_function(part, ty);
     Some(Typed::call(function, vec![count, at.clone()], pos))
 }
 
 /// `(start, end or interval) OVERLAPS (start, end or interval)`. Periods that touch overlap.
-pub(super) fn overlaps(scope: &Scope<'_>, left: &ast::Expr, right: &ast::Expr) -> Result<Typed> {
+pub(super) fn overlaps(scope: &ExprScope<'_>, left: &ast::Expr, right: &ast::Expr) -> Result<Typed> {
     let pos = scope.pos;
     let period = |expr: &ast::Expr| {
         let (start, mut end) = match expr {
@@ -72,17 +70,17 @@ pub(super) fn overlaps(scope: &Scope<'_>, left: &ast::Expr, right: &ast::Expr) -
             _ => {
                 return Err(PlanError::new(
                     pos.at(expr),
-                    "OVERLAPS takes (start, end) or (start, INTERVAL ...) on each side",
+                    "OVERLAPS requires (start, end) or (start, INTERVAL ...) on each side",
                 ));
             }
         };
         if types::is_interval(&end.ty) {
-            end = operator::arithmetic(start.clone(), Op::Add, end, pos)?;
+            end = operator::arithmetic(start.clone(), ArithmeticOp::Add, end, pos)?;
         }
         let (both, _) = operator::unify(vec![start, end], "a period")?;
         Ok((
-            special::bind("LEAST", both.clone(), pos)?,
-            special::bind("GREATEST", both, pos)?,
+            call::by_name(scope, "LEAST", both.clone())?,
+            call::by_name(scope, "GREATEST", both)?,
         ))
     };
     let (left, right) = (period(left)?, period(right)?);

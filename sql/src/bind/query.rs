@@ -1,6 +1,6 @@
 //! Queries: WITH, UNION ALL, and the clauses of SELECT in the order in which they work. What is not there is refused by name.
 
-use super::expr::{Place, Scope};
+use super::expr::{Clause, ExprScope};
 use super::grouping::{self, Grouping};
 use super::rank::Limit;
 use super::subquery::{self, SelectContext};
@@ -195,21 +195,21 @@ impl<'a> Binder<'a> {
             .state_ttl(select.select_token.0.span.end.into());
         let mut from = self.from(select, &ttl, pos)?;
         if let Some(condition) = &select.selection {
-            from = self.restricted(from, condition, Place::Where, pos)?;
+            from = self.restricted(from, condition, Clause::Where, pos)?;
         }
         let schema = Arc::clone(from.schema());
-        let scope = Scope {
+        let scope = ExprScope {
             columns: &ColumnResolver::new(&schema),
-            place: Place::Where,
+            clause: Clause::Where,
             pos,
             pending: None,
         };
         let from = group_window::assign(&scope, from, &select.group_by)?;
 
         let pending = SelectContext::new(self, &from, &select.named_window);
-        let scope = Scope {
+        let scope = ExprScope {
             columns: &ColumnResolver::new(from.schema()),
-            place: Place::Select,
+            clause: Clause::Select,
             pos,
             pending: Some(&pending),
         };
@@ -218,15 +218,15 @@ impl<'a> Binder<'a> {
         pending
             .selected
             .replace(names.iter().cloned().zip(outputs.iter().cloned()).collect());
-        let condition = |clause: &Option<ast::Expr>, place: Place| {
+        let condition = |clause: &Option<ast::Expr>, place: Clause| {
             let bound = clause
                 .as_ref()
                 .map(|clause| operator::boolean(scope.at(place).bind(clause)?, place.name()));
             bound.transpose()
         };
         let (mut having, mut qualify) = (
-            condition(&select.having, Place::Having)?,
-            condition(&select.qualify, Place::Qualify)?,
+            condition(&select.having, Clause::Having)?,
+            condition(&select.qualify, Clause::Qualify)?,
         );
         let mut order = limit.map_or(Ok(Vec::new()), |limit| limit.order(&scope, &outputs))?;
         let (early, mut late): (Vec<_>, Vec<_>) = pending
@@ -398,7 +398,7 @@ fn refuse_select_clauses(select: &Select, pos: Pos) -> Result<()> {
 }
 
 /// Names and expressions of a SELECT list, wildcards expanded.
-fn select_list(scope: &Scope<'_>, items: &[SelectItem]) -> Result<(Vec<String>, Vec<Typed>)> {
+fn select_list(scope: &ExprScope<'_>, items: &[SelectItem]) -> Result<(Vec<String>, Vec<Typed>)> {
     let mut names: Vec<String> = Vec::new();
     let mut outputs: Vec<Typed> = Vec::new();
     for item in items {
@@ -447,7 +447,7 @@ fn select_list(scope: &Scope<'_>, items: &[SelectItem]) -> Result<(Vec<String>, 
 }
 
 fn expand(
-    scope: &Scope<'_>,
+    scope: &ExprScope<'_>,
     table: Option<&str>,
     pos: Pos,
     names: &mut Vec<String>,
@@ -476,9 +476,9 @@ fn expand(
 fn limited(plan: LogicalPlan, limit: Limit<'_>, pos: Pos) -> Result<LogicalPlan> {
     let (columns, outputs) = (ColumnResolver::new(plan.schema()), Typed::columns(&plan, pos));
     let order = limit.order(
-        &Scope {
+        &ExprScope {
             columns: &columns,
-            place: Place::Where,
+            clause: Clause::Where,
             pos,
             pending: None,
         },

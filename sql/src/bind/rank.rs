@@ -1,8 +1,8 @@
 //! `ROW_NUMBER() OVER (…)`, and `ORDER BY … LIMIT`. Both become a rank. That of ROW_NUMBER gets its bounds when a condition
 //! on the number comes down to it.
 
-use super::aggregate::Prepared;
-use super::expr::{Place, Scope};
+use super::aggregate::InputProjection;
+use super::expr::{Clause, ExprScope};
 use super::over::{OrderKey, OverCall, OverWindow};
 use super::{Typed, from, size};
 use crate::error::{self, PlanError, Pos, Result};
@@ -28,7 +28,7 @@ struct RowNumberCall {
 
 /// Binds `ROW_NUMBER() OVER (…)`; `None` for another function.
 pub(super) fn bind(
-    scope: &Scope<'_>,
+    scope: &ExprScope<'_>,
     name: &str,
     call: &ast::Function,
     over: &WindowType,
@@ -36,13 +36,13 @@ pub(super) fn bind(
     (name == "ROW_NUMBER").then(|| row_number(scope, call, over))
 }
 
-fn row_number(scope: &Scope<'_>, call: &ast::Function, over: &WindowType) -> Result<Typed> {
+fn row_number(scope: &ExprScope<'_>, call: &ast::Function, over: &WindowType) -> Result<Typed> {
     let pos = scope.pos;
-    let is_selected = matches!(scope.place, Place::Select | Place::Qualify | Place::OrderBy);
+    let is_selected = matches!(scope.clause, Clause::Select | Clause::Qualify | Clause::OrderBy);
     let Some(pending) = scope.pending.filter(|_| is_selected) else {
         let text = format!(
             "ROW_NUMBER cannot stand in {}: select it in a subquery, or write QUALIFY",
-            scope.place.name()
+            scope.clause.name()
         );
         return Err(PlanError::new(pos, text));
     };
@@ -109,7 +109,7 @@ fn rank(plan: LogicalPlan, keys: &[Typed], mut order: Vec<OrderKey>, pos: Pos) -
         .position(|sorted| from::is_processing_time(&plan, &sorted.value.expr));
     let newest_first = arrival.is_some_and(|arrival| order[arrival].descending);
     order.truncate(arrival.unwrap_or(order.len()));
-    let mut prepared = Prepared::new(&plan);
+    let mut prepared = InputProjection::new(&plan);
     let keys = keys.iter().map(|key| prepared.column(&key.expr)).collect();
     let order = order.iter().map(|sorted| RankOrder {
         column: prepared.column(&sorted.value.expr),
@@ -196,9 +196,9 @@ impl<'a> Limit<'a> {
     }
 
     /// Binds ORDER BY. A number is a place among the `selected` columns.
-    pub(super) fn order(&self, scope: &Scope<'_>, selected: &[Typed]) -> Result<Vec<OrderKey>> {
+    pub(super) fn order(&self, scope: &ExprScope<'_>, selected: &[Typed]) -> Result<Vec<OrderKey>> {
         let sorted = |order: &OrderByExpr| {
-            let mut value = scope.at(Place::OrderBy).bind(&order.expr)?;
+            let mut value = scope.at(Clause::OrderBy).bind(&order.expr)?;
             if let (ast::Expr::Value(_), Ok(place)) = (&order.expr, order.expr.to_string().parse::<usize>()) {
                 let text = format!("ORDER BY {place}: the query has {} columns", selected.len());
                 let column = place.checked_sub(1).and_then(|place| selected.get(place));

@@ -1,19 +1,19 @@
 //! UNION, INTERSECT and EXCEPT beyond UNION ALL, made of groups and joins. Two NULLs are equal in them.
 
-use super::aggregate::{self, Rows};
+use super::aggregate;
 use super::query::{alias, union};
 use super::{Typed, correlation, from, operator};
 use crate::error::{self, Pos, Result};
-use crate::functions::nested::Lists;
-use crate::functions::{Call, Evaluated, Native};
+use crate::functions::aggregate::AggregateInput;
+use crate::functions::internal;
 use crate::plan::nodes::join::JoinOptions;
 use crate::plan::nodes::unnest::LogicalUnnest;
 use crate::plan::{self, ExtensionNode};
-use arrow::array::{AsArray, BooleanArray};
-use arrow::datatypes::{DataType, Field, Int64Type};
+
+use arrow::datatypes::{DataType, Field};
 use datafusion_common::TableReference;
 use datafusion_expr::{Expr, LogicalPlan, Operator, lit};
-use holdfast_dataflow::nested;
+
 use holdfast_dataflow::operator::{AggregateFunction, JoinKind};
 use std::sync::Arc;
 
@@ -62,17 +62,13 @@ pub(super) fn all(left: LogicalPlan, right: LogicalPlan, intersects: bool, pos: 
     let is_left = keys.pop().map(|mark| mark.expr);
     let counts = [is_left.clone(), is_left.map(|is_left| !is_left)];
     let counts = counts.map(|filter| {
-        Rows::all(pos)
+        AggregateInput::all(pos)
             .only(filter)
             .aggregate(AggregateFunction::Count, None)
     });
     let function = match intersects {
-        true => Native::new("COPIES_IN_BOTH", nested::array(DataType::Boolean), |call| {
-            copies(call, i64::min)
-        }),
-        false => Native::new("COPIES_LEFT", nested::array(DataType::Boolean), |call| {
-            copies(call, |a, b| a - b)
-        }),
+        true => internal::intersect_all_copies(),
+        false => internal::except_all_copies(),
     };
     let mut copies = Typed::call(function, counts.into_iter().collect::<Result<_>>()?, pos);
     let counted = aggregate::aggregate(both, keys, vec![&mut copies], None, pos)?;
@@ -82,15 +78,4 @@ pub(super) fn all(left: LogicalPlan, right: LogicalPlan, intersects: bool, pos: 
         .into_plan()
         .and_then(|plan| plan::projection(shown, plan))
         .map_err(error::at(pos))
-}
-
-fn copies(call: &Call<'_>, of: fn(i64, i64) -> i64) -> Evaluated {
-    let [left, right] = [0, 1].map(|side| call.args[side].as_primitive::<Int64Type>().values());
-    let lengths = left
-        .iter()
-        .zip(right)
-        .map(|(left, right)| Some(usize::try_from(of(*left, *right)).unwrap_or(0)));
-    let lengths: Vec<Option<usize>> = lengths.collect();
-    let elements = BooleanArray::from(vec![true; lengths.iter().flatten().sum()]);
-    Lists::new(&lengths, Arc::new(elements)).arrays(call.result)
 }

@@ -2,22 +2,23 @@
 //! join. Anywhere else a subquery is reduced to at most one row for each outer row and joined from the left, and the expression
 //! reads that row's columns.
 
-use super::aggregate::{self, Rows};
+use super::aggregate;
 use super::correlation::{self, Decorrelated};
-use super::expr::{Place, Scope};
+use super::expr::{Clause, ExprScope};
 use super::over::OverCall;
 use super::query::Binder;
 use super::{Typed, from, operator};
 use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result};
-use crate::functions::drawn::Draw;
-use crate::functions::{Call, Evaluated, Native};
+use crate::functions::aggregate::{AggregateInput, function_of};
+use crate::functions::internal;
+use crate::functions::nondeterministic::NonDeterministic;
 use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
 use crate::plan::nodes::join::JoinOptions;
 use crate::plan::predicates::{self, conjuncts};
 use crate::plan::{self, pushdown};
-use arrow::array::AsArray;
-use arrow::datatypes::{DataType, Int64Type};
+
+use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
 use datafusion_common::tree_node::TreeNode;
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlan, Operator, lit};
@@ -82,13 +83,13 @@ impl<'a> SelectContext<'a> {
     }
 
     /// Notes the join with a subquery, and returns the columns that it selects.
-    fn join(&self, scope: &Scope<'_>, decorrelated: Decorrelated) -> Result<Vec<Typed>> {
+    fn join(&self, scope: &ExprScope<'_>, decorrelated: Decorrelated) -> Result<Vec<Typed>> {
         let pos = scope.pos;
         let conditions = decorrelated.conditions.into_iter().map(|c| truth(c, pos));
         self.joins.borrow_mut().push(SubqueryJoin {
             plan: decorrelated.plan,
             condition: operator::logic(conditions.collect(), true, pos)?,
-            is_before_grouping: matches!(scope.place, Place::GroupBy | Place::Aggregate),
+            is_before_grouping: matches!(scope.clause, Clause::GroupBy | Clause::Aggregate),
         });
         Ok(decorrelated.outputs)
     }
@@ -177,7 +178,7 @@ impl<'a> SubqueryPredicate<'a> {
     }
 
     /// The values that are compared, and the subquery with a column for each.
-    fn bind(&self, scope: &Scope<'_>, pending: &SelectContext<'_>) -> Result<(Vec<Typed>, LogicalPlan)> {
+    fn bind(&self, scope: &ExprScope<'_>, pending: &SelectContext<'_>) -> Result<(Vec<Typed>, LogicalPlan)> {
         let (pos, plan) = (scope.pos, pending.query(self.query, scope.pos)?);
         let width = plan.schema().fields().len();
         let values = match self.comparison {
@@ -219,7 +220,7 @@ impl<'a> SubqueryPredicate<'a> {
     fn restrict(
         &self,
         mut plan: LogicalPlan,
-        scope: &Scope<'_>,
+        scope: &ExprScope<'_>,
         pending: &SelectContext<'_>,
     ) -> Result<LogicalPlan> {
         let pos = scope.pos;
@@ -269,7 +270,7 @@ impl<'a> SubqueryPredicate<'a> {
     }
 
     /// The test as a value.
-    fn value(&self, scope: &Scope<'_>, pending: &SelectContext<'_>) -> Result<Typed> {
+    fn value(&self, scope: &ExprScope<'_>, pending: &SelectContext<'_>) -> Result<Typed> {
         let pos = scope.pos;
         let (values, rows) = self.bind(scope, pending)?;
         let columns = Typed::columns(&rows, pos);
@@ -309,7 +310,7 @@ impl<'a> SubqueryPredicate<'a> {
             .extend(self.compare(&values, &equal.outputs[1..], pos)?);
         let is_found = pending.join(scope, equal)?.remove(0).expr.is_not_null();
         let is_null = truth(column.expr.clone().is_null(), pos);
-        let mut has_null = [Rows::all(pos).aggregate(AggregateFunction::Max, Some(is_null))?];
+        let mut has_null = [AggregateInput::all(pos).aggregate(AggregateFunction::Max, Some(is_null))?];
         let summary = selected(rows, &mut has_null, pending, pos)?;
         let has_null = pending
             .join(scope, pending.decorrelate(summary, true, pos)?)?
@@ -340,7 +341,7 @@ fn selected(
 }
 
 /// Binds an expression that is a subquery, or a test of one; `None` if it is neither.
-pub(super) fn bind(scope: &Scope<'_>, expr: &ast::Expr) -> Option<Result<Typed>> {
+pub(super) fn bind(scope: &ExprScope<'_>, expr: &ast::Expr) -> Option<Result<Typed>> {
     let test = SubqueryPredicate::of(expr);
     if test.is_none() && !matches!(expr, ast::Expr::Subquery(_)) {
         return None;
@@ -355,7 +356,7 @@ pub(super) fn bind(scope: &Scope<'_>, expr: &ast::Expr) -> Option<Result<Typed>>
             (Some(pending), None, ast::Expr::Subquery(query)) => scalar(scope, pending, query),
             _ => Err(PlanError::unsupported(
                 scope.pos,
-                &format!("a subquery in {}", scope.place.name()),
+                &format!("a subquery in {}", scope.clause.name()),
                 "select its value in a subquery of FROM",
             )),
         },
@@ -363,7 +364,7 @@ pub(super) fn bind(scope: &Scope<'_>, expr: &ast::Expr) -> Option<Result<Typed>>
 }
 
 /// `(SELECT …)` as a value.
-fn scalar(scope: &Scope<'_>, pending: &SelectContext<'_>, query: &ast::Query) -> Result<Typed> {
+fn scalar(scope: &ExprScope<'_>, pending: &SelectContext<'_>, query: &ast::Query) -> Result<Typed> {
     let pos = scope.pos;
     let mut plan = pending.query(query, pos)?;
     let columns = Typed::columns(&plan, pos);
@@ -376,9 +377,9 @@ fn scalar(scope: &Scope<'_>, pending: &SelectContext<'_>, query: &ast::Query) ->
     };
     let mut value_for_empty_input = value_for_empty_input(&plan);
     if !plan::has_at_most_one_row(&plan) {
-        let value = Rows::all(pos).aggregate(AggregateFunction::Last, Some(column.clone()))?;
-        let rows = Rows::all(pos).aggregate(AggregateFunction::Count, None)?;
-        let single = Native::new("SINGLE_VALUE", column.ty.clone(), single_value).fallible(true);
+        let value = AggregateInput::all(pos).aggregate(AggregateFunction::Last, Some(column.clone()))?;
+        let rows = AggregateInput::all(pos).aggregate(AggregateFunction::Count, None)?;
+        let single = internal::single_value(column.ty.clone());
         plan = selected(
             plan,
             &mut [Typed::call(single, vec![value, rows], pos)],
@@ -397,20 +398,6 @@ fn scalar(scope: &Scope<'_>, pending: &SelectContext<'_>, query: &ast::Query) ->
     }
 }
 
-fn single_value(call: &Call<'_>) -> Evaluated {
-    match call.args[1]
-        .as_primitive::<Int64Type>()
-        .iter()
-        .flatten()
-        .find(|rows| *rows > 1)
-    {
-        Some(rows) => Err(format!(
-            "a subquery that stands for one value has {rows} rows: aggregate them, or write IN"
-        )),
-        None => Ok(Arc::clone(&call.args[0])),
-    }
-}
-
 /// The value of `SELECT … FROM nothing` with an aggregate, if it is plainly NULL or a count of 0.
 fn value_for_empty_input(plan: &LogicalPlan) -> Option<ScalarValue> {
     let LogicalPlan::Projection(projection) = plan else {
@@ -419,8 +406,7 @@ fn value_for_empty_input(plan: &LogicalPlan) -> Option<ScalarValue> {
     let group =
         plan::downcast::<LogicalGroupAggregate>(&projection.input).filter(|group| group.keys.is_empty())?;
     let columns = ColumnResolver::new(projection.input.schema());
-    let function =
-        |column: &Expr| aggregate::function_of(&group.calls[columns.index_of(plan::plain_column(column)?)?]);
+    let function = |column: &Expr| function_of(&group.calls[columns.index_of(plan::plain_column(column)?)?]);
     let value = projection.expr.first()?;
     if function(value) == Some(AggregateFunction::Count) {
         return Some(ScalarValue::Int64(Some(0)));
@@ -462,9 +448,9 @@ impl Binder<'_> {
             ColumnResolver::new(pairs.schema()),
             SelectContext::new(self, &pairs, &[]),
         );
-        let scope = Scope {
+        let scope = ExprScope {
             columns: &columns,
-            place: Place::On,
+            clause: Clause::On,
             pos,
             pending: Some(&pending),
         };
@@ -502,20 +488,20 @@ impl Binder<'_> {
         &self,
         plan: LogicalPlan,
         condition: &ast::Expr,
-        place: Place,
+        clause: Clause,
         pos: Pos,
     ) -> Result<LogicalPlan> {
         let (columns, pending) = (
             ColumnResolver::new(plan.schema()),
             SelectContext::new(self, &plan, &[]),
         );
-        let scope = Scope {
+        let scope = ExprScope {
             columns: &columns,
-            place,
+            clause,
             pos,
             pending: Some(&pending),
         };
-        let bind = |condition| operator::boolean(scope.bind(condition)?, place.name());
+        let bind = |condition| operator::boolean(scope.bind(condition)?, clause.name());
         let (tests, others): (Vec<_>, Vec<_>) = conditions_of(condition)
             .into_iter()
             .partition(|c| SubqueryPredicate::of(c).is_some());
@@ -529,13 +515,16 @@ impl Binder<'_> {
             return pushdown::filter_above(plan.clone(), vec![condition.expr]).map_err(at);
         }
         // Conditions go into a join at once: they say whether time bounds it, and so what its columns are to the query around.
-        let is_drawn = |c: &Expr| c.exists(|part| Ok(Draw::of(part).is_some())).unwrap_or(true);
+        let is_drawn = |c: &Expr| {
+            c.exists(|part| Ok(NonDeterministic::of(part).is_some()))
+                .unwrap_or(true)
+        };
         let (late, early) = conjuncts(condition.expr)
             .into_iter()
             .partition(|c| c.contains_outer() || is_drawn(c));
         let mut rows = pushdown::filtered(attach(plan.clone(), joins)?, early).map_err(&at)?;
         for expr in tests {
-            let scope = Scope {
+            let scope = ExprScope {
                 pos: pos.at(expr),
                 ..scope
             };

@@ -1,6 +1,6 @@
 //! Binds the definition of a table: its columns, computed columns, keys and watermark.
 
-use super::expr::{Place, Scope};
+use super::expr::{Clause, ExprScope};
 use super::{Typed, operator};
 use crate::catalog::CatalogTable;
 use crate::columns::{self, ColumnResolver};
@@ -202,9 +202,9 @@ fn all_columns(
                 exprs.push(Expr::Column(Column::new_unqualified(&column.name.value)));
             }
             ColumnKind::Computed { expression, .. } => {
-                let scope = Scope {
+                let scope = ExprScope {
                     columns: &over,
-                    place: Place::Table,
+                    clause: Clause::Table,
                     pending: None,
                     pos: pos.ident(&column.name),
                 };
@@ -263,9 +263,9 @@ fn bind_watermark(def: &WatermarkDef, table: &str, schema: &SchemaRef) -> Result
         ));
     }
     let over = scope_schema(table, schema)?;
-    let scope = Scope {
+    let scope = ExprScope {
         columns: &ColumnResolver::new(&over),
-        place: Place::Table,
+        clause: Clause::Table,
         pending: None,
         pos: def.pos,
     };

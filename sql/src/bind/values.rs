@@ -1,7 +1,7 @@
 //! `VALUES`, and SELECT without FROM. A `datagen` table counts the rows, and each column picks its value by that number:
 //! so the rows have positions in checkpoints like those of any source.
 
-use super::expr::{Place, Scope};
+use super::expr::{Clause, ExprScope};
 use super::{Typed, operator};
 use crate::catalog::{CatalogTable, ScanSource};
 use crate::columns::ColumnResolver;
@@ -49,9 +49,9 @@ pub(super) fn numbers(rows: usize, pos: Pos) -> Result<LogicalPlan> {
 /// Binds `VALUES (…), (…)`. Each column has the common type of its values.
 pub(super) fn bind(values: &ast::Values, pos: Pos) -> Result<LogicalPlan> {
     let nothing = DFSchema::empty();
-    let scope = Scope {
+    let scope = ExprScope {
         columns: &ColumnResolver::new(&nothing),
-        place: Place::Values,
+        clause: Clause::Values,
         pending: None,
         pos,
     };
@@ -89,7 +89,7 @@ pub(super) fn bind(values: &ast::Values, pos: Pos) -> Result<LogicalPlan> {
     plan::projection(picks.collect::<Result<_>>()?, input).map_err(error::at(pos))
 }
 
-/// `VALUES(number, value 0, value 1, …)`. It is no `Native`, which would make a column of each of thousands of constants.
+/// `VALUES(number, value 0, value 1, …)`. It is no `BoundFunction`, which would make a column of each of thousands of constants.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Pick {
     result: DataType,

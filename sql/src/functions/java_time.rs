@@ -64,7 +64,7 @@ pub(super) const DAYS: [&str; 7] = [
 impl Pattern {
     /// Compiles a pattern; the error names the letter that is not supported.
     pub(crate) fn compile(pattern: &str, formatter: Formatter) -> Result<Pattern, String> {
-        let wrong = |what: &str| format!("the date pattern '{pattern}': {what}");
+        let wrong = |what: &str| format!("invalid date pattern '{pattern}': {what}");
         let letters = match formatter {
             Formatter::New => "yuMdHhkKmsSaEDQYwXZz",
             Formatter::Simple => "yMdHhkKmsSaEDYwXZz",
@@ -80,7 +80,7 @@ impl Pattern {
                     items.push(Item::Open(usize::MAX));
                 }
                 ']' if formatter == Formatter::New => {
-                    let start: usize = open.pop().ok_or_else(|| wrong("a ']' has no '['"))?;
+                    let start: usize = open.pop().ok_or_else(|| wrong("unmatched ']'"))?;
                     items.push(Item::Close);
                     items[start] = Item::Open(items.len());
                 }
@@ -108,7 +108,7 @@ impl Pattern {
             .any(|item| matches!(item, Item::Field('Y' | 'w', _)))
         {
             return Err(
-                "the letters Y and w of a date pattern count weeks, and read no date: the year is yyyy"
+                "the week-based pattern letters Y and w cannot be used to parse a date; use yyyy for the year"
                     .into(),
             );
         }
@@ -144,7 +144,7 @@ fn quoted(chars: &mut std::iter::Peekable<std::str::Chars<'_>>, pattern: &str) -
             Some('\'') if chars.next_if_eq(&'\'').is_some() => text.push('\''),
             Some('\'') => return Ok(text),
             Some(c) => text.push(c),
-            None => return Err(format!("the date pattern '{pattern}' has an open quote")),
+            None => return Err(format!("invalid date pattern '{pattern}': unclosed quote")),
         }
     }
 }

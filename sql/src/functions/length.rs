@@ -1,15 +1,16 @@
 //! The declared lengths of CHAR, VARCHAR, BINARY and VARBINARY: values are trimmed and padded to them, or checked.
 
-use super::{Call, Evaluated, Native, text};
+use super::{BoundFunction, Invocation, KernelResult};
 use crate::types::Length;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray};
 use arrow::datatypes::DataType;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-/// Texts or byte strings cut to a length, and with `fixed` padded to it: texts with blanks, bytes with zeros.
+/// Truncates strings or bytes to a length, and with `fixed` pads them to it: strings with spaces, bytes with zeros.
 pub(super) fn fit(array: &ArrayRef, fixed: bool, length: usize) -> ArrayRef {
     let Some(values) = array.as_binary_opt::<i32>() else {
-        return text::fit(array, fixed, length);
+        return fit_strings(array, fixed, length);
     };
     let fitted = |value: &[u8]| {
         let mut bytes = value[..value.len().min(length)].to_vec();
@@ -26,35 +27,60 @@ pub(super) fn fit(array: &ArrayRef, fixed: bool, length: usize) -> ArrayRef {
     )
 }
 
-/// Passes on the values for a sink's column, and fails at one that does not have the column's length.
-pub(crate) fn check(ty: &DataType, length: Length, column: &str) -> Native {
-    let (least, most) = match length {
-        Length::Fixed(length) => (length, length),
-        Length::Max(length) | Length::Digits(length) => (0, length),
+/// The lengths that a sink's column allows.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct AllowedLengths {
+    column: String,
+    lengths: RangeInclusive<u64>,
+}
+
+/// Forwards the values of a sink's column, and fails on one whose length the column does not allow.
+pub(crate) fn check(ty: &DataType, length: Length, column: &str) -> BoundFunction {
+    let lengths = match length {
+        Length::Fixed(length) => length..=length,
+        Length::Max(length) | Length::Digits(length) => 0..=length,
     };
-    Native::new("CHECK_LENGTH", ty.clone(), checked)
-        .params(
-            [least, most]
-                .map(|bound| i64::try_from(bound).unwrap_or(i64::MAX))
-                .into(),
-        )
+    let allowed = AllowedLengths {
+        column: column.to_owned(),
+        lengths,
+    };
+    BoundFunction::with_parameters("CHECK_LENGTH", ty.clone(), allowed, check_lengths)
         .text(column)
         .fallible(true)
 }
 
-fn checked(call: &Call<'_>) -> Evaluated {
-    let (values, least, most) = (&call.args[0], call.params[0], call.params[1]);
+fn check_lengths(call: &Invocation<'_>, allowed: &AllowedLengths) -> KernelResult {
+    let values = &call.args[0];
+    let most = allowed.lengths.end();
     let length = |row| match values.as_binary_opt::<i32>() {
-        Some(bytes) => bytes.value(row).len() as i64,
-        None => values.as_string::<i32>().value(row).chars().count() as i64,
+        Some(bytes) => bytes.value(row).len() as u64,
+        None => values.as_string::<i32>().value(row).chars().count() as u64,
     };
     let mut lengths = (0..call.rows).filter(|row| values.is_valid(*row)).map(length);
-    match lengths.find(|length| !(least..=most).contains(length)) {
+    match lengths.find(|length| !allowed.lengths.contains(length)) {
         None => Ok(Arc::clone(values)),
         Some(length) => Err(format!(
             "a value of length {length} for the column {}, whose length is {most}; \
              SET 'table.exec.sink.type-length-enforcer' = 'TRIM_PAD' trims and pads such values",
-            call.text
+            allowed.column
         )),
     }
+}
+
+fn fit_strings(array: &ArrayRef, fixed: bool, length: usize) -> ArrayRef {
+    let fitted: arrow::array::StringArray = array
+        .as_string::<i32>()
+        .iter()
+        .map(|text| {
+            text.map(|text| {
+                let mut out: String = text.chars().take(length).collect();
+                if fixed {
+                    let missing = length.saturating_sub(out.chars().count());
+                    out.extend(std::iter::repeat_n(' ', missing));
+                }
+                out
+            })
+        })
+        .collect();
+    Arc::new(fitted)
 }

@@ -1,6 +1,6 @@
-//! Values of ROW, ARRAY and MAP: how they are made, taken apart and compared.
+//! Values of ROW, ARRAY and MAP: their construction, access and comparison.
 
-use super::{Call, Evaluated, floats, long_at, string_at, strings};
+use super::{Invocation, KernelResult, floats, long_at, string_at, strings};
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, ListArray, MapArray, StringArray, StructArray, UInt32Array,
     new_null_array,
@@ -26,7 +26,7 @@ impl Lists {
         let (offsets, values): (_, ArrayRef) = match (array.as_list_opt::<i32>(), array.as_map_opt()) {
             (Some(list), _) => (list.offsets(), Arc::clone(list.values())),
             (_, Some(map)) => (map.offsets(), Arc::new(map.entries().clone())),
-            _ => return Err(format!("{} is no ARRAY or MAP", array.data_type())),
+            _ => return Err(format!("expected an ARRAY or MAP, found {}", array.data_type())),
         };
         let all = Lists {
             offsets: offsets.clone(),
@@ -62,7 +62,7 @@ impl Lists {
         )
     }
 
-    /// Rows of elements, each named by one of the sources and its place there.
+    /// Rows of elements, each named by one of the sources and its index there.
     pub(crate) fn gather(
         sources: &[&ArrayRef],
         rows: impl Iterator<Item = Option<Vec<(usize, usize)>>>,
@@ -77,7 +77,7 @@ impl Lists {
         Ok(Lists::new(&lengths, values))
     }
 
-    /// Where a row's elements stand among the values.
+    /// The range of a row's elements among the values.
     pub(crate) fn range(&self, row: usize) -> Option<Range<usize>> {
         let is_valid = self.nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row));
         is_valid.then(|| self.offsets[row] as usize..self.offsets[row + 1] as usize)
@@ -93,7 +93,7 @@ impl Lists {
         (entries.column(0), entries.column(1))
     }
 
-    /// The same rows with another value in the place of each.
+    /// The same rows with other element values.
     pub(crate) fn with(&self, values: ArrayRef) -> Lists {
         Lists {
             offsets: self.offsets.clone(),
@@ -103,28 +103,28 @@ impl Lists {
     }
 
     /// The column of arrays.
-    pub(crate) fn arrays(self, ty: &DataType) -> Evaluated {
+    pub(crate) fn arrays(self, ty: &DataType) -> KernelResult {
         let DataType::List(element) = ty else {
-            return Err(format!("{ty} is no ARRAY"));
+            return Err(format!("expected an ARRAY, found {ty}"));
         };
         let lists = ListArray::try_new(Arc::clone(element), self.offsets, self.values, self.nulls);
         Ok(Arc::new(lists.map_err(|e| e.to_string())?))
     }
 
-    /// The column of maps from these elements to `values`. Of equal keys the last one's value counts.
-    pub(crate) fn maps(&self, values: &ArrayRef, ty: &DataType) -> Evaluated {
+    /// The column of maps from these elements to `values`. For equal keys the last value wins.
+    pub(crate) fn maps(&self, values: &ArrayRef, ty: &DataType) -> KernelResult {
         let DataType::Map(entry, _) = ty else {
-            return Err(format!("{ty} is no MAP"));
+            return Err(format!("expected a MAP, found {ty}"));
         };
         if self.values.logical_null_count() > 0 {
-            return Err("the key of a MAP is NULL: give it a value with COALESCE".into());
+            return Err("the key of a MAP is NULL; replace it with COALESCE".into());
         }
         let keys = identities(&self.values)?;
         let last_of_each = |range: Range<usize>| {
-            let (mut places, mut picks) = (HashMap::new(), Vec::new());
+            let (mut indexes, mut picks) = (HashMap::new(), Vec::new());
             for i in range {
-                let place = *places.entry(&keys[i]).or_insert(picks.len());
-                match picks.get_mut(place) {
+                let index = *indexes.entry(&keys[i]).or_insert(picks.len());
+                match picks.get_mut(index) {
                     Some(pick) => *pick = (0, i),
                     None => picks.push((0, i)),
                 }
@@ -148,19 +148,19 @@ impl Lists {
     }
 }
 
-/// The values at these places; `None` is NULL.
-pub(crate) fn pick(values: &ArrayRef, places: impl Iterator<Item = Option<usize>>) -> Evaluated {
-    let places: UInt32Array = places.map(|place| place.map(|place| place as u32)).collect();
+/// The values at these indexes; `None` is NULL.
+pub(crate) fn pick(values: &ArrayRef, indexes: impl Iterator<Item = Option<usize>>) -> KernelResult {
+    let indexes: UInt32Array = indexes.map(|index| index.map(|index| index as u32)).collect();
     if values.is_empty() {
-        return Ok(new_null_array(values.data_type(), places.len()));
+        return Ok(new_null_array(values.data_type(), indexes.len()));
     }
-    take(values, &places, None).map_err(|e| e.to_string())
+    take(values, &indexes, None).map_err(|e| e.to_string())
 }
 
 /// A column of rows from the columns of their fields.
-pub(crate) fn rows(columns: Vec<ArrayRef>, nulls: Option<NullBuffer>, ty: &DataType) -> Evaluated {
+pub(crate) fn rows(columns: Vec<ArrayRef>, nulls: Option<NullBuffer>, ty: &DataType) -> KernelResult {
     let DataType::Struct(fields) = ty else {
-        return Err(format!("{ty} is no ROW"));
+        return Err(format!("expected a ROW, found {ty}"));
     };
     Ok(Arc::new(
         StructArray::try_new(fields.clone(), columns, nulls).map_err(|e| e.to_string())?,
@@ -168,7 +168,7 @@ pub(crate) fn rows(columns: Vec<ArrayRef>, nulls: Option<NullBuffer>, ty: &DataT
 }
 
 /// One field of rows; NULL where the row is.
-pub(crate) fn field(rows: &ArrayRef, index: usize) -> Evaluated {
+pub(crate) fn field(rows: &ArrayRef, index: usize) -> KernelResult {
     let column = rows.as_struct().column(index);
     if rows.null_count() == 0 {
         return Ok(Arc::clone(column));
@@ -178,7 +178,7 @@ pub(crate) fn field(rows: &ArrayRef, index: usize) -> Evaluated {
         .map_err(|e| e.to_string())
 }
 
-/// Of each value, bytes that only an equal value of its type has. The order of a map's entries does not count.
+/// For each value, bytes that are equal only for equal values of its type. The order of a map's entries is ignored.
 pub(crate) fn identities(array: &ArrayRef) -> Result<Vec<Vec<u8>>, String> {
     // NULL is one byte, all else begins with its length: values in a row cannot be mistaken for others.
     let each = |bytes: &dyn Fn(usize) -> Vec<u8>| {
@@ -225,9 +225,14 @@ pub(crate) fn identities(array: &ArrayRef) -> Result<Vec<Vec<u8>>, String> {
     }
 }
 
-/// `a = b`. With `params[0]` = 1 `IS NOT DISTINCT FROM`.
-pub(crate) fn equal(call: &Call<'_>) -> Evaluated {
-    Ok(Arc::new(same(&call.args[0], &call.args[1], call.params[0] == 1)?))
+/// `a = b`
+pub(crate) fn equal(call: &Invocation<'_>) -> KernelResult {
+    Ok(Arc::new(same(&call.args[0], &call.args[1], false)?))
+}
+
+/// `a IS NOT DISTINCT FROM b`
+pub(crate) fn not_distinct(call: &Invocation<'_>) -> KernelResult {
+    Ok(Arc::new(same(&call.args[0], &call.args[1], true)?))
 }
 
 /// As in Flink, a NULL field leaves open whether two rows are equal, and a NULL element equals another.
@@ -250,44 +255,54 @@ fn same(a: &ArrayRef, b: &ArrayRef, null_is_value: bool) -> Result<BooleanArray,
     ))
 }
 
-/// Of each row the values of these columns.
+/// For each row, the list of its values in these columns.
 fn across<'a>(columns: impl Iterator<Item = &'a ArrayRef>, rows: usize) -> Result<Lists, String> {
     let columns: Vec<&ArrayRef> = columns.collect();
     let picks = |row| Some((0..columns.len()).map(|column| (column, row)).collect());
     Lists::gather(&columns, (0..rows).map(picks))
 }
 
+/// `ROW(a, b)`
+pub(crate) fn row(call: &Invocation<'_>) -> KernelResult {
+    rows(call.args.to_vec(), None, call.result)
+}
+
+/// `row.name`, by the index of the field.
+pub(crate) fn field_at(call: &Invocation<'_>, index: &usize) -> KernelResult {
+    field(&call.args[0], *index)
+}
+
 /// `ARRAY[a, b]`
-pub(crate) fn array(call: &Call<'_>) -> Evaluated {
+pub(crate) fn array(call: &Invocation<'_>) -> KernelResult {
     across(call.args.iter(), call.rows)?.arrays(call.result)
 }
 
 /// `MAP[key, value, …]`
-pub(crate) fn map(call: &Call<'_>) -> Evaluated {
+pub(crate) fn map(call: &Invocation<'_>) -> KernelResult {
     let values = across(call.args.iter().skip(1).step_by(2), call.rows)?;
     across(call.args.iter().step_by(2), call.rows)?.maps(&values.values, call.result)
 }
 
 /// `array[n]`, counted from 1; NULL outside of the array.
-pub(crate) fn element_at(call: &Call<'_>) -> Evaluated {
+pub(crate) fn element_at(call: &Invocation<'_>) -> KernelResult {
     let lists = Lists::of(&call.args[0])?;
-    let place = |row| {
+    let index = |row| {
         let n = usize::try_from(long_at(&call.args[1], row)?).ok()?;
         lists.range(row)?.nth(n.checked_sub(1)?)
     };
-    pick(&lists.values, (0..call.rows).map(place))
+    pick(&lists.values, (0..call.rows).map(index))
 }
 
 /// `map[key]`; NULL if there is none.
-pub(crate) fn value_at(call: &Call<'_>) -> Evaluated {
+pub(crate) fn value_at(call: &Invocation<'_>) -> KernelResult {
     let (maps, wanted) = (Lists::of(&call.args[0])?, &call.args[1]);
     let (keys, values) = maps.entries();
     if let Some(keys) = keys.as_string_opt::<i32>() {
-        let place = |row| {
+        let index = |row| {
             let wanted = string_at(wanted, row)?;
             maps.range(row)?.rfind(|i| keys.value(*i) == wanted)
         };
-        return pick(values, (0..call.rows).map(place));
+        return pick(values, (0..call.rows).map(index));
     }
     let (keys, wanted) = (identities(keys)?, identities(wanted)?);
     pick(

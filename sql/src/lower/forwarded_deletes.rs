@@ -6,7 +6,7 @@
 use super::dag::{Dag, Exchange};
 use super::retractions::OperatorLineage;
 use crate::columns::ColumnResolver;
-use crate::functions::Native;
+use crate::functions::BoundFunction;
 use crate::plan::is_injective;
 use datafusion_common::DFSchema;
 use datafusion_expr::Expr;
@@ -99,7 +99,7 @@ fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>) -> Option<Vec<ForwardingSi
 
 /// Whether a projection fails on NULL in a column outside the key, as it does before a sink's `NOT NULL` column.
 fn rejects_nulls(columns: &[Expr], key: &[usize]) -> bool {
-    let is_check = |expr: &Expr| Native::of(expr).is_some_and(|function| function.name == "NOT_NULL");
+    let is_check = |expr: &Expr| BoundFunction::of(expr).is_some_and(|function| function.name == "NOT_NULL");
     let mut columns = columns.iter().enumerate();
     columns.any(|(column, expr)| !key.contains(&column) && is_check(expr))
 }

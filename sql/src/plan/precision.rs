@@ -5,7 +5,7 @@
 use super::ColumnLineage;
 use crate::catalog::CatalogTable;
 use crate::error::{self, Pos, Result};
-use crate::functions::{Native, cast, time_text};
+use crate::functions::{BoundFunction, cast, time_text};
 use crate::level;
 use crate::types::Length;
 use datafusion_common::Column;
@@ -70,7 +70,7 @@ fn digits(expr: &Expr, of_column: OfColumn<'_>) -> Option<u64> {
             greatest(values.map(|value| digits(value, of_column)))
         }
         Expr::ScalarFunction(call) => {
-            let function = Native::of(expr)?;
+            let function = BoundFunction::of(expr)?;
             match function.name {
                 "INTERVAL" | "TIMESTAMPADD" | "FLOOR" | "CEIL" => digits(call.args.last()?, of_column),
                 "GREATEST" | "LEAST" => greatest(call.args.iter().map(|arg| digits(arg, of_column))),

@@ -1,6 +1,6 @@
 //! Analysis of conditions: their conjuncts, their equalities, and whether they reject NULL.
 
-use crate::functions::Native;
+use crate::functions::BoundFunction;
 use datafusion_common::ScalarValue;
 use datafusion_expr::expr::BinaryExpr;
 use datafusion_expr::utils::split_conjunction_owned;
@@ -57,7 +57,7 @@ impl<'a> Equality<'a> {
                     }),
                 _ => None,
             },
-            Expr::ScalarFunction(call) => match (Native::of(condition)?.name, call.args.as_slice()) {
+            Expr::ScalarFunction(call) => match (BoundFunction::of(condition)?.name, call.args.as_slice()) {
                 ("=", [left, right]) => equality(left, right, false),
                 ("IS NOT DISTINCT FROM", [left, right]) => equality(left, right, true),
                 _ => None,
@@ -124,7 +124,7 @@ pub(crate) fn is_null(expr: &Expr, is_null_column: &dyn Fn(&Expr) -> bool) -> bo
             _ => null(left) || null(right),
         },
         Expr::ScalarFunction(call) => {
-            Native::of(expr).is_some_and(|function| STRICT.contains(&function.name))
+            BoundFunction::of(expr).is_some_and(|function| STRICT.contains(&function.name))
                 && call.args.iter().any(null)
         }
         _ => false,

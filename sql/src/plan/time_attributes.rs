@@ -2,7 +2,7 @@
 
 use super::{ExtensionNode, LogicalNode, LogicalWindow, WindowBound, node, plain_column};
 use crate::columns::ColumnResolver;
-use crate::functions::drawn::Draw;
+use crate::functions::nondeterministic::NonDeterministic;
 use datafusion_expr::{Expr, LogicalPlan};
 
 /// The event-time attributes and window bounds among a plan's columns.
@@ -114,7 +114,7 @@ pub(crate) fn is_proctime(plan: &LogicalPlan, column: usize) -> bool {
 
 /// Whether an expression is a call of `PROCTIME()`.
 pub(super) fn is_proctime_call(expr: &Expr) -> bool {
-    Draw::of(&expr.clone().unalias()) == Some(Draw::Proctime)
+    NonDeterministic::of(&expr.clone().unalias()) == Some(NonDeterministic::Proctime)
 }
 
 /// Whether an output column is a processing-time attribute that the node passes on.

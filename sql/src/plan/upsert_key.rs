@@ -2,8 +2,8 @@
 //! `-U` is followed by a `+U` or a `-D` of the same values. A consumer with that key can skip `-U`.
 
 use crate::columns::ColumnResolver;
-use crate::functions::Native;
-use crate::functions::drawn::Draw;
+use crate::functions::BoundFunction;
+use crate::functions::nondeterministic::NonDeterministic;
 use crate::types;
 use arrow::datatypes::DataType;
 use datafusion_common::tree_node::TreeNode;
@@ -128,7 +128,12 @@ impl UpsertKey {
             {
                 KeyRole::Free
             }
-            _ if expr.exists(|part| Ok(Draw::of(part).is_some())).unwrap_or(true) => KeyRole::Free,
+            _ if expr
+                .exists(|part| Ok(NonDeterministic::of(part).is_some()))
+                .unwrap_or(true) =>
+            {
+                KeyRole::Free
+            }
             _ => KeyRole::Fixed,
         }
     }
@@ -136,7 +141,7 @@ impl UpsertKey {
 
 /// Whether a call has different results for different arguments.
 pub(crate) fn is_injective(call: &Expr, args: &[Expr], input: &ColumnResolver<'_>) -> bool {
-    let (Some(function), [value]) = (Native::of(call), args) else {
+    let (Some(function), [value]) = (BoundFunction::of(call), args) else {
         return false;
     };
     let is_exact = |ty: &DataType| types::as_decimal(ty).is_some();

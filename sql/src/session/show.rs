@@ -1,9 +1,9 @@
 //! The answers to SHOW and DESCRIBE, with the headers that Flink gives them.
 
 use super::ScriptStep;
-use crate::bind::call;
 use crate::catalog::{Catalog, CatalogTable, FullName, Relation};
 use crate::error::{PlanError, Pos, Result};
+use crate::functions::registry;
 use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable};
 use crate::parse::statement::{ShowListing, ShowPattern, ShowStatement};
 use crate::settings::SessionSettings;
@@ -111,7 +111,7 @@ fn matching((columns, rows): ResultTable, pattern: &ShowPattern, pos: Pos) -> Re
 /// Names of all functions.
 #[must_use]
 pub fn functions() -> Vec<&'static str> {
-    call::names().collect()
+    registry::names().collect()
 }
 
 /// Names that a statement can use without a qualifier.

@@ -126,7 +126,7 @@ fn type_of(prelude: &str, query: &str) -> Result<String, String> {
 }
 
 /// `TYPE: value | value | value` of an expression, or its error.
-fn evaluate(prelude: &str, expression: &str) -> String {
+pub(super) fn evaluate(prelude: &str, expression: &str) -> String {
     let (expression, filter) = match expression.split_once(" WHERE ") {
         Some((expression, filter)) => (expression, format!(" WHERE {filter}")),
         None => (expression, String::new()),

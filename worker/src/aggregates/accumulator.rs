@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// What an aggregate is, checked once.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct AggregateCall {
     /// The plan's form.
     pub spec: AggregateSpec,
     /// Kind of the argument; COUNT(*) has none.
@@ -32,7 +32,7 @@ pub struct Plan {
 }
 
 /// An aggregate's argument over one batch.
-pub struct Argument {
+pub struct AggregateArgument {
     pub(super) column: Option<Column>,
     /// Rows that count; `None` is all.
     pub(super) counts: Option<BooleanBuffer>,
@@ -65,7 +65,7 @@ pub enum Accumulator {
     Moments(Vec<Moments>),
 }
 
-impl Plan {
+impl AggregateCall {
     /// Checks an aggregate against its input.
     ///
     /// # Errors
@@ -149,7 +149,7 @@ impl Plan {
     ///
     /// # Errors
     /// If the filter is not boolean.
-    pub fn argument(&self, batch: &RecordBatch) -> Result<Argument, StateError> {
+    pub fn argument(&self, batch: &RecordBatch) -> Result<AggregateArgument, StateError> {
         let mut counts: Option<BooleanBuffer> = None;
         let mut require = |buffer: &BooleanBuffer| {
             counts = Some(match counts.take() {
@@ -182,7 +182,7 @@ impl Plan {
             (Some(array), Some(_)) => Some(Column::new(array)?),
             _ => None,
         };
-        Ok(Argument { column, counts })
+        Ok(AggregateArgument { column, counts })
     }
 
     /// Adds rows to keys: row `rows[i]` to key `keys[i]`.
@@ -192,7 +192,7 @@ impl Plan {
     pub fn update(
         &self,
         acc: &mut Accumulator,
-        argument: &Argument,
+        argument: &AggregateArgument,
         rows: &[u32],
         keys: &[u32],
     ) -> Result<(), StateError> {

@@ -1,7 +1,7 @@
 //! Aggregate functions: in columns for windows, whose rows only come, and by key for groups, whose rows also go. Must not know
 //! operators.
 
-pub mod accumulator;
+mod accumulator;
 mod accumulator_state;
 mod arrivals;
 mod bag;
@@ -9,7 +9,12 @@ mod distinct;
 mod exact;
 mod moments;
 mod non_finite;
-pub mod results;
-pub mod retraction;
-pub mod running;
+mod results;
+mod retraction;
+mod running;
 mod running_state;
+
+pub use accumulator::{Accumulator, AggregateArgument, AggregateCall};
+pub use results::ResultBuilder;
+pub use retraction::can_retract;
+pub use running::{Direction, RetractableAccumulator};

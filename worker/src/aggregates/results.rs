@@ -1,8 +1,8 @@
 //! The results that a running aggregate has at some moments, collected into a column.
 
-use super::accumulator::{Accumulator, Plan};
+use super::accumulator::{Accumulator, AggregateCall};
 use super::moments::Moments;
-use super::running::{Running, is_nan, misfit};
+use super::running::{RetractableAccumulator, is_nan, misfit};
 use crate::keys::canonical::KeyDecoder;
 use crate::state::StateError;
 use arrow::array::{ArrayRef, ListArray};
@@ -13,8 +13,8 @@ use holdfast_dataflow::operator::AggregateFunction;
 use std::sync::Arc;
 
 /// See the module.
-pub struct Results<'a> {
-    plan: &'a Plan,
+pub struct ResultBuilder<'a> {
+    plan: &'a AggregateCall,
     len: u32,
     /// Numbers get their types as those of windows do.
     numbers: Accumulator,
@@ -25,10 +25,10 @@ pub struct Results<'a> {
     lengths: Vec<usize>,
 }
 
-impl<'a> Results<'a> {
+impl<'a> ResultBuilder<'a> {
     /// None yet.
     #[must_use]
-    pub fn new(plan: &'a Plan) -> Self {
+    pub fn new(plan: &'a AggregateCall) -> Self {
         Self {
             plan,
             len: 0,
@@ -70,32 +70,32 @@ impl<'a> Results<'a> {
     /// # Errors
     /// If the state is of another kind than the plan.
     #[inline(always)]
-    pub fn push(&mut self, running: &Running) -> Result<(), StateError> {
+    pub fn push(&mut self, running: &RetractableAccumulator) -> Result<(), StateError> {
         self.len += 1;
         let running = match running {
-            Running::Distinct(both) => &both.1,
+            RetractableAccumulator::Distinct(both) => &both.1,
             plain => plain,
         };
         match (running, &mut self.numbers) {
-            (Running::Count(count), Accumulator::Count(counts)) => counts.push(*count),
-            (Running::Exact(sum, count), Accumulator::SumExact(sums, counts)) => {
+            (RetractableAccumulator::Count(count), Accumulator::Count(counts)) => counts.push(*count),
+            (RetractableAccumulator::Exact(sum, count), Accumulator::SumExact(sums, counts)) => {
                 sums.push(*sum);
                 counts.push(*count);
             }
-            (Running::Float(sum, count), Accumulator::SumFloat(sums, counts)) => {
+            (RetractableAccumulator::Float(sum, count), Accumulator::SumFloat(sums, counts)) => {
                 sums.push(*sum);
                 counts.push(*count);
             }
-            (Running::Moments(moments), Accumulator::Moments(all)) => all.push(*moments),
-            (Running::Number(value), Accumulator::I64(values, seen)) => {
+            (RetractableAccumulator::Moments(moments), Accumulator::Moments(all)) => all.push(*moments),
+            (RetractableAccumulator::Number(value), Accumulator::I64(values, seen)) => {
                 values.push(value.unwrap_or_default());
                 seen.push(value.is_some());
             }
-            (Running::NonFinite(both), Accumulator::SumFloat(sums, counts)) => {
+            (RetractableAccumulator::NonFinite(both), Accumulator::SumFloat(sums, counts)) => {
                 sums.push(both.0.sum());
                 counts.push(both.0.total());
             }
-            (Running::NonFinite(both), Accumulator::Moments(all)) => all.push(Moments {
+            (RetractableAccumulator::NonFinite(both), Accumulator::Moments(all)) => all.push(Moments {
                 count: both.0.total(),
                 mean: f64::NAN,
                 squares: f64::NAN,
@@ -105,12 +105,12 @@ impl<'a> Results<'a> {
         Ok(())
     }
 
-    fn push_values(&mut self, running: &Running) -> Result<(), StateError> {
+    fn push_values(&mut self, running: &RetractableAccumulator) -> Result<(), StateError> {
         use AggregateFunction as F;
         let one = match (running, self.plan.spec.function) {
-            (Running::One(value), _) => Some(&value[..]).filter(|value| !value.is_empty()),
-            (Running::Ordered(bag), F::Min) => bag.values.get(0).map(|(value, _)| &value[..]),
-            (Running::Ordered(bag), F::Max) => {
+            (RetractableAccumulator::One(value), _) => Some(&value[..]).filter(|value| !value.is_empty()),
+            (RetractableAccumulator::Ordered(bag), F::Min) => bag.values.get(0).map(|(value, _)| &value[..]),
+            (RetractableAccumulator::Ordered(bag), F::Max) => {
                 // NaN sorts last, but is the MAX only where there is nothing else.
                 let greatest = match bag.values.last() {
                     Some((last, _)) if is_nan(self.plan, last) => {
@@ -120,9 +120,9 @@ impl<'a> Results<'a> {
                 };
                 greatest.map(|(value, _)| &value[..])
             }
-            (Running::Arrivals(all), F::First) => all.get(0).map(|value| &value[..]),
-            (Running::Arrivals(all), F::Last) => all.last().map(|value| &value[..]),
-            (Running::Arrivals(all), F::List) => {
+            (RetractableAccumulator::Arrivals(all), F::First) => all.get(0).map(|value| &value[..]),
+            (RetractableAccumulator::Arrivals(all), F::Last) => all.last().map(|value| &value[..]),
+            (RetractableAccumulator::Arrivals(all), F::List) => {
                 all.iter().for_each(|value| self.put(Some(value)));
                 self.lengths.push(all.len());
                 return Ok(());

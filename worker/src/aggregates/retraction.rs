@@ -1,18 +1,18 @@
 //! Whether a group can hold a row that is retracted. Aggregates do not keep their rows, so this is a necessary condition: it
 //! rejects every retraction that would leave a state which no rows could have produced.
 
-use super::accumulator::Argument;
+use super::accumulator::AggregateArgument;
 use super::exact::OVERFLOWN;
-use super::running::Running;
+use super::running::RetractableAccumulator;
 use crate::keys::canonical::put_value;
 use crate::keys::column::{Column, Lane};
 
 /// Whether `row` of a batch may be one of the `rows` rows of a group with these aggregates. `scratch` is any buffer.
 #[inline]
-pub fn may_hold(
+pub fn can_retract(
     rows: i64,
-    running: &mut [Running],
-    arguments: &[Argument],
+    running: &mut [RetractableAccumulator],
+    arguments: &[AggregateArgument],
     row: usize,
     scratch: &mut Vec<u8>,
 ) -> bool {
@@ -23,11 +23,11 @@ pub fn may_hold(
                 // The group must have a row that this aggregate skipped.
                 return running.value_count().is_none_or(|count| count != rows);
             }
-            running.may_hold(argument.column.as_ref(), row, scratch)
+            running.can_retract(argument.column.as_ref(), row, scratch)
         })
 }
 
-impl Running {
+impl RetractableAccumulator {
     /// How many rows have contributed, if that is known.
     fn value_count(&self) -> Option<i64> {
         match self {
@@ -51,7 +51,7 @@ impl Running {
     }
 
     #[inline]
-    fn may_hold(&mut self, column: Option<&Column>, row: usize, value: &mut Vec<u8>) -> bool {
+    fn can_retract(&mut self, column: Option<&Column>, row: usize, value: &mut Vec<u8>) -> bool {
         let Some(column) = column else {
             return self.value_count().is_none_or(|count| count > 0);
         };
@@ -67,7 +67,7 @@ impl Running {
             (Self::Exact(sum, 1), Lane::I128(values)) => *sum == values[row],
             (Self::NonFinite(both), Lane::F64(values)) => {
                 let is_counted = !values[row].is_finite() && *both.0.count_of(values[row]) > 0;
-                is_counted || both.1.may_hold(Some(column), row, value)
+                is_counted || both.1.can_retract(Some(column), row, value)
             }
             (running, Lane::F64(values)) if !values[row].is_finite() => running.has_absorbed_non_finite(),
             (running, _) => running.value_count().is_none_or(|count| count > 0),

@@ -1,6 +1,6 @@
 //! One aggregate of one group, whose rows come and go. Must not know keys or changes.
 
-use super::accumulator::{Argument, Plan};
+use super::accumulator::{AggregateArgument, AggregateCall};
 use super::arrivals::Arrivals;
 use super::bag::Bag;
 use super::exact::add_exact;
@@ -13,7 +13,7 @@ use holdfast_dataflow::operator::AggregateFunction;
 
 /// What is kept of the rows so far. Values are canonical bytes, whose order is that of the values.
 #[derive(Debug, Clone)]
-pub enum Running {
+pub enum RetractableAccumulator {
     /// COUNT.
     Count(i64),
     /// SUM and AVG of integers and decimals, with the number of values.
@@ -31,15 +31,42 @@ pub enum Running {
     /// All values in the order of their arrival: lists, and FIRST_VALUE and LAST_VALUE of values that also go.
     Arrivals(Box<Arrivals>),
     /// An aggregate that sees each value once.
-    Distinct(Box<(Bag, Running)>),
+    Distinct(Box<(Bag, RetractableAccumulator)>),
     /// A `Float` or `Moments` of the finite values, for as long as there are others too.
-    NonFinite(Box<(NonFinite, Running)>),
+    NonFinite(Box<(NonFinite, RetractableAccumulator)>),
 }
 
-impl Running {
+/// Whether a row is added to an aggregate or removed from it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    /// An insertion, or the new row of an update.
+    Accumulate,
+    /// A deletion, or the old row of an update.
+    Retract,
+}
+
+impl Direction {
+    /// The direction of a row that accumulates, or else retracts.
+    #[must_use]
+    pub fn of(accumulates: bool) -> Self {
+        if accumulates {
+            Self::Accumulate
+        } else {
+            Self::Retract
+        }
+    }
+}
+
+impl Default for RetractableAccumulator {
+    fn default() -> Self {
+        Self::Count(0)
+    }
+}
+
+impl RetractableAccumulator {
     /// No rows. `retracts`: whether rows will also go.
     #[must_use]
-    pub fn new(plan: &Plan, retracts: bool) -> Self {
+    pub fn new(plan: &AggregateCall, retracts: bool) -> Self {
         use AggregateFunction as F;
         let plain = match (plan.spec.function, plan.kind) {
             (F::Count, _) | (_, None) => Self::Count(0),
@@ -62,13 +89,15 @@ impl Running {
     /// # Errors
     /// If the state is of another kind than the argument.
     #[inline(always)]
-    pub fn change(
+    pub fn apply(
         &mut self,
-        plan: &Plan,
-        argument: &Argument,
-        (row, adds): (usize, bool),
+        plan: &AggregateCall,
+        argument: &AggregateArgument,
+        row: usize,
+        direction: Direction,
         scratch: &mut Vec<u8>,
     ) -> Result<(), StateError> {
+        let adds = direction == Direction::Accumulate;
         if argument.counts.as_ref().is_some_and(|counts| !counts.value(row)) {
             return Ok(());
         }
@@ -105,7 +134,7 @@ impl Running {
 
     /// The same for sums and variances of floats.
     #[inline(always)]
-    fn change_float(&mut self, plan: &Plan, value: f64, step: i64) {
+    fn change_float(&mut self, plan: &AggregateCall, value: f64, step: i64) {
         let is_ordinary = value.is_finite() || !plan.counts_non_finite;
         match self {
             Self::Float(sum, count) if is_ordinary => {
@@ -124,7 +153,7 @@ impl Running {
     }
 
     #[cold]
-    fn change_non_finite(&mut self, plan: &Plan, value: f64, step: i64) {
+    fn change_non_finite(&mut self, plan: &AggregateCall, value: f64, step: i64) {
         let (mut others, mut finite) = self.take_float();
         if value.is_finite() {
             finite.change_float(plan, value, step);
@@ -156,8 +185,8 @@ impl Running {
     /// The same for what keeps values as bytes.
     fn change_values(
         &mut self,
-        plan: &Plan,
-        argument: &Argument,
+        plan: &AggregateCall,
+        argument: &AggregateArgument,
         column: &Column,
         (row, adds): (usize, bool),
         value: &mut Vec<u8>,
@@ -175,7 +204,7 @@ impl Running {
             Self::Arrivals(arrivals) => arrivals.change(value, adds),
             Self::Distinct(both) => {
                 if both.0.change(value, step) {
-                    both.1.change(plan, argument, (row, adds), value)?;
+                    both.1.apply(plan, argument, row, Direction::of(adds), value)?;
                 }
             }
             _ => return Err(misfit(plan)),
@@ -187,7 +216,7 @@ impl Running {
     ///
     /// # Errors
     /// If the two are of different kinds.
-    pub fn merge(&mut self, plan: &Plan, later: Self) -> Result<(), StateError> {
+    pub fn merge(&mut self, plan: &AggregateCall, later: Self) -> Result<(), StateError> {
         let function = plan.spec.function;
         match (self, later) {
             (Self::Count(count), Self::Count(more)) => *count += more,
@@ -222,7 +251,7 @@ impl Running {
     }
 
     /// Adds a canonical value to what follows `DISTINCT`.
-    fn add_value(&mut self, plan: &Plan, mut value: &[u8]) -> Result<(), StateError> {
+    fn add_value(&mut self, plan: &AggregateCall, mut value: &[u8]) -> Result<(), StateError> {
         match self {
             Self::Count(count) => *count += 1,
             sums => match (sums, take_value(&mut value, plan.kind.unwrap_or(Kind::I64))?) {
@@ -266,20 +295,22 @@ impl Running {
 
 /// Merges two aggregates of distinct values at the cost of the smaller one: a small session may join a large one many times.
 fn merge_distinct(
-    plan: &Plan,
-    into: &mut (Bag, Running),
-    mut other: (Bag, Running),
+    plan: &AggregateCall,
+    into: &mut (Bag, RetractableAccumulator),
+    mut other: (Bag, RetractableAccumulator),
 ) -> Result<(), StateError> {
     let other_is_earlier = other.0.values.len() > into.0.values.len();
     if other_is_earlier {
         std::mem::swap(into, &mut other);
     }
     match (&mut into.1, &other.1) {
-        (Running::Arrivals(list), Running::Arrivals(earlier)) if other_is_earlier => {
+        (RetractableAccumulator::Arrivals(list), RetractableAccumulator::Arrivals(earlier))
+            if other_is_earlier =>
+        {
             earlier.iter().for_each(|value| list.change(value, false));
             list.prepend(earlier);
         }
-        (Running::Arrivals(list), Running::Arrivals(later)) => {
+        (RetractableAccumulator::Arrivals(list), RetractableAccumulator::Arrivals(later)) => {
             let new = later.iter().filter(|value| !into.0.contains(value));
             new.for_each(|value| list.change(value, true));
         }
@@ -293,13 +324,13 @@ fn merge_distinct(
 }
 
 /// Whether a canonical value of an aggregate's argument is NaN.
-pub(super) fn is_nan(plan: &Plan, mut value: &[u8]) -> bool {
+pub(super) fn is_nan(plan: &AggregateCall, mut value: &[u8]) -> bool {
     plan.kind == Some(Kind::F64)
         && matches!(take_value(&mut value, Kind::F64), Ok(Some(Value::F64(value))) if value.is_nan())
 }
 
 /// As [`takes`], of canonical values. NaN sorts last, but is the MAX only where there is nothing else.
-fn takes_value(plan: &Plan, value: &[u8], kept: &[u8]) -> bool {
+fn takes_value(plan: &AggregateCall, value: &[u8], kept: &[u8]) -> bool {
     match plan.spec.function {
         AggregateFunction::Max if value < kept => is_nan(plan, kept),
         AggregateFunction::Max => !is_nan(plan, value),
@@ -317,6 +348,6 @@ fn takes(function: AggregateFunction, is_less: bool) -> bool {
     }
 }
 
-pub(super) fn misfit(plan: &Plan) -> StateError {
+pub(super) fn misfit(plan: &AggregateCall) -> StateError {
     StateError(format!("{}: state of another kind", plan.spec.function.name()))
 }

@@ -1,14 +1,14 @@
-//! The stored form of a [`Running`].
+//! The stored form of a [`RetractableAccumulator`].
 
 use super::arrivals::Arrivals;
 use super::bag::Bag;
 use super::moments::Moments;
 use super::non_finite::NonFinite;
-use super::running::Running;
+use super::running::RetractableAccumulator;
 use crate::state::StateError;
 use crate::state::bytes::{Reader, Writer};
 
-impl Running {
+impl RetractableAccumulator {
     /// Appends it. The first byte says what follows.
     pub fn encode(&self, out: &mut Writer) {
         match self {
@@ -117,7 +117,7 @@ impl Running {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::aggregates::accumulator::Plan;
+    use crate::aggregates::accumulator::AggregateCall;
     use arrow::array::{ArrayRef, Float64Array};
     use arrow::datatypes::DataType;
     use arrow::record_batch::RecordBatch;
@@ -137,11 +137,19 @@ mod tests {
             result: DataType::Float64,
         };
         for (level, form) in [(NON_FINITE_SUMS - 1, 3), (NON_FINITE_SUMS, 11)] {
-            let plan = Plan::new(&sum, &batch.schema()).unwrap().retracting(true, level);
-            let (mut running, mut out) = (Running::new(&plan, true), Writer::default());
+            let plan = AggregateCall::new(&sum, &batch.schema())
+                .unwrap()
+                .retracting(true, level);
+            let (mut running, mut out) = (RetractableAccumulator::new(&plan, true), Writer::default());
             let argument = plan.argument(&batch).unwrap();
             running
-                .change(&plan, &argument, (0, true), &mut Vec::new())
+                .apply(
+                    &plan,
+                    &argument,
+                    0,
+                    crate::aggregates::Direction::Accumulate,
+                    &mut Vec::new(),
+                )
                 .unwrap();
             running.encode(&mut out);
             assert_eq!(out.out[0], form);

@@ -1,7 +1,6 @@
 //! Converts the aggregates and rows that were stored before an update changed them. [`crate::state::layouts`] says when.
 
-use crate::aggregates::accumulator::Plan;
-use crate::aggregates::running::Running;
+use crate::aggregates::{AggregateCall, RetractableAccumulator};
 use crate::keys::column::Kind;
 use crate::state::StateError;
 use crate::state::bytes::Reader;
@@ -17,7 +16,7 @@ fn misfit() -> StateError {
 ///
 /// # Errors
 /// If this build does not have it.
-pub fn stored_plan(part: &StatePart) -> Result<Plan, StateError> {
+pub fn stored_plan(part: &StatePart) -> Result<AggregateCall, StateError> {
     let unknown = || StateError(format!("unknown aggregate {}", part.label));
     let aggregate = part.aggregate.as_ref().ok_or_else(unknown)?;
     let argument = aggregate
@@ -37,35 +36,42 @@ pub fn stored_plan(part: &StatePart) -> Result<Plan, StateError> {
         .into_iter()
         .map(|ty| Field::new("value", ty, true))
         .collect();
-    Plan::new(&spec, &Schema::new(fields))
+    AggregateCall::new(&spec, &Schema::new(fields))
 }
 
 /// For the aggregates of a group or of a window that is kept by key.
 pub struct AggregateConversions {
     /// By version.
     layouts: Vec<Vec<Option<usize>>>,
-    empty: Vec<Running>,
+    empty: Vec<RetractableAccumulator>,
 }
 
 impl AggregateConversions {
-    pub fn new(history: &StateHistory, plans: &[Plan], retracts: bool) -> Self {
+    pub fn new(history: &StateHistory, plans: &[AggregateCall], retracts: bool) -> Self {
         let first_inputs = history.layouts.iter().filter_map(|layout| layout.first());
         Self {
             layouts: first_inputs.map(|parts| parts.from.clone()).collect(),
-            empty: plans.iter().map(|plan| Running::new(plan, retracts)).collect(),
+            empty: plans
+                .iter()
+                .map(|plan| RetractableAccumulator::new(plan, retracts))
+                .collect(),
         }
     }
 
-    pub fn convert(&self, running: &mut Box<[Running]>, version: usize) -> Result<(), StateError> {
+    pub fn convert(
+        &self,
+        running: &mut Box<[RetractableAccumulator]>,
+        version: usize,
+    ) -> Result<(), StateError> {
         let layout = self.layouts.get(version).ok_or_else(misfit)?;
-        let take = |(index, (from, empty)): (usize, (&Option<usize>, &Running))| {
+        let take = |(index, (from, empty)): (usize, (&Option<usize>, &RetractableAccumulator))| {
             let Some(stored) = from else {
                 return Ok(empty.clone());
             };
             let stored = running.get_mut(*stored).ok_or_else(misfit)?;
             Ok(match layout[index + 1..].contains(from) {
                 true => stored.clone(),
-                false => std::mem::replace(stored, Running::Count(0)),
+                false => std::mem::replace(stored, RetractableAccumulator::default()),
             })
         };
         *running =

@@ -11,10 +11,7 @@
 use super::conversions::AggregateConversions;
 use super::unknown_retractions::UnknownRetractions;
 use super::{Collector, END_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
-use crate::aggregates::accumulator::Plan;
-use crate::aggregates::results::Results;
-use crate::aggregates::retraction::may_hold;
-use crate::aggregates::running::Running;
+use crate::aggregates::{AggregateCall, Direction, ResultBuilder, RetractableAccumulator, can_retract};
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::keys::column::Column;
 use crate::state::bytes::{Reader, Writer};
@@ -51,7 +48,7 @@ const ROWS_AHEAD: usize = 12;
 /// The operator of a [`GroupAggregateSpec`].
 pub struct GroupAggregate {
     spec: GroupAggregateSpec,
-    plans: Vec<Plan>,
+    plans: Vec<AggregateCall>,
     /// The indexes of those whose result is a list.
     lists: Vec<usize>,
     schema: SchemaRef,
@@ -82,14 +79,14 @@ pub struct GroupAggregate {
 pub(super) struct Group {
     rows: i64,
     /// One for each aggregate.
-    pub(super) running: Box<[Running]>,
+    pub(super) running: Box<[RetractableAccumulator]>,
 }
 
 impl Group {
     /// How many values its lists have together.
     fn list_len(&self, lists: &[usize]) -> usize {
         let running = lists.iter().filter_map(|list| self.running.get(*list));
-        running.map(Running::list_len).sum()
+        running.map(RetractableAccumulator::list_len).sum()
     }
 }
 
@@ -124,7 +121,7 @@ impl Change {
 
 /// The results of groups, as they were at some moments.
 struct Log<'a> {
-    columns: Vec<Results<'a>>,
+    columns: Vec<ResultBuilder<'a>>,
     len: u32,
 }
 
@@ -146,7 +143,7 @@ impl Log<'_> {
     }
 
     fn bytes(&self) -> usize {
-        self.columns.iter().map(Results::bytes).sum()
+        self.columns.iter().map(ResultBuilder::bytes).sum()
     }
 }
 
@@ -159,8 +156,9 @@ impl GroupAggregate {
         feature_level: u32,
         unknown: UnknownRetractions,
     ) -> Result<Self, OperatorError> {
-        let plan = |call| Plan::new(call, input).map(|plan| plan.retracting(spec.retracts, feature_level));
-        let plans: Vec<Plan> = spec.aggregates.iter().map(plan).collect::<Result<_, _>>()?;
+        let plan =
+            |call| AggregateCall::new(call, input).map(|plan| plan.retracting(spec.retracts, feature_level));
+        let plans: Vec<AggregateCall> = spec.aggregates.iter().map(plan).collect::<Result<_, _>>()?;
         let conversions = AggregateConversions::new(&home.history, &plans, spec.retracts);
         let convert = move |group: &mut Group, version| conversions.convert(&mut group.running, version);
         let is_list = |call: &usize| spec.aggregates[*call].function == AggregateFunction::List;
@@ -188,7 +186,7 @@ impl GroupAggregate {
 
     /// The next groups of a scan, as inserts.
     fn scanned(&self, scan: &mut Scan) -> Result<Rows, OperatorError> {
-        let columns = self.plans.iter().map(Results::new).collect();
+        let columns = self.plans.iter().map(ResultBuilder::new).collect();
         let (mut log, mut keys, mut key_bytes) = (Log { columns, len: 0 }, Vec::new(), 0);
         while keys.len() < BATCH_ROWS
             && log.bytes() + key_bytes <= RESULT_BYTES_MAX
@@ -225,7 +223,7 @@ impl GroupAggregate {
         self.keys.fill(&rows.batch, &self.spec.keys)?;
         let arguments = self.plans.iter().map(|plan| plan.argument(&rows.batch));
         let arguments = arguments.collect::<Result<Vec<_>, _>>()?;
-        let mut columns: Vec<_> = self.plans.iter().map(Results::new).collect();
+        let mut columns: Vec<_> = self.plans.iter().map(ResultBuilder::new).collect();
         columns
             .iter_mut()
             .for_each(|column| column.reserve(2 * rows.len()));
@@ -251,7 +249,7 @@ impl GroupAggregate {
             }
             let slot = slots[row];
             let (group, adds) = (self.groups.get_mut(slot), rows.kind(row).adds());
-            if !adds && !may_hold(group.rows, &mut group.running, &arguments, row, &mut scratch) {
+            if !adds && !can_retract(group.rows, &mut group.running, &arguments, row, &mut scratch) {
                 self.unknown.count();
                 continue;
             }
@@ -272,12 +270,12 @@ impl GroupAggregate {
                 group.running = self
                     .plans
                     .iter()
-                    .map(|plan| Running::new(plan, self.spec.retracts))
+                    .map(|plan| RetractableAccumulator::new(plan, self.spec.retracts))
                     .collect();
             }
             group.rows += if adds { 1 } else { -1 };
             for ((running, plan), argument) in group.running.iter_mut().zip(&self.plans).zip(&arguments) {
-                running.change(plan, argument, (row, adds), &mut scratch)?;
+                running.apply(plan, argument, row, Direction::of(adds), &mut scratch)?;
             }
             if coalesces {
                 continue;
@@ -310,7 +308,7 @@ impl GroupAggregate {
         let results = log
             .columns
             .into_iter()
-            .map(Results::finish)
+            .map(ResultBuilder::finish)
             .collect::<Result<_, _>>()?;
         Ok(Applied {
             changes,
@@ -464,7 +462,7 @@ impl Stored for Group {
     fn heap_bytes(&self) -> usize {
         self.running
             .iter()
-            .map(|running| size_of::<Running>() + running.heap_bytes())
+            .map(|running| size_of::<RetractableAccumulator>() + running.heap_bytes())
             .sum()
     }
 
@@ -482,7 +480,7 @@ impl Stored for Group {
     fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
         let (rows, mut running) = (from.i64()?, Vec::new());
         while from.remaining() > 0 {
-            running.push(Running::decode(from)?);
+            running.push(RetractableAccumulator::decode(from)?);
         }
         let running = running.into();
         Ok(Self { rows, running })

@@ -6,9 +6,7 @@ use super::join::KeyRows;
 use super::rank::Ranking;
 use super::upsert::Versions;
 use super::window::{KeyWindows, read_panes};
-use crate::aggregates::accumulator::Plan;
-use crate::aggregates::results::Results;
-use crate::aggregates::running::Running;
+use crate::aggregates::{AggregateCall, ResultBuilder, RetractableAccumulator};
 use crate::keys::canonical::KeyDecoder;
 use crate::keys::row::RowDecoder;
 use crate::state::bytes::Reader;
@@ -150,7 +148,7 @@ pub fn stored_rows(
             .parts
             .iter()
             .map(stored_plan)
-            .collect::<Result<Vec<Plan>, _>>()
+            .collect::<Result<Vec<AggregateCall>, _>>()
     };
     let retracts = state
         .inputs
@@ -296,15 +294,15 @@ impl Source<'_, '_> {
 struct AggregateRows<'a> {
     keys: Vec<Short>,
     bounds: Vec<(i64, i64)>,
-    results: Vec<Results<'a>>,
+    results: Vec<ResultBuilder<'a>>,
 }
 
 impl<'a> AggregateRows<'a> {
-    fn new(plans: &'a [Plan]) -> Self {
+    fn new(plans: &'a [AggregateCall]) -> Self {
         Self {
             keys: Vec::new(),
             bounds: Vec::new(),
-            results: plans.iter().map(Results::new).collect(),
+            results: plans.iter().map(ResultBuilder::new).collect(),
         }
     }
 
@@ -312,7 +310,7 @@ impl<'a> AggregateRows<'a> {
         &mut self,
         key: &[u8],
         bounds: Option<(i64, i64)>,
-        running: &[Running],
+        running: &[RetractableAccumulator],
     ) -> Result<(), StateError> {
         self.keys.push(Short::from_slice(key));
         self.bounds.extend(bounds);
@@ -343,7 +341,7 @@ fn bound_columns(bounds: &[(i64, i64)]) -> Vec<ArrayRef> {
 
 fn pane_rows(
     pane_ms: i64,
-    plans: Arc<[Plan]>,
+    plans: Arc<[AggregateCall]>,
     decoder: &KeyDecoder,
     source: Source<'_, '_>,
 ) -> Result<StoredRows, StateError> {

@@ -1,8 +1,8 @@
 //! GROUP BY without a window, and DISTINCT.
 
 use super::Lower;
-use crate::bind::aggregate::function_of;
 use crate::error::{PlanError, Pos, Result};
+use crate::functions::aggregate::function_of;
 use crate::functions::floats;
 use crate::lower::Lowering;
 use crate::lower::branch::{Branch, Branches, plain_schema};

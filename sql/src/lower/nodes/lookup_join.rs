@@ -6,7 +6,7 @@ use crate::bind::{Typed, operator};
 use crate::catalog::{CatalogTable, scanned_table};
 use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result};
-use crate::functions::Native;
+use crate::functions::BoundFunction;
 use crate::lower::Lowering;
 use crate::lower::branch::{Branch, Branches, column, substitute};
 use crate::lower::dag::{DagNode, Exchange};
@@ -250,7 +250,7 @@ fn keys(join: &LogicalJoin, lookup_side: &LookupSide<'_>) -> Result<Vec<(Expr, u
 fn key(value: Expr, of_table: &Expr, physical: &Schema, pos: Pos) -> Option<(Expr, usize)> {
     let place = |expr: &Expr| physical.index_of(&expr.try_as_col()?.name).ok();
     let (Expr::ScalarFunction(call), Some(cast)) =
-        (of_table, Native::of(of_table).filter(|f| f.name == "CAST"))
+        (of_table, BoundFunction::of(of_table).filter(|f| f.name == "CAST"))
     else {
         return Some((value, place(of_table)?));
     };

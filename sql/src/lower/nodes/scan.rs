@@ -3,7 +3,7 @@
 use super::Lower;
 use crate::catalog::{CatalogTable, scanned_table};
 use crate::error::{PlanError, Pos, Result};
-use crate::functions::drawn::Draw;
+use crate::functions::nondeterministic::NonDeterministic;
 use crate::lower::Lowering;
 use crate::lower::branch::{Branch, Branches, Upstream, column};
 use crate::lower::dag::{DagNode, Exchange};
@@ -195,7 +195,8 @@ fn differs_on_retraction(table: &CatalogTable, place: usize) -> bool {
             .is_ok_and(|at| table.spec.metadata.contains_key(&at))
     };
     let passes = |part: &Expr| {
-        Ok(Draw::of(part).is_some() || part.try_as_col().is_some_and(|column| is_metadata(&column.name)))
+        Ok(NonDeterministic::of(part).is_some()
+            || part.try_as_col().is_some_and(|column| is_metadata(&column.name)))
     };
     match &table.computed {
         Some(exprs) => exprs[place].exists(passes).unwrap_or(true),

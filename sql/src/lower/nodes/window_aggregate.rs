@@ -5,7 +5,7 @@ use super::Lower;
 use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result};
 use crate::functions::floats;
-use crate::functions::{Native, time};
+use crate::functions::operators::interval::{self, Interval};
 use crate::lower::Lowering;
 use crate::lower::branch::{
     Branch, Branches, Upstream, column, distinct_names, plain_index, plain_schema, typed_fields,
@@ -324,7 +324,7 @@ struct WindowAggregateCalls {
 
 impl WindowAggregateCalls {
     fn new(aggregate: &Aggregate, input: &ColumnResolver<'_>, pos: Pos) -> Result<Self> {
-        use crate::bind::aggregate::FlinkAggregate;
+        use crate::functions::aggregate::FlinkAggregate;
         let mut functions = Vec::with_capacity(aggregate.aggr_expr.len());
         let mut columns = Vec::new();
         for expr in &aggregate.aggr_expr {
@@ -392,10 +392,8 @@ fn attached_time(branch: &Branch, carried: &[Option<WindowBound>], group_keys: &
 /// A window bound moved by milliseconds.
 fn shifted(bound: Expr, millis: i64, text: &str) -> Expr {
     let ty = arrow::datatypes::DataType::Timestamp(arrow::datatypes::TimeUnit::Millisecond, None);
-    Native::new("INTERVAL", ty, time::add_interval)
-        .params(vec![0, millis])
+    interval::add(ty, Interval { months: 0, millis })
         .text(text)
-        .fallible(true)
         .call(vec![bound])
 }
 

@@ -7,8 +7,9 @@
 use crate::catalog::{CatalogTable, ScanSource, scanned_table};
 use crate::columns::ColumnResolver;
 use crate::error::{self, DataFusionResult, Pos, Result};
-use crate::functions::drawn::Draw;
-use crate::functions::{Native, logic};
+use crate::functions::BoundFunction;
+use crate::functions::nondeterministic::NonDeterministic;
+use crate::functions::operators::logic;
 use crate::lower::branch::Branch;
 use crate::{level, physical, plan};
 use arrow::datatypes::Schema;
@@ -84,7 +85,11 @@ fn above_scan(scan: &TableScan) -> DataFusionResult<Option<LogicalPlan>> {
 /// Whether a column can fail, and the source needs it neither for the watermark nor to fix a non-deterministic value.
 fn is_deferred(table: &CatalogTable, exprs: &[Expr], index: usize) -> bool {
     let expr = &exprs[index];
-    if !physical::fallible(expr) || expr.exists(|part| Ok(Draw::of(part).is_some())).unwrap_or(true) {
+    if !physical::fallible(expr)
+        || expr
+            .exists(|part| Ok(NonDeterministic::of(part).is_some()))
+            .unwrap_or(true)
+    {
         return false;
     }
     let name = table.schema.field(index).name();
@@ -147,7 +152,7 @@ fn unguarded_columns(expr: &Expr, input: &ColumnResolver<'_>, found: &mut BTreeS
             Expr::BinaryExpr(both) if matches!(both.op, Operator::And | Operator::Or) => {
                 Some(both.left.as_ref())
             }
-            Expr::ScalarFunction(call) if Native::of(part).and_then(logic::is_and).is_some() => {
+            Expr::ScalarFunction(call) if BoundFunction::of(part).and_then(logic::is_and).is_some() => {
                 call.args.first()
             }
             _ => None,

@@ -1,7 +1,7 @@
 //! Moves non-deterministic calls out of projections and filters, into a [`LogicalNonDeterministic`] node below them.
 
 use crate::error::{self, DataFusionResult, Pos, Result};
-use crate::functions::drawn::{self, Draw};
+use crate::functions::nondeterministic::{self, NonDeterministic};
 use crate::plan::nodes::non_deterministic::LogicalNonDeterministic;
 use crate::plan::{ExtensionNode, pushdown};
 use datafusion_common::Column;
@@ -15,14 +15,17 @@ use std::sync::Arc;
 /// Replaces the non-deterministic calls of a plan by columns. `known` are the job's calls so far: their numbers distinguish the
 /// operators of two calls, which would otherwise be equal and be shared.
 pub(super) fn separate(plan: LogicalPlan, known: &mut Vec<Expr>, pos: Pos) -> Result<LogicalPlan> {
-    let has_call = |expr: &Expr| expr.exists(|e| Ok(Draw::of(e).is_some())).unwrap_or(false);
+    let has_call = |expr: &Expr| {
+        expr.exists(|e| Ok(NonDeterministic::of(e).is_some()))
+            .unwrap_or(false)
+    };
     let separated = plan.transform_up(|node| {
         let projection = match node {
             LogicalPlan::Projection(p) if p.expr.iter().any(has_call) => {
                 let mut exprs = Vec::new();
                 for expr in p.expr {
                     let name = expr.schema_name().to_string();
-                    exprs.push(drawn::as_columns(expr, known)?.alias_if_changed(name)?);
+                    exprs.push(nondeterministic::as_columns(expr, known)?.alias_if_changed(name)?);
                 }
                 let read: HashSet<&Column> = exprs.iter().flat_map(Expr::column_refs).collect();
                 let columns = p
@@ -47,7 +50,7 @@ pub(super) fn separate(plan: LogicalPlan, known: &mut Vec<Expr>, pos: Pos) -> Re
                         pushdown::filter_above(input, others)?,
                     );
                 }
-                let predicate = drawn::as_columns(predicate, known)?;
+                let predicate = nondeterministic::as_columns(predicate, known)?;
                 let input = append_calls(input, &predicate.column_refs(), known)?;
                 Projection::new_from_schema(
                     Arc::new(LogicalPlan::Filter(Filter::try_new(predicate, input)?)),
@@ -70,7 +73,7 @@ fn append_calls(
     let named = known
         .iter()
         .enumerate()
-        .map(|(n, call)| (drawn::column_name(n), call));
+        .map(|(n, call)| (nondeterministic::column_name(n), call));
     let wanted = named.filter(|(name, _)| read.contains(&Column::new_unqualified(name)));
     let node = LogicalNonDeterministic::new(
         input,

@@ -7,7 +7,7 @@
 //!   side and not NULL, which [`normalize_comparisons`] ensures.
 
 use crate::error::DataFusionResult;
-use crate::functions::Native;
+use crate::functions::BoundFunction;
 use crate::level;
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
@@ -142,7 +142,7 @@ fn simplify(expr: &Expr, simplifier: &ExprSimplifier) -> DataFusionResult<Expr> 
     let revealed = simplified.transform_up(|part| {
         Ok(
             match (
-                Native::of(&part).is_some_and(|function| function.name == OPAQUE),
+                BoundFunction::of(&part).is_some_and(|function| function.name == OPAQUE),
                 part,
             ) {
                 (true, Expr::ScalarFunction(mut call)) => Transformed::yes(call.args.remove(0)),
@@ -203,7 +203,7 @@ fn keeps_null(expr: &Expr, value: &Expr, simplifier: &ExprSimplifier) -> DataFus
 
 fn hide(expr: &Expr, values: &[&Expr], simplifier: &ExprSimplifier) -> DataFusionResult<Expr> {
     replace_tests(expr, values, simplifier, |test| {
-        Native::new(OPAQUE, DataType::Boolean, |call| Ok(Arc::clone(&call.args[0]))).call(vec![test])
+        BoundFunction::new(OPAQUE, DataType::Boolean, |call| Ok(Arc::clone(&call.args[0]))).call(vec![test])
     })
 }
 

@@ -2,7 +2,7 @@
 //! job that reads them, also if it is set after them.
 
 use crate::error::{self, Pos, Result};
-use crate::functions::{Native, time};
+use crate::functions::{BoundFunction, time};
 use arrow::datatypes::DataType;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{DataFusionError, ScalarValue};
@@ -27,7 +27,7 @@ pub(crate) fn expr(expr: &Expr, zone: Zone, pos: Pos) -> Result<Expr> {
 
 fn moved(expr: Expr, zone: Zone) -> datafusion_common::Result<Transformed<Expr>> {
     expr.transform_up(|e| {
-        Ok(match (Native::of(&e).cloned(), e) {
+        Ok(match (BoundFunction::of(&e).cloned(), e) {
             (Some(function), Expr::ScalarFunction(call)) => {
                 Transformed::yes(function.zone(zone).call(call.args))
             }

@@ -3,7 +3,7 @@
 //! `ROW_NUMBER()` gets its rank bound when a condition on the number is pushed into the node.
 
 use crate::error::{DataFusionResult, Pos};
-use crate::functions::Native;
+use crate::functions::BoundFunction;
 use crate::plan::extension::exactly;
 use crate::plan::pushdown::{self, FilterPushdown};
 use crate::plan::time_attributes::{Preserved, passes_proctime};
@@ -275,7 +275,7 @@ impl RankRange {
 
 /// Whether an expression is the column named `number_column`, perhaps as an INT.
 fn is_rank_number(expr: &Expr, number_column: &str) -> bool {
-    match (expr, Native::of(expr)) {
+    match (expr, BoundFunction::of(expr)) {
         (Expr::Column(column), _) => column.relation.is_none() && column.name == number_column,
         (Expr::ScalarFunction(call), Some(cast)) => {
             cast.name == "CAST"

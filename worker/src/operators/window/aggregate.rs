@@ -18,7 +18,7 @@ use super::firing::{Firing, FiringStep};
 use super::pane::Pane;
 use super::panes::{Gathered, Gathering, Panes};
 use super::progress::Progress;
-use crate::aggregates::accumulator::Plan;
+use crate::aggregates::AggregateCall;
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::operators::time::from_millis;
 use crate::operators::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
@@ -47,7 +47,7 @@ const PANES_SEARCHED: usize = 32;
 pub struct WindowAggregate {
     spec: WindowAggregateSpec,
     windows: Windows,
-    plans: Arc<[Plan]>,
+    plans: Arc<[AggregateCall]>,
     decoder: KeyDecoder,
     schema: SchemaRef,
     time: Progress,
@@ -95,8 +95,8 @@ impl WindowAggregate {
         schema: SchemaRef,
         max_parallelism: u32,
     ) -> Result<Self, OperatorError> {
-        let plans = spec.aggregates.iter().map(|a| Plan::new(a, input));
-        let plans: Arc<[Plan]> = plans.collect::<Result<_, _>>()?;
+        let plans = spec.aggregates.iter().map(|a| AggregateCall::new(a, input));
+        let plans: Arc<[AggregateCall]> = plans.collect::<Result<_, _>>()?;
         if schema.fields().len() != spec.output.len() {
             return Err(OperatorError::permanent(format!(
                 "a window aggregation emits {} columns, its schema has {}",

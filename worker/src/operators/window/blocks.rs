@@ -7,7 +7,7 @@
 use super::bounds::Windows;
 use super::firing::Merging;
 use super::pane::Pane;
-use crate::aggregates::accumulator::Plan;
+use crate::aggregates::AggregateCall;
 use crate::state::StateError;
 use std::collections::{BTreeMap, HashMap};
 
@@ -28,7 +28,7 @@ pub struct Blocks {
 /// What [`Blocks::cover`] works with, and what it has found.
 struct Cover<'a> {
     panes: &'a BTreeMap<i64, Pane>,
-    plans: &'a [Plan],
+    plans: &'a [AggregateCall],
     room: &'a mut u32,
     parts: Vec<Pane>,
 }
@@ -54,7 +54,7 @@ impl Blocks {
         &mut self,
         panes: &BTreeMap<i64, Pane>,
         (from_ms, end_ms): (i64, i64),
-        plans: &[Plan],
+        plans: &[AggregateCall],
         room: &mut u32,
     ) -> Result<Option<Vec<Pane>>, StateError> {
         // The last pane may end beyond the end of time.

@@ -2,7 +2,7 @@
 //! and the runs are merged while they are emitted. Must not know event time or columns.
 
 use super::pane::Pane;
-use crate::aggregates::accumulator::Plan;
+use crate::aggregates::AggregateCall;
 use crate::keys::interner::prefix;
 use crate::state::StateError;
 use holdfast_common::limits::FIRING_KEYS_PER_STEP;
@@ -31,7 +31,7 @@ impl Merging {
     ///
     /// # Errors
     /// If the state is of another kind than the plan.
-    pub fn step(&mut self, plans: &[Plan], room: &mut u32) -> Result<bool, StateError> {
+    pub fn step(&mut self, plans: &[AggregateCall], room: &mut u32) -> Result<bool, StateError> {
         while let Some(part) = self.parts.front()
             && *room > 0
         {
@@ -90,7 +90,7 @@ impl Firing {
     /// If the state is of another kind than the plan.
     pub fn step(
         &mut self,
-        plans: &[Plan],
+        plans: &[AggregateCall],
         wanted: impl Fn(u64) -> bool,
         room: &mut u32,
         keys_max: usize,

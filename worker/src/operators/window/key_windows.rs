@@ -1,7 +1,6 @@
 //! The open windows of one key, as a table of state keeps them. Must not know what time it is.
 
-use crate::aggregates::accumulator::Plan;
-use crate::aggregates::running::Running;
+use crate::aggregates::{AggregateCall, RetractableAccumulator};
 use crate::operators::conversions::{AggregateConversions, RowConversion};
 use crate::state::StateError;
 use crate::state::bytes::{Reader, Writer};
@@ -22,7 +21,7 @@ pub struct Open {
     /// How many rows it has.
     pub count: i64,
     /// One for each aggregate.
-    pub running: Box<[Running]>,
+    pub running: Box<[RetractableAccumulator]>,
     /// Its rows, where nothing is aggregated: the length and the bytes of each.
     pub rows: Vec<u8>,
 }
@@ -57,7 +56,7 @@ impl KeyWindows {
     ///
     /// # Errors
     /// If the state is of another kind than the plans.
-    pub fn merge(&mut self, sessions: Range<usize>, plans: &[Plan]) -> Result<(), StateError> {
+    pub fn merge(&mut self, sessions: Range<usize>, plans: &[AggregateCall]) -> Result<(), StateError> {
         for _ in 1..sessions.len() {
             let mut later = self.open.remove(sessions.start + 1);
             let Some(first) = self.open.get_mut(sessions.start) else {
@@ -125,7 +124,7 @@ impl Stored for KeyWindows {
             let running = open
                 .running
                 .iter()
-                .map(|running| size_of::<Running>() + running.heap_bytes());
+                .map(|running| size_of::<RetractableAccumulator>() + running.heap_bytes());
             size_of::<Open>() + open.rows.capacity() + running.sum::<usize>()
         };
         let stride = self.open.len().div_ceil(WINDOWS_MEASURED).max(1);
@@ -159,7 +158,7 @@ impl Stored for KeyWindows {
                 end_ms: from.i64()?,
                 count: from.i64()?,
                 running: (0..from.u32()?)
-                    .map(|_| Running::decode(from))
+                    .map(|_| RetractableAccumulator::decode(from))
                     .collect::<Result<_, _>>()?,
                 rows: from.bytes()?.to_vec(),
             });

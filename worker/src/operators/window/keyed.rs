@@ -19,10 +19,9 @@ use super::assign::clock_times;
 use super::bounds::Windows;
 use super::key_windows::{KeyWindows, Open};
 use super::progress::Progress;
-use crate::aggregates::accumulator::{Argument, Plan};
-use crate::aggregates::results::Results;
-use crate::aggregates::retraction::may_hold;
-use crate::aggregates::running::Running;
+use crate::aggregates::{
+    AggregateArgument, AggregateCall, Direction, ResultBuilder, RetractableAccumulator, can_retract,
+};
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::keys::row::{RowDecoder, RowEncoder};
 use crate::operators::conversions::{AggregateConversions, RowConversion};
@@ -48,7 +47,7 @@ use std::collections::VecDeque;
 pub struct KeyedWindows {
     spec: WindowAggregateSpec,
     shape: Shape,
-    plans: Vec<Plan>,
+    plans: Vec<AggregateCall>,
     key_decoder: KeyDecoder,
     /// Where windows come out as their rows, which stand before the spec's output.
     row_decoder: Option<RowDecoder>,
@@ -84,7 +83,7 @@ impl Shape {
 /// A batch on its way into windows.
 struct Arriving<'a> {
     rows: &'a Rows,
-    arguments: Vec<Argument>,
+    arguments: Vec<AggregateArgument>,
     encoder: Option<RowEncoder>,
     scratch: Vec<u8>,
 }
@@ -92,7 +91,7 @@ struct Arriving<'a> {
 impl Arriving<'_> {
     /// Whether a retracted row may be in a window.
     fn may_be_in(&mut self, row: usize, window: &mut Open) -> bool {
-        may_hold(
+        can_retract(
             window.count,
             &mut window.running,
             &self.arguments,
@@ -102,11 +101,11 @@ impl Arriving<'_> {
     }
 
     /// Adds a row to a window, or takes it back.
-    fn apply(&mut self, row: usize, window: &mut Open, plans: &[Plan]) -> Result<(), StateError> {
+    fn apply(&mut self, row: usize, window: &mut Open, plans: &[AggregateCall]) -> Result<(), StateError> {
         let adds = self.rows.kind(row).adds();
         window.count += if adds { 1 } else { -1 };
         for ((running, plan), argument) in window.running.iter_mut().zip(plans).zip(&self.arguments) {
-            running.change(plan, argument, (row, adds), &mut self.scratch)?;
+            running.apply(plan, argument, row, Direction::of(adds), &mut self.scratch)?;
         }
         if let Some(encoder) = &self.encoder {
             self.scratch.clear();
@@ -131,8 +130,9 @@ impl KeyedWindows {
         feature_level: u32,
         unknown: UnknownRetractions,
     ) -> Result<Self, OperatorError> {
-        let plan = |call| Plan::new(call, input).map(|plan| plan.retracting(spec.retracts, feature_level));
-        let plans: Vec<Plan> = spec.aggregates.iter().map(plan).collect::<Result<_, _>>()?;
+        let plan =
+            |call| AggregateCall::new(call, input).map(|plan| plan.retracting(spec.retracts, feature_level));
+        let plans: Vec<AggregateCall> = spec.aggregates.iter().map(plan).collect::<Result<_, _>>()?;
         let conversions = AggregateConversions::new(&home.history, &plans, spec.retracts);
         let convert = move |key: &mut KeyWindows, version| key.convert_aggregates(&conversions, version);
         Ok(Self {
@@ -199,7 +199,10 @@ impl KeyedWindows {
         let new = |start_ms, end_ms| Open {
             start_ms,
             end_ms,
-            running: plans.iter().map(|plan| Running::new(plan, retracts)).collect(),
+            running: plans
+                .iter()
+                .map(|plan| RetractableAccumulator::new(plan, retracts))
+                .collect(),
             ..Open::default()
         };
         let key = self.table.get_mut(slot);
@@ -300,7 +303,7 @@ impl KeyedWindows {
     /// A batch of the results of ended windows.
     fn next_results(&mut self) -> Result<RecordBatch, OperatorError> {
         let ended: Vec<_> = self.ended.drain(..self.ended.len().min(BATCH_ROWS)).collect();
-        let mut results: Vec<_> = self.plans.iter().map(Results::new).collect();
+        let mut results: Vec<_> = self.plans.iter().map(ResultBuilder::new).collect();
         for (_, window) in &ended {
             if window.running.len() != results.len() {
                 return Err(OperatorError::permanent(
@@ -312,7 +315,7 @@ impl KeyedWindows {
         }
         let results = results
             .into_iter()
-            .map(Results::finish)
+            .map(ResultBuilder::finish)
             .collect::<Result<Vec<_>, _>>()?;
         let keys = self.key_decoder.decode(ended.iter().map(|(key, _)| &key[..]))?;
         let bounds: Vec<_> = ended

@@ -5,7 +5,7 @@
 //! on a thread of its own, and a pane that gets rows meanwhile copies its columns first (one plain copy of memory, and
 //! none of the keys as long as no new one comes).
 
-use crate::aggregates::accumulator::{Accumulator, Plan};
+use crate::aggregates::{Accumulator, AggregateCall};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::interner::Interner;
 use crate::state::bytes::{Reader, Writer};
@@ -31,10 +31,10 @@ pub struct Pane {
 impl Pane {
     /// No keys.
     #[must_use]
-    pub fn new(plans: &[Plan]) -> Self {
+    pub fn new(plans: &[AggregateCall]) -> Self {
         Self {
             keys: Arc::default(),
-            accumulators: Arc::new(plans.iter().map(Plan::accumulator).collect()),
+            accumulators: Arc::new(plans.iter().map(AggregateCall::accumulator).collect()),
         }
     }
 
@@ -84,7 +84,12 @@ impl Pane {
     ///
     /// # Errors
     /// If the state is of another kind than the plan.
-    pub fn merge(&mut self, other: &Pane, part: Range<u32>, plans: &[Plan]) -> Result<(), StateError> {
+    pub fn merge(
+        &mut self,
+        other: &Pane,
+        part: Range<u32>,
+        plans: &[AggregateCall],
+    ) -> Result<(), StateError> {
         let first = part.start as usize;
         let interner = Arc::make_mut(&mut self.keys);
         let numbers: Vec<u32> = part
@@ -139,7 +144,7 @@ impl Pane {
     ///
     /// # Errors
     /// If the bytes are damaged.
-    pub fn merge_run(&mut self, run: &[u8], plans: &[Plan]) -> Result<(), StateError> {
+    pub fn merge_run(&mut self, run: &[u8], plans: &[AggregateCall]) -> Result<(), StateError> {
         let mut from = Reader::new(run);
         let (interner, mut numbers) = (Arc::make_mut(&mut self.keys), Vec::new());
         for _ in 0..from.u32()? {
@@ -201,15 +206,15 @@ impl ByGroup {
 }
 
 /// Numbers that stand for the stored forms of these aggregates.
-pub fn codes(plans: &[Plan]) -> Vec<u8> {
-    plans.iter().map(Plan::code).collect()
+pub fn codes(plans: &[AggregateCall]) -> Vec<u8> {
+    plans.iter().map(AggregateCall::code).collect()
 }
 
 /// Compares stored [`codes`] with those of these aggregates.
 ///
 /// # Errors
 /// If they differ.
-pub fn check_codes(stored: &[u8], plans: &[Plan]) -> Result<(), StateError> {
+pub fn check_codes(stored: &[u8], plans: &[AggregateCall]) -> Result<(), StateError> {
     match stored == codes(plans) {
         true => Ok(()),
         false => Err(StateError("the state belongs to other aggregates".to_owned())),
@@ -217,7 +222,12 @@ pub fn check_codes(stored: &[u8], plans: &[Plan]) -> Result<(), StateError> {
 }
 
 /// A piece of a checkpoint: `count` panes of one key group, of which `put` writes the start and the run.
-pub fn piece(group: u32, plans: &[Plan], count: usize, put: impl FnOnce(&mut Writer)) -> KeyGroupState {
+pub fn piece(
+    group: u32,
+    plans: &[AggregateCall],
+    count: usize,
+    put: impl FnOnce(&mut Writer),
+) -> KeyGroupState {
     let mut out = Writer::default();
     out.u8(VERSION);
     out.bytes(&codes(plans));
@@ -231,7 +241,7 @@ pub fn piece(group: u32, plans: &[Plan], count: usize, put: impl FnOnce(&mut Wri
 }
 
 /// One key group of these panes, if it has keys. Equal state has equal bytes up to the order in which keys came.
-fn encode(panes: &[(i64, ByGroup)], group: u32, plans: &[Plan]) -> Option<KeyGroupState> {
+fn encode(panes: &[(i64, ByGroup)], group: u32, plans: &[AggregateCall]) -> Option<KeyGroupState> {
     let present: Vec<_> = panes
         .iter()
         .filter(|(_, pane)| !pane.group(group).is_empty())
@@ -246,7 +256,7 @@ fn encode(panes: &[(i64, ByGroup)], group: u32, plans: &[Plan]) -> Option<KeyGro
 }
 
 /// These panes, by their starts, as a piece for each key group.
-pub fn capture(panes: Vec<(i64, Pane)>, plans: Arc<[Plan]>, groups: u32) -> KeyedCapture {
+pub fn capture(panes: Vec<(i64, Pane)>, plans: Arc<[AggregateCall]>, groups: u32) -> KeyedCapture {
     KeyedCapture::Pieces(Box::new(move |write| {
         let sort = |(start, pane)| (start, ByGroup::new(pane, groups));
         let sorted: Vec<_> = panes.into_iter().map(sort).collect();
@@ -266,7 +276,7 @@ pub type ChangePane<'a> =
 /// If the bytes are damaged, of another version or of other aggregates.
 pub fn decode(
     state: &KeyGroupState,
-    plans: &[Plan],
+    plans: &[AggregateCall],
     groups: u32,
     change: ChangePane<'_>,
 ) -> Result<(), StateError> {
@@ -282,7 +292,10 @@ pub fn decode(
 ///
 /// # Errors
 /// If it is of another table, another version or other aggregates.
-pub fn open_piece<'a>(state: &'a KeyGroupState, plans: &[Plan]) -> Result<(u32, &'a [u8]), StateError> {
+pub fn open_piece<'a>(
+    state: &'a KeyGroupState,
+    plans: &[AggregateCall],
+) -> Result<(u32, &'a [u8]), StateError> {
     if state.table != TABLE {
         return Err(StateError("this operator has no such table".to_owned()));
     }
@@ -299,7 +312,7 @@ pub fn open_piece<'a>(state: &'a KeyGroupState, plans: &[Plan]) -> Result<(u32, 
 
 fn read_piece(
     state: &KeyGroupState,
-    plans: &[Plan],
+    plans: &[AggregateCall],
     groups: u32,
     change: ChangePane<'_>,
 ) -> Result<(), StateError> {

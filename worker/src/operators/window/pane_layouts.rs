@@ -2,7 +2,7 @@
 //! Pieces and directories have none: they are in the layout that their checkpoint had.
 
 use super::pane;
-use crate::aggregates::accumulator::Plan;
+use crate::aggregates::AggregateCall;
 use crate::operators::conversions::stored_plan;
 use crate::state::bytes::{Reader, Writer};
 use crate::state::{Home, StateError, layouts};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// An earlier layout.
 struct Former {
-    plans: Vec<Plan>,
+    plans: Vec<AggregateCall>,
     from: Vec<Option<usize>>,
 }
 
@@ -20,7 +20,7 @@ struct Former {
 pub struct PaneLayouts {
     /// Of the current layout.
     pub version: u16,
-    plans: Arc<[Plan]>,
+    plans: Arc<[AggregateCall]>,
     /// By version.
     former: Vec<Former>,
     /// The restored checkpoint has the layout before the current one.
@@ -28,7 +28,7 @@ pub struct PaneLayouts {
 }
 
 impl PaneLayouts {
-    pub fn new(plans: Arc<[Plan]>, home: &Home) -> Result<Self, StateError> {
+    pub fn new(plans: Arc<[AggregateCall]>, home: &Home) -> Result<Self, StateError> {
         let former = |parts: &PartsMapping| {
             Ok(Former {
                 plans: parts.stored.iter().map(stored_plan).collect::<Result<_, _>>()?,
@@ -49,7 +49,7 @@ impl PaneLayouts {
     }
 
     /// The aggregates of the restored checkpoint.
-    pub fn restored_plans(&self) -> &[Plan] {
+    pub fn restored_plans(&self) -> &[AggregateCall] {
         self.restored().map_or(&self.plans, |former| &former.plans)
     }
 

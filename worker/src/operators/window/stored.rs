@@ -14,7 +14,7 @@
 use super::bounds::Windows;
 use super::pane::{self, ByGroup, Pane};
 use super::pane_layouts::PaneLayouts;
-use crate::aggregates::accumulator::Plan;
+use crate::aggregates::AggregateCall;
 use crate::state::blobs::{BlobChange, BlobId, BlobTable};
 use crate::state::bytes::{Reader, Writer};
 use crate::state::{Home, KeyedCapture, Restored, StateError, layouts};
@@ -123,7 +123,7 @@ struct Keys<'a> {
 #[derive(Clone)]
 struct Merger {
     windows: Windows,
-    plans: Arc<[Plan]>,
+    plans: Arc<[AggregateCall]>,
     layouts: Arc<PaneLayouts>,
     /// Windows up to this end have come out.
     fired_ms: i64,
@@ -165,7 +165,7 @@ impl StoredPanes {
     ///
     /// # Errors
     /// If the state backend or snapshot storage fails, or what they hold is damaged; so for all others.
-    pub fn new(windows: Windows, plans: Arc<[Plan]>, home: &Home) -> Result<Self, StateError> {
+    pub fn new(windows: Windows, plans: Arc<[AggregateCall]>, home: &Home) -> Result<Self, StateError> {
         Ok(Self {
             table: BlobTable::new(TABLE, home)?,
             starts: BTreeSet::new(),
@@ -367,7 +367,7 @@ impl StoredPanes {
 }
 
 /// The starts of the panes that a directory names.
-fn read_directory(directory: &[u8], plans: &[Plan], pane_ms: i64) -> Result<Vec<i64>, StateError> {
+fn read_directory(directory: &[u8], plans: &[AggregateCall], pane_ms: i64) -> Result<Vec<i64>, StateError> {
     let (mut from, mut starts) = (Reader::new(directory), Vec::new());
     let version = from.u8()?;
     if version != DIRECTORY_VERSION {
@@ -387,7 +387,7 @@ fn read_directory(directory: &[u8], plans: &[Plan], pane_ms: i64) -> Result<Vec<
 /// The panes that some key groups of one subtask have in a checkpoint, by their starts, for inspection.
 pub fn read_panes(
     pane_ms: i64,
-    plans: &Arc<[Plan]>,
+    plans: &Arc<[AggregateCall]>,
     home: &Home,
     mut state: Restored<'_>,
 ) -> Result<BTreeMap<i64, Pane>, StateError> {

@@ -2,8 +2,9 @@
 
 use super::LogicalJoin;
 use crate::columns::ColumnResolver;
-use crate::functions::Native;
-use crate::functions::decimal::saturated_as_cast;
+use crate::functions::BoundFunction;
+use crate::functions::operators::decimal::saturated_as_cast;
+use crate::functions::operators::interval::Interval;
 use crate::plan::predicates::{Equality, conjuncts};
 use crate::plan::{self, InputColumn, LogicalWindow, TimeAttributes, WindowBound, is_proctime};
 use arrow::datatypes::{DataType, TimeUnit};
@@ -264,12 +265,16 @@ fn shifted(expr: &Expr, sides: &JoinColumns<'_>) -> Option<Shifted> {
             by_ms: 0,
         });
     }
-    let (Expr::ScalarFunction(call), Some(function)) = (expr, Native::of(expr)) else {
+    let (Expr::ScalarFunction(call), Some(function)) = (expr, BoundFunction::of(expr)) else {
         return None;
     };
     let mut time = shifted(call.args.last()?, sides)?;
-    let by_ms = match (function.name, function.params.as_slice(), call.args.first()?) {
-        ("INTERVAL", [0, by_ms], _) => *by_ms,
+    let by_ms = match (
+        function.name,
+        function.parameters::<Interval>(),
+        call.args.first()?,
+    ) {
+        (_, Some(Interval { months: 0, millis }), _) => *millis,
         ("TIMESTAMPADD", _, Expr::Literal(ScalarValue::Int64(Some(count)), _)) => {
             let (_, unit_ms) = UNITS_MS.iter().find(|(unit, _)| *unit == function.text)?;
             count.checked_mul(*unit_ms)?

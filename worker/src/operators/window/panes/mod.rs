@@ -19,7 +19,7 @@ use super::blocks::Blocks;
 use super::bounds::Windows;
 use super::pane::{self, ByGroup, Pane};
 use super::stored::{Label, StoredPanes};
-use crate::aggregates::accumulator::Plan;
+use crate::aggregates::AggregateCall;
 use crate::state::{Home, KeyedCapture, Restored, StateError};
 use holdfast_common::features::INCREMENTAL_RUNS;
 use holdfast_common::inject::{self, bugs};
@@ -45,7 +45,7 @@ const MEASURE_EVERY: Duration = Duration::from_millis(500);
 /// See the module.
 pub struct Panes {
     windows: Windows,
-    plans: Arc<[Plan]>,
+    plans: Arc<[AggregateCall]>,
     groups: u32,
     /// All panes, by start.
     memory: BTreeMap<i64, Pane>,
@@ -83,7 +83,7 @@ struct Flush {
 
 impl Panes {
     /// None yet, in a job of so many key groups.
-    pub fn new(windows: Windows, plans: Arc<[Plan]>, groups: u32) -> Self {
+    pub fn new(windows: Windows, plans: Arc<[AggregateCall]>, groups: u32) -> Self {
         let is_wide = !windows.cumulates && windows.per_row() >= PANES_FOR_BLOCKS;
         Self {
             blocks: is_wide.then(|| Blocks::new(&windows)),

@@ -1,0 +1,106 @@
+//! Counts, sums, and the aggregates that pick one value.
+
+use super::AggregateSite;
+use crate::bind::Typed;
+use crate::error::{PlanError, Result};
+use crate::functions::registry::{Category, aggregate};
+use crate::functions::{BoundFunction, Invocation, KernelResult};
+use crate::types;
+use arrow::array::{Array, AsArray, BinaryArray};
+use arrow::compute::cast;
+use arrow::datatypes::DataType;
+use holdfast_dataflow::operator::AggregateFunction;
+use sqlparser::ast::{FunctionArg, FunctionArgExpr};
+use std::sync::Arc;
+
+#[rustfmt::skip]
+pub(crate) const CATEGORY: Category = Category {
+    title: "Aggregate functions",
+    functions: &[
+        aggregate("COUNT", "COUNT(*) or COUNT(value, ...)", count)
+            .doc("Counts the rows, or the rows in which no argument is NULL.")
+            .example("COUNT(DISTINCT s)", "2"),
+        aggregate("APPROX_COUNT_DISTINCT", "APPROX_COUNT_DISTINCT(value)", count_distinct)
+            .doc("Counts the distinct values; the result is exact.")
+            .example("APPROX_COUNT_DISTINCT(s)", "2"),
+        aggregate("SUM", "SUM(value)", |site| site.unary(AggregateFunction::Sum))
+            .doc("Returns the sum; an integer sum wraps around on overflow.")
+            .example("SUM(n) FILTER (WHERE n > 1)", "11"),
+        aggregate("AVG", "AVG(value)", |site| site.unary(AggregateFunction::Avg))
+            .doc("Returns the mean; for integers it is truncated to an integer.")
+            .example("AVG(n)", "4"),
+        aggregate("MIN", "MIN(value)", |site| site.unary(AggregateFunction::Min))
+            .doc("Returns the least value.")
+            .example("MIN(n)", "1"),
+        aggregate("MAX", "MAX(value)", |site| site.unary(AggregateFunction::Max))
+            .doc("Returns the greatest value.")
+            .example("MAX(n)", "7"),
+        aggregate("FIRST_VALUE", "FIRST_VALUE(value)", |site| site.unary(AggregateFunction::First))
+            .doc("Returns the first value to arrive that is not NULL.")
+            .example("FIRST_VALUE(n)", "1"),
+        aggregate("LAST_VALUE", "LAST_VALUE(value)", |site| site.unary(AggregateFunction::Last))
+            .doc("Returns the last value to arrive that is not NULL.")
+            .example("LAST_VALUE(n)", "7"),
+    ],
+};
+
+fn count(site: &mut AggregateSite<'_>) -> Result<Typed> {
+    match site.args {
+        [FunctionArg::Unnamed(FunctionArgExpr::Wildcard)] if !site.input.distinct => {
+            site.input.aggregate(AggregateFunction::Count, None)
+        }
+        [_, _, ..] => count_tuples(site),
+        _ => site.unary(AggregateFunction::Count),
+    }
+}
+
+fn count_distinct(site: &mut AggregateSite<'_>) -> Result<Typed> {
+    site.input.distinct = true;
+    site.unary(AggregateFunction::Count)
+}
+
+/// `COUNT([DISTINCT] a, b)` counts one packed value, which is NULL if any of its parts is.
+fn count_tuples(site: &mut AggregateSite<'_>) -> Result<Typed> {
+    let values = site.values()?;
+    if let Some(nested) = values.iter().find(|value| value.ty.is_nested()) {
+        let feature = format!(
+            "COUNT of {} together with other arguments",
+            types::name(&nested.ty)
+        );
+        return Err(PlanError::unsupported(
+            nested.pos,
+            &feature,
+            "name its fields, or CAST it to STRING",
+        ));
+    }
+    let tuple = Typed::call(
+        BoundFunction::new("TUPLE", DataType::Binary, pack),
+        values,
+        site.call.pos,
+    );
+    site.apply_null_treatment(&tuple);
+    site.input.aggregate(AggregateFunction::Count, Some(tuple))
+}
+
+/// Each value's length, then its text. These bytes are stored in checkpoints.
+fn pack(call: &Invocation<'_>) -> KernelResult {
+    let columns = call.args.iter().map(|column| match column.data_type() {
+        DataType::Binary => Ok(Arc::clone(column)),
+        _ => cast(&cast(column, &DataType::Utf8)?, &DataType::Binary),
+    });
+    let columns: Vec<_> = columns
+        .collect::<std::result::Result<_, _>>()
+        .map_err(|e| e.to_string())?;
+    let packed = (0..call.rows).map(|row| {
+        let mut bytes = Vec::new();
+        for column in &columns {
+            let value = column
+                .is_valid(row)
+                .then(|| column.as_binary::<i32>().value(row))?;
+            bytes.extend((value.len() as u32).to_le_bytes());
+            bytes.extend(value);
+        }
+        Some(bytes)
+    });
+    Ok(Arc::new(packed.collect::<BinaryArray>()))
+}

@@ -1,0 +1,235 @@
+//! Exact arithmetic on decimals, with Flink's result types and rounding. A result that does not fit is NULL, as in
+//! Flink; a division by zero fails.
+
+use crate::functions::{BoundFunction, Invocation, Kernel, KernelResult, cast, cast_nested};
+use crate::types::{self, DECIMAL_MAX, SqlType};
+use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};
+use arrow::datatypes::{DataType, Decimal128Type, i256};
+use datafusion_expr::Expr;
+use holdfast_dataflow::zone::Zone;
+use std::sync::Arc;
+
+/// The arithmetic operators.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ArithmeticOp {
+    Add,
+    Subtract,
+    Multiply,
+    Divide,
+    Modulo,
+}
+
+impl ArithmeticOp {
+    /// The operator's symbol.
+    pub(crate) fn symbol(self) -> &'static str {
+        match self {
+            ArithmeticOp::Add => "+",
+            ArithmeticOp::Subtract => "-",
+            ArithmeticOp::Multiply => "*",
+            ArithmeticOp::Divide => "/",
+            ArithmeticOp::Modulo => "%",
+        }
+    }
+
+    /// Precision and scale of the result of two decimals.
+    pub(crate) fn result(self, (p1, s1): (u8, i8), (p2, s2): (u8, i8)) -> (u8, i8) {
+        let (p1, s1, p2, s2) = (i32::from(p1), i32::from(s1), i32::from(p2), i32::from(s2));
+        let (precision, scale) = match self {
+            ArithmeticOp::Add | ArithmeticOp::Subtract => {
+                let scale = s1.max(s2);
+                ((p1 - s1).max(p2 - s2) + scale + 1, scale)
+            }
+            ArithmeticOp::Multiply => (p1 + p2 + 1, s1 + s2),
+            ArithmeticOp::Divide => {
+                let scale = (s1 + p2 + 1).max(6);
+                (p1 - s1 + s2 + scale, scale)
+            }
+            ArithmeticOp::Modulo => {
+                let scale = s1.max(s2);
+                ((p1 - s1).min(p2 - s2) + scale, scale)
+            }
+        };
+        adjust(precision, scale)
+    }
+}
+
+/// Reduces the scale, to no less than six, when the precision is too large.
+fn adjust(precision: i32, scale: i32) -> (u8, i8) {
+    let max = i32::from(DECIMAL_MAX);
+    if precision <= max {
+        return (precision.max(1) as u8, scale as i8);
+    }
+    let whole = precision - scale;
+    let scale = (max - whole).max(scale.min(6));
+    (DECIMAL_MAX, scale as i8)
+}
+
+fn ten_to(exponent: i32) -> Option<i256> {
+    i256::from_i128(10).checked_pow(u32::try_from(exponent).ok()?)
+}
+
+/// Quotient, half away from zero.
+fn divide_rounded(a: i256, b: i256) -> Option<i256> {
+    let quotient = a.checked_div(b)?;
+    let rest = a.checked_rem(b)?;
+    let twice = rest.wrapping_abs().checked_mul(i256::from_i128(2))?;
+    if twice >= b.wrapping_abs() {
+        let negative = a.is_negative() != b.is_negative();
+        let one = i256::from_i128(if negative { -1 } else { 1 });
+        quotient.checked_add(one)
+    } else {
+        Some(quotient)
+    }
+}
+
+/// `value` of scale `from` at scale `to`.
+fn rescale(value: i256, from: i32, to: i32) -> Option<i256> {
+    if to >= from {
+        value.checked_mul(ten_to(to - from)?)
+    } else {
+        divide_rounded(value, ten_to(from - to)?)
+    }
+}
+
+fn compute(op: ArithmeticOp, a: i128, s1: i32, b: i128, s2: i32, scale: i32) -> Option<i256> {
+    let (a, b) = (i256::from_i128(a), i256::from_i128(b));
+    let both = s1.max(s2);
+    match op {
+        ArithmeticOp::Add => rescale(
+            rescale(a, s1, both)?.checked_add(rescale(b, s2, both)?)?,
+            both,
+            scale,
+        ),
+        ArithmeticOp::Subtract => rescale(
+            rescale(a, s1, both)?.checked_sub(rescale(b, s2, both)?)?,
+            both,
+            scale,
+        ),
+        ArithmeticOp::Multiply => rescale(a.checked_mul(b)?, s1 + s2, scale),
+        ArithmeticOp::Divide => {
+            let shift = scale + s2 - s1;
+            if shift >= 0 {
+                divide_rounded(a.checked_mul(ten_to(shift)?)?, b)
+            } else {
+                divide_rounded(a, b.checked_mul(ten_to(-shift)?)?)
+            }
+        }
+        ArithmeticOp::Modulo => rescale(
+            rescale(a, s1, both)?.checked_rem(rescale(b, s2, both)?)?,
+            both,
+            scale,
+        ),
+    }
+}
+
+fn scale_of(ty: &DataType) -> i32 {
+    match ty {
+        DataType::Decimal128(_, s) => i32::from(*s),
+        _ => 0,
+    }
+}
+
+fn arithmetic(call: &Invocation<'_>, op: ArithmeticOp) -> KernelResult {
+    let (left, right) = (
+        call.args[0].as_primitive::<Decimal128Type>(),
+        call.args[1].as_primitive::<Decimal128Type>(),
+    );
+    let (s1, s2) = (scale_of(left.data_type()), scale_of(right.data_type()));
+    let DataType::Decimal128(precision, scale) = *call.result else {
+        return Err("expected a DECIMAL result".into());
+    };
+    let limit = 10i128.pow(u32::from(precision));
+    let mut values = Vec::with_capacity(call.rows);
+    for (a, b) in left.iter().zip(right) {
+        let (Some(a), Some(b)) = (a, b) else {
+            values.push(None);
+            continue;
+        };
+        if b == 0 && matches!(op, ArithmeticOp::Divide | ArithmeticOp::Modulo) {
+            return Err("division by zero".into());
+        }
+        let value = compute(op, a, s1, b, s2, i32::from(scale)).and_then(i256::to_i128);
+        values.push(value.filter(|v| v.unsigned_abs() < limit.unsigned_abs()));
+    }
+    Ok(Arc::new(
+        Decimal128Array::from(values).with_data_type(call.result.clone()),
+    ))
+}
+
+/// The name of [`saturate`] in plans.
+const SATURATE: &str = "SATURATE";
+
+/// Brings an exact number to the scale of the DECIMAL that it is compared with, also inside of rows, arrays and maps. A number
+/// that has too many digits for that becomes ±10³⁸, which is beyond every DECIMAL, so that the comparison is still exact. Such a
+/// value must not be stored.
+pub(crate) fn saturate(to: &DataType) -> BoundFunction {
+    BoundFunction::new(SATURATE, to.clone(), |call| {
+        saturated(&call.args[0], call.result, call.zone)
+    })
+    .text(types::name(to))
+}
+
+fn saturated(array: &ArrayRef, to: &DataType, zone: Zone) -> KernelResult {
+    if !types::may_overflow(array.data_type(), to) {
+        return cast::convert(array, to, false, zone);
+    }
+    if to.is_nested() {
+        return cast_nested::map_inner(array, to, &|array, to| saturated(array, to, zone));
+    }
+    let from_scale = scale_of(array.data_type());
+    let wide = DataType::Decimal128(DECIMAL_MAX, from_scale as i8);
+    let values = arrow::compute::cast(array, &wide).map_err(|e| e.to_string())?;
+    let factor = 10i128.pow((scale_of(to) - from_scale).unsigned_abs());
+    let beyond = 10i128.pow(u32::from(DECIMAL_MAX));
+    let scaled: Decimal128Array = values
+        .as_primitive::<Decimal128Type>()
+        .unary(|value| value.saturating_mul(factor).clamp(-beyond, beyond));
+    Ok(Arc::new(scaled.with_data_type(to.clone())))
+}
+
+/// The CAST that replaces a call of [`saturate`] where its value is stored, as the key of a join is. It gives NULL for a
+/// number that is too large. `None` if the expression is no such call.
+pub(crate) fn saturated_as_cast(expr: &Expr) -> Option<Expr> {
+    let (Expr::ScalarFunction(call), Some(function)) = (expr, BoundFunction::of(expr)) else {
+        return None;
+    };
+    let to = &function.result;
+    (function.name == SATURATE)
+        .then(|| cast::cast(to, &SqlType::plain(to.clone()), false).call(call.args.clone()))
+}
+
+/// The kernel of an operator.
+pub(crate) fn kernel(op: ArithmeticOp) -> Kernel {
+    match op {
+        ArithmeticOp::Add => |c| arithmetic(c, ArithmeticOp::Add),
+        ArithmeticOp::Subtract => |c| arithmetic(c, ArithmeticOp::Subtract),
+        ArithmeticOp::Multiply => |c| arithmetic(c, ArithmeticOp::Multiply),
+        ArithmeticOp::Divide => |c| arithmetic(c, ArithmeticOp::Divide),
+        ArithmeticOp::Modulo => |c| arithmetic(c, ArithmeticOp::Modulo),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn result_types_are_flinks() {
+        assert_eq!(ArithmeticOp::Multiply.result((4, 3), (19, 0)), (24, 3));
+        assert_eq!(ArithmeticOp::Add.result((10, 2), (5, 4)), (13, 4));
+        assert_eq!(ArithmeticOp::Divide.result((10, 2), (5, 0)), (16, 8));
+        assert_eq!(ArithmeticOp::Multiply.result((38, 10), (38, 10)), (38, 6));
+        assert_eq!(ArithmeticOp::Multiply.result((20, 2), (18, 2)), (38, 4));
+        assert_eq!(ArithmeticOp::Modulo.result((10, 2), (5, 0)), (7, 2));
+    }
+
+    #[test]
+    fn arithmetic_rounds_half_away_from_zero() {
+        let v = |op, a, s1, b, s2, s| compute(op, a, s1, b, s2, s).and_then(i256::to_i128);
+        assert_eq!(v(ArithmeticOp::Divide, 1, 0, 3, 0, 6), Some(333_333));
+        assert_eq!(v(ArithmeticOp::Divide, -2, 0, 3, 0, 6), Some(-666_667));
+        assert_eq!(v(ArithmeticOp::Multiply, 15, 1, 5, 1, 1), Some(8));
+        assert_eq!(v(ArithmeticOp::Add, 15, 1, 25, 2, 2), Some(175));
+        assert_eq!(v(ArithmeticOp::Modulo, -7, 0, 3, 0, 0), Some(-1));
+    }
+}

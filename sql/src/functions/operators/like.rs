@@ -1,0 +1,152 @@
+//! LIKE and SIMILAR TO.
+
+use crate::functions::scalar::regex::java::compile;
+use crate::functions::{BoundFunction, Invocation, KernelResult, string_at};
+use arrow::array::BooleanArray;
+use arrow::datatypes::DataType;
+use regex::Regex;
+use std::sync::Arc;
+
+/// The regular expression of a pattern of SIMILAR TO. As in Flink, a point is any character.
+pub(crate) fn similar_regex(pattern: &str, escape: Option<char>) -> Result<String, String> {
+    let (mut regex, mut chars, mut classes) = (String::new(), pattern.chars(), 0usize);
+    while let Some(c) = chars.next() {
+        match c {
+            _ if Some(c) == escape => {
+                let next = chars.next().ok_or_else(|| {
+                    format!("invalid SIMILAR TO pattern '{pattern}': it ends with its escape character")
+                })?;
+                regex += &regex::escape(&next.to_string());
+            }
+            '%' if classes == 0 => regex += "(?s:.*)",
+            '_' if classes == 0 => regex.push('.'),
+            '\\' | '$' => regex.extend(['\\', c]),
+            _ => {
+                classes = (classes + usize::from(c == '[')).saturating_sub(usize::from(c == ']'));
+                // The name of a class, as in `[[:DIGIT:]]`.
+                regex.push(if classes > 1 { c.to_ascii_lowercase() } else { c });
+            }
+        }
+    }
+    Ok(format!("^(?:{regex})$"))
+}
+
+/// The regular expression of a LIKE pattern.
+pub(crate) fn like_regex(pattern: &str, escape: Option<char>) -> Result<String, String> {
+    let mut regex = String::from("(?s)^");
+    let mut chars = pattern.chars();
+    while let Some(c) = chars.next() {
+        if Some(c) == escape {
+            match chars.next() {
+                Some(next) if next == '%' || next == '_' || Some(next) == escape => {
+                    regex += &regex::escape(&next.to_string());
+                }
+                _ => {
+                    return Err(format!(
+                        "invalid LIKE pattern '{pattern}': the escape character must be followed by %, _ or itself"
+                    ));
+                }
+            }
+        } else {
+            match c {
+                '%' => regex += ".*",
+                '_' => regex.push('.'),
+                c => regex += &regex::escape(&c.to_string()),
+            }
+        }
+    }
+    Ok(regex + "$")
+}
+
+/// A compiled LIKE pattern. Most have `%` only at their ends and need no regular expression, which costs more to compile than
+/// a batch of comparisons.
+enum LikeMatcher<'p> {
+    Equal(&'p str),
+    Start(&'p str),
+    End(&'p str),
+    Inside(&'p str),
+    Regex(Regex),
+}
+
+impl<'p> LikeMatcher<'p> {
+    fn new(pattern: &'p str, escape: Option<char>) -> Result<Self, String> {
+        let text = pattern.trim_matches('%');
+        if text.contains(['%', '_']) || escape.is_some() {
+            return Ok(LikeMatcher::Regex(compile(&like_regex(pattern, escape)?)?));
+        }
+        Ok(match (pattern.starts_with('%'), pattern.ends_with('%')) {
+            (false, false) => LikeMatcher::Equal(text),
+            (false, true) => LikeMatcher::Start(text),
+            (true, false) => LikeMatcher::End(text),
+            (true, true) => LikeMatcher::Inside(text),
+        })
+    }
+
+    fn is_match(&self, text: &str) -> bool {
+        match self {
+            LikeMatcher::Equal(whole) => text == *whole,
+            LikeMatcher::Start(start) => text.starts_with(start),
+            LikeMatcher::End(end) => text.ends_with(end),
+            LikeMatcher::Inside(part) => text.contains(part),
+            LikeMatcher::Regex(regex) => regex.is_match(text),
+        }
+    }
+}
+
+/// `a LIKE b [ESCAPE escape]`
+pub(crate) fn function(escape: Option<char>) -> BoundFunction {
+    BoundFunction::with_parameters("LIKE", DataType::Boolean, escape, |call, escape| {
+        like(call, *escape)
+    })
+    .text(escape.map(String::from).unwrap_or_default())
+    .fallible(escape.is_some())
+}
+
+fn like(call: &Invocation<'_>, escape: Option<char>) -> KernelResult {
+    let mut last: Option<(&str, LikeMatcher<'_>)> = None;
+    let mut values = Vec::with_capacity(call.rows);
+    for i in 0..call.rows {
+        let (Some(text), Some(pattern)) = (string_at(&call.args[0], i), string_at(&call.args[1], i)) else {
+            values.push(None);
+            continue;
+        };
+        if last.as_ref().is_none_or(|(known, _)| *known != pattern) {
+            last = Some((pattern, LikeMatcher::new(pattern, escape)?));
+        }
+        values.push(last.as_ref().map(|(_, like)| like.is_match(text)));
+    }
+    Ok(Arc::new(BooleanArray::from(values)))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn like_patterns() {
+        for (pattern, escape, text, expected) in [
+            ("a%", None, "abc", true),
+            ("a_c", None, "abc", true),
+            ("a_c", None, "abbc", false),
+            ("a.c", None, "abc", false),
+            ("10\\%", Some('\\'), "10%", true),
+            ("%", None, "two\nlines", true),
+            ("%", None, "", true),
+            ("", None, "", true),
+            ("", None, "a", false),
+            ("abc", None, "abcd", false),
+            ("%bc", None, "abc", true),
+            ("%bc", None, "abcd", false),
+            ("%b%", None, "abc", true),
+            ("%%b", None, "ab", true),
+            ("a%c", None, "a.c", true),
+        ] {
+            let regex = compile(&like_regex(pattern, escape).unwrap()).unwrap();
+            assert_eq!(regex.is_match(text), expected, "{text} LIKE {pattern}");
+            let like = LikeMatcher::new(pattern, escape).unwrap();
+            assert_eq!(like.is_match(text), expected, "{text} LIKE {pattern}");
+        }
+        assert!(like_regex("a\\b", Some('\\')).is_err());
+    }
+}

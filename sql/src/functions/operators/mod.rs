@@ -1,0 +1,8 @@
+//! The kernels of operators, where DataFusion's own differ from Flink's.
+
+pub(crate) mod compare;
+pub(crate) mod decimal;
+pub(crate) mod integer;
+pub(crate) mod interval;
+pub(crate) mod like;
+pub(crate) mod logic;

@@ -1,0 +1,264 @@
+//! Hash functions, and conversions between strings and bytes.
+
+use crate::bind::Typed;
+use crate::error::PlanError;
+use crate::functions::registry::{Category, kernel};
+use crate::functions::signature::ArgType::{Bytes, Int, OnlyText};
+use crate::functions::signature::{ArgDef, Returns, arg, check_literal};
+use crate::functions::{Invocation, KernelResult, collect_text, int_at, string_at, strings, try_text};
+use arrow::array::{Array, AsArray, BinaryArray, Int32Array};
+use base64::Engine;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use datafusion_common::ScalarValue;
+use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
+use std::sync::Arc;
+
+const DATA: ArgDef = arg("data", Bytes);
+const TEXT: ArgDef = arg("text", OnlyText);
+const CHARSET: ArgDef = arg("charset", OnlyText).checked(|_, name| check_literal(name, JavaCharset::parse));
+
+#[rustfmt::skip]
+pub(crate) const CATEGORY: Category = Category {
+    title: "Hash and encoding functions",
+    functions: &[
+        kernel("MD5", &[DATA], Returns::Text, digests::<md5::Md5>)
+            .doc("Returns the MD5 digest in hexadecimal digits.")
+            .example("LEFT(MD5('abc'), 16)", "900150983cd24fb0"),
+        kernel("SHA1", &[DATA], Returns::Text, digests::<sha1::Sha1>)
+            .doc("Returns the SHA-1 digest in hexadecimal digits.")
+            .example("LEFT(SHA1('abc'), 16)", "a9993e364706816a"),
+        kernel("SHA224", &[DATA], Returns::Text, digests::<Sha224>)
+            .doc("Returns the SHA-224 digest in hexadecimal digits.")
+            .example("LEFT(SHA224('abc'), 16)", "23097d223405d822"),
+        kernel("SHA256", &[DATA], Returns::Text, digests::<Sha256>)
+            .doc("Returns the SHA-256 digest in hexadecimal digits.")
+            .example("LEFT(SHA256('abc'), 16)", "ba7816bf8f01cfea"),
+        kernel("SHA384", &[DATA], Returns::Text, digests::<Sha384>)
+            .doc("Returns the SHA-384 digest in hexadecimal digits.")
+            .example("LEFT(SHA384('abc'), 16)", "cb00753f45a35e8b"),
+        kernel("SHA512", &[DATA], Returns::Text, digests::<Sha512>)
+            .doc("Returns the SHA-512 digest in hexadecimal digits.")
+            .example("LEFT(SHA512('abc'), 16)", "ddaf35a193617aba"),
+        kernel("SHA2", &[DATA, arg("bits", Int).checked(check_bits)], Returns::Text, sha2)
+            .fallible()
+            .doc("Returns the SHA-2 digest of 224, 256, 384 or 512 bits in hexadecimal digits.")
+            .example("LEFT(SHA2('abc', 256), 16)", "ba7816bf8f01cfea"),
+        kernel("HASH_CODE", &[TEXT], Returns::Int, hash_code)
+            .doc("Returns the absolute value of Java's `String.hashCode()`.")
+            .example("HASH_CODE('abc')", "96354"),
+        kernel("TO_BASE64", &[DATA], Returns::Text, to_base64)
+            .doc("Encodes as Base64.")
+            .example("TO_BASE64('hello world')", "aGVsbG8gd29ybGQ="),
+        kernel("FROM_BASE64", &[DATA], Returns::Text, from_base64)
+            .fallible()
+            .doc("Decodes Base64 to a string, and fails on invalid input.")
+            .example("FROM_BASE64('aGVsbG8gd29ybGQ=')", "hello world"),
+        kernel("UNHEX", &[TEXT], Returns::Bytes, unhex)
+            .doc("Converts hexadecimal digits to bytes, or returns NULL for other characters.")
+            .example("DECODE(UNHEX('486921'), 'UTF-8')", "Hi!"),
+        kernel("ENCODE", &[TEXT, CHARSET], Returns::Bytes, encode)
+            .fallible()
+            .doc("Encodes a string in US-ASCII, ISO-8859-1, UTF-8, UTF-16, UTF-16BE or UTF-16LE.")
+            .example("ENCODE('é', 'ISO-8859-1') = X'E9'", "TRUE"),
+        kernel("DECODE", &[DATA, CHARSET], Returns::Text, decode)
+            .fallible()
+            .doc("Decodes bytes in one of the character sets of `ENCODE`.")
+            .example("DECODE(X'E9', 'ISO-8859-1')", "é"),
+    ],
+};
+
+fn check_bits(_: &[Typed], bits: &Typed) -> Result<(), PlanError> {
+    if let Some(ScalarValue::Int32(Some(length))) = bits.as_literal() {
+        sha2_of(*length).map_err(|error| PlanError::new(bits.pos, error.to_string()))?;
+    }
+    Ok(())
+}
+
+fn to_base64(call: &Invocation<'_>) -> KernelResult {
+    collect_text(call, |i| Some(BASE64.encode(bytes_at(call, i)?)))
+}
+
+/// As in Java, padding is written but not required.
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::STANDARD,
+    GeneralPurposeConfig::new()
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent)
+        .with_decode_allow_trailing_bits(true),
+);
+
+fn bytes_at<'a>(call: &Invocation<'a>, i: usize) -> Option<&'a [u8]> {
+    let bytes = call.args[0].as_binary::<i32>();
+    bytes.is_valid(i).then(|| bytes.value(i))
+}
+
+fn digest<D: Digest>(bytes: &[u8]) -> String {
+    let digit = |half: u8| char::from(b"0123456789abcdef"[usize::from(half)]);
+    D::digest(bytes)
+        .iter()
+        .flat_map(|byte| [digit(byte >> 4), digit(byte & 15)])
+        .collect()
+}
+
+fn digests<D: Digest>(call: &Invocation<'_>) -> KernelResult {
+    collect_text(call, |i| bytes_at(call, i).map(digest::<D>))
+}
+
+/// The digest of `SHA2(…, bits)`.
+fn sha2_of(bits: i32) -> Result<fn(&[u8]) -> String, String> {
+    Ok(match bits {
+        224 => digest::<Sha224>,
+        256 => digest::<Sha256>,
+        384 => digest::<Sha384>,
+        512 => digest::<Sha512>,
+        _ => {
+            return Err(format!(
+                "invalid hash length {bits} for SHA2; expected 224, 256, 384 or 512"
+            ));
+        }
+    })
+}
+
+fn sha2(call: &Invocation<'_>) -> KernelResult {
+    try_text(call, |i| {
+        let bytes = bytes_at(call, i)?;
+        Some(sha2_of(int_at(&call.args[1], i)?).map(|digest| digest(bytes)))
+    })
+}
+
+/// Java's hash of a string, without its sign.
+fn hash_code(call: &Invocation<'_>) -> KernelResult {
+    let hash = |text: &str| {
+        text.encode_utf16()
+            .fold(0i32, |hash, unit| hash.wrapping_mul(31).wrapping_add(unit.into()))
+    };
+    Ok(Arc::new(
+        strings(&call.args[0])
+            .iter()
+            .map(|text| Some(hash(text?).wrapping_abs()))
+            .collect::<Int32Array>(),
+    ))
+}
+
+fn from_base64(call: &Invocation<'_>) -> KernelResult {
+    try_text(call, |i| {
+        let bytes = BASE64
+            .decode(bytes_at(call, i)?)
+            .map_err(|e| format!("invalid Base64: {e}"));
+        Some(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
+    })
+}
+
+/// The byte of two hexadecimal digits.
+pub(super) fn hex_byte(high: u8, low: u8) -> Option<u8> {
+    u8::try_from(char::from(high).to_digit(16)? << 4 | char::from(low).to_digit(16)?).ok()
+}
+
+/// With an odd number of digits, the first one becomes a zero byte, as in Flink.
+fn unhex(call: &Invocation<'_>) -> KernelResult {
+    let byte = |digits: &[u8]| match digits {
+        [high, low] => hex_byte(*high, *low),
+        odd => odd.iter().all(u8::is_ascii_hexdigit).then_some(0),
+    };
+    let bytes = |text: &str| {
+        text.as_bytes()
+            .rchunks(2)
+            .rev()
+            .map(byte)
+            .collect::<Option<Vec<u8>>>()
+    };
+    Ok(Arc::new(
+        strings(&call.args[0])
+            .iter()
+            .map(|text| bytes(text?))
+            .collect::<BinaryArray>(),
+    ))
+}
+
+/// The character sets that every JVM supports.
+#[derive(Clone, Copy)]
+enum JavaCharset {
+    Utf8,
+    /// One byte for each character up to this one.
+    Single(u8),
+    /// With a byte order mark.
+    Utf16,
+    Utf16Big,
+    Utf16Little,
+}
+
+impl JavaCharset {
+    fn parse(name: &str) -> Result<JavaCharset, String> {
+        Ok(match name.to_ascii_uppercase().replace(['-', '_'], "").as_str() {
+            "UTF8" => JavaCharset::Utf8,
+            "USASCII" | "ASCII" => JavaCharset::Single(127),
+            "ISO88591" | "LATIN1" => JavaCharset::Single(255),
+            "UTF16" => JavaCharset::Utf16,
+            "UTF16BE" => JavaCharset::Utf16Big,
+            "UTF16LE" => JavaCharset::Utf16Little,
+            _ => {
+                return Err(format!(
+                    "invalid character set '{name}'; expected US-ASCII, ISO-8859-1, UTF-8, UTF-16, UTF-16BE or \
+                     UTF-16LE"
+                ));
+            }
+        })
+    }
+
+    fn encode(self, text: &str) -> Vec<u8> {
+        match self {
+            JavaCharset::Utf8 => text.into(),
+            JavaCharset::Single(last) => text
+                .chars()
+                .map(|c| u8::try_from(c).ok().filter(|b| *b <= last).unwrap_or(b'?'))
+                .collect(),
+            JavaCharset::Utf16 if !text.is_empty() => {
+                JavaCharset::Utf16Big.encode(&format!("\u{feff}{text}"))
+            }
+            JavaCharset::Utf16 | JavaCharset::Utf16Big => {
+                text.encode_utf16().flat_map(u16::to_be_bytes).collect()
+            }
+            JavaCharset::Utf16Little => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        }
+    }
+
+    fn decode(self, bytes: &[u8]) -> String {
+        let units = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+            String::from_utf16_lossy(
+                &bytes
+                    .chunks(2)
+                    .map(|pair| pair.try_into().map_or(0xfffd, unit))
+                    .collect::<Vec<_>>(),
+            )
+        };
+        match (self, bytes) {
+            (JavaCharset::Utf8, _) => String::from_utf8_lossy(bytes).into_owned(),
+            (JavaCharset::Single(last), _) => bytes
+                .iter()
+                .map(|b| if *b <= last { char::from(*b) } else { '\u{fffd}' })
+                .collect(),
+            (JavaCharset::Utf16, [0xff, 0xfe, rest @ ..]) | (JavaCharset::Utf16Little, rest) => {
+                units(rest, u16::from_le_bytes)
+            }
+            (JavaCharset::Utf16, [0xfe, 0xff, rest @ ..]) | (_, rest) => units(rest, u16::from_be_bytes),
+        }
+    }
+}
+
+fn encode(call: &Invocation<'_>) -> KernelResult {
+    let row = |i| {
+        let text = string_at(&call.args[0], i)?;
+        Some(JavaCharset::parse(string_at(&call.args[1], i)?).map(|charset| charset.encode(text)))
+    };
+    Ok(Arc::new(
+        (0..call.rows)
+            .map(|i| row(i).transpose())
+            .collect::<Result<BinaryArray, _>>()?,
+    ))
+}
+
+fn decode(call: &Invocation<'_>) -> KernelResult {
+    try_text(call, |i| {
+        let bytes = bytes_at(call, i)?;
+        Some(JavaCharset::parse(string_at(&call.args[1], i)?).map(|charset| charset.decode(bytes)))
+    })
+}

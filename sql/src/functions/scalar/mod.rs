@@ -1,0 +1,14 @@
+//! Scalar functions, one file or folder for each category of the manual.
+
+pub(super) mod bytes;
+pub(super) mod clock;
+pub(super) mod collection;
+pub(super) mod conditional;
+pub(super) mod json;
+pub(crate) mod math;
+pub(super) mod random;
+pub(crate) mod regex;
+pub(crate) mod string;
+pub(crate) mod temporal;
+pub(super) mod unsupported;
+pub(super) mod url;

@@ -1,0 +1,188 @@
+//! Functions with regular expressions. A pattern that does not compile fails the job.
+
+mod case_folding;
+pub(crate) mod java;
+
+use crate::functions::nested::Lists;
+use crate::functions::registry::{Category, kernel};
+use crate::functions::signature::ArgType::{Int, Text};
+use crate::functions::signature::{ArgDef, Returns, arg, check_literal};
+use crate::functions::{Invocation, KernelResult, int_at, string_at};
+use arrow::array::{BooleanArray, Int32Array, StringArray};
+use java::compile;
+use regex::Regex;
+use std::sync::Arc;
+
+const fn pattern(name: &'static str) -> ArgDef {
+    arg(name, Text).checked(|_, pattern| check_literal(pattern, compile))
+}
+
+const TEXT: ArgDef = arg("text", Text);
+const REGEX: ArgDef = pattern("regex");
+const GROUP: ArgDef = arg("group", Int).optional();
+
+#[rustfmt::skip]
+pub(crate) const CATEGORY: Category = Category {
+    title: "Regular expressions",
+    functions: &[
+        kernel("REGEXP", &[TEXT, REGEX], Returns::Bool, matches)
+            .fallible()
+            .doc("Returns whether any part of `text` matches.")
+            .example("REGEXP('order-42', '[0-9]+')", "TRUE"),
+        kernel("REGEXP_REPLACE", &[TEXT, REGEX, arg("replacement", Text)], Returns::Text, replace)
+            .fallible()
+            .doc("Replaces every match with `replacement`, which is taken literally.")
+            .example("REGEXP_REPLACE('foobar', 'o+', '0')", "f0bar"),
+        kernel("REGEXP_EXTRACT", &[TEXT, REGEX, GROUP], Returns::Text, extract)
+            .fallible()
+            .doc("Returns a group of the first match (default 0, the whole match), or NULL.")
+            .example("REGEXP_EXTRACT('foothebar', 'foo(.*?)(bar)', 2)", "bar"),
+        kernel("REGEXP_EXTRACT_ALL", &[TEXT, REGEX, GROUP], Returns::Texts, extract_all)
+            .fallible()
+            .doc("Returns a group (default 1) of every match.")
+            .example("REGEXP_EXTRACT_ALL('100-200, 300-400', '([0-9]+)-([0-9]+)')", "[100, 300]"),
+        kernel("REGEXP_COUNT", &[TEXT, REGEX], Returns::Int, count)
+            .fallible()
+            .doc("Returns the number of matches.")
+            .example("REGEXP_COUNT('a1b22c333', '[0-9]+')", "3"),
+        kernel("REGEXP_INSTR", &[TEXT, REGEX], Returns::Int, position)
+            .fallible()
+            .doc("Returns the position of the first match from 1, or 0 if there is none.")
+            .example("REGEXP_INSTR('order-42', '[0-9]')", "7"),
+        kernel("REGEXP_SUBSTR", &[TEXT, REGEX], Returns::Text, extract)
+            .fallible()
+            .doc("Returns the first match, or NULL.")
+            .example("REGEXP_SUBSTR('order-42', '[0-9]+')", "42"),
+        kernel(
+            "STR_TO_MAP",
+            &[TEXT, pattern("pair_delimiter").optional(), pattern("key_delimiter").optional()],
+            Returns::TextMap,
+            str_to_map,
+        )
+            .fallible()
+            .doc("Splits `text` into a map; the delimiters are regular expressions and default to `,` and `=`.")
+            .example("STR_TO_MAP('a=1,b=2')['b']", "2"),
+    ],
+};
+
+/// The last pattern that was compiled. A pattern is nearly always constant over a batch.
+#[derive(Default)]
+struct RegexCache(Option<(String, Regex)>);
+
+impl RegexCache {
+    fn get(&mut self, pattern: &str) -> Result<&Regex, String> {
+        let cached = match self.0.take() {
+            Some(cached) if cached.0 == pattern => cached,
+            _ => (pattern.to_owned(), compile(pattern)?),
+        };
+        Ok(&self.0.insert(cached).1)
+    }
+}
+
+/// All matches as Java finds them: also an empty one directly after another.
+fn find_all<'t>(regex: &Regex, text: &'t str) -> impl Iterator<Item = regex::Match<'t>> {
+    std::iter::successors(regex.find(text), move |last| {
+        let skipped = if last.is_empty() {
+            text[last.end()..].chars().next()?.len_utf8()
+        } else {
+            0
+        };
+        regex.find_at(text, last.end() + skipped)
+    })
+}
+
+fn replace_all(regex: &Regex, text: &str, with: &str) -> String {
+    let (mut out, mut copied) = (String::with_capacity(text.len()), 0);
+    for found in find_all(regex, text) {
+        out.extend([&text[copied..found.start()], with]);
+        copied = found.end();
+    }
+    out + &text[copied..]
+}
+
+/// Calls `f` with the pattern, the text and the index of each row.
+fn each<'a, T>(
+    call: &Invocation<'a>,
+    f: impl Fn(&Regex, &'a str, usize) -> Option<T>,
+) -> Result<Vec<Option<T>>, String> {
+    let mut compiled = RegexCache::default();
+    let row = |i| match string_at(&call.args[0], i).zip(string_at(&call.args[1], i)) {
+        Some((text, pattern)) => Ok(f(compiled.get(pattern)?, text, i)),
+        None => Ok(None),
+    };
+    (0..call.rows).map(row).collect()
+}
+
+fn replace(call: &Invocation<'_>) -> KernelResult {
+    let texts = each(call, |regex, text, i| {
+        Some(replace_all(regex, text, string_at(&call.args[2], i)?))
+    })?;
+    Ok(Arc::new(StringArray::from(texts)))
+}
+
+/// The group that the third argument names.
+fn group(call: &Invocation<'_>, i: usize, default: usize) -> Option<usize> {
+    call.args
+        .get(2)
+        .map_or(Some(default), |group| int_at(group, i)?.try_into().ok())
+}
+
+fn extract(call: &Invocation<'_>) -> KernelResult {
+    let texts = each(call, |regex, text, i| {
+        Some(regex.captures(text)?.get(group(call, i, 0)?)?.as_str())
+    })?;
+    Ok(Arc::new(StringArray::from(texts)))
+}
+
+fn extract_all(call: &Invocation<'_>) -> KernelResult {
+    let rows = each(call, |regex, text, i| {
+        let group = group(call, i, 1).filter(|group| *group < regex.captures_len())?;
+        Some(
+            find_all(regex, text)
+                .map(|found| Some(regex.captures_at(text, found.start())?.get(group)?.as_str()))
+                .collect(),
+        )
+    })?;
+    Lists::of_texts(&rows).arrays(call.result)
+}
+
+fn matches(call: &Invocation<'_>) -> KernelResult {
+    Ok(Arc::new(BooleanArray::from(each(call, |regex, text, _| {
+        Some(regex.is_match(text))
+    })?)))
+}
+
+fn count(call: &Invocation<'_>) -> KernelResult {
+    Ok(Arc::new(Int32Array::from(each(call, |regex, text, _| {
+        Some(find_all(regex, text).count() as i32)
+    })?)))
+}
+
+fn position(call: &Invocation<'_>) -> KernelResult {
+    let positions = each(call, |regex, text, _| {
+        Some(
+            regex
+                .find(text)
+                .map_or(0, |found| text[..found.start()].chars().count() as i32 + 1),
+        )
+    })?;
+    Ok(Arc::new(Int32Array::from(positions)))
+}
+
+/// `STR_TO_MAP(text [, between pairs, inside of a pair])`: both delimiters are regular expressions.
+fn str_to_map(call: &Invocation<'_>) -> KernelResult {
+    let (mut between, mut inside) = (RegexCache::default(), RegexCache::default());
+    let (mut keys, mut values) = (vec![None; call.rows], vec![None; call.rows]);
+    for i in 0..call.rows {
+        let arg = |n: usize, default| call.args.get(n).map_or(Some(default), |arg| string_at(arg, i));
+        let (Some(text), Some(first), Some(second)) = (arg(0, ""), arg(1, ","), arg(2, "=")) else {
+            continue;
+        };
+        let mut pairs: Vec<&str> = between.get(first)?.split(text).collect();
+        while pairs.pop_if(|pair| pair.is_empty()).is_some() {}
+        let inside = inside.get(second)?;
+        let side = |n| Some(pairs.iter().map(|pair| inside.splitn(pair, 2).nth(n)).collect());
+        (keys[i], values[i]) = (side(0), side(1));
+    }
+    Lists::of_texts(&keys).maps(&Lists::of_texts(&values).values, call.result)
+}

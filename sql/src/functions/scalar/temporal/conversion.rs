@@ -1,0 +1,161 @@
+//! Conversions between strings or numbers and times.
+
+use crate::bind::{Typed, operator};
+use crate::error::{PlanError, Result};
+use crate::functions::java_time::{Formatter, Pattern};
+use crate::functions::registry::FunctionCall;
+use crate::functions::scalar::clock;
+use crate::functions::signature::ArgType::OnlyText;
+use crate::functions::signature::{ArgDef, FixedFunction, Returns, arg, check_literal, coerce_arguments};
+use crate::functions::time::{ticks_per_second, timestamp_array};
+use crate::functions::{Invocation, Kernel, KernelResult, int_at, long_at, time_text};
+use crate::{level, types};
+use arrow::array::{Array, AsArray};
+use arrow::datatypes::{DataType, Float64Type, TimeUnit};
+use datafusion_common::ScalarValue;
+
+pub(super) const TEXT: ArgDef = arg("text", OnlyText);
+
+pub(super) const fn zone(name: &'static str) -> ArgDef {
+    arg(name, OnlyText).checked(|_, name| check_literal(name, time_text::zone_named))
+}
+
+/// A pattern for parsing, in the syntax of Java's DateTimeFormatter.
+const PARSE_PATTERN: ArgDef = arg("pattern", OnlyText)
+    .optional()
+    .checked(|_, pattern| check_parse_pattern(pattern, Formatter::New));
+
+/// A pattern for parsing, in the syntax of Java's SimpleDateFormat.
+const SIMPLE_PARSE_PATTERN: ArgDef = arg("pattern", OnlyText)
+    .optional()
+    .checked(|_, pattern| check_parse_pattern(pattern, Formatter::Simple));
+
+/// A pattern for formatting. As in Flink, it is for DateTimeFormatter only if the first argument is a date or time.
+pub(super) const FORMAT_PATTERN: ArgDef = arg("pattern", OnlyText).checked(|args, pattern| {
+    let formatter = if types::is_temporal(&args[0].ty) {
+        Formatter::New
+    } else {
+        Formatter::Simple
+    };
+    check_literal(pattern, |pattern| Pattern::compile(pattern, formatter))
+});
+
+fn check_parse_pattern(pattern: &Typed, formatter: Formatter) -> Result<()> {
+    check_literal(pattern, |pattern| {
+        Pattern::compile(pattern, formatter)?.readable().map(drop)
+    })
+}
+
+fn bind_parse(call: &FunctionCall, declared: &[ArgDef], result: DataType, kernel: Kernel) -> Result<Typed> {
+    let args = coerce_arguments(call, declared)?;
+    Ok(Typed::call(call.function(result, kernel), args, call.pos))
+}
+
+pub(super) fn bind_to_date(call: &FunctionCall) -> Result<Typed> {
+    bind_parse(
+        call,
+        &[TEXT, SIMPLE_PARSE_PATTERN],
+        DataType::Date32,
+        time_text::to_date,
+    )
+}
+
+pub(super) fn bind_to_timestamp(call: &FunctionCall) -> Result<Typed> {
+    let result = DataType::Timestamp(TimeUnit::Millisecond, None);
+    bind_parse(call, &[TEXT, PARSE_PATTERN], result, time_text::to_timestamp)
+}
+
+pub(super) fn bind_unix_timestamp(call: &FunctionCall) -> Result<Typed> {
+    const OF_TEXT: FixedFunction = FixedFunction {
+        args: &[TEXT, SIMPLE_PARSE_PATTERN],
+        returns: Returns::Long,
+        kernel: time_text::DEFS[2].eval,
+    };
+    if call.args.is_empty() {
+        return Ok(clock::unix_seconds(call.pos));
+    }
+    OF_TEXT.bind(call)
+}
+
+pub(super) fn bind_to_timestamp_ltz(call: &FunctionCall) -> Result<Typed> {
+    call.check_count(1..=3)?;
+    if call.args[0].ty != DataType::Utf8 {
+        return bind_epoch(call);
+    }
+    let pattern = call.args.get(1).and_then(Typed::as_text);
+    let pattern = pattern.filter(|_| level::has_exact_expressions());
+    let result = types::timestamp(pattern.map_or(3, time_text::parsed_digits), true, call.pos)?.data;
+    let declared = [TEXT, PARSE_PATTERN, zone("zone").optional()];
+    bind_parse(call, &declared, result, time_text::to_timestamp_ltz)
+}
+
+/// `TO_TIMESTAMP_LTZ(number [, precision])`
+fn bind_epoch(call: &FunctionCall) -> Result<Typed> {
+    call.check_count(1..=2)?;
+    let number = call.args[0].clone();
+    // Flink keeps the fraction of a DOUBLE, and truncates that of a DECIMAL.
+    let number_type = if types::is_float(&number.ty) {
+        DataType::Float64
+    } else {
+        DataType::Int64
+    };
+    if !types::implicit(&number.ty, &number_type) && !types::is_numeric(&number.ty) {
+        return Err(call.invalid_type(&number));
+    }
+    let mut args = vec![operator::coerce(number, &number_type)?];
+    let mut digits = 3;
+    if let Some(precision) = call.args.get(1) {
+        if !types::implicit(&precision.ty, &DataType::Int32) {
+            return Err(call.invalid_type(precision));
+        }
+        let precision = operator::coerce(precision.clone(), &DataType::Int32)?;
+        if let Some(ScalarValue::Int32(Some(constant))) = precision.as_literal() {
+            epoch_units(*constant).map_err(|error| PlanError::new(precision.pos, error.to_string()))?;
+            digits = constant.unsigned_abs().max(3);
+        }
+        args.push(precision);
+    }
+    let result = types::timestamp(digits.into(), true, call.pos)?.data;
+    Ok(Typed::call(call.function(result, from_epoch), args, call.pos))
+}
+
+/// Milliseconds of the years 0000 to 9999. As in Flink, a number beyond them gives NULL: one row with microseconds where
+/// milliseconds are meant would otherwise take event time to the year 57,000, and make all others late.
+const LTZ_MS: std::ops::RangeInclusive<i64> = -62_167_219_200_000..=253_402_300_799_999;
+
+/// The units in a second of a number that `TO_TIMESTAMP_LTZ` reads.
+fn epoch_units(precision: i32) -> std::result::Result<i64, String> {
+    match precision {
+        0..=9 => Ok(10i64.pow(precision.unsigned_abs())),
+        _ => Err(format!(
+            "invalid precision {precision} for TO_TIMESTAMP_LTZ; expected 0 (seconds) to 9 (nanoseconds)"
+        )),
+    }
+}
+
+/// `TO_TIMESTAMP_LTZ(BIGINT or DOUBLE, precision)`
+fn from_epoch(call: &Invocation<'_>) -> KernelResult {
+    let DataType::Timestamp(unit, _) = call.result else {
+        return Err(format!("expected a timestamp, found {}", call.result));
+    };
+    let (numbers, wanted) = (&call.args[0], ticks_per_second(*unit));
+    let doubles = numbers.as_primitive_opt::<Float64Type>();
+    let mut out = Vec::with_capacity(call.rows);
+    for i in 0..call.rows {
+        let precision = call.args.get(1).map_or(Some(3), |precision| int_at(precision, i));
+        let given = precision
+            .filter(|_| numbers.is_valid(i))
+            .map(epoch_units)
+            .transpose()?;
+        let ticks = given.and_then(|given| match doubles {
+            Some(doubles) => Some(doubles.value(i) * (wanted as f64 / given as f64))
+                .filter(|x| x.abs() < i64::MAX as f64)
+                .map(|x| x as i64),
+            None if given == wanted => long_at(numbers, i),
+            None if given < wanted => long_at(numbers, i)?.checked_mul(wanted / given),
+            None => Some(long_at(numbers, i)?.div_euclid(given / wanted)),
+        });
+        out.push(ticks.filter(|ticks| LTZ_MS.contains(&(ticks / (wanted / 1000)))));
+    }
+    timestamp_array(out, call.result)
+}

@@ -1,0 +1,217 @@
+//! The fields of a date or time: EXTRACT, and FLOOR and CEIL to a unit.
+
+use crate::bind::Typed;
+use crate::error::{PlanError, Pos, Result};
+use crate::functions::registry::FunctionCall;
+use crate::functions::scalar::math::Rounding;
+use crate::functions::time::{from_instants, instant_at, local_at, to_instant, to_local, zone_of};
+use crate::functions::{BoundFunction, Invocation, KernelResult};
+use crate::types;
+use arrow::array::Int64Array;
+use arrow::datatypes::DataType;
+use chrono::{Datelike, Days, Months, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta, Timelike};
+use std::sync::Arc;
+
+/// A field of a date or time, which is also a time unit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum TimeField {
+    Year,
+    Quarter,
+    Month,
+    Week,
+    Day,
+    DayOfYear,
+    DayOfWeek,
+    Hour,
+    Minute,
+    Second,
+    Millisecond,
+    Microsecond,
+    Nanosecond,
+    Epoch,
+    IsoYear,
+    IsoDayOfWeek,
+    Decade,
+    Century,
+    Millennium,
+}
+
+const FIELD_NAMES: &[(&str, TimeField)] = &[
+    ("YEAR", TimeField::Year),
+    ("QUARTER", TimeField::Quarter),
+    ("MONTH", TimeField::Month),
+    ("WEEK", TimeField::Week),
+    ("DAY", TimeField::Day),
+    ("DOY", TimeField::DayOfYear),
+    ("DOW", TimeField::DayOfWeek),
+    ("HOUR", TimeField::Hour),
+    ("MINUTE", TimeField::Minute),
+    ("SECOND", TimeField::Second),
+    ("MILLISECOND", TimeField::Millisecond),
+    ("MICROSECOND", TimeField::Microsecond),
+    ("NANOSECOND", TimeField::Nanosecond),
+    ("EPOCH", TimeField::Epoch),
+    ("ISOYEAR", TimeField::IsoYear),
+    ("ISODOW", TimeField::IsoDayOfWeek),
+    ("DECADE", TimeField::Decade),
+    ("CENTURY", TimeField::Century),
+    ("MILLENNIUM", TimeField::Millennium),
+];
+
+impl TimeField {
+    /// Parses a name, also with Flink's `SQL_TSI_` prefix.
+    pub(crate) fn parse(name: &str) -> Option<TimeField> {
+        let name = name.to_uppercase();
+        let name = name.strip_prefix("SQL_TSI_").unwrap_or(&name);
+        FIELD_NAMES
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, field)| *field)
+    }
+
+    /// Whether FLOOR and CEIL accept it.
+    pub(crate) fn can_round(self) -> bool {
+        !matches!(
+            self,
+            TimeField::IsoYear
+                | TimeField::IsoDayOfWeek
+                | TimeField::Decade
+                | TimeField::Century
+                | TimeField::Millennium
+        )
+    }
+
+    /// Its name.
+    pub(crate) fn name(self) -> &'static str {
+        FIELD_NAMES
+            .iter()
+            .find(|(_, field)| *field == self)
+            .map_or("", |(name, _)| name)
+    }
+}
+
+fn field_value(at: NaiveDateTime, field: TimeField) -> i64 {
+    match field {
+        TimeField::Year => i64::from(at.year()),
+        TimeField::Quarter => i64::from(at.month0() / 3 + 1),
+        TimeField::Month => i64::from(at.month()),
+        TimeField::Week => i64::from(at.iso_week().week()),
+        TimeField::Day => i64::from(at.day()),
+        TimeField::DayOfYear => i64::from(at.ordinal()),
+        TimeField::DayOfWeek => i64::from(at.weekday().number_from_sunday()),
+        TimeField::Hour => i64::from(at.hour()),
+        TimeField::Minute => i64::from(at.minute()),
+        TimeField::Second => i64::from(at.second()),
+        TimeField::Millisecond => i64::from(at.nanosecond() / 1_000_000),
+        TimeField::Microsecond => i64::from(at.nanosecond() / 1_000),
+        TimeField::Nanosecond => i64::from(at.nanosecond()),
+        TimeField::Epoch => at.and_utc().timestamp(),
+        TimeField::IsoYear => i64::from(at.iso_week().year()),
+        TimeField::IsoDayOfWeek => i64::from(at.weekday().number_from_monday()),
+        TimeField::Decade => i64::from(at.year().div_euclid(10)),
+        TimeField::Century => i64::from((at.year() + 99) / 100),
+        TimeField::Millennium => i64::from((at.year() + 999) / 1000),
+    }
+}
+
+fn extract(call: &Invocation<'_>, field: TimeField) -> KernelResult {
+    // As in Flink, the EPOCH of an instant is computed from its local time, too.
+    let values: Int64Array = (0..call.rows)
+        .map(|i| local_at(&call.args[0], i, call.zone).map(|at| field_value(at, field)))
+        .collect();
+    Ok(Arc::new(values))
+}
+
+pub(super) fn floor_to(at: NaiveDateTime, field: TimeField) -> Option<NaiveDateTime> {
+    let date = at.date();
+    let day = |date: NaiveDate| Some(date.and_time(NaiveTime::MIN));
+    match field {
+        TimeField::Year => day(date.with_ordinal(1)?),
+        TimeField::Quarter => day(date.with_day(1)?.with_month(date.month0() / 3 * 3 + 1)?),
+        TimeField::Month => day(date.with_day(1)?),
+        TimeField::Week => {
+            day(date.checked_sub_days(Days::new(u64::from(date.weekday().num_days_from_sunday())))?)
+        }
+        TimeField::Day => day(date),
+        TimeField::Hour => date.and_hms_opt(at.hour(), 0, 0),
+        TimeField::Minute => date.and_hms_opt(at.hour(), at.minute(), 0),
+        TimeField::Second => date.and_hms_opt(at.hour(), at.minute(), at.second()),
+        TimeField::Millisecond => at.with_nanosecond(at.nanosecond() / 1_000_000 * 1_000_000),
+        _ => Some(at),
+    }
+}
+
+fn next(at: NaiveDateTime, field: TimeField) -> Option<NaiveDateTime> {
+    match field {
+        TimeField::Year => at.checked_add_months(Months::new(12)),
+        TimeField::Quarter => at.checked_add_months(Months::new(3)),
+        TimeField::Month => at.checked_add_months(Months::new(1)),
+        TimeField::Week => at.checked_add_days(Days::new(7)),
+        TimeField::Day => at.checked_add_days(Days::new(1)),
+        TimeField::Hour => at.checked_add_signed(TimeDelta::hours(1)),
+        TimeField::Minute => at.checked_add_signed(TimeDelta::minutes(1)),
+        TimeField::Second => at.checked_add_signed(TimeDelta::seconds(1)),
+        _ => at.checked_add_signed(TimeDelta::milliseconds(1)),
+    }
+}
+
+fn round_to(call: &Invocation<'_>, rounding: Rounding, field: TimeField) -> KernelResult {
+    let up = rounding == Rounding::Ceil;
+    let zone = zone_of(call.result, call.zone);
+    let values = (0..call.rows).map(|i| {
+        let instant = instant_at(&call.args[0], i)?;
+        let at = to_local(instant, zone)?;
+        let floor = floor_to(at, field)?;
+        let rounded = if up && floor < at {
+            next(floor, field)?
+        } else {
+            floor
+        };
+        match field {
+            TimeField::Year | TimeField::Quarter | TimeField::Month | TimeField::Week | TimeField::Day => {
+                to_instant(rounded, zone)
+            }
+            // The hour that repeats at the end of daylight saving time counts as two hours.
+            _ => instant.checked_add_signed(rounded - at),
+        }
+    });
+    from_instants(values, call.result)
+}
+
+/// `YEAR(time)` and the other short forms of EXTRACT.
+pub(super) fn bind_field(call: &FunctionCall, field: TimeField) -> Result<Typed> {
+    let [time] = call.exactly()?;
+    bind_extract(field, time, call.pos)
+}
+
+/// `EXTRACT(field FROM time)`
+pub(crate) fn bind_extract(field: TimeField, time: Typed, pos: Pos) -> Result<Typed> {
+    if !types::is_temporal(&time.ty) {
+        let message = format!(
+            "cannot extract {} from {}; expected DATE, TIME or TIMESTAMP",
+            field.name(),
+            types::name(&time.ty)
+        );
+        return Err(PlanError::new(time.pos, message));
+    }
+    let function = BoundFunction::with_parameters("EXTRACT", DataType::Int64, field, |call, field| {
+        extract(call, *field)
+    });
+    Ok(Typed::call(function.text(field.name()), vec![time], pos))
+}
+
+/// `FLOOR(time TO unit)` and `CEIL(time TO unit)`
+pub(crate) fn bind_round_to(rounding: Rounding, unit: TimeField, time: Typed, pos: Pos) -> Result<Typed> {
+    let name = rounding.name();
+    if !matches!(time.ty, DataType::Timestamp(..) | DataType::Date32) {
+        let message = format!(
+            "invalid argument type {} for {name}(... TO {}); expected DATE or TIMESTAMP",
+            types::name(&time.ty),
+            unit.name()
+        );
+        return Err(PlanError::new(time.pos, message));
+    }
+    let kernel = move |call: &Invocation<'_>, unit: &TimeField| round_to(call, rounding, *unit);
+    let function = BoundFunction::with_parameters(name, time.ty.clone(), unit, kernel);
+    Ok(Typed::call(function.text(unit.name()), vec![time], pos))
+}
