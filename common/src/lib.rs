@@ -4,6 +4,7 @@
 //! Nothing here does IO, reads a clock or draws a random number, and nothing here knows coordinators from
 //! workers.
 
+pub mod backoff;
 pub mod clock;
 pub mod config;
 pub mod error;

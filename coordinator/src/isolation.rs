@@ -4,6 +4,7 @@
 //! A job that kills its workers and a job that ran beside it have seen the same deaths, and so has any job in a chaos test.
 //! Deaths alone therefore only make a job prefer workers of its own. How long it waits for them grows with the evidence.
 
+use holdfast_common::backoff::Backoff;
 use holdfast_common::clock::UnixMillis;
 use holdfast_machine::state::Job;
 
@@ -11,8 +12,8 @@ use holdfast_machine::state::Job;
 const DEATHS: usize = 3;
 /// Older deaths do not count.
 const RECENT_MS: u64 = 3_600_000;
-/// The wait after [`DEATHS`] deaths without a checkpoint between them, which doubles with each further one, and its limit.
-const WAIT_MS: (u64, u64) = (1_000, 600_000);
+/// The wait after [`DEATHS`] deaths without a checkpoint between them. It doubles with each further one.
+const WAIT: Backoff = Backoff::from_millis(1_000, 600_000);
 /// Deaths at the memory limit from which on a job never goes beside others.
 const FULL_DEATHS: u32 = 2;
 
@@ -50,7 +51,7 @@ impl Isolation {
         let without_progress = recent.filter(|at_ms| **at_ms > progress_ms).count();
         let wait_ms = without_progress
             .checked_sub(DEATHS)
-            .map_or(0, |further| (WAIT_MS.0 << further.min(16)).min(WAIT_MS.1));
+            .map_or(0, |further| WAIT.delay_ms(u32::try_from(further).unwrap_or(u32::MAX)));
         Some(Self::Preferred { wait_ms, deaths })
     }
 

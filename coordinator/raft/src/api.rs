@@ -301,10 +301,7 @@ pub struct RaftConfig {
     pub incarnation: Incarnation,
 }
 
-impl RaftConfig {
-    /// Entries between snapshots, by default: replay of so many takes well under a second.
-    pub const SNAPSHOT_AFTER_LOGS: u64 = 8192;
-}
+
 
 /// Who leads, as this coordinator sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -2,6 +2,7 @@
 //! What is too large for one message goes in slices, one after the other; a slice that is done stays done, whoever did it.
 //! Pure; its owner reads the manifest, sends the command and tells what came of it.
 
+use holdfast_common::backoff::Backoff;
 use super::input::{CommitPart, ReadFailure};
 use holdfast_common::limits::{COMMIT_DEADLINE, COMMIT_SLICE_BYTES, COMMIT_SLICE_COUNT};
 use holdfast_common::{AttemptId, CheckpointId, Incarnation};
@@ -9,11 +10,11 @@ use holdfast_proto::snapshot::{Committable, SinkCommittables};
 use prost::Message;
 use std::collections::BTreeSet;
 
-/// Waits between tries, doubling from the first to the second.
-const BACKOFF_MS: (u64, u64) = (50, 5_000);
+/// The delay between tries.
+const RETRY_BACKOFF: Backoff = Backoff::from_millis(50, 5_000);
 
-/// Wait after the second worker that has died while it was asked, doubling with each further one up to the second.
-const DEADLY_MS: (u64, u64) = (1_000, 5_000);
+/// The delay after the second and each further worker that died during a commit.
+const DEATH_BACKOFF: Backoff = Backoff::from_millis(1_000, 5_000);
 
 /// Workers of one job that have died while they were asked to commit, with nothing committed in between. What ends them may
 /// be the sinks' storage, and would end all of them one after another, whatever else they run.
@@ -35,9 +36,7 @@ impl Deaths {
     pub fn note(&mut self, now_ms: u64) {
         self.count = self.count.saturating_add(1);
         if let Some(further) = self.count.checked_sub(2) {
-            let (first, most) = DEADLY_MS;
-            let wait = first.saturating_mul(1 << further.min(16)).min(most);
-            self.wait_until_ms = now_ms.saturating_add(wait);
+            self.wait_until_ms = now_ms.saturating_add(DEATH_BACKOFF.delay_ms(further));
         }
     }
 }
@@ -249,9 +248,7 @@ impl CommitTask {
     }
 
     fn delay(&mut self, now_ms: u64, reason: String) {
-        let (first, most) = BACKOFF_MS;
-        let wait = first.saturating_mul(1 << self.tries.min(16)).min(most);
-        self.retry_at_ms = now_ms.saturating_add(wait);
+        self.retry_at_ms = now_ms.saturating_add(RETRY_BACKOFF.delay_ms(self.tries));
         self.tries = self.tries.saturating_add(1);
         self.trouble = Some(reason);
     }

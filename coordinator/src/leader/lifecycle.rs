@@ -1,6 +1,7 @@
 //! When the leader's services run: after this coordinator has come to lead, has seen every committed entry, and has
 //! claimed its epoch in the log; until it loses leadership or contact with a quorum, or another claim is in the log.
 
+use holdfast_common::backoff::Backoff;
 use super::core::CoreConfig;
 use super::io::{Io, ManifestCache};
 use super::log::{ReplicatedLog, propose_until_answered};
@@ -21,19 +22,15 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Wait before a lost claim is made again by a coordinator that still leads.
-const RECLAIM_PAUSE: Duration = Duration::from_millis(20);
-
-/// Longest wait before services that broke begin again. What breaks them may do so each time at once: a setting, a file.
-const BROKEN_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The delay before a coordinator that still leads claims a new epoch. It grows while the services fail repeatedly, because the
+/// cause, such as a setting or a file, may make them fail at once each time.
+const RECLAIM_BACKOFF: Backoff = Backoff::from_millis(20, 5_000);
 /// Services that ran for this long did not break for what broke them before.
 const STEADY: Duration = Duration::from_secs(60);
 
 /// The wait after services have broken for the `times`th time in a row; 0 if they ended for another reason.
 fn pause(times: u32) -> Duration {
-    RECLAIM_PAUSE
-        .saturating_mul(2_u32.saturating_pow(times))
-        .min(BROKEN_PAUSE_MAX)
+    RECLAIM_BACKOFF.delay(times)
 }
 
 /// What leading takes.
@@ -209,9 +206,9 @@ mod tests {
 
     #[test]
     fn services_that_break_again_and_again_begin_less_often() {
-        assert_eq!(pause(0), RECLAIM_PAUSE);
-        assert_eq!(pause(1), RECLAIM_PAUSE * 2);
-        assert_eq!(pause(8), BROKEN_PAUSE_MAX);
-        assert_eq!(pause(u32::MAX), BROKEN_PAUSE_MAX);
+        assert_eq!(pause(0), Duration::from_millis(20));
+        assert_eq!(pause(1), Duration::from_millis(40));
+        assert_eq!(pause(8), Duration::from_secs(5));
+        assert_eq!(pause(u32::MAX), Duration::from_secs(5));
     }
 }

@@ -1,6 +1,7 @@
 //! Restart strategies: what happens after a failure, as a pure function of the settings, the failures so far, the time
 //! and some random bits. Knows nothing of jobs, tasks or the log.
 
+use holdfast_common::backoff::{Backoff, jittered};
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::config::{ConfigError, Configuration, options};
 
@@ -188,31 +189,20 @@ fn backoff(
     earlier: &[UnixMillis],
     now_ms: UnixMillis,
 ) -> (u64, u64) {
-    let max = max_ms.max(initial_ms) as f64;
-    let mut delay = initial_ms as f64;
-    let mut in_a_row = 1;
-    let mut last: Option<UnixMillis> = None;
-    for at in earlier.iter().copied().chain([now_ms]) {
-        if let Some(before) = last {
-            let healthy_ms = at.saturating_sub(before).saturating_sub(delay as u64);
-            if healthy_ms >= reset_ms {
-                delay = initial_ms as f64;
-                in_a_row = 1;
-            } else {
-                delay = (delay * multiplier).min(max);
-                in_a_row += 1;
-            }
-        }
-        last = Some(at);
-    }
-    (delay as u64, in_a_row)
+    let backoff = Backoff::from_millis(initial_ms, max_ms.max(initial_ms)).with_multiplier(multiplier);
+let mut retries = 0;
+let mut last: Option<UnixMillis> = None;
+for at in earlier.iter().copied().chain([now_ms]) {
+if let Some(before) = last {
+let healthy_ms = at.saturating_sub(before).saturating_sub(backoff.delay_ms(retries));
+retries = if healthy_ms >= reset_ms { 0 } else { retries + 1 };
+}
+last = Some(at);
+}
+(backoff.delay_ms(retries), u64::from(retries) + 1)
 }
 
-fn jittered(delay_ms: u64, jitter: f64, random_bits: u64) -> u64 {
-    // 53 bits fill a double's mantissa: a share in [-1, 1).
-    let share = (random_bits >> 11) as f64 / (1u64 << 52) as f64 - 1.0;
-    (delay_ms as f64 * (1.0 + jitter * share)).max(0.0) as u64
-}
+
 
 fn millis(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
@@ -339,11 +329,6 @@ mod tests {
             }
         }
 
-        #[test]
-        fn jitter_stays_within_its_share(delay in 0u64..100_000, bits in any::<u64>(), jitter in 0.0f64..1.0) {
-            let got = jittered(delay, jitter, bits) as f64;
-            prop_assert!(got >= delay as f64 * (1.0 - jitter) - 1.0);
-            prop_assert!(got <= delay as f64 * (1.0 + jitter) + 1.0);
-        }
+        
     }
 }

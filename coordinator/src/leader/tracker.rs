@@ -7,6 +7,7 @@
 //! - *all of one attempt*: a checkpoint is written only when every expected task of its attempt has acknowledged it;
 //! - *a stop has its own checkpoint*: only one that held the sources counts for it, not one that was in flight before.
 
+use holdfast_common::backoff::Backoff;
 use super::input::{TaskAck, TaskKey};
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::inject::{self, bugs};
@@ -14,16 +15,18 @@ use holdfast_common::limits::CHECKPOINT_ID_BLOCK;
 use holdfast_common::{AttemptId, CheckpointId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Least and greatest wait before a failed final checkpoint is tried again.
-const FINAL_RETRY_MS: (u64, u64) = (200, 10_000);
+/// Bounds of the delay before a failed final checkpoint is retried.
+const FINAL_RETRY_MS_MIN: u64 = 200;
+const FINAL_RETRY_MS_MAX: u64 = 10_000;
 /// Shortest and longest pause for sinks that are busy. It must outgrow what they take to prepare, or they never come together.
-const BUSY_PAUSE_MS: (u64, u64) = (50, 600_000);
+const BUSY_PAUSE_MS_MIN: u64 = 50;
+const BUSY_PAUSE_MS_MAX: u64 = 600_000;
 /// The longest once all tasks have ended: there is less to prepare each time.
 const FINAL_BUSY_PAUSE_MS: u64 = 15_000;
-/// So many checkpoints are tried for a stop, with a pause that doubles from this one. The first is often declined after a
-/// change of leader: sinks still prepare the one that it has aborted.
+/// The number of checkpoints that are tried for a stop. The first is often declined after a leader change, because sinks still
+/// prepare the one that the change aborted.
 const STOP_TRIES: u32 = 5;
-const STOP_RETRY_MS: u64 = 50;
+const STOP_BACKOFF: Backoff = Backoff::from_millis(50, 800);
 
 /// A job's settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -451,10 +454,10 @@ impl Tracker {
             self.busy_in_a_row = busy_before.saturating_add(1);
             // The failure that left it busy has counted; what it waits for has a deadline of its own.
             self.failures_in_a_row = self.failures_in_a_row.saturating_sub(1);
-            let (least, most) = BUSY_PAUSE_MS;
-            let pause = self.settings.interval_ms.max(least) << self.busy_in_a_row.min(16);
-            let after = |most: u64| now_ms.saturating_add(pause.min(most));
-            self.earliest_ms = self.earliest_ms.max(after(most));
+            let initial_ms = self.settings.interval_ms.max(BUSY_PAUSE_MS_MIN);
+let retries = self.busy_in_a_row;
+let after = |max_ms: u64| now_ms.saturating_add(Backoff::from_millis(initial_ms, max_ms).delay_ms(retries));
+            self.earliest_ms = self.earliest_ms.max(after(BUSY_PAUSE_MS_MAX));
             self.final_earliest_ms = self.final_earliest_ms.max(after(FINAL_BUSY_PAUSE_MS));
         }
         steps
@@ -548,14 +551,14 @@ impl Tracker {
             self.stop = Some(match failures + 1 {
                 STOP_TRIES.. => Stop::GivenUp,
                 failures => Stop::Due {
-                    at_ms: now_ms.saturating_add(STOP_RETRY_MS << failures),
+                    at_ms: now_ms.saturating_add(STOP_BACKOFF.delay_ms(failures)),
                     failures,
                 },
             });
         }
         self.earliest_ms = now_ms.saturating_add(self.settings.min_pause_ms);
-        let (least, most) = FINAL_RETRY_MS;
-        self.final_earliest_ms = now_ms.saturating_add(self.settings.interval_ms.clamp(least, most));
+        let final_retry_ms = self.settings.interval_ms.clamp(FINAL_RETRY_MS_MIN, FINAL_RETRY_MS_MAX);
+self.final_earliest_ms = now_ms.saturating_add(final_retry_ms);
         vec![Step::Fail {
             checkpoint: c.id,
             triggered_ms: c.triggered_ms,

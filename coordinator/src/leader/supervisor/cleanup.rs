@@ -1,6 +1,7 @@
 //! Retention and collection of one job's checkpoints: retires what nobody needs any more, has its objects deleted, and
 //! sweeps up what never became a checkpoint.
 
+use holdfast_common::backoff::Backoff;
 use super::phase::{Ended, Phase};
 use super::{Ctx, Purpose, Supervisor, millis};
 use crate::leader::cleaner::{to_collect, to_retire};
@@ -13,8 +14,8 @@ use std::collections::BTreeSet;
 
 /// Least time between two searches for orphans of one job: each lists the job's objects.
 const SWEEP_PAUSE_MS: u64 = 30_000;
-/// Waits before a failed collection is tried again.
-const COLLECT_RETRY_MS: (u64, u64) = (1_000, 60_000);
+/// The delay before a failed collection is retried.
+const COLLECT_BACKOFF: Backoff = Backoff::from_millis(1_000, 60_000);
 
 /// What is under way of retention and collection.
 #[derive(Debug, Default)]
@@ -163,8 +164,7 @@ impl Supervisor {
             }
             Err(reason) => {
                 self.cleanup.sweep_wanted |= self.cleanup.sweeping.is_some();
-                let (first, most) = COLLECT_RETRY_MS;
-                let wait = first.saturating_mul(1 << self.cleanup.tries.min(16)).min(most);
+                let wait = COLLECT_BACKOFF.delay_ms(self.cleanup.tries);
                 self.cleanup.tries += 1;
                 self.cleanup.retry_at_ms = ctx.now.mono_ms.saturating_add(wait);
                 ctx.note(

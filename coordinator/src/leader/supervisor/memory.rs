@@ -1,6 +1,7 @@
 //! A job that a worker has stopped for lack of memory waits until workers have more room for it. It keeps its checkpoint, and
 //! no attempt fills a worker to find out: workers report their room, and the log says how much each slot needs.
 
+use holdfast_common::backoff::Backoff;
 use super::trouble::FailureNote;
 use super::{Ctx, Phase, Supervisor, worker_name, workers_of};
 use crate::leader::registry::{Entry, LostWorker};
@@ -11,9 +12,9 @@ use holdfast_machine::state::{Attempt, Job};
 use holdfast_proto::control::{MemoryReport, StoppedAttempt};
 use std::collections::BTreeMap;
 
-/// The pause after a stop, in which the job's memory is freed, and its limit. It doubles if the job is soon stopped again:
+/// The pause after a stop, in which the job's memory is freed. It doubles if the job is soon stopped again:
 /// other processes may take and free a machine's memory in turns.
-const PAUSE_MS: (u64, u64) = (1_000, 600_000);
+const RESTART_BACKOFF: Backoff = Backoff::from_millis(1_000, 600_000);
 
 fn stop_of<'a>(memory: &'a MemoryReport, job: &Job, attempt: &Attempt) -> Option<&'a StoppedAttempt> {
     let mut stopped = memory.stopped.iter();
@@ -83,10 +84,10 @@ impl Supervisor {
         let Some((slot_bytes, worker, stop)) = stops.max_by_key(|(slot_bytes, ..)| *slot_bytes) else {
             return note;
         };
-        if ctx.now.wall_ms.saturating_sub(attempt.started_ms) > PAUSE_MS.1 {
+        if ctx.now.wall_ms.saturating_sub(attempt.started_ms) > RESTART_BACKOFF.max_ms() {
             self.memory_stops = 0;
         }
-        let pause_ms = (PAUSE_MS.0 << self.memory_stops.min(16)).min(PAUSE_MS.1);
+        let pause_ms = RESTART_BACKOFF.delay_ms(self.memory_stops);
         self.memory_stops += 1;
         FailureNote {
             worker: worker_name(&attempt.assignment, worker),

@@ -11,6 +11,7 @@
 //!
 //! As a rule no manifest is newer, so a restart waits neither for the record nor for the storage.
 
+use holdfast_common::backoff::Backoff;
 use super::trouble::FailureNote;
 use super::{Ctx, Phase, Supervisor};
 use crate::leader::commit::Want;
@@ -20,8 +21,8 @@ use holdfast_common::features::JOB_RECORDS;
 use holdfast_machine::recovery::{JobRecord, RecordKey};
 use holdfast_machine::state::Job;
 
-/// Waits before a record is written again, doubling from the first to the second.
-const RETRY_MS: (u64, u64) = (100, 2_000);
+/// The delay before a failed write of a record is retried.
+const RETRY_BACKOFF: Backoff = Backoff::from_millis(100, 2_000);
 
 /// See the module.
 #[derive(Debug)]
@@ -104,8 +105,7 @@ impl Supervisor {
         };
         // It may be there all the same, and hide the one before.
         records.stored = None;
-        let (first, most) = RETRY_MS;
-        let wait_ms = first.saturating_mul(1 << records.failures.min(16)).min(most);
+        let wait_ms = RETRY_BACKOFF.delay_ms(records.failures);
         records.retry_at_ms = Some(ctx.now.mono_ms.saturating_add(wait_ms));
         records.failures = records.failures.saturating_add(1);
         let message = format!("the job's record cannot be written to snapshot storage; retrying: {reason}");

@@ -5,6 +5,7 @@
 //! standstill. A sink's errors cannot be found that way, so from the second attempt on a sink holds a rejected row and
 //! retries it in place. docs/internals/adr/0011 has the reasons.
 
+use holdfast_common::backoff::Backoff;
 use super::trouble::FailureNote;
 use super::{Ctx, Supervisor, workers_of};
 use holdfast_common::features::STANDSTILL;
@@ -47,7 +48,7 @@ impl DryRuns {
     pub(super) fn passes_at_ms(&self, checkpoint_interval_ms: u64) -> Option<u64> {
         let error_ms = self.failed_after_ms.unwrap_or(checkpoint_interval_ms);
         let duration_ms = error_ms.saturating_mul(2).saturating_add(MARGIN_MS);
-        let duration_ms = duration_ms.saturating_mul(1 << self.passed.min(10));
+        let duration_ms = Backoff::from_millis(duration_ms, duration_ms.saturating_mul(1024)).delay_ms(self.passed);
         Some(self.running_since_ms?.saturating_add(duration_ms))
     }
 }

@@ -3,6 +3,7 @@
 //! The entry that completes a checkpoint names the operation that it was taken for, so a stopped or drained job never goes on
 //! from that checkpoint by accident.
 
+use holdfast_common::backoff::Backoff;
 use super::next_operation;
 use crate::leader::input::SessionId;
 use crate::leader::operations::OperationOutcome;
@@ -16,9 +17,10 @@ use holdfast_proto::control::Drain;
 use holdfast_proto::control::coordinator_message::Body;
 use std::collections::BTreeSet;
 
-/// So many checkpoints are tried for one operation, with a pause that doubles from this one.
+/// The number of checkpoints that are tried for one operation.
 const TRIES: u32 = 6;
-const RETRY_MS: u64 = 50;
+/// The delay between them. Its initial value is subtracted, so that the first try starts at once.
+const RETRY_BACKOFF: Backoff = Backoff::from_millis(50, 3_200);
 
 /// The checkpoints that were triggered for operations.
 #[derive(Debug, Default)]
@@ -93,7 +95,7 @@ impl Supervisor {
         if operation.is_stop() {
             self.tracker.stop(now_ms);
         } else if !is_in_flight {
-            let pause_ms = (RETRY_MS << self.failures_of(operation).min(TRIES)) - RETRY_MS;
+            let pause_ms = RETRY_BACKOFF.delay_ms(self.failures_of(operation)) - RETRY_BACKOFF.delay_ms(0);
             self.tracker.request_at(now_ms.saturating_add(pause_ms));
         }
         true

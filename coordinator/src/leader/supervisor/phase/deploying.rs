@@ -3,6 +3,7 @@
 //! An attempt that an earlier leader began is *inherited*. That leader may have been of another version, so a worker's word
 //! that it has deployed is not enough: its report must show the tasks of this leader's plan.
 
+use holdfast_common::backoff::Backoff;
 use super::{Phase, Running};
 use crate::leader::supervisor::trouble::FailureNote;
 use crate::leader::supervisor::{Ctx, Purpose, Supervisor, millis, name_in, worker_name, workers_of};
@@ -17,8 +18,8 @@ use holdfast_proto::control::{Deploy, Restore, SlotPlace, Start};
 use prost::bytes::Bytes;
 use std::collections::BTreeSet;
 
-/// Wait after a worker's version has planned the script differently, doubling from the first to the second.
-const OTHER_PLAN_MS: (u64, u64) = (100, 5_000);
+/// The restart delay after a worker's version has planned the script differently.
+const PLAN_MISMATCH_BACKOFF: Backoff = Backoff::from_millis(100, 5_000);
 
 /// How long an inherited deployment may take before it is replaced. Leaders of the first release stop an attempt without
 /// saying so in the log, and its workers then never answer.
@@ -175,10 +176,7 @@ impl Supervisor {
             // While a cluster is being upgraded, a worker of the other version has nothing to do with the job.
             immediate: damaged || other_plan,
             restart_after_ms: match other_plan {
-                true => OTHER_PLAN_MS
-                    .0
-                    .saturating_mul(1 << refusals.min(16))
-                    .min(OTHER_PLAN_MS.1),
+                true => PLAN_MISMATCH_BACKOFF.delay_ms(refusals),
                 false => 0,
             },
             ..FailureNote::default()
