@@ -49,9 +49,9 @@ impl Isolation {
             .latest_restorable()
             .map_or(0, |checkpoint| checkpoint.completed_ms);
         let without_progress = recent.filter(|at_ms| **at_ms > progress_ms).count();
-        let wait_ms = without_progress
-            .checked_sub(DEATHS)
-            .map_or(0, |further| WAIT.delay_ms(u32::try_from(further).unwrap_or(u32::MAX)));
+        let wait_ms = without_progress.checked_sub(DEATHS).map_or(0, |further| {
+            WAIT.delay_ms(u32::try_from(further).unwrap_or(u32::MAX))
+        });
         Some(Self::Preferred { wait_ms, deaths })
     }
 

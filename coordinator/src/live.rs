@@ -12,7 +12,7 @@ use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, LeaderEpoch, 
 use holdfast_proto::control::{
     LastReport, LastReports, LocalState, MemoryReport, OperatorReport, TaskReport,
 };
-use holdfast_proto::snapshot::Note;
+use holdfast_proto::snapshot::TaskWarning;
 use prost::Message;
 use prost::bytes::Bytes;
 use std::collections::BTreeMap;
@@ -87,8 +87,8 @@ pub type LiveTasks = BTreeMap<(VertexId, u32), LiveTask>;
 
 /// What tasks tell the people who run the job, added up.
 #[must_use]
-pub fn notes_of(tasks: &LiveTasks) -> Vec<Note> {
-    notes::sum(tasks.values().flat_map(|task| &task.report.notes))
+pub fn notes_of(tasks: &LiveTasks) -> Vec<TaskWarning> {
+    notes::sum(tasks.values().flat_map(|task| &task.report.warnings))
 }
 
 /// As the log keeps them once the job has ended: the counters of all of them, or none if they are more than
@@ -99,9 +99,9 @@ pub fn tasks_to_log(tasks: &LiveTasks) -> Bytes {
     let counters = tasks.values().map(|task| LastReport {
         worker: task.worker.clone(),
         report: Some(TaskReport {
-            notes: Vec::new(),
-            pace: None,
-            held_row: None,
+            warnings: Vec::new(),
+            recent: None,
+            blocked_row: None,
             repaired: None,
             event_time: None,
             operators: Vec::new(),
@@ -110,18 +110,18 @@ pub fn tasks_to_log(tasks: &LiveTasks) -> Bytes {
     });
     let mut reports = LastReports {
         tasks: counters.collect(),
-        notes: Vec::new(),
+        warnings: Vec::new(),
     };
     if reports.encoded_len() > LAST_REPORTS_BYTES_MAX {
         reports.tasks.clear();
     }
     let room = LAST_REPORTS_BYTES_MAX - reports.encoded_len();
-    reports.notes = notes::fitting(notes_of(tasks), room);
+    reports.warnings = notes::fitting(notes_of(tasks), room);
     let mut whole = reports.clone();
     for (kept, task) in whole.tasks.iter_mut().zip(tasks.values()) {
         let operators = task.report.operators.iter();
         let counters = operators.map(|operator| OperatorReport {
-            pace: None,
+            recent: None,
             ..*operator
         });
         kept.report.get_or_insert_default().operators = counters.collect();
@@ -132,8 +132,8 @@ pub fn tasks_to_log(tasks: &LiveTasks) -> Bytes {
 
 /// The notes that the log has kept.
 #[must_use]
-pub fn notes_from_log(bytes: &Bytes) -> Vec<Note> {
-    LastReports::decode(bytes.clone()).unwrap_or_default().notes
+pub fn notes_from_log(bytes: &Bytes) -> Vec<TaskWarning> {
+    LastReports::decode(bytes.clone()).unwrap_or_default().warnings
 }
 
 /// What the log has kept. Nothing else depends on it, so that what cannot be read is only not shown.
@@ -185,9 +185,9 @@ pub type LiveReceiver = watch::Receiver<Arc<LiveView>>;
 mod tests {
     use super::*;
 
-    fn note(count: u64) -> Note {
-        Note {
-            what: "rows left out".to_owned(),
+    fn note(count: u64) -> TaskWarning {
+        TaskWarning {
+            message: "rows left out".to_owned(),
             count,
             example: "a.csv, line 3".to_owned(),
         }
@@ -196,15 +196,15 @@ mod tests {
     #[test]
     fn notes_never_push_the_counters_out() {
         let task = |subtask: u32| {
-            let notes = (0..16).map(|kind| Note {
-                what: format!("kind {kind} of subtask {subtask}"),
+            let notes = (0..16).map(|kind| TaskWarning {
+                message: format!("kind {kind} of subtask {subtask}"),
                 count: 1,
                 example: "x".repeat(600),
             });
             let report = TaskReport {
                 subtask,
                 records_in: 7,
-                notes: notes.collect(),
+                warnings: notes.collect(),
                 ..TaskReport::default()
             };
             let live = LiveTask {
@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(tasks_to_log(&many), Bytes::new());
         // Counters that are too many do not take the notes with them.
         for told in many.values_mut() {
-            told.report.notes.push(note(1));
+            told.report.warnings.push(note(1));
         }
         assert_eq!(notes_from_log(&tasks_to_log(&many)), [note(20_000)]);
         assert_eq!(tasks_from_log(&tasks_to_log(&many)), LiveTasks::new());

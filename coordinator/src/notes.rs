@@ -1,16 +1,16 @@
 //! What tasks tell the people who run their job (`holdfast_dataflow::notes`), as the leader keeps it: brought up to date by
 //! heartbeats, added up over subtasks, and cut to the room that the log has for it. Pure.
 
-use holdfast_proto::snapshot::Note;
+use holdfast_proto::snapshot::TaskWarning;
 use prost::Message;
 
 /// Kinds of notes that are kept of a job: several tables with a handful each.
 const KINDS_MAX: usize = 32;
 
 /// Takes a heartbeat's notes over what was known of the task: a note that is missing has not changed, and so has an example.
-pub fn update(known: &mut Vec<Note>, news: Vec<Note>) {
+pub fn update(known: &mut Vec<TaskWarning>, news: Vec<TaskWarning>) {
     for new in news {
-        match known.iter_mut().find(|note| note.what == new.what) {
+        match known.iter_mut().find(|note| note.message == new.message) {
             Some(note) => {
                 note.count = new.count;
                 if !new.example.is_empty() {
@@ -24,10 +24,10 @@ pub fn update(known: &mut Vec<Note>, news: Vec<Note>) {
 
 /// The notes of several tasks, added up by their text. The first example stays.
 #[must_use]
-pub fn sum<'a>(notes: impl IntoIterator<Item = &'a Note>) -> Vec<Note> {
-    let mut sums: Vec<Note> = Vec::new();
+pub fn sum<'a>(notes: impl IntoIterator<Item = &'a TaskWarning>) -> Vec<TaskWarning> {
+    let mut sums: Vec<TaskWarning> = Vec::new();
     for note in notes {
-        if let Some(sum) = sums.iter_mut().find(|sum| sum.what == note.what) {
+        if let Some(sum) = sums.iter_mut().find(|sum| sum.message == note.message) {
             sum.count += note.count;
             if sum.example.is_empty() {
                 sum.example.clone_from(&note.example);
@@ -41,9 +41,9 @@ pub fn sum<'a>(notes: impl IntoIterator<Item = &'a Note>) -> Vec<Note> {
 
 /// Those that fit into so many bytes, in their order. An example goes before a count does.
 #[must_use]
-pub fn fitting(notes: Vec<Note>, room: usize) -> Vec<Note> {
+pub fn fitting(notes: Vec<TaskWarning>, room: usize) -> Vec<TaskWarning> {
     // Tag and length of each, in a message that holds them.
-    let size = |note: &Note| note.encoded_len() + 4;
+    let size = |note: &TaskWarning| note.encoded_len() + 4;
     let mut left = room;
     let mut counts: usize = notes.iter().map(|note| size(&without_example(note))).sum();
     let mut kept = Vec::new();
@@ -59,9 +59,9 @@ pub fn fitting(notes: Vec<Note>, room: usize) -> Vec<Note> {
     kept
 }
 
-fn without_example(note: &Note) -> Note {
-    Note {
-        what: note.what.clone(),
+fn without_example(note: &TaskWarning) -> TaskWarning {
+    TaskWarning {
+        message: note.message.clone(),
         count: note.count,
         example: String::new(),
     }
@@ -71,9 +71,9 @@ fn without_example(note: &Note) -> Note {
 mod tests {
     use super::*;
 
-    fn note(what: &str, count: u64, example: &str) -> Note {
-        Note {
-            what: what.to_owned(),
+    fn note(message: &str, count: u64, example: &str) -> TaskWarning {
+        TaskWarning {
+            message: message.to_owned(),
             count,
             example: example.to_owned(),
         }
@@ -96,7 +96,7 @@ mod tests {
             note("a", 1, "z"),
         ];
         assert_eq!(sum(&notes), [note("a", 5, "x"), note("b", 2, "y")]);
-        let many: Vec<Note> = (0..100).map(|n| note(&n.to_string(), 1, "")).collect();
+        let many: Vec<TaskWarning> = (0..100).map(|n| note(&n.to_string(), 1, "")).collect();
         assert_eq!(sum(&many).len(), KINDS_MAX);
     }
 

@@ -167,7 +167,7 @@ mod tests {
         let manifest = manifest_decode(bytes, Some(manifest_sha256(bytes))).unwrap();
         assert_eq!((manifest.checkpoint, manifest.attempt), (19, 6));
         let windows = &manifest.vertices[1];
-        assert_eq!(windows.meanings.len(), windows.operator_uids.len());
+        assert_eq!(windows.state_signatures.len(), windows.operator_uids.len());
         let object = windows.parts[0].keyed[0].object.as_ref().unwrap();
         assert!(object.path.ends_with("/chk/0000000002/a6/v1-0-0.keyed") && object.size == 8925);
     }

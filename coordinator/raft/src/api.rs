@@ -301,8 +301,6 @@ pub struct RaftConfig {
     pub incarnation: Incarnation,
 }
 
-
-
 /// Who leads, as this coordinator sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Leadership {

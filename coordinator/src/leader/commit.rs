@@ -2,8 +2,8 @@
 //! What is too large for one message goes in slices, one after the other; a slice that is done stays done, whoever did it.
 //! Pure; its owner reads the manifest, sends the command and tells what came of it.
 
-use holdfast_common::backoff::Backoff;
 use super::input::{CommitPart, ReadFailure};
+use holdfast_common::backoff::Backoff;
 use holdfast_common::limits::{COMMIT_DEADLINE, COMMIT_SLICE_BYTES, COMMIT_SLICE_COUNT};
 use holdfast_common::{AttemptId, CheckpointId, Incarnation};
 use holdfast_proto::snapshot::{Committable, SinkCommittables};

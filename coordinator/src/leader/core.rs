@@ -11,7 +11,7 @@ use holdfast_common::{ClusterId, Incarnation, JobId, LeaderEpoch, NodeId};
 use holdfast_machine::command::{Rejection, Response};
 use holdfast_machine::state::State;
 use holdfast_proto::control::coordinator_message::Body;
-use holdfast_proto::control::{Follow, HeartbeatReply, Refused, Released, TaskReport};
+use holdfast_proto::control::{CacheCheckpoint, HeartbeatReply, Refused, Released, TaskReport};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Every so many heartbeats a worker's attempts are compared with the log.
@@ -368,10 +368,10 @@ impl Core {
                 supervisor.is_none_or(|s| s.needs_copies(job, entry.incarnation, local))
             });
             if !is_needed && state.feature_level >= holdfast_common::features::LOCAL_COPIES {
-                let body = Box::new(Body::Follow(Follow {
+                let body = Box::new(Body::CacheCheckpoint(CacheCheckpoint {
                     leader_epoch: self.config.epoch.0,
                     job_id: local.job_id.clone(),
-                    ..Follow::default()
+                    ..CacheCheckpoint::default()
                 }));
                 out.push(Effect::Send { session, body });
             }

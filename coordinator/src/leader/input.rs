@@ -219,7 +219,7 @@ pub enum FromWorker {
         /// The restored checkpoint is missing or damaged.
         damaged: bool,
         /// It is of a version that plans the script differently.
-        other_plan: bool,
+        plan_mismatch: bool,
     },
     /// A task has changed its state.
     TaskState {
@@ -290,7 +290,7 @@ pub enum FromWorker {
         /// Trying again may help.
         retryable: bool,
         /// The worker is of a version that plans the script differently.
-        other_plan: bool,
+        plan_mismatch: bool,
     },
     /// The attempt's tasks are gone there.
     Cancelled {

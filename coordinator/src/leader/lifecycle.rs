@@ -1,7 +1,6 @@
 //! When the leader's services run: after this coordinator has come to lead, has seen every committed entry, and has
 //! claimed its epoch in the log; until it loses leadership or contact with a quorum, or another claim is in the log.
 
-use holdfast_common::backoff::Backoff;
 use super::core::CoreConfig;
 use super::io::{Io, ManifestCache};
 use super::log::{ReplicatedLog, propose_until_answered};
@@ -10,6 +9,7 @@ use super::services::{Ended, Services};
 use super::time::LogClock;
 use crate::control::{Active, Hub};
 use crate::live::LivePublisher;
+use holdfast_common::backoff::Backoff;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::inject::{self, points};
 use holdfast_common::limits::LEADER_QUEUE_MAX;

@@ -577,9 +577,9 @@ fn keep_notes(known: Report, report: &mut Report) {
         return;
     }
     for (task, mut known) in known.tasks {
-        if let Some(task) = report.tasks.get_mut(&task).filter(|_| !known.notes.is_empty()) {
-            notes::update(&mut known.notes, std::mem::take(&mut task.notes));
-            task.notes = known.notes;
+        if let Some(task) = report.tasks.get_mut(&task).filter(|_| !known.warnings.is_empty()) {
+            notes::update(&mut known.warnings, std::mem::take(&mut task.warnings));
+            task.warnings = known.warnings;
         }
     }
 }

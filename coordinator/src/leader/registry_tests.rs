@@ -4,7 +4,7 @@
 use super::*;
 use holdfast_common::VertexId;
 use holdfast_proto::control::TaskReport;
-use holdfast_proto::snapshot::Note;
+use holdfast_proto::snapshot::TaskWarning;
 use proptest::prelude::*;
 
 fn hello(name: &str, incarnation: u128, session: SessionId) -> Hello {
@@ -40,14 +40,14 @@ fn a_killed_worker_is_lost_when_the_redial_is_refused() {
 
 #[test]
 fn notes_that_a_heartbeat_leaves_out_stay() {
-    let note = |count, example: &str| Note {
-        what: "rows left out".to_owned(),
+    let note = |count, example: &str| TaskWarning {
+        message: "rows left out".to_owned(),
         count,
         example: example.to_owned(),
     };
-    let report = |attempt, notes: &[Note]| {
+    let report = |attempt, notes: &[TaskWarning]| {
         let task = TaskReport {
-            notes: notes.to_vec(),
+            warnings: notes.to_vec(),
             ..TaskReport::default()
         };
         Report {
@@ -58,10 +58,10 @@ fn notes_that_a_heartbeat_leaves_out_stay() {
     };
     let mut registry = Registry::new(200, 2000);
     registry.attach(hello("w1", 1, 10), 0, 0);
-    let mut known = |attempt, notes: &[Note]| {
+    let mut known = |attempt, notes: &[TaskWarning]| {
         registry.reported(Incarnation(1), vec![report(attempt, notes)], 7);
         let report = registry.report(Incarnation(1), JobId::default(), AttemptId(attempt));
-        report.unwrap().tasks[&(VertexId(0), 0)].notes.clone()
+        report.unwrap().tasks[&(VertexId(0), 0)].warnings.clone()
     };
     known(1, &[note(1, "a.csv")]);
     assert_eq!(known(1, &[]), [note(1, "a.csv")]);

@@ -190,19 +190,19 @@ fn backoff(
     now_ms: UnixMillis,
 ) -> (u64, u64) {
     let backoff = Backoff::from_millis(initial_ms, max_ms.max(initial_ms)).with_multiplier(multiplier);
-let mut retries = 0;
-let mut last: Option<UnixMillis> = None;
-for at in earlier.iter().copied().chain([now_ms]) {
-if let Some(before) = last {
-let healthy_ms = at.saturating_sub(before).saturating_sub(backoff.delay_ms(retries));
-retries = if healthy_ms >= reset_ms { 0 } else { retries + 1 };
+    let mut retries = 0;
+    let mut last: Option<UnixMillis> = None;
+    for at in earlier.iter().copied().chain([now_ms]) {
+        if let Some(before) = last {
+            let healthy_ms = at
+                .saturating_sub(before)
+                .saturating_sub(backoff.delay_ms(retries));
+            retries = if healthy_ms >= reset_ms { 0 } else { retries + 1 };
+        }
+        last = Some(at);
+    }
+    (backoff.delay_ms(retries), u64::from(retries) + 1)
 }
-last = Some(at);
-}
-(backoff.delay_ms(retries), u64::from(retries) + 1)
-}
-
-
 
 fn millis(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
@@ -329,6 +329,6 @@ mod tests {
             }
         }
 
-        
+
     }
 }

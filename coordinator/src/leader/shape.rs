@@ -8,7 +8,7 @@ use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::identity::Identity;
 use holdfast_dataflow::operator::OperatorSpec;
 use holdfast_machine::state::SlotAssignment;
-use holdfast_proto::snapshot::{Manifest, Meaning};
+use holdfast_proto::snapshot::{Manifest, StateSignature};
 use std::collections::BTreeSet;
 
 /// A plan without its expressions.
@@ -60,10 +60,10 @@ impl From<Shape> for Planned {
 impl VertexShape {
     /// What a manifest says of its operators' state.
     #[must_use]
-    pub fn meanings(&self) -> Vec<Meaning> {
-        let meaning = |operator: &Identity| Meaning {
+    pub fn state_signatures(&self) -> Vec<StateSignature> {
+        let meaning = |operator: &Identity| StateSignature {
             state: operator.state.clone(),
-            about: operator.about.clone(),
+            description: operator.about.clone(),
         };
         self.operators.iter().map(meaning).collect()
     }
@@ -99,9 +99,9 @@ impl Shape {
         let vertices = manifest.vertices.iter().map(|vertex| {
             let uids = vertex.operator_uids.iter();
             let mut operators: Vec<Identity> = uids.map(|uid| Identity::unknown(uid)).collect();
-            for (operator, meaning) in operators.iter_mut().zip(&vertex.meanings) {
+            for (operator, meaning) in operators.iter_mut().zip(&vertex.state_signatures) {
                 operator.state.clone_from(&meaning.state);
-                operator.about.clone_from(&meaning.about);
+                operator.about.clone_from(&meaning.description);
             }
             VertexShape {
                 id: VertexId(vertex.vertex),

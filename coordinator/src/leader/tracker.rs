@@ -7,8 +7,8 @@
 //! - *all of one attempt*: a checkpoint is written only when every expected task of its attempt has acknowledged it;
 //! - *a stop has its own checkpoint*: only one that held the sources counts for it, not one that was in flight before.
 
-use holdfast_common::backoff::Backoff;
 use super::input::{TaskAck, TaskKey};
+use holdfast_common::backoff::Backoff;
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::CHECKPOINT_ID_BLOCK;
@@ -455,8 +455,10 @@ impl Tracker {
             // The failure that left it busy has counted; what it waits for has a deadline of its own.
             self.failures_in_a_row = self.failures_in_a_row.saturating_sub(1);
             let initial_ms = self.settings.interval_ms.max(BUSY_PAUSE_MS_MIN);
-let retries = self.busy_in_a_row;
-let after = |max_ms: u64| now_ms.saturating_add(Backoff::from_millis(initial_ms, max_ms).delay_ms(retries));
+            let retries = self.busy_in_a_row;
+            let after = |max_ms: u64| {
+                now_ms.saturating_add(Backoff::from_millis(initial_ms, max_ms).delay_ms(retries))
+            };
             self.earliest_ms = self.earliest_ms.max(after(BUSY_PAUSE_MS_MAX));
             self.final_earliest_ms = self.final_earliest_ms.max(after(FINAL_BUSY_PAUSE_MS));
         }
@@ -557,8 +559,11 @@ let after = |max_ms: u64| now_ms.saturating_add(Backoff::from_millis(initial_ms,
             });
         }
         self.earliest_ms = now_ms.saturating_add(self.settings.min_pause_ms);
-        let final_retry_ms = self.settings.interval_ms.clamp(FINAL_RETRY_MS_MIN, FINAL_RETRY_MS_MAX);
-self.final_earliest_ms = now_ms.saturating_add(final_retry_ms);
+        let final_retry_ms = self
+            .settings
+            .interval_ms
+            .clamp(FINAL_RETRY_MS_MIN, FINAL_RETRY_MS_MAX);
+        self.final_earliest_ms = now_ms.saturating_add(final_retry_ms);
         vec![Step::Fail {
             checkpoint: c.id,
             triggered_ms: c.triggered_ms,

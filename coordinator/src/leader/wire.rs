@@ -67,7 +67,7 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WireError> {
         Body::DeployFailed(m) => FromWorker::DeployFailed {
             job: job(&m.job_id)?,
             attempt: AttemptId(m.attempt),
-            other_plan: m.other_plan || tells_other_plan(&m.reason),
+            plan_mismatch: m.plan_mismatch || tells_other_plan(&m.reason),
             reason: m.reason,
             damaged: m.checkpoint_damaged,
         },
@@ -118,7 +118,7 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WireError> {
                 slices: m.slices,
                 recover: m.recover,
             },
-            other_plan: m.other_plan || tells_other_plan(&m.reason),
+            plan_mismatch: m.plan_mismatch || tells_other_plan(&m.reason),
             reason: m.reason,
             retryable: m.retryable,
         },

@@ -7,7 +7,9 @@ use holdfast_machine::state::{Checkpoint, Failure, SlotAssignment, Worker};
 use holdfast_machine::{Command, Proposal, Response, State};
 use holdfast_proto::command::FailoverKind;
 use holdfast_proto::control::worker_message::Body;
-use holdfast_proto::control::{Ack, AttemptReport, Deployed, Heartbeat, Leaving, Pace, Register, TaskReport};
+use holdfast_proto::control::{
+    Ack, AttemptReport, Deployed, Heartbeat, Leaving, RecentMetrics, Register, TaskReport,
+};
 use prost::bytes::Bytes;
 
 const JOB: JobId = JobId(1);
@@ -162,22 +164,22 @@ impl Play {
 
     /// The source has read `rows`, and the sink has written between the two times.
     fn report(&mut self, worker: u128, rows: u64, (first_output_ms, last_output_ms): (u64, u64)) {
-        let pace = Pace {
+        let pace = RecentMetrics {
             first_output_ms,
             last_output_ms,
-            ..Pace::default()
+            ..RecentMetrics::default()
         };
         self.report_pace(worker, rows, pace);
     }
 
-    fn report_pace(&mut self, worker: u128, rows: u64, pace: Pace) {
+    fn report_pace(&mut self, worker: u128, rows: u64, pace: RecentMetrics) {
         let source = TaskReport {
             records_in: rows,
             ..TaskReport::default()
         };
         let sink = TaskReport {
             vertex: 1,
-            pace: Some(pace),
+            recent: Some(pace),
             ..TaskReport::default()
         };
         let report = AttemptReport {
@@ -392,9 +394,9 @@ fn a_leader_change_ends_with_the_next_checkpoint_and_restarts_nothing() {
     play.at(2700).report_pace(
         1,
         170,
-        Pace {
+        RecentMetrics {
             leaderless_pause_ms: Some(35),
-            ..Pace::default()
+            ..RecentMetrics::default()
         },
     );
     let change = &play.events(FailoverKind::LeaderChange)[1];

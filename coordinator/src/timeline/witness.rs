@@ -145,7 +145,7 @@ impl Witness {
             };
             seen.reported_ms = now_ms;
             for task in &report.tasks {
-                let pace = task.pace.unwrap_or_default();
+                let pace = task.recent.unwrap_or_default();
                 let progress = Progress {
                     records_in: task.records_in,
                     first_output_ms: Some(pace.first_output_ms).filter(|ms| *ms > 0),

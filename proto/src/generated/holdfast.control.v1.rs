@@ -59,7 +59,7 @@ pub mod coordinator_message {
         #[prost(message, tag = "7")]
         AbortCheckpoint(super::AbortCheckpoint),
         #[prost(message, tag = "8")]
-        Settled(super::Settled),
+        CheckpointComplete(super::CheckpointComplete),
         #[prost(message, tag = "9")]
         Commit(super::Commit),
         #[prost(message, tag = "10")]
@@ -71,7 +71,7 @@ pub mod coordinator_message {
         #[prost(message, tag = "13")]
         Released(super::Released),
         #[prost(message, tag = "70")]
-        Follow(super::Follow),
+        CacheCheckpoint(super::CacheCheckpoint),
         #[prost(message, tag = "71")]
         Drain(super::Drain),
     }
@@ -133,12 +133,12 @@ pub struct MemoryReport {
     pub limit_source: ::prost::alloc::string::String,
     /// What another job may take here.
     #[prost(uint64, tag = "4")]
-    pub room_bytes: u64,
+    pub available_bytes: u64,
     /// Workers that name the same cgroup or machine have only this much room together.
     #[prost(string, tag = "5")]
     pub shared_id: ::prost::alloc::string::String,
     #[prost(uint64, tag = "6")]
-    pub shared_room_bytes: u64,
+    pub shared_available_bytes: u64,
     /// Absent unless jobs' state is a notable part of the memory.
     #[prost(message, optional, tag = "7")]
     pub largest: ::core::option::Option<LargestState>,
@@ -222,15 +222,15 @@ pub struct TaskReport {
     /// What the people who run the job should know.
     /// A heartbeat leaves out those that have not changed since the one before, and of others the example if the leader has it.
     #[prost(message, repeated, tag = "14")]
-    pub notes: ::prost::alloc::vec::Vec<super::super::snapshot::v1::Note>,
+    pub warnings: ::prost::alloc::vec::Vec<super::super::snapshot::v1::TaskWarning>,
     #[prost(message, optional, tag = "30")]
-    pub pace: ::core::option::Option<Pace>,
+    pub recent: ::core::option::Option<RecentMetrics>,
     /// Those of its vertex, in their order.
     #[prost(message, repeated, tag = "31")]
     pub operators: ::prost::alloc::vec::Vec<OperatorReport>,
     /// Of a sink that keeps a rejected row and retries it.
     #[prost(message, optional, tag = "40")]
-    pub held_row: ::core::option::Option<HeldRow>,
+    pub blocked_row: ::core::option::Option<BlockedRow>,
     /// Of a source with a watermark.
     #[prost(message, optional, tag = "41")]
     pub event_time: ::core::option::Option<EventTimeReport>,
@@ -243,24 +243,24 @@ pub struct TaskReport {
 pub struct EventTimeReport {
     /// The greatest watermark of any split, finished ones included; i64::MIN if none.
     #[prost(int64, tag = "1")]
-    pub furthest_ms: i64,
+    pub max_watermark_ms: i64,
     /// For how long that has not grown.
     #[prost(uint64, tag = "2")]
-    pub furthest_age_ms: u64,
+    pub max_watermark_age_ms: u64,
     /// The mean event time between two rows of that split; absent before its second row.
     #[prost(uint64, optional, tag = "3")]
     pub row_spacing_ms: ::core::option::Option<u64>,
     /// Absent unless the subtask's watermark has stood still for a while, and the subtask is not idle.
     #[prost(message, optional, tag = "4")]
-    pub holder: ::core::option::Option<WatermarkHolder>,
+    pub slowest_split: ::core::option::Option<SlowestSplit>,
 }
 /// The split that keeps the watermark of a source subtask where it is.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct WatermarkHolder {
+pub struct SlowestSplit {
     /// Empty if the subtask has no unfinished split.
     #[prost(string, tag = "1")]
     pub split: ::prost::alloc::string::String,
-    #[prost(enumeration = "HoldCause", tag = "2")]
+    #[prost(enumeration = "StallCause", tag = "2")]
     pub cause: i32,
     /// The subtask's watermark; i64::MIN if none.
     #[prost(int64, tag = "3")]
@@ -287,7 +287,7 @@ pub struct RepairedObject {
     pub at_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HeldRow {
+pub struct BlockedRow {
     /// Why the row is rejected, with its origin.
     #[prost(string, tag = "1")]
     pub error: ::prost::alloc::string::String,
@@ -310,7 +310,7 @@ pub struct OperatorReport {
     pub backpressured_ms: u64,
     /// These counters alone, over the span of the subtask's.
     #[prost(message, optional, tag = "5")]
-    pub pace: ::core::option::Option<Pace>,
+    pub recent: ::core::option::Option<RecentMetrics>,
     /// Absent if it has no state.
     #[prost(message, optional, tag = "45")]
     pub state: ::core::option::Option<StateSize>,
@@ -326,7 +326,7 @@ pub struct StateSize {
 }
 /// How a subtask has fared of late.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Pace {
+pub struct RecentMetrics {
     /// The counters of TaskReport over the last few seconds, and how long those were.
     #[prost(uint64, tag = "1")]
     pub span_ms: u64,
@@ -366,7 +366,7 @@ pub struct LastReports {
     pub tasks: ::prost::alloc::vec::Vec<LastReport>,
     /// Those of all subtasks, added up.
     #[prost(message, repeated, tag = "2")]
-    pub notes: ::prost::alloc::vec::Vec<super::super::snapshot::v1::Note>,
+    pub warnings: ::prost::alloc::vec::Vec<super::super::snapshot::v1::TaskWarning>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Heartbeat {
@@ -417,7 +417,7 @@ pub struct DeployFailed {
     pub checkpoint_damaged: bool,
     /// This worker's version plans the script differently than the leader's.
     #[prost(bool, tag = "5")]
-    pub other_plan: bool,
+    pub plan_mismatch: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TaskState {
@@ -526,7 +526,7 @@ pub struct CommitFailed {
     pub recover: bool,
     /// As in DeployFailed.
     #[prost(bool, tag = "9")]
-    pub other_plan: bool,
+    pub plan_mismatch: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Cancelled {
@@ -610,7 +610,7 @@ pub struct Deploy {
     pub plan_fingerprint: ::prost::alloc::string::String,
     /// Data addresses of the worker of every slot, in slot order; subtask i of every vertex runs in slot i.
     #[prost(message, repeated, tag = "7")]
-    pub slots: ::prost::alloc::vec::Vec<SlotPlace>,
+    pub slots: ::prost::alloc::vec::Vec<SlotLocation>,
     #[prost(message, optional, tag = "8")]
     pub restore: ::core::option::Option<Restore>,
     /// The uids that the plan's operators take over, vertex by vertex; none if they keep their own.
@@ -624,13 +624,13 @@ pub struct Deploy {
     pub dry_run: bool,
     /// A sink keeps a rejected row and retries it, instead of failing the attempt.
     #[prost(bool, tag = "17")]
-    pub sinks_hold: bool,
+    pub retry_rejected_rows: bool,
     /// Another script took the restored checkpoint: which state each operator takes, as JSON (dataflow/src/compatibility).
     #[prost(bytes = "bytes", tag = "70")]
     pub state_mapping: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SlotPlace {
+pub struct SlotLocation {
     #[prost(string, tag = "1")]
     pub resource_id: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "2")]
@@ -651,7 +651,7 @@ pub struct Restore {
 }
 /// Keep copies of a complete checkpoint's objects on the local disk, in place of the job's earlier ones. From feature level 3 on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Follow {
+pub struct CacheCheckpoint {
     #[prost(uint64, tag = "1")]
     pub leader_epoch: u64,
     #[prost(bytes = "bytes", tag = "2")]
@@ -706,7 +706,7 @@ pub struct Trigger {
     pub r#final: bool,
     /// The attempt ends after this checkpoint: sources read nothing more, until a trigger without this comes.
     #[prost(bool, tag = "6")]
-    pub hold_sources: bool,
+    pub pause_sources: bool,
     /// Objects that must not be named again: those that a checkpoint before this one wrote, and those with these paths.
     #[prost(uint64, tag = "60")]
     pub rewrite_before: u64,
@@ -738,7 +738,7 @@ pub struct AbortCheckpoint {
 }
 /// The log says that the checkpoint is complete (and its sinks have committed).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Settled {
+pub struct CheckpointComplete {
     #[prost(uint64, tag = "1")]
     pub leader_epoch: u64,
     #[prost(bytes = "bytes", tag = "2")]
@@ -843,7 +843,7 @@ pub struct ConfirmedRows {
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
-pub enum HoldCause {
+pub enum StallCause {
     Unspecified = 0,
     /// The split has nothing to read.
     NoRows = 1,
@@ -852,26 +852,26 @@ pub enum HoldCause {
     /// Rows arrive, and none has a later time.
     NoLaterTime = 3,
 }
-impl HoldCause {
+impl StallCause {
     /// String value of the enum field names used in the ProtoBuf definition.
     ///
     /// The values are not transformed in any way and thus are considered stable
     /// (if the ProtoBuf definition does not change) and safe for programmatic use.
     pub fn as_str_name(&self) -> &'static str {
         match self {
-            Self::Unspecified => "HOLD_CAUSE_UNSPECIFIED",
-            Self::NoRows => "HOLD_CAUSE_NO_ROWS",
-            Self::Unavailable => "HOLD_CAUSE_UNAVAILABLE",
-            Self::NoLaterTime => "HOLD_CAUSE_NO_LATER_TIME",
+            Self::Unspecified => "STALL_CAUSE_UNSPECIFIED",
+            Self::NoRows => "STALL_CAUSE_NO_ROWS",
+            Self::Unavailable => "STALL_CAUSE_UNAVAILABLE",
+            Self::NoLaterTime => "STALL_CAUSE_NO_LATER_TIME",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
     pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
         match value {
-            "HOLD_CAUSE_UNSPECIFIED" => Some(Self::Unspecified),
-            "HOLD_CAUSE_NO_ROWS" => Some(Self::NoRows),
-            "HOLD_CAUSE_UNAVAILABLE" => Some(Self::Unavailable),
-            "HOLD_CAUSE_NO_LATER_TIME" => Some(Self::NoLaterTime),
+            "STALL_CAUSE_UNSPECIFIED" => Some(Self::Unspecified),
+            "STALL_CAUSE_NO_ROWS" => Some(Self::NoRows),
+            "STALL_CAUSE_UNAVAILABLE" => Some(Self::Unavailable),
+            "STALL_CAUSE_NO_LATER_TIME" => Some(Self::NoLaterTime),
             _ => None,
         }
     }

@@ -12,7 +12,7 @@ pub struct SubtaskState {
     pub ended: bool,
     /// What it had told and counted: the attempt that goes on from here counts on.
     #[prost(message, repeated, tag = "4")]
-    pub notes: ::prost::alloc::vec::Vec<Note>,
+    pub warnings: ::prost::alloc::vec::Vec<TaskWarning>,
     #[prost(uint64, tag = "5")]
     pub late_records_dropped: u64,
     #[prost(uint64, tag = "6")]
@@ -24,9 +24,9 @@ pub struct SubtaskState {
 }
 /// One kind of event that a task noticed: what, how often, and its first case.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Note {
+pub struct TaskWarning {
     #[prost(string, tag = "1")]
-    pub what: ::prost::alloc::string::String,
+    pub message: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub count: u64,
     #[prost(string, tag = "3")]
@@ -104,9 +104,9 @@ pub struct Run {
 }
 /// The content of a keyed object that is no run.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct KeyedPieces {
+pub struct KeyedChunks {
     #[prost(message, repeated, tag = "1")]
-    pub pieces: ::prost::alloc::vec::Vec<KeyGroupState>,
+    pub chunks: ::prost::alloc::vec::Vec<KeyGroupState>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyGroupState {
@@ -179,15 +179,15 @@ pub struct VertexState {
     pub parts: ::prost::alloc::vec::Vec<SubtaskPart>,
     /// What the state of each of these uids means; absent in the first release.
     #[prost(message, repeated, tag = "5")]
-    pub meanings: ::prost::alloc::vec::Vec<Meaning>,
+    pub state_signatures: ::prost::alloc::vec::Vec<StateSignature>,
 }
 /// By this another version finds an operator's state where it has given the operator another uid.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Meaning {
+pub struct StateSignature {
     #[prost(string, tag = "1")]
     pub state: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
-    pub about: ::prost::alloc::string::String,
+    pub description: ::prost::alloc::string::String,
 }
 /// Self-contained: everything that a restore needs, never a reference to another manifest.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -10,7 +10,7 @@ use holdfast_common::inject::{self, points};
 use holdfast_common::{AttemptId, CheckpointId, JobId, LeaderEpoch};
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::worker_message::Body as Said;
-use holdfast_proto::control::{Commit, CommitDone, CommitFailed, Deploy, Follow};
+use holdfast_proto::control::{CacheCheckpoint, Commit, CommitDone, CommitFailed, Deploy};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -45,7 +45,7 @@ impl Agent {
             Body::Refused(refused) => return Some(refused.reason),
             Body::Deploy(deploy) => self.deploy(deploy),
             Body::Commit(commit) => self.commit(commit),
-            Body::Follow(follow) => self.follow(follow),
+            Body::CacheCheckpoint(follow) => self.follow(follow),
             Body::Start(m) => {
                 let of = (m.leader_epoch, &m.job_id[..], m.attempt);
                 self.with_current("start", of, |agent, job, attempt| {
@@ -64,7 +64,7 @@ impl Agent {
                         return;
                     }
                     agent.ledger.checkpoints_decided(job, attempt, checkpoint);
-                    agent.config.holds.set_held(job, m.hold_sources);
+                    agent.config.holds.set_held(job, m.pause_sources);
                     let writer = agent.uploads.writer(job, attempt);
                     writer.exclude(CheckpointId(m.rewrite_before), &m.missing_objects);
                     agent.engine.trigger(job, attempt, checkpoint, m.r#final);
@@ -85,7 +85,7 @@ impl Agent {
                     agent.engine.abort_checkpoint(job, attempt, checkpoint);
                 })
             }
-            Body::Settled(m) => {
+            Body::CheckpointComplete(m) => {
                 let of = (m.leader_epoch, &m.job_id[..], m.attempt);
                 self.with_current("settle", of, |agent, job, attempt| {
                     let checkpoint = CheckpointId(m.checkpoint);
@@ -190,7 +190,7 @@ impl Agent {
         Ok(())
     }
 
-    fn follow(&mut self, command: Follow) -> Result<(), String> {
+    fn follow(&mut self, command: CacheCheckpoint) -> Result<(), String> {
         self.ledger
             .obey(LeaderEpoch(command.leader_epoch))
             .map_err(|e| e.to_string())?;
@@ -231,7 +231,7 @@ impl Agent {
                 &command.operator_uids,
             )
             .await;
-            let other_plan = planned.as_ref().is_err_and(|error| error.is_other);
+            let plan_mismatch = planned.as_ref().is_err_and(|error| error.is_other);
             let result = match planned {
                 Ok(graph) => {
                     let work = CommitWork {
@@ -290,7 +290,7 @@ impl Agent {
                     slice,
                     slices,
                     recover,
-                    other_plan,
+                    plan_mismatch,
                 }),
             };
             Done::Committed(key, Box::new(said))

@@ -2,7 +2,7 @@
 
 use super::actor::AgentConfig;
 use super::plans::{self, PlanError};
-use crate::engine::{Deployment, Engine, EngineError, ErrorHandling, SlotPlace};
+use crate::engine::{Deployment, Engine, EngineError, ErrorHandling, SlotLocation};
 use crate::snapshots::local::LocalCopies;
 use crate::snapshots::read::{RestoreError, StoredObjects, fetch};
 use holdfast_common::config::{ConfigError, Configuration};
@@ -26,7 +26,7 @@ pub struct DeployError {
     /// The restored checkpoint is missing or damaged.
     pub damaged: bool,
     /// This version plans the script differently than the leader's.
-    pub other_plan: bool,
+    pub plan_mismatch: bool,
 }
 
 impl From<PlanError> for DeployError {
@@ -34,7 +34,7 @@ impl From<PlanError> for DeployError {
         Self {
             reason: error.reason,
             damaged: false,
-            other_plan: error.is_other,
+            plan_mismatch: error.is_other,
         }
     }
 }
@@ -44,7 +44,7 @@ impl From<String> for DeployError {
         Self {
             reason,
             damaged: false,
-            other_plan: false,
+            plan_mismatch: false,
         }
     }
 }
@@ -54,7 +54,7 @@ impl From<RestoreError> for DeployError {
         Self {
             reason: error.reason,
             damaged: error.damaged,
-            other_plan: false,
+            plan_mismatch: false,
         }
     }
 }
@@ -162,7 +162,7 @@ async fn place(work: DeployWork, job: JobId, attempt: AttemptId) -> Result<(), D
         feature_level: command.feature_level,
         errors: ErrorHandling {
             is_dry_run: command.dry_run,
-            sinks_hold: command.sinks_hold,
+            retry_rejected_rows: command.retry_rejected_rows,
         },
     };
     let deployed = work.engine.deploy(deployment).await;
@@ -177,7 +177,7 @@ pub(super) fn settings(config: &AgentConfig, command: &Deploy) -> Result<Configu
 }
 
 /// All slots of the job, and which of them are this process's.
-fn slots(command: &Deploy, own: Incarnation) -> Result<(Vec<SlotPlace>, Vec<u32>), String> {
+fn slots(command: &Deploy, own: Incarnation) -> Result<(Vec<SlotLocation>, Vec<u32>), String> {
     let mut slots = Vec::with_capacity(command.slots.len());
     let mut mine = Vec::new();
     for (index, slot) in (0u32..).zip(&command.slots) {
@@ -185,7 +185,7 @@ fn slots(command: &Deploy, own: Incarnation) -> Result<(Vec<SlotPlace>, Vec<u32>
         if incarnation == own {
             mine.push(index);
         }
-        slots.push(SlotPlace {
+        slots.push(SlotLocation {
             incarnation,
             data_addr: slot.data_addr.clone(),
         });
@@ -220,7 +220,7 @@ pub fn answer(job: JobId, attempt: AttemptId, result: Result<(), DeployError>) -
             attempt: attempt.0,
             reason: error.reason,
             checkpoint_damaged: error.damaged,
-            other_plan: error.other_plan,
+            plan_mismatch: error.plan_mismatch,
         }),
     }
 }

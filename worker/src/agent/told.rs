@@ -24,7 +24,7 @@ impl Told {
         let mut room = BYTES_MAX;
         let mut before = std::mem::take(&mut self.counts);
         for attempt in attempts {
-            for task in attempt.tasks.iter_mut().filter(|task| !task.notes.is_empty()) {
+            for task in attempt.tasks.iter_mut().filter(|task| !task.warnings.is_empty()) {
                 let id = (
                     attempt.job_id.to_vec(),
                     attempt.attempt,
@@ -32,7 +32,7 @@ impl Told {
                     task.subtask,
                 );
                 let mut counts = before.remove(&id).unwrap_or_default();
-                for (place, mut note) in std::mem::take(&mut task.notes).into_iter().enumerate() {
+                for (place, mut note) in std::mem::take(&mut task.warnings).into_iter().enumerate() {
                     match counts.get(place) {
                         Some(told) if *told == note.count => continue,
                         Some(_) => note.example.clear(),
@@ -47,7 +47,7 @@ impl Told {
                         Some(told) => *told = note.count,
                         None => counts.push(note.count),
                     }
-                    task.notes.push(note);
+                    task.warnings.push(note);
                 }
                 self.counts.insert(id, counts);
             }
@@ -59,19 +59,19 @@ impl Told {
 mod tests {
     use super::*;
     use holdfast_proto::control::TaskReport;
-    use holdfast_proto::snapshot::Note;
+    use holdfast_proto::snapshot::TaskWarning;
 
-    fn note(what: &str, count: u64, example: &str) -> Note {
-        Note {
-            what: what.to_owned(),
+    fn note(what: &str, count: u64, example: &str) -> TaskWarning {
+        TaskWarning {
+            message: what.to_owned(),
             count,
             example: example.to_owned(),
         }
     }
 
-    fn sent(told: &mut Told, notes: &[Note]) -> Vec<Note> {
+    fn sent(told: &mut Told, notes: &[TaskWarning]) -> Vec<TaskWarning> {
         let task = TaskReport {
-            notes: notes.to_vec(),
+            warnings: notes.to_vec(),
             ..TaskReport::default()
         };
         let mut attempts = [AttemptReport {
@@ -80,7 +80,7 @@ mod tests {
         }];
         told.leave_out(&mut attempts);
         let [attempt] = attempts;
-        attempt.tasks.into_iter().flat_map(|task| task.notes).collect()
+        attempt.tasks.into_iter().flat_map(|task| task.warnings).collect()
     }
 
     #[test]

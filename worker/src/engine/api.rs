@@ -38,7 +38,7 @@ pub struct EngineConfig {
 
 /// Where a slot of a job lies.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SlotPlace {
+pub struct SlotLocation {
     /// The worker's process.
     pub incarnation: Incarnation,
     /// Where it takes data, `host:port`.
@@ -59,7 +59,7 @@ pub struct Deployment {
     /// The job's settings over the cluster's.
     pub settings: Configuration,
     /// Every slot of the job: subtask `i` of every vertex runs in slot `i`.
-    pub slots: Vec<SlotPlace>,
+    pub slots: Vec<SlotLocation>,
     /// Which of `slots` are here.
     pub my_slots: Vec<u32>,
     /// State to start from; `None` starts fresh.
@@ -76,7 +76,7 @@ pub struct ErrorHandling {
     /// The attempt only finds out whether an error is gone: it writes no output and takes no checkpoint.
     pub is_dry_run: bool,
     /// A sink keeps a rejected row and retries it.
-    pub sinks_hold: bool,
+    pub retry_rejected_rows: bool,
 }
 
 /// A checkpoint's state, as far as this worker's vertices need it.

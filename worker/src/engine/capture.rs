@@ -100,7 +100,7 @@ impl CapturedState {
             operators,
             input_watermarks_ms: self.watermark_ms.into_iter().collect(),
             ended: self.ended,
-            notes: self.tally.notes,
+            warnings: self.tally.notes,
             late_records_dropped: self.tally.late,
             bad_records_skipped: self.tally.bad,
         })

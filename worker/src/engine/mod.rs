@@ -58,7 +58,7 @@ pub use crate::flow::cell::Tally;
 pub use aligner::{Aligner, Verdict};
 pub use api::{
     Deployment, EngineConfig, EngineError, EngineEvent, EngineEvents, ErrorHandling, KeyedObjects, Pieces,
-    RestoreState, SlotPlace, VertexRestore,
+    RestoreState, SlotLocation, VertexRestore,
 };
 pub use capture::{CapturedOperator, CapturedState, RUNS_VERSION, STATE_VERSION, WrittenKeyed};
 pub(crate) use restore::VertexState;

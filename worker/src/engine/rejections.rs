@@ -87,7 +87,7 @@ impl TaskRejections {
             let is_sink = matches!(node.spec, OperatorSpec::Sink(_));
             let rejections = Arc::new(Rejections::new(RejectionPolicy {
                 dead_letters: table.dead_letter.is_some(),
-                blocks_sink: is_sink && deployment.errors.sinks_hold,
+                blocks_sink: is_sink && deployment.errors.retry_rejected_rows,
             }));
             if let Some((uid, target)) = node.dead_letter_sink() {
                 let sink = registry.sink(target)?;
@@ -95,7 +95,7 @@ impl TaskRejections {
                 let context = SinkContext {
                     rejections: Arc::new(Rejections::new(RejectionPolicy {
                         dead_letters: false,
-                        blocks_sink: deployment.errors.sinks_hold,
+                        blocks_sink: deployment.errors.retry_rejected_rows,
                     })),
                     ..context(uid.clone())
                 };

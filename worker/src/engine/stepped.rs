@@ -1,6 +1,6 @@
 //! An attempt whose tasks one thread steps by hand, without sockets or slot threads: what rehearsals run on.
 
-use super::api::{Deployment, EngineError, EngineEvent, RestoreState, SlotPlace};
+use super::api::{Deployment, EngineError, EngineEvent, RestoreState, SlotLocation};
 use super::build::{Site, build};
 use super::events::EventQueue;
 use super::task::{Progress, Task};
@@ -34,7 +34,7 @@ impl Stepped {
         retained: Arc<RetainedState>,
     ) -> Result<Self, EngineError> {
         let (incarnation, events) = (Incarnation(1), EventQueue::default());
-        let here = SlotPlace {
+        let here = SlotLocation {
             incarnation,
             data_addr: String::new(),
         };

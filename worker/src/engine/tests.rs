@@ -3,7 +3,7 @@
 //! output must equal the definition of the query, exactly.
 #![allow(clippy::unwrap_used)]
 
-use super::api::{Deployment, EngineEvent, RestoreState, SlotPlace, VertexRestore};
+use super::api::{Deployment, EngineEvent, RestoreState, SlotLocation, VertexRestore};
 use super::build::{Site, build};
 use super::capture::CapturedState;
 use super::events::EventQueue;
@@ -105,7 +105,7 @@ impl Sim {
             plan: String::new(),
             settings,
             slots: vec![
-                SlotPlace {
+                SlotLocation {
                     incarnation: me,
                     data_addr: String::new()
                 };

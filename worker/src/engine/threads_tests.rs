@@ -60,9 +60,9 @@ async fn cluster(world: Arc<World>, count: u32) -> Cluster {
 
 impl Cluster {
     async fn deploy(&self, attempt: u64, restore: Option<RestoreState>) -> Result<(), EngineError> {
-        let slots: Vec<SlotPlace> = (0..)
+        let slots: Vec<SlotLocation> = (0..)
             .zip(&self.engines)
-            .map(|(i, e)| SlotPlace {
+            .map(|(i, e)| SlotLocation {
                 incarnation: Incarnation(i + 1),
                 data_addr: e.data_addr(),
             })
@@ -308,11 +308,11 @@ fn a_deployment_ends_when_it_is_cancelled() {
         let engine = cluster.engines[0].clone();
         // The other worker does not exist: the deployment would wait for it until its deadline.
         let slots = vec![
-            SlotPlace {
+            SlotLocation {
                 incarnation: Incarnation(1),
                 data_addr: engine.data_addr(),
             },
-            SlotPlace {
+            SlotLocation {
                 incarnation: Incarnation(2),
                 data_addr: "127.0.0.1:1".to_owned(),
             },

@@ -10,8 +10,8 @@ use holdfast_common::limits::TASK_MAIL_MAX;
 use holdfast_common::{AttemptId, CheckpointId, JobId, VertexId};
 use holdfast_dataflow::connector::{Committable, Wake};
 use holdfast_dataflow::notes::{self, Notes};
-use holdfast_proto::control::{EventTimeReport, HeldRow, RepairedObject, TaskReport, TaskStatus};
-use holdfast_proto::snapshot::{Note, SubtaskState};
+use holdfast_proto::control::{BlockedRow, EventTimeReport, RepairedObject, TaskReport, TaskStatus};
+use holdfast_proto::snapshot::{SubtaskState, TaskWarning};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fmt;
@@ -102,7 +102,7 @@ pub struct Counters {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Tally {
     /// Notes of connectors and operators.
-    pub notes: Vec<Note>,
+    pub notes: Vec<TaskWarning>,
     /// Rows dropped because they came too late.
     pub late: u64,
     /// Rows that did not parse and were skipped by option.
@@ -125,8 +125,9 @@ impl Counters {
 
     /// Counts on from a former subtask's state.
     pub fn go_on(&self, from: &SubtaskState) {
-        for note in &from.notes {
-            self.notes.tell(&note.what, note.count, || note.example.clone());
+        for note in &from.warnings {
+            self.notes
+                .tell(&note.message, note.count, || note.example.clone());
         }
         self.late.fetch_add(from.late_records_dropped, Ordering::Relaxed);
         self.bad.fetch_add(from.bad_records_skipped, Ordering::Relaxed);
@@ -154,7 +155,7 @@ pub struct TaskCell {
     gone: AtomicBool,
     mail: Mutex<VecDeque<Mail>>,
     has_mail: AtomicBool,
-    held_row: Mutex<Option<HeldRow>>,
+    blocked_row: Mutex<Option<BlockedRow>>,
     repaired: Mutex<Option<RepairedObject>>,
 }
 
@@ -177,7 +178,7 @@ impl TaskCell {
             gone: AtomicBool::new(false),
             mail: Mutex::new(VecDeque::new()),
             has_mail: AtomicBool::new(false),
-            held_row: Mutex::new(None),
+            blocked_row: Mutex::new(None),
             repaired: Mutex::new(None),
         }
     }
@@ -250,7 +251,7 @@ impl TaskCell {
 
     /// Says why the task's sink holds a row, or that it holds none.
     pub fn set_held_row(&self, error: Option<String>, now_ms: u64) {
-        *self.held_row.lock() = error.map(|error| HeldRow {
+        *self.blocked_row.lock() = error.map(|error| BlockedRow {
             error: error.chars().take(HELD_ROW_CHARS_MAX).collect(),
             since_ms: now_ms,
         });
@@ -266,7 +267,7 @@ impl TaskCell {
     /// Whether the task's sink holds a rejected row.
     #[must_use]
     pub fn holds_row(&self) -> bool {
-        self.held_row.lock().is_some()
+        self.blocked_row.lock().is_some()
     }
 
     /// What a connector of the task rings.
@@ -296,9 +297,9 @@ impl TaskCell {
             bad_records_skipped: bad,
             busy_ms: read(&c.busy_us) / 1000,
             backpressured_ms: read(&c.blocked_us) / 1000,
-            notes,
-            pace: None,
-            held_row: self.held_row.lock().clone(),
+            warnings: notes,
+            recent: None,
+            blocked_row: self.blocked_row.lock().clone(),
             repaired: self.repaired.lock().clone(),
             event_time: c.event_time.lock().clone(),
             operators: self.meters.iter().map(Meter::report).collect(),
@@ -311,9 +312,9 @@ impl TaskCell {
     }
 }
 
-fn wire(note: notes::Note) -> Note {
-    Note {
-        what: note.what,
+fn wire(note: notes::Note) -> TaskWarning {
+    TaskWarning {
+        message: note.what,
         count: note.count,
         example: note.example,
     }
@@ -332,7 +333,7 @@ mod tests {
         before.late.store(5, Ordering::Relaxed);
         let Tally { notes, late, bad, .. } = before.tally();
         let state = SubtaskState {
-            notes,
+            warnings: notes,
             late_records_dropped: late,
             bad_records_skipped: bad,
             ..SubtaskState::default()

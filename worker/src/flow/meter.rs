@@ -45,7 +45,7 @@ impl Meter {
             input_watermark_ms: Some(self.watermark_ms.load(Relaxed)).filter(|ms| *ms != i64::MIN),
             busy_ms: self.busy_ns.load(Relaxed) / 1_000_000,
             backpressured_ms: self.blocked_ns.load(Relaxed) / 1_000_000,
-            pace: None,
+            recent: None,
             state: self.state.get().and_then(|state| Some(state.as_ref()?.size())),
         }
     }

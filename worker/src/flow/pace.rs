@@ -2,7 +2,7 @@
 
 use super::pauses::Pauses;
 use holdfast_common::clock::UnixMillis;
-use holdfast_proto::control::{Pace, TaskReport};
+use holdfast_proto::control::{RecentMetrics, TaskReport};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -28,7 +28,7 @@ pub(super) struct Pacer {
 #[derive(Debug, Clone, Default)]
 struct Sample {
     age_ms: u64,
-    counters: Vec<Pace>,
+    counters: Vec<RecentMetrics>,
 }
 
 impl Pacer {
@@ -77,7 +77,7 @@ impl Pacer {
         let pauses = self.pauses.lock();
         let outputs = pauses.first_and_last();
         let stamp = |age_ms: u64| self.started_ms.saturating_add(age_ms);
-        report.pace = paces.next().map(|pace| Pace {
+        report.recent = paces.next().map(|pace| RecentMetrics {
             span_ms: age_ms.saturating_sub(then.age_ms),
             first_output_ms: outputs.map_or(0, |(first, _)| stamp(first)),
             last_output_ms: outputs.map_or(0, |(_, last)| stamp(last)),
@@ -85,7 +85,7 @@ impl Pacer {
             ..pace
         });
         for operator in &mut report.operators {
-            operator.pace = paces.next();
+            operator.recent = paces.next();
         }
         report
     }
@@ -118,20 +118,20 @@ pub enum LeaderNews {
 
 impl Sample {
     fn of(report: &TaskReport, age_ms: u64) -> Self {
-        let task = Pace {
+        let task = RecentMetrics {
             records_in: report.records_in,
             records_out: report.records_out,
             bytes_in: report.bytes_in,
             bytes_out: report.bytes_out,
             busy_ms: report.busy_ms,
             backpressured_ms: report.backpressured_ms,
-            ..Pace::default()
+            ..RecentMetrics::default()
         };
-        let operators = report.operators.iter().map(|operator| Pace {
+        let operators = report.operators.iter().map(|operator| RecentMetrics {
             records_in: operator.records_in,
             busy_ms: operator.busy_ms,
             backpressured_ms: operator.backpressured_ms,
-            ..Pace::default()
+            ..RecentMetrics::default()
         });
         Self {
             age_ms,
@@ -140,16 +140,16 @@ impl Sample {
     }
 }
 
-fn growth(before: &Pace, now: &Pace) -> Pace {
-    let since = |field: fn(&Pace) -> u64| field(now).saturating_sub(field(before));
-    Pace {
+fn growth(before: &RecentMetrics, now: &RecentMetrics) -> RecentMetrics {
+    let since = |field: fn(&RecentMetrics) -> u64| field(now).saturating_sub(field(before));
+    RecentMetrics {
         records_in: since(|p| p.records_in),
         records_out: since(|p| p.records_out),
         bytes_in: since(|p| p.bytes_in),
         bytes_out: since(|p| p.bytes_out),
         busy_ms: since(|p| p.busy_ms),
         backpressured_ms: since(|p| p.backpressured_ms),
-        ..Pace::default()
+        ..RecentMetrics::default()
     }
 }
 
@@ -178,14 +178,17 @@ mod tests {
         };
         for age_ms in (200..=20_000).step_by(200) {
             let report = at(age_ms);
-            let pace = report.pace.unwrap();
+            let pace = report.recent.unwrap();
             assert!((WINDOW_MS.min(age_ms)..WINDOW_MS + SAMPLE_MS).contains(&pace.span_ms));
             match age_ms {
                 ..=10_000 => assert_eq!(pace.records_in, pace.span_ms),
                 15_000.. => assert_eq!(pace.records_in, 0),
                 _ => assert!(pace.records_in < pace.span_ms),
             }
-            assert_eq!(report.operators[0].pace.unwrap().records_in, 2 * pace.records_in);
+            assert_eq!(
+                report.operators[0].recent.unwrap().records_in,
+                2 * pace.records_in
+            );
         }
     }
 
@@ -196,7 +199,7 @@ mod tests {
             tokio::time::advance(Duration::from_millis(10)).await;
             pacer.see_output(rows);
         }
-        let pace = pacer.paced(TaskReport::default()).pace.unwrap();
+        let pace = pacer.paced(TaskReport::default()).recent.unwrap();
         assert_eq!((pace.first_output_ms, pace.last_output_ms), (1020, 1030));
     }
 }

@@ -74,7 +74,7 @@ fn description_of(savepoint: &Savepoint) -> Result<JobDescription, InspectError>
                 .enumerate()
                 .map(|(index, uid)| Identity {
                     state: vertex
-                        .meanings
+                        .state_signatures
                         .get(index)
                         .map(|meaning| meaning.state.clone())
                         .unwrap_or_default(),

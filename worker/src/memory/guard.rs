@@ -340,9 +340,9 @@ impl MemoryGuard {
             used_bytes: usage.used_bytes,
             limit_bytes: usage.limit_bytes,
             limit_source: usage.limit_source.to_owned(),
-            room_bytes: room(usage.limit_bytes),
+            available_bytes: room(usage.limit_bytes),
             shared_id,
-            shared_room_bytes: room(shared_bytes),
+            shared_available_bytes: room(shared_bytes),
             largest,
             stopped: stopped.collect(),
         });

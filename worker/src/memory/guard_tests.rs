@@ -100,7 +100,10 @@ fn the_largest_job_is_stopped_once_freeing_does_not_help() {
     let start = "out of memory: operator 'Join' (script line 4) holds 600.0 MiB of state on worker 'w', which uses 900.0 MiB \
                  of 1000.0 MiB (taskmanager.memory.limit); bound the state";
     assert!(stopped.error.starts_with(start), "{}", stopped.error);
-    assert_eq!((report.room_bytes / MIB, stopped.needed_bytes / MIB), (700, 875));
+    assert_eq!(
+        (report.available_bytes / MIB, stopped.needed_bytes / MIB),
+        (700, 875)
+    );
 }
 
 #[test]
@@ -149,7 +152,7 @@ fn a_job_that_has_not_filled_the_worker_fits_an_empty_one() {
     assert_eq!(worker.stops_at(900), Some(1));
     let report = worker.guard.report().unwrap();
     assert_eq!(
-        (report.room_bytes / MIB, report.stopped[0].needed_bytes / MIB),
+        (report.available_bytes / MIB, report.stopped[0].needed_bytes / MIB),
         (900, 750)
     );
 }

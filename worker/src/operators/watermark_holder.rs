@@ -5,7 +5,7 @@
 use super::NO_WATERMARK;
 use super::watermark::{Slowest, SplitWatermarks};
 use holdfast_dataflow::connector::SourceReader;
-use holdfast_proto::control::{EventTimeReport, HoldCause, WatermarkHolder};
+use holdfast_proto::control::{EventTimeReport, SlowestSplit, StallCause};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,7 +93,7 @@ impl HolderTracker {
         let first = *self.standing.insert(before.unwrap_or(now));
         let age_ms = clock.now_ms.saturating_sub(first.since.now_ms);
         let cause = (age_ms >= HELD_MS).then(|| cause(&first, &now, reader)).flatten();
-        let holder = cause.map(|cause| WatermarkHolder {
+        let holder = cause.map(|cause| SlowestSplit {
             split: now
                 .slowest
                 .map(|slowest| name(reader, slowest.split))
@@ -115,19 +115,19 @@ impl HolderTracker {
         self.publish(now_ms, marks, None);
         // Nothing refreshes this report, and its age must not look like recent progress.
         if let Some(report) = self.slot.lock().as_mut() {
-            report.furthest_age_ms = u64::MAX;
+            report.max_watermark_age_ms = u64::MAX;
         }
     }
 
-    fn publish(&mut self, now_ms: u64, marks: &SplitWatermarks, holder: Option<WatermarkHolder>) {
+    fn publish(&mut self, now_ms: u64, marks: &SplitWatermarks, holder: Option<SlowestSplit>) {
         let furthest_ms = marks.furthest_ms();
         let known = self.furthest.filter(|(known_ms, _)| *known_ms == furthest_ms);
         let (_, seen_ms) = *self.furthest.insert(known.unwrap_or((furthest_ms, now_ms)));
         *self.slot.lock() = Some(EventTimeReport {
-            furthest_ms,
-            furthest_age_ms: now_ms.saturating_sub(seen_ms),
+            max_watermark_ms: furthest_ms,
+            max_watermark_age_ms: now_ms.saturating_sub(seen_ms),
             row_spacing_ms: marks.row_spacing_ms().filter(|_| furthest_ms != NO_WATERMARK),
-            holder,
+            slowest_split: holder,
         });
     }
 }
@@ -137,10 +137,10 @@ fn name(reader: &dyn SourceReader, split: usize) -> String {
 }
 
 /// Why the watermark has not moved between two samples; `None` if the subtask had no time to find out.
-fn cause(first: &Standing, now: &Standing, reader: &dyn SourceReader) -> Option<HoldCause> {
+fn cause(first: &Standing, now: &Standing, reader: &dyn SourceReader) -> Option<StallCause> {
     let silence = now.slowest.and_then(|slowest| reader.idle_time(slowest.split));
     if silence.is_some_and(|silence| silence >= Duration::from_millis(WAITED_MS)) {
-        return Some(HoldCause::NoRows);
+        return Some(StallCause::NoRows);
     }
     if now.since.waited_ms.saturating_sub(first.since.waited_ms) < WAITED_MS {
         return None;
@@ -150,9 +150,9 @@ fn cause(first: &Standing, now: &Standing, reader: &dyn SourceReader) -> Option<
             && now.since.waited_ms.saturating_sub(slowest.last_active_ms) < DELIVERS_MS
     });
     Some(match silence {
-        _ if delivers => HoldCause::NoLaterTime,
-        Some(_) => HoldCause::Unavailable,
-        None => HoldCause::NoRows,
+        _ if delivers => StallCause::NoLaterTime,
+        Some(_) => StallCause::Unavailable,
+        None => StallCause::NoRows,
     })
 }
 
@@ -206,29 +206,39 @@ mod tests {
     #[test]
     fn an_empty_split_is_the_holder_until_it_brings_rows() {
         let (mut tracker, mut marks, reader) = (HolderTracker::default(), marks(), Reader(None));
-        assert_eq!(sample(&mut tracker, 1000, 0, &marks, &reader).holder, None);
-        assert_eq!(sample(&mut tracker, 15_000, 14_000, &marks, &reader).holder, None);
+        assert_eq!(sample(&mut tracker, 1000, 0, &marks, &reader).slowest_split, None);
+        assert_eq!(
+            sample(&mut tracker, 15_000, 14_000, &marks, &reader).slowest_split,
+            None
+        );
         let report = sample(&mut tracker, 16_000, 15_000, &marks, &reader);
         assert_eq!(
-            (report.furthest_ms, report.furthest_age_ms, report.row_spacing_ms),
+            (
+                report.max_watermark_ms,
+                report.max_watermark_age_ms,
+                report.row_spacing_ms
+            ),
             (500, 15_000, Some(100))
         );
-        let holder = report.holder.unwrap();
+        let holder = report.slowest_split.unwrap();
         assert_eq!((holder.split.as_str(), holder.other_splits), ("t-1", 1));
-        assert_eq!((holder.cause(), holder.since_ms), (HoldCause::NoRows, 1000));
+        assert_eq!((holder.cause(), holder.since_ms), (StallCause::NoRows, 1000));
         marks.observe(1, Some(200), 15_500);
         marks.observe(2, Some(300), 15_500);
         marks.combined();
-        assert_eq!(sample(&mut tracker, 17_000, 16_000, &marks, &reader).holder, None);
+        assert_eq!(
+            sample(&mut tracker, 17_000, 16_000, &marks, &reader).slowest_split,
+            None
+        );
     }
 
     #[test]
     fn the_cause_follows_from_silence_rows_and_waiting() {
         let seconds = |seconds| Some(Duration::from_secs(seconds));
         for (silence, waited_ms, brings_rows, expected) in [
-            (seconds(20), 0, false, Some(HoldCause::NoRows)),
-            (seconds(0), 20_000, false, Some(HoldCause::Unavailable)),
-            (seconds(0), 20_000, true, Some(HoldCause::NoLaterTime)),
+            (seconds(20), 0, false, Some(StallCause::NoRows)),
+            (seconds(0), 20_000, false, Some(StallCause::Unavailable)),
+            (seconds(0), 20_000, true, Some(StallCause::NoLaterTime)),
             (seconds(0), 100, false, None),
             (None, 100, false, None),
         ] {
@@ -237,7 +247,7 @@ mod tests {
             if brings_rows {
                 marks.observe(1, None, waited_ms);
             }
-            let holder = sample(&mut tracker, 20_000, waited_ms, &marks, &reader).holder;
+            let holder = sample(&mut tracker, 20_000, waited_ms, &marks, &reader).slowest_split;
             assert_eq!(
                 holder.map(|holder| holder.cause()),
                 expected,
@@ -252,16 +262,16 @@ mod tests {
         sample(&mut tracker, 0, 0, &marks, &reader);
         assert!(
             sample(&mut tracker, 20_000, 20_000, &marks, &reader)
-                .holder
+                .slowest_split
                 .is_some()
         );
         tracker.finish(20_000, &marks);
-        assert_eq!(tracker.slot.lock().clone().unwrap().holder, None);
+        assert_eq!(tracker.slot.lock().clone().unwrap().slowest_split, None);
         let clock = SourceClock {
             now_ms: 30_000,
             waited_ms: 30_000,
         };
         tracker.sample(clock, &marks, &reader, true);
-        assert_eq!(tracker.slot.lock().clone().unwrap().holder, None);
+        assert_eq!(tracker.slot.lock().clone().unwrap().slowest_split, None);
     }
 }

@@ -9,7 +9,7 @@ use crate::state::steps;
 use futures::StreamExt;
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::{CheckpointId, JobId};
-use holdfast_proto::control::{Follow, LocalState, Restore};
+use holdfast_proto::control::{CacheCheckpoint, LocalState, Restore};
 use holdfast_proto::snapshot::{Manifest, ObjectRef};
 use holdfast_storage::SnapshotStore;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 pub struct Followers {
     store: SnapshotStore,
     copies: Arc<LocalCopies>,
-    commands: BTreeMap<JobId, watch::Sender<Follow>>,
+    commands: BTreeMap<JobId, watch::Sender<CacheCheckpoint>>,
     tasks: JoinSet<()>,
 }
 
@@ -51,7 +51,7 @@ impl Followers {
     }
 
     /// Replaces the job's earlier command.
-    pub fn follow(&mut self, job: JobId, command: Follow) {
+    pub fn follow(&mut self, job: JobId, command: CacheCheckpoint) {
         while self.tasks.try_join_next().is_some() {}
         let Some(checkpoint) = &command.checkpoint else {
             // The job's task ends with its sender. What it still writes is reported, and so removed the next time.
@@ -100,7 +100,7 @@ struct Follower {
 }
 
 impl Follower {
-    async fn run(self, mut commands: watch::Receiver<Follow>) {
+    async fn run(self, mut commands: watch::Receiver<CacheCheckpoint>) {
         let (mut ends, mut has_failed) = (commands.clone(), false);
         loop {
             let command = commands.borrow_and_update().clone();

@@ -8,7 +8,7 @@ use crate::state::runs::ObjectReader;
 use bytes::Bytes;
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, VertexId, layout};
-use holdfast_proto::control::{Follow, LocalState, Restore};
+use holdfast_proto::control::{CacheCheckpoint, LocalState, Restore};
 use holdfast_proto::snapshot::{KeyedObject, Manifest, ObjectRef, SubtaskPart, VertexState};
 use holdfast_storage::{SnapshotStore, manifest_encode, manifest_sha256};
 use std::path::{Path, PathBuf};
@@ -47,7 +47,7 @@ async fn object(store: &SnapshotStore, checkpoint: u64, subtask: u32) -> ObjectR
 }
 
 /// A checkpoint in which each of two subtasks names one object of each of some checkpoints.
-async fn follow(store: &SnapshotStore, id: u64, named: &[u64], slots: &[u32]) -> Follow {
+async fn follow(store: &SnapshotStore, id: u64, named: &[u64], slots: &[u32]) -> CacheCheckpoint {
     let mut vertex = VertexState::default();
     for subtask in 0..2 {
         let mut keyed = Vec::new();
@@ -71,10 +71,10 @@ async fn follow(store: &SnapshotStore, id: u64, named: &[u64], slots: &[u32]) ->
         manifest_sha256: manifest_sha256(&body).to_vec().into(),
     };
     store.put_new(&checkpoint.manifest_path, body).await.unwrap();
-    Follow {
+    CacheCheckpoint {
         checkpoint: Some(checkpoint),
         slots: slots.to_vec(),
-        ..Follow::default()
+        ..CacheCheckpoint::default()
     }
 }
 
@@ -137,7 +137,7 @@ async fn copies_follow_the_checkpoints_and_outlive_the_process() {
     };
     assert_eq!((copies.report(), held(&copies, 1)), (before, vec![2, 3, 5]));
     let mut followers = Followers::new(store, copies.clone());
-    followers.follow(JOB, Follow::default());
+    followers.follow(JOB, CacheCheckpoint::default());
     until(&copies, <[LocalState]>::is_empty).await;
     assert_eq!(files(root.path()), [] as [PathBuf; 0]);
 }

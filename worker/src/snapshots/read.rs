@@ -14,7 +14,7 @@ use holdfast_common::{CheckpointId, VertexId};
 use holdfast_dataflow::compatibility::StateMapping;
 use holdfast_dataflow::graph::{JobGraph, Vertex};
 use holdfast_proto::control::Restore;
-use holdfast_proto::snapshot::{KeyedPieces, Manifest, ObjectRef, SplitState, SubtaskState, VertexState};
+use holdfast_proto::snapshot::{KeyedChunks, Manifest, ObjectRef, SplitState, SubtaskState, VertexState};
 use holdfast_storage::{SnapshotStore, StorageError, manifest_decode, retry_if_damaged};
 use parking_lot::Mutex;
 use prost::Message;
@@ -233,12 +233,12 @@ impl KeyedObjects for StoredObjects {
             let get = self.get(object.clone());
             let read = self
                 .runtime
-                .spawn(async move { decode::<KeyedPieces>(&object, get.await?) });
+                .spawn(async move { decode::<KeyedChunks>(&object, get.await?) });
             read.await.map_err(broke_off)?
         });
         let objects = futures::executor::block_on_stream(Box::pin(reads.buffered(OBJECTS_AT_ONCE)));
         Box::new(objects.flat_map(|object| match object {
-            Ok(object) => object.pieces.into_iter().map(Ok).collect(),
+            Ok(object) => object.chunks.into_iter().map(Ok).collect(),
             Err(error) => {
                 let text = StateError(error.reason.clone());
                 self.failure.lock().get_or_insert(error);

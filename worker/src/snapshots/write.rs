@@ -18,7 +18,7 @@ use holdfast_common::features::{INCREMENTAL_RUNS, KEYED_OBJECTS};
 use holdfast_common::inject::{self, points};
 use holdfast_common::limits::KEYED_OBJECTS_TASK_MAX;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, VertexId, layout};
-use holdfast_proto::snapshot::{KeyGroupState, KeyedObject, KeyedPieces, ObjectRef};
+use holdfast_proto::snapshot::{KeyGroupState, KeyedChunks, KeyedObject, ObjectRef};
 use holdfast_storage::SnapshotStore;
 use parking_lot::Mutex;
 use prost::Message;
@@ -326,7 +326,7 @@ impl Maker {
     fn put_pieces(&mut self, pieces: Vec<KeyGroupState>) -> Result<KeyedObject, StateError> {
         let groups = || pieces.iter().map(|piece| piece.key_group);
         let (first_group, last_group) = (groups().min().unwrap_or(0), groups().max().unwrap_or(0));
-        let body = Bytes::from(KeyedPieces { pieces }.encode_to_vec());
+        let body = Bytes::from(KeyedChunks { chunks: pieces }.encode_to_vec());
         let digest = digest(&body);
         let object = match self
             .reusable

@@ -11,8 +11,8 @@ use holdfast_machine::state::{
     Attempt, Checkpoint, CheckpointOutcome, CheckpointStats, Cluster, Failure, Job, JobStatus, LeaderClaim,
     SlotAssignment, State, Worker,
 };
-use holdfast_proto::control::{OperatorReport, Pace, TaskReport, TaskStatus};
-use holdfast_proto::snapshot::Note;
+use holdfast_proto::control::{OperatorReport, RecentMetrics, TaskReport, TaskStatus};
+use holdfast_proto::snapshot::TaskWarning;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -193,15 +193,15 @@ pub(crate) fn running() -> (State, LiveView) {
         ..State::default()
     };
     let task = |vertex: u32, subtask: u32| {
-        let pace = Pace {
+        let pace = RecentMetrics {
             span_ms: 500,
             records_in: 100 * (u64::from(subtask) + 1),
             busy_ms: 100,
             backpressured_ms: 300 * u64::from(subtask),
-            ..Pace::default()
+            ..RecentMetrics::default()
         };
         let report = TaskReport {
-            held_row: None,
+            blocked_row: None,
             repaired: None,
             vertex,
             subtask,
@@ -216,21 +216,21 @@ pub(crate) fn running() -> (State, LiveView) {
             bad_records_skipped: 2,
             busy_ms: 5,
             backpressured_ms: 1,
-            pace: Some(pace),
+            recent: Some(pace),
             event_time: None,
             operators: vec![OperatorReport {
                 records_in: pace.records_in,
                 input_watermark_ms: Some(6_000),
                 busy_ms: 5,
                 backpressured_ms: 1,
-                pace: Some(pace),
+                recent: Some(pace),
                 state: Some(holdfast_proto::control::StateSize {
                     memory_bytes: 1000,
                     disk_bytes: 30,
                 }),
             }],
-            notes: vec![Note {
-                what: "rows left out since they could not be read".into(),
+            warnings: vec![TaskWarning {
+                message: "rows left out since they could not be read".into(),
                 count: 2,
                 example: "flights.csv, line 7: 'x' is no INT".into(),
             }],

@@ -7,7 +7,7 @@ use holdfast_common::VertexId;
 use holdfast_dataflow::graph::{JobGraph, OperatorNode};
 use holdfast_dataflow::operator::{OperatorSpec, SourceSpec};
 use holdfast_machine::state::Job;
-use holdfast_proto::snapshot::Note;
+use holdfast_proto::snapshot::TaskWarning;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -38,7 +38,7 @@ pub fn notes(scene: Scene<'_>, job: &Job, graph: &JobGraph, vertices: &[VertexIn
     let late = vertices.iter().map(|v| v.metrics.late_records_dropped).sum();
     let untold = untold(&told, bad);
     let told = told.into_iter().map(|note| NoteInfo {
-        what: note.what,
+        what: note.message,
         count: note.count,
         first: note.example,
         advice: String::new(),
@@ -54,7 +54,7 @@ pub fn notes(scene: Scene<'_>, job: &Job, graph: &JobGraph, vertices: &[VertexIn
 }
 
 /// Bad rows of a connector that counts them and tells nothing of them.
-fn untold(told: &[Note], bad: u64) -> Option<NoteInfo> {
+fn untold(told: &[TaskWarning], bad: u64) -> Option<NoteInfo> {
     let told = told.iter().map(|note| note.count).sum();
     (bad > told).then(|| NoteInfo {
         what: "rows with errors, which were left out or have NULL for what could not be read".to_owned(),
@@ -165,7 +165,7 @@ mod tests {
     fn bad_rows_are_told_even_if_their_connector_only_counts_them() {
         let (_, mut live) = fixture::running();
         for task in live.jobs.get_mut(&fixture::JOB).unwrap().tasks.values_mut() {
-            task.report.notes.clear();
+            task.report.warnings.clear();
             task.report.late_records_dropped = 0;
         }
         let shown = shown(&live);

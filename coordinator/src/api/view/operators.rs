@@ -3,7 +3,7 @@
 use super::precise;
 use super::tasks::{Rates, SubtaskInfo};
 use holdfast_dataflow::graph::Vertex;
-use holdfast_proto::control::{Pace, TaskReport};
+use holdfast_proto::control::{RecentMetrics, TaskReport};
 use serde::{Deserialize, Serialize};
 
 /// An operator of a subtask; of a vertex the sums of counters and the least watermarks.
@@ -67,16 +67,16 @@ pub(super) fn of_subtask(vertex: &Vertex, report: &TaskReport, runs: bool) -> Ve
     if report.operators.len() != vertex.chain.len() {
         return Vec::new();
     }
-    let task_pace = report.pace.filter(|_| runs);
+    let task_pace = report.recent.filter(|_| runs);
     let task_watermark = Some(report.watermark_ms).filter(|ms| *ms != i64::MIN);
     let operators = vertex.chain.iter().zip(&report.operators).enumerate();
     let infos = operators.map(|(at, (node, own))| {
         let next = report.operators.get(at + 1);
         let rates = task_pace.and_then(|task| {
-            Rates::of(Pace {
+            Rates::of(RecentMetrics {
                 span_ms: task.span_ms,
-                records_out: next.map_or(Some(task.records_out), |next| Some(next.pace?.records_in))?,
-                ..own.pace?
+                records_out: next.map_or(Some(task.records_out), |next| Some(next.recent?.records_in))?,
+                ..own.recent?
             })
         });
         OperatorInfo {
@@ -146,20 +146,20 @@ mod tests {
         let operator = |records_in: u64, busy_ms: u64, input_watermark_ms: Option<i64>| OperatorReport {
             records_in: 10 * records_in,
             input_watermark_ms,
-            pace: Some(Pace {
+            recent: Some(RecentMetrics {
                 records_in,
                 busy_ms,
-                ..Pace::default()
+                ..RecentMetrics::default()
             }),
             ..OperatorReport::default()
         };
         let mut report = TaskReport {
             records_out: 70,
             watermark_ms: 4,
-            pace: Some(Pace {
+            recent: Some(RecentMetrics {
                 span_ms: 500,
                 records_out: 7,
-                ..Pace::default()
+                ..RecentMetrics::default()
             }),
             operators: vec![operator(100, 50, None), operator(40, 200, Some(9))],
             ..TaskReport::default()

@@ -294,7 +294,7 @@ pub(super) fn waits(scene: Scene<'_>, job: &Job) -> bool {
 fn is_held_back(scene: Scene<'_>, job: &Job) -> bool {
     let mostly = |report: &TaskReport| {
         report
-            .pace
+            .recent
             .is_some_and(|p| p.span_ms >= 5000 && p.backpressured_ms * 10 > p.span_ms * 9)
     };
     let live = scene.live.jobs.get(&job.id);

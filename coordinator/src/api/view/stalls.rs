@@ -14,7 +14,7 @@ use holdfast_dataflow::graph::{JobGraph, TableSpec, Vertex};
 use holdfast_dataflow::operator::{JoinTime, OperatorSpec, RankEmit, WindowKind};
 use holdfast_dataflow::zone::Zone;
 use holdfast_machine::state::{Job, JobStatus};
-use holdfast_proto::control::{EventTimeReport, HoldCause, WatermarkHolder};
+use holdfast_proto::control::{EventTimeReport, SlowestSplit, StallCause};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -55,7 +55,7 @@ pub struct EventTimeStall {
 pub fn has_holder(scene: Scene<'_>, job: &Job) -> bool {
     running_tasks(scene, job).is_some_and(|tasks| {
         let mut reports = tasks.values().filter_map(|task| task.report.event_time.as_ref());
-        reports.any(|report| report.holder.is_some())
+        reports.any(|report| report.slowest_split.is_some())
     })
 }
 
@@ -87,8 +87,8 @@ struct SourceReport<'a> {
 #[derive(Clone, Copy)]
 struct Lagging<'a> {
     source: SourceReport<'a>,
-    holder: &'a WatermarkHolder,
-    furthest_ms: i64,
+    slowest_split: &'a SlowestSplit,
+    max_watermark_ms: i64,
 }
 
 fn find(graph: &JobGraph, tasks: &LiveTasks) -> Vec<EventTimeStall> {
@@ -138,28 +138,28 @@ fn source_reports<'a>(graph: &'a JobGraph, to: VertexId, tasks: &'a LiveTasks) -
 
 /// The holder of a subtask, if it keeps an operator from emitting.
 fn lagging<'a>(source: SourceReport<'a>, all: &[SourceReport<'a>], firing: Firing) -> Option<Lagging<'a>> {
-    let holder = source.event_time.holder.as_ref()?;
+    let slowest_split = source.event_time.slowest_split.as_ref()?;
     let reports = || all.iter().map(|other| other.event_time);
-    let furthest_ms = reports().map(|other| other.furthest_ms).max()?;
+    let max_watermark_ms = reports().map(|other| other.max_watermark_ms).max()?;
     let is_ahead = |other: &EventTimeReport| {
-        let distance_ms = other.furthest_ms.abs_diff(holder.watermark_ms);
-        let has_moved_on = other.furthest_age_ms.saturating_add(MOVED_ON_MS) <= holder.age_ms;
+        let distance_ms = other.max_watermark_ms.abs_diff(slowest_split.watermark_ms);
+        let has_moved_on = other.max_watermark_age_ms.saturating_add(MOVED_ON_MS) <= slowest_split.age_ms;
         let is_far = distance_ms >= BEHIND_MS.max(firing.step_ms())
             && other
                 .row_spacing_ms
                 .is_some_and(|spacing_ms| distance_ms > spacing_ms.saturating_mul(BEHIND_ROWS));
         let is_windows_behind = distance_ms >= firing.step_ms().max(MINUTE_MS).saturating_mul(BEHIND_WINDOWS);
-        firing.lies_between(holder.watermark_ms, other.furthest_ms)
+        firing.lies_between(slowest_split.watermark_ms, other.max_watermark_ms)
             && (has_moved_on || is_far || is_windows_behind)
     };
-    let is_stalled = match holder.watermark_ms {
-        NO_WATERMARK => furthest_ms != NO_WATERMARK || holder.cause() == HoldCause::NoLaterTime,
+    let is_stalled = match slowest_split.watermark_ms {
+        NO_WATERMARK => max_watermark_ms != NO_WATERMARK || slowest_split.cause() == StallCause::NoLaterTime,
         _ => reports().any(is_ahead),
     };
     is_stalled.then_some(Lagging {
         source,
-        holder,
-        furthest_ms,
+        slowest_split,
+        max_watermark_ms,
     })
 }
 
@@ -250,13 +250,13 @@ impl Firing {
 fn describe(subtasks: &BTreeMap<u32, Lagging<'_>>) -> Option<EventTimeStall> {
     let Lagging {
         source,
-        holder,
-        furthest_ms,
+        slowest_split,
+        max_watermark_ms,
     } = *subtasks
         .values()
-        .min_by_key(|lagging| lagging.holder.watermark_ms)?;
+        .min_by_key(|lagging| lagging.slowest_split.watermark_ms)?;
     let table = source.table;
-    let subject = match holder.split.as_str() {
+    let subject = match slowest_split.split.as_str() {
         "" => format!(
             "subtask {} of {} of table '{}'",
             source.subtask + 1,
@@ -269,27 +269,27 @@ fn describe(subtasks: &BTreeMap<u32, Lagging<'_>>) -> Option<EventTimeStall> {
             table.name
         ),
     };
-    let state = match (holder.cause(), holder.watermark_ms) {
-        _ if holder.split.is_empty() && table.descriptor.splits == SplitKind::File => "has no file to read",
-        _ if holder.split.is_empty() => "has nothing to read",
-        (HoldCause::Unavailable, _) => "cannot be read",
-        (HoldCause::NoLaterTime, NO_WATERMARK) => "has only rows whose time is NULL",
-        (HoldCause::NoLaterTime, _) => "has only rows with older times",
+    let state = match (slowest_split.cause(), slowest_split.watermark_ms) {
+        _ if slowest_split.split.is_empty() && table.descriptor.splits == SplitKind::File => "has no file to read",
+        _ if slowest_split.split.is_empty() => "has nothing to read",
+        (StallCause::Unavailable, _) => "cannot be read",
+        (StallCause::NoLaterTime, NO_WATERMARK) => "has only rows whose time is NULL",
+        (StallCause::NoLaterTime, _) => "has only rows with older times",
         (_, NO_WATERMARK) => "has delivered no rows",
         _ => "has no new rows",
     };
-    let held = match holder.watermark_ms {
+    let held = match slowest_split.watermark_ms {
         NO_WATERMARK => "there is no watermark".to_owned(),
         watermark_ms => format!("the watermark stays at {}", timestamp(watermark_ms)),
     };
-    let since = timestamp(i64::try_from(holder.since_ms).unwrap_or(i64::MAX));
+    let since = timestamp(i64::try_from(slowest_split.since_ms).unwrap_or(i64::MAX));
     let mut what = format!("event time is stalled since {since} UTC: {subject} {state}, so {held}");
-    if furthest_ms != NO_WATERMARK {
-        what += &format!(" while other input has reached {}", timestamp(furthest_ms));
+    if max_watermark_ms != NO_WATERMARK {
+        what += &format!(" while other input has reached {}", timestamp(max_watermark_ms));
     }
     let holders: u64 = subtasks
         .values()
-        .map(|lagging| 1 + u64::from(lagging.holder.other_splits))
+        .map(|lagging| 1 + u64::from(lagging.slowest_split.other_splits))
         .sum();
     if holders > 1 {
         what += &format!(
@@ -300,11 +300,11 @@ fn describe(subtasks: &BTreeMap<u32, Lagging<'_>>) -> Option<EventTimeStall> {
     Some(EventTimeStall {
         table: table.name.clone(),
         subtask: source.subtask,
-        split: Some(holder.split.clone()).filter(|split| !split.is_empty()),
-        since: holder.since_ms,
-        watermark: Some(holder.watermark_ms).filter(|watermark_ms| *watermark_ms != NO_WATERMARK),
+        split: Some(slowest_split.split.clone()).filter(|split| !split.is_empty()),
+        since: slowest_split.since_ms,
+        watermark: Some(slowest_split.watermark_ms).filter(|watermark_ms| *watermark_ms != NO_WATERMARK),
         what,
-        advice: advice(table, holder),
+        advice: advice(table, slowest_split),
     })
 }
 
@@ -312,26 +312,26 @@ fn has_partitions(table: &TableSpec) -> bool {
     table.descriptor.splits == SplitKind::TopicPartition
 }
 
-fn advice(table: &TableSpec, holder: &WatermarkHolder) -> String {
+fn advice(table: &TableSpec, slowest_split: &SlowestSplit) -> String {
     const LATE: &str = "rows that it delivers afterwards may be late";
-    match holder.cause() {
-        HoldCause::Unavailable if has_partitions(table) => {
+    match slowest_split.cause() {
+        StallCause::Unavailable if has_partitions(table) => {
             "check that the partition has a reachable leader and no open transaction; \
             an idle timeout does not apply to a partition that may still have rows"
                 .to_owned()
         }
-        HoldCause::Unavailable => {
+        StallCause::Unavailable => {
             "check the table's server; an idle timeout does not apply to input that may still have rows"
                 .to_owned()
         }
-        HoldCause::NoLaterTime => {
+        StallCause::NoLaterTime => {
             "check the column of the table's WATERMARK, and the clock of the producer; an idle timeout \
             does not apply while rows arrive"
                 .to_owned()
         }
-        _ if holder.idle_timeout_ms > 0 => format!(
+        _ if slowest_split.idle_timeout_ms > 0 => format!(
             "event time goes on without it after the idle timeout of {}; a shorter {} releases it sooner",
-            format_duration(Duration::from_millis(holder.idle_timeout_ms)),
+            format_duration(Duration::from_millis(slowest_split.idle_timeout_ms)),
             match table.options.contains_key("scan.watermark.idle-timeout") {
                 true => "'scan.watermark.idle-timeout'",
                 false => "'table.exec.source.idle-timeout'",

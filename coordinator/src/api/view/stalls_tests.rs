@@ -91,24 +91,24 @@ fn graph(query: &str) -> JobGraph {
 /// A subtask whose only split has stood at a watermark for 20 s, with one row a minute before that.
 fn quiet(split: &str, watermark_ms: i64) -> EventTimeReport {
     EventTimeReport {
-        furthest_ms: watermark_ms,
-        furthest_age_ms: 20_000,
+        max_watermark_ms: watermark_ms,
+        max_watermark_age_ms: 20_000,
         row_spacing_ms: Some(60_000),
-        holder: Some(WatermarkHolder {
+        slowest_split: Some(SlowestSplit {
             split: split.to_owned(),
-            cause: HoldCause::NoRows.into(),
+            cause: StallCause::NoRows.into(),
             watermark_ms,
             since_ms: 86_400_000,
             age_ms: 20_000,
-            ..WatermarkHolder::default()
+            ..SlowestSplit::default()
         }),
     }
 }
 
 fn moving(watermark_ms: i64) -> EventTimeReport {
     EventTimeReport {
-        furthest_age_ms: 0,
-        holder: None,
+        max_watermark_age_ms: 0,
+        slowest_split: None,
         ..quiet("", watermark_ms)
     }
 }

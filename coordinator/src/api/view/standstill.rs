@@ -76,7 +76,7 @@ pub fn standstill(scene: Scene<'_>, job: &Job) -> Option<Standstill> {
     let held = live
         .tasks
         .values()
-        .filter_map(|task| task.report.held_row.as_ref());
+        .filter_map(|task| task.report.blocked_row.as_ref());
     held.min_by_key(|row| row.since_ms).map(|row| Standstill {
         since: row.since_ms,
         error: row.error.clone(),

@@ -5,7 +5,7 @@ use super::{Scene, precise};
 use crate::live::{LiveTask, LiveTasks, tasks_from_log};
 use holdfast_dataflow::graph::{JobGraph, Vertex};
 use holdfast_machine::state::{Job, JobStatus};
-use holdfast_proto::control::{Pace, TaskReport, TaskStatus};
+use holdfast_proto::control::{RecentMetrics, TaskReport, TaskStatus};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -125,7 +125,7 @@ pub struct Rates {
 }
 
 impl Rates {
-    pub(super) fn of(pace: Pace) -> Option<Self> {
+    pub(super) fn of(pace: RecentMetrics) -> Option<Self> {
         let per_second = |amount: u64| precise(amount) * 1000.0 / precise(pace.span_ms);
         // A wait is counted when it ends, and may have begun before these seconds.
         let busy_time = per_second(pace.busy_ms).min(1000.0);
@@ -356,7 +356,7 @@ fn subtask(scene: Scene<'_>, job: &Job, vertex: &Vertex, live: Option<&LiveTask>
         metrics,
         rates: report
             .filter(|_| status == "RUNNING")
-            .and_then(|r| Rates::of(r.pace?)),
+            .and_then(|r| Rates::of(r.recent?)),
         chain: report.map_or_else(Vec::new, |r| {
             operators::of_subtask(vertex, r, status == "RUNNING")
         }),

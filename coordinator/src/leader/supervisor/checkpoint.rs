@@ -12,7 +12,7 @@ use holdfast_common::{CheckpointId, Incarnation, VertexId, keygroup, keys, layou
 use holdfast_machine::command::{CheckpointDetails, Command, Rejection};
 use holdfast_machine::state::{Attempt, Checkpoint, Job};
 use holdfast_proto::control::coordinator_message::Body;
-use holdfast_proto::control::{AbortCheckpoint, Settled, Trigger};
+use holdfast_proto::control::{AbortCheckpoint, CheckpointComplete, Trigger};
 use holdfast_proto::snapshot::{Committable, Manifest, SinkCommittables, SubtaskPart, VertexState};
 use prost::Message;
 use std::collections::BTreeMap;
@@ -88,7 +88,7 @@ impl Supervisor {
                     attempt: job.attempt.as_ref().map_or(0, |a| a.id.0),
                     checkpoint: checkpoint.0,
                     r#final: is_final,
-                    hold_sources: self.tracker.in_flight().is_some_and(|c| c.holds_sources),
+                    pause_sources: self.tracker.in_flight().is_some_and(|c| c.holds_sources),
                     ..self.exclusions(ctx, job, checkpoint)
                 });
                 ctx.broadcast(job, &body);
@@ -145,7 +145,7 @@ impl Supervisor {
                 operator_uids: vertex.operators.iter().map(|o| o.uid.clone()).collect(),
                 parallelism: vertex.parallelism,
                 parts: parts_of(c, vertex.id),
-                meanings: vertex.meanings(),
+                state_signatures: vertex.state_signatures(),
             })
             .collect();
         let manifest = Manifest {
@@ -326,7 +326,7 @@ impl Supervisor {
                 attempt: c.attempt.0,
                 checkpoint: c.id.0,
                 r#final: c.is_final,
-                hold_sources: c.holds_sources,
+                pause_sources: c.holds_sources,
                 ..self.exclusions(ctx, job, c.id)
             });
             ctx.send(worker, body);
@@ -355,7 +355,7 @@ fn abort_body(ctx: &Ctx<'_>, job: &Job, checkpoint: CheckpointId, reason: &str) 
 }
 
 fn settled_body(ctx: &Ctx<'_>, job: &Job, checkpoint: CheckpointId) -> Body {
-    Body::Settled(Settled {
+    Body::CheckpointComplete(CheckpointComplete {
         leader_epoch: ctx.epoch.0,
         job_id: job.id.to_bytes().to_vec().into(),
         attempt: job.attempt.as_ref().map_or(0, |a| a.id.0),

@@ -1,12 +1,12 @@
 //! Retention and collection of one job's checkpoints: retires what nobody needs any more, has its objects deleted, and
 //! sweeps up what never became a checkpoint.
 
-use holdfast_common::backoff::Backoff;
 use super::phase::{Ended, Phase};
 use super::{Ctx, Purpose, Supervisor, millis};
 use crate::leader::cleaner::{to_collect, to_retire};
 use crate::leader::input::{EVERYTHING, Effect, Level};
 use holdfast_common::CheckpointId;
+use holdfast_common::backoff::Backoff;
 use holdfast_common::limits::LATE_SWEEP_AFTER;
 use holdfast_machine::command::Command;
 use holdfast_machine::state::Job;

@@ -62,7 +62,7 @@ impl Commits {
     }
 
     /// A worker plans the script differently than it was asked to: it is asked by the other plan next.
-    pub(super) fn other_plan(&mut self, worker: Incarnation) {
+    pub(super) fn plan_mismatch(&mut self, worker: Incarnation) {
         if !self.of_former.remove(&worker) {
             self.of_former.insert(worker);
         }

@@ -13,7 +13,7 @@ use holdfast_common::config::recovery::Recovery;
 use holdfast_common::{CheckpointId, Incarnation};
 use holdfast_machine::state::{Checkpoint, Job};
 use holdfast_proto::control::coordinator_message::Body;
-use holdfast_proto::control::{Follow, LocalState, Restore};
+use holdfast_proto::control::{CacheCheckpoint, LocalState, Restore};
 use std::collections::BTreeMap;
 
 /// A restarted job has the disks and the storage to itself for this long, or until its first checkpoint.
@@ -141,7 +141,7 @@ impl Supervisor {
         if self.copies.told.get(&worker) == Some(&told) {
             return;
         }
-        let body = Body::Follow(Follow {
+        let body = Body::CacheCheckpoint(CacheCheckpoint {
             leader_epoch: ctx.epoch.0,
             job_id: self.job.to_bytes().to_vec().into(),
             checkpoint: Some(Restore {

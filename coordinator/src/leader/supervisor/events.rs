@@ -30,10 +30,10 @@ impl Supervisor {
                 attempt,
                 reason,
                 damaged,
-                other_plan,
+                plan_mismatch,
                 ..
             } if self.is_active(job, attempt) || self.is_being_adopted(job, attempt) => {
-                self.deploy_failed(job, worker, &reason, (damaged, other_plan))
+                self.deploy_failed(job, worker, &reason, (damaged, plan_mismatch))
             }
             FromWorker::TaskState {
                 attempt,
@@ -93,11 +93,11 @@ impl Supervisor {
                 part,
                 reason,
                 retryable,
-                other_plan,
+                plan_mismatch,
                 ..
             } => {
-                if other_plan {
-                    self.commits.other_plan(worker);
+                if plan_mismatch {
+                    self.commits.plan_mismatch(worker);
                 }
                 let refused_by = (!retryable).then_some(worker);
                 self.commit_failed(ctx, job, (attempt, checkpoint, part), reason, refused_by);

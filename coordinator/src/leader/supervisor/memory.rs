@@ -1,10 +1,10 @@
 //! A job that a worker has stopped for lack of memory waits until workers have more room for it. It keeps its checkpoint, and
 //! no attempt fills a worker to find out: workers report their room, and the log says how much each slot needs.
 
-use holdfast_common::backoff::Backoff;
 use super::trouble::FailureNote;
 use super::{Ctx, Phase, Supervisor, worker_name, workers_of};
 use crate::leader::registry::{Entry, LostWorker};
+use holdfast_common::backoff::Backoff;
 use holdfast_common::features::MEMORY_FAILURES;
 use holdfast_common::memory::stop_bytes;
 use holdfast_machine::command::FailureCause;
@@ -49,10 +49,10 @@ pub(super) fn limit_to_room(job: &Job, workers: &mut [(&Entry, u32)]) {
         let Some(memory) = &entry.memory else {
             continue;
         };
-        *free_slots = slots_in(memory.room_bytes).min(*free_slots);
+        *free_slots = slots_in(memory.available_bytes).min(*free_slots);
         if !memory.shared_id.is_empty() {
             let left = shared.entry(&memory.shared_id);
-            let left = left.or_insert(slots_in(memory.shared_room_bytes));
+            let left = left.or_insert(slots_in(memory.shared_available_bytes));
             *free_slots = (*left).min(*free_slots);
             *left -= *free_slots;
         }

@@ -11,12 +11,12 @@
 //!
 //! As a rule no manifest is newer, so a restart waits neither for the record nor for the storage.
 
-use holdfast_common::backoff::Backoff;
 use super::trouble::FailureNote;
 use super::{Ctx, Phase, Supervisor};
 use crate::leader::commit::Want;
 use crate::leader::input::{Effect, Level};
 use holdfast_common::CheckpointId;
+use holdfast_common::backoff::Backoff;
 use holdfast_common::features::JOB_RECORDS;
 use holdfast_machine::recovery::{JobRecord, RecordKey};
 use holdfast_machine::state::Job;

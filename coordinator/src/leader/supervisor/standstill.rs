@@ -5,9 +5,9 @@
 //! standstill. A sink's errors cannot be found that way, so from the second attempt on a sink holds a rejected row and
 //! retries it in place. docs/internals/adr/0011 has the reasons.
 
-use holdfast_common::backoff::Backoff;
 use super::trouble::FailureNote;
 use super::{Ctx, Supervisor, workers_of};
+use holdfast_common::backoff::Backoff;
 use holdfast_common::features::STANDSTILL;
 use holdfast_machine::command::FailureCause;
 use holdfast_machine::state::{Attempt, Job};
@@ -48,7 +48,8 @@ impl DryRuns {
     pub(super) fn passes_at_ms(&self, checkpoint_interval_ms: u64) -> Option<u64> {
         let error_ms = self.failed_after_ms.unwrap_or(checkpoint_interval_ms);
         let duration_ms = error_ms.saturating_mul(2).saturating_add(MARGIN_MS);
-        let duration_ms = Backoff::from_millis(duration_ms, duration_ms.saturating_mul(1024)).delay_ms(self.passed);
+        let duration_ms =
+            Backoff::from_millis(duration_ms, duration_ms.saturating_mul(1024)).delay_ms(self.passed);
         Some(self.running_since_ms?.saturating_add(duration_ms))
     }
 }
@@ -56,7 +57,7 @@ impl DryRuns {
 impl Supervisor {
     /// Whether the sinks of an attempt hold a rejected row. The first attempt fails on it, which records the exception.
     /// So does a new script, which makes the job return to the old one.
-    pub(super) fn sinks_hold(&self, job: &Job, attempt: &Attempt) -> bool {
+    pub(super) fn retry_rejected_rows(&self, job: &Job, attempt: &Attempt) -> bool {
         self.settings.has_default_restarts && attempt.number > 1 && job.unconfirmed_update().is_none()
     }
 
@@ -66,7 +67,7 @@ impl Supervisor {
         let reports = workers.filter_map(|worker| ctx.registry.report(worker, self.job, attempt.id));
         reports
             .flat_map(|report| report.tasks.values())
-            .any(|task| task.held_row.is_some())
+            .any(|task| task.blocked_row.is_some())
     }
 
     /// Ends a dry run that has got past the error, or to the end of the input.

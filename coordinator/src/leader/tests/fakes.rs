@@ -340,7 +340,7 @@ fn obey(body: Body, own: &Bytes, running: &Mutex<Running>, store: &MemStore) -> 
                     attempt: m.attempt,
                     reason: "checksum".into(),
                     checkpoint_damaged: true,
-                    other_plan: false,
+                    plan_mismatch: false,
                 })];
             }
             let mut tasks = BTreeSet::new();

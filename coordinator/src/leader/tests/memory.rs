@@ -10,13 +10,13 @@ use std::collections::BTreeSet;
 /// The fake workers never answer its deployment, so it only holds slots.
 const NEIGHBOUR: JobId = JobId(78);
 
-fn memory(room_bytes: u64, shared_id: &str) -> Option<MemoryReport> {
+fn memory(available_bytes: u64, shared_id: &str) -> Option<MemoryReport> {
     Some(MemoryReport {
         limit_bytes: 1000,
         limit_source: "a key".to_owned(),
-        room_bytes,
+        available_bytes,
         shared_id: shared_id.to_owned(),
-        shared_room_bytes: room_bytes,
+        shared_available_bytes: available_bytes,
         ..MemoryReport::default()
     })
 }

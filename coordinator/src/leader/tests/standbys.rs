@@ -3,12 +3,12 @@
 use super::world::{FakeWorker, JOB, World};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::JobStatus;
-use holdfast_proto::control::{Follow, LocalState};
+use holdfast_proto::control::{CacheCheckpoint, LocalState};
 
 const STANDBY: &str = "execution.state-recovery.standby.enabled";
 
 /// A fake worker copies at once.
-pub(super) fn follow(worker: &mut FakeWorker, command: Follow) {
+pub(super) fn follow(worker: &mut FakeWorker, command: CacheCheckpoint) {
     worker.local_states.clear();
     worker.local_states.extend(command.checkpoint.map(|checkpoint| {
         let state = LocalState {

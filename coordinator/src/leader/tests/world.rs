@@ -674,7 +674,7 @@ impl World {
         let current = job.and_then(|j| j.attempt.as_ref()).map_or(0, |a| a.id.0);
         match &body {
             Body::AbortCheckpoint(m) => assert!(!in_log(m.checkpoint), "a complete checkpoint is aborted"),
-            Body::Settled(m) => {
+            Body::CheckpointComplete(m) => {
                 let checkpoint = job.and_then(|j| j.checkpoints.get(&CheckpointId(m.checkpoint)));
                 assert!(
                     checkpoint.is_none_or(|c| c.committed),
@@ -759,7 +759,7 @@ impl World {
         let storage_up = self.storage_up;
         let worker = &mut self.workers[i];
         match body {
-            Body::Follow(m) => super::standbys::follow(worker, m),
+            Body::CacheCheckpoint(m) => super::standbys::follow(worker, m),
             Body::Deploy(_) if worker.is_slow => {}
             Body::Deploy(m) => {
                 let (job, attempt) = (JOB, AttemptId(m.attempt));
@@ -769,7 +769,7 @@ impl World {
                         attempt,
                         reason: "no such directory".into(),
                         damaged: false,
-                        other_plan: false,
+                        plan_mismatch: false,
                     });
                     return;
                 }
@@ -783,7 +783,7 @@ impl World {
                         attempt,
                         reason: "this worker plans the script differently".into(),
                         damaged: false,
-                        other_plan: true,
+                        plan_mismatch: true,
                     });
                     return;
                 }
@@ -794,7 +794,7 @@ impl World {
                         attempt,
                         reason: format!("{path} is damaged"),
                         damaged: true,
-                        other_plan: false,
+                        plan_mismatch: false,
                     });
                     return;
                 }
@@ -831,7 +831,7 @@ impl World {
                 }
                 a.seen = m.checkpoint;
                 self.excluded.push(m.missing_objects.clone());
-                a.held = m.hold_sources.then(|| a.held.unwrap_or(m.checkpoint));
+                a.held = m.pause_sources.then(|| a.held.unwrap_or(m.checkpoint));
                 let said: Vec<FromWorker> = a
                     .tasks
                     .iter()
@@ -872,7 +872,7 @@ impl World {
                         part,
                         reason: "this worker plans the script differently".into(),
                         retryable: true,
-                        other_plan: true,
+                        plan_mismatch: true,
                     });
                     return;
                 }
@@ -884,7 +884,7 @@ impl World {
                         part,
                         reason: "the directory must be shared".into(),
                         retryable: false,
-                        other_plan: false,
+                        plan_mismatch: false,
                     });
                     return;
                 }

@@ -421,7 +421,7 @@ impl World {
                     recover,
                     reason,
                     retryable,
-                    other_plan: false,
+                    plan_mismatch: false,
                 })
             }
         };

@@ -412,7 +412,7 @@ impl World {
     pub(super) fn check_sent(&mut self, node: usize, body: &Body) {
         let found = match body {
             Body::Commit(m) => self.check_commit(&m.job_id, m.checkpoint),
-            Body::Settled(m) => self.check_settled(&m.job_id, m.checkpoint),
+            Body::CheckpointComplete(m) => self.check_settled(&m.job_id, m.checkpoint),
             Body::Deploy(m) => {
                 let restored = m.restore.as_ref().map(|r| r.checkpoint);
                 self.check_deploy(&m.job_id, AttemptId(m.attempt), restored)

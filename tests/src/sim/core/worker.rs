@@ -379,7 +379,7 @@ impl World {
         match body {
             Body::Welcome(_) | Body::HeartbeatReply(_) | Body::NotLeader(_) | Body::Members(_) => {}
             // These workers have no disks: as standbys they lag for ever.
-            Body::Follow(_) => {}
+            Body::CacheCheckpoint(_) => {}
             // No simulated client stops a job with a savepoint.
             Body::Drain(_) => {}
             Body::Refused(_) => self.replace(worker),
@@ -405,7 +405,7 @@ impl World {
                     w.triggered.insert(key, checkpoint);
                     w.ledger.checkpoints_decided(key.0, key.1, checkpoint);
                     if let Some(local) = w.engine.get_mut(&key) {
-                        local.held |= m.hold_sources;
+                        local.held |= m.pause_sources;
                     }
                     self.trigger(worker, key, checkpoint);
                 }
@@ -420,7 +420,7 @@ impl World {
                     self.abort_checkpoint(worker, key, CheckpointId(m.checkpoint));
                 }
             }
-            Body::Settled(m) => {
+            Body::CheckpointComplete(m) => {
                 if let Some(key) = self.current(worker, m.leader_epoch, &m.job_id, m.attempt) {
                     let next = CheckpointId(m.checkpoint + 1);
                     self.workers[worker]
@@ -530,7 +530,7 @@ impl World {
                     attempt,
                     reason,
                     checkpoint_damaged,
-                    other_plan: false,
+                    plan_mismatch: false,
                 })
             }
         };

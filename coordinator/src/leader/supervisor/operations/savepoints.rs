@@ -3,13 +3,13 @@
 //! The entry that completes a checkpoint names the operation that it was taken for, so a stopped or drained job never goes on
 //! from that checkpoint by accident.
 
-use holdfast_common::backoff::Backoff;
 use super::next_operation;
 use crate::leader::input::SessionId;
 use crate::leader::operations::OperationOutcome;
 use crate::leader::supervisor::phase::Phase;
 use crate::leader::supervisor::{Ctx, Supervisor, final_checkpoint, workers_of};
 use crate::leader::tracker::{InFlight, Stop};
+use holdfast_common::backoff::Backoff;
 use holdfast_common::{AttemptId, CheckpointId};
 use holdfast_machine::operations::{AfterSavepoint, Operation, OperationKind, OperationStep};
 use holdfast_machine::state::{Attempt, Job, JobStatus};

@@ -3,10 +3,10 @@
 //! An attempt that an earlier leader began is *inherited*. That leader may have been of another version, so a worker's word
 //! that it has deployed is not enough: its report must show the tasks of this leader's plan.
 
-use holdfast_common::backoff::Backoff;
 use super::{Phase, Running};
 use crate::leader::supervisor::trouble::FailureNote;
 use crate::leader::supervisor::{Ctx, Purpose, Supervisor, millis, name_in, worker_name, workers_of};
+use holdfast_common::backoff::Backoff;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::DEPLOY_DEADLINE;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation};
@@ -14,7 +14,7 @@ use holdfast_dataflow::compatibility::StateMapping;
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Attempt, Job};
 use holdfast_proto::control::coordinator_message::Body;
-use holdfast_proto::control::{Deploy, Restore, SlotPlace, Start};
+use holdfast_proto::control::{Deploy, Restore, SlotLocation, Start};
 use prost::bytes::Bytes;
 use std::collections::BTreeSet;
 
@@ -84,7 +84,7 @@ impl Supervisor {
         let slots = attempt
             .assignment
             .iter()
-            .map(|slot| SlotPlace {
+            .map(|slot| SlotLocation {
                 resource_id: slot.resource_id.clone(),
                 incarnation: slot.incarnation.to_bytes().to_vec().into(),
                 data_addr: slot.data_addr.clone(),
@@ -103,7 +103,7 @@ impl Supervisor {
             feature_level: ctx.state.feature_level_of(attempt.id),
             state_mapping: restored.and_then(|id| state_mapping(job, id)).unwrap_or_default(),
             dry_run: job.standstill.is_some(),
-            sinks_hold: self.sinks_hold(job, attempt),
+            retry_rejected_rows: self.retry_rejected_rows(job, attempt),
         });
         ctx.send(worker, body);
     }
@@ -122,17 +122,17 @@ impl Supervisor {
         let (Phase::Deploying(deploying), Some(own)) = (&mut self.phase, self.plans.shape()) else {
             return true;
         };
-        let mut other_plan = false;
+        let mut plan_mismatch = false;
         deploying.waiting.retain(|worker| {
             let Some(report) = ctx.registry.report(*worker, job.id, attempt.id) else {
                 return true;
             };
             let is_own = self.plans.reported(&report.plan, job) == Some(own);
-            other_plan |= !is_own && !report.tasks.is_empty();
+            plan_mismatch |= !is_own && !report.tasks.is_empty();
             let tasks = own.tasks_on(&attempt.assignment, *worker);
             !tasks.iter().all(|task| report.tasks.contains_key(task))
         });
-        let why = if other_plan {
+        let why = if plan_mismatch {
             "by another version's plan"
         } else if !deploying.waiting.is_empty() && ctx.now.mono_ms >= deploying.until_ms {
             "and not all workers have answered since"
@@ -152,7 +152,7 @@ impl Supervisor {
         job: &Job,
         worker: Incarnation,
         reason: &str,
-        (damaged, other_plan): (bool, bool),
+        (damaged, plan_mismatch): (bool, bool),
     ) {
         let restored = job.attempt.as_ref().and_then(|a| a.restored);
         if damaged && let Some(checkpoint) = restored {
@@ -174,8 +174,8 @@ impl Supervisor {
                 None => format!("deployment failed: {reason}"),
             },
             // While a cluster is being upgraded, a worker of the other version has nothing to do with the job.
-            immediate: damaged || other_plan,
-            restart_after_ms: match other_plan {
+            immediate: damaged || plan_mismatch,
+            restart_after_ms: match plan_mismatch {
                 true => PLAN_MISMATCH_BACKOFF.delay_ms(refusals),
                 false => 0,
             },
