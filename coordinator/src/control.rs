@@ -1,6 +1,7 @@
 //! The service that workers attach to. It checks who comes, and hops to the leader's services by channel; on a
 //! coordinator that does not lead it says who does. Knows nothing of jobs.
 
+use crate::features::AdmissionError;
 use crate::features::{Admitted, WorkerLevels};
 use crate::leader::input::{Hello, Input, SessionId};
 use crate::leader::log::ReplicatedLog;
@@ -123,12 +124,12 @@ impl Hub {
     }
 
     /// Takes a worker in, or says why it must not come back as it is.
-    fn admit(&self, session: SessionId, register: &Register) -> Result<Admitted, String> {
+    fn admit(&self, session: SessionId, register: &Register) -> Result<Admitted, AdmissionError> {
         if register.cluster_name != *self.cluster_name {
-            return Err(format!(
-                "this is cluster '{}', the worker belongs to '{}' (high-availability.cluster-id)",
-                self.cluster_name, register.cluster_name
-            ));
+            return Err(AdmissionError::WrongCluster {
+                cluster: self.cluster_name.to_string(),
+                worker: register.cluster_name.clone(),
+            });
         }
         let in_force = self.log.get().map_or(0, |log| log.state().feature_level);
         self.levels
@@ -178,7 +179,8 @@ impl Control for ControlService {
         let session = self.hub.next_session.fetch_add(1, Ordering::Relaxed);
         let admitted = match self.hub.admit(session, &register) {
             Ok(admitted) => admitted,
-            Err(reason) => {
+            Err(error) => {
+                let reason = error.to_string();
                 tracing::warn!(worker = register.resource_id, reason, "worker is refused");
                 return Ok(one(Body::Refused(Refused { reason })));
             }

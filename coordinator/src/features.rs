@@ -25,6 +25,24 @@ pub(crate) struct Admitted {
     session: u64,
 }
 
+/// Why the leader refuses a worker. The worker exits, because it would be refused again.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AdmissionError {
+    #[error(
+        "this is cluster '{cluster}', but the worker belongs to '{worker}' (high-availability.cluster-id)"
+    )]
+    WrongCluster { cluster: String, worker: String },
+    #[error(
+        "the cluster has enabled feature level {enabled}, but this worker's version supports only level {supported}: upgrade it"
+    )]
+    TooOld { enabled: u32, supported: u32 },
+    #[error(
+        "the leader's version has feature level {FEATURE_LEVEL} and this worker's has level {supported}: only adjacent \
+         feature levels work together"
+    )]
+    NotAdjacent { supported: u32 },
+}
+
 impl WorkerLevels {
     fn lock(&self) -> MutexGuard<'_, Attached> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -37,7 +55,7 @@ impl WorkerLevels {
         name: &str,
         level: u32,
         in_force: u32,
-    ) -> Result<Admitted, String> {
+    ) -> Result<Admitted, AdmissionError> {
         let (level, mut attached) = (level.max(FIRST_LEVEL), self.lock());
         let in_force = if attached.is_closed {
             FEATURE_LEVEL
@@ -45,15 +63,13 @@ impl WorkerLevels {
             in_force
         };
         if level < in_force {
-            return Err(format!(
-                "the cluster has switched feature level {in_force} on, and this worker's version has only {level}: upgrade it"
-            ));
+            return Err(AdmissionError::TooOld {
+                enabled: in_force,
+                supported: level,
+            });
         }
         if level.abs_diff(FEATURE_LEVEL) > 1 {
-            return Err(format!(
-                "the leader's version has feature level {FEATURE_LEVEL} and this worker's {level}: only neighbouring \
-                 versions work together"
-            ));
+            return Err(AdmissionError::NotAdjacent { supported: level });
         }
         attached.workers.insert(session, (name.to_owned(), level));
         Ok(Admitted {

@@ -17,6 +17,7 @@ use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::config::{ConfigError, Configuration, options, validation};
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_planner::Planner;
+use holdfast_raft::FatalError;
 use holdfast_raft::{RaftConfig, RaftHandle, RaftNode, StartError, was_started};
 use holdfast_storage::StorageError;
 use std::path::PathBuf;
@@ -28,8 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 /// How often a coordinator looks whether its consensus has stopped.
 const FATAL_LOOK: Duration = Duration::from_millis(100);
-/// What consensus says when it has stopped because this coordinator was removed.
-const REMOVED: &str = "was removed from the cluster";
+
 /// How long leadership may take to be handed over when the process is stopped in order.
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -177,27 +177,19 @@ async fn run_until(
 /// Waits for whatever ends the process first.
 async fn until_the_end(
     shutdown: impl Future<Output = ()>,
-    fatal: impl Future<Output = String>,
+    fatal: impl Future<Output = RunError>,
     leading: &mut JoinHandle<()>,
     api: &mut (impl Future<Output = std::io::Result<()>> + Unpin),
 ) -> Result<(), RunError> {
     tokio::select! {
         biased;
         () = shutdown => Ok(()),
-        reason = fatal => Err(stopped(reason)),
+        error = fatal => Err(error),
         ended = leading => Err(RunError::Fatal(leading_ended(ended))),
         result = api => Err(RunError::Rest(match result {
             Ok(()) => "its listener was closed".to_owned(),
             Err(error) => error.to_string(),
         })),
-    }
-}
-
-fn stopped(reason: String) -> RunError {
-    if reason.contains(REMOVED) {
-        RunError::Removed(reason)
-    } else {
-        RunError::Fatal(reason)
     }
 }
 
@@ -239,15 +231,16 @@ async fn stop_in_order(handle: &RaftHandle, stop: CancellationToken, leading: Jo
     }
 }
 
-async fn fatal(handle: &RaftHandle) -> String {
+async fn fatal(handle: &RaftHandle) -> RunError {
     loop {
-        if let Some(reason) = handle
-            .metrics()
-            .fatal
-            .or_else(|| too_new(handle.state().feature_level))
-        {
+        let fatal = handle.metrics().fatal;
+        if let Some(error) = fatal.or_else(|| too_new(handle.state().feature_level).map(FatalError::Failed)) {
+            let reason = error.to_string();
             tracing::error!(reason, "consensus has stopped, this process ends");
-            return reason;
+            return match error {
+                FatalError::Removed { .. } => RunError::Removed(reason),
+                FatalError::Failed(_) => RunError::Fatal(reason),
+            };
         }
         tokio::time::sleep(FATAL_LOOK).await;
     }

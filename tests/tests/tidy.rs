@@ -10,10 +10,7 @@ const COLUMNS_MAX: usize = 130;
 const LINES_MAX: usize = 800;
 
 /// Longer files, each with the reason why it is one piece.
-const LONG_FILES: &[(&str, &str)] = &[(
-    "coordinator/src/leader/tests/world.rs",
-    "the simulated world of the leader's tests",
-)];
+const LONG_FILES: &[(&str, &str)] = &[];
 
 /// A call that has one home.
 struct Forbidden {

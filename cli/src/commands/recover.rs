@@ -108,7 +108,7 @@ impl<'a> Inputs<'a> {
             .as_deref()
             .map(Survivor::read)
             .transpose()
-            .map_err(Failure::usage)?;
+            .map_err(|error| Failure::usage(error.to_string()))?;
         if survivor.as_ref().is_some_and(|survivor| !survivor.has_records()) {
             say!(
                 "note: this disk's cluster stored no job records. What it decided after the disk's last entry is lost, and \

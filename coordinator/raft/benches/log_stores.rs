@@ -1,5 +1,5 @@
 //! The log stores beside each other: appends that wait for the disk, and opening again. Run with
-//! `cargo bench -p holdfast-raft --features rocksdb,sled --bench log-stores -- [--output json] [--dir DIR] [--appends N]`.
+//! `cargo bench -p holdfast-raft --features rocksdb,sled,testing --bench log-stores -- [--output json] [--dir DIR] [--appends N]`.
 //! With `--disk` instead what the disk takes for three files at one moment, growing or allocated beforehand.
 //! The directory must lie on the disk that is meant: a file system in memory makes syncing free.
 
@@ -21,7 +21,7 @@ struct Options {
 /// Turns of growing and allocated files.
 const TURNS: usize = 5;
 
-fn options() -> Result<Options, String> {
+fn options() -> Result<Options, Box<dyn std::error::Error>> {
     let mut options = Options {
         json: false,
         dir: PathBuf::from("."),
@@ -40,7 +40,7 @@ fn options() -> Result<Options, String> {
             "--appends" => {
                 options.appends = value()?.parse().map_err(|error| format!("--appends: {error}"))?
             }
-            other => return Err(format!("unknown argument '{other}'")),
+            other => return Err(format!("unknown argument '{other}'").into()),
         }
     }
     Ok(options)

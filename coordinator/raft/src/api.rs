@@ -1,6 +1,7 @@
 //! What the rest of the coordinator sees of consensus: configuration, answers, errors and metrics. No openraft type
 //! appears here.
 
+use crate::error::FatalError;
 use holdfast_common::error::Retry;
 use holdfast_common::{ClusterId, Incarnation, NodeId};
 use holdfast_machine::Response;
@@ -133,16 +134,21 @@ pub enum StartError {
     #[error("log store '{0}' is not part of this build: build with --features {0}")]
     LogStore(LogStoreKind),
     /// What lies on disk is damaged or cannot be read.
-    #[error("cannot open the consensus data in {}: {reason}", path.display())]
+    #[error("cannot open the consensus data in {}: {source}", path.display())]
     Storage {
         /// What was opened.
         path: PathBuf,
         /// What was found, and what to do.
-        reason: String,
+        source: std::io::Error,
     },
     /// The network or the runtime cannot be set up.
-    #[error("cannot start consensus: {0}")]
-    Setup(String),
+    #[error("failed to {action}: {source}")]
+    Setup {
+        /// The step that failed.
+        action: &'static str,
+        /// Its error.
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
 }
 
 /// How fast a dead leader is replaced, against how much stalling is forgiven.
@@ -349,7 +355,7 @@ pub struct RaftMetrics {
     /// Voters and learners.
     pub members: Vec<MemberInfo>,
     /// Why consensus has stopped here; the process must end.
-    pub fatal: Option<String>,
+    pub fatal: Option<FatalError>,
     /// Another coordinator computed another state from the same log: a defect, or a broken machine.
     pub digest_mismatch: Option<String>,
 }

@@ -7,6 +7,7 @@
 
 use crate::codec::dir_from;
 use crate::core::{Core, is_formed, node_info};
+use crate::error::BootstrapError;
 use crate::identity::peers_hash;
 use crate::net::Lane;
 use crate::types::{DirId, NodeInfo};
@@ -269,26 +270,24 @@ fn say_once(said: &mut String, text: &str) {
     }
 }
 
-async fn form(core: &Arc<Core>, dirs: &BTreeMap<u64, DirId>) -> Result<(), String> {
+async fn form(core: &Arc<Core>, dirs: &BTreeMap<u64, DirId>) -> Result<(), BootstrapError> {
     let mut members: BTreeMap<u64, NodeInfo> = BTreeMap::new();
     for (id, dir) in dirs {
         let addr = core
             .config
             .peers
             .get(&NodeId(*id))
-            .ok_or("a peer without an address")?;
+            .ok_or(BootstrapError::MissingAddress(*id))?;
         members.insert(*id, node_info(addr, *dir));
     }
     tracing::info!(members = ?dirs.keys().collect::<Vec<_>>(), "forming the cluster");
-    inject::point(points::RAFT_BOOTSTRAP).map_err(|error| error.to_string())?;
+    inject::point(points::RAFT_BOOTSTRAP).map_err(|error| BootstrapError::Initialize(error.into()))?;
     match core.raft.ask(|raft| raft.initialize(members)).await {
         // Somebody else's vote or entry came first: then the cluster is there.
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
-        Err(error) => return Err(format!("cannot form the cluster: {error}")),
+        Err(error) => return Err(BootstrapError::Initialize(error.into())),
     }
-    core.identity
-        .set_joined()
-        .map_err(|error| format!("cannot write the identity file: {error}"))
+    core.identity.set_joined().map_err(BootstrapError::IdentityFile)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 use crate::api::{Leadership, MemberAddr, ProposeError, RaftConfig};
 use crate::codec::dir_to;
 use crate::consensus::Consensus;
+use crate::error::FatalError;
 use crate::fsm::View;
 use crate::identity::Identity;
 use crate::net::Peers;
@@ -51,7 +52,7 @@ pub(crate) struct Core {
     pub(crate) is_successor: AtomicBool,
     /// See [`Self::may_campaign`].
     is_named: AtomicBool,
-    fatal: OnceLock<String>,
+    fatal: OnceLock<FatalError>,
 }
 
 impl Core {
@@ -109,7 +110,13 @@ impl Core {
     }
 
     /// Notes the first reason why the process must end. Whoever finds it finds that this coordinator does not lead.
-    pub(crate) fn fail(&self, reason: String) {
+    pub(crate) fn fail(&self, reason: impl std::fmt::Display) {
+        self.fail_with(FatalError::Failed(reason.to_string()));
+    }
+
+    /// [`Self::fail`] with a specific kind of error.
+    pub(crate) fn fail_with(&self, error: FatalError) {
+        let reason = error.to_string();
         if self.has_failed() {
             return;
         }
@@ -121,7 +128,7 @@ impl Core {
         // Both under the lock of the leadership that is watched: who wakes up finds the reason, and who has seen the
         // reason waits here for the leadership.
         self.leadership.send_modify(|leadership| {
-            let _ = self.fatal.set(reason);
+            let _ = self.fatal.set(error);
             leadership.is_leader = false;
             leadership.quorum_ok = false;
         });
@@ -134,13 +141,11 @@ impl Core {
 
     /// Why consensus has stopped here, if it has. Never seen before [`crate::RaftHandle::watch_leadership`] says that
     /// this coordinator does not lead: a stop that openraft alone knows of is published there first.
-    pub(crate) fn fatal(&self) -> Option<String> {
-        if let Some(reason) = self.fatal.get() {
-            return Some(reason.clone());
+    pub(crate) fn fatal(&self) -> Option<FatalError> {
+        if !self.has_failed() {
+            self.fail(describe(&self.raft.stopped()?));
         }
-        let reason = describe(&self.raft.stopped()?);
-        self.fail(reason.clone());
-        Some(self.fatal.get().cloned().unwrap_or(reason))
+        self.fatal.get().cloned()
     }
 
     /// Where a member is reached.

@@ -207,7 +207,7 @@ pub(crate) fn lacks_lease(error: &WriteError) -> bool {
 impl Core {
     pub(crate) async fn propose(&self, proposal: Proposal) -> Result<Applied, ProposeError> {
         if let Some(reason) = self.fatal() {
-            return Err(ProposeError::Stopped(reason));
+            return Err(ProposeError::Stopped(reason.to_string()));
         }
         let bytes = proposal.encode();
         if bytes.len() > LOG_ENTRY_BYTES_MAX {
@@ -274,7 +274,7 @@ impl Core {
 
     pub(crate) async fn read_index(&self) -> Result<u64, ProposeError> {
         if let Some(reason) = self.fatal() {
-            return Err(ProposeError::Stopped(reason));
+            return Err(ProposeError::Stopped(reason.to_string()));
         }
         if inject::bug(bugs::STALE_READ) {
             return Ok(self.view.state.load().applied);
@@ -383,7 +383,7 @@ impl Core {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster_for_tests::Cluster;
+    use crate::tests::harness::Cluster;
 
     #[tokio::test]
     async fn what_became_of_a_write_is_said_as_it_is() {

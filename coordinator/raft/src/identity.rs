@@ -7,6 +7,7 @@
 use crate::api::{DirIdentity, MemberAddr, RaftConfig, StartError};
 use crate::codec::{dir_from, dir_to};
 use crate::disk::{NoFaults, create_dir, replace_file};
+use crate::error::{BootstrapError, FileFormatError};
 use crate::types::DirId;
 use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_common::{ClusterId, Incarnation, NodeId};
@@ -34,7 +35,7 @@ impl DirLock {
     pub(crate) fn take(data_dir: &Path) -> Result<Self, StartError> {
         let storage = |error: io::Error| StartError::Storage {
             path: data_dir.to_owned(),
-            reason: error.to_string(),
+            source: error,
         };
         create_dir(data_dir).map_err(storage)?;
         let path = data_dir.join("lock");
@@ -99,8 +100,8 @@ pub fn was_started(data_dir: &Path) -> bool {
 }
 
 /// The name of the cluster that a directory belongs to.
-pub(crate) fn cluster_name_of(data_dir: &Path) -> Result<String, String> {
-    let bytes = std::fs::read(file(data_dir)).map_err(|error| error.to_string())?;
+pub(crate) fn cluster_name_of(data_dir: &Path) -> io::Result<String> {
+    let bytes = std::fs::read(file(data_dir))?;
     Ok(decode(&bytes)?.cluster_name)
 }
 
@@ -108,12 +109,12 @@ impl Identity {
     /// Reads the file, or draws an identity and writes it. `dir` is used only then.
     pub(crate) fn open(config: &RaftConfig, dir: DirId) -> Result<Self, StartError> {
         let path = file(&config.data_dir);
-        let storage = |reason: String| StartError::Storage {
+        let storage = |source: io::Error| StartError::Storage {
             path: path.clone(),
-            reason,
+            source,
         };
         let record = match std::fs::read(&path) {
-            Ok(bytes) => decode(&bytes).map_err(storage)?,
+            Ok(bytes) => decode(&bytes).map_err(|error| storage(error.into()))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Record {
                 cluster_name: config.cluster_name.clone(),
                 node_id: config.id.0,
@@ -122,14 +123,14 @@ impl Identity {
                 joined: false,
                 peers_hash: peers_hash(&config.peers),
             },
-            Err(error) => return Err(storage(error.to_string())),
+            Err(error) => return Err(storage(error)),
         };
         check(&record, config)?;
         let identity = Self {
             path: path.clone(),
             record: Mutex::new(record),
         };
-        identity.write().map_err(|error| storage(error.to_string()))?;
+        identity.write().map_err(storage)?;
         Ok(identity)
     }
 
@@ -161,19 +162,20 @@ impl Identity {
     }
 
     /// Notes the cluster's identity. Another one than before is an error: entries of two clusters must not mix.
-    pub(crate) fn set_cluster_id(&self, id: ClusterId) -> Result<(), String> {
+    pub(crate) fn set_cluster_id(&self, id: ClusterId) -> Result<(), BootstrapError> {
         let mut record = self.record.lock();
         match record.cluster_id {
             Some(known) if known == id => Ok(()),
-            Some(known) => Err(format!(
-                "the data directory belongs to cluster {known}, its log to cluster {id}"
-            )),
+            Some(known) => Err(BootstrapError::ClusterMismatch {
+                directory: known,
+                log: id,
+            }),
             None => {
                 let named = Record {
                     cluster_id: Some(id),
                     ..record.clone()
                 };
-                write_record(&self.path, &named).map_err(|e| e.to_string())?;
+                write_record(&self.path, &named).map_err(BootstrapError::IdentityFile)?;
                 *record = named;
                 Ok(())
             }
@@ -243,9 +245,9 @@ fn write_record(path: &Path, record: &Record) -> io::Result<()> {
     replace_file(path, &[&head, &body], &NoFaults)
 }
 
-fn decode(bytes: &[u8]) -> Result<Record, String> {
+fn decode(bytes: &[u8]) -> Result<Record, FileFormatError> {
     if bytes.len() < PREFIX_BYTES || &bytes[..8] != MAGIC {
-        return Err("it is not an identity file".to_owned());
+        return Err(FileFormatError::WrongMagic("identity"));
     }
     let number = |at: usize| {
         let mut array = [0; 4];
@@ -253,21 +255,24 @@ fn decode(bytes: &[u8]) -> Result<Record, String> {
         u32::from_le_bytes(array)
     };
     if number(8) != VERSION {
-        return Err(format!("it has format {}, this build reads {VERSION}", number(8)));
+        return Err(FileFormatError::UnsupportedVersion {
+            found: number(8),
+            supported: VERSION,
+        });
     }
     let body = &bytes[PREFIX_BYTES..];
     if crc32c::crc32c(body) != number(12) {
-        return Err("its checksum does not hold".to_owned());
+        return Err(FileFormatError::ChecksumMismatch("body"));
     }
-    let wire = pb::Identity::decode(body).map_err(|e| e.to_string())?;
+    let wire = pb::Identity::decode(body)?;
     let cluster_id = match wire.cluster_id.as_ref() {
         [] => None,
-        bytes => Some(ClusterId::from_bytes(bytes).map_err(|e| e.to_string())?),
+        bytes => Some(ClusterId::from_bytes(bytes)?),
     };
     Ok(Record {
         cluster_name: wire.cluster_name,
         node_id: wire.node_id,
-        dir: dir_from(&wire.dir).map_err(|e| e.to_string())?,
+        dir: dir_from(&wire.dir)?,
         cluster_id,
         joined: wire.joined,
         peers_hash: wire.peers_hash,

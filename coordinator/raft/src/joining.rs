@@ -194,5 +194,4 @@ fn former_addresses(now: &str, configured: Option<&str>, old: Option<NodeInfo>) 
 }
 
 #[cfg(test)]
-#[path = "joining_tests.rs"]
 mod tests;

@@ -13,6 +13,7 @@ mod consensus;
 mod core;
 mod digests;
 mod disk;
+mod error;
 mod fsm;
 mod growth;
 mod handle;
@@ -20,39 +21,33 @@ mod hint;
 mod identity;
 mod joining;
 mod leadership;
-#[cfg(test)]
-mod links_tests;
-#[doc(hidden)]
+
+#[cfg(feature = "testing")]
 pub mod log_bench;
 mod membership;
 mod net;
 mod reconcile;
-#[cfg(test)]
-mod released_tests;
+
 mod removal;
 mod replica;
 mod silence;
 mod snapshots;
-#[cfg(test)]
-mod stall_tests;
+
 mod start;
 mod store;
 mod succession;
 mod survivor;
-#[doc(hidden)]
+#[cfg(any(test, feature = "testing"))]
 pub mod testing;
+#[cfg(test)]
+mod tests;
 mod types;
-
-#[cfg(test)]
-extern crate self as holdfast_raft;
-#[cfg(test)]
-#[path = "../tests/common/mod.rs"]
-mod cluster_for_tests;
 
 pub use api::{
     Applied, DirIdentity, Leadership, LogStoreKind, MemberAddr, MemberInfo, MembershipError, ProposeError,
     RaftConfig, RaftMetrics, StartError, TimingProfile, UnknownName,
 };
+pub use error::FatalError;
 pub use handle::RaftHandle;
 pub use identity::was_started;
 pub use start::RaftNode;

@@ -35,7 +35,7 @@ type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 impl Core {
     pub(crate) fn require_leader(&self) -> Result<(), MembershipError> {
         if let Some(reason) = self.fatal() {
-            return Err(MembershipError::Stopped(reason));
+            return Err(MembershipError::Stopped(reason.to_string()));
         }
         let metrics = self.raft_metrics();
         if metrics.state.is_leader() {
@@ -398,5 +398,4 @@ fn membership_error(error: WriteError) -> MembershipError {
 }
 
 #[cfg(test)]
-#[path = "membership_tests.rs"]
 mod tests;

@@ -6,6 +6,7 @@
 //! ever, so it ends. A directory that was removed is never added again; its number may be, with another one.
 
 use crate::core::{Core, is_formed};
+use crate::error::FatalError;
 use crate::net::Lane;
 use crate::types::{DirId, StoredMembership};
 use holdfast_proto::raft as pb;
@@ -65,11 +66,11 @@ pub(crate) async fn run(core: Weak<Core>) {
         }
         let known = membership.log_id().as_ref().map_or(0, |id| id.index());
         if let Some((by, at)) = asked(&core, membership).await.filter(|(_, at)| *at >= known) {
-            let id = core.id();
-            core.fail(format!(
-                "coordinator {id} was removed from the cluster (coordinator {by} says so, as of entry {at}). To use this \
-                 machine again, empty its data directory, start it and run `holdfast members replace {id}`"
-            ));
+            core.fail_with(FatalError::Removed {
+                id: core.config.id,
+                reported_by: holdfast_common::NodeId(by),
+                index: at,
+            });
             return;
         }
     }
@@ -104,7 +105,7 @@ async fn asked(core: &Core, membership: &StoredMembership) -> Option<(u64, u64)>
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::cluster_for_tests::{Cluster, wait_until};
+    use crate::tests::harness::{Cluster, wait_until};
     use crate::types::{LeaderId, LogId, Membership, NodeInfo};
     use std::collections::BTreeSet;
 
@@ -137,7 +138,7 @@ mod tests {
             cluster.node(away).metrics().fatal.is_some()
         })
         .await;
-        let reason = cluster.node(away).metrics().fatal.unwrap();
+        let reason = cluster.node(away).metrics().fatal.unwrap().to_string();
         assert!(reason.contains("was removed"), "{reason}");
         // Those that stay are untouched.
         cluster.write("b").await;
@@ -155,7 +156,7 @@ mod tests {
             cluster.node(leader).metrics().fatal.is_some()
         })
         .await;
-        let reason = cluster.node(leader).metrics().fatal.unwrap();
+        let reason = cluster.node(leader).metrics().fatal.unwrap().to_string();
         assert!(reason.contains("was removed"), "{reason}");
         cluster.stop().await;
     }

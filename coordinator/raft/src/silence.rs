@@ -144,7 +144,7 @@ impl Watch {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::cluster_for_tests::random;
+    use crate::tests::harness::random;
 
     const PERIOD: Duration = Duration::from_millis(25);
     const PATIENCE: Duration = Duration::from_millis(800);

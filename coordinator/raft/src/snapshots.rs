@@ -5,6 +5,7 @@
 
 use crate::codec::{meta_from, meta_to};
 use crate::disk::{Faults, TEMPORARY, replace_file, sync_parent, sync_tree};
+use crate::error::FileFormatError;
 use crate::growth::ROOM_LEFT;
 use crate::types::SnapshotMeta;
 use holdfast_proto::raft as pb;
@@ -219,19 +220,26 @@ fn encode_head(cluster_name: &str, meta: &SnapshotMeta, body: &[u8]) -> Vec<u8> 
     bytes
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("invalid snapshot file {}: {source}", path.display())]
+struct InvalidSnapshotFile {
+    path: PathBuf,
+    source: FileFormatError,
+}
+
 fn read_file(file: &File, path: &Path, cluster_name: &str) -> io::Result<(SnapshotMeta, Bytes)> {
     let length = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
     let mut bytes = vec![0; length];
     file.read_exact_at(&mut bytes, 0)?;
-    decode(&Bytes::from(bytes), cluster_name).map_err(|reason| {
-        let text = format!("snapshot file {}: {reason}", path.display());
-        io::Error::new(io::ErrorKind::InvalidData, text)
+    decode(&Bytes::from(bytes), cluster_name).map_err(|source| {
+        let path = path.to_owned();
+        io::Error::new(io::ErrorKind::InvalidData, InvalidSnapshotFile { path, source })
     })
 }
 
-fn decode(bytes: &Bytes, cluster_name: &str) -> Result<(SnapshotMeta, Bytes), String> {
+fn decode(bytes: &Bytes, cluster_name: &str) -> Result<(SnapshotMeta, Bytes), FileFormatError> {
     if bytes.len() < PREFIX_BYTES || &bytes[..8] != MAGIC {
-        return Err("it does not begin as a snapshot does".to_owned());
+        return Err(FileFormatError::WrongMagic("snapshot"));
     }
     let number = |at: usize| {
         let mut array = [0; 4];
@@ -239,36 +247,37 @@ fn decode(bytes: &Bytes, cluster_name: &str) -> Result<(SnapshotMeta, Bytes), St
         u32::from_le_bytes(array)
     };
     if number(8) != VERSION {
-        return Err(format!("it has format {}, this build reads {VERSION}", number(8)));
+        return Err(FileFormatError::UnsupportedVersion {
+            found: number(8),
+            supported: VERSION,
+        });
     }
     let header_end = PREFIX_BYTES + number(12) as usize;
     let header = bytes
         .get(PREFIX_BYTES..header_end)
-        .ok_or("its header is cut short")?;
+        .ok_or(FileFormatError::TruncatedHeader)?;
     if crc32c::crc32c(header) != number(16) {
-        return Err("its header's checksum does not hold".to_owned());
+        return Err(FileFormatError::ChecksumMismatch("header"));
     }
-    let header = pb::SnapshotFileHeader::decode(header).map_err(|e| e.to_string())?;
+    let header = pb::SnapshotFileHeader::decode(header)?;
     if header.cluster_name != cluster_name {
-        return Err(format!(
-            "it belongs to cluster '{}', not '{cluster_name}'",
-            header.cluster_name
-        ));
+        return Err(FileFormatError::WrongCluster {
+            found: header.cluster_name,
+            expected: cluster_name.to_owned(),
+        });
     }
     let body = bytes.slice(header_end..);
     if body.len() as u64 != header.body_bytes {
-        return Err(format!(
-            "it holds {} bytes of state and should hold {}",
-            body.len(),
-            header.body_bytes
-        ));
+        return Err(FileFormatError::WrongLength {
+            found: body.len() as u64,
+            expected: header.body_bytes,
+        });
     }
     if crc32c::crc32c(&body) != header.body_crc32c {
-        return Err("its checksum does not hold".to_owned());
+        return Err(FileFormatError::ChecksumMismatch("body"));
     }
-    Ok((meta_from(header.meta).map_err(|e| e.to_string())?, body))
+    Ok((meta_from(header.meta)?, body))
 }
 
 #[cfg(test)]
-#[path = "snapshots_tests.rs"]
 mod tests;

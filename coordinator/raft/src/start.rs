@@ -114,7 +114,7 @@ impl RaftNode {
             .thread_name("raft")
             .enable_all()
             .build()
-            .map_err(|error| StartError::Setup(format!("no runtime: {error}")))?;
+            .map_err(|error| setup_error("start the consensus runtime", error))?;
         let starting = runtime.handle().spawn(async move {
             let core = Arc::new(open(Arc::new(config), clock, random, between).await?);
             start(core, listener, extra).await
@@ -124,7 +124,7 @@ impl RaftNode {
         };
         let started = starting
             .await
-            .map_err(|error| StartError::Setup(error.to_string()))
+            .map_err(|error| setup_error("start consensus", error))
             .and_then(|s| s);
         match started {
             Ok(core) => Ok(Self {
@@ -158,6 +158,7 @@ impl RaftNode {
                 running: Mutex::new(None),
             }),
         };
+        #[cfg(any(test, feature = "testing"))]
         crate::testing::register(&handle);
         Ok(Self { handle })
     }
@@ -216,19 +217,19 @@ async fn open(
     random: SharedRandom,
     between: impl FnOnce(LogStore) -> LogStore,
 ) -> Result<Core, StartError> {
-    let storage = |path: &std::path::Path, reason: String| StartError::Storage {
+    let storage = |path: &std::path::Path, source: std::io::Error| StartError::Storage {
         path: path.to_owned(),
-        reason,
+        source,
     };
     let snapshot_dir = snapshots_of(&config.data_dir);
-    remove_unfinished(&snapshot_dir).map_err(|error| storage(&snapshot_dir, error.to_string()))?;
+    remove_unfinished(&snapshot_dir).map_err(|error| storage(&snapshot_dir, error))?;
     let identity = Arc::new(Identity::open(&config, DirId(random.next_u128().max(1)))?);
     let log_dir = config.data_dir.join(format!("log-{}", config.log_store));
     for dir in [&log_dir, &snapshot_dir] {
-        create_dir(dir).map_err(|error| storage(dir, error.to_string()))?;
+        create_dir(dir).map_err(|error| storage(dir, error))?;
     }
     let log = between(store::open(config.log_store, &log_dir)?);
-    let read = |error: std::io::Error| storage(&log_dir, error.to_string());
+    let read = |error: std::io::Error| storage(&log_dir, error);
     let empty = log.is_empty().map_err(read)?;
     if !empty {
         // Whoever formed the cluster may have died before it could note that.
@@ -243,7 +244,7 @@ async fn open(
         )));
     }
     let snapshots = SnapshotDir::open(&snapshot_dir, &config.cluster_name, Box::new(CrashPoints))
-        .map_err(|error| storage(&snapshot_dir, format!("{error}. {REJOIN}")))?;
+        .map_err(|error| storage(&snapshot_dir, DamagedData::io_error(error)))?;
     let purged = log.bounds().map_err(read)?.purged.next_index();
     let covered = snapshots
         .current_meta()
@@ -252,9 +253,9 @@ async fn open(
     if covered < purged {
         return Err(storage(
             &snapshot_dir,
-            format!(
-                "the log begins at entry {purged}, and there is no snapshot of what was before. {REJOIN}"
-            ),
+            std::io::Error::other(format!(
+                "the log begins at entry {purged}, and no snapshot covers the earlier entries. {REJOIN}"
+            )),
         ));
     }
     let machine = StateMachine::new(config.id.0, snapshots, config.snapshot_after_logs);
@@ -274,7 +275,12 @@ async fn open(
         machine,
     )
     .await
-    .map_err(|fatal| storage(&config.data_dir, crate::core::describe(&fatal)))?;
+    .map_err(|fatal| {
+        storage(
+            &config.data_dir,
+            std::io::Error::other(crate::core::describe(&fatal)),
+        )
+    })?;
     let raft = Consensus::new(raft);
     Ok(Core::new(config, raft, view, identity, peers, clock, random))
 }
@@ -316,11 +322,11 @@ fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
         ..Config::default()
     }
     .validate()
-    .map_err(|error| StartError::Setup(error.to_string()))
+    .map_err(|error| setup_error("configure Raft", error))
 }
 
 fn serve(core: &Arc<Core>, listener: BoundListener, extra: tonic::service::Routes) -> Result<(), StartError> {
-    let setup = |error: std::io::Error| StartError::Setup(format!("cannot serve the gRPC port: {error}"));
+    let setup = |error: std::io::Error| setup_error("serve the gRPC port", error);
     let listener = listener.into_listener().map_err(setup)?;
     let raft = RaftServer::new(Server {
         core: Arc::clone(core),
@@ -349,6 +355,23 @@ fn serve(core: &Arc<Core>, listener: BoundListener, extra: tonic::service::Route
     Ok(())
 }
 
+fn setup_error(action: &'static str, error: impl std::error::Error + Send + Sync + 'static) -> StartError {
+    StartError::Setup {
+        action,
+        source: Box::new(error),
+    }
+}
+
+/// A failure to read the log or a snapshot, with the advice to replace this coordinator.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}. The data may be damaged. {REJOIN}")]
+pub(crate) struct DamagedData(#[source] std::io::Error);
+
+impl DamagedData {
+    pub(crate) fn io_error(source: std::io::Error) -> std::io::Error {
+        std::io::Error::new(source.kind(), Self(source))
+    }
+}
+
 #[cfg(test)]
-#[path = "start_tests.rs"]
 mod tests;

@@ -18,12 +18,16 @@ const READ_BYTES: usize = 4 << 20;
 /// # Errors
 /// If the directory is no coordinator's, is in use, or is damaged.
 pub fn read_state(data_dir: &Path) -> Result<State, StartError> {
-    let unreadable = |reason: String| StartError::Storage {
+    let unreadable = |source: io::Error| StartError::Storage {
         path: data_dir.to_owned(),
-        reason,
+        source,
     };
-    let name = cluster_name_of(data_dir)
-        .map_err(|reason| unreadable(format!("it is no coordinator's data directory: {reason}")))?;
+    let name = cluster_name_of(data_dir).map_err(|error| {
+        unreadable(io::Error::new(
+            error.kind(),
+            format!("not a coordinator's data directory: {error}"),
+        ))
+    })?;
     let _lock = DirLock::take(data_dir)?;
     let kinds = [LogStoreKind::RaftLog, LogStoreKind::RocksDb, LogStoreKind::Sled];
     let mut logs = kinds
@@ -31,7 +35,7 @@ pub fn read_state(data_dir: &Path) -> Result<State, StartError> {
         .map(|kind| (kind, data_dir.join(format!("log-{kind}"))));
     let (kind, log_dir) = logs
         .find(|(_, dir)| dir.is_dir())
-        .ok_or_else(|| unreadable("it has no log".to_owned()))?;
+        .ok_or_else(|| unreadable(io::Error::new(io::ErrorKind::NotFound, "it has no Raft log")))?;
     let log = store::open(kind, &log_dir)?.backend();
     let replay = || -> io::Result<State> {
         let snapshots = SnapshotDir::open(&snapshots_of(data_dir), &name, Box::new(NoFaults))?;
@@ -58,5 +62,5 @@ pub fn read_state(data_dir: &Path) -> Result<State, StartError> {
         }
         Ok(state)
     };
-    replay().map_err(|error| unreadable(error.to_string()))
+    replay().map_err(unreadable)
 }

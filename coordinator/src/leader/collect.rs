@@ -30,7 +30,7 @@ pub async fn collect(
     cluster: ClusterId,
     job: JobId,
     work: &CollectWork,
-) -> Result<BTreeSet<CheckpointId>, String> {
+) -> Result<BTreeSet<CheckpointId>, StorageError> {
     let needed = referenced(store, manifests, cluster, job, &work.kept).await?;
     let mut gone = BTreeSet::new();
     let mut troubles = Vec::new();
@@ -46,17 +46,17 @@ pub async fn collect(
                 gone.insert(checkpoint.id);
             }
             // One object that cannot be deleted must not keep the others.
-            Err(reason) => troubles.push(reason),
+            Err(error) => troubles.push(error),
         }
         if troubles.len() >= 2 * TROUBLES_MAX {
             break;
         }
     }
-    if let Some(reason) = troubles.first() {
+    if let Some(error) = troubles.into_iter().next() {
         if gone.is_empty() {
-            return Err(reason.clone());
+            return Err(error);
         }
-        tracing::warn!(%job, reason, "some objects of retired checkpoints could not be deleted");
+        tracing::warn!(%job, %error, "some objects of retired checkpoints could not be deleted");
     }
     if inject::bug(bugs::COLLECT_BY_AGE)
         && let Some(newest) = work.kept.last()
@@ -65,10 +65,7 @@ pub async fn collect(
         delete_checkpoint(store, manifests, cluster, job, newest, &nothing).await?;
     }
     if work.orphans_below.is_some() {
-        let listed = store
-            .list(&layout::job_prefix(cluster, job))
-            .await
-            .map_err(|e| e.to_string())?;
+        let listed = store.list(&layout::job_prefix(cluster, job)).await?;
         let (orphaned_manifests, others) = listed
             .into_iter()
             .filter(|path| {
@@ -119,7 +116,7 @@ async fn referenced(
     cluster: ClusterId,
     job: JobId,
     kept: &[StoredCheckpoint],
-) -> Result<Needed, String> {
+) -> Result<Needed, StorageError> {
     let mut needed = Needed::nothing(cluster, job);
     for checkpoint in kept.iter().filter(|c| !c.damaged) {
         match read_manifest(store, manifests, job, checkpoint).await {
@@ -128,7 +125,7 @@ async fn referenced(
                 tracing::error!(%job, checkpoint = %checkpoint.id, path = checkpoint.manifest_path, "manifest of a retained checkpoint is damaged");
                 needed.unknown = needed.unknown.max(Some(checkpoint.attempt));
             }
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(error),
         }
         needed.paths.insert(checkpoint.manifest_path.clone());
     }
@@ -142,15 +139,15 @@ async fn delete_checkpoint(
     job: JobId,
     checkpoint: &StoredCheckpoint,
     needed: &Needed,
-) -> Result<(), String> {
+) -> Result<(), StorageError> {
     let prefix = layout::checkpoint_prefix(cluster, job, checkpoint.id, checkpoint.attempt);
-    let listed = store.list(&prefix).await.map_err(|e| e.to_string())?;
+    let listed = store.list(&prefix).await?;
     let mut paths: BTreeSet<String> = listed.into_iter().collect();
     if !checkpoint.damaged {
         match read_manifest(store, manifests, job, checkpoint).await {
             Ok(manifest) => paths.extend(paths_of(&manifest)),
             Err(StorageError::NotFound(_) | StorageError::Damaged { .. }) => {}
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(error),
         }
     }
     paths.remove(&checkpoint.manifest_path);
@@ -162,9 +159,9 @@ async fn delete_checkpoint(
     delete_all(store, vec![checkpoint.manifest_path.clone()]).await
 }
 
-async fn delete_all(store: &dyn Snapshots, paths: Vec<String>) -> Result<(), String> {
+async fn delete_all(store: &dyn Snapshots, paths: Vec<String>) -> Result<(), StorageError> {
     for batch in paths.chunks(DELETE_BATCH) {
-        store.delete(batch.to_vec()).await.map_err(|e| e.to_string())?;
+        store.delete(batch.to_vec()).await?;
     }
     Ok(())
 }

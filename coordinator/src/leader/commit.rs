@@ -2,11 +2,12 @@
 //! What is too large for one message goes in slices, one after the other; a slice that is done stays done, whoever did it.
 //! Pure; its owner reads the manifest, sends the command and tells what came of it.
 
-use super::input::{CommitPart, ReadFailure};
+use super::input::CommitPart;
 use holdfast_common::backoff::Backoff;
 use holdfast_common::limits::{COMMIT_DEADLINE, COMMIT_SLICE_BYTES, COMMIT_SLICE_COUNT};
 use holdfast_common::{AttemptId, CheckpointId, Incarnation};
 use holdfast_proto::snapshot::{Committable, SinkCommittables};
+use holdfast_storage::StorageError;
 use prost::Message;
 use std::collections::BTreeSet;
 
@@ -39,6 +40,11 @@ impl Deaths {
             self.wait_until_ms = now_ms.saturating_add(DEATH_BACKOFF.delay_ms(further));
         }
     }
+}
+
+/// Whether a manifest is missing or corrupt, so that reading it again cannot help.
+pub(super) fn is_damage(error: &StorageError) -> bool {
+    matches!(error, StorageError::NotFound(_) | StorageError::Damaged { .. })
 }
 
 /// What is to be committed.
@@ -199,19 +205,19 @@ impl CommitTask {
     pub fn read(
         &mut self,
         now_ms: u64,
-        result: Result<Vec<SinkCommittables>, ReadFailure>,
-    ) -> Result<(), String> {
+        result: Result<Vec<SinkCommittables>, StorageError>,
+    ) -> Result<(), StorageError> {
         self.reading = false;
         match result {
             Ok(sinks) => {
                 self.slices = Some(slices_of(sinks));
                 Ok(())
             }
-            Err(ReadFailure::Unavailable(reason)) => {
-                self.delay(now_ms, reason);
+            Err(error) if is_damage(&error) => Err(error),
+            Err(error) => {
+                self.delay(now_ms, error.to_string());
                 Ok(())
             }
-            Err(ReadFailure::Damaged(reason)) => Err(reason),
         }
     }
 
@@ -476,11 +482,20 @@ mod tests {
         let mut task = task(None);
         assert_eq!(task.poll(0, &[A]), Some(CommitStep::Read));
         assert_eq!(task.poll(0, &[A]), None);
-        task.read(0, Err(ReadFailure::Unavailable("no route".into())))
+        task.read(0, Err(StorageError::Unavailable("no route".into())))
             .unwrap();
         assert_eq!(task.poll(0, &[A]), None);
         assert_eq!(task.poll(50, &[A]), Some(CommitStep::Read));
-        assert!(task.read(60, Err(ReadFailure::Damaged("crc".into()))).is_err());
+        assert!(
+            task.read(
+                60,
+                Err(StorageError::Damaged {
+                    path: "manifest".into(),
+                    reason: "crc".into()
+                })
+            )
+            .is_err()
+        );
         task.read(60, Ok(Vec::new())).unwrap();
         assert_eq!(task.poll(60, &[A]), Some(CommitStep::Ask(A)));
     }

@@ -11,6 +11,7 @@ use holdfast_machine::recovery::JobRecord;
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::{LocalState, MemoryReport, TaskReport, TaskStatus};
 use holdfast_proto::snapshot::{KeyedObject, Manifest, ObjectRef, SinkCommittables};
+use holdfast_storage::StorageError;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One stream of one worker to this leader.
@@ -81,14 +82,14 @@ pub enum Input {
         /// Of which checkpoint.
         checkpoint: CheckpointId,
         /// Its digest, or why it failed.
-        result: Result<[u8; 32], String>,
+        result: Result<[u8; 32], StorageError>,
     },
     /// A job's record was written.
     RecordWritten {
         /// Whose.
         job: JobId,
         /// Why it failed.
-        result: Result<(), String>,
+        result: Result<(), StorageError>,
     },
     /// A manifest was read, for its committables.
     ManifestRead {
@@ -97,14 +98,14 @@ pub enum Input {
         /// Of which checkpoint.
         checkpoint: CheckpointId,
         /// What is to be committed, or why it is unknown.
-        result: Result<Vec<SinkCommittables>, ReadFailure>,
+        result: Result<Vec<SinkCommittables>, StorageError>,
     },
     /// Objects were collected.
     Collected {
         /// Whose.
         job: JobId,
         /// Retired checkpoints whose objects are gone, or what hindered it.
-        result: Result<BTreeSet<CheckpointId>, String>,
+        result: Result<BTreeSet<CheckpointId>, StorageError>,
     },
     /// Checkpoints were inspected.
     Inspected {
@@ -126,15 +127,6 @@ pub enum Input {
     Applied,
     /// A deadline may have passed.
     Tick,
-}
-
-/// Why a manifest could not be read.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ReadFailure {
-    /// It is missing or its checksum is wrong.
-    Damaged(String),
-    /// The storage does not answer.
-    Unavailable(String),
 }
 
 /// A worker's registration.

@@ -43,12 +43,12 @@ pub struct Search {
 }
 
 /// The answer to an [`Inspection`].
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub enum Inspected {
     /// To an audit.
-    Audit(Result<Audit, String>),
+    Audit(Result<Audit, StorageError>),
     /// To a search.
-    Search(Result<Finding, String>),
+    Search(Result<Finding, StorageError>),
 }
 
 /// What an audit has found.
@@ -77,10 +77,9 @@ pub struct Finding {
 
 /// Carries an inspection out.
 pub async fn inspect(io: &Io, job: JobId, inspection: Inspection) -> Inspected {
-    let text = |error: StorageError| error.to_string();
     match inspection {
-        Inspection::Audit(checkpoints) => Inspected::Audit(audit(io, job, &checkpoints).await.map_err(text)),
-        Inspection::Search(wanted) => Inspected::Search(search(io, &wanted).await.map_err(text)),
+        Inspection::Audit(checkpoints) => Inspected::Audit(audit(io, job, &checkpoints).await),
+        Inspection::Search(wanted) => Inspected::Search(search(io, &wanted).await),
     }
 }
 

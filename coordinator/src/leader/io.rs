@@ -2,7 +2,8 @@
 //! with a deadline, and reports back as an input.
 
 use super::collect::collect;
-use super::input::{EVERYTHING, Effect, Input, ReadFailure, StoredCheckpoint};
+use super::error::JobPlanError;
+use super::input::{EVERYTHING, Effect, Input, StoredCheckpoint};
 use super::log::{ReplicatedLog, propose_until_answered};
 use super::ports::{Dialer, Shapes, Snapshots};
 use super::shape::{Planned, Shape};
@@ -14,7 +15,7 @@ use holdfast_common::{AttemptId, CheckpointId, ClusterId, Incarnation, JobId, la
 use holdfast_machine::command::Command;
 use holdfast_machine::recovery::JobRecord;
 use holdfast_machine::state::{Job, State};
-use holdfast_proto::snapshot::{Manifest, SinkCommittables};
+use holdfast_proto::snapshot::Manifest;
 use holdfast_storage::{StorageError, manifest_decode, manifest_encode, manifest_sha256, retry_if_damaged};
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -119,8 +120,8 @@ impl Io {
                 ticket,
                 response: applied.response,
             }),
-            Err(reason) => {
-                tracing::error!(reason, "a proposal cannot be answered: consensus has stopped");
+            Err(error) => {
+                tracing::error!(%error, "a proposal cannot be answered: consensus has stopped");
                 None
             }
         }
@@ -129,8 +130,7 @@ impl Io {
     /// Plans a job's script. Where this version plans it differently than the one that took the job, the plan takes over the
     /// operators' identities from the newest checkpoint.
     pub async fn plan(self, job: Arc<Job>) -> Option<Input> {
-        let shape = self.planner.shape(&job).await;
-        let planned = match shape.map_err(|reason| format!("the script cannot be planned: {reason}")) {
+        let planned = match self.planner.shape(&job).await {
             Ok(shape) if shape.fingerprint == job.fingerprint => shape.into(),
             shape => self.fit(&job, shape).await,
         };
@@ -138,7 +138,7 @@ impl Io {
     }
 
     /// Fits a plan to the newest checkpoint that can be read. Those of one script know its operators by the same uids.
-    pub(super) async fn fit(&self, job: &Job, shape: Result<Shape, String>) -> Planned {
+    pub(super) async fn fit(&self, job: &Job, shape: Result<Shape, JobPlanError>) -> Planned {
         for checkpoint in job
             .checkpoints
             .values()
@@ -157,9 +157,12 @@ impl Io {
                 // Whoever restores it finds that too, and passes it over.
                 Err(StorageError::NotFound(_) | StorageError::Damaged { .. }) => {}
                 Err(error) => {
-                    let reason = format!("checkpoint {} cannot be read now: {error}", checkpoint.id);
+                    let error = JobPlanError::ManifestUnavailable {
+                        checkpoint: checkpoint.id,
+                        source: Arc::new(error),
+                    };
                     return Planned {
-                        shape: Err(reason),
+                        shape: Err(error),
                         former: None,
                     };
                 }
@@ -177,7 +180,7 @@ impl Io {
         let written = deadline(records::write(self.snapshots.as_ref(), self.cluster, &record)).await;
         Some(Input::RecordWritten {
             job: record.job.id,
-            result: written.map_err(|error| error.to_string()),
+            result: written,
         })
     }
 
@@ -203,7 +206,7 @@ impl Io {
     ) -> Option<Input> {
         let body = manifest_encode(&manifest);
         let sha256 = manifest_sha256(&body);
-        let fail_at = |point| inject::point(point).map_err(|e| StorageError::Unavailable(e.to_string()));
+
         let put = async {
             fail_at(points::LEADER_MANIFEST_BEFORE)?;
             let store = self.snapshots.as_ref();
@@ -220,13 +223,10 @@ impl Io {
             .await?;
             fail_at(points::LEADER_MANIFEST_AFTER)
         };
-        let result = match deadline(put).await {
-            Ok(()) => {
-                self.manifests.put(job, checkpoint, Arc::new(manifest));
-                Ok(sha256)
-            }
-            Err(error) => Err(format!("its manifest could not be written: {error}")),
-        };
+        let result = deadline(put).await.map(|()| {
+            self.manifests.put(job, checkpoint, Arc::new(manifest));
+            sha256
+        });
         Some(Input::ManifestWritten {
             job,
             checkpoint,
@@ -237,13 +237,7 @@ impl Io {
     /// Reads a manifest for its committables.
     pub async fn read_committables(self, job: JobId, stored: StoredCheckpoint) -> Option<Input> {
         let read = read_manifest(self.snapshots.as_ref(), &self.manifests, job, &stored).await;
-        let result: Result<Vec<SinkCommittables>, ReadFailure> = match read {
-            Ok(manifest) => Ok(manifest.sinks.clone()),
-            Err(error @ (StorageError::NotFound(_) | StorageError::Damaged { .. })) => {
-                Err(ReadFailure::Damaged(error.to_string()))
-            }
-            Err(error) => Err(ReadFailure::Unavailable(error.to_string())),
-        };
+        let result = read.map(|manifest| manifest.sinks.clone());
         Some(Input::ManifestRead {
             job,
             checkpoint: stored.id,
@@ -283,15 +277,12 @@ impl Io {
         };
         let store = Deadlined(Arc::clone(&self.snapshots));
         let generation = self.log.state().generation();
-        let is_own = takeover::require_none(&store, self.cluster, generation)
-            .await
-            .map_err(|error| error.to_string());
-        let result = match is_own
-            .and_then(|()| inject::point(points::LEADER_COLLECT).map_err(|error| error.to_string()))
-        {
-            Ok(()) => collect(&store, &self.manifests, self.cluster, job, &work).await,
-            Err(reason) => Err(reason),
+        let collecting = async {
+            takeover::require_none(&store, self.cluster, generation).await?;
+            fail_at(points::LEADER_COLLECT)?;
+            collect(&store, &self.manifests, self.cluster, job, &work).await
         };
+        let result = collecting.await;
         Some(Input::Collected { job, result })
     }
 
@@ -388,16 +379,21 @@ impl Io {
     }
 }
 
-fn fitted(manifest: &Manifest, shape: Result<Shape, String>) -> Planned {
+/// A crash point whose injected failure looks like an outage of the storage.
+fn fail_at(point: &'static str) -> Result<(), StorageError> {
+    inject::point(point).map_err(|error| StorageError::Unavailable(error.to_string()))
+}
+
+fn fitted(manifest: &Manifest, shape: Result<Shape, JobPlanError>) -> Planned {
     let former = Shape::of_manifest(manifest);
     let shape = shape.and_then(|shape| {
-        shape.adopting(manifest).map_err(|misfit| {
-            format!(
-                "this version plans the script differently, and its plan does not fit checkpoint {}: {misfit}. The job keeps \
-                 its checkpoints and waits; coordinators and workers of version {}, which took this one, go on with it",
-                manifest.checkpoint, manifest.engine_version
-            )
-        })
+        shape
+            .adopting(manifest)
+            .map_err(|misfit| JobPlanError::IncompatibleState {
+                checkpoint: CheckpointId(manifest.checkpoint),
+                version: manifest.engine_version.clone(),
+                source: Arc::new(misfit),
+            })
     });
     let is_other = shape
         .as_ref()

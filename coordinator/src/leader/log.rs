@@ -86,7 +86,7 @@ pub async fn propose_until_answered(
     log: &dyn ReplicatedLog,
     clock: &SharedClock,
     command: Command,
-) -> Result<Applied, String> {
+) -> Result<Applied, ProposeError> {
     loop {
         let proposal = Proposal {
             proposed_ms: clock.now_ms(),
@@ -109,7 +109,7 @@ pub async fn propose_until_answered(
                     response: Response::Rejected(Rejection::Limit(text)),
                 });
             }
-            Err(ProposeError::Stopped(reason)) => return Err(reason),
+            Err(error @ ProposeError::Stopped(_)) => return Err(error),
             Err(error) => {
                 tracing::debug!(%error, "proposal is made again");
                 tokio::time::sleep(PROPOSE_RETRY).await;

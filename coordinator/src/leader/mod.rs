@@ -15,6 +15,7 @@ pub mod collect;
 pub mod commit;
 pub mod core;
 mod crash;
+pub mod error;
 mod greeting;
 pub mod independent;
 pub mod input;

@@ -1,6 +1,7 @@
 //! The work of operations that takes time: savepoints are copied out and in, and new scripts and parallelisms are planned.
 
 use super::cleaner::stored;
+use super::error::{JobPlanError, OperationError};
 use super::io::{Io, ManifestCache, read_manifest};
 use super::ports::{Shapes, Snapshots};
 use super::shape::{Planned, Shape};
@@ -32,7 +33,7 @@ pub struct OperationWork {
 }
 
 /// What came of an [`OperationWork`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub enum OperationOutcome {
     /// A savepoint is written, or deleted.
     Done,
@@ -45,7 +46,7 @@ pub enum OperationOutcome {
 }
 
 /// An update or a rescale that is ready for the log.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct PlannedChange {
     /// For the log.
     pub switch: SwitchPlan,
@@ -85,9 +86,9 @@ pub async fn operate(io: &Io, work: &OperationWork) -> OperationOutcome {
             allows_loss,
         } => plan_update(io, job, sql, settings, *allows_loss).await,
         OperationKind::Rescale { to, .. } => plan_rescale(io, job, *to).await,
-        _ => with_retries(on_storage).await.map_err(|error| error.to_string()),
+        _ => with_retries(on_storage).await.map_err(OperationError::from),
     };
-    outcome.unwrap_or_else(OperationOutcome::Failed)
+    outcome.unwrap_or_else(|error| OperationOutcome::Failed(error.to_string()))
 }
 
 async fn with_retries<T, F>(work: impl Fn() -> F) -> Result<T, SavepointError>
@@ -211,18 +212,17 @@ async fn dispose(
 ///
 /// # Errors
 /// If a later release has described it in a way that this one does not read.
-pub fn description_of(manifest: &Manifest) -> Result<JobDescription, String> {
+pub fn description_of(manifest: &Manifest) -> Result<JobDescription, OperationError> {
     if manifest.description.is_empty() {
         let vertices = Shape::of_manifest(manifest).vertices.into_iter();
         return Ok(JobDescription::of_identities(
             vertices.flat_map(|vertex| vertex.operators),
         ));
     }
-    JobDescription::decode(&manifest.description).map_err(|error| {
-        format!(
-            "cannot read the description of checkpoint {} ({error}); use release {}, which took it",
-            manifest.checkpoint, manifest.engine_version
-        )
+    JobDescription::decode(&manifest.description).map_err(|source| OperationError::UnreadableDescription {
+        checkpoint: CheckpointId(manifest.checkpoint),
+        version: manifest.engine_version.clone(),
+        source,
     })
 }
 
@@ -235,7 +235,7 @@ pub async fn current_state(
     planner: &dyn Shapes,
     store: &dyn Snapshots,
     job: &Job,
-) -> Result<(JobDescription, bool), String> {
+) -> Result<(JobDescription, bool), OperationError> {
     let own = planner.shape(job).await.ok();
     let is_as_stored = |own: &Shape| own.fingerprint == job.fingerprint && !job.is_mapped();
     let newest = job
@@ -245,8 +245,10 @@ pub async fn current_state(
         return Ok((own.map(|own| own.description).unwrap_or_default(), false));
     };
     let manifest = read_manifest(store, &ManifestCache::default(), job.id, &stored(newest)).await;
-    let manifest =
-        manifest.map_err(|error: StorageError| format!("cannot read checkpoint {}: {error}", newest.id))?;
+    let manifest = manifest.map_err(|error: StorageError| JobPlanError::ManifestUnavailable {
+        checkpoint: newest.id,
+        source: Arc::new(error),
+    })?;
     Ok((description_of(&manifest)?, manifest.r#final))
 }
 
@@ -269,7 +271,7 @@ async fn plan_update(
     sql: &str,
     settings: &BTreeMap<String, String>,
     allows_loss: bool,
-) -> Result<OperationOutcome, String> {
+) -> Result<OperationOutcome, OperationError> {
     let mut settings = settings.clone();
     let (default, rescaled) = (
         options::PARALLELISM.info.key,
@@ -283,8 +285,7 @@ async fn plan_update(
     {
         settings.insert(rescaled.to_owned(), parallelism.clone());
     }
-    let graph = io.planner.graph(sql, &settings).await;
-    let graph = graph.map_err(|reason| format!("the new script cannot be planned: {reason}"))?;
+    let graph = io.planner.graph(sql, &settings).await?;
     let (stored, is_drained) = current_state(io.planner.as_ref(), io.snapshots.as_ref(), job).await?;
     let mut comparison = compare(&stored, &graph, is_drained);
     let fills = comparison
@@ -298,7 +299,7 @@ async fn plan_update(
         comparison.mapping.on_return = former.and_then(|former| on_return(&former, &graph)).map(Box::new);
     }
     if let Some(reason) = comparison.report.refusal(allows_loss) {
-        return Err(reason);
+        return Err(OperationError::IncompatibleUpdate { reason });
     }
     let shape = Shape::of(&graph);
     let plan = JobPlan {
@@ -317,7 +318,7 @@ async fn plan_update(
 }
 
 /// Uids do not depend on the parallelism, so the job's checkpoints need no mapping.
-async fn plan_rescale(io: &Io, job: &Job, parallelism: u32) -> Result<OperationOutcome, String> {
+async fn plan_rescale(io: &Io, job: &Job, parallelism: u32) -> Result<OperationOutcome, OperationError> {
     let mut rescaled = job.clone();
     for (key, value) in [
         (options::PARALLELISM_OVERRIDE.info.key, parallelism),
@@ -326,8 +327,8 @@ async fn plan_rescale(io: &Io, job: &Job, parallelism: u32) -> Result<OperationO
     ] {
         rescaled.settings.insert(key.to_owned(), value.to_string());
     }
-    let cannot_plan = |reason| format!("the script cannot be planned: {reason}");
-    let shape = io.planner.shape(&rescaled).await.map_err(cannot_plan)?;
+
+    let shape = io.planner.shape(&rescaled).await?;
     let slots = shape
         .vertices
         .iter()
@@ -335,11 +336,10 @@ async fn plan_rescale(io: &Io, job: &Job, parallelism: u32) -> Result<OperationO
         .max()
         .unwrap_or(parallelism);
     // The job's fingerprint goes on telling that its checkpoints have another version's uids.
-    let (fingerprint, planned) =
-        match io.planner.shape(job).await.map_err(cannot_plan)?.fingerprint == job.fingerprint {
-            true => (shape.fingerprint.clone(), shape.into()),
-            false => (job.fingerprint.clone(), io.fit(job, Ok(shape)).await),
-        };
+    let (fingerprint, planned) = match io.planner.shape(job).await?.fingerprint == job.fingerprint {
+        true => (shape.fingerprint.clone(), shape.into()),
+        false => (job.fingerprint.clone(), io.fit(job, Ok(shape)).await),
+    };
     planned.shape.as_ref().map_err(Clone::clone)?;
     let plan = JobPlan {
         name: rescaled.name,

@@ -1,6 +1,7 @@
 //! What the leader's services need of the outside: snapshot storage, planning, and a look whether a worker's process
 //! still listens. Traits, so that tests and simulation hand in their own.
 
+use super::error::JobPlanError;
 use super::shape::Shape;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -118,13 +119,17 @@ pub trait Shapes: Send + Sync + 'static {
     ///
     /// # Errors
     /// Why there is none, with the position in the script.
-    async fn shape(&self, job: &Job) -> Result<Shape, String>;
+    async fn shape(&self, job: &Job) -> Result<Shape, JobPlanError>;
     /// The plan of the script that a job is updated to.
     ///
     /// # Errors
     /// As [`Self::shape`].
-    async fn graph(&self, _sql: &str, _settings: &BTreeMap<String, String>) -> Result<Arc<JobGraph>, String> {
-        Err("this planner knows only shapes".to_owned())
+    async fn graph(
+        &self,
+        _sql: &str,
+        _settings: &BTreeMap<String, String>,
+    ) -> Result<Arc<JobGraph>, JobPlanError> {
+        Err(JobPlanError::Unsupported)
     }
 
     /// The uids of the job's sources.
@@ -137,14 +142,18 @@ pub trait Shapes: Send + Sync + 'static {
 
 #[async_trait]
 impl Shapes for holdfast_planner::Planner {
-    async fn shape(&self, job: &Job) -> Result<Shape, String> {
+    async fn shape(&self, job: &Job) -> Result<Shape, JobPlanError> {
         let planned = self.plan_job(&job.sql, &job.settings).await;
-        Ok(Shape::of(&planned.map_err(|error| error.to_string())?.graph))
+        Ok(Shape::of(&planned?.graph))
     }
 
-    async fn graph(&self, sql: &str, settings: &BTreeMap<String, String>) -> Result<Arc<JobGraph>, String> {
+    async fn graph(
+        &self,
+        sql: &str,
+        settings: &BTreeMap<String, String>,
+    ) -> Result<Arc<JobGraph>, JobPlanError> {
         let planned = self.plan_job(sql, settings).await;
-        Ok(planned.map_err(|error| error.to_string())?.graph)
+        Ok(planned?.graph)
     }
 
     async fn source_uids(&self, job: &Job) -> Vec<String> {

@@ -585,5 +585,4 @@ fn keep_notes(known: Report, report: &mut Report) {
 }
 
 #[cfg(test)]
-#[path = "registry_tests.rs"]
 mod tests;

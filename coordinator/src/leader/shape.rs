@@ -1,5 +1,6 @@
 //! What the leader needs to know of a job's plan: its vertices, how wide they are, and whose state they hold.
 
+use super::error::JobPlanError;
 use super::input::TaskKey;
 use holdfast_common::{Incarnation, VertexId};
 use holdfast_dataflow::adopt::{StateMismatch, adopted_uids};
@@ -40,10 +41,10 @@ pub struct VertexShape {
 }
 
 /// What planning a job's script has brought.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Planned {
     /// The plan that the next attempt will run, or why there is none.
-    pub shape: Result<Shape, String>,
+    pub shape: Result<Shape, JobPlanError>,
     /// The plan of the newest checkpoint, if another version made it: an attempt may still run it.
     pub former: Option<Shape>,
 }

@@ -13,6 +13,7 @@ use holdfast_common::clock::UnixMillis;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::CHECKPOINT_ID_BLOCK;
 use holdfast_common::{AttemptId, CheckpointId};
+use holdfast_storage::StorageError;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Bounds of the delay before a failed final checkpoint is retried.
@@ -470,7 +471,7 @@ impl Tracker {
         &mut self,
         now_ms: u64,
         checkpoint: CheckpointId,
-        result: Result<[u8; 32], String>,
+        result: Result<[u8; 32], StorageError>,
     ) -> Vec<Step> {
         let Some(c) = self
             .in_flight
@@ -484,7 +485,7 @@ impl Tracker {
                 c.phase = Phase::Proposing;
                 vec![Step::Propose(sha256)]
             }
-            Err(reason) => self.fail(now_ms, reason),
+            Err(error) => self.fail(now_ms, format!("its manifest could not be written: {error}")),
         }
     }
 
@@ -602,5 +603,4 @@ pub enum Decided {
 }
 
 #[cfg(test)]
-#[path = "tracker_tests.rs"]
 mod tests;

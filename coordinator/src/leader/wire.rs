@@ -2,30 +2,46 @@
 
 use super::input::{CommitPart, FromWorker, Hello, LocalStates, Report, SessionId, TaskAck, TaskKey};
 use crate::live::Machine;
+use holdfast_common::ids::ParseIdError;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_proto::control::worker_message::Body;
 use holdfast_proto::control::{AttemptReport, LocalState, Register, TaskStatus, WorkerMessage};
 
 /// A record that makes no sense.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("message not understood: {0}")]
-pub struct WireError(pub String);
+#[derive(Debug, thiserror::Error)]
+pub enum WorkerMessageError {
+    /// A registration has no resource id.
+    #[error("invalid registration: the worker's resource id is empty")]
+    EmptyResourceId,
+    /// A registration offers no slots.
+    #[error("invalid registration: the worker has no slots")]
+    NoSlots,
+    /// The stream has registered before.
+    #[error("invalid message: the worker has already registered on this stream")]
+    DuplicateRegistration,
+    /// The message is empty, or of a kind that this version does not know.
+    #[error("invalid message: the body is missing")]
+    MissingBody,
+    /// An identifier is malformed.
+    #[error("invalid message: {0}")]
+    InvalidId(#[from] ParseIdError),
+}
 
 /// Checks a registration.
 ///
 /// # Errors
 /// If an identity is malformed or a name is empty.
-pub fn hello(session: SessionId, register: Register) -> Result<Hello, WireError> {
+pub fn hello(session: SessionId, register: Register) -> Result<Hello, WorkerMessageError> {
     if register.resource_id.is_empty() {
-        return Err(WireError("the worker's resource id is empty".to_owned()));
+        return Err(WorkerMessageError::EmptyResourceId);
     }
     if register.slots == 0 {
-        return Err(WireError("the worker has no slots".to_owned()));
+        return Err(WorkerMessageError::NoSlots);
     }
     Ok(Hello {
         session,
         resource_id: register.resource_id,
-        incarnation: Incarnation::from_bytes(&register.incarnation).map_err(|e| WireError(e.to_string()))?,
+        incarnation: Incarnation::from_bytes(&register.incarnation)?,
         data_addr: register.data_addr,
         slots: register.slots,
         version: register.version,
@@ -47,12 +63,10 @@ pub fn hello(session: SessionId, register: Register) -> Result<Hello, WireError>
 ///
 /// # Errors
 /// If it is empty, a second registration, or an identity in it is malformed.
-pub fn message(message: WorkerMessage) -> Result<FromWorker, WireError> {
-    let body = message
-        .body
-        .ok_or_else(|| WireError("a message without a body".to_owned()))?;
+pub fn message(message: WorkerMessage) -> Result<FromWorker, WorkerMessageError> {
+    let body = message.body.ok_or(WorkerMessageError::MissingBody)?;
     Ok(match body {
-        Body::Register(_) => return Err(WireError("a second registration on one stream".to_owned())),
+        Body::Register(_) => return Err(WorkerMessageError::DuplicateRegistration),
         Body::Heartbeat(m) => FromWorker::Heartbeat {
             reports: reports(m.attempts)?,
             sequence: m.sequence,
@@ -67,7 +81,7 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WireError> {
         Body::DeployFailed(m) => FromWorker::DeployFailed {
             job: job(&m.job_id)?,
             attempt: AttemptId(m.attempt),
-            plan_mismatch: m.plan_mismatch || tells_other_plan(&m.reason),
+            plan_mismatch: m.plan_mismatch || is_first_release_plan_mismatch(&m.reason),
             reason: m.reason,
             damaged: m.checkpoint_damaged,
         },
@@ -118,7 +132,7 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WireError> {
                 slices: m.slices,
                 recover: m.recover,
             },
-            plan_mismatch: m.plan_mismatch || tells_other_plan(&m.reason),
+            plan_mismatch: m.plan_mismatch || is_first_release_plan_mismatch(&m.reason),
             reason: m.reason,
             retryable: m.retryable,
         },
@@ -131,12 +145,12 @@ pub fn message(message: WorkerMessage) -> Result<FromWorker, WireError> {
     })
 }
 
-/// Workers of the first release say in words only that they plan a script differently.
-fn tells_other_plan(reason: &str) -> bool {
+/// Workers of the first release do not set `plan_mismatch`. The text is that of the released binary, so it never changes.
+fn is_first_release_plan_mismatch(reason: &str) -> bool {
     reason.starts_with("this worker plans the script differently")
 }
 
-fn reports(attempts: Vec<AttemptReport>) -> Result<Vec<Report>, WireError> {
+fn reports(attempts: Vec<AttemptReport>) -> Result<Vec<Report>, WorkerMessageError> {
     attempts
         .into_iter()
         .map(|report| {
@@ -156,13 +170,13 @@ fn reports(attempts: Vec<AttemptReport>) -> Result<Vec<Report>, WireError> {
         .collect()
 }
 
-fn local_states(states: Vec<LocalState>) -> Result<LocalStates, WireError> {
+fn local_states(states: Vec<LocalState>) -> Result<LocalStates, WorkerMessageError> {
     let by_job = |state: LocalState| Ok((job(&state.job_id)?, state));
     states.into_iter().map(by_job).collect()
 }
 
-fn job(bytes: &[u8]) -> Result<JobId, WireError> {
-    JobId::from_bytes(bytes).map_err(|e| WireError(e.to_string()))
+fn job(bytes: &[u8]) -> Result<JobId, WorkerMessageError> {
+    JobId::from_bytes(bytes).map_err(WorkerMessageError::from)
 }
 
 fn task(vertex: u32, subtask: u32) -> TaskKey {

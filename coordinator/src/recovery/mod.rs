@@ -9,4 +9,4 @@ mod survivor;
 pub(crate) mod takeover;
 
 pub use holdfast_machine::recovery::is_original;
-pub use survivor::Survivor;
+pub use survivor::{Survivor, SurvivorError};

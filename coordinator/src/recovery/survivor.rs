@@ -6,7 +6,8 @@ use holdfast_common::{ClusterId, JobId};
 use holdfast_machine::State;
 use holdfast_machine::operations::OperationKind;
 use holdfast_machine::recovery::JobRecord;
-use std::path::Path;
+use holdfast_raft::StartError;
+use std::path::{Path, PathBuf};
 
 /// The state on one coordinator's disk. It may be behind what its cluster has decided.
 #[derive(Debug)]
@@ -16,16 +17,26 @@ pub struct Survivor {
     state: State,
 }
 
+/// Why a data directory cannot serve for a recovery.
+#[derive(Debug, thiserror::Error)]
+pub enum SurvivorError {
+    /// It is not a data directory, is in use, or is damaged.
+    #[error(transparent)]
+    Unreadable(#[from] StartError),
+    /// Its log names no cluster.
+    #[error("the coordinator of {} never joined a cluster", .0.display())]
+    NeverJoined(PathBuf),
+}
+
 impl Survivor {
     /// Reads the data directory of a coordinator that does not run.
     ///
     /// # Errors
-    /// Why it cannot be read, for people.
-    pub fn read(data_dir: &Path) -> Result<Self, String> {
-        let state = holdfast_raft::read_state(data_dir).map_err(|error| error.to_string())?;
+    /// If it cannot be read, or never belonged to a cluster.
+    pub fn read(data_dir: &Path) -> Result<Self, SurvivorError> {
+        let state = holdfast_raft::read_state(data_dir)?;
         let cluster = state.cluster.as_ref().map(|cluster| cluster.id);
-        let cluster = cluster
-            .ok_or_else(|| format!("the coordinator of {} never joined a cluster", data_dir.display()))?;
+        let cluster = cluster.ok_or_else(|| SurvivorError::NeverJoined(data_dir.to_owned()))?;
         Ok(Self { cluster, state })
     }
 

@@ -105,7 +105,7 @@ impl Network {
         self.factory
             .peers
             .client(&self.addr, self.lane)
-            .map_err(|text| RPCError::Unreachable(Unreachable::from_string(text)))
+            .map_err(|error| RPCError::Unreachable(Unreachable::from_string(error.to_string())))
     }
 
     fn caller(&self) -> pb::Caller {
@@ -444,5 +444,4 @@ fn snapshot_chunks(caller: pb::Caller, vote: &Vote, snapshot: &Snapshot) -> Vec<
 }
 
 #[cfg(test)]
-#[path = "client_tests.rs"]
 mod tests;

@@ -4,6 +4,7 @@
 
 use super::confirm::Confirmations;
 use crate::api::MemberAddr;
+use crate::error::InvalidPeerAddress;
 use crate::types::{LogId, NodeInfo};
 use holdfast_common::NodeId;
 use holdfast_common::limits::{CONNECT_DEADLINE, RPC_MESSAGE_BYTES_MAX};
@@ -111,7 +112,7 @@ impl Peers {
     }
 
     /// A client on the lane's connection; nothing is dialled here.
-    pub(crate) fn client(&self, addr: &str, lane: Lane) -> Result<RaftClient<Channel>, String> {
+    pub(crate) fn client(&self, addr: &str, lane: Lane) -> Result<RaftClient<Channel>, InvalidPeerAddress> {
         let mut channels = self.channels.lock();
         let key = (addr.to_owned(), lane);
         let channel = match channels.get(&key) {
@@ -208,9 +209,12 @@ impl Peers {
     }
 }
 
-fn connect_lazy(addr: &str) -> Result<Channel, String> {
+fn connect_lazy(addr: &str) -> Result<Channel, InvalidPeerAddress> {
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))
-        .map_err(|error| format!("'{addr}' is no address: {error}"))?
+        .map_err(|source| InvalidPeerAddress {
+            addr: addr.to_owned(),
+            source,
+        })?
         .connect_timeout(CONNECT_DEADLINE)
         .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEPALIVE)

@@ -20,6 +20,7 @@ mod kv;
 mod raft_log;
 #[cfg(feature = "rocksdb")]
 mod rocks;
+#[cfg(any(test, feature = "testing"))]
 pub(crate) mod simulated;
 #[cfg(feature = "sled")]
 mod sled_store;
@@ -114,11 +115,12 @@ const READ_BYTES: usize = 2 << 20;
 pub(crate) fn open(kind: LogStoreKind, dir: &Path) -> Result<LogStore, StartError> {
     let broken = |error: io::Error| StartError::Storage {
         path: dir.to_owned(),
-        reason: format!("{error}. The log may be damaged. {}", crate::start::REJOIN),
+        source: crate::start::DamagedData::io_error(error),
     };
     sync_tree(dir).map_err(broken)?;
     let opened = match kind {
         LogStoreKind::RaftLog => raft_log::RaftLogBackend::open(dir).map(LogStore::new),
+        #[cfg(any(test, feature = "testing"))]
         LogStoreKind::Simulated => simulated::SimulatedBackend::open(dir).map(LogStore::new),
         #[cfg(feature = "rocksdb")]
         LogStoreKind::RocksDb => rocks::RocksBackend::open_dir(dir).map(LogStore::new),

@@ -14,6 +14,7 @@ use holdfast_machine::state::{Attempt, Checkpoint, Job};
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::{AbortCheckpoint, CheckpointComplete, Trigger};
 use holdfast_proto::snapshot::{Committable, Manifest, SinkCommittables, SubtaskPart, VertexState};
+use holdfast_storage::StorageError;
 use prost::Message;
 use std::collections::BTreeMap;
 
@@ -206,7 +207,7 @@ impl Supervisor {
         &mut self,
         ctx: &mut Ctx<'_>,
         checkpoint: CheckpointId,
-        result: Result<[u8; 32], String>,
+        result: Result<[u8; 32], StorageError>,
     ) {
         self.cleanup.manifest_ended();
         let Some(job) = ctx.state.jobs.get(&self.job) else {

@@ -10,6 +10,7 @@ use holdfast_common::backoff::Backoff;
 use holdfast_common::limits::LATE_SWEEP_AFTER;
 use holdfast_machine::command::Command;
 use holdfast_machine::state::Job;
+use holdfast_storage::StorageError;
 use std::collections::BTreeSet;
 
 /// Least time between two searches for orphans of one job: each lists the job's objects.
@@ -145,7 +146,7 @@ impl Supervisor {
     }
 
     /// A collection has ended.
-    pub fn collected(&mut self, ctx: &mut Ctx<'_>, result: Result<BTreeSet<CheckpointId>, String>) {
+    pub fn collected(&mut self, ctx: &mut Ctx<'_>, result: Result<BTreeSet<CheckpointId>, StorageError>) {
         self.cleanup.collecting = false;
         match result {
             Ok(gone) => {

@@ -4,8 +4,9 @@ use super::phase::Phase;
 use super::plans::Plan;
 use super::trouble::FailureNote;
 use super::{Ctx, Purpose, Supervisor, final_checkpoint, millis};
+use crate::leader::commit::is_damage;
 use crate::leader::commit::{CommitStep, CommitTask, Deaths, Want};
-use crate::leader::input::{CommitPart, Effect, Level, ReadFailure};
+use crate::leader::input::{CommitPart, Effect, Level};
 use crate::leader::shape::Shape;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::CANCEL_COMMIT_WAIT;
@@ -16,6 +17,7 @@ use holdfast_machine::state::{Attempt, Job, JobStatus};
 use holdfast_proto::control::coordinator_message::Body;
 use holdfast_proto::control::{Commit, Restore};
 use holdfast_proto::snapshot::SinkCommittables;
+use holdfast_storage::StorageError;
 use std::collections::BTreeSet;
 
 /// So many workers may die of the commit of a job that is over: nobody could stop it, and they run other jobs.
@@ -326,7 +328,7 @@ impl Supervisor {
         &mut self,
         ctx: &mut Ctx<'_>,
         checkpoint: CheckpointId,
-        result: Result<Vec<SinkCommittables>, ReadFailure>,
+        result: Result<Vec<SinkCommittables>, StorageError>,
     ) {
         let Some(task) = self
             .commits
@@ -336,14 +338,18 @@ impl Supervisor {
         else {
             return;
         };
-        if let Err(ReadFailure::Unavailable(reason)) = &result {
+        if let Err(reason) = &result
+            && !is_damage(reason)
+        {
             let message =
                 format!("manifest of checkpoint {checkpoint} cannot be read now, tried again: {reason}");
             ctx.note(Level::Warn, self.job, message);
         }
         if let Err(reason) = task.read(ctx.now.mono_ms, result) {
             self.commits.task = None;
-            self.trouble.damage.get_or_insert((checkpoint, reason.clone()));
+            self.trouble
+                .damage
+                .get_or_insert((checkpoint, reason.to_string()));
             self.fail(FailureNote {
                 task: String::new(),
                 worker: String::new(),

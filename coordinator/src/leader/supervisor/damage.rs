@@ -10,6 +10,7 @@ use crate::leader::inspect::{Finding, Inspection, Search};
 use holdfast_common::CheckpointId;
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Damage, Job};
+use holdfast_storage::StorageError;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -121,7 +122,7 @@ impl Supervisor {
         });
     }
 
-    pub(super) fn searched(&mut self, ctx: &mut Ctx<'_>, result: Result<Finding, String>) {
+    pub(super) fn searched(&mut self, ctx: &mut Ctx<'_>, result: Result<Finding, StorageError>) {
         if self.searches.stage != Stage::Searching {
             return;
         }

@@ -115,7 +115,7 @@ impl Supervisor {
                 self.plans.own = Plan::Known(shape);
                 return self.compare_running(ctx);
             }
-            Err(reason) => reason,
+            Err(error) => error.to_string(),
         };
         // It is told once, and once more when the job has come to wait for it.
         let told = (matches!(self.phase, Phase::Waiting(_)), trouble.clone());

@@ -20,6 +20,7 @@ use holdfast_common::backoff::Backoff;
 use holdfast_common::features::JOB_RECORDS;
 use holdfast_machine::recovery::{JobRecord, RecordKey};
 use holdfast_machine::state::Job;
+use holdfast_storage::StorageError;
 
 /// The delay before a failed write of a record is retried.
 const RETRY_BACKOFF: Backoff = Backoff::from_millis(100, 2_000);
@@ -95,7 +96,7 @@ impl Supervisor {
     }
 
     /// A record was stored, or not.
-    pub fn record_written(&mut self, ctx: &mut Ctx<'_>, result: Result<(), String>) {
+    pub fn record_written(&mut self, ctx: &mut Ctx<'_>, result: Result<(), StorageError>) {
         let records = &mut self.records;
         let key = records.writing.take();
         let Err(reason) = result else {

@@ -1,23 +1,23 @@
 //! What counts as a failure, and what is told of it.
 
-use super::world::{JOB, World};
+use super::harness::{JOB, LeaderHarness};
 use crate::leader::input::Input;
 use holdfast_machine::command::Command;
 use holdfast_machine::state::JobStatus;
 
-fn running(workers: usize, settings: &[(&str, &str)]) -> World {
-    let mut world = World::new(workers, 1, 2, 0x5eed);
-    world.lead();
-    world.submit(2, settings);
-    world.until(100, "the job runs", |w| w.status() == JobStatus::Running);
-    world
+fn running(workers: usize, settings: &[(&str, &str)]) -> LeaderHarness {
+    let mut harness = LeaderHarness::new(workers, 1, 2, 0x5eed);
+    harness.lead();
+    harness.submit(2, settings);
+    harness.until(100, "the job runs", |w| w.status() == JobStatus::Running);
+    harness
 }
 
 /// The dead worker's peers see its connections break while the log still answers. That was a second failure once, which
 /// ended jobs that bear one.
 #[test]
 fn one_death_is_one_failure() {
-    let mut world = running(
+    let mut harness = running(
         4,
         &[
             ("restart-strategy.type", "fixed-delay"),
@@ -25,24 +25,24 @@ fn one_death_is_one_failure() {
             ("restart-strategy.fixed-delay.delay", "1 ms"),
         ],
     );
-    let before = world.attempt();
-    let victim = world.job().attempt.as_ref().unwrap().assignment[0].incarnation;
-    let i = world
+    let before = harness.attempt();
+    let victim = harness.job().attempt.as_ref().unwrap().assignment[0].incarnation;
+    let i = harness
         .workers
         .iter()
         .position(|w| w.incarnation == victim)
         .unwrap();
-    world.quorum = false;
-    world.kill(i);
-    world.advance(20);
-    world.fail_peers(i);
-    world.advance(20);
-    world.quorum_is_back();
-    world.until(500, "it runs again", |w| {
+    harness.quorum = false;
+    harness.kill(i);
+    harness.advance(20);
+    harness.fail_peers(i);
+    harness.advance(20);
+    harness.quorum_is_back();
+    harness.until(500, "it runs again", |w| {
         w.attempt() != before && w.status() == JobStatus::Running
     });
-    world.advance(500);
-    let job = world.job();
+    harness.advance(500);
+    let job = harness.job();
     assert_eq!(
         (job.failure_times_ms.len(), job.exceptions.len()),
         (1, 1),
@@ -56,19 +56,19 @@ fn one_death_is_one_failure() {
 #[test]
 fn a_last_checkpoint_whose_output_cannot_be_committed_fails_the_job() {
     for new_leader in [false, true] {
-        let mut world = running(2, &[("execution.checkpointing.interval", "10 min")]);
-        world.hold_commits = new_leader;
-        world.refuse_commits = !new_leader;
-        world.ends = true;
-        world.until(500, "the last checkpoint", |w| {
+        let mut harness = running(2, &[("execution.checkpointing.interval", "10 min")]);
+        harness.hold_commits = new_leader;
+        harness.refuse_commits = !new_leader;
+        harness.ends = true;
+        harness.until(500, "the last checkpoint", |w| {
             w.job().checkpoints.values().any(|c| c.is_final) || w.status() == JobStatus::Failed
         });
         if new_leader {
-            world.lead();
-            (world.hold_commits, world.refuse_commits) = (false, true);
+            harness.lead();
+            (harness.hold_commits, harness.refuse_commits) = (false, true);
         }
-        world.until(60_000, "the job fails", |w| w.status() == JobStatus::Failed);
-        let reason = &world.job().exceptions.back().unwrap().message;
+        harness.until(60_000, "the job fails", |w| w.status() == JobStatus::Failed);
+        let reason = &harness.job().exceptions.back().unwrap().message;
         assert!(reason.contains("must be shared"), "{reason}");
     }
 }
@@ -77,31 +77,31 @@ fn a_last_checkpoint_whose_output_cannot_be_committed_fails_the_job() {
 #[test]
 fn a_failed_or_cancelled_job_commits_what_it_can() {
     for cancelled in [false, true] {
-        let mut world = running(3, &[("execution.checkpointing.interval", "100 ms")]);
-        world.prepared = (300, bytes::Bytes::from_static(b"a file"));
-        world.hold_commits = true;
-        world.until(500, "a commit is due", |w| {
+        let mut harness = running(3, &[("execution.checkpointing.interval", "100 ms")]);
+        harness.prepared = (300, bytes::Bytes::from_static(b"a file"));
+        harness.hold_commits = true;
+        harness.until(500, "a commit is due", |w| {
             w.job().checkpoints.values().any(|c| !c.committed)
         });
-        let due = *world.job().checkpoints.last_key_value().unwrap().0;
+        let due = *harness.job().checkpoints.last_key_value().unwrap().0;
         if cancelled {
-            world.apply(Command::CancelJob { job: JOB });
-            world.inputs.push_back(Input::Applied);
+            harness.apply(Command::CancelJob { job: JOB });
+            harness.inputs.push_back(Input::Applied);
         }
-        (world.hold_commits, world.refuse_slice) = (false, Some(1));
+        (harness.hold_commits, harness.refuse_slice) = (false, Some(1));
         // So that they are asked again.
-        (0..3).for_each(|i| world.break_stream(i));
+        (0..3).for_each(|i| harness.break_stream(i));
         let end = if cancelled {
             JobStatus::Canceled
         } else {
             JobStatus::Failed
         };
-        world.until(60_000, "the job ends", |w| w.status() == end);
-        world.until(10_000, "the other slices", |w| {
+        harness.until(60_000, "the job ends", |w| w.status() == end);
+        harness.until(10_000, "the other slices", |w| {
             w.commit_parts.get(&due.0).is_some_and(|parts| parts.len() > 2)
         });
-        let parts = &world.commit_parts[&due.0];
+        let parts = &harness.commit_parts[&due.0];
         assert!(parts.contains(&0) && !parts.contains(&1), "{parts:?}");
-        assert!(!world.job().checkpoints.get(&due).is_some_and(|c| c.committed));
+        assert!(!harness.job().checkpoints.get(&due).is_some_and(|c| c.committed));
     }
 }

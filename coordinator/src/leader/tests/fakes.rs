@@ -1,6 +1,7 @@
 //! Stand-ins for what the services reach outside: a log in memory, storage that can be switched off, a worker that
 //! attaches over gRPC and does what it is told.
 
+use crate::leader::error::JobPlanError;
 use crate::leader::log::ReplicatedLog;
 use crate::leader::ports::{Shapes, Snapshots};
 use crate::leader::shape::{Shape, VertexShape};
@@ -158,7 +159,7 @@ impl Shapes for FixedPlan {
         Vec::new()
     }
 
-    async fn shape(&self, job: &Job) -> Result<Shape, String> {
+    async fn shape(&self, job: &Job) -> Result<Shape, JobPlanError> {
         Ok(Shape {
             description: Default::default(),
             commits_offsets: false,

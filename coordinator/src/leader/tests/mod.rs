@@ -5,6 +5,7 @@
 mod damage;
 mod failures;
 pub(crate) mod fakes;
+mod harness;
 mod memory;
 mod operations;
 mod random;
@@ -16,4 +17,3 @@ mod standbys;
 mod stops;
 mod sweeps;
 mod upgrade;
-mod world;

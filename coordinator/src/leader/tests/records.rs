@@ -1,6 +1,6 @@
 //! Job records: what waits for them, and what does not.
 
-use super::world::{JOB, World};
+use super::harness::{JOB, LeaderHarness};
 use crate::leader::ports::Snapshots;
 use crate::recovery::{records, takeover};
 use holdfast_common::{ClusterId, JobId, generation, layout};
@@ -8,34 +8,34 @@ use holdfast_machine::recovery::JobRecord;
 use holdfast_machine::state::JobStatus;
 use holdfast_storage::{SnapshotStore, StorageError};
 
-fn running() -> World {
-    let mut world = World::new(3, 1, 2, 7);
-    world.lead();
-    world.submit(2, &[("execution.checkpointing.interval", "1 s")]);
-    world.until(10_000, "a checkpoint", |w| {
+fn running() -> LeaderHarness {
+    let mut harness = LeaderHarness::new(3, 1, 2, 7);
+    harness.lead();
+    harness.submit(2, &[("execution.checkpointing.interval", "1 s")]);
+    harness.until(10_000, "a checkpoint", |w| {
         w.job().latest_restorable().is_some_and(|c| c.committed)
     });
-    world
+    harness
 }
 
-fn kill_busy_worker(world: &mut World) {
-    let busy = world
+fn kill_busy_worker(harness: &mut LeaderHarness) {
+    let busy = harness
         .workers
         .iter()
         .position(|worker| worker.alive && !worker.attempts.is_empty());
-    world.kill(busy.unwrap());
+    harness.kill(busy.unwrap());
 }
 
 #[test]
 fn a_restart_from_the_last_manifest_does_not_wait_for_storage() {
-    let mut world = running();
-    let first = world.attempt();
-    world.storage_up = false;
-    kill_busy_worker(&mut world);
-    world.until(10_000, "the next attempt", |w| {
+    let mut harness = running();
+    let first = harness.attempt();
+    harness.storage_up = false;
+    kill_busy_worker(&mut harness);
+    harness.until(10_000, "the next attempt", |w| {
         w.attempt() != first && w.status() == JobStatus::Running
     });
-    let recorded = |w: &World| {
+    let recorded = |w: &LeaderHarness| {
         w.records
             .last()
             .unwrap()
@@ -44,31 +44,31 @@ fn a_restart_from_the_last_manifest_does_not_wait_for_storage() {
             .as_ref()
             .map(|attempt| attempt.id.0)
     };
-    assert_eq!(recorded(&world), first);
-    world.storage_up = true;
-    world.until(10_000, "its record", |w| recorded(w) == w.attempt());
+    assert_eq!(recorded(&harness), first);
+    harness.storage_up = true;
+    harness.until(10_000, "its record", |w| recorded(w) == w.attempt());
 }
 
 #[test]
 fn output_of_a_manifest_that_recovery_would_take_is_kept_until_the_record_is_stored() {
-    let mut world = running();
+    let mut harness = running();
     // The manifest is stored, and its leader dies before the log has it.
-    world.storage_slow = true;
-    let manifests = world.manifests.len();
-    world.until(10_000, "a manifest", |w| w.manifests.len() > manifests);
-    world.storage_slow = false;
-    world.storage_up = false;
-    world.depose();
-    kill_busy_worker(&mut world);
-    world.lead();
-    world.advance(20_000);
-    assert!(world.recovered.is_empty() && world.status() == JobStatus::Restarting);
-    let reason = &world.job().exceptions.back().unwrap().message;
+    harness.storage_slow = true;
+    let manifests = harness.manifests.len();
+    harness.until(10_000, "a manifest", |w| w.manifests.len() > manifests);
+    harness.storage_slow = false;
+    harness.storage_up = false;
+    harness.depose();
+    kill_busy_worker(&mut harness);
+    harness.lead();
+    harness.advance(20_000);
+    assert!(harness.recovered.is_empty() && harness.status() == JobStatus::Restarting);
+    let reason = &harness.job().exceptions.back().unwrap().message;
     assert!(reason.contains("no route to storage"), "{reason}");
-    assert!(world.job().failure_times_ms.is_empty());
-    world.storage_up = true;
-    world.until(10_000, "the next attempt", |w| w.status() == JobStatus::Running);
-    assert!(!world.recovered.is_empty());
+    assert!(harness.job().failure_times_ms.is_empty());
+    harness.storage_up = true;
+    harness.until(10_000, "the next attempt", |w| w.status() == JobStatus::Running);
+    assert!(!harness.recovered.is_empty());
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! What must happen in named situations.
 
-use super::world::{FakeWorker, JOB, World};
+use super::harness::{FakeWorker, JOB, LeaderHarness};
 use crate::leader::core::Core;
 use crate::leader::input::{FromWorker, Input, Now};
 use holdfast_common::JobId;
@@ -9,59 +9,59 @@ use holdfast_machine::state::JobStatus;
 
 const FAST: &[(&str, &str)] = &[("execution.checkpointing.interval", "100 ms")];
 
-fn running(workers: usize, slots: u32, parallelism: u32) -> World {
-    let mut world = World::new(workers, slots, parallelism, 0x5eed);
-    world.lead();
-    world.submit(parallelism, FAST);
-    world.until(100, "the job runs", |w| w.status() == JobStatus::Running);
-    world
+fn running(workers: usize, slots: u32, parallelism: u32) -> LeaderHarness {
+    let mut harness = LeaderHarness::new(workers, slots, parallelism, 0x5eed);
+    harness.lead();
+    harness.submit(parallelism, FAST);
+    harness.until(100, "the job runs", |w| w.status() == JobStatus::Running);
+    harness
 }
 
-fn completed(world: &World) -> u64 {
-    world.job().checkpoint_stats.completed
+fn completed(harness: &LeaderHarness) -> u64 {
+    harness.job().checkpoint_stats.completed
 }
 
 #[test]
 fn a_job_runs_takes_checkpoints_and_finishes() {
-    let mut world = running(3, 2, 3);
-    let attempt = world.job().attempt.clone().unwrap();
+    let mut harness = running(3, 2, 3);
+    let attempt = harness.job().attempt.clone().unwrap();
     let names: std::collections::BTreeSet<_> = attempt.assignment.iter().map(|s| &s.resource_id).collect();
     assert_eq!(names.len(), 3, "spread evenly");
-    world.advance(1_050);
-    assert!(completed(&world) >= 10, "{}", completed(&world));
+    harness.advance(1_050);
+    assert!(completed(&harness) >= 10, "{}", completed(&harness));
     assert!(
-        world.job().checkpoints.len() <= 4,
+        harness.job().checkpoints.len() <= 4,
         "old ones are retired and forgotten"
     );
-    world.ends = true;
-    world.until(500, "the job finishes", |w| w.status() == JobStatus::Finished);
-    assert_eq!(world.attempt(), Some(attempt.id.0));
-    let job = world.job();
+    harness.ends = true;
+    harness.until(500, "the job finishes", |w| w.status() == JobStatus::Finished);
+    assert_eq!(harness.attempt(), Some(attempt.id.0));
+    let job = harness.job();
     assert!(job.checkpoint_stats.failed == 0 && job.exceptions.is_empty());
-    world.advance(200);
+    harness.advance(200);
     assert!(
-        world.job().checkpoints.is_empty(),
+        harness.job().checkpoints.is_empty(),
         "a finished job's checkpoints are collected"
     );
     assert!(
-        world.workers.iter().all(|w| w.attempts.is_empty()),
+        harness.workers.iter().all(|w| w.attempts.is_empty()),
         "its tasks are stopped"
     );
-    assert!(world.manifests.is_empty());
+    assert!(harness.manifests.is_empty());
 }
 
 /// Many workers leave no pause between two heartbeats. The leader must look after the rest all the same.
 #[test]
 fn steps_without_a_pause_do_not_put_the_next_tick_off() {
-    let mut world = running(2, 2, 2);
-    let began_ms = world.now_ms;
+    let mut harness = running(2, 2, 2);
+    let began_ms = harness.now_ms;
     let at = |ms| Now {
         mono_ms: began_ms + ms,
         wall_ms: began_ms + ms,
         bits: 0,
     };
-    let state = &world.state;
-    let core: &mut Core = world.core.as_mut().unwrap();
+    let state = &harness.state;
+    let core: &mut Core = harness.core.as_mut().unwrap();
     let due = (0..1000).step_by(20).find(|ms| {
         let nobodys = Input::Closed { session: 999 };
         let _ = core.step(at(*ms), state, nobodys);
@@ -72,191 +72,191 @@ fn steps_without_a_pause_do_not_put_the_next_tick_off() {
 
 #[test]
 fn a_killed_worker_is_replaced_within_a_few_steps() {
-    let mut world = running(3, 2, 2);
-    world.until(500, "a checkpoint", |w| completed(w) > 0);
-    let before = world.attempt();
-    let victim = world.job().attempt.as_ref().unwrap().assignment[0]
+    let mut harness = running(3, 2, 2);
+    harness.until(500, "a checkpoint", |w| completed(w) > 0);
+    let before = harness.attempt();
+    let victim = harness.job().attempt.as_ref().unwrap().assignment[0]
         .resource_id
         .clone();
-    let i = world.workers.iter().position(|w| w.name == victim).unwrap();
-    world.kill(i);
-    let killed_ms = world.now_ms;
-    world.until(200, "a new attempt runs", |w| {
+    let i = harness.workers.iter().position(|w| w.name == victim).unwrap();
+    harness.kill(i);
+    let killed_ms = harness.now_ms;
+    harness.until(200, "a new attempt runs", |w| {
         w.attempt() != before && w.status() == JobStatus::Running
     });
     assert!(
-        world.now_ms - killed_ms <= 40,
+        harness.now_ms - killed_ms <= 40,
         "took {} ms",
-        world.now_ms - killed_ms
+        harness.now_ms - killed_ms
     );
-    let attempt = world.job().attempt.clone().unwrap();
+    let attempt = harness.job().attempt.clone().unwrap();
     assert!(attempt.restored.is_some());
     assert!(attempt.assignment.iter().all(|s| s.resource_id != victim));
-    let cause = &world.job().exceptions.back().unwrap();
+    let cause = &harness.job().exceptions.back().unwrap();
     assert!(
         cause.message.contains("lost") || cause.message.contains("reset"),
         "{cause:?}"
     );
-    let done = completed(&world);
-    world.until(500, "checkpoints go on", |w| completed(w) > done);
+    let done = completed(&harness);
+    harness.until(500, "checkpoints go on", |w| completed(w) > done);
 }
 
 #[test]
 fn a_frozen_worker_is_lost_after_the_timeout_and_rejoins_clean() {
-    let mut world = running(3, 1, 2);
-    let before = world.attempt();
-    let victim = world.job().attempt.as_ref().unwrap().assignment[0]
+    let mut harness = running(3, 1, 2);
+    let before = harness.attempt();
+    let victim = harness.job().attempt.as_ref().unwrap().assignment[0]
         .resource_id
         .clone();
-    let i = world.workers.iter().position(|w| w.name == victim).unwrap();
-    world.workers[i].frozen = true;
-    world.advance(1_500);
-    assert_eq!(world.attempt(), before, "not before the timeout");
-    world.until(1_500, "a new attempt runs", |w| {
+    let i = harness.workers.iter().position(|w| w.name == victim).unwrap();
+    harness.workers[i].frozen = true;
+    harness.advance(1_500);
+    assert_eq!(harness.attempt(), before, "not before the timeout");
+    harness.until(1_500, "a new attempt runs", |w| {
         w.attempt() != before && w.status() == JobStatus::Running
     });
     assert!(
-        !world.workers[i].attempts.is_empty(),
+        !harness.workers[i].attempts.is_empty(),
         "the zombie still thinks that it runs"
     );
-    world.workers[i].frozen = false;
-    world.workers[i].session = None;
-    world.advance(100);
-    assert!(world.workers[i].attempts.is_empty(), "it was told to stop");
+    harness.workers[i].frozen = false;
+    harness.workers[i].session = None;
+    harness.advance(100);
+    assert!(harness.workers[i].attempts.is_empty(), "it was told to stop");
     assert!(
-        world.state.workers.contains_key(&victim),
+        harness.state.workers.contains_key(&victim),
         "and is registered again"
     );
 }
 
 #[test]
 fn a_new_leader_adopts_and_restarts_nothing() {
-    let mut world = running(3, 2, 3);
-    world.until(500, "a checkpoint", |w| completed(w) > 0);
-    let (before, done) = (world.attempt(), completed(&world));
+    let mut harness = running(3, 2, 3);
+    harness.until(500, "a checkpoint", |w| completed(w) > 0);
+    let (before, done) = (harness.attempt(), completed(&harness));
     for _ in 0..5 {
-        world.lead();
-        world.advance(150);
-        assert_eq!(world.attempt(), before);
-        assert_eq!(world.status(), JobStatus::Running);
+        harness.lead();
+        harness.advance(150);
+        assert_eq!(harness.attempt(), before);
+        assert_eq!(harness.status(), JobStatus::Running);
     }
-    assert!(completed(&world) > done, "checkpoints go on");
-    assert_eq!(world.job().attempts, 1);
-    assert!(world.job().exceptions.is_empty());
+    assert!(completed(&harness) > done, "checkpoints go on");
+    assert_eq!(harness.job().attempts, 1);
+    assert!(harness.job().exceptions.is_empty());
 }
 
 #[test]
 fn a_new_leader_commits_what_the_log_calls_complete() {
-    let mut world = running(2, 1, 2);
-    world.hold_commits = true;
-    world.until(500, "a checkpoint is complete", |w| completed(w) > 0);
+    let mut harness = running(2, 1, 2);
+    harness.hold_commits = true;
+    harness.until(500, "a checkpoint is complete", |w| completed(w) > 0);
     let (before, id) = (
-        world.attempt(),
-        *world.job().checkpoints.keys().next_back().unwrap(),
+        harness.attempt(),
+        *harness.job().checkpoints.keys().next_back().unwrap(),
     );
-    assert!(!world.job().checkpoints[&id].committed);
-    world.advance(300);
-    assert_eq!(completed(&world), 1, "nothing is triggered before the commit");
-    world.lead();
-    world.hold_commits = false;
-    world.until(200, "it is committed", |w| {
+    assert!(!harness.job().checkpoints[&id].committed);
+    harness.advance(300);
+    assert_eq!(completed(&harness), 1, "nothing is triggered before the commit");
+    harness.lead();
+    harness.hold_commits = false;
+    harness.until(200, "it is committed", |w| {
         w.job().checkpoints.get(&id).is_none_or(|c| c.committed)
     });
-    assert_eq!(world.attempt(), before);
-    world.until(500, "checkpoints go on", |w| completed(w) > 2);
+    assert_eq!(harness.attempt(), before);
+    harness.until(500, "checkpoints go on", |w| completed(w) > 2);
 }
 
 #[test]
 fn a_worker_lost_between_two_leaders_costs_one_attempt() {
-    let mut world = running(3, 2, 3);
-    let before = world.attempt();
-    world.depose();
-    world.workers[1].alive = false;
-    world.lead();
-    world.until(500, "a new attempt runs", |w| {
+    let mut harness = running(3, 2, 3);
+    let before = harness.attempt();
+    harness.depose();
+    harness.workers[1].alive = false;
+    harness.lead();
+    harness.until(500, "a new attempt runs", |w| {
         w.attempt() != before && w.status() == JobStatus::Running
     });
-    assert_eq!(world.job().attempts, 2);
+    assert_eq!(harness.job().attempts, 2);
 }
 
 #[test]
 fn everything_dies_and_comes_back() {
-    let mut world = running(3, 1, 3);
-    world.until(500, "a checkpoint", |w| completed(w) > 0);
-    let newest = world.job().latest_restorable().unwrap().id;
-    world.depose();
+    let mut harness = running(3, 1, 3);
+    harness.until(500, "a checkpoint", |w| completed(w) > 0);
+    let newest = harness.job().latest_restorable().unwrap().id;
+    harness.depose();
     for i in 0..3 {
-        world.kill(i);
+        harness.kill(i);
     }
-    world.advance(1_000);
+    harness.advance(1_000);
     for i in 0..3 {
-        world.start_worker(i);
+        harness.start_worker(i);
     }
-    world.lead();
-    world.until(300, "it runs again", |w| {
+    harness.lead();
+    harness.until(300, "it runs again", |w| {
         w.status() == JobStatus::Running && w.job().attempts == 2
     });
-    assert!(world.job().attempt.as_ref().unwrap().restored >= Some(newest));
+    assert!(harness.job().attempt.as_ref().unwrap().restored >= Some(newest));
 }
 
 #[test]
 fn a_damaged_checkpoint_is_passed_over() {
-    let mut world = running(2, 2, 2);
-    world.until(1000, "three checkpoints", |w| w.job().checkpoints.len() >= 3);
-    let mut kept: Vec<_> = world.job().checkpoints.values().cloned().collect();
+    let mut harness = running(2, 2, 2);
+    harness.until(1000, "three checkpoints", |w| w.job().checkpoints.len() >= 3);
+    let mut kept: Vec<_> = harness.job().checkpoints.values().cloned().collect();
     let newest = kept.pop().unwrap();
     let second = kept.pop().unwrap();
-    world.damaged.insert(newest.manifest_path.clone());
-    let before = world.job().attempts;
-    let victim = world.job().attempt.as_ref().unwrap().assignment[0]
+    harness.damaged.insert(newest.manifest_path.clone());
+    let before = harness.job().attempts;
+    let victim = harness.job().attempt.as_ref().unwrap().assignment[0]
         .resource_id
         .clone();
-    let i = world.workers.iter().position(|w| w.name == victim).unwrap();
-    world.kill(i);
-    world.until(1_000, "it runs again", |w| {
+    let i = harness.workers.iter().position(|w| w.name == victim).unwrap();
+    harness.kill(i);
+    harness.until(1_000, "it runs again", |w| {
         w.status() == JobStatus::Running && w.job().attempts > before
     });
-    assert_eq!(world.job().attempt.as_ref().unwrap().restored, Some(second.id));
-    assert!(world.job().checkpoints[&newest.id].damaged);
+    assert_eq!(harness.job().attempt.as_ref().unwrap().restored, Some(second.id));
+    assert!(harness.job().checkpoints[&newest.id].damaged);
     assert!(
-        world
+        harness
             .job()
             .exceptions
             .iter()
             .any(|e| e.message.contains("damaged"))
     );
-    assert_eq!(world.job().attempts, before + 2, "one attempt found the damage");
+    assert_eq!(harness.job().attempts, before + 2, "one attempt found the damage");
 }
 
 #[test]
 fn storage_outage_fails_checkpoints_and_not_the_job() {
-    let mut world = running(2, 1, 2);
-    world.until(500, "a checkpoint", |w| completed(w) > 0);
-    let before = world.attempt();
-    world.storage_up = false;
-    world.advance(5_000);
-    assert_eq!(world.attempt(), before);
-    assert_eq!(world.status(), JobStatus::Running);
-    assert!(world.job().checkpoint_stats.failed > 10);
-    let done = completed(&world);
-    world.storage_up = true;
-    world.until(300, "checkpoints resume", |w| completed(w) > done);
+    let mut harness = running(2, 1, 2);
+    harness.until(500, "a checkpoint", |w| completed(w) > 0);
+    let before = harness.attempt();
+    harness.storage_up = false;
+    harness.advance(5_000);
+    assert_eq!(harness.attempt(), before);
+    assert_eq!(harness.status(), JobStatus::Running);
+    assert!(harness.job().checkpoint_stats.failed > 10);
+    let done = completed(&harness);
+    harness.storage_up = true;
+    harness.until(300, "checkpoints resume", |w| completed(w) > done);
 }
 
 #[test]
 fn tolerable_failed_checkpoints_restart_the_job_if_so_configured() {
-    let mut world = World::new(2, 1, 2, 3);
-    world.lead();
+    let mut harness = LeaderHarness::new(2, 1, 2, 3);
+    harness.lead();
     let settings = [
         ("execution.checkpointing.interval", "100 ms"),
         ("execution.checkpointing.tolerable-failed-checkpoints", "2"),
     ];
-    world.submit(2, &settings);
-    world.until(100, "the job runs", |w| w.status() == JobStatus::Running);
-    world.storage_up = false;
-    world.until(2_000, "it is restarted", |w| w.job().attempts > 1);
+    harness.submit(2, &settings);
+    harness.until(100, "the job runs", |w| w.status() == JobStatus::Running);
+    harness.storage_up = false;
+    harness.until(2_000, "it is restarted", |w| w.job().attempts > 1);
     assert!(
-        world
+        harness
             .job()
             .exceptions
             .iter()
@@ -266,83 +266,83 @@ fn tolerable_failed_checkpoints_restart_the_job_if_so_configured() {
 
 #[test]
 fn a_broken_stream_alone_costs_nothing() {
-    let mut world = running(2, 1, 2);
-    let before = world.attempt();
+    let mut harness = running(2, 1, 2);
+    let before = harness.attempt();
     for _ in 0..20 {
-        world.break_stream(0);
-        world.advance(70);
+        harness.break_stream(0);
+        harness.advance(70);
     }
-    assert_eq!(world.attempt(), before);
-    assert_eq!(world.job().attempts, 1);
-    let done = completed(&world);
-    world.until(500, "checkpoints go on", |w| completed(w) > done);
+    assert_eq!(harness.attempt(), before);
+    assert_eq!(harness.job().attempts, 1);
+    let done = completed(&harness);
+    harness.until(500, "checkpoints go on", |w| completed(w) > done);
 }
 
 #[test]
 fn a_job_waits_for_slots_and_says_so() {
-    let mut world = World::new(1, 1, 2, 9);
-    world.lead();
-    world.submit(2, FAST);
-    world.advance(500);
-    assert_eq!(world.status(), JobStatus::Created);
-    assert!(world.notes.iter().any(|n| n.contains("waits for slots")));
-    world.workers.push(FakeWorker {
+    let mut harness = LeaderHarness::new(1, 1, 2, 9);
+    harness.lead();
+    harness.submit(2, FAST);
+    harness.advance(500);
+    assert_eq!(harness.status(), JobStatus::Created);
+    assert!(harness.notes.iter().any(|n| n.contains("waits for slots")));
+    harness.workers.push(FakeWorker {
         name: "late".into(),
         slots: 1,
         ..FakeWorker::default()
     });
-    world.start_worker(1);
-    world.until(50, "it runs", |w| w.status() == JobStatus::Running);
+    harness.start_worker(1);
+    harness.until(50, "it runs", |w| w.status() == JobStatus::Running);
 }
 
 /// It stayed with the workers that it had had before, although one of them could never build its share.
 #[test]
 fn a_job_leaves_a_worker_that_cannot_build_its_share() {
-    let mut world = World::new(3, 1, 2, 9);
-    world.unmounted = Some(0);
-    world.lead();
-    world.submit(2, FAST);
-    world.until(5_000, "it runs on the others", |w| {
+    let mut harness = LeaderHarness::new(3, 1, 2, 9);
+    harness.unmounted = Some(0);
+    harness.lead();
+    harness.submit(2, FAST);
+    harness.until(5_000, "it runs on the others", |w| {
         w.status() == JobStatus::Running
     });
-    let attempt = world.job().attempt.clone().unwrap();
-    let avoided = &world.workers[0].name;
+    let attempt = harness.job().attempt.clone().unwrap();
+    let avoided = &harness.workers[0].name;
     assert!(attempt.assignment.iter().all(|slot| slot.resource_id != *avoided));
-    assert!(world.job().attempts > 1, "it was tried first");
+    assert!(harness.job().attempts > 1, "it was tried first");
 }
 
 #[test]
 fn cancel_commits_what_is_owed_and_collects() {
-    let mut world = running(2, 1, 2);
-    world.until(500, "a checkpoint", |w| completed(w) > 0);
-    world.hold_commits = true;
-    let done = completed(&world);
-    world.until(500, "one owes its commit", |w| completed(w) > done);
-    let newest = *world.job().checkpoints.keys().next_back().unwrap();
-    world.apply(Command::CancelJob {
-        job: super::world::JOB,
+    let mut harness = running(2, 1, 2);
+    harness.until(500, "a checkpoint", |w| completed(w) > 0);
+    harness.hold_commits = true;
+    let done = completed(&harness);
+    harness.until(500, "one owes its commit", |w| completed(w) > done);
+    let newest = *harness.job().checkpoints.keys().next_back().unwrap();
+    harness.apply(Command::CancelJob {
+        job: super::harness::JOB,
     });
-    world.inputs.push_back(crate::leader::input::Input::Applied);
-    world.advance(100);
-    assert_eq!(world.status(), JobStatus::Cancelling);
+    harness.inputs.push_back(crate::leader::input::Input::Applied);
+    harness.advance(100);
+    assert_eq!(harness.status(), JobStatus::Cancelling);
     assert!(
-        world.workers.iter().all(|w| w.attempts.is_empty()),
+        harness.workers.iter().all(|w| w.attempts.is_empty()),
         "tasks stop at once"
     );
-    world.hold_commits = false;
+    harness.hold_commits = false;
     for i in 0..2 {
-        world.break_stream(i);
+        harness.break_stream(i);
     }
-    world.until(1_000, "it ends", |w| w.status() == JobStatus::Canceled);
-    assert!(world.committed.contains(&newest.0));
-    world.advance(200);
-    assert!(world.job().checkpoints.is_empty());
+    harness.until(1_000, "it ends", |w| w.status() == JobStatus::Canceled);
+    assert!(harness.committed.contains(&newest.0));
+    harness.advance(200);
+    assert!(harness.job().checkpoints.is_empty());
 }
 
 #[test]
 fn cancelled_with_retention_keeps_its_checkpoints() {
-    let mut world = World::new(1, 1, 1, 4);
-    world.lead();
+    let mut harness = LeaderHarness::new(1, 1, 1, 4);
+    harness.lead();
     let settings = [
         ("execution.checkpointing.interval", "100 ms"),
         (
@@ -350,39 +350,39 @@ fn cancelled_with_retention_keeps_its_checkpoints() {
             "RETAIN_ON_CANCELLATION",
         ),
     ];
-    world.submit(1, &settings);
-    world.until(1_000, "a checkpoint", |w| {
-        w.state.jobs.contains_key(&super::world::JOB) && completed(w) > 0
+    harness.submit(1, &settings);
+    harness.until(1_000, "a checkpoint", |w| {
+        w.state.jobs.contains_key(&super::harness::JOB) && completed(w) > 0
     });
-    world.apply(Command::CancelJob {
-        job: super::world::JOB,
+    harness.apply(Command::CancelJob {
+        job: super::harness::JOB,
     });
-    world.inputs.push_back(crate::leader::input::Input::Applied);
-    world.until(500, "it ends", |w| w.status() == JobStatus::Canceled);
-    world.advance(500);
-    assert!(!world.job().checkpoints.is_empty());
+    harness.inputs.push_back(crate::leader::input::Input::Applied);
+    harness.until(500, "it ends", |w| w.status() == JobStatus::Canceled);
+    harness.advance(500);
+    assert!(!harness.job().checkpoints.is_empty());
 }
 
 #[test]
 fn restart_strategy_none_fails_the_job_and_keeps_its_checkpoints() {
-    let mut world = World::new(2, 1, 1, 4);
-    world.lead();
+    let mut harness = LeaderHarness::new(2, 1, 1, 4);
+    harness.lead();
     let settings = [
         ("execution.checkpointing.interval", "100 ms"),
         ("restart-strategy.type", "none"),
     ];
-    world.submit(1, &settings);
-    world.until(1_000, "a checkpoint", |w| {
-        w.state.jobs.contains_key(&super::world::JOB) && completed(w) > 0
+    harness.submit(1, &settings);
+    harness.until(1_000, "a checkpoint", |w| {
+        w.state.jobs.contains_key(&super::harness::JOB) && completed(w) > 0
     });
-    let victim = world.job().attempt.as_ref().unwrap().assignment[0]
+    let victim = harness.job().attempt.as_ref().unwrap().assignment[0]
         .resource_id
         .clone();
-    let i = world.workers.iter().position(|w| w.name == victim).unwrap();
-    world.kill(i);
-    world.until(500, "it fails", |w| w.status() == JobStatus::Failed);
+    let i = harness.workers.iter().position(|w| w.name == victim).unwrap();
+    harness.kill(i);
+    harness.until(500, "it fails", |w| w.status() == JobStatus::Failed);
     assert!(
-        world
+        harness
             .job()
             .exceptions
             .back()
@@ -390,109 +390,109 @@ fn restart_strategy_none_fails_the_job_and_keeps_its_checkpoints() {
             .message
             .contains("restart-strategy.type is none")
     );
-    world.advance(500);
-    assert!(!world.job().checkpoints.is_empty());
+    harness.advance(500);
+    assert!(!harness.job().checkpoints.is_empty());
 }
 
 /// The log keeps the times of a thousand failures only: such a job was once restarted for ever.
 #[test]
 fn a_job_with_thousands_of_restarts_gives_up_all_the_same() {
-    let mut world = World::new(3, 1, 1, 4);
-    world.lead();
+    let mut harness = LeaderHarness::new(3, 1, 1, 4);
+    harness.lead();
     let settings = [
         ("restart-strategy.type", "fixed-delay"),
         ("restart-strategy.fixed-delay.attempts", "5000"),
         ("restart-strategy.fixed-delay.delay", "10 ms"),
     ];
-    world.submit(1, &settings);
-    world.until(100, "the job runs", |w| w.status() == JobStatus::Running);
-    let job = world.state.jobs.get_mut(&super::world::JOB).unwrap();
+    harness.submit(1, &settings);
+    harness.until(100, "the job runs", |w| w.status() == JobStatus::Running);
+    let job = harness.state.jobs.get_mut(&super::harness::JOB).unwrap();
     std::sync::Arc::make_mut(job).failures_forgotten = 4_999;
-    let kill = |world: &mut World| {
-        let victim = world.job().attempt.as_ref().unwrap().assignment[0]
+    let kill = |harness: &mut LeaderHarness| {
+        let victim = harness.job().attempt.as_ref().unwrap().assignment[0]
             .resource_id
             .clone();
-        let i = world.workers.iter().position(|w| w.name == victim).unwrap();
-        world.kill(i);
+        let i = harness.workers.iter().position(|w| w.name == victim).unwrap();
+        harness.kill(i);
     };
-    kill(&mut world);
-    world.until(500, "the last restart", |w| {
+    kill(&mut harness);
+    harness.until(500, "the last restart", |w| {
         w.job().attempts == 2 && w.status() == JobStatus::Running
     });
-    kill(&mut world);
-    world.until(500, "it fails", |w| w.status() == JobStatus::Failed);
-    let last = &world.job().exceptions.back().unwrap().message;
+    kill(&mut harness);
+    harness.until(500, "it fails", |w| w.status() == JobStatus::Failed);
+    let last = &harness.job().exceptions.back().unwrap().message;
     assert!(last.contains("this was failure 5001"), "{last}");
 }
 
 #[test]
 fn a_lost_quorum_stops_checkpoints_and_nothing_else() {
-    let mut world = running(2, 1, 2);
-    world.until(500, "a checkpoint", |w| completed(w) > 0);
-    let before = world.attempt();
-    world.quorum = false;
-    world.advance(3_000);
-    let done = completed(&world);
-    world.quorum_is_back();
-    world.until(500, "checkpoints resume", |w| completed(w) > done + 1);
-    assert_eq!(world.attempt(), before);
+    let mut harness = running(2, 1, 2);
+    harness.until(500, "a checkpoint", |w| completed(w) > 0);
+    let before = harness.attempt();
+    harness.quorum = false;
+    harness.advance(3_000);
+    let done = completed(&harness);
+    harness.quorum_is_back();
+    harness.until(500, "checkpoints resume", |w| completed(w) > done + 1);
+    assert_eq!(harness.attempt(), before);
 }
 
 #[test]
 fn the_final_checkpoint_survives_its_leader_and_its_workers() {
-    let mut world = running(2, 1, 2);
-    world.hold_commits = true;
-    world.ends = true;
-    let is_final = |w: &World| w.job().checkpoints.values().any(|c| c.is_final);
+    let mut harness = running(2, 1, 2);
+    harness.hold_commits = true;
+    harness.ends = true;
+    let is_final = |w: &LeaderHarness| w.job().checkpoints.values().any(|c| c.is_final);
     // Commits of earlier checkpoints are held too, so let them pass until the last one is complete.
     for _ in 0..50 {
-        if is_final(&world) {
+        if is_final(&harness) {
             break;
         }
-        world.hold_commits = false;
-        world.advance(5);
-        world.hold_commits = true;
-        world.advance(5);
-        world.lead();
+        harness.hold_commits = false;
+        harness.advance(5);
+        harness.hold_commits = true;
+        harness.advance(5);
+        harness.lead();
     }
-    assert!(is_final(&world) || world.status() == JobStatus::Finished);
-    world.kill(0);
-    world.hold_commits = false;
-    world.lead();
-    world.until(3_000, "it finishes", |w| w.status() == JobStatus::Finished);
-    assert_eq!(world.job().attempts, 1, "a complete job is not run again");
+    assert!(is_final(&harness) || harness.status() == JobStatus::Finished);
+    harness.kill(0);
+    harness.hold_commits = false;
+    harness.lead();
+    harness.until(3_000, "it finishes", |w| w.status() == JobStatus::Finished);
+    assert_eq!(harness.job().attempts, 1, "a complete job is not run again");
 }
 
 #[test]
 fn a_worker_that_leaves_in_order_is_no_failure_of_the_job() {
-    let mut world = World::new(3, 1, 2, 21);
-    world.lead();
-    world.submit(2, &[("restart-strategy.type", "none")]);
-    world.until(100, "the job runs", |w| w.status() == JobStatus::Running);
-    let victim = world.job().attempt.as_ref().unwrap().assignment[0]
+    let mut harness = LeaderHarness::new(3, 1, 2, 21);
+    harness.lead();
+    harness.submit(2, &[("restart-strategy.type", "none")]);
+    harness.until(100, "the job runs", |w| w.status() == JobStatus::Running);
+    let victim = harness.job().attempt.as_ref().unwrap().assignment[0]
         .resource_id
         .clone();
-    let i = world.workers.iter().position(|w| w.name == victim).unwrap();
-    world.workers[i].outbox.push_back(FromWorker::Leaving {
+    let i = harness.workers.iter().position(|w| w.name == victim).unwrap();
+    harness.workers[i].outbox.push_back(FromWorker::Leaving {
         reason: "told to stop".into(),
     });
-    world.settle();
-    world.workers[i].alive = false;
-    world.until(500, "it runs elsewhere", |w| {
+    harness.settle();
+    harness.workers[i].alive = false;
+    harness.until(500, "it runs elsewhere", |w| {
         w.job().attempts == 2 && w.status() == JobStatus::Running
     });
     // The same when nobody led while workers died.
-    world.depose();
+    harness.depose();
     for i in 0..3 {
-        world.workers[i].alive = false;
-        world.start_worker(i);
+        harness.workers[i].alive = false;
+        harness.start_worker(i);
     }
-    world.lead();
-    world.until(500, "it runs again", |w| {
+    harness.lead();
+    harness.until(500, "it runs again", |w| {
         w.job().attempts == 3 && w.status() == JobStatus::Running
     });
     assert!(
-        world.job().failure_times_ms.is_empty() && world.job().exceptions.len() == 2,
+        harness.job().failure_times_ms.is_empty() && harness.job().exceptions.len() == 2,
         "both are told, and count as no failure"
     );
 }
@@ -501,32 +501,32 @@ fn a_worker_that_leaves_in_order_is_no_failure_of_the_job() {
 /// next attempt waited for the silent worker to stop its tasks, and the delay grew from one such moment to the next.
 #[test]
 fn peers_may_notice_a_silent_worker_before_the_leader_does() {
-    let mut world = running(3, 2, 2);
+    let mut harness = running(3, 2, 2);
     for round in 0..25 {
-        let (done, attempts) = (completed(&world), world.job().attempts);
-        world.until(1_000, "a checkpoint of this attempt", |w| completed(w) > done);
-        let victim = world.job().attempt.as_ref().unwrap().assignment[0]
+        let (done, attempts) = (completed(&harness), harness.job().attempts);
+        harness.until(1_000, "a checkpoint of this attempt", |w| completed(w) > done);
+        let victim = harness.job().attempt.as_ref().unwrap().assignment[0]
             .resource_id
             .clone();
-        let i = world.workers.iter().position(|w| w.name == victim).unwrap();
-        world.workers[i].frozen = true;
-        world.advance(1_600);
-        assert_eq!(world.job().attempts, attempts, "the leader is patient");
-        world.fail_peers(i);
-        world.until(60, &format!("it runs again, round {round}"), |w| {
+        let i = harness.workers.iter().position(|w| w.name == victim).unwrap();
+        harness.workers[i].frozen = true;
+        harness.advance(1_600);
+        assert_eq!(harness.job().attempts, attempts, "the leader is patient");
+        harness.fail_peers(i);
+        harness.until(60, &format!("it runs again, round {round}"), |w| {
             w.job().attempts > attempts && w.status() == JobStatus::Running
         });
-        let assigned = &world.job().attempt.as_ref().unwrap().assignment;
+        let assigned = &harness.job().attempt.as_ref().unwrap().assignment;
         assert!(assigned.iter().all(|s| s.resource_id != victim));
-        world.workers[i].frozen = false;
-        world.advance(20);
+        harness.workers[i].frozen = false;
+        harness.advance(20);
     }
 }
 
 #[test]
 fn a_worker_that_missed_its_cancel_is_told_again() {
-    let mut world = running(3, 1, 2);
-    let assigned: Vec<String> = world
+    let mut harness = running(3, 1, 2);
+    let assigned: Vec<String> = harness
         .job()
         .attempt
         .as_ref()
@@ -535,46 +535,48 @@ fn a_worker_that_missed_its_cancel_is_told_again() {
         .iter()
         .map(|s| s.resource_id.clone())
         .collect();
-    let index = |world: &World, name: &String| world.workers.iter().position(|w| w.name == *name).unwrap();
-    let (cut_off, killed) = (index(&world, &assigned[0]), index(&world, &assigned[1]));
-    world.workers[cut_off].frozen = true;
-    world.break_stream(cut_off);
-    world.settle();
-    world.kill(killed);
-    world.settle();
-    world.workers[cut_off].frozen = false;
-    world.advance(3_000);
-    let attempt = world.attempt();
-    let alive = world.workers.iter().filter(|w| w.alive);
+    let index = |harness: &LeaderHarness, name: &String| {
+        harness.workers.iter().position(|w| w.name == *name).unwrap()
+    };
+    let (cut_off, killed) = (index(&harness, &assigned[0]), index(&harness, &assigned[1]));
+    harness.workers[cut_off].frozen = true;
+    harness.break_stream(cut_off);
+    harness.settle();
+    harness.kill(killed);
+    harness.settle();
+    harness.workers[cut_off].frozen = false;
+    harness.advance(3_000);
+    let attempt = harness.attempt();
+    let alive = harness.workers.iter().filter(|w| w.alive);
     let mut running = alive.flat_map(|w| w.attempts.keys().map(|(_, a)| Some(a.0)));
     assert!(running.all(|a| a == attempt));
-    assert_eq!(world.status(), JobStatus::Running);
+    assert_eq!(harness.status(), JobStatus::Running);
 }
 
 #[test]
 fn many_killed_workers_do_not_make_the_delay_grow_while_the_job_gets_on() {
-    let mut world = running(3, 2, 2);
+    let mut harness = running(3, 2, 2);
     for round in 0..12 {
-        let (done, attempts) = (completed(&world), world.job().attempts);
-        world.until(1_000, "a checkpoint of this attempt", |w| completed(w) > done);
-        let victim = world.job().attempt.as_ref().unwrap().assignment[0]
+        let (done, attempts) = (completed(&harness), harness.job().attempts);
+        harness.until(1_000, "a checkpoint of this attempt", |w| completed(w) > done);
+        let victim = harness.job().attempt.as_ref().unwrap().assignment[0]
             .resource_id
             .clone();
-        let i = world.workers.iter().position(|w| w.name == victim).unwrap();
-        world.kill(i);
-        let killed_ms = world.now_ms;
-        world.until(1_000, "it runs again", |w| {
+        let i = harness.workers.iter().position(|w| w.name == victim).unwrap();
+        harness.kill(i);
+        let killed_ms = harness.now_ms;
+        harness.until(1_000, "it runs again", |w| {
             w.job().attempts > attempts && w.status() == JobStatus::Running
         });
         assert!(
-            world.now_ms - killed_ms <= 50,
+            harness.now_ms - killed_ms <= 50,
             "round {round}: {} ms",
-            world.now_ms - killed_ms
+            harness.now_ms - killed_ms
         );
-        world.start_worker(i);
-        world.advance(20);
+        harness.start_worker(i);
+        harness.advance(20);
     }
-    let causes = world.job().exceptions.iter();
+    let causes = harness.job().exceptions.iter();
     assert!(
         causes.clone().all(|e| e.message.contains("is lost")),
         "{causes:?}"
@@ -583,89 +585,96 @@ fn many_killed_workers_do_not_make_the_delay_grow_while_the_job_gets_on() {
 
 #[test]
 fn a_commit_too_large_for_one_message_goes_in_slices() {
-    let mut world = running(3, 2, 2);
-    world.prepared = (300, bytes::Bytes::from_static(b"a file"));
-    let before = world.committed.len();
-    world.until(500, "such a commit is done", |w| {
+    let mut harness = running(3, 2, 2);
+    harness.prepared = (300, bytes::Bytes::from_static(b"a file"));
+    let before = harness.committed.len();
+    harness.until(500, "such a commit is done", |w| {
         w.commit_parts.values().any(|parts| parts.len() > 2)
     });
-    world.until(500, "and the next ones", |w| w.committed.len() > before + 2);
-    assert_eq!(world.job().attempts, 1);
+    harness.until(500, "and the next ones", |w| w.committed.len() > before + 2);
+    assert_eq!(harness.job().attempts, 1);
 }
 
 #[test]
 fn a_commit_in_slices_outlives_its_worker_and_its_leader() {
-    let mut world = running(3, 2, 2);
-    world.prepared = (300, bytes::Bytes::from_static(b"a file"));
-    world.slices_until = 1;
-    world.until(500, "a slice is done", |w| {
+    let mut harness = running(3, 2, 2);
+    harness.prepared = (300, bytes::Bytes::from_static(b"a file"));
+    harness.slices_until = 1;
+    harness.until(500, "a slice is done", |w| {
         w.commit_parts.values().any(|parts| parts.len() == 1)
     });
-    let checkpoint = *world
+    let checkpoint = *harness
         .commit_parts
         .iter()
         .find(|(_, parts)| parts.len() == 1)
         .unwrap()
         .0;
-    world.kill(0);
-    world.depose();
-    world.lead();
-    world.slices_until = u32::MAX;
-    world.until(5_000, "the commit is done", |w| w.committed.contains(&checkpoint));
-    let before = completed(&world);
-    world.until(10_000, "checkpoints go on", |w| completed(w) > before);
+    harness.kill(0);
+    harness.depose();
+    harness.lead();
+    harness.slices_until = u32::MAX;
+    harness.until(5_000, "the commit is done", |w| w.committed.contains(&checkpoint));
+    let before = completed(&harness);
+    harness.until(10_000, "checkpoints go on", |w| completed(w) > before);
 }
 
 /// A store that takes a second for each file needs minutes.
 #[test]
 fn a_cancelled_job_commits_for_as_long_as_that_gets_on() {
-    let mut world = running(3, 2, 2);
-    world.prepared = (300, bytes::Bytes::from_static(b"a file"));
-    world.slices_until = 1;
-    world.until(500, "a slice is done", |w| !w.commit_parts.is_empty());
-    let checkpoint = *world.commit_parts.first_key_value().unwrap().0;
-    world.apply(Command::CancelJob { job: JOB });
-    world.inputs.push_back(Input::Applied);
-    while world.status() != JobStatus::Canceled {
-        assert!(world.slices_until < 20, "it never ends");
-        world.advance(20_000);
-        world.slices_until += 1;
+    let mut harness = running(3, 2, 2);
+    harness.prepared = (300, bytes::Bytes::from_static(b"a file"));
+    harness.slices_until = 1;
+    harness.until(500, "a slice is done", |w| !w.commit_parts.is_empty());
+    let checkpoint = *harness.commit_parts.first_key_value().unwrap().0;
+    harness.apply(Command::CancelJob { job: JOB });
+    harness.inputs.push_back(Input::Applied);
+    while harness.status() != JobStatus::Canceled {
+        assert!(harness.slices_until < 20, "it never ends");
+        harness.advance(20_000);
+        harness.slices_until += 1;
         // So that they are asked again.
-        (0..3).for_each(|i| world.break_stream(i));
+        (0..3).for_each(|i| harness.break_stream(i));
     }
     assert!(
-        world.slices_until > 2,
+        harness.slices_until > 2,
         "it takes longer than a cancellation waits"
     );
-    assert!(world.committed.contains(&checkpoint));
+    assert!(harness.committed.contains(&checkpoint));
 }
 
 #[test]
 fn output_that_piles_up_beyond_the_limit_fails_the_attempt_by_name() {
-    let mut world = running(3, 2, 2);
+    let mut harness = running(3, 2, 2);
     let half = holdfast_common::limits::COMMITTABLES_JOB_BYTES_MAX / 2;
-    world.prepared = (1, bytes::Bytes::from(vec![0; half]));
-    world.until(1_000, "the attempt fails", |w| !w.job().exceptions.is_empty());
-    let message = world.job().exceptions.iter().next_back().unwrap().message.clone();
+    harness.prepared = (1, bytes::Bytes::from(vec![0; half]));
+    harness.until(1_000, "the attempt fails", |w| !w.job().exceptions.is_empty());
+    let message = harness
+        .job()
+        .exceptions
+        .iter()
+        .next_back()
+        .unwrap()
+        .message
+        .clone();
     assert!(message.contains("unfinished output"), "{message}");
-    assert!(world.job().checkpoint_stats.failed > 0);
-    world.prepared = (1, bytes::Bytes::new());
-    let before = completed(&world);
-    world.until(20_000, "the job goes on", |w| completed(w) > before);
+    assert!(harness.job().checkpoint_stats.failed > 0);
+    harness.prepared = (1, bytes::Bytes::new());
+    let before = completed(&harness);
+    harness.until(20_000, "the job goes on", |w| completed(w) > before);
 }
 
 /// Looked at first.
 const OTHER: JobId = JobId(76);
 
 /// Fails the job again and again until the one that waits has its slots.
-fn failures_until_the_other_runs(world: &mut World, most: u32) -> u32 {
+fn failures_until_the_other_runs(harness: &mut LeaderHarness, most: u32) -> u32 {
     let mut failures = 0;
-    while world.state.jobs[&OTHER].attempt.is_none() {
+    while harness.state.jobs[&OTHER].attempt.is_none() {
         assert!(failures < most, "it keeps its slots");
         failures += 1;
-        let before = world.attempt();
-        world.fail_peers(1);
-        world.until(60_000, "another attempt", |w| {
+        let before = harness.attempt();
+        harness.fail_peers(1);
+        harness.until(60_000, "another attempt", |w| {
             let again = w.attempt() != before && w.status() == JobStatus::Running;
             again || w.state.jobs[&OTHER].attempt.is_some()
         });
@@ -676,9 +685,9 @@ fn failures_until_the_other_runs(world: &mut World, most: u32) -> u32 {
 /// Whoever submits a corrected job would wait for it for ever.
 #[test]
 fn a_job_that_fails_again_and_again_leaves_its_slots_to_others() {
-    let mut world = running(2, 1, 2);
-    world.submit_as(OTHER, 1, FAST);
-    let failures = failures_until_the_other_runs(&mut world, 20);
+    let mut harness = running(2, 1, 2);
+    harness.submit_as(OTHER, 1, FAST);
+    let failures = failures_until_the_other_runs(&mut harness, 20);
     assert!(failures > 2, "a failure or two cost it nothing");
 }
 
@@ -691,45 +700,45 @@ fn a_job_that_gets_nowhere_leaves_its_slots_to_others_whatever_its_delays() {
         ("restart-strategy.fixed-delay.delay", "100 ms"),
         ("execution.checkpointing.interval", "1 h"),
     ];
-    let mut world = World::new(2, 1, 2, 0x5eed);
-    world.lead();
-    world.advance(100);
-    world.submit(2, &strategy);
-    world.until(2_000, "it runs", |w| w.status() == JobStatus::Running);
-    world.submit_as(OTHER, 1, FAST);
-    let failures = failures_until_the_other_runs(&mut world, 15);
+    let mut harness = LeaderHarness::new(2, 1, 2, 0x5eed);
+    harness.lead();
+    harness.advance(100);
+    harness.submit(2, &strategy);
+    harness.until(2_000, "it runs", |w| w.status() == JobStatus::Running);
+    harness.submit_as(OTHER, 1, FAST);
+    let failures = failures_until_the_other_runs(&mut harness, 15);
     assert!(failures > 5, "a few failures cost it nothing");
 }
 
 /// What ran goes on running: a job that waits for its first slots does not get those of one that failed a moment ago.
 #[test]
 fn a_failure_does_not_cost_a_job_its_slots() {
-    let mut world = running(2, 1, 2);
-    world.submit_as(OTHER, 1, FAST);
-    world.advance(100);
-    let back_at_once = |w: &mut World| {
+    let mut harness = running(2, 1, 2);
+    harness.submit_as(OTHER, 1, FAST);
+    harness.advance(100);
+    let back_at_once = |w: &mut LeaderHarness| {
         w.kill(0);
         w.start_worker(0);
     };
     for lose in [
-        |w: &mut World| w.fail_peers(1),
-        |w: &mut World| w.kill(0),
+        |w: &mut LeaderHarness| w.fail_peers(1),
+        |w: &mut LeaderHarness| w.kill(0),
         back_at_once,
     ] {
-        let before = world.attempt();
-        lose(&mut world);
-        world.advance(5_000);
-        if !world.workers[0].alive {
-            world.start_worker(0);
+        let before = harness.attempt();
+        lose(&mut harness);
+        harness.advance(5_000);
+        if !harness.workers[0].alive {
+            harness.start_worker(0);
         }
-        world.until(2_000, "it runs again", |w| {
+        harness.until(2_000, "it runs again", |w| {
             w.attempt() != before && w.status() == JobStatus::Running
         });
-        assert_eq!(world.state.jobs[&OTHER].attempt, None);
+        assert_eq!(harness.state.jobs[&OTHER].attempt, None);
     }
     // A worker that does not come back is not waited for by everybody for ever.
-    world.kill(0);
-    world.until(70_000, "the other one gets what is left", |w| {
+    harness.kill(0);
+    harness.until(70_000, "the other one gets what is left", |w| {
         w.state.jobs[&OTHER].attempt.is_some()
     });
 }

@@ -1,6 +1,6 @@
 //! Standbys and local recovery: who follows a job's checkpoints, who gets a slot, and when copies go.
 
-use super::world::{FakeWorker, JOB, World};
+use super::harness::{FakeWorker, JOB, LeaderHarness};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::JobStatus;
 use holdfast_proto::control::{CacheCheckpoint, LocalState};
@@ -22,98 +22,98 @@ pub(super) fn follow(worker: &mut FakeWorker, command: CacheCheckpoint) {
 }
 
 /// A job on the first two of five workers with one slot, after some checkpoints.
-fn running(key: &str) -> World {
-    let mut world = World::new(5, 1, 2, 0x5eed);
-    world.lead();
-    world.advance(100);
-    world.submit(2, &[(key, "true")]);
-    world.advance(3_500);
-    assert_eq!(places(&world), ["w0", "w1"]);
-    world
+fn running(key: &str) -> LeaderHarness {
+    let mut harness = LeaderHarness::new(5, 1, 2, 0x5eed);
+    harness.lead();
+    harness.advance(100);
+    harness.submit(2, &[(key, "true")]);
+    harness.advance(3_500);
+    assert_eq!(places(&harness), ["w0", "w1"]);
+    harness
 }
 
-fn places(world: &World) -> Vec<&str> {
-    let slots = &world.job().attempt.as_ref().unwrap().assignment;
+fn places(harness: &LeaderHarness) -> Vec<&str> {
+    let slots = &harness.job().attempt.as_ref().unwrap().assignment;
     slots.iter().map(|slot| slot.resource_id.as_str()).collect()
 }
 
 /// By worker, the slots of which it has a copy.
-fn copies(world: &World) -> Vec<String> {
+fn copies(harness: &LeaderHarness) -> Vec<String> {
     let slots = |worker: &FakeWorker| {
         let slots = worker.local_states.values().flat_map(|local| &local.slots);
         slots.map(u32::to_string).collect()
     };
-    world.workers.iter().map(slots).collect()
+    harness.workers.iter().map(slots).collect()
 }
 
-fn wait_for_attempt(world: &mut World, number: u32) {
-    world.until(5_000, "the next attempt", |w| {
+fn wait_for_attempt(harness: &mut LeaderHarness, number: u32) {
+    harness.until(5_000, "the next attempt", |w| {
         w.job().attempts == number && w.status() == JobStatus::Running
     });
 }
 
 #[test]
 fn a_standby_outlasts_the_leader_and_gets_the_slot_of_a_killed_or_stopped_worker() {
-    let mut world = running(STANDBY);
-    assert_eq!(copies(&world), ["0", "1", "0", "1", ""]);
-    world.lead();
-    world.advance(5_500);
-    assert_eq!(copies(&world), ["0", "1", "0", "1", ""]);
-    let newest = world.job().latest_restorable().unwrap().id.0;
-    assert_eq!(world.workers[3].local_states[&JOB].checkpoint, newest);
-    world.kill(1);
-    wait_for_attempt(&mut world, 2);
-    assert_eq!(places(&world), ["w0", "w3"]);
-    world.advance(2_000);
-    assert_eq!(copies(&world)[4], "1");
-    world.stop(3);
-    wait_for_attempt(&mut world, 3);
-    assert_eq!(places(&world), ["w0", "w4"]);
+    let mut harness = running(STANDBY);
+    assert_eq!(copies(&harness), ["0", "1", "0", "1", ""]);
+    harness.lead();
+    harness.advance(5_500);
+    assert_eq!(copies(&harness), ["0", "1", "0", "1", ""]);
+    let newest = harness.job().latest_restorable().unwrap().id.0;
+    assert_eq!(harness.workers[3].local_states[&JOB].checkpoint, newest);
+    harness.kill(1);
+    wait_for_attempt(&mut harness, 2);
+    assert_eq!(places(&harness), ["w0", "w3"]);
+    harness.advance(2_000);
+    assert_eq!(copies(&harness)[4], "1");
+    harness.stop(3);
+    wait_for_attempt(&mut harness, 3);
+    assert_eq!(places(&harness), ["w0", "w4"]);
 }
 
 #[test]
 fn a_lost_standby_is_replaced_and_restarts_nothing() {
-    let mut world = running(STANDBY);
-    world.workers[2].alive = false;
-    world.break_stream(2);
-    world.advance(1_000);
-    assert_eq!(copies(&world)[4], "0");
-    assert_eq!(world.job().attempts, 1);
+    let mut harness = running(STANDBY);
+    harness.workers[2].alive = false;
+    harness.break_stream(2);
+    harness.advance(1_000);
+    assert_eq!(copies(&harness)[4], "0");
+    assert_eq!(harness.job().attempts, 1);
 }
 
 #[test]
 fn a_slot_follows_its_disk_to_a_worker_of_another_name() {
-    let mut world = running("execution.state-recovery.from-local");
-    assert_eq!(copies(&world), ["0", "1", "", "", ""]);
-    world.workers[4].local_states = std::mem::take(&mut world.workers[0].local_states);
-    world.advance(300);
-    world.kill(0);
-    wait_for_attempt(&mut world, 2);
-    assert_eq!(places(&world), ["w4", "w1"]);
+    let mut harness = running("execution.state-recovery.from-local");
+    assert_eq!(copies(&harness), ["0", "1", "", "", ""]);
+    harness.workers[4].local_states = std::mem::take(&mut harness.workers[0].local_states);
+    harness.advance(300);
+    harness.kill(0);
+    wait_for_attempt(&mut harness, 2);
+    assert_eq!(places(&harness), ["w4", "w1"]);
 }
 
 #[test]
 fn copies_go_with_their_checkpoint_and_with_their_job() {
-    let mut world = running("execution.state-recovery.from-local");
-    world.kill(0);
-    wait_for_attempt(&mut world, 2);
-    world.start_worker(0);
-    world.advance(1_200);
-    assert_eq!(copies(&world), ["0", "1", "0", "", ""]);
-    world.advance(5_000);
-    assert_eq!(copies(&world), ["", "1", "0", "", ""]);
-    world.apply(Command::CancelJob { job: JOB });
-    world.advance(3_000);
-    assert_eq!(copies(&world), [""; 5]);
+    let mut harness = running("execution.state-recovery.from-local");
+    harness.kill(0);
+    wait_for_attempt(&mut harness, 2);
+    harness.start_worker(0);
+    harness.advance(1_200);
+    assert_eq!(copies(&harness), ["0", "1", "0", "", ""]);
+    harness.advance(5_000);
+    assert_eq!(copies(&harness), ["", "1", "0", "", ""]);
+    harness.apply(Command::CancelJob { job: JOB });
+    harness.advance(3_000);
+    assert_eq!(copies(&harness), [""; 5]);
 }
 
 #[test]
 fn nothing_is_followed_below_feature_level_3() {
-    let mut world = World::new(3, 1, 2, 0x5eed);
-    world.state.feature_level = 2;
-    world.lead();
-    world.submit(2, &[(STANDBY, "true")]);
-    world.advance(3_500);
-    assert!(world.job().checkpoint_stats.completed > 0);
-    assert_eq!(copies(&world), [""; 3]);
+    let mut harness = LeaderHarness::new(3, 1, 2, 0x5eed);
+    harness.state.feature_level = 2;
+    harness.lead();
+    harness.submit(2, &[(STANDBY, "true")]);
+    harness.advance(3_500);
+    assert!(harness.job().checkpoint_stats.completed > 0);
+    assert_eq!(copies(&harness), [""; 3]);
 }

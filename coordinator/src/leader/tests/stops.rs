@@ -1,6 +1,6 @@
 //! Planned stops of workers, deployments that a new leader inherits, and workers that were replaced while nobody led.
 
-use super::world::World;
+use super::harness::LeaderHarness;
 use crate::leader::shape::Shape;
 use holdfast_machine::state::JobStatus;
 
@@ -11,174 +11,177 @@ const STRICT: &[(&str, &str)] = &[
 ];
 
 /// A job on the first two of so many workers with one slot.
-fn running(workers: usize) -> World {
-    let mut world = World::new(workers, 1, 2, 0x5eed);
-    world.lead();
-    world.advance(100);
-    world.submit(2, STRICT);
-    world.until(100, "the job runs", |w| w.status() == JobStatus::Running);
-    assert_eq!(places(&world), ["w0", "w1"]);
-    world
+fn running(workers: usize) -> LeaderHarness {
+    let mut harness = LeaderHarness::new(workers, 1, 2, 0x5eed);
+    harness.lead();
+    harness.advance(100);
+    harness.submit(2, STRICT);
+    harness.until(100, "the job runs", |w| w.status() == JobStatus::Running);
+    assert_eq!(places(&harness), ["w0", "w1"]);
+    harness
 }
 
-fn places(world: &World) -> Vec<&str> {
-    let slots = &world.job().attempt.as_ref().unwrap().assignment;
+fn places(harness: &LeaderHarness) -> Vec<&str> {
+    let slots = &harness.job().attempt.as_ref().unwrap().assignment;
     let mut names: Vec<&str> = slots.iter().map(|slot| slot.resource_id.as_str()).collect();
     names.sort_unstable();
     names
 }
 
-fn restored(world: &World) -> Option<u64> {
-    world.job().attempt.as_ref()?.restored.map(|id| id.0)
+fn restored(harness: &LeaderHarness) -> Option<u64> {
+    harness.job().attempt.as_ref()?.restored.map(|id| id.0)
 }
 
-fn runs_attempt(world: &World, number: u32) -> bool {
-    world.job().attempts == number && world.status() == JobStatus::Running
+fn runs_attempt(harness: &LeaderHarness, number: u32) -> bool {
+    harness.job().attempts == number && harness.status() == JobStatus::Running
 }
 
-fn last_exception(world: &World) -> &str {
-    &world.job().exceptions.back().unwrap().message
+fn last_exception(harness: &LeaderHarness) -> &str {
+    &harness.job().exceptions.back().unwrap().message
 }
 
 #[test]
 fn a_stopped_worker_goes_after_its_job_has_moved_at_a_checkpoint_of_its_own() {
-    let mut world = running(3);
-    world.hold_commits = true;
-    world.stop(0);
-    world.advance(500);
+    let mut harness = running(3);
+    harness.hold_commits = true;
+    harness.stop(0);
+    harness.advance(500);
     assert!(
-        world.workers[0].alive && runs_attempt(&world, 1),
+        harness.workers[0].alive && runs_attempt(&harness, 1),
         "not before the commit"
     );
-    world.hold_commits = false;
+    harness.hold_commits = false;
     // Whoever was asked is asked again.
-    world.break_stream(1);
-    world.settle();
-    assert!(!world.workers[0].alive && runs_attempt(&world, 2));
-    assert_eq!(places(&world), ["w1", "w2"]);
+    harness.break_stream(1);
+    harness.settle();
+    assert!(!harness.workers[0].alive && runs_attempt(&harness, 2));
+    assert_eq!(places(&harness), ["w1", "w2"]);
     assert_eq!(
-        (restored(&world), &world.held_at[..]),
+        (restored(&harness), &harness.held_at[..]),
         (Some(1), &[Some(1); 2][..])
     );
-    assert!(last_exception(&world).ends_with("checkpoint 1 was taken for it"));
-    assert!(!world.state.workers.contains_key("w0"));
+    assert!(last_exception(&harness).ends_with("checkpoint 1 was taken for it"));
+    assert!(!harness.state.workers.contains_key("w0"));
 }
 
 #[test]
 fn a_checkpoint_that_was_in_flight_does_not_count_for_the_move() {
-    let mut world = World::new(3, 1, 2, 0x5eed);
-    world.lead();
-    world.submit(2, &[("execution.checkpointing.interval", "1 s")]);
-    world.hold_commits = true;
-    world.until(1_100, "a checkpoint", |w| w.job().checkpoint_stats.completed == 1);
-    world.stop(1);
-    world.advance(20);
-    world.hold_commits = false;
-    world.break_stream(0);
-    world.until(20, "it has moved", |w| runs_attempt(w, 2));
+    let mut harness = LeaderHarness::new(3, 1, 2, 0x5eed);
+    harness.lead();
+    harness.submit(2, &[("execution.checkpointing.interval", "1 s")]);
+    harness.hold_commits = true;
+    harness.until(1_100, "a checkpoint", |w| w.job().checkpoint_stats.completed == 1);
+    harness.stop(1);
+    harness.advance(20);
+    harness.hold_commits = false;
+    harness.break_stream(0);
+    harness.until(20, "it has moved", |w| runs_attempt(w, 2));
     assert_eq!(
-        (restored(&world), &world.held_at[..]),
+        (restored(&harness), &harness.held_at[..]),
         (Some(2), &[Some(2); 2][..])
     );
 }
 
 #[test]
 fn an_idle_worker_goes_at_once() {
-    let mut world = running(3);
-    world.stop(2);
-    world.settle();
-    assert!(!world.workers[2].alive && runs_attempt(&world, 1));
-    assert_eq!(world.job().checkpoint_stats.completed, 0);
+    let mut harness = running(3);
+    harness.stop(2);
+    harness.settle();
+    assert!(!harness.workers[2].alive && runs_attempt(&harness, 1));
+    assert_eq!(harness.job().checkpoint_stats.completed, 0);
 }
 
 #[test]
 fn without_free_slots_the_job_waits_at_its_checkpoint() {
-    let mut world = running(2);
-    world.stop(0);
-    world.stop(1);
-    world.settle();
-    assert!(world.workers.iter().all(|w| !w.alive));
+    let mut harness = running(2);
+    harness.stop(0);
+    harness.stop(1);
+    harness.settle();
+    assert!(harness.workers.iter().all(|w| !w.alive));
     assert!(
-        world.committed.contains(&1),
+        harness.committed.contains(&1),
         "those that leave commit if nobody else can"
     );
-    world.start_worker(0);
-    world.start_worker(1);
-    world.until(100, "it runs again", |w| runs_attempt(w, 2));
-    assert_eq!(restored(&world), Some(1));
+    harness.start_worker(0);
+    harness.start_worker(1);
+    harness.until(100, "it runs again", |w| runs_attempt(w, 2));
+    assert_eq!(restored(&harness), Some(1));
 }
 
 #[test]
 fn without_storage_the_job_moves_after_a_few_tries() {
-    let mut world = running(3);
-    world.storage_up = false;
-    world.stop(0);
-    world.until(2_000, "it has moved", |w| runs_attempt(w, 2));
-    assert_eq!(world.job().checkpoint_stats.failed, 5);
-    assert!(last_exception(&world).ends_with("no checkpoint could be taken for it"));
+    let mut harness = running(3);
+    harness.storage_up = false;
+    harness.stop(0);
+    harness.until(2_000, "it has moved", |w| runs_attempt(w, 2));
+    assert_eq!(harness.job().checkpoint_stats.failed, 5);
+    assert!(last_exception(&harness).ends_with("no checkpoint could be taken for it"));
 }
 
 #[test]
 fn the_next_leader_goes_on_with_a_move() {
-    let mut world = running(3);
-    world.quorum = false;
-    world.stop(0);
-    world.advance(50);
-    world.quorum = true;
-    world.lead();
-    world.until(100, "it has moved", |w| runs_attempt(w, 2));
-    assert!(!world.workers[0].alive);
-    assert!(last_exception(&world).ends_with("was taken for it"));
+    let mut harness = running(3);
+    harness.quorum = false;
+    harness.stop(0);
+    harness.advance(50);
+    harness.quorum = true;
+    harness.lead();
+    harness.until(100, "it has moved", |w| runs_attempt(w, 2));
+    assert!(!harness.workers[0].alive);
+    assert!(last_exception(&harness).ends_with("was taken for it"));
 }
 
 #[test]
 fn a_rollout_restarts_a_job_once() {
-    let mut world = running(3);
-    world.advance(5_000);
-    (0..3).for_each(|_| world.add_worker(1));
-    world.advance(100);
+    let mut harness = running(3);
+    harness.advance(5_000);
+    (0..3).for_each(|_| harness.add_worker(1));
+    harness.advance(100);
     // Ages outlast the leader.
-    world.lead();
+    harness.lead();
     for old in 0..3 {
-        world.stop(old);
-        world.advance(100);
+        harness.stop(old);
+        harness.advance(100);
     }
-    assert!(runs_attempt(&world, 2), "{:?}", world.notes);
-    assert_eq!(places(&world), ["w3", "w4"]);
+    assert!(runs_attempt(&harness, 2), "{:?}", harness.notes);
+    assert_eq!(places(&harness), ["w3", "w4"]);
 }
 
 /// A second attempt on `w1` and `w2` that has come as far as `hinder` lets it when its leader goes.
-fn half_deployed(hinder: impl FnOnce(&mut World)) -> World {
-    let mut world = running(4);
-    world.depose();
-    world.workers[0].alive = false;
-    hinder(&mut world);
-    world.lead();
-    world.advance(500);
-    assert_eq!((world.job().attempts, world.status()), (2, JobStatus::Restarting));
-    assert_eq!(places(&world), ["w1", "w2"]);
-    world.depose();
-    world
+fn half_deployed(hinder: impl FnOnce(&mut LeaderHarness)) -> LeaderHarness {
+    let mut harness = running(4);
+    harness.depose();
+    harness.workers[0].alive = false;
+    hinder(&mut harness);
+    harness.lead();
+    harness.advance(500);
+    assert_eq!(
+        (harness.job().attempts, harness.status()),
+        (2, JobStatus::Restarting)
+    );
+    assert_eq!(places(&harness), ["w1", "w2"]);
+    harness.depose();
+    harness
 }
 
 #[test]
 fn a_new_leader_has_sinks_recover_and_deploys_what_the_old_one_began() {
-    let mut world = half_deployed(|w| w.hold_commits = true);
-    world.hold_commits = false;
-    world.lead();
-    world.until(500, "the same attempt runs", |w| runs_attempt(w, 2));
+    let mut harness = half_deployed(|w| w.hold_commits = true);
+    harness.hold_commits = false;
+    harness.lead();
+    harness.until(500, "the same attempt runs", |w| runs_attempt(w, 2));
 }
 
 #[test]
 fn a_new_leader_deploys_only_where_tasks_are_missing() {
-    let mut world = half_deployed(|w| w.workers[2].is_slow = true);
-    world.workers[2].is_slow = false;
-    world.deployed.clear();
-    world.lead();
-    world.until(500, "the same attempt runs", |w| runs_attempt(w, 2));
-    assert_eq!(world.deployed.len(), 1);
+    let mut harness = half_deployed(|w| w.workers[2].is_slow = true);
+    harness.workers[2].is_slow = false;
+    harness.deployed.clear();
+    harness.lead();
+    harness.until(500, "the same attempt runs", |w| runs_attempt(w, 2));
+    assert_eq!(harness.deployed.len(), 1);
     assert!(
-        world
+        harness
             .workers
             .iter()
             .skip(1)
@@ -189,73 +192,73 @@ fn a_new_leader_deploys_only_where_tasks_are_missing() {
 
 #[test]
 fn a_deployment_by_another_versions_plan_is_not_finished() {
-    let mut world = half_deployed(|w| w.workers[2].is_slow = true);
-    world.workers[2].is_slow = false;
-    world.planned = Some(
+    let mut harness = half_deployed(|w| w.workers[2].is_slow = true);
+    harness.workers[2].is_slow = false;
+    harness.planned = Some(
         Shape {
             fingerprint: "next".into(),
-            ..world.shape.clone()
+            ..harness.shape.clone()
         }
         .into(),
     );
-    world.lead();
-    world.until(500, "another attempt runs", |w| runs_attempt(w, 3));
-    assert!(last_exception(&world).ends_with("by another version's plan"));
+    harness.lead();
+    harness.until(500, "another attempt runs", |w| runs_attempt(w, 3));
+    assert!(last_exception(&harness).ends_with("by another version's plan"));
 }
 
 #[test]
 fn an_inherited_deployment_that_nobody_answers_is_replaced() {
-    let mut world = half_deployed(|w| w.workers[2].is_slow = true);
-    world.lead();
-    world.advance(100);
-    world.workers[2].is_slow = false;
-    world.until(31_000, "another attempt runs", |w| runs_attempt(w, 3));
+    let mut harness = half_deployed(|w| w.workers[2].is_slow = true);
+    harness.lead();
+    harness.advance(100);
+    harness.workers[2].is_slow = false;
+    harness.until(31_000, "another attempt runs", |w| runs_attempt(w, 3));
 }
 
 #[test]
 fn an_attempt_is_not_started_on_a_worker_that_waits_to_leave() {
-    let mut world = half_deployed(|w| w.workers[2].is_slow = true);
-    world.lead();
-    world.stop(2);
-    world.until(100, "another attempt runs", |w| runs_attempt(w, 3));
-    assert_eq!(places(&world), ["w1", "w3"]);
+    let mut harness = half_deployed(|w| w.workers[2].is_slow = true);
+    harness.lead();
+    harness.stop(2);
+    harness.until(100, "another attempt runs", |w| runs_attempt(w, 3));
+    assert_eq!(places(&harness), ["w1", "w3"]);
 }
 
 #[test]
 fn a_new_leader_does_not_wait_for_silent_workers_that_others_have_replaced() {
-    let mut world = running(2);
-    world.depose();
-    for worker in &mut world.workers {
+    let mut harness = running(2);
+    harness.depose();
+    for worker in &mut harness.workers {
         (worker.alive, worker.unreachable) = (false, true);
     }
-    world.add_worker(1);
-    world.lead();
-    world.advance(1_000);
-    assert_eq!(world.state.workers.len(), 3, "one worker does not replace two");
-    world.add_worker(1);
-    world.until(100, "it runs on the new ones", |w| runs_attempt(w, 2));
+    harness.add_worker(1);
+    harness.lead();
+    harness.advance(1_000);
+    assert_eq!(harness.state.workers.len(), 3, "one worker does not replace two");
+    harness.add_worker(1);
+    harness.until(100, "it runs on the new ones", |w| runs_attempt(w, 2));
 }
 
 /// They still listen to a leader that has fallen silent.
 #[test]
 fn a_new_leader_waits_for_workers_that_answer_whoever_else_comes() {
-    let mut world = running(2);
-    world.workers.iter_mut().for_each(|w| w.frozen = true);
-    world.add_worker(4);
-    world.lead();
-    world.advance(2_500);
-    world.workers.iter_mut().for_each(|w| w.frozen = false);
-    world.advance(1_000);
-    assert!(runs_attempt(&world, 1));
+    let mut harness = running(2);
+    harness.workers.iter_mut().for_each(|w| w.frozen = true);
+    harness.add_worker(4);
+    harness.lead();
+    harness.advance(2_500);
+    harness.workers.iter_mut().for_each(|w| w.frozen = false);
+    harness.advance(1_000);
+    assert!(runs_attempt(&harness, 1));
 }
 
 #[test]
 fn a_worker_that_is_killed_while_it_waits_is_no_failure_of_the_job() {
-    let mut world = running(3);
-    world.hold_commits = true;
-    world.stop(0);
-    world.advance(500);
-    world.hold_commits = false;
-    world.kill(0);
-    world.until(100, "it has moved", |w| runs_attempt(w, 2));
+    let mut harness = running(3);
+    harness.hold_commits = true;
+    harness.stop(0);
+    harness.advance(500);
+    harness.hold_commits = false;
+    harness.kill(0);
+    harness.until(100, "it has moved", |w| runs_attempt(w, 2));
 }

@@ -4,6 +4,7 @@
 use async_trait::async_trait;
 use holdfast_common::clock::Clock;
 use holdfast_common::{ClusterId, NodeId};
+use holdfast_coordinator::leader::error::JobPlanError;
 use holdfast_coordinator::leader::io::{Io, ManifestCache};
 use holdfast_coordinator::leader::log::ReplicatedLog;
 use holdfast_coordinator::leader::ports::{Dialer, Shapes};
@@ -60,8 +61,8 @@ impl Shapes for Absent {
         Vec::new()
     }
 
-    async fn shape(&self, _: &Job) -> Result<Shape, String> {
-        Err("the simulator plans itself".to_owned())
+    async fn shape(&self, _: &Job) -> Result<Shape, JobPlanError> {
+        Err(JobPlanError::Unsupported)
     }
 }
 

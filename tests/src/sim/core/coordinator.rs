@@ -7,6 +7,7 @@ use super::plan::Profile;
 use super::world::{Completion, Event, Proc, Queued, World};
 use holdfast_common::{ClusterId, Incarnation, LeaderEpoch, NodeId, VertexId};
 use holdfast_coordinator::leader::core::{Core, CoreConfig};
+use holdfast_coordinator::leader::error::JobPlanError;
 use holdfast_coordinator::leader::input::{Effect, Input, Now};
 use holdfast_coordinator::leader::io::ManifestCache;
 use holdfast_coordinator::leader::shape::{Planned, Shape, VertexShape};
@@ -443,14 +444,14 @@ impl World {
         (i < self.workers.len()).then_some(i)
     }
 
-    fn shape_of(&self, state: &State, job: holdfast_common::JobId) -> Result<Shape, String> {
-        let record = state.jobs.get(&job).ok_or("there is no such job")?;
+    fn shape_of(&self, state: &State, job: holdfast_common::JobId) -> Result<Shape, JobPlanError> {
+        let record = state.jobs.get(&job).ok_or(JobPlanError::Unsupported)?;
         let plan = self
             .plan
             .jobs
             .iter()
             .find(|p| p.key == record.sql)
-            .ok_or("there is no such script")?;
+            .ok_or(JobPlanError::Unsupported)?;
         let vertex = |id: u32, name: &str, parallelism: u32| VertexShape {
             id: VertexId(id),
             name: name.to_owned(),

@@ -331,5 +331,4 @@ fn is_quorum(voters: &[BTreeSet<NodeId>], does: impl Fn(NodeId) -> bool) -> bool
 }
 
 #[cfg(test)]
-#[path = "logs_tests.rs"]
 mod tests;

@@ -4,6 +4,7 @@
 use super::next_operation;
 use crate::leader::input::Level;
 use crate::leader::operations::{OperationOutcome, PlannedChange};
+use crate::leader::placement::Shortage;
 use crate::leader::placement::{Prefer, place};
 use crate::leader::scaling::{by_overlap, overlapping};
 use crate::leader::supervisor::phase::{Phase, candidates};
@@ -75,10 +76,11 @@ impl Supervisor {
         if is_running && !self.stands_still(ctx, job) {
             // The slots were chosen before the sources were held.
             if self.tracker.stop_so_far().is_none() {
-                if let Err(reason) = self.choose_slots(ctx, job) {
-                    self.operations
-                        .outcomes
-                        .insert(operation.request.id.clone(), OperationOutcome::Failed(reason));
+                if let Err(shortage) = self.choose_slots(ctx, job) {
+                    self.operations.outcomes.insert(
+                        operation.request.id.clone(),
+                        OperationOutcome::Failed(shortage.to_string()),
+                    );
                     return self.record_operations(ctx, job);
                 }
                 if self.is_preloading(ctx, job) {
@@ -100,9 +102,10 @@ impl Supervisor {
                 // The update may be what lets the job take checkpoints again.
                 Stop::GivenUp if !allows_loss => {
                     let reason = format!("no checkpoint could be taken for it: {}", last_failure(job));
-                    self.operations
-                        .outcomes
-                        .insert(operation.request.id.clone(), OperationOutcome::Failed(reason));
+                    self.operations.outcomes.insert(
+                        operation.request.id.clone(),
+                        OperationOutcome::Failed(shortage.to_string()),
+                    );
                     return self.record_operations(ctx, job);
                 }
                 Stop::GivenUp | Stop::Taken(_) => {}
@@ -156,7 +159,7 @@ impl Supervisor {
     }
 
     /// A running job is not stopped for slots that are not there.
-    fn choose_slots(&mut self, ctx: &Ctx<'_>, job: &Job) -> Result<(), String> {
+    fn choose_slots(&mut self, ctx: &Ctx<'_>, job: &Job) -> Result<(), Shortage> {
         let (Some(change), Some(attempt)) = (&mut self.operations.change, &job.attempt) else {
             return Ok(());
         };
@@ -164,7 +167,7 @@ impl Supervisor {
         let previous = by_overlap(&attempt.assignment, needed, job.max_parallelism);
         match place(needed, &candidates(ctx, job), &previous, Prefer::Previous) {
             Ok(slots) => change.slots = slots,
-            Err(shortage) if needed > job.parallelism => return Err(shortage.to_string()),
+            Err(shortage) if needed > job.parallelism => return Err(shortage),
             // A worker is silent for a moment, or leaves.
             Err(_) => change.slots = previous,
         }

@@ -95,10 +95,10 @@ impl Supervisor {
                 };
             }
             let expected = shape.map(|s| s.tasks_on(&attempt.assignment, worker));
-            if let Err(message) = is_healthy(report, expected.as_ref()) {
+            if let Err(error) = check_tasks_run(report, expected.as_ref()) {
                 return Verdict::Broken {
                     worker: name(),
-                    message,
+                    message: error.to_string(),
                 };
             }
         }
@@ -202,23 +202,35 @@ impl Supervisor {
     }
 }
 
+/// Why a worker's part of an attempt cannot be adopted.
+#[derive(Debug, thiserror::Error)]
+enum AdoptionError {
+    #[error("it does not run the attempt")]
+    AttemptMissing,
+    #[error("vertex {} subtask {} is {}", .task.0, .task.1, .status.as_str_name())]
+    TaskStopped { task: TaskKey, status: TaskStatus },
+    #[error("vertex {} subtask {} is missing", .task.0, .task.1)]
+    TaskMissing { task: TaskKey },
+}
+
 /// A worker's share of an attempt runs, or will as soon as it is told so: the earlier leader may
 /// have died between its word to the workers and their tasks' first step.
-fn is_healthy(report: Option<&Report>, expected: Option<&BTreeSet<TaskKey>>) -> Result<(), String> {
+fn check_tasks_run(
+    report: Option<&Report>,
+    expected: Option<&BTreeSet<TaskKey>>,
+) -> Result<(), AdoptionError> {
     let Some(report) = report else {
-        return Err("it does not run the attempt".to_owned());
+        return Err(AdoptionError::AttemptMissing);
     };
     if let Some((task, found)) = report.tasks.iter().find(|(_, t)| !will_run(t.status())) {
-        return Err(format!(
-            "vertex {} subtask {} is {}",
-            task.0,
-            task.1,
-            found.status().as_str_name()
-        ));
+        return Err(AdoptionError::TaskStopped {
+            task: *task,
+            status: found.status(),
+        });
     }
     let missing = expected.and_then(|tasks| tasks.iter().find(|t| !report.tasks.contains_key(t)));
     match missing {
-        Some(task) => Err(format!("vertex {} subtask {} is missing", task.0, task.1)),
+        Some(task) => Err(AdoptionError::TaskMissing { task: *task }),
         None => Ok(()),
     }
 }

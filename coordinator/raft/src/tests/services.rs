@@ -1,9 +1,8 @@
 //! What the gRPC port answers: the key-value service, and the refusals between coordinators.
 #![allow(clippy::unwrap_used)]
 
-mod common;
-
-use common::{Cluster, put, wait_until};
+use crate::Missed;
+use crate::tests::harness::{Cluster, put, wait_until};
 use holdfast_common::NodeId;
 use holdfast_proto::client::client_client::ClientClient;
 use holdfast_proto::client::{
@@ -12,7 +11,6 @@ use holdfast_proto::client::{
 };
 use holdfast_proto::raft::raft_client::RaftClient;
 use holdfast_proto::raft::{Caller, CompareDigestRequest, IndexDigest, ProbeRequest};
-use holdfast_raft::Missed;
 use std::time::{Duration, Instant};
 use tonic::Code;
 use tonic::transport::Channel;

@@ -1,12 +1,10 @@
 //! Whole coordinators in one process, over loopback: election, proposing, reading, crashes, restarts, membership.
 #![allow(clippy::unwrap_used)]
 
-mod common;
-
-use common::{Cluster, LOG_STORES, put, wait_until};
+use crate::tests::harness::{Cluster, LOG_STORES, put, wait_until};
+use crate::{MemberAddr, MembershipError, ProposeError, StartError};
 use holdfast_common::NodeId;
 use holdfast_machine::{Command, Proposal, Response, SessionSeq};
-use holdfast_raft::{MemberAddr, MembershipError, ProposeError, StartError};
 
 #[tokio::test]
 async fn three_coordinators_elect_agree_and_survive_the_leader() {

@@ -19,7 +19,7 @@ const CLUSTER: &str = "local-69a647be";
 async fn the_log_is_read() {
     let dir = tempfile::tempdir().unwrap();
     let chunk = dir.path().join("r-00_000_000_000_000_000_000.wal");
-    std::fs::write(chunk, include_bytes!("../released/01c8cf5/log.wal")).unwrap();
+    std::fs::write(chunk, include_bytes!("../../released/01c8cf5/log.wal")).unwrap();
     let mut log = open(LogStoreKind::RaftLog, dir.path()).unwrap();
     let entries = log.try_get_log_entries(..).await.unwrap();
     let last = entries.last().map(|entry| entry.log_id.index());
@@ -40,7 +40,7 @@ async fn the_log_is_read() {
 fn the_snapshot_is_read() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("00000000000000000095.snapshot");
-    std::fs::write(file, include_bytes!("../released/01c8cf5/state.snapshot")).unwrap();
+    std::fs::write(file, include_bytes!("../../released/01c8cf5/state.snapshot")).unwrap();
     let snapshots = SnapshotDir::open(dir.path(), CLUSTER, Box::new(NoFaults)).unwrap();
     let (_, body) = snapshots.read_current().unwrap().unwrap();
     let state = State::from_snapshot_bytes(&body).unwrap();
@@ -54,7 +54,7 @@ fn the_snapshot_is_read() {
 fn the_identity_is_read() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("identity");
-    std::fs::write(file, include_bytes!("../released/01c8cf5/identity")).unwrap();
+    std::fs::write(file, include_bytes!("../../released/01c8cf5/identity")).unwrap();
     let config = RaftConfig {
         id: NodeId(1),
         cluster_name: CLUSTER.to_owned(),

@@ -119,7 +119,11 @@ fn a_timeout_a_decline_and_a_failed_write_fail_it() {
     }
     assert_eq!(
         tracker
-            .written(1301, CheckpointId(3), Err("storage".into()))
+            .written(
+                1301,
+                CheckpointId(3),
+                Err(StorageError::Unavailable("storage".into()))
+            )
             .len(),
         1
     );
@@ -204,7 +208,7 @@ proptest! {
                     }
                 }
                 Event::Decline(attempt, back) => tracker.declined(now, AttemptId(attempt), CheckpointId(newest.saturating_sub(back)), TASK, "x".into(), false),
-                Event::Written(back, ok) => tracker.written(now, CheckpointId(newest.saturating_sub(back)), if ok { Ok([0; 32]) } else { Err("x".into()) }),
+                Event::Written(back, ok) => tracker.written(now, CheckpointId(newest.saturating_sub(back)), if ok { Ok([0; 32]) } else { Err(StorageError::Unavailable("x".into())) }),
                 Event::Decided(back, how) => {
                     let id = newest.saturating_sub(back);
                     log_refused = how == 0;

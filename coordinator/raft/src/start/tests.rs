@@ -3,8 +3,8 @@
 
 use super::*;
 use crate::api::{LogStoreKind, MemberAddr, ProposeError, TimingProfile};
-use crate::cluster_for_tests::{put, random, wait_until};
 use crate::store::{Bounds, Flushed, LogBackend};
+use crate::tests::harness::{put, random, wait_until};
 use crate::types::{Entry, LogId, Vote};
 use holdfast_common::clock::SystemClock;
 use holdfast_common::{Incarnation, NodeId};

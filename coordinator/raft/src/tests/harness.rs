@@ -1,10 +1,10 @@
 //! Coordinators in one process, each with its own directory and port, for the tests of the crate.
-#![allow(clippy::unwrap_used, dead_code, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
+use crate::{LogStoreKind, MemberAddr, RaftConfig, RaftHandle, RaftNode, StartError, TimingProfile};
 use holdfast_common::clock::{Random, SharedClock, SharedRandom, SystemClock};
 use holdfast_common::{Incarnation, NodeId};
 use holdfast_machine::{Command, Proposal};
-use holdfast_raft::{LogStoreKind, MemberAddr, RaftConfig, RaftHandle, RaftNode, StartError, TimingProfile};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::TcpListener;

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 use super::{ChangeMembers, has_majority};
 use crate::api::MembershipError;
-use crate::cluster_for_tests::{Cluster, wait_until};
+use crate::tests::harness::{Cluster, wait_until};
 use crate::types::{Membership, NodeInfo, Payload};
 use holdfast_common::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +59,7 @@ async fn wait_for_voters(cluster: &Cluster, asked: &[NodeId], members: &[NodeId]
 async fn wait_for_its_end(cluster: &Cluster, removed: NodeId) {
     let fatal = || cluster.node(removed).metrics().fatal;
     wait_until("it has learnt that it was removed", || fatal().is_some()).await;
-    let reason = fatal().unwrap();
+    let reason = fatal().unwrap().to_string();
     assert!(reason.contains("was removed"), "{reason}");
 }
 

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 use super::*;
 use crate::api::TimingProfile;
-use crate::cluster_for_tests::{Cluster, wait_until};
+use crate::tests::harness::{Cluster, wait_until};
 use crate::types::{Entry, LeaderId, LogId, Membership, Payload, Vote};
 use holdfast_common::features::FEATURE_LEVEL;
 use openraft::raft::AppendEntriesRequest;
@@ -177,7 +177,7 @@ async fn a_replacement_elsewhere_is_reached_and_the_old_disk_never_joins_again()
     cluster.restart(moved).await.unwrap();
     let fatal = || cluster.node(moved).metrics().fatal;
     wait_until("the old disk has learnt of it", || fatal().is_some()).await;
-    assert!(fatal().unwrap().contains("was removed"));
+    assert!(matches!(fatal(), Some(crate::FatalError::Removed { .. })));
     cluster.remove(moved).await;
     let error = loop {
         let leader = cluster.node(cluster.leader().await);

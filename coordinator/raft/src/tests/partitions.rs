@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::api::{MembershipError, TimingProfile};
-use crate::cluster_for_tests::{Cluster, put, wait_until};
+use crate::tests::harness::{Cluster, put, wait_until};
 use holdfast_common::NodeId;
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,10 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::api::{LogStoreKind, MemberAddr, RaftConfig, TimingProfile};
-use crate::cluster_for_tests::{put, random, wait_until};
 use crate::handle::RaftHandle;
 use crate::start::RaftNode;
 use crate::store::{Bounds, Flushed, LogBackend, LogStore};
+use crate::tests::harness::{put, random, wait_until};
 use crate::types::{Entry, LogId, Vote};
 use holdfast_common::clock::SystemClock;
 use holdfast_common::{Incarnation, NodeId};

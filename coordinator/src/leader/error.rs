@@ -1,0 +1,76 @@
+//! Errors of the work that the leader does for a job: planning its script, and preparing savepoints, updates and rescales.
+
+use holdfast_common::CheckpointId;
+use holdfast_dataflow::adopt::Misfit;
+use holdfast_planner::NoPlan;
+use holdfast_storage::StorageError;
+use holdfast_storage::savepoint::SavepointError;
+use std::sync::Arc;
+
+/// Why the leader has no plan for a job's next attempt.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum JobPlanError {
+    /// The planner rejects the script.
+    #[error("the script cannot be planned: {0}")]
+    Script(#[source] Arc<NoPlan>),
+    /// The plan must be matched with a checkpoint whose manifest is unavailable.
+    #[error("failed to read checkpoint {checkpoint}: {source}")]
+    ManifestUnavailable {
+        /// The checkpoint.
+        checkpoint: CheckpointId,
+        /// The storage's error.
+        source: Arc<StorageError>,
+    },
+    /// This version's plan cannot restore the state that another version's plan wrote.
+    #[error(
+        "this version plans the script differently, and its plan does not fit checkpoint {checkpoint}: {source}. The job \
+         keeps its checkpoints and waits; to resume it, run coordinators and workers of version {version}, which took the \
+         checkpoint"
+    )]
+    IncompatibleState {
+        /// The newest checkpoint.
+        checkpoint: CheckpointId,
+        /// The version that took it.
+        version: String,
+        /// What does not match.
+        source: Arc<Misfit>,
+    },
+    /// The planner does not implement the request.
+    #[error("planning is not supported by this planner")]
+    Unsupported,
+}
+
+impl From<NoPlan> for JobPlanError {
+    fn from(error: NoPlan) -> Self {
+        Self::Script(Arc::new(error))
+    }
+}
+
+/// Why a savepoint, restore, update or rescale failed.
+#[derive(Debug, thiserror::Error)]
+pub enum OperationError {
+    /// A savepoint cannot be written, read or deleted.
+    #[error(transparent)]
+    Savepoint(#[from] SavepointError),
+    /// The job has no plan for the new script or parallelism.
+    #[error(transparent)]
+    Plan(#[from] JobPlanError),
+    /// A later release wrote the checkpoint's description of its state.
+    #[error(
+        "cannot read the description of checkpoint {checkpoint} ({source}); use release {version}, which took it"
+    )]
+    UnreadableDescription {
+        /// The checkpoint.
+        checkpoint: CheckpointId,
+        /// The version that took it.
+        version: String,
+        /// The decoder's error.
+        source: serde_json::Error,
+    },
+    /// The update would drop state, and the request does not allow that.
+    #[error("{reason}")]
+    IncompatibleUpdate {
+        /// The verdict of the compatibility report.
+        reason: String,
+    },
+}

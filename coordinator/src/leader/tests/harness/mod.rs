@@ -1,0 +1,428 @@
+//! A small world for the leader's core: a log in memory, workers that do what they are told, and faults. Virtual time,
+//! no IO, one seed decides everything.
+//!
+//! It ticks every 20 ms whatever the leader asks for, so it cannot notice a missing timer; the core simulator
+//! (`tests/src/sim/core`) does.
+
+mod effects;
+mod worker;
+
+pub use worker::FakeWorker;
+
+use crate::leader::core::{Core, CoreConfig};
+use crate::leader::input::{
+    CollectWork, CommitPart, Effect, FromWorker, Hello, Input, Now, Report, SessionId, TaskAck, TaskKey,
+};
+use crate::leader::inspect::{Audit, Finding, Inspected, Inspection};
+use crate::leader::inventory::ObjectFault;
+use crate::leader::shape::{Planned, Shape, VertexShape};
+use holdfast_common::{
+    AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId, VertexId,
+};
+use holdfast_dataflow::identity::Identity;
+use holdfast_machine::command::{Command, Proposal, Response};
+use holdfast_machine::state::{Job, JobStatus, State};
+use holdfast_proto::control::coordinator_message::Body;
+use holdfast_proto::control::{MemoryReport, TaskReport, TaskStatus};
+use holdfast_proto::snapshot::{Committable, Manifest, ObjectRef, SinkCommittables};
+use holdfast_storage::StorageError;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+pub const JOB: JobId = JobId(77);
+pub const FINGERPRINT: &str = "f";
+
+pub struct LeaderHarness {
+    pub state: State,
+    pub core: Option<Core>,
+    pub epoch: u64,
+    pub now_ms: u64,
+    pub workers: Vec<FakeWorker>,
+    pub inputs: VecDeque<Input>,
+    pub storage_up: bool,
+    /// What storage has done is told later, with [`LeaderHarness::release`].
+    pub storage_slow: bool,
+    held: Vec<Input>,
+    /// When storage was searched for orphans, and below which number.
+    pub sweeps: Vec<(u64, CheckpointId)>,
+    pub manifests: BTreeMap<String, Manifest>,
+    pub records: Vec<holdfast_machine::recovery::JobRecord>,
+    pub damaged: BTreeSet<String>,
+    /// Why the job cannot go back past a damaged checkpoint.
+    pub obstacles: Vec<String>,
+    /// The missing objects that each trigger has named.
+    pub excluded: Vec<Vec<String>>,
+    pub ends: bool,
+    pub shape: Shape,
+    /// What the leader's version makes of the script, if not that.
+    pub planned: Option<Planned>,
+    /// Checkpoints whose sinks some worker has committed.
+    pub committed: BTreeSet<u64>,
+    pub recovered: BTreeSet<u64>,
+    pub deployed: Vec<u64>,
+    /// Where the sources of each cancelled share were held.
+    pub held_at: Vec<Option<u64>>,
+    pub notes: Vec<String>,
+    /// Proposals wait here while the log has no quorum.
+    pub quorum: bool,
+    pub stalled: Vec<(u64, Command)>,
+    pub hold_commits: bool,
+    /// This worker cannot build its tasks.
+    pub unmounted: Option<usize>,
+    /// Sinks say that they can never commit.
+    pub refuse_commits: bool,
+    /// The same for one slice of each commit.
+    pub refuse_slice: Option<u32>,
+    /// Workers die of being asked to commit.
+    pub deadly_commits: bool,
+    pub died_of_commits: u32,
+    /// Commits of this slice and later ones are not answered.
+    pub slices_until: u32,
+    /// How many committables every task prepares per checkpoint, and what each holds.
+    pub prepared: (usize, bytes::Bytes),
+    /// Checkpoints that workers were told to give up, by worker.
+    pub aborted: BTreeSet<(usize, u64)>,
+    /// Slices of commits that some worker has done.
+    pub commit_parts: BTreeMap<u64, BTreeSet<u32>>,
+    seed: u64,
+    next_session: SessionId,
+    next_incarnation: u128,
+}
+
+impl LeaderHarness {
+    pub fn new(workers: usize, slots: u32, parallelism: u32, seed: u64) -> Self {
+        let shape = Shape {
+            description: Default::default(),
+            commits_offsets: false,
+            fingerprint: FINGERPRINT.to_owned(),
+            max_parallelism: 128,
+            vertices: (0..2)
+                .map(|v| VertexShape {
+                    id: VertexId(v),
+                    name: format!("v{v}"),
+                    parallelism: if v == 0 { parallelism } else { 1 },
+                    operators: vec![Identity::unknown(&format!("op{v}"))],
+                })
+                .collect(),
+        };
+        let mut harness = Self {
+            state: State::default(),
+            core: None,
+            epoch: 0,
+            now_ms: 1_000_000,
+            workers: Vec::new(),
+            inputs: VecDeque::new(),
+            storage_up: true,
+            storage_slow: false,
+            held: Vec::new(),
+            sweeps: Vec::new(),
+            manifests: BTreeMap::new(),
+            records: Vec::new(),
+            damaged: BTreeSet::new(),
+            obstacles: Vec::new(),
+            excluded: Vec::new(),
+            ends: false,
+            shape,
+            planned: None,
+            committed: BTreeSet::new(),
+            recovered: BTreeSet::new(),
+            deployed: Vec::new(),
+            held_at: Vec::new(),
+            notes: Vec::new(),
+            quorum: true,
+            stalled: Vec::new(),
+            hold_commits: false,
+            unmounted: None,
+            refuse_commits: false,
+            refuse_slice: None,
+            deadly_commits: false,
+            died_of_commits: 0,
+            slices_until: u32::MAX,
+            prepared: (1, bytes::Bytes::new()),
+            aborted: BTreeSet::new(),
+            commit_parts: BTreeMap::new(),
+            seed,
+            next_session: 0,
+            next_incarnation: 0,
+        };
+        harness.apply(Command::InitCluster {
+            cluster_id: ClusterId(1),
+            name: "test".into(),
+            feature_level: holdfast_common::features::FEATURE_LEVEL,
+        });
+        for i in 0..workers {
+            harness.workers.push(FakeWorker {
+                name: format!("w{i}"),
+                slots,
+                ..FakeWorker::default()
+            });
+            harness.start_worker(i);
+        }
+        harness
+    }
+
+    pub fn submit(&mut self, parallelism: u32, settings: &[(&str, &str)]) {
+        self.submit_as(JOB, parallelism, settings);
+    }
+
+    /// Workers know one job only: others may wait, but not run.
+    pub fn submit_as(&mut self, job: JobId, parallelism: u32, settings: &[(&str, &str)]) {
+        self.apply(Command::SubmitJob {
+            job,
+            name: "job".into(),
+            sql: "select".into(),
+            settings: settings
+                .iter()
+                .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
+                .collect(),
+            fingerprint: FINGERPRINT.into(),
+            parallelism,
+            max_parallelism: 128,
+            idempotency_key: None,
+            options: Default::default(),
+        });
+        self.inputs.push_back(Input::Applied);
+    }
+
+    pub fn random(&mut self) -> u64 {
+        self.seed ^= self.seed << 13;
+        self.seed ^= self.seed >> 7;
+        self.seed ^= self.seed << 17;
+        self.seed
+    }
+
+    pub fn apply(&mut self, command: Command) -> Response {
+        let index = self.state.applied + 1;
+        let proposal = Proposal {
+            proposed_ms: self.now_ms,
+            session: None,
+            command,
+        };
+        let response = self.state.apply(index, &proposal);
+        if let Some(job) = self.state.jobs.get(&JOB).filter(|job| job.revision > 0) {
+            self.shape.vertices[0].parallelism = job.parallelism;
+        }
+        response
+    }
+
+    pub fn job(&self) -> &Job {
+        &self.state.jobs[&JOB]
+    }
+
+    pub fn attempt(&self) -> Option<u64> {
+        self.job().attempt.as_ref().map(|a| a.id.0)
+    }
+
+    pub fn status(&self) -> JobStatus {
+        self.job().status
+    }
+
+    /// A (new) leader: streams of the old one end.
+    pub fn lead(&mut self) {
+        self.depose();
+        let Response::Epoch(LeaderEpoch(epoch)) = self.apply(Command::ClaimLeader {
+            node: NodeId(1),
+            incarnation: Incarnation(9),
+        }) else {
+            panic!("a claim is never refused");
+        };
+        self.epoch = epoch;
+        let config = CoreConfig {
+            node: NodeId(1),
+            epoch: LeaderEpoch(epoch),
+            cluster: ClusterId(1),
+            heartbeat_interval_ms: 200,
+            heartbeat_timeout_ms: 2000,
+        };
+        let (core, effects) = Core::new(config, self.now(), &self.state);
+        self.core = Some(core);
+        self.carry_out(effects);
+    }
+
+    pub fn depose(&mut self) {
+        self.core = None;
+        self.inputs.clear();
+        self.stalled.clear();
+        for worker in &mut self.workers {
+            worker.session = None;
+            worker.inbox.clear();
+        }
+    }
+
+    pub fn now(&mut self) -> Now {
+        let bits = self.random();
+        Now {
+            mono_ms: self.now_ms,
+            wall_ms: self.now_ms,
+            bits,
+        }
+    }
+
+    pub fn start_worker(&mut self, i: usize) {
+        self.next_incarnation += 1;
+        let worker = &mut self.workers[i];
+        worker.incarnation = Incarnation(self.next_incarnation);
+        worker.alive = true;
+        worker.frozen = false;
+        worker.leaving = false;
+        worker.started_ms = self.now_ms;
+        worker.session = None;
+        worker.attempts.clear();
+        worker.inbox.clear();
+        worker.outbox.clear();
+        worker.epoch = 0;
+    }
+
+    pub fn kill(&mut self, i: usize) {
+        self.workers[i].alive = false;
+        self.break_stream(i);
+        // Tasks that talked to it fail.
+        if !self.workers[i].attempts.is_empty() {
+            self.fail_peers(i);
+        }
+    }
+
+    /// A planned stop.
+    pub fn stop(&mut self, i: usize) {
+        self.workers[i].leaving = true;
+        self.workers[i].outbox.push_back(FromWorker::WaitsToLeave);
+    }
+
+    /// One more worker.
+    pub fn add_worker(&mut self, slots: u32) {
+        let i = self.workers.len();
+        self.workers.push(FakeWorker {
+            name: format!("w{i}"),
+            slots,
+            ..FakeWorker::default()
+        });
+        self.start_worker(i);
+    }
+
+    /// Tasks that talk to a worker fail.
+    pub fn fail_peers(&mut self, i: usize) {
+        for (j, worker) in self.workers.iter_mut().enumerate() {
+            if i == j || !worker.alive {
+                continue;
+            }
+            let failed: Vec<(JobId, AttemptId)> = worker.attempts.keys().copied().collect();
+            for (job, attempt) in failed {
+                if let Some(task) = worker.attempts[&(job, attempt)].tasks.first().copied() {
+                    worker.outbox.push_back(FromWorker::TaskState {
+                        permanent: false,
+                        job,
+                        attempt,
+                        task,
+                        status: TaskStatus::Failed,
+                        error: "connection reset by peer".into(),
+                    });
+                }
+            }
+        }
+    }
+
+    pub fn break_stream(&mut self, i: usize) {
+        if let Some(session) = self.workers[i].session.take() {
+            self.inputs.push_back(Input::Closed { session });
+        }
+        self.workers[i].inbox.clear();
+    }
+
+    /// Until nothing happens at this instant.
+    pub fn settle(&mut self) {
+        for _ in 0..10_000 {
+            self.attach_workers();
+            let mut busy = false;
+            while let Some(input) = self.inputs.pop_front() {
+                busy = true;
+                self.step(input);
+            }
+            for i in 0..self.workers.len() {
+                busy |= self.run_worker(i);
+            }
+            if !busy {
+                return;
+            }
+        }
+        panic!(
+            "the world does not come to rest: {:#?}",
+            self.notes.iter().rev().take(20).collect::<Vec<_>>()
+        );
+    }
+
+    pub fn advance(&mut self, ms: u64) {
+        let until = self.now_ms + ms;
+        while self.now_ms < until {
+            self.settle();
+            let now = self.now();
+            let due = self
+                .core
+                .as_ref()
+                .and_then(|core| core.next_tick(now, &self.state));
+            let next = due
+                .unwrap_or(until)
+                .max(self.now_ms + 1)
+                .min(until)
+                .min(self.now_ms + 20);
+            self.now_ms = next;
+            // Only when the leader has asked for it: ticks for nothing would hide what it forgets.
+            if due.is_some_and(|due| due <= next) {
+                self.inputs.push_back(Input::Tick);
+            }
+        }
+        self.settle();
+    }
+
+    pub fn until(&mut self, ms: u64, what: &str, done: impl Fn(&Self) -> bool) {
+        let end = self.now_ms + ms;
+        while !done(self) {
+            assert!(
+                self.now_ms < end,
+                "not within {ms} ms: {what}; notes {:#?}",
+                self.notes
+            );
+            self.advance(5);
+        }
+    }
+
+    fn attach_workers(&mut self) {
+        if self.core.is_none() {
+            return;
+        }
+        for i in 0..self.workers.len() {
+            let epoch = self.epoch;
+            let worker = &mut self.workers[i];
+            if !worker.alive || worker.frozen || worker.session.is_some() || worker.epoch > epoch {
+                continue;
+            }
+            self.next_session += 1;
+            worker.session = Some(self.next_session);
+            worker.epoch = epoch;
+            let hello = Hello {
+                session: self.next_session,
+                resource_id: worker.name.clone(),
+                incarnation: worker.incarnation,
+                data_addr: format!("127.0.0.1:{}", worker.incarnation.0),
+                slots: worker.slots,
+                version: "test".into(),
+                pid: 1,
+                age_ms: self.now_ms - worker.started_ms + 1,
+                leaving: worker.leaving,
+                memory: worker.memory.clone(),
+                local_states: worker.local_states.clone(),
+                reports: worker.reports(),
+                ..Hello::default()
+            };
+            self.inputs.push_back(Input::Attached(Box::new(hello)));
+        }
+    }
+
+    fn step(&mut self, input: Input) {
+        let now = self.now();
+        let Some(core) = self.core.as_mut() else {
+            return;
+        };
+        let effects = core.step(now, &self.state, input);
+        assert!(!core.is_deposed(), "nobody else claimed");
+        self.carry_out(effects);
+    }
+}

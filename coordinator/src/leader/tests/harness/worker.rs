@@ -1,0 +1,335 @@
+//! Fake workers, which execute the leader's commands and report on their tasks.
+
+use super::*;
+
+/// A worker process.
+#[derive(Debug, Clone, Default)]
+pub struct FakeWorker {
+    pub name: String,
+    pub incarnation: Incarnation,
+    pub slots: u32,
+    /// The fingerprint of its version's plan, if it is of another one than the leader may be.
+    pub plan: Option<String>,
+    pub alive: bool,
+    /// Stopped, but not dead: says and does nothing.
+    pub frozen: bool,
+    /// It waits for its jobs to move.
+    pub leaving: bool,
+    /// Its address answers nothing, not even that nobody listens.
+    pub unreachable: bool,
+    /// It never gets done with a deployment.
+    pub is_slow: bool,
+    pub started_ms: u64,
+    pub session: Option<SessionId>,
+    pub attempts: BTreeMap<(JobId, AttemptId), FakeAttempt>,
+    pub inbox: VecDeque<Body>,
+    pub outbox: VecDeque<FromWorker>,
+    pub epoch: u64,
+    pub next_heartbeat_ms: u64,
+    pub memory: Option<MemoryReport>,
+    /// They outlive the process.
+    pub local_states: crate::leader::input::LocalStates,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct FakeAttempt {
+    pub tasks: BTreeSet<TaskKey>,
+    pub started: bool,
+    pub finished: bool,
+    pub seen: u64,
+    /// The first checkpoint at which its sources were held.
+    pub held: Option<u64>,
+    pub plan: String,
+}
+impl LeaderHarness {
+    pub(super) fn run_worker(&mut self, i: usize) -> bool {
+        let now_ms = self.now_ms;
+        if !self.workers[i].alive || self.workers[i].frozen {
+            return false;
+        }
+        let mut busy = false;
+        while let Some(body) = self.workers[i].inbox.pop_front() {
+            busy = true;
+            self.obey(i, body);
+        }
+        let ends = self.ends;
+        let worker = &mut self.workers[i];
+        if ends {
+            worker.finish_tasks();
+        }
+        if worker.session.is_some() && now_ms >= worker.next_heartbeat_ms {
+            worker.next_heartbeat_ms = now_ms + 200;
+            let heartbeat = FromWorker::Heartbeat {
+                reports: worker.reports(),
+                sequence: now_ms / 200,
+                local_states: worker.local_states.clone(),
+                memory_used_bytes: 0,
+                memory: worker.memory.clone(),
+            };
+            worker.outbox.push_back(heartbeat);
+        }
+        if let Some(session) = worker.session {
+            for message in std::mem::take(&mut worker.outbox) {
+                busy = true;
+                self.inputs.push_back(Input::Message {
+                    session,
+                    message: Box::new(message),
+                });
+            }
+        }
+        busy
+    }
+
+    fn obey(&mut self, i: usize, body: Body) {
+        if self.deadly_commits && matches!(body, Body::Commit(_)) {
+            self.died_of_commits += 1;
+            return self.kill(i);
+        }
+        let storage_up = self.storage_up;
+        let worker = &mut self.workers[i];
+        match body {
+            Body::CacheCheckpoint(m) => crate::leader::tests::standbys::follow(worker, m),
+            Body::Deploy(_) if worker.is_slow => {}
+            Body::Deploy(m) => {
+                let (job, attempt) = (JOB, AttemptId(m.attempt));
+                if self.unmounted == Some(i) {
+                    worker.outbox.push_back(FromWorker::DeployFailed {
+                        job,
+                        attempt,
+                        reason: "no such directory".into(),
+                        damaged: false,
+                        plan_mismatch: false,
+                    });
+                    return;
+                }
+                if worker
+                    .plan
+                    .as_ref()
+                    .is_some_and(|plan| *plan != m.plan_fingerprint)
+                {
+                    worker.outbox.push_back(FromWorker::DeployFailed {
+                        job,
+                        attempt,
+                        reason: "this worker plans the script differently".into(),
+                        damaged: false,
+                        plan_mismatch: true,
+                    });
+                    return;
+                }
+                let restored_path = m.restore.as_ref().map(|r| r.manifest_path.clone());
+                if let Some(path) = restored_path.filter(|p| self.damaged.contains(p)) {
+                    worker.outbox.push_back(FromWorker::DeployFailed {
+                        job,
+                        attempt,
+                        reason: format!("{path} is damaged"),
+                        damaged: true,
+                        plan_mismatch: false,
+                    });
+                    return;
+                }
+                let own = worker.incarnation.to_bytes();
+                let tasks = self
+                    .shape
+                    .tasks()
+                    .into_iter()
+                    .filter(|(_, s)| m.slots.get(*s as usize).is_some_and(|p| p.incarnation[..] == own))
+                    .collect();
+                worker.attempts.retain(|(j, a), _| *j != job || *a > attempt);
+                worker.attempts.insert(
+                    (job, attempt),
+                    FakeAttempt {
+                        tasks,
+                        plan: m.plan_fingerprint,
+                        ..FakeAttempt::default()
+                    },
+                );
+                worker.outbox.push_back(FromWorker::Deployed { job, attempt });
+            }
+            Body::Start(m) => {
+                if let Some(a) = worker.attempts.get_mut(&(JOB, AttemptId(m.attempt))) {
+                    a.started = true;
+                }
+            }
+            Body::Trigger(m) => {
+                let attempt = AttemptId(m.attempt);
+                let Some(a) = worker.attempts.get_mut(&(JOB, attempt)) else {
+                    return;
+                };
+                if a.seen >= m.checkpoint {
+                    return;
+                }
+                a.seen = m.checkpoint;
+                self.excluded.push(m.missing_objects.clone());
+                a.held = m.pause_sources.then(|| a.held.unwrap_or(m.checkpoint));
+                let said: Vec<FromWorker> = a
+                    .tasks
+                    .iter()
+                    .map(|t| answer_trigger(attempt, m.checkpoint, *t, storage_up, &self.prepared))
+                    .collect();
+                worker.outbox.extend(said);
+            }
+            Body::AbortCheckpoint(m) => {
+                self.aborted.insert((i, m.checkpoint));
+            }
+            Body::Cancel(m) => {
+                let attempt = AttemptId(m.attempt);
+                self.held_at
+                    .extend(worker.attempts.get(&(JOB, attempt)).map(|a| a.held));
+                worker.attempts.retain(|(_, a), _| *a > attempt);
+                worker
+                    .outbox
+                    .push_back(FromWorker::Cancelled { job: JOB, attempt });
+            }
+            Body::Commit(m) => {
+                if self.hold_commits || m.slice >= self.slices_until {
+                    return;
+                }
+                let part = CommitPart {
+                    slice: m.slice,
+                    slices: m.slices,
+                    recover: m.recover,
+                };
+                if worker
+                    .plan
+                    .as_ref()
+                    .is_some_and(|plan| *plan != m.plan_fingerprint)
+                {
+                    worker.outbox.push_back(FromWorker::CommitFailed {
+                        job: JOB,
+                        attempt: AttemptId(m.attempt),
+                        checkpoint: CheckpointId(m.checkpoint),
+                        part,
+                        reason: "this worker plans the script differently".into(),
+                        retryable: true,
+                        plan_mismatch: true,
+                    });
+                    return;
+                }
+                if self.refuse_commits || self.refuse_slice == Some(m.slice) {
+                    worker.outbox.push_back(FromWorker::CommitFailed {
+                        job: JOB,
+                        attempt: AttemptId(m.attempt),
+                        checkpoint: CheckpointId(m.checkpoint),
+                        part,
+                        reason: "the directory must be shared".into(),
+                        retryable: false,
+                        plan_mismatch: false,
+                    });
+                    return;
+                }
+                if m.recover {
+                    self.recovered.insert(m.attempt);
+                }
+                let parts = self.commit_parts.entry(m.checkpoint).or_default();
+                parts.insert(m.slice);
+                if parts.len() == m.slices as usize {
+                    self.committed.insert(m.checkpoint);
+                }
+                worker.outbox.push_back(FromWorker::CommitDone {
+                    job: JOB,
+                    attempt: AttemptId(m.attempt),
+                    checkpoint: CheckpointId(m.checkpoint),
+                    part,
+                });
+            }
+            _ => {}
+        }
+    }
+}
+
+fn answer_trigger(
+    attempt: AttemptId,
+    checkpoint: u64,
+    task: TaskKey,
+    storage_up: bool,
+    prepared: &(usize, bytes::Bytes),
+) -> FromWorker {
+    let checkpoint_id = CheckpointId(checkpoint);
+    if !storage_up {
+        return FromWorker::Declined {
+            job: JOB,
+            attempt,
+            checkpoint: checkpoint_id,
+            task,
+            reason: "no route to storage".into(),
+            busy: false,
+        };
+    }
+    FromWorker::Ack {
+        job: JOB,
+        attempt,
+        checkpoint: checkpoint_id,
+        task,
+        ack: TaskAck {
+            keyed: Vec::new(),
+            part: Some(ObjectRef {
+                path: format!("{}-{}-{checkpoint}", task.0, task.1),
+                size: 1,
+                crc32c: 0,
+            }),
+            committables: vec![SinkCommittables {
+                uid: "sink".into(),
+                committables: vec![
+                    Committable {
+                        checkpoint,
+                        subtask: task.1,
+                        data: prepared.1.clone(),
+                    };
+                    prepared.0
+                ],
+            }],
+            state_bytes: 1,
+        },
+    }
+}
+
+impl FakeWorker {
+    pub fn reports(&self) -> Vec<Report> {
+        self.attempts
+            .iter()
+            .map(|((job, attempt), a)| Report {
+                job: *job,
+                attempt: *attempt,
+                checkpoint_seen: CheckpointId(a.seen),
+                started: a.started,
+                plan: a.plan.clone(),
+                tasks: a
+                    .tasks
+                    .iter()
+                    .map(|task| {
+                        let status = match (a.started, a.finished) {
+                            (false, _) => TaskStatus::Initializing,
+                            (true, false) => TaskStatus::Running,
+                            (true, true) => TaskStatus::Finished,
+                        };
+                        let report = TaskReport {
+                            vertex: task.0.0,
+                            subtask: task.1,
+                            status: status.into(),
+                            ..TaskReport::default()
+                        };
+                        (*task, report)
+                    })
+                    .collect(),
+            })
+            .collect()
+    }
+
+    pub(super) fn finish_tasks(&mut self) {
+        for ((job, attempt), a) in &mut self.attempts {
+            if a.started && !a.finished {
+                a.finished = true;
+                for task in &a.tasks {
+                    self.outbox.push_back(FromWorker::TaskState {
+                        permanent: false,
+                        job: *job,
+                        attempt: *attempt,
+                        task: *task,
+                        status: TaskStatus::Finished,
+                        error: String::new(),
+                    });
+                }
+            }
+        }
+    }
+}
