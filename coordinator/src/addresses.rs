@@ -1,5 +1,5 @@
-//! Where a coordinator listens, and at which addresses others reach it. The two differ behind a port mapping and where
-//! all of a machine's addresses are bound.
+//! A coordinator's bind addresses and advertised addresses. They differ behind a port mapping and with a wildcard bind
+//! address.
 
 use crate::run::RunError;
 use holdfast_common::NodeId;

@@ -1,5 +1,5 @@
-//! The service that workers attach to. It checks who comes, and hops to the leader's services by channel; on a
-//! coordinator that does not lead it says who does. Knows nothing of jobs.
+//! The gRPC service that workers register with. It admits or rejects a worker and forwards its messages to the leader's
+//! services. A follower redirects the worker to the leader.
 
 use crate::features::AdmissionError;
 use crate::features::{Admitted, WorkerLevels};

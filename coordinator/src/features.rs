@@ -1,6 +1,6 @@
-//! Switching on what a new build can do. An upgrade changes no feature level by itself, so that every process can go back
-//! to the old build; `holdfast features enable` raises it, once every coordinator and worker understands it. From then on
-//! older builds are refused. [`holdfast_common::features`] lists the levels.
+//! Feature levels. An upgrade does not change the cluster's level, so every process can be rolled back. `holdfast features
+//! enable` raises the level once every coordinator and worker supports it, and older builds are rejected from then on.
+//! [`holdfast_common::features`] lists the levels.
 
 use holdfast_common::features::{FEATURE_LEVEL, FIRST_LEVEL};
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
-//! Which jobs are kept apart from others because workers have died under them. Pure: the leader places jobs by it, and REST
-//! says why.
+//! Decides which jobs are isolated from others because workers crashed while running them. Pure: the leader uses it for
+//! placement, and REST reports the reason.
 //!
-//! A job that kills its workers and a job that ran beside it have seen the same deaths, and so has any job in a chaos test.
-//! Deaths alone therefore only make a job prefer workers of its own. How long it waits for them grows with the evidence.
+//! A job that crashes its workers sees the same crashes as its neighbours, or as any job in a chaos test. So crashes alone
+//! only make a job prefer dedicated workers. The time that it waits for them grows with the number of crashes.
 
 use holdfast_common::backoff::Backoff;
 use holdfast_common::clock::UnixMillis;

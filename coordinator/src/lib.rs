@@ -1,4 +1,4 @@
-//! A coordinator: the replicated log's member, the leader's work, and the interfaces for workers and people.
+//! The coordinator: a member of the Raft group, the leader's services, and the interfaces for workers and users.
 
 mod addresses;
 pub mod api;

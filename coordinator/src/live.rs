@@ -1,7 +1,7 @@
-//! What the leader knows from its workers' heartbeats alone: not replicated, learnt again by every new leader.
+//! What the leader knows only from workers' heartbeats. It is not replicated, and every new leader learns it again.
 //!
-//! The leader publishes a [`LiveView`]; REST and metrics read it. On a follower it is empty. What was known of a job at
-//! its end goes into the log, so that it outlives the leader.
+//! The leader publishes a [`LiveView`], which REST and metrics read. On a follower it is empty. A job's last reports are
+//! written to the log when it ends, so that they survive a leader change.
 //!
 //! Reports are kept per job, not per attempt: two attempts of one job on one worker look like one.
 

@@ -1,5 +1,5 @@
-//! What tasks tell the people who run their job (`holdfast_dataflow::notes`), as the leader keeps it: brought up to date by
-//! heartbeats, added up over subtasks, and cut to the room that the log has for it. Pure.
+//! Task warnings on the leader: updated from heartbeats, summed over subtasks, and truncated to their size limit in the log.
+//! Pure.
 
 use holdfast_proto::snapshot::TaskWarning;
 use prost::Message;

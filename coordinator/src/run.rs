@@ -1,5 +1,5 @@
-//! The coordinator process: reads its settings, opens consensus, serves workers and people, leads when it may, and
-//! stops in order.
+//! The coordinator process: reads its settings, starts consensus, serves workers and users, leads when elected, and shuts
+//! down gracefully.
 
 use crate::addresses::{Addresses, Place};
 use crate::api::{ApiDeps, serve};

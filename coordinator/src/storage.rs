@@ -1,5 +1,5 @@
-//! Snapshot storage that need not be there when a coordinator starts. Consensus neither waits for it nor ends with it: else
-//! each coordinator that is started again while it is away would cost a voter.
+//! Lazily opened snapshot storage. Consensus neither waits for the storage nor fails with it. Otherwise each coordinator that
+//! restarts during a storage outage would cost a voter.
 
 use crate::leader::ports::Snapshots;
 use async_trait::async_trait;

@@ -1,7 +1,7 @@
-//! The records that cross a process or a disk: protobuf messages, generated from `proto/proto/*.proto` by
-//! `proto/generate` and committed, so that whoever builds Holdfast compiles no compiler for them.
+//! The protobuf messages that are sent between processes or stored on disk. `proto/generate` generates them from
+//! `proto/proto/*.proto`. The result is committed, so that a build needs no protobuf compiler.
 //!
-//! Only shapes live here. What the numbers mean, and whether a record is accepted, is decided by the receiver.
+//! This crate has only the message types. Receivers interpret and validate them.
 #![allow(missing_docs, clippy::doc_markdown, clippy::large_enum_variant)]
 
 /// Between coordinators and workers.

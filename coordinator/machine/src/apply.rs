@@ -1,5 +1,5 @@
-//! Applying an entry: time, sessions and fencing, which all commands share; what a command does is in its subject's
-//! module. A refused command changes nothing but the state's time.
+//! Applies a log entry. Time, sessions and fencing are common to all commands and handled here; each command's logic is in
+//! the module of its subject. A rejected command changes nothing but the state's time.
 
 use crate::command::{Command, Proposal, Rejection, Response};
 use crate::state::State;

@@ -1,5 +1,5 @@
-//! The checkpoint catalogue: which checkpoints exist, are committed, retained, damaged, or may be collected.
-//! Knows nothing of how checkpoints are taken or where objects lie.
+//! The checkpoint catalogue: which checkpoints exist, are committed, retained or damaged, and which may be garbage-collected.
+//! It does not know how checkpoints are taken or where their objects are stored.
 
 use crate::apply::{Outcome, bounded};
 use crate::command::{CheckpointDetails, Command, Rejection, Response};

@@ -1,4 +1,4 @@
-//! What can be proposed to the log, and what the log answers.
+//! The commands that can be proposed to the log, and their responses.
 
 use crate::operations::{InitialState, OperationRequest, OperationStep};
 use crate::state::{Failure, JobStatus, KvEntry, SlotAssignment};

@@ -1,5 +1,6 @@
-//! A job whose newest checkpoint is damaged ([`Damage`]): what the leader finds, what a user accepts, and the attempt that goes
-//! back. Sinks retract output after that attempt's entry, so from then on the damaged checkpoints never return.
+//! Transitions of a job whose newest checkpoint is damaged ([`Damage`]): the leader's findings, the user's acceptance, and
+//! the attempt that falls back to an older checkpoint. Sinks retract output after that attempt's entry, so the damaged
+//! checkpoints are never restored afterwards.
 
 use crate::apply::{Outcome, bounded};
 use crate::command::{Command, Rejection, Response};

@@ -1,6 +1,6 @@
-//! What always holds of the state, each with a sentence. The one registry: tests, the simulator and fault tests use it.
+//! The registry of the state machine's invariants, each with a description. Unit tests, simulators and fault tests share it.
 //!
-//! [`check`] looks at one state; [`check_step`] at a state and a later one of the same log.
+//! [`check`] checks one state; [`check_step`] checks a state against a later one of the same log.
 
 use crate::state::{Job, JobStatus, State};
 use holdfast_common::limits::{

@@ -1,4 +1,4 @@
-//! Jobs and their attempts: the transitions that a job's status may make, and nothing of how tasks are run.
+//! Jobs and their attempts: the valid transitions of a job's status.
 //!
 //! ```text
 //! CREATED ──► RUNNING ◄──► RESTARTING          any of these ──► CANCELLING ──► CANCELED

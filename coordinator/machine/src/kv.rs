@@ -1,4 +1,4 @@
-//! The small key-value space. Knows nothing of jobs.
+//! The small key-value store.
 
 use crate::apply::Outcome;
 use crate::command::{Rejection, Response};

@@ -1,7 +1,9 @@
-//! The replicated state machine: what every coordinator computes from the log, and nothing else.
+//! The replicated state machine, which every coordinator computes from the log.
 //!
 //! [`State::apply`] is a pure function of (state, log index, proposal): no clock, no randomness, no IO, no floats, no
-//! iteration over unordered maps. Time enters only as the proposer's stamp, and never runs backwards.
+//! iteration over unordered maps. Time enters only as the proposer's timestamp, and never runs backwards. Texts that `apply`
+//! stores in the state (exceptions, failures of operations, and rejections of key-value requests, which sessions cache) are
+//! part of the digest that coordinators of different versions compare. Rewording one needs a feature level.
 
 mod apply;
 mod checkpoints;

@@ -1,8 +1,7 @@
-//! Disaster recovery: an empty cluster takes the place of one whose log is lost (docs/internals/adr/0025).
-//! From feature level 3 on.
+//! Disaster recovery: an empty cluster replaces one whose log is lost (docs/internals/adr/0025). Requires feature level 3.
 //!
-//! A *job record* is a job as the log had it at one position, without secrets. The leader stores one whenever the job's
-//! [`RecordKey`] changes. Checkpoints need none: [`rebuild`] completes them again from their manifests.
+//! A *job record* is a job's state at one log position, without secrets. The leader stores one whenever the job's
+//! [`RecordKey`] changes. Checkpoints need no record, because [`rebuild`] replays their completion from their manifests.
 
 use crate::apply::Outcome;
 use crate::command::{CheckpointDetails, Command, Rejection, Response};

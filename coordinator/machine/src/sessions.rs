@@ -1,4 +1,4 @@
-//! Client sessions: a request is applied once however often it is proposed. Knows nothing of what requests do.
+//! Client sessions deduplicate requests: a request is applied once, however often it is proposed.
 
 use crate::apply::bounded;
 use crate::command::{Command, Rejection, Response, SessionSeq};

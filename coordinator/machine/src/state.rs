@@ -1,4 +1,4 @@
-//! The state: what the log has decided so far. Fields are public to read; only `apply` changes them.
+//! The replicated state. Its fields are public for reading; only `apply` changes them.
 
 use crate::operations::{Operation, ParallelismBounds, ReplacedScript, StateMapping};
 use holdfast_common::clock::UnixMillis;

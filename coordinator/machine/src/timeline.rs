@@ -1,4 +1,4 @@
-//! The failover timeline: which of its events are kept. What an event says is the leader's business.
+//! Retention of the failover timeline's events. Their content is opaque to the state machine.
 
 use crate::apply::Outcome;
 use crate::command::{Rejection, Response};

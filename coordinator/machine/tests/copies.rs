@@ -1,5 +1,5 @@
-//! A copy of the state costs next to nothing, however much there is: snapshots and digests are made of copies that the
-//! apply task takes between two entries. Counted in bytes allocated, not in time.
+//! Cloning the state is cheap whatever its size. Snapshots and digests rely on that, because the apply task clones it between
+//! two entries. The tests count allocated bytes, not time.
 #![allow(clippy::unwrap_used)]
 
 use allocation_counter::measure;

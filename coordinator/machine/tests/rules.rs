@@ -1,4 +1,4 @@
-//! The rules of single commands, one by one.
+//! The rules of each command.
 #![allow(clippy::unwrap_used)]
 
 use holdfast_common::limits::{ENDED_JOBS_MAX, FAILURE_TIMES_PER_JOB, SESSION_WINDOW, SESSIONS_MAX};

@@ -1,7 +1,7 @@
-//! The log stores beside each other: appends that wait for the disk, and opening again. Run with
-//! `cargo bench -p holdfast-raft --features rocksdb,sled,testing --bench log-stores -- [--output json] [--dir DIR] [--appends N]`.
-//! With `--disk` instead what the disk takes for three files at one moment, growing or allocated beforehand.
-//! The directory must lie on the disk that is meant: a file system in memory makes syncing free.
+//! Compares the log stores: synced appends, and reopening. Run it with `cargo bench -p holdfast-raft --features
+//! rocksdb,sled,testing --bench log-stores -- [--output json] [--dir DIR] [--appends N]`. With `--disk` it measures
+//! concurrent syncs of three files, growing or preallocated. The directory must be on the disk under test, because a file
+//! system in memory syncs for free.
 
 use holdfast_raft::LogStoreKind;
 use holdfast_raft::log_bench::{Load, Measured, measure, quorum_syncs};

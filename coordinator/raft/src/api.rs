@@ -1,5 +1,4 @@
-//! What the rest of the coordinator sees of consensus: configuration, answers, errors and metrics. No openraft type
-//! appears here.
+//! The crate's public types: configuration, responses, errors and metrics. No openraft type appears here.
 
 use crate::error::FatalError;
 use holdfast_common::error::Retry;

@@ -1,9 +1,9 @@
-//! Heartbeats in between openraft's own.
+//! Additional heartbeats between openraft's own.
 //!
-//! openraft waits for the answer to a heartbeat no longer than its interval, and nothing counts an answer that comes
-//! later: where every answer took longer for a while, on a busy machine or a long way, no read was confirmed and the
-//! leader counted as cut off. So that interval is [`TimingProfile::answer_within`](crate::TimingProfile), and whoever
-//! leads asks for the heartbeats that the profile promises, and tells once who does not answer them.
+//! openraft waits for a heartbeat's response no longer than its heartbeat interval and ignores later responses. On a busy
+//! machine or a slow link no read would be confirmed, and the leader would count as partitioned. So openraft's interval is
+//! [`TimingProfile::answer_within`](crate::TimingProfile), and the leader triggers heartbeats at the profile's rate. It logs
+//! once which members do not respond.
 
 use crate::core::Core;
 use crate::membership::silence;

@@ -1,9 +1,9 @@
-//! How a cluster comes to be, and how a coordinator finds out what it is: one of the first, one of a cluster that is
-//! there, one that waits to be added, or one that lost its disk.
+//! Cluster bootstrap. A starting coordinator finds out whether it is a founding member, is a member of an existing cluster,
+//! waits to be added, or has lost its disk.
 //!
-//! Only the initial peer with the lowest number forms a cluster, only if every other one answers that it has never
-//! been part of any and was configured with the same peers. The membership it writes holds every peer's directory
-//! identity, so that exactly the directories which answered can take part.
+//! Only the initial peer with the lowest id forms a cluster, and only if every other peer reports that it has never been in a
+//! cluster and has the same peer list. The first membership contains every peer's directory id, so only the data directories
+//! that responded can take part.
 
 use crate::codec::dir_from;
 use crate::core::{Core, is_formed, node_info};

@@ -1,5 +1,5 @@
-//! openraft's types as our own protobuf, both ways: what crosses a wire or a disk never depends on how openraft
-//! happens to lay its types out.
+//! Converts openraft's types to and from Holdfast's protobuf, so that wire and disk formats do not depend on openraft's
+//! layout.
 
 use crate::types::{
     DirId, Entry, LeaderId, LogCommand, LogId, Membership, NodeInfo, Payload, SnapshotMeta, StoredMembership,

@@ -1,11 +1,10 @@
-//! The only hold on openraft that the crate's tasks and services have: it is asked nothing more once it has stopped.
+//! The only access to openraft from the crate's tasks and services. It makes no call after openraft has stopped.
 //!
-//! A call that finds openraft's core gone waits for that task to end, and the first such call takes the task's handle
-//! with it. If that call is dropped before the task has ended, since its deadline has passed or its caller is gone, the
-//! handle is lost, and every later call panics (openraft 0.10.0-alpha.37, `RaftInner::join_core_task`). So whether
-//! openraft has stopped is looked at before each step of a call: it says so in its metrics before it closes the channels
-//! by which a call would find out. What is left is a stop in the instant between a look and its step, by a call that is
-//! dropped right then; the process is ending in that case.
+//! A call that finds openraft's core gone waits for that task to end, and the first such call takes the task's handle. If
+//! that call is dropped before the task has ended, by a timeout or a cancelled caller, the handle is lost and every later
+//! call panics (openraft 0.10.0-alpha.37, `RaftInner::join_core_task`). So each poll of a call first checks openraft's
+//! metrics, which report the stop before its channels close. A race remains if openraft stops between the check and the poll
+//! and the call is dropped just then; the process is exiting in that case.
 
 use crate::types::{Metrics, Raft, TypeConfig};
 use futures::stream::BoxStream;

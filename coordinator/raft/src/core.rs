@@ -1,5 +1,4 @@
-//! What the crate's tasks and services share: everything but the runtime they run on, so that none of them keeps it
-//! alive.
+//! The state that the crate's tasks and services share. It excludes their runtime, so that no task keeps the runtime alive.
 
 use crate::api::{Leadership, MemberAddr, ProposeError, RaftConfig};
 use crate::codec::dir_to;

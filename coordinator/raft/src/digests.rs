@@ -1,6 +1,6 @@
-//! Whether all coordinators compute the same state: the leader sends the digests of its state at recent entries, and
-//! every other coordinator compares those that it has. A difference is a defect in the state machine or a broken
-//! machine; it is shouted about, and nothing else is done, since nobody knows which one is right.
+//! Detects diverging state machines. The leader sends the digests of its state at recent entries, and the other coordinators
+//! compare them with their own. A mismatch means a bug in the state machine or faulty hardware. It is only reported, because
+//! it is unknown which side is right.
 
 use crate::core::Core;
 use crate::net::Lane;

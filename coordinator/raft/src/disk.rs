@@ -1,5 +1,5 @@
-//! Small files that must survive a crash: written beside their name, synced, renamed, and the directory synced.
-//! Every step is a hook, so that tests can crash in between.
+//! Atomic replacement of small files: write a temporary file, sync it, rename it, and sync the directory. Every step has a
+//! hook, so that tests can crash between steps.
 
 use holdfast_common::inject::{self, points};
 use std::fs::{File, OpenOptions};

@@ -1,5 +1,5 @@
-//! The state machine as openraft drives it: applies batches, publishes the state, builds and installs snapshots.
-//! What entries mean is `holdfast-machine`'s.
+//! The adapter between openraft and `holdfast-machine`: applies batches, publishes the state, and builds and installs
+//! snapshots.
 
 use crate::digests::{Digests, Hasher};
 use crate::growth::Growth;

@@ -1,6 +1,6 @@
-//! When the next snapshot is due: not before as much was logged as the last snapshot holds. Writing a large state anew
-//! every few thousand entries would cost more than everything else; so the work on snapshots is in proportion to the
-//! work on entries, and a restart replays about as much as it loads.
+//! The snapshot policy: a snapshot is due once the log has grown by the size of the last one. Rewriting a large state every
+//! few thousand entries would dominate all other costs. This way snapshot work is proportional to log traffic, and a restart
+//! replays about as much as it loads.
 
 use crate::core::Core;
 use crate::disk::free_bytes;

@@ -1,4 +1,4 @@
-//! The handle on consensus that the rest of the coordinator holds: proposing, reading, watching, changing members.
+//! The handle through which the rest of the coordinator proposes, reads, watches and changes the membership.
 
 use crate::api::{
     Applied, DirIdentity, Leadership, MemberAddr, MemberInfo, MembershipError, ProposeError, RaftMetrics,

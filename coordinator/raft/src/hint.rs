@@ -1,11 +1,9 @@
-//! Noticing a dead leader early: a follower holds one plain TCP connection to the leader's port. When it breaks and
-//! the port refuses a new one, the leader's process is gone, and there is no need to sit out the randomised part of
-//! the election timeout.
+//! Fast detection of a dead leader. A follower keeps one plain TCP connection to the leader's port. When it breaks and the
+//! port refuses a new one, the leader's process is gone, and the follower skips the randomised part of the election timeout.
 //!
-//! Nor the leader's lease: it keeps a follower from voting while a leader may live, and here each follower has seen for
-//! itself that it does not. So each forgets the lease on its own evidence, and a candidate still needs a majority of them.
-//! Reads do not rest on leases, and commits never do. One whose port refuses and that is heard of all the same, as behind a
-//! firewall, keeps its lease.
+//! It also skips the leader's lease, which only keeps a follower from voting while a leader may be alive. Each follower drops
+//! the lease on its own evidence, and a candidate still needs a majority. Neither reads nor commits rely on leases. A leader
+//! whose port refuses connections while its messages still arrive, as behind a firewall, keeps its lease.
 
 use crate::core::Core;
 use crate::types::Raft;

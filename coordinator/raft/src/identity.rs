@@ -1,8 +1,8 @@
-//! Whose data directory this is: a lock against a second process, and an identity that a wiped disk loses.
+//! Ownership of the data directory: a lock against a second process, and an identity that is lost with the disk.
 //!
-//! The identity is drawn at the first start and stands in the cluster's membership beside the coordinator's number.
-//! A coordinator whose disk was wiped comes back with another identity. It has forgotten its votes and entries, so nobody
-//! counts it as the member that it was, not even itself: it waits to join as a new one (`joining.rs`).
+//! The identity is generated at the first start and stored in the cluster's membership beside the coordinator's id. A
+//! coordinator whose disk was wiped returns with another identity. It has lost its votes and entries, so no coordinator
+//! counts it as the former member, not even itself: it waits to join as a new one (`joining.rs`).
 
 use crate::api::{DirIdentity, MemberAddr, RaftConfig, StartError};
 use crate::codec::{dir_from, dir_to};

@@ -1,7 +1,7 @@
-//! How a coordinator joins a cluster that is there: under a new number, or in the place of one that lost its disk.
+//! Adds a coordinator to an existing cluster: under a new id, or as the replacement of one that lost its disk.
 //!
-//! A member is a number together with a data directory (`identity.rs`). To replace one is to remove it and, once that is
-//! committed, to add another member that happens to have the same number.
+//! A member is an id together with a data directory (`identity.rs`). A replacement removes the member and, once that is
+//! committed, adds another member with the same id.
 
 use crate::api::{MemberAddr, MembershipError};
 use crate::bootstrap::{Reply, who_is_at};

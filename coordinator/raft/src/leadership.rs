@@ -1,4 +1,4 @@
-//! What this coordinator knows about who leads, for everyone who waits for it; and the first leader's first command.
+//! Publishes this coordinator's view of the leadership, and proposes the first leader's `InitCluster`.
 
 use crate::api::Leadership;
 use crate::core::Core;

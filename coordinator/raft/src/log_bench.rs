@@ -1,5 +1,5 @@
-//! Measures one log store by itself, for `benches/log_stores.rs`: appends that wait for the disk, and opening again. And
-//! what the disk itself takes, for files that grow and for files that were allocated beforehand.
+//! Measures one log store for `benches/log_stores.rs`: synced appends, and reopening. Also measures the disk itself, with
+//! growing and with preallocated files.
 
 use crate::api::LogStoreKind;
 use crate::store::{Flushed, LogStore, open};

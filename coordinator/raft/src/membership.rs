@@ -1,5 +1,5 @@
-//! Changing the set of coordinators, and handing leadership over. All of it runs on the leader; what a leader leaves
-//! unfinished, the next one finishes (`reconcile.rs`). `joining.rs` decides who is added.
+//! Membership changes and leadership transfer. Both run on the leader, and the next leader completes an unfinished change
+//! (`reconcile.rs`). `joining.rs` decides which coordinator may be added.
 
 use crate::api::MembershipError;
 use crate::core::{Core, describe};

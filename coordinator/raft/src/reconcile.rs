@@ -1,10 +1,10 @@
-//! Finishes changes of the membership that somebody began and nobody ends: the leader has died, or whoever asked for it
-//! has gone. The log says what is left to do:
+//! Completes membership changes that were abandoned because the leader crashed or the client went away. The log shows what is
+//! left to do:
 //!
-//! - There are two sets of voters: the second becomes the only one. Who is only in the first is no member then, and ends.
-//! - There are learners: all of them are to vote, since only `joining.rs` makes any. Each does once it has the log.
+//! - A joint configuration: the new set of voters becomes the only one. Members that are only in the old set then exit.
+//! - Learners: each is promoted once it has caught up, because only `joining.rs` creates learners.
 //!
-//! For a learner that does not answer nothing is proposed. It stays until it comes back or an operator removes it.
+//! A learner that does not respond is not promoted. It stays until it returns or an operator removes it.
 
 use crate::api::MembershipError;
 use crate::core::Core;

@@ -1,9 +1,9 @@
-//! How a coordinator learns that it was removed: nobody sends it anything any more, so it asks.
+//! How a coordinator learns that it was removed. It receives no more messages, so it has to ask.
 //!
-//! One that hears of no leader for a while asks the others whether it is a member. They answer from the membership
-//! that they have applied, which is committed, with its place in the log. If that is not older than the newest
-//! membership in the log here, and this coordinator is not in it, it was removed: it would ask for votes in vain for
-//! ever, so it ends. A directory that was removed is never added again; its number may be, with another one.
+//! After some time without a leader it asks the others whether it is a member. They respond with their applied, and therefore
+//! committed, membership and its log index. If that membership is at least as new as the local one and excludes this
+//! coordinator, it exits instead of campaigning forever. A removed data directory is never added again; its id may be, with
+//! another directory.
 
 use crate::core::{Core, is_formed};
 use crate::error::FatalError;

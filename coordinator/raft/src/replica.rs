@@ -1,9 +1,8 @@
-//! The state that readers see, beside the one that entries are applied to.
+//! Double buffering of the state, so that readers need no lock.
 //!
-//! Two copies take turns: entries are applied to the spare one, which is then published; the one that was published
-//! before becomes the spare and gets the same entries later. So readers share a whole state without a lock, nothing
-//! is copied, and applying costs twice the processor time. Only a reader that keeps an old state for long makes the
-//! writer copy it.
+//! Entries are applied to the spare copy, which is then published. The previously published copy becomes the spare and gets
+//! the same entries later. Nothing is cloned, and applying costs twice the CPU time. The writer clones the state only if a
+//! reader keeps an old one for long.
 
 use arc_swap::ArcSwap;
 use holdfast_common::inject::{self, bugs};

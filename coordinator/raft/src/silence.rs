@@ -1,13 +1,13 @@
-//! When a follower may take a silent leader for dead.
+//! The election timeout: when a follower may consider a silent leader dead.
 //!
-//! openraft counts from the last message that consensus has worked off, and its timeout is bound to the leader's lease:
-//! shorter than a busy disk or processor may hold a healthy leader up. So openraft's own timer is kept from firing until
-//! - nothing was heard of a leader for [`TimingProfile::patience`](crate::TimingProfile::patience) and a random part,
-//!   counted where the network hands messages over, and
-//! - this process was awake in that time: one that was not scheduled has not listened, or
-//! - the leader's process is known to be gone, and those who know it have not been elected ([`crate::hint`]).
+//! openraft counts from the last message that it has processed, and its timeout is tied to the leader's lease. That is
+//! shorter than the time for which a busy disk or CPU may stall a healthy leader. So openraft's timer is suppressed until
+//! - no leader's message has arrived from the network for [`TimingProfile::patience`](crate::TimingProfile::patience) plus a
+//!   random time, and
+//! - this process was running during that time, since a descheduled process receives nothing; or
+//! - the leader's process is known to be gone, and the fast election has not succeeded ([`crate::hint`]).
 //!
-//! Nothing about safety depends on these times. It does depend on [`Core::may_campaign`].
+//! Safety does not depend on these times. It does depend on [`Core::may_campaign`].
 
 use crate::core::Core;
 use holdfast_common::clock::SharedRandom;

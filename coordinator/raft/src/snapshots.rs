@@ -1,4 +1,4 @@
-//! Snapshot files: one directory, the newest file counts. Knows the file's frame, not the state within.
+//! Snapshot files. They share one directory, and the newest file is current. The state inside is opaque here.
 //!
 //! Layout, little-endian: magic (8 bytes), format version (u32), header length (u32), crc32c of the header (u32),
 //! header (protobuf: cluster name, log position, membership, length and crc32c of the body), body.

@@ -1,4 +1,4 @@
-//! Starting a coordinator's consensus: what is opened in which order, and the runtime that it all runs on.
+//! Starts consensus: opens the data directory, the log and the snapshots in order, and creates the runtime.
 
 use crate::api::{RaftConfig, StartError};
 use crate::bootstrap::{self, Decision};

@@ -1,5 +1,5 @@
-//! What consensus knows of silence, for people: when the former leader was heard and missed, and which members do not answer.
-//! Nothing is decided by it.
+//! Diagnostics for the failover timeline: when the former leader was last seen and found missing, and which members do not
+//! respond. No decision depends on them.
 
 use crate::core::Core;
 use crate::handle::RaftHandle;

@@ -1,4 +1,4 @@
-//! Reads the state from the data directory of a coordinator that does not run, for `holdfast recover`.
+//! Reads the state from the data directory of a stopped coordinator, for `holdfast recover`.
 
 use crate::api::{LogStoreKind, StartError};
 use crate::disk::NoFaults;

@@ -1,5 +1,4 @@
-//! What a simulator sees of the coordinators that run in its process, and does to their disks. Nothing here exists
-//! for a process that is not simulated.
+//! The simulator's access to the coordinators in its process and to their disks (feature `testing`).
 
 use crate::api::{Applied, MembershipError, ProposeError, RaftMetrics};
 use crate::codec::membership_to;

@@ -1,5 +1,5 @@
-//! Retention: which checkpoints of a job are kept, which are retired, and which objects may be deleted. A pure function
-//! of the log's record. Collection follows references and the log, never age.
+//! Checkpoint retention: which checkpoints of a job are kept, which are retired, and which objects may be deleted. A pure
+//! function of the job's state. Garbage collection follows references and the log, never age.
 
 use super::input::{CollectWork, StoredCheckpoint};
 use holdfast_common::CheckpointId;

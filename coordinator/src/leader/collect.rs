@@ -1,8 +1,8 @@
-//! Deletes objects of checkpoints that nobody needs any more, and of those that never completed. Deletes nothing that
-//! a kept manifest refers to; what a retired manifest refers to goes before the manifest itself, so that an interrupted
-//! collection can be taken up again.
+//! Garbage collection of retired and incomplete checkpoints. It deletes nothing that a retained manifest references. A
+//! retired manifest is deleted after its objects, so that an interrupted collection can resume.
 //!
-//! A checkpoint in flight names only objects of its own and of the newest complete one, which is always kept.
+//! A pending checkpoint references only its own objects and those of the newest complete checkpoint, which is always
+//! retained.
 
 use super::cleaner::is_orphan;
 use super::input::{CollectWork, StoredCheckpoint};

@@ -1,6 +1,6 @@
-//! One commit: the committables of a checkpoint are handed to one worker after another until one has made them visible.
-//! What is too large for one message goes in slices, one after the other; a slice that is done stays done, whoever did it.
-//! Pure; its owner reads the manifest, sends the command and tells what came of it.
+//! One commit: a checkpoint's committables are sent to one worker after another until one has committed them. A commit that
+//! is too large for one message is sent in consecutive slices, and a committed slice is not sent again. Pure: the owner reads
+//! the manifest, sends the command and reports the result.
 
 use super::input::CommitPart;
 use holdfast_common::backoff::Backoff;

@@ -1,5 +1,5 @@
-//! Where the leader's crash points lie (`holdfast_common::inject`): beside the core, which stays pure, where its effects
-//! are carried out and its inputs come in. Constants in every release.
+//! The leader's crash points (`holdfast_common::inject`). They surround the pure core, at its inputs and effects. Release
+//! builds compile them away.
 
 use super::input::{FromWorker, Input};
 use holdfast_common::JobId;

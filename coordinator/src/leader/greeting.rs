@@ -1,4 +1,4 @@
-//! How the core meets a worker: it greets it, puts it into the log or takes it out, and stops what it should not run.
+//! Worker registration: the core welcomes a worker, adds it to the log or removes it, and cancels its stale tasks.
 
 use super::core::Core;
 use super::input::{Effect, Level, SessionId};

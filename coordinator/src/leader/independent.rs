@@ -1,8 +1,8 @@
 //! The *independent* checkpoint: a retained one that shares no object with the newest. Pure.
 //!
-//! Workers rewrite their oldest objects in turn, so every checkpoint becomes independent after a while. Some are retained
-//! until then as *candidates*. They overlap, so together they take little more than what was written since the independent
-//! one, and the more there are, the sooner that one is replaced. docs/internals/adr/0020 has the reasons.
+//! Workers rewrite their oldest objects in rotation, so every checkpoint eventually becomes independent. Some are retained
+//! until then as *candidates*. They share objects, so together they need little more than the data written since the
+//! independent one, and more candidates replace that one sooner. docs/internals/adr/0020 has the reasons.
 
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::{CheckpointId, layout};

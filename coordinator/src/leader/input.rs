@@ -1,4 +1,4 @@
-//! What reaches the leader's core, and what it wants done. Data only: no IO, no decisions.
+//! The inputs and effects of the leader's core. Data only.
 
 use super::inspect::{Inspected, Inspection};
 use super::operations::{OperationOutcome, OperationWork};

@@ -1,5 +1,5 @@
-//! The leader's two looks at a job's checkpoints: the *audit* of a running job, which costs one listing, and the *search* for a
-//! checkpoint to restore after damage, which reads what it needs.
+//! The leader's two checks of a job's checkpoints. An *audit* of a running job costs one listing. A *search* for a restorable
+//! checkpoint after damage reads the objects that it needs.
 
 use super::input::StoredCheckpoint;
 use super::inventory::{Inventory, ObjectFault, list, verify};

@@ -1,7 +1,7 @@
-//! Compares what a job's checkpoints name with what snapshot storage has. Changes nothing.
+//! Compares the objects that a job's checkpoints reference with those in snapshot storage. Read-only.
 //!
-//! The collector deletes meanwhile. A fault therefore counts only if its checkpoint is still retained after the comparison, and
-//! the callers check that.
+//! Garbage collection runs concurrently. So a fault counts only if its checkpoint is still retained after the comparison,
+//! which the callers check.
 
 use super::input::StoredCheckpoint;
 use super::io::{ManifestCache, read_manifest};

@@ -1,5 +1,5 @@
-//! Carries out the core's effects that take time: proposals, planning, storage, redials. Each runs as a task of its own
-//! with a deadline, and reports back as an input.
+//! Executes the core's asynchronous effects: proposals, planning, storage and connection probes. Each runs as a task with a
+//! timeout and returns its result as an input.
 
 use super::collect::collect;
 use super::error::JobPlanError;

@@ -1,5 +1,5 @@
-//! When the leader's services run: after this coordinator has come to lead, has seen every committed entry, and has
-//! claimed its epoch in the log; until it loses leadership or contact with a quorum, or another claim is in the log.
+//! The lifecycle of the leader's services. They start after this coordinator is elected, has applied every committed entry
+//! and has claimed its epoch in the log. They stop when it loses leadership or its quorum, or when the log has a newer claim.
 
 use super::core::CoreConfig;
 use super::io::{Io, ManifestCache};

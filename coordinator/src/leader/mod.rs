@@ -1,8 +1,8 @@
-//! The leader's work: registry, scheduling, checkpoint coordination, dispatch. It runs only while this coordinator
-//! leads, has claimed its epoch in the log and has contact with a quorum.
+//! The leader: worker registry, scheduling, checkpoint coordination and dispatch. It runs only while this coordinator is the
+//! leader, has claimed its epoch in the log and reaches a quorum.
 //!
-//! A pure core ([`core::Core`]) decides; everything else carries out. What must survive the leader is in the log; what
-//! the core holds besides, a new leader learns from the workers.
+//! A pure core ([`core::Core`]) makes the decisions, and the other modules execute them. State that must survive a leader
+//! change is in the log. A new leader learns the rest from the workers.
 //!
 //! ```text
 //! control stream ─┐                                  ┌─► workers' streams

@@ -1,4 +1,4 @@
-//! The work of operations that takes time: savepoints are copied out and in, and new scripts and parallelisms are planned.
+//! The asynchronous work of operations: exports and imports savepoints, and plans new scripts and parallelisms.
 
 use super::cleaner::stored;
 use super::error::{JobPlanError, OperationError};

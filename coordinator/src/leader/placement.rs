@@ -6,7 +6,7 @@
 //!    being replaced, the number of slots on old workers;
 //! 3. names, so that equal inputs give equal answers.
 //!
-//! Knows nothing of tasks, the log or connections.
+//! It does not depend on tasks, the log or connections.
 
 use holdfast_common::Incarnation;
 use holdfast_common::clock::UnixMillis;

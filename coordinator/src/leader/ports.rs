@@ -1,5 +1,5 @@
-//! What the leader's services need of the outside: snapshot storage, planning, and a look whether a worker's process
-//! still listens. Traits, so that tests and simulation hand in their own.
+//! The leader's external dependencies: snapshot storage, the planner, and a probe of a worker's port. They are traits, so
+//! that tests and simulators can replace them.
 
 use super::error::JobPlanError;
 use super::shape::Shape;

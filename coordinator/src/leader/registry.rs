@@ -1,9 +1,9 @@
-//! The workers as this leader sees them: expected, attached, suspected, lost. A pure state machine over registrations,
-//! heartbeats, ended streams, refused redials and time. Knows nothing of jobs, and decides nothing that must survive
-//! the leader: registrations and removals are also proposed to the log by the core.
+//! The worker registry: each worker is expected, attached, suspected or lost. A pure state machine over registrations,
+//! heartbeats, closed streams, refused connections and time. It holds no durable state: the core also proposes registrations
+//! and removals to the log.
 //!
-//! A worker that was given up and replaced under its name, and returns after the leader has changed, evicts its replacement:
-//! only the leader that gave it up remembers which incarnation came first.
+//! A lost worker that was replaced under its name and returns after a leader change evicts its replacement, because only the
+//! former leader knew which incarnation was older.
 
 use super::input::{Hello, LocalStates, Report, SessionId};
 use crate::live::Machine;

@@ -1,5 +1,4 @@
-//! Restart strategies: what happens after a failure, as a pure function of the settings, the failures so far, the time
-//! and some random bits. Knows nothing of jobs, tasks or the log.
+//! Restart strategies, as a pure function of the settings, the earlier failures, the time and some random bits.
 
 use holdfast_common::backoff::{Backoff, jittered};
 use holdfast_common::clock::UnixMillis;

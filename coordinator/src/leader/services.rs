@@ -1,4 +1,4 @@
-//! The leader's services while they run: one task that steps the core, and side tasks for everything that takes time.
+//! The leader's event loop: one task steps the core, and side tasks execute its asynchronous effects.
 
 use super::core::{Core, CoreConfig};
 use super::crash;

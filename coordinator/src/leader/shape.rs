@@ -1,4 +1,4 @@
-//! What the leader needs to know of a job's plan: its vertices, how wide they are, and whose state they hold.
+//! A job's topology, which is the part of its plan that the leader needs: vertices, parallelisms and operator identities.
 
 use super::error::JobPlanError;
 use super::input::TaskKey;

@@ -1,5 +1,5 @@
-//! Placement for jobs whose workers keep copies of checkpoints: which worker is the standby of a slot, and which one gets the
-//! slot in the next attempt. Pure. A standby takes no slot, so another job may take the one that it was chosen for.
+//! Placement for jobs with local recovery: chooses each slot's standby worker, and the slot's worker in the next attempt.
+//! Pure. A standby reserves no slot, so another job may take the free slot that it was chosen for.
 
 use super::placement::{Candidate, Prefer, Shortage, place};
 use holdfast_common::Incarnation;

@@ -1,7 +1,7 @@
-//! The leader's clock: the machine's, but it never goes back, and is never behind the log's.
+//! The leader's clock: the wall clock, made monotonic and never behind the log's time.
 //!
-//! The log's time is the latest stamp in it and never goes back. After a leader whose clock was an hour ahead it would stand
-//! still for an hour: all failures would seem to come at once, and no delay before a restart would count.
+//! The log's time is its latest timestamp. After a leader whose clock was an hour ahead, it would not advance for an hour:
+//! all failures would appear simultaneous, and no restart delay would elapse.
 
 use holdfast_common::clock::{Clock, SharedClock, UnixMillis};
 use std::sync::{Mutex, PoisonError};

@@ -1,11 +1,12 @@
 //! The checkpoint tracker of one job: Triggered → Writing → Proposing → Completed → Committing → Done.
 //!
-//! A pure state machine: its owner tells it the time, what tasks acknowledge and what the log says, and carries out the
-//! steps that it returns. Named rules, each tested:
+//! A pure state machine: its owner passes in the time, the tasks' acknowledgements and the log's decisions, and executes the
+//! returned steps. Each of these rules has a test:
 //! - *one at a time*: a checkpoint is triggered only when none is in flight;
 //! - *abort before proposing only*: from Proposing on, only the log decides;
 //! - *all of one attempt*: a checkpoint is written only when every expected task of its attempt has acknowledged it;
-//! - *a stop has its own checkpoint*: only one that held the sources counts for it, not one that was in flight before.
+//! - *a stop has its own checkpoint*: only a checkpoint that paused the sources counts for it, not one that was already in
+//!   flight.
 
 use super::input::{TaskAck, TaskKey};
 use holdfast_common::backoff::Backoff;

@@ -1,4 +1,4 @@
-//! From the wire's records to checked inputs. A record that makes no sense is refused here, with the reason.
+//! Validates workers' protobuf messages and converts them to inputs of the core.
 
 use super::input::{CommitPart, FromWorker, Hello, LocalStates, Report, SessionId, TaskAck, TaskKey};
 use crate::live::Machine;

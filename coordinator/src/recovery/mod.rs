@@ -1,7 +1,7 @@
 //! Disaster recovery in snapshot storage: job records, and the takeover that fences a lost cluster (docs/internals/adr/0025).
 //!
-//! The new cluster writes the takeover and then reads records and manifests. The old one writes a record or a manifest and then
-//! looks for the takeover. So either the new one sees the write, or the old one does not act on it.
+//! The new cluster writes the takeover marker and then reads records and manifests. The old one writes a record or a manifest
+//! and then checks for the marker. So either the new cluster sees the write, or the old one does not act on it.
 
 pub(crate) mod rebuild;
 pub(crate) mod records;

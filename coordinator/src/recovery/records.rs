@@ -1,4 +1,5 @@
-//! Job records in snapshot storage: written once under their position, read by the newest, and collected.
+//! Job records in snapshot storage. Each is written once under its log position, readers take the newest, and older ones are
+//! deleted.
 
 use super::takeover;
 use crate::leader::log::ReplicatedLog;

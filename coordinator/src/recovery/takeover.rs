@@ -1,4 +1,4 @@
-//! The object by which a new generation tells the one before that it has taken its place.
+//! The takeover marker, by which a new cluster generation fences the previous one.
 
 use crate::leader::log::ReplicatedLog;
 use crate::leader::ports::Snapshots;

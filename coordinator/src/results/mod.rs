@@ -1,4 +1,4 @@
-//! The rows of queries pass through the leader, from workers to clients.
+//! Relays the result rows of queries from workers to clients through the leader.
 //!
 //! A worker keeps each row until the client's cursor has confirmed it. The leader holds only a copy of one page per subtask,
 //! so a new leader needs nothing from the old one, and no row touches the log or the leader's core.

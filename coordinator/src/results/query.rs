@@ -1,4 +1,4 @@
-//! What the leader knows of one query's rows: the page that each subtask offers, and how far the client has read. Pure.
+//! The leader's buffer of one query's rows: the page that each subtask offers, and the client's cursor. Pure.
 
 use holdfast_common::limits::RESULT_PAGE_BYTES;
 use holdfast_proto::control::{OfferedRows, QueryRow};

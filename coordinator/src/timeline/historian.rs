@@ -1,6 +1,6 @@
-//! Makes events of what a leader sees: a function of the log's state and the witness, looked at again and again.
+//! Builds timeline events by polling the replicated state and the event collector.
 //!
-//! It may miss states in between, so the times come from the state and the witness and not from the moment of a look.
+//! It may miss intermediate states, so timestamps come from those two sources and not from the time of a poll.
 
 use super::leader_change::{Election, LeaderChange};
 use super::restart::{Restart, replaced};

@@ -1,7 +1,7 @@
 //! The failover timeline: each leader change, lost worker and restart with its phases and its costs.
 //!
-//! The [`Witness`] listens to the workers' streams, and the [`Historian`] makes events of what it has heard and of the log's
-//! state. Both only watch: no decision of the leader depends on them. `api/recorder.rs` puts the events into the log.
+//! The [`Witness`] observes the workers' streams, and the [`Historian`] builds events from its observations and the
+//! replicated state. No decision of the leader depends on them. `api/recorder.rs` writes the events to the log.
 
 mod historian;
 mod leader_change;

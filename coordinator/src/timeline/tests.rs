@@ -1,4 +1,4 @@
-//! Failovers played through the state machine and the witness, and the events that come of them.
+//! Failovers played through the state machine and the event collector, and the resulting events.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

@@ -1,5 +1,5 @@
-//! What the workers have said to this leader, as far as people want to know it later: when each was last heard, its log, how
-//! far each attempt had come, and each task's part in the last checkpoints. Kept in memory only.
+//! Collects diagnostics from workers' messages: each worker's last contact and log, each attempt's progress, and each task's
+//! statistics of the last checkpoints. Kept in memory only.
 
 use holdfast_common::clock::{SharedClock, UnixMillis};
 use holdfast_common::limits::{CHECKPOINT_HISTORY, WORKER_LOG_BYTES_MAX};

@@ -1,8 +1,8 @@
-//! Deterministic simulation: whole clusters that live through faults in virtual time, decided by one seed.
+//! Deterministic simulation: whole clusters under faults in virtual time, determined by one seed.
 //!
-//! [`core`] runs the pure parts (the state machine, the leader's core, the worker's ledger, aligner and sink operator)
-//! over an ideal replicated log, thousands of lives a minute. Unlike the rest of this harness it knows the product from
-//! within: it looks at what no user can see.
+//! [`core`] runs the pure parts (the state machine, the leader's core, and the worker's command fencing, aligner and sink
+//! operator) over an idealised replicated log, thousands of runs a minute. Unlike the rest of this crate, the simulators use
+//! the product's internals.
 
 pub mod command;
 pub mod core;

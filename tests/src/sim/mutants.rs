@@ -1,5 +1,5 @@
-//! Proof that the simulators notice: with each seeded bug that one can reach switched on, one of the invariants named here
-//! must break within a range of seeds. A bug is on for a whole process, so each is hunted in a child of this one.
+//! Mutation tests of the simulators: with each reachable seeded bug enabled, one of the listed invariants must fail within a
+//! range of seeds. A bug is enabled for a whole process, so each runs in a child process.
 
 use super::command::Finding;
 use super::full::KEYED_RESULTS;

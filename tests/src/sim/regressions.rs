@@ -1,4 +1,4 @@
-//! Seeds that once found a fault. They are run with every test run, for ever.
+//! Seeds that once found a bug. Every test run repeats them.
 
 /// A seed of the fast simulator, and what it found.
 pub const CORE: &[(u64, &str)] = &[

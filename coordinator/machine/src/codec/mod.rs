@@ -1,8 +1,7 @@
-//! The machine's records as bytes: protobuf with explicit numbers for log entries, and a framed, checksummed stream of
-//! records for snapshots.
+//! Serialization of the state machine: protobuf for log entries, and a framed, checksummed stream of records for snapshots.
 //!
-//! A record that this build does not know is an error, never skipped: a coordinator that skipped an entry would
-//! compute another state than its peers.
+//! An unknown record is an error and is never skipped, because a coordinator that skipped an entry would diverge from its
+//! peers.
 
 mod operations;
 mod proposal;

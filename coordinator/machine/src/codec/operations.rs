@@ -1,4 +1,4 @@
-//! Operations and what they leave in a job, as protobuf records.
+//! Protobuf encoding of operations and of the fields that they set in a job.
 
 use super::state::{checkpoint_from, checkpoint_to, outcome_from, outcome_to};
 use super::{Result, unknown};

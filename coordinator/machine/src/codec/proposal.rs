@@ -1,4 +1,4 @@
-//! Proposals as bytes. Knows the numbers of the log's protobuf; knows nothing of what commands do.
+//! Protobuf encoding of proposals, which are the log's entries.
 
 use super::operations::{initial_state_from, initial_state_to, request_from, request_to, step_from, step_to};
 use super::state::{

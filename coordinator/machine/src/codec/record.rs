@@ -1,4 +1,4 @@
-//! A job record as an object in snapshot storage.
+//! Encoding of a job record as an object in snapshot storage.
 //!
 //! ```text
 //! "HFJ1" | protobuf body | crc32c of all before: u32 LE

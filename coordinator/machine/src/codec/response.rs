@@ -1,4 +1,4 @@
-//! Answers as bytes: they stand in snapshots, where sessions remember them.
+//! Protobuf encoding of responses. Sessions cache responses, so snapshots contain them.
 
 use super::{Result, unknown, wide, wide_bytes};
 use crate::command::{Rejection, Response};

@@ -1,4 +1,4 @@
-//! The state's parts as protobuf records, both ways.
+//! Protobuf encoding and decoding of the parts of the state.
 
 use super::operations::{mapping_from, mapping_to, operation_from, operation_to, replaced_from, replaced_to};
 use super::response::{response_from, response_to};

@@ -1,4 +1,4 @@
-//! Entries of the failover timeline, as they stand in the log and in snapshots.
+//! Protobuf encoding of failover timeline entries, for the log and for snapshots.
 
 use super::{Result, wide, wide_bytes};
 use crate::state::TimelineEntry;

@@ -1,5 +1,5 @@
-//! Operations on a job: a checkpoint, a savepoint, a restore, an update or a rescale. The request is in the log, so it outlives
-//! the leader. `transitions.rs` has what changes them. From feature level 3 on.
+//! Operations on a job: a checkpoint, a savepoint, a restore, an update or a rescale. The request is in the log, so it
+//! survives a leader change. `transitions.rs` has their state transitions. Requires feature level 3.
 //!
 //! | kind | is started when | is completed when |
 //! |---|---|---|

@@ -1,4 +1,4 @@
-//! What requests and the leader's steps do to a job's operations, and to the job.
+//! State transitions of a job's operations, caused by user requests and by the leader's steps.
 
 use super::{
     AfterSavepoint, InitialState, JobPlan, Operation, OperationKind, OperationRequest, OperationStatus,

@@ -1,4 +1,4 @@
-//! A number returns with an empty disk: what must not happen then, and a leader's death after every step.
+//! Replacement of a coordinator that returns with an empty disk, with a leader crash after every step.
 #![allow(clippy::unwrap_used)]
 use super::*;
 use crate::api::TimingProfile;

@@ -1,4 +1,4 @@
-//! Changes that are left half done, that cannot be finished, and members that die on the way.
+//! Membership changes that are interrupted or cannot complete, and members that crash during a change.
 #![allow(clippy::unwrap_used)]
 use super::{ChangeMembers, has_majority};
 use crate::api::MembershipError;

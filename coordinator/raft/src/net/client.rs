@@ -1,4 +1,4 @@
-//! openraft's messages on their way out.
+//! The gRPC client for openraft's outgoing messages.
 
 use super::piggyback::Piggyback;
 use super::requests::{Ends, outgoing};

@@ -1,11 +1,11 @@
-//! Who has answered a heartbeat that was sent after a read had begun.
+//! Confirms leadership for reads: tracks which members have acknowledged a heartbeat that was sent after a read began.
 //!
-//! A read is linearizable if, after it began, a quorum had promised itself to nobody newer than its leader (ReadIndex;
-//! D. Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 6.4). openraft counts answers on log streams too,
-//! and takes one for the answer to every message up to the entry that it names. A message without entries, which only
-//! tells what is committed, names the entry before it: the late answer to an old entry is taken for one to the message
-//! that has just been made, and a leader that was stopped for seconds, and replaced, answers from its old state. So this
-//! is counted here, from answers to heartbeats alone, each of which is a call of its own.
+//! A read is linearizable if, after it began, a quorum had not voted for a newer leader (ReadIndex; D. Ongaro, "Consensus:
+//! Bridging Theory and Practice", 2014, section 6.4). openraft also counts responses on replication streams, and treats one
+//! as the response to every message up to the entry that it names. A message without entries, which only carries the commit
+//! index, names the preceding entry. So a late response to an old entry counts for a message that was just created, and a
+//! leader that was paused for seconds and replaced would serve stale reads. Therefore this module counts only responses to
+//! heartbeats, each of which is a separate call.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;

@@ -1,5 +1,5 @@
-//! Between coordinators: gRPC clients and server for openraft's messages. Every request says who calls whom, and the
-//! receiver refuses what is not meant for it.
+//! The gRPC client and server for openraft's messages. Every request names its sender and its receiver, and the receiver
+//! rejects requests that are meant for another coordinator.
 
 pub(crate) mod client;
 mod confirm;

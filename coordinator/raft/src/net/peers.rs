@@ -1,6 +1,5 @@
-//! Connections to the other coordinators: three per peer, so that neither a snapshot nor a full log stream ever stands
-//! before a heartbeat. Connections are opened lazily, resolve names when they dial, and are thrown away when a
-//! deadline passes on them.
+//! Connections to the other coordinators. Each peer has three, so that neither a snapshot nor a full replication stream
+//! delays a heartbeat. Connections open lazily, resolve names when they connect, and are discarded after a timeout.
 
 use super::confirm::Confirmations;
 use crate::api::MemberAddr;

@@ -1,9 +1,8 @@
-//! Commits travel with the next entries.
+//! Piggybacks the commit index on the next entries.
 //!
-//! A leader that has committed an entry tells its followers, and openraft does so in a message of its own, unless there
-//! are entries to send. With one client after another each write would cost every follower two messages, and the second
-//! would take processors from the next write. So a message without entries waits for a moment: entries that come carry
-//! what it says, and it is not sent.
+//! openraft sends a new commit index in a separate message unless it has entries to send. With sequential writes each write
+//! would cost every follower two messages, and the second would take CPU time from the next write. So a message without
+//! entries is delayed briefly, and dropped if entries follow that carry the same commit index.
 
 use crate::types::TypeConfig;
 use futures::Stream;

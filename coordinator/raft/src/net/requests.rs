@@ -1,4 +1,4 @@
-//! The requests of a log stream on their way out, for as long as somebody reads the answers.
+//! The outgoing requests of a replication stream. The stream ends when the reader of its responses is dropped.
 
 use super::Lane;
 use crate::codec::append_to;

@@ -1,5 +1,5 @@
-//! openraft's messages on their way in: who calls is checked first, then openraft is asked, and what it has promised
-//! is noted in the identity file before the answer goes out.
+//! The gRPC server for openraft's incoming messages. It checks the caller, passes the message to openraft, and records a
+//! first vote or entry in the identity file before it responds.
 
 use crate::codec::{
     WireError, append_from, append_result_to, dir_from, dir_to, log_id_to, meta_from, transfer_from,

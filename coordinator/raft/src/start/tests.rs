@@ -1,4 +1,4 @@
-//! A disk that fails under a running coordinator, and a configuration that contradicts itself.
+//! A disk that fails under a running coordinator, and an inconsistent configuration.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

@@ -1,5 +1,5 @@
-//! The one thread that syncs a key-value store: it waits for writers, syncs once for all of them, and tells them.
-//! It also deletes what is purged, since that can take long. Knows no store.
+//! The thread that syncs a key-value store: it syncs once for all waiting writers and notifies them. It also deletes purged
+//! entries, because that can take long.
 
 use super::Flushed;
 use std::io;

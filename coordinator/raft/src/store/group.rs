@@ -1,5 +1,5 @@
-//! Group commit: while one sync is under way, whoever wants the next one waits for it together. Nobody waits for company:
-//! the first one is synced at once, and the longer that takes, the more the next sync serves. Knows no store.
+//! Group commit: writers that arrive during a sync share the next one. There is no batching delay: the first writer is synced
+//! at once, and the longer a sync takes, the more writers the next one serves.
 //!
 //! D. DeWitt et al., "Implementation techniques for main memory database systems", SIGMOD 1984.
 

@@ -1,5 +1,5 @@
-//! A log on an ordered key-value store: what RocksDB and sled have in common. Vote, positions and entries lie in one
-//! store with one write-ahead log of its own, so that a later write is never durable without the earlier ones.
+//! A log on an ordered key-value store, shared by RocksDB and sled. The vote, the positions and the entries are in one store
+//! with one write-ahead log, so that a later write is never durable without the earlier ones.
 
 use super::flusher::{Durable, Flusher};
 use super::frame;

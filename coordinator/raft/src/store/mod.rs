@@ -1,14 +1,14 @@
-//! The log on disk: one trait that each backend implements, and the one adapter that openraft talks to.
+//! The log on disk: the trait that each backend implements, and the adapter for openraft.
 //!
-//! What a backend owes:
+//! A backend guarantees:
 //! 1. All writes take effect in the order of the calls, votes and entries alike: a later write is never durable
 //!    without the earlier ones.
-//! 2. `append`, `save_vote` and `truncate_after` return once the record can be read, and call back once it is durable;
-//!    they never wait for the disk themselves.
-//! 3. There are no holes: after a crash, what is left is a prefix of what was written, at least as long as what was
-//!    called back for.
+//! 2. `append`, `save_vote` and `truncate_after` return once the record is readable, and call back once it is durable. They
+//!    never block on the disk.
+//! 3. There are no holes. After a crash the log is a prefix of what was written, and contains every acknowledged write.
 //! 4. A failed write or fsync is reported to every callback from then on and never retried: the process ends.
-//! 5. Damage is an error on opening. Only an incomplete last record, which nobody was told of, may be dropped.
+//! 5. Corruption is an error when the log is opened. Only an incomplete last record, which was never acknowledged, may be
+//!    dropped.
 
 #[cfg(any(feature = "rocksdb", feature = "sled"))]
 mod flusher;

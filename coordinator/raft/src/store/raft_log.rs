@@ -1,12 +1,12 @@
-//! The default log store: the `raft-log` crate, a chunked write-ahead log. One fdatasync serves many writers, see
-//! [`super::group`]: `raft-log` would gather them by waiting for a while before each sync, which a lone writer pays for.
+//! The default log store: the `raft-log` crate, a chunked write-ahead log. One fdatasync serves many writers
+//! ([`super::group`]). `raft-log`'s own batching would delay each sync, which slows down a single writer.
 //!
-//! Every field that we encode begins with a tag of its own and carries a checksum of its length, so that a flipped bit
-//! shows as damage. Without them a damaged length would look like the incomplete record that a crash leaves at the
-//! end, and `raft-log` would drop it together with everything behind it.
+//! Every encoded field begins with a tag and carries a checksum of its length, so that a flipped bit is detected as
+//! corruption. Otherwise a corrupt length would look like the incomplete last record after a crash, and `raft-log` would drop
+//! it and everything after it.
 //!
-//! `raft-log` syncs its directory inside consensus at every new file of 16 MiB, on all members at about the same entry. A log
-//! whose last record is half there and followed by zeroes, not by the file's end, is refused like any damage.
+//! `raft-log` syncs its directory inside consensus at every new file of 16 MiB, on all members at about the same entry. A
+//! partial last record that is followed by zeroes, not by the end of the file, is rejected as corruption.
 
 use super::group::Group;
 use super::{Attempts, Bounds, ByteBudget, Flushed, LogBackend, WRITER_GONE, entry_bytes};

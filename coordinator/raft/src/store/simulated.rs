@@ -1,7 +1,7 @@
-//! A log on a simulated disk: what was written survives the death of a process, what was synced survives the loss of
-//! power. Disks belong to directories and live as long as the process. Everything runs on the caller's runtime.
+//! A log on a simulated disk: written data survives a process crash, and synced data survives power loss. A disk belongs to a
+//! directory and lives as long as the process. Everything runs on the caller's runtime.
 //!
-//! The log is kept as the list of its writes, so that cutting it off after any of them is what a real disk may show.
+//! The log is kept as a list of writes, so that every prefix is a state that a real disk may have.
 
 use super::{Bounds, ByteBudget, Flushed, LogBackend, believed, entry_bytes};
 use crate::types::{Entry, LogId, Vote};

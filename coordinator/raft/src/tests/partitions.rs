@@ -1,5 +1,5 @@
-//! Links that are cut one by one: a leader that cannot be heard for a moment stays, one that reaches too few does
-//! not keep the others from electing, and one that was replaced reads nothing old.
+//! Partial network partitions: a briefly unreachable leader stays, a leader without a quorum does not block an election, and
+//! a replaced leader serves no stale read.
 #![allow(clippy::unwrap_used)]
 
 use crate::api::{MembershipError, TimingProfile};

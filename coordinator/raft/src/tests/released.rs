@@ -1,4 +1,4 @@
-//! What the first release has stored of a coordinator, in `released/01c8cf5`: written by the binary of that commit.
+//! Reads the coordinator data in `released/01c8cf5`, which the first release's binary wrote.
 #![allow(clippy::unwrap_used)]
 
 use crate::api::{LogStoreKind, RaftConfig, TimingProfile};

@@ -1,4 +1,4 @@
-//! What the gRPC port answers: the key-value service, and the refusals between coordinators.
+//! The gRPC port: the key-value service, and the rejection of foreign callers.
 #![allow(clippy::unwrap_used)]
 
 use crate::Missed;

@@ -1,4 +1,4 @@
-//! Disks that hold every sync up for long, by which nobody may lose leadership; and one that fails in the end.
+//! Slow syncs must not cause a leader change. Also covers a slow disk that finally fails.
 #![allow(clippy::unwrap_used)]
 
 use crate::api::{LogStoreKind, MemberAddr, RaftConfig, TimingProfile};

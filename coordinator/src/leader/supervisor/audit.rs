@@ -1,5 +1,5 @@
-//! A running job's checkpoints are compared with a listing of snapshot storage. If the newest lacks an object, the next
-//! checkpoint is taken at once and writes that state again; older ones that lack any are retired then.
+//! Audits a running job's checkpoints against a listing of snapshot storage. If the newest lacks an object, a checkpoint is
+//! triggered at once and rewrites that state. Older checkpoints with missing objects are then retired.
 
 use super::phase::Phase;
 use super::{Ctx, Supervisor};

@@ -1,4 +1,4 @@
-//! Checkpoints of a job: carries out the tracker's steps, and keeps it and the workers in step with the log.
+//! A job's checkpoints: executes the tracker's steps, and keeps the tracker and the workers consistent with the log.
 
 use super::trouble::FailureNote;
 use super::{Ctx, Purpose, Supervisor};

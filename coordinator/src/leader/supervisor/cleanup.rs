@@ -1,5 +1,5 @@
-//! Retention and collection of one job's checkpoints: retires what nobody needs any more, has its objects deleted, and
-//! sweeps up what never became a checkpoint.
+//! Retention and garbage collection for one job: retires old checkpoints, deletes their objects, and sweeps the objects of
+//! incomplete checkpoints.
 
 use super::phase::{Ended, Phase};
 use super::{Ctx, Purpose, Supervisor, millis};

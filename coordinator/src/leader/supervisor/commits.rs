@@ -1,4 +1,4 @@
-//! What a job's sinks have to commit or undo in each phase, and the workers' answers.
+//! Decides what a job's sinks commit or roll back in each phase, and handles the workers' responses.
 
 use super::phase::Phase;
 use super::plans::Plan;

@@ -1,4 +1,4 @@
-//! What a supervisor is handed in one step, and how its proposals find their way back to it.
+//! The context of one supervisor step, and the tickets that route responses of the log back to the supervisor.
 
 use super::Slots;
 use crate::leader::input::{Effect, Level, Now};

@@ -1,7 +1,7 @@
-//! Local recovery and standbys of one job: which workers follow its checkpoints with copies on their disks.
+//! Local recovery and standbys of one job: which workers cache its checkpoints on their local disks.
 //!
-//! Nothing of it is in the log. Workers report their copies, and a new leader prefers those that have some, so it chooses the
-//! same standbys again.
+//! None of this is in the log. Workers report their cached state and a new leader prefers those that have some, so it chooses
+//! the same standbys again.
 
 use super::{Ctx, Phase, Supervisor};
 use crate::leader::input::SessionId;

@@ -1,6 +1,6 @@
-//! A job whose newest checkpoint is damaged ([`Job::damage`]) searches for one that is whole. It goes back to that one, or
-//! starts from nothing, only if its result stays exact. Otherwise it waits and searches again, until its objects or its input
-//! are back or a user accepts the consequences. docs/internals/adr/0020 has the reasons.
+//! A job whose newest checkpoint is damaged ([`Job::damage`]) searches for an intact one. It falls back to that one, or to
+//! empty state, only if its results stay exactly-once. Otherwise it waits and searches again, until its objects or its input
+//! are available again or a user accepts the consequences. docs/internals/adr/0020 has the reasons.
 
 use super::phase::Phase;
 use super::{Ctx, Purpose, Supervisor};

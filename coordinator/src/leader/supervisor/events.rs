@@ -1,5 +1,5 @@
-//! Events of one job: messages of workers, their coming and going, answers of the log. They record what has changed; the
-//! reconciliation that follows decides.
+//! Events of one job: worker messages, registrations and losses, and responses of the log. Handlers only record the change;
+//! the reconciliation that follows makes the decisions.
 
 use super::phase::Phase;
 use super::trouble::FailureNote;

@@ -1,4 +1,4 @@
-//! Tasks of an attempt that is over: their workers are told to stop them, and are waited for a while.
+//! Stale tasks of an ended attempt: the leader cancels them and waits a limited time for them to stop.
 
 use super::phase::Phase;
 use super::{Ctx, Supervisor, millis, workers_of};

@@ -1,5 +1,5 @@
-//! A job that a worker has stopped for lack of memory waits until workers have more room for it. It keeps its checkpoint, and
-//! no attempt fills a worker to find out: workers report their room, and the log says how much each slot needs.
+//! A job that a worker has stopped for lack of memory keeps its checkpoint and waits until workers have enough memory for it.
+//! No trial attempt is needed: workers report their available memory, and the log records what each slot needs.
 
 use super::trouble::FailureNote;
 use super::{Ctx, Phase, Supervisor, worker_name, workers_of};

@@ -1,9 +1,9 @@
 //! The supervisor of one job: compares what the log says with what workers report and decides what to do next.
 //!
-//! Level-triggered: [`Supervisor::reconcile`] may be called at any time and does whatever is missing. Events only record
-//! what has changed. Nothing here does IO or reads a clock; all that must survive the leader is in the log.
+//! Level-triggered: [`Supervisor::reconcile`] may be called at any time and does whatever is missing. Events only record what
+//! has changed. Nothing here does IO or reads a clock, and all state that must survive a leader change is in the log.
 //!
-//! `phase/` has what holds in one phase only. The files beside it have what outlasts phases, each with its data.
+//! `phase/` has the logic of single phases. The files beside it have the logic and data that span phases.
 
 mod audit;
 mod checkpoint;

@@ -1,4 +1,4 @@
-//! The plans of a job: this version's, and that of another version whose tasks or checkpoints the job still has.
+//! The plans of a job: this version's, and that of another version that still runs its tasks or took its checkpoints.
 
 use super::phase::Phase;
 use super::trouble::FailureNote;

@@ -9,7 +9,7 @@
 //! | the savepoint of a stop | a stopped job for one that runs |
 //! | sinks discarding output, if a manifest may be newer than what they go back to | a checkpoint whose output is gone |
 //!
-//! As a rule no manifest is newer, so a restart waits neither for the record nor for the storage.
+//! Usually no manifest is newer, so a restart waits neither for the record nor for the storage.
 
 use super::trouble::FailureNote;
 use super::{Ctx, Phase, Supervisor};

@@ -1,5 +1,5 @@
-//! Keeps isolated jobs ([`Isolation`]) and the others on different workers. Only an isolated job ever waits for that: another one
-//! goes beside it if there is no other room, and goes first when both restart.
+//! Places isolated jobs ([`Isolation`]) and other jobs on different workers. Only an isolated job waits for that. Another job
+//! shares its workers if no other slots are free, and has priority when both restart.
 
 use super::Ctx;
 use crate::isolation::Isolation;

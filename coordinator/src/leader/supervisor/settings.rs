@@ -1,4 +1,4 @@
-//! The settings of a job that its supervisor goes by.
+//! The job settings that the supervisor uses.
 
 use super::millis;
 use crate::leader::cleaner::Retention;

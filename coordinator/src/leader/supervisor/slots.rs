@@ -1,4 +1,4 @@
-//! Slots of all jobs: which each holds, and which it will need again.
+//! Slot accounting over all jobs: the slots that each job uses, and those reserved for its restart.
 
 use holdfast_common::{Incarnation, JobId};
 use std::collections::BTreeMap;

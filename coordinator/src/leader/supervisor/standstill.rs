@@ -1,9 +1,10 @@
-//! A job with the default restart strategy stands still at a permanent error instead of repeating its output.
+//! A job with the default restart strategy enters a *standstill* at a permanent error, instead of repeating its output in a
+//! restart loop.
 //!
-//! After the same permanent error twice, the log says so ([`Job::standstill`]), and the job's attempts are *dry runs*: they
-//! restore the checkpoint and read on, write to no sink and take no checkpoint. A dry run that gets past the error ends the
-//! standstill. A sink's errors cannot be found that way, so from the second attempt on a sink holds a rejected row and
-//! retries it in place. docs/internals/adr/0011 has the reasons.
+//! The log records the standstill after the same permanent error has occurred twice ([`Job::standstill`]). From then on the
+//! job's attempts are *dry runs*: they restore the checkpoint and process input, but write to no sink and take no checkpoint.
+//! A dry run that gets past the error ends the standstill. Dry runs cannot detect a sink's errors, so from the second attempt
+//! on a sink blocks on a rejected row and retries it. docs/internals/adr/0011 has the reasons.
 
 use super::trouble::FailureNote;
 use super::{Ctx, Supervisor, workers_of};

@@ -1,4 +1,5 @@
-//! Failures and damaged checkpoints: noted when they are seen, and put into the log once nothing is undecided.
+//! Failures and damaged checkpoints. They are recorded when detected, and proposed to the log once no other proposal is
+//! pending.
 
 use super::phase::{Phase, Waiting};
 use super::{Ctx, Purpose, Supervisor, leaving_slot, millis};

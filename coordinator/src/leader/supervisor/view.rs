@@ -1,4 +1,4 @@
-//! A job as its workers report it: for people while it runs, and for the log when it ends.
+//! A job as its workers report it: for REST while it runs, and for the log when it ends.
 
 use super::{Ctx, Phase, Supervisor, worker_name, workers_of};
 use crate::leader::registry::Registry;

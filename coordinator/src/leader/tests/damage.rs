@@ -1,4 +1,4 @@
-//! Damaged checkpoints: when a job goes back, when it waits, and what ends the wait.
+//! Damaged checkpoints: when a job falls back, when it waits, and what ends the wait.
 
 use super::harness::{JOB, LeaderHarness};
 use holdfast_common::CheckpointId;

@@ -1,4 +1,4 @@
-//! What counts as a failure, and what is told of it.
+//! What counts as a failure, and how it is reported.
 
 use super::harness::{JOB, LeaderHarness};
 use crate::leader::input::Input;

@@ -1,5 +1,5 @@
-//! Stand-ins for what the services reach outside: a log in memory, storage that can be switched off, a worker that
-//! attaches over gRPC and does what it is told.
+//! Fakes of the services' dependencies: an in-memory log, storage that can be switched off, and a worker that registers over
+//! gRPC.
 
 use crate::leader::error::JobPlanError;
 use crate::leader::log::ReplicatedLog;

@@ -1,4 +1,4 @@
-//! Jobs that lack memory, and jobs under which workers die.
+//! Jobs that run out of memory, and jobs whose workers crash.
 
 use super::harness::{JOB, LeaderHarness};
 use crate::leader::input::FromWorker;

@@ -1,5 +1,5 @@
-//! Tests of the leader: its core against a small world of fake workers, and its services over a log in memory with
-//! workers that attach over gRPC.
+//! Tests of the leader: its core in a harness with fake workers, and its services with an in-memory log and workers over
+//! gRPC.
 #![allow(clippy::unwrap_used)]
 
 mod damage;

@@ -1,5 +1,5 @@
-//! Random faults, then a liveness phase: after everything heals, the job runs, checkpoints complete, and a job whose
-//! input ends finishes with everything committed. The world checks the named rules of every message on the way.
+//! Random faults, then a liveness phase: after everything heals, the job runs, checkpoints complete, and a job whose input
+//! ends finishes with everything committed. The harness checks the named rules of every message on the way.
 
 use super::harness::LeaderHarness;
 use holdfast_machine::state::JobStatus;

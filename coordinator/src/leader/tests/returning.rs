@@ -1,4 +1,4 @@
-//! Workers that were given up and come back.
+//! Lost workers that return.
 
 use super::harness::{JOB, LeaderHarness};
 use crate::leader::input::Input;

@@ -1,4 +1,4 @@
-//! Standbys and local recovery: who follows a job's checkpoints, who gets a slot, and when copies go.
+//! Standbys and local recovery: which workers cache a job's checkpoints, which get a slot, and when copies are removed.
 
 use super::harness::{FakeWorker, JOB, LeaderHarness};
 use holdfast_machine::command::Command;

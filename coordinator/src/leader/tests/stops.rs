@@ -1,4 +1,5 @@
-//! Planned stops of workers, deployments that a new leader inherits, and workers that were replaced while nobody led.
+//! Graceful shutdown of workers, deployments that a new leader inherits, and workers that were replaced while there was no
+//! leader.
 
 use super::harness::LeaderHarness;
 use crate::leader::shape::Shape;

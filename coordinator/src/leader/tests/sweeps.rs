@@ -1,4 +1,4 @@
-//! What is left in snapshot storage when a job has ended: nothing, whatever failed or came late meanwhile.
+//! An ended job leaves nothing in snapshot storage, even after failures and late writes.
 
 use super::harness::{JOB, LeaderHarness};
 use crate::leader::input::{EVERYTHING, Input};

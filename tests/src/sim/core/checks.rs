@@ -1,5 +1,5 @@
-//! What must hold, each under a name: the one registry of the fast simulator's invariants. The state machine's own stand
-//! in `holdfast_machine::invariants` and are checked after every entry.
+//! The registry of the core simulator's invariants. The state machine's own are in `holdfast_machine::invariants` and are
+//! checked after every entry.
 
 use super::plan::{Plan, Profile};
 use holdfast_common::{AttemptId, JobId};

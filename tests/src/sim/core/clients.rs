@@ -1,5 +1,5 @@
-//! Clients: they write to the key-value space within a session, submit jobs and cancel them. Each repeats its request
-//! until it is answered, wherever it has to; answers get lost.
+//! Simulated clients write to the key-value store within a session, submit jobs and cancel them. Responses can be lost, so
+//! each client retries on any coordinator until it gets one.
 
 use super::log::Waiter;
 use super::world::{Event, Proc, World};

@@ -1,5 +1,5 @@
-//! What the leader's IO asks for and the simulator does otherwise: a clock that stands still, a log and a planner that
-//! are never asked, a dialer that never dials.
+//! Stubs for the dependencies of the leader's IO that the simulator replaces: a fixed clock, and a log, a planner and a
+//! dialer that are never called.
 
 use async_trait::async_trait;
 use holdfast_common::clock::Clock;

@@ -1,4 +1,4 @@
-//! How consensus goes on: elections, commits, and entries that reach each node's copy of the state machine.
+//! Simulated consensus: elections, commits, and delivery of entries to each node's state machine.
 
 use super::coordinator::Snapshot;
 use super::log::{Entry, Payload, Pending, Waiter};

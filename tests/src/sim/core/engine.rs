@@ -1,4 +1,4 @@
-//! A worker's engine: builds, starts, stops and checkpoints the tasks of attempts, and commits what sinks have prepared.
+//! A simulated engine: builds, starts, stops and checkpoints the tasks of attempts, and commits what sinks have prepared.
 
 use super::files::{decode_file, names};
 use super::ops::{Op, OpResult, OutputFile, Outside};

@@ -1,4 +1,4 @@
-//! What can happen, and to whom.
+//! The simulator's events and their targets.
 
 use super::ops::OpResult;
 use super::tasks::{Item, TaskId};

@@ -1,5 +1,4 @@
-//! Faults, drawn from the plan's menu, and their end. A process that was killed comes back; one that stood still goes on
-//! with what it knew, and meets a world that did not wait.
+//! Injects random faults from the plan, and heals them. A killed process restarts. A paused process resumes with stale state.
 
 use super::ops::StoreHealth;
 use super::plan::Fault;

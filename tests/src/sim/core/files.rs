@@ -1,4 +1,4 @@
-//! Output files: their names, their record in a committable, and what is judged when they appear and vanish.
+//! Output files: their names, their encoding in a committable, and the checks when they are created and deleted.
 
 use super::ops::{Op, OpResult, OutputFile, Rows};
 use super::world::World;

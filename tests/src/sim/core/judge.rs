@@ -1,4 +1,4 @@
-//! Looks at what happens, entry by entry, message by message, file by file, and says what must not be.
+//! Checks the invariants at every log entry, message and output file.
 
 use super::checks::{Completed, Record};
 use super::files::{decode_file, names};

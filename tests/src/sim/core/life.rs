@@ -1,4 +1,4 @@
-//! A whole life: faults, healing, liveness.
+//! The phases of one run: faults, healing, and the liveness check.
 
 use super::plan::Plan;
 use super::rng::Rng;

@@ -1,6 +1,6 @@
-//! The replicated log as an ideal consensus gives it: one order for all, no entry is lost once it is committed, at most
-//! one leader per term. What Raft leaves open is decided by the seed: how long an entry takes, whether what a dead
-//! leader had proposed survives it, how far followers lag, and whether a proposer ever learns what became of its entry.
+//! An idealised replicated log: one total order, no loss of committed entries, at most one leader per term. The seed decides
+//! what Raft leaves open: commit latency, whether a crashed leader's proposals survive, how far followers lag, and whether a
+//! proposer learns the outcome.
 
 use holdfast_machine::command::Proposal;
 use std::collections::VecDeque;

@@ -1,9 +1,8 @@
-//! The fast simulator: the product's pure parts over an ideal replicated log, a whole life of a cluster per seed.
+//! The core simulator: the product's pure parts over an idealised replicated log, with one run of a cluster per seed.
 //!
-//! Real: the state machine and its snapshots, the leader's core with everything below it, manifests, collection of
-//! objects, the wire's records, and the worker's ledger, aligner and sink operator. Simulated: consensus, connections,
-//! clocks, snapshot storage, the output directory, tasks, clients. A life has three parts: faults, healing, and the proof
-//! that everything goes on and ends as it must.
+//! Real: the state machine and its snapshots, the leader's core, manifests, garbage collection, protobuf messages, and the
+//! worker's command fencing, barrier aligner and sink operator. Simulated: consensus, connections, clocks, snapshot storage,
+//! the output directory, tasks and clients. A run has three phases: faults, healing, and the liveness check.
 
 mod checks;
 mod clients;

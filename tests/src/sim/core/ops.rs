@@ -1,6 +1,6 @@
-//! The world outside the processes: snapshot storage and the output directory, both with faults, reached through
-//! futures that the simulator polls by hand. An operation begins when its future is first polled; the world decides
-//! when it takes effect, whether it fails before or after that, and when its caller learns of it.
+//! Snapshot storage and the output directory, with faults, behind futures that the simulator polls by hand. An operation
+//! begins when its future is first polled. The simulator decides when it takes effect, whether it fails before or after that,
+//! and when the caller gets the result.
 
 use async_trait::async_trait;
 use bytes::Bytes;

@@ -1,6 +1,5 @@
-//! What a seed decides before anything happens: how large the cluster is, what it runs, and which faults it meets. Not
-//! every seed meets every fault: a life with few kinds of faults goes further into each (swarm testing, Groce et al.,
-//! 2012).
+//! The parameters that a seed determines: the cluster's size, its jobs and its faults. A run with few kinds of faults
+//! explores each more deeply, so not every seed gets every fault (swarm testing, Groce et al., 2012).
 
 use super::rng::Rng;
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
-//! Streams between workers and coordinators: in order, delayed, held while the link is cut, and lost with what was on
-//! its way when a connection breaks.
+//! Streams between workers and coordinators. Messages are ordered and delayed, queue up during a partition, and are lost when
+//! a connection breaks.
 
 use super::worker::Said;
 use super::world::{Event, Proc, World};

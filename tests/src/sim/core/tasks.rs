@@ -1,5 +1,5 @@
-//! Simulated tasks of an attempt on a worker: sources that count, sinks that check that nothing is missing and write
-//! files. Alignment and what a sink keeps until a checkpoint is settled are the real aligner and the real sink operator.
+//! Simulated tasks: sources that count, and sinks that check for gaps and write files. Barrier alignment and the sink's
+//! pending committables use the real aligner and the real sink operator.
 
 use super::files::{decode_file, encode_file, names, numbers};
 use super::ops::{Op, OpResult, OutputFile, Outside, Rows};

@@ -1,4 +1,4 @@
-//! The simulator's own tests: it is deterministic, and a slice of seeds holds.
+//! Tests of the simulator itself: it is deterministic, and a range of seeds passes.
 #![allow(clippy::unwrap_used)]
 
 use super::run_seed;

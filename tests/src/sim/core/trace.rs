@@ -1,5 +1,4 @@
-//! What has happened: a hash that costs next to nothing, and text when somebody asks for it. Text is made only in a
-//! traced run; a seed that fails is simply run again with it.
+//! The trace of a run: always a cheap hash, and text on request. A failing seed is run again with text.
 
 use std::collections::VecDeque;
 

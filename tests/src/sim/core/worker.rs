@@ -1,5 +1,5 @@
-//! A worker's agent: what `worker/src/agent` does with tokio and the engine, done with the simulator's queue and
-//! simulated tasks. The ledger, which decides what is stale and what must be said again, is the real one.
+//! A simulated worker agent: what `worker/src/agent` does with tokio and the engine, done with the simulator's queue and
+//! simulated tasks. The logic that rejects stale commands and resends messages is the real one.
 //!
 //! It mirrors the agent by hand: a change of the agent has to be made here, too.
 

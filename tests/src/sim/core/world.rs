@@ -1,4 +1,4 @@
-//! The simulated cluster: processes, the queue of what will happen, and whom it happens to.
+//! The simulated cluster: its processes and its event queue.
 
 use super::checks::Checks;
 use super::clients::Client;

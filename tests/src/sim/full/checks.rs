@@ -1,5 +1,5 @@
-//! What is looked at while a cluster lives: every coordinator's metrics, state and log, after every tick. Knows the
-//! product from within, and nothing of faults.
+//! Checks every coordinator's metrics, state and log after every tick. The checks use the product's internals and do not know
+//! the faults.
 
 use super::super::Violation;
 use super::logs::Logs;

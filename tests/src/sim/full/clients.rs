@@ -1,5 +1,5 @@
-//! Clients of the key-value service: each a host of its own that writes, compares, reads, one request after the other,
-//! and writes down what it asked and was told.
+//! Clients of the key-value service. Each is a host that sends puts, compare-and-sets and reads in sequence, and records its
+//! history.
 
 use super::determinism::Dice;
 use super::history::{Asked, History, Told};

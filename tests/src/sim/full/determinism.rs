@@ -1,7 +1,7 @@
-//! What makes a process repeat itself: its randomness and its clock come from the seed. The `sim` binary puts functions
-//! of its own before the system's and asks here; nobody else does, and until [`enable`] they pass everything through.
+//! Makes a process deterministic: its randomness and its clock come from the seed. Only the `sim` binary calls this, from its
+//! overrides of the system's functions. They pass calls through until [`enable`].
 //!
-//! It works for a fresh process with one thread only. Hash keys, generators and caches are drawn once per thread and
+//! It works only for a fresh process with one thread. Hash keys, generators and caches are seeded once per thread and
 //! process, so the process that runs a seed does nothing else.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! The plan of what goes wrong, drawn from the seed before anything runs. Pure: the cluster carries it out.
+//! The fault schedule, generated from the seed before the run. Pure: the cluster executes it.
 
 use super::determinism::Dice;
 

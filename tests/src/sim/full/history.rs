@@ -1,8 +1,8 @@
-//! What clients of the key-value service asked and were told, and whether one order explains it. The log gives that
-//! order away: a write's revision is its index, a read names the revision that it saw. So no search is needed; what is
-//! checked is that the order of the log never contradicts what clients saw happen one after the other.
+//! Checks the history of the key-value clients for linearizability. The log supplies the order: a write's revision is its
+//! index, and a read returns the revision that it saw. So no search is needed, only a check that log order agrees with
+//! real-time order.
 //!
-//! Knows neither network nor processes.
+//! It does not depend on the network or on processes.
 
 use super::super::Violation;
 use std::collections::BTreeMap;

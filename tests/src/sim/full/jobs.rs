@@ -1,4 +1,4 @@
-//! The job that the cluster runs: submitted through whoever leads, again and again until the log has it, with one key.
+//! The job that the cluster runs. It is submitted to the current leader with one idempotency key until the log has it.
 
 use super::checks::Observer;
 use super::determinism::Dice;

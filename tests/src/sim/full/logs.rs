@@ -1,9 +1,8 @@
-//! What Raft promises of its logs, checked on what every coordinator's disk holds. Knows no cluster: it is told of
-//! writes, and says what cannot be.
+//! Checks Raft's safety properties against the writes to every coordinator's disk.
 //!
-//! The promises are those of D. Ongaro and J. Ousterhout, "In Search of an Understandable Consensus Algorithm", 2014,
-//! figure 3. Each new write is looked at once: an entry is remembered with the one before it, so that two logs which
-//! agree on that for every entry agree on everything up to it.
+//! The properties are those of D. Ongaro and J. Ousterhout, "In Search of an Understandable Consensus Algorithm", 2014,
+//! figure 3. Each write is checked once: an entry is stored with its predecessor, so two logs that agree on this for every
+//! entry agree on their whole prefix.
 
 use holdfast_common::NodeId;
 use holdfast_raft::testing::{EntryId, Leader, LogNews, LogWrite, Vote};

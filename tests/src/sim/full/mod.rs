@@ -2,8 +2,8 @@
 //! with engine and exchange, clients of the key-value service, over turmoil's network and virtual time, simulated log
 //! disks and snapshot storage in memory. Everything that happens follows from the seed.
 //!
-//! A seed lives through faults (safety), then everything is repaired, and then all promises have to be kept within a
-//! bounded time (liveness). It repeats itself exactly only in a fresh process, so [`run_seed`] starts one.
+//! A run injects faults (safety), heals them, and then requires progress within a bounded time (liveness). It is reproducible
+//! only in a fresh process, so [`run_seed`] starts one.
 
 pub mod checks;
 pub mod clients;

@@ -1,5 +1,5 @@
-//! What a reader of the job's output sees, looked at again and again: every row once, for ever, and of every split a
-//! prefix. Reads the sink's directory as any user would.
+//! Checks the job's output as a user reads it from the sink's directory: every row appears exactly once and stays, and each
+//! split's rows form a prefix.
 
 use super::super::Violation;
 use super::trace;

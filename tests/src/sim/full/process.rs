@@ -1,5 +1,5 @@
-//! A process per seed: only a fresh one repeats itself. The `sim` binary starts itself again with the seed in its
-//! environment, and the child answers with its outcome on standard output.
+//! Runs each seed in a fresh process, because only that is reproducible. The `sim` binary starts itself with the seed in its
+//! environment, and the child prints its outcome on standard output.
 
 use super::super::{Options, Outcome, Violation};
 use super::determinism;

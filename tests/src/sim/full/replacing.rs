@@ -1,4 +1,5 @@
-//! The operator who replaces a coordinator that has lost its disk: asks whoever takes itself for the leader, until it is done.
+//! The simulated operator that replaces a coordinator with a lost disk. It retries at any coordinator that claims to be the
+//! leader.
 
 use super::trace;
 use holdfast_common::NodeId;

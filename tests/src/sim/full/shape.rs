@@ -1,4 +1,4 @@
-//! What a simulated cluster is made of.
+//! The size and settings of a simulated cluster.
 
 use super::determinism::Dice;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Faults that wait for their moment in a step of keyed state. One goes on at a time, beside those of the plan.
+//! Faults that are triggered by a step of keyed state. One is active at a time, in addition to the scheduled faults.
 
 use super::cluster::Cluster;
 use super::determinism::Dice;

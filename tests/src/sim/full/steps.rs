@@ -1,5 +1,5 @@
-//! Hears the steps that workers' tables take, from their log: deltas, compactions, rollbacks, lazy loads. Counts them, and tells
-//! who has taken which in the last tick.
+//! Observes the steps of workers' state tables in their log: deltas, compactions, rollbacks and lazy loads. It counts them
+//! and reports which worker took which step in the last tick.
 
 use super::faults::Host;
 use super::trace;

@@ -1,5 +1,5 @@
-//! What happened, in order: a hash of all of it, the last events for people, and counts. One per thread, since a seed is
-//! run by one thread; hosts and the harness write to the same one.
+//! The trace of a run: a hash of all events, the last events as text, and counters. It is thread-local, because one thread
+//! runs all hosts of a seed.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};

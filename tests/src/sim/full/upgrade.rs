@@ -1,5 +1,5 @@
-//! The plans of a later version: every operator has another uid, sinks have an operator more before them, and the last two
-//! vertices have changed places. A job that was stored before must go on as if nothing had happened.
+//! The plans of a later version: every operator has another uid, sinks have one more operator before them, and the last two
+//! vertices are swapped. A job that an earlier version checkpointed must resume unaffected.
 
 use holdfast_common::VertexId;
 use holdfast_dataflow::graph::{JobGraph, OperatorNode, Vertex};

@@ -1,4 +1,4 @@
-//! What a log stream does before it is open.
+//! Behaviour of a replication stream before it is open.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

@@ -1,4 +1,4 @@
-//! Processes that run the script under `jepsen/shim`, and a disk that loses its power.
+//! Runs the script in a child process under `jepsen/shim`, and simulates power loss.
 
 use super::script::Told;
 use crate::api::LogStoreKind;

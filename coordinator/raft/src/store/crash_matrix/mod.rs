@@ -1,6 +1,6 @@
-//! The crash matrix: every log store, killed, torn, starved and failed at every operation on its disk. The process is
-//! this test itself, started again under `jepsen/shim`. After each run the log is opened again: everything that was
-//! acknowledged is there, nothing is there that was not written, and it takes writes.
+//! The crash matrix: every log store meets a kill, a torn write, a full disk and an IO error at every disk operation. The
+//! child process is this test, started again under `jepsen/shim`. After each run the log is reopened: it must contain
+//! everything that was acknowledged and nothing that was not written, and it must accept writes.
 #![allow(clippy::unwrap_used)]
 
 mod harness;

@@ -1,4 +1,4 @@
-//! What the process that is killed does to its log, and what may be found in the log afterwards.
+//! The operations that the child process performs on its log, and a model of the log's valid contents after a crash.
 
 use super::super::tests::{Content, entry, id, vote};
 use super::super::{Bounds, Flushed, LogStore, open};

@@ -1,5 +1,5 @@
-//! Updates and rescales. The new plan is made while the job runs. Then the sources are held at a checkpoint, as for a worker that
-//! leaves, and one entry ends the attempt and gives the job the new plan.
+//! Updates and rescales. The new plan is made while the job runs. Then the sources pause at a checkpoint, as for a worker's
+//! graceful shutdown, and one log entry ends the attempt and switches the job to the new plan.
 
 use super::next_operation;
 use crate::leader::input::Level;

@@ -1,5 +1,5 @@
-//! The operations of one job ([`holdfast_machine::operations`]), in the order of their requests. The log says how far each has
-//! come, so a new leader only plans or copies again.
+//! The operations of one job ([`holdfast_machine::operations`]), in request order. The log records the progress of each, so a
+//! new leader only repeats the planning or copying.
 //!
 //! `savepoints.rs` has checkpoints, savepoints and restores, `changes.rs` updates and rescales, and `scaling.rs` decides when
 //! a job with bounds is rescaled.

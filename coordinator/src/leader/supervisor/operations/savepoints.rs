@@ -1,6 +1,6 @@
 //! Checkpoints on request, savepoints and restores.
 //!
-//! The entry that completes a checkpoint names the operation that it was taken for, so a stopped or drained job never goes on
+//! The entry that completes a checkpoint names the operation that requested it, so a stopped or drained job never resumes
 //! from that checkpoint by accident.
 
 use super::next_operation;

@@ -1,7 +1,8 @@
-//! A job with bounds follows the slots that there are for it: in reactive mode, and after Flink's resource requirements.
+//! Adaptive scaling: a job with parallelism bounds follows the available slots, in reactive mode and with Flink's resource
+//! requirements.
 //!
-//! One that has to restart anyway takes them at once. One that runs waits until they have stayed the same for a while, unless
-//! its bounds are new.
+//! A job that restarts anyway rescales at once. A running job waits until the number of slots is stable, unless its bounds
+//! have changed.
 
 use crate::leader::scaling::{Demand, share};
 use crate::leader::supervisor::phase::{Phase, free};

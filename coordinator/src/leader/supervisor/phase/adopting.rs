@@ -1,5 +1,5 @@
-//! Adopting: the log has an attempt that an earlier leader started. If its tasks are healthy they run on. If it was
-//! still being deployed, this leader goes on with that.
+//! Adopting: the log has an attempt that an earlier leader started. Healthy tasks keep running, and an unfinished deployment
+//! is completed.
 
 use super::{Phase, Running, Waiting};
 use crate::leader::input::{Level, Report, TaskKey};

@@ -1,8 +1,8 @@
-//! Cancelling: tasks are stopped, what the log calls complete is committed, and what is unfinished goes.
+//! Cancelling: tasks are stopped, complete checkpoints are committed, and unfinished output is discarded.
 //!
-//! A job that stops with a savepoint goes the same way while its checkpoint is copied.
+//! A job that stops with a savepoint takes the same path while its checkpoint is copied.
 //!
-//! A job with damaged checkpoints keeps all its output if it is cancelled before an attempt has gone back.
+//! A job with damaged checkpoints keeps all its output if it is cancelled before an attempt has fallen back.
 
 use super::Phase;
 use crate::leader::input::Level;

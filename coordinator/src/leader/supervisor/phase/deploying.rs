@@ -1,7 +1,7 @@
-//! Deploying: workers build their tasks. When all have, they are told to start.
+//! Deploying: workers build their tasks. When all have, the leader sends `Start`.
 //!
-//! An attempt that an earlier leader began is *inherited*. That leader may have been of another version, so a worker's word
-//! that it has deployed is not enough: its report must show the tasks of this leader's plan.
+//! An attempt that an earlier leader began is *inherited*. That leader may have been of another version, so a worker's
+//! `Deployed` is not enough: its report must show the tasks of this leader's plan.
 
 use super::{Phase, Running};
 use crate::leader::supervisor::trouble::FailureNote;

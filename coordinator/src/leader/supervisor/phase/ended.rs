@@ -1,5 +1,5 @@
-//! Ended: the job is finished, cancelled or failed. Tasks are stopped, what the log calls complete is committed, and objects
-//! that nobody will read are collected.
+//! Ended: the job is finished, cancelled or failed. Tasks are stopped, complete checkpoints are committed, and unneeded
+//! objects are deleted.
 
 use super::Phase;
 use crate::leader::input::Level;

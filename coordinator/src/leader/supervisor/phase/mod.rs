@@ -1,4 +1,4 @@
-//! Where a leader stands with a job. Each phase has a file with its data and its rules; the data ends with the phase.
+//! The phases of a supervised job. Each phase has a file with its logic and its data, which is dropped when the phase ends.
 //!
 //! ```text
 //! Waiting ─► Starting ─► Stopping ─► Recovering ─► Deploying ─► Running ◄─ Adopting

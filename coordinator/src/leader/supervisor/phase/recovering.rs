@@ -1,5 +1,5 @@
-//! Stopping and Recovering: before a new attempt is deployed the old one's tasks end, and sinks commit the restored
-//! checkpoint and undo what came after it.
+//! Stopping and Recovering: before a new attempt is deployed, the old attempt's tasks stop, and sinks commit the restored
+//! checkpoint and roll back later output.
 
 use super::Phase;
 use crate::leader::commit::Want;

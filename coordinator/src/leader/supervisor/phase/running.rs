@@ -1,5 +1,5 @@
-//! Running: the attempt's tasks are watched, and checkpoints are taken. If a worker waits to leave, the attempt ends at a
-//! checkpoint that is taken for it, so that the next attempt works no row twice.
+//! Running: the leader monitors the attempt's tasks and triggers checkpoints. If a worker is shutting down, the attempt ends
+//! at a dedicated checkpoint, so that the next attempt reprocesses no row.
 
 use super::Phase;
 use crate::leader::input::TaskKey;

@@ -1,8 +1,8 @@
-//! A small world for the leader's core: a log in memory, workers that do what they are told, and faults. Virtual time,
-//! no IO, one seed decides everything.
+//! A test harness for the leader's core: an in-memory log, fake workers and faults. It has virtual time and no IO, and one
+//! seed determines everything.
 //!
-//! It ticks every 20 ms whatever the leader asks for, so it cannot notice a missing timer; the core simulator
-//! (`tests/src/sim/core`) does.
+//! It ticks every 20 ms regardless of the leader's deadlines, so it cannot detect a missing timer. The core simulator
+//! (`tests/src/sim/core`) can.
 
 mod effects;
 mod worker;

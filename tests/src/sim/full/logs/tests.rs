@@ -1,4 +1,4 @@
-//! Histories of logs, sound ones and broken ones: each promise is seen to break by its name.
+//! Valid and invalid log histories: each safety property has a history that violates it.
 
 use super::*;
 
