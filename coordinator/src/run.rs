@@ -307,7 +307,7 @@ mod tests {
     async fn ends_with(mut leading: JoinHandle<()>) -> String {
         let mut api = Box::pin(std::future::pending());
         let forever = std::future::pending::<()>();
-        let never = std::future::pending::<String>();
+        let never = std::future::pending::<RunError>();
         let outcome = until_the_end(forever, never, &mut leading, &mut api).await;
         match outcome.unwrap_err() {
             RunError::Fatal(reason) => reason,

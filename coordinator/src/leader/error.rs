@@ -1,8 +1,9 @@
-//! Errors of the work that the leader does for a job: planning its script, and preparing savepoints, updates and rescales.
+//! Errors of the work that the leader does for a job: planning its script, writing manifests, and preparing operations.
 
 use holdfast_common::CheckpointId;
-use holdfast_dataflow::adopt::Misfit;
-use holdfast_planner::NoPlan;
+use holdfast_common::limits::COMMITTABLES_JOB_BYTES_MAX;
+use holdfast_dataflow::adopt::StateMismatch;
+use holdfast_planner::PlannerError;
 use holdfast_storage::StorageError;
 use holdfast_storage::savepoint::SavepointError;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 pub enum JobPlanError {
     /// The planner rejects the script.
     #[error("the script cannot be planned: {0}")]
-    Script(#[source] Arc<NoPlan>),
+    Script(#[source] Arc<PlannerError>),
     /// The plan must be matched with a checkpoint whose manifest is unavailable.
     #[error("failed to read checkpoint {checkpoint}: {source}")]
     ManifestUnavailable {
@@ -33,17 +34,34 @@ pub enum JobPlanError {
         /// The version that took it.
         version: String,
         /// What does not match.
-        source: Arc<Misfit>,
+        source: Arc<StateMismatch>,
     },
     /// The planner does not implement the request.
     #[error("planning is not supported by this planner")]
     Unsupported,
 }
 
-impl From<NoPlan> for JobPlanError {
-    fn from(error: NoPlan) -> Self {
+impl From<PlannerError> for JobPlanError {
+    fn from(error: PlannerError) -> Self {
         Self::Script(Arc::new(error))
     }
+}
+
+/// Why a checkpoint's manifest was not written.
+#[derive(Debug, thiserror::Error)]
+pub enum ManifestWriteError {
+    /// The write failed.
+    #[error("its manifest could not be written: {0}")]
+    Storage(#[from] StorageError),
+    /// The committables exceed their limit.
+    #[error(
+        "its sinks' pending committables have {bytes} bytes, more than the limit of {COMMITTABLES_JOB_BYTES_MAX} per \
+         checkpoint: too many checkpoints have failed since the last complete one"
+    )]
+    CommittablesTooLarge {
+        /// Their encoded size.
+        bytes: usize,
+    },
 }
 
 /// Why a savepoint, restore, update or rescale failed.

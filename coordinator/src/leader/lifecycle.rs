@@ -80,7 +80,7 @@ pub async fn lead(deps: LeaderDeps, stop: CancellationToken) {
             claimed = claim(&deps) => claimed,
         };
         let Some((epoch, cluster)) = claimed else {
-            tokio::time::sleep(RECLAIM_PAUSE).await;
+            tokio::time::sleep(pause(0)).await;
             continue;
         };
         tracing::info!(node = %deps.node, %epoch, term, "this coordinator leads");

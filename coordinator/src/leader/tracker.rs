@@ -8,13 +8,13 @@
 //! - *a stop has its own checkpoint*: only a checkpoint that paused the sources counts for it, not one that was already in
 //!   flight.
 
+use super::error::ManifestWriteError;
 use super::input::{TaskAck, TaskKey};
 use holdfast_common::backoff::Backoff;
 use holdfast_common::clock::UnixMillis;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::CHECKPOINT_ID_BLOCK;
 use holdfast_common::{AttemptId, CheckpointId};
-use holdfast_storage::StorageError;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Bounds of the delay before a failed final checkpoint is retried.
@@ -472,7 +472,7 @@ impl Tracker {
         &mut self,
         now_ms: u64,
         checkpoint: CheckpointId,
-        result: Result<[u8; 32], StorageError>,
+        result: Result<[u8; 32], ManifestWriteError>,
     ) -> Vec<Step> {
         let Some(c) = self
             .in_flight
@@ -486,7 +486,7 @@ impl Tracker {
                 c.phase = Phase::Proposing;
                 vec![Step::Propose(sha256)]
             }
-            Err(error) => self.fail(now_ms, format!("its manifest could not be written: {error}")),
+            Err(error) => self.fail(now_ms, error.to_string()),
         }
     }
 

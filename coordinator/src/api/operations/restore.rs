@@ -60,7 +60,7 @@ pub(crate) async fn with_restore(
     let source = Savepoint::open(path, store.s3_settings()).await?;
     source.check_objects().await?;
     let manifest = &source.manifest;
-    let stored = description_of(manifest).map_err(conflict)?;
+    let stored = description_of(manifest).map_err(|error| conflict(error.to_string()))?;
     let fixed = Fixed {
         plan_level: Some(stored.plan_level.unwrap_or(features::PLAN_LEVELS - 1)),
         max_parallelism: Some(manifest.max_parallelism),

@@ -110,7 +110,8 @@ async fn draft(api: &Api, job: &Job, settings: &Settings, script: String) -> Res
     let graph = &planned.graph;
     require_key_groups(graph, job.max_parallelism)?;
     let current = current_state(&api.deps.planner, api.deps.snapshots.as_ref(), job).await;
-    let (stored, is_drained) = current.map_err(|reason| ApiError::new(StatusCode::BAD_GATEWAY, reason))?;
+    let (stored, is_drained) =
+        current.map_err(|error| ApiError::new(StatusCode::BAD_GATEWAY, error.to_string()))?;
     let mut report = compare(&stored, graph, is_drained).report;
     report.set_sizes(&sizes(api, job).await.unwrap_or_default());
     report.settings = changed_settings(&job.settings, &graph.settings);

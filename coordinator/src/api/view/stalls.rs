@@ -270,7 +270,9 @@ fn describe(subtasks: &BTreeMap<u32, Lagging<'_>>) -> Option<EventTimeStall> {
         ),
     };
     let state = match (slowest_split.cause(), slowest_split.watermark_ms) {
-        _ if slowest_split.split.is_empty() && table.descriptor.splits == SplitKind::File => "has no file to read",
+        _ if slowest_split.split.is_empty() && table.descriptor.splits == SplitKind::File => {
+            "has no file to read"
+        }
         _ if slowest_split.split.is_empty() => "has nothing to read",
         (StallCause::Unavailable, _) => "cannot be read",
         (StallCause::NoLaterTime, NO_WATERMARK) => "has only rows whose time is NULL",

@@ -2,6 +2,7 @@
 
 use super::trouble::FailureNote;
 use super::{Ctx, Purpose, Supervisor};
+use crate::leader::error::ManifestWriteError;
 use crate::leader::independent;
 use crate::leader::input::{Effect, Level};
 use crate::leader::tracker::{Decided, InFlight, Phase as CheckpointPhase, Step};
@@ -190,11 +191,9 @@ impl Supervisor {
         let Some(id) = self.tracker.in_flight().map(|c| c.id) else {
             return;
         };
-        let reason = format!(
-            "its sinks' unfinished output is described by {bytes} bytes, more than the {COMMITTABLES_JOB_BYTES_MAX} that a \
-             checkpoint may hold: too many checkpoints have failed since the last complete one"
-        );
-        let steps = self.tracker.written(ctx.now.mono_ms, id, Err(reason.clone()));
+        let error = ManifestWriteError::CommittablesTooLarge { bytes };
+        let reason = error.to_string();
+        let steps = self.tracker.written(ctx.now.mono_ms, id, Err(error));
         self.apply_steps(ctx, job, steps);
         self.fail(FailureNote {
             message: format!("checkpoint {id} cannot be taken: {reason}"),
@@ -213,7 +212,11 @@ impl Supervisor {
         let Some(job) = ctx.state.jobs.get(&self.job) else {
             return;
         };
-        let steps = self.tracker.written(ctx.now.mono_ms, checkpoint, result);
+        let steps = self.tracker.written(
+            ctx.now.mono_ms,
+            checkpoint,
+            result.map_err(ManifestWriteError::from),
+        );
         self.apply_steps(ctx, job, steps);
     }
 

@@ -210,7 +210,7 @@ impl Supervisor {
         self.cleanup.proposing = false;
         if refused {
             self.cleanup.tries += 1;
-            self.cleanup.retry_at_ms = ctx.now.mono_ms.saturating_add(COLLECT_RETRY_MS.0);
+            self.cleanup.retry_at_ms = ctx.now.mono_ms.saturating_add(COLLECT_BACKOFF.delay_ms(0));
         }
     }
 }

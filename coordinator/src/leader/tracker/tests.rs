@@ -3,6 +3,7 @@
 
 use super::*;
 use holdfast_common::VertexId;
+use holdfast_storage::StorageError;
 use proptest::prelude::*;
 
 const SETTINGS: TrackerSettings = TrackerSettings {
@@ -122,7 +123,7 @@ fn a_timeout_a_decline_and_a_failed_write_fail_it() {
             .written(
                 1301,
                 CheckpointId(3),
-                Err(StorageError::Unavailable("storage".into()))
+                Err(StorageError::Unavailable("storage".into()).into())
             )
             .len(),
         1
@@ -208,7 +209,7 @@ proptest! {
                     }
                 }
                 Event::Decline(attempt, back) => tracker.declined(now, AttemptId(attempt), CheckpointId(newest.saturating_sub(back)), TASK, "x".into(), false),
-                Event::Written(back, ok) => tracker.written(now, CheckpointId(newest.saturating_sub(back)), if ok { Ok([0; 32]) } else { Err(StorageError::Unavailable("x".into())) }),
+                Event::Written(back, ok) => tracker.written(now, CheckpointId(newest.saturating_sub(back)), if ok { Ok([0; 32]) } else { Err(StorageError::Unavailable("x".into()).into()) }),
                 Event::Decided(back, how) => {
                     let id = newest.saturating_sub(back);
                     log_refused = how == 0;

@@ -74,8 +74,12 @@ impl Observer {
                     trace::event(&format!("coordinator {id}: consensus has stopped: {reason}"));
                     // A disk may stay broken through restarts, longer than the fault's own record.
                     // A newcomer whose addition is not committed takes itself for removed, and is started again.
-                    let is_early = self.logs.has_lost(*id) && matches!(reason, holdfast_raft::FatalError::Removed { .. });
-                    if !may_fail(*id) && !is_early && !reason.to_string().contains("the simulated disk cannot") {
+                    let is_early = self.logs.has_lost(*id)
+                        && matches!(reason, holdfast_raft::FatalError::Removed { .. });
+                    if !may_fail(*id)
+                        && !is_early
+                        && !reason.to_string().contains("the simulated disk cannot")
+                    {
                         self.violate("consensus-lives", format!("coordinator {id}: {reason}"));
                     }
                 }

@@ -102,10 +102,9 @@ impl Supervisor {
                 // The update may be what lets the job take checkpoints again.
                 Stop::GivenUp if !allows_loss => {
                     let reason = format!("no checkpoint could be taken for it: {}", last_failure(job));
-                    self.operations.outcomes.insert(
-                        operation.request.id.clone(),
-                        OperationOutcome::Failed(shortage.to_string()),
-                    );
+                    self.operations
+                        .outcomes
+                        .insert(operation.request.id.clone(), OperationOutcome::Failed(reason));
                     return self.record_operations(ctx, job);
                 }
                 Stop::GivenUp | Stop::Taken(_) => {}

@@ -217,7 +217,10 @@ impl Supervisor {
         if job.damage.is_some() || job.latest_restorable().is_none_or(|c| !c.committed) {
             let reason = "the sinks have not committed its checkpoint; the leader's log has their errors";
             self.advance(ctx, stop, OperationStep::Fail(reason.to_owned()));
-        } else if self.operations.outcomes.get(&stop.request.id) == Some(&OperationOutcome::Done) {
+        } else if matches!(
+            self.operations.outcomes.get(&stop.request.id),
+            Some(OperationOutcome::Done)
+        ) {
             let last_reports = self.last_reports(ctx);
             self.advance(ctx, stop, OperationStep::Complete { last_reports });
         }
