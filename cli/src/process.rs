@@ -12,7 +12,7 @@ use holdfast_common::config::{ConfigError, Configuration, options, yarn};
 use holdfast_coordinator::RunError as CoordinatorError;
 use holdfast_raft::StartError;
 use holdfast_runtime::security::Security;
-use holdfast_worker::RunError as WorkerError;
+use holdfast_worker::WorkerError;
 use holdfast_worker::inspect::ConnectorRegistry;
 use std::io::IsTerminal;
 use std::net::ToSocketAddrs;

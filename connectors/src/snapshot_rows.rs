@@ -58,6 +58,6 @@ impl SnapshotWarning {
         let what = "inserted rows that count twice if they are a snapshot that was sent again";
         context
             .notes
-            .tell(what, rows, || format!("{}: {remedy}", origin()));
+            .report(what, rows, || format!("{}: {remedy}", origin()));
     }
 }

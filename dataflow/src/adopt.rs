@@ -7,7 +7,7 @@
 //! the one of the same kind. Where several are alike they match in their order, provided there are as many on both sides.
 
 use crate::graph::JobGraph;
-use crate::identity::{Identity, STATELESS};
+use crate::identity::{OperatorIdentity, STATELESS};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// State and a plan do not fit together.
@@ -15,13 +15,13 @@ use std::collections::{BTreeMap, BTreeSet};
 pub enum StateMismatch {
     /// Nobody would take it.
     #[error("it holds state of operator '{}' ({}), which the plan does not have", .0.uid, said(.0))]
-    Orphan(Identity),
+    Orphan(OperatorIdentity),
     /// It would begin from nothing.
     #[error("it has no state for operator '{}' ({})", .0.uid, said(.0))]
-    Missing(Identity),
+    Missing(OperatorIdentity),
 }
 
-fn said(operator: &Identity) -> String {
+fn said(operator: &OperatorIdentity) -> String {
     match operator.state.as_str() {
         "" => operator.kind().to_owned(),
         state => format!("{state} {}", operator.about).trim_end().to_owned(),
@@ -34,8 +34,8 @@ fn said(operator: &Identity) -> String {
 /// # Errors
 /// If state would be lost, or an operator had to begin without.
 pub fn adopted_uids(
-    stored: &[Identity],
-    planned: &[Identity],
+    stored: &[OperatorIdentity],
+    planned: &[OperatorIdentity],
     has_output: impl Fn(&str) -> bool,
 ) -> Result<Vec<String>, StateMismatch> {
     let own: BTreeMap<&str, usize> = planned.iter().map(|p| p.uid.as_str()).zip(0..).collect();
@@ -45,8 +45,8 @@ pub fn adopted_uids(
             takes.insert(*same, at);
         }
     }
-    let is_known = |o: &Identity| !o.state.is_empty() && o.state != STATELESS;
-    let names = |o: &Identity| is_known(o).then(|| format!("{}|{}", o.state, o.about));
+    let is_known = |o: &OperatorIdentity| !o.state.is_empty() && o.state != STATELESS;
+    let names = |o: &OperatorIdentity| is_known(o).then(|| format!("{}|{}", o.state, o.about));
     pair(stored, planned, &mut takes, names);
     pair(stored, planned, &mut takes, |o| {
         is_known(o).then(|| o.state.clone())
@@ -57,17 +57,18 @@ pub fn adopted_uids(
         });
     }
     let taken: BTreeSet<usize> = takes.values().copied().collect();
-    let is_orphan = |(at, o): &(usize, &Identity)| {
+    let is_orphan = |(at, o): &(usize, &OperatorIdentity)| {
         !taken.contains(at) && keeps(o) && (o.kind() != "sink" || has_output(&o.uid))
     };
     if let Some((_, orphan)) = stored.iter().enumerate().find(is_orphan) {
         return Err(StateMismatch::Orphan(orphan.clone()));
     }
-    let is_missing = |(at, o): &(usize, &Identity)| !takes.contains_key(at) && keeps(o) && o.kind() != "sink";
+    let is_missing =
+        |(at, o): &(usize, &OperatorIdentity)| !takes.contains_key(at) && keeps(o) && o.kind() != "sink";
     if let Some((_, missing)) = planned.iter().enumerate().find(is_missing) {
         return Err(StateMismatch::Missing(missing.clone()));
     }
-    let uid = |(at, operator): (usize, &Identity)| {
+    let uid = |(at, operator): (usize, &OperatorIdentity)| {
         let whose = takes.get(&at).map_or(operator, |former| &stored[*former]);
         whose.uid.clone()
     };
@@ -75,7 +76,7 @@ pub fn adopted_uids(
 }
 
 /// Whether an operator keeps state, or a sink output.
-pub(crate) fn keeps(operator: &Identity) -> bool {
+pub(crate) fn keeps(operator: &OperatorIdentity) -> bool {
     match operator.state.as_str() {
         "" => !matches!(operator.kind(), "calc" | "window-assign"),
         state => state != STATELESS,
@@ -84,12 +85,12 @@ pub(crate) fn keeps(operator: &Identity) -> bool {
 
 /// Pairs what is left on both sides where it is alike, and there is as much of it.
 fn pair(
-    stored: &[Identity],
-    planned: &[Identity],
+    stored: &[OperatorIdentity],
+    planned: &[OperatorIdentity],
     takes: &mut BTreeMap<usize, usize>,
-    group: impl Fn(&Identity) -> Option<String>,
+    group: impl Fn(&OperatorIdentity) -> Option<String>,
 ) {
-    let groups = |operators: &[Identity], is_left: &dyn Fn(usize) -> bool| {
+    let groups = |operators: &[OperatorIdentity], is_left: &dyn Fn(usize) -> bool| {
         let mut groups: BTreeMap<String, Vec<usize>> = BTreeMap::new();
         for (at, operator) in operators.iter().enumerate().filter(|(at, _)| is_left(*at)) {
             if let Some(group) = group(operator) {
@@ -143,15 +144,15 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn operator(uid: &str, state: &str, about: &str) -> Identity {
-        Identity {
+    fn operator(uid: &str, state: &str, about: &str) -> OperatorIdentity {
+        OperatorIdentity {
             uid: uid.to_owned(),
             state: state.to_owned(),
             about: about.to_owned(),
         }
     }
 
-    fn uids(stored: &[Identity], planned: &[Identity]) -> Result<Vec<String>, StateMismatch> {
+    fn uids(stored: &[OperatorIdentity], planned: &[OperatorIdentity]) -> Result<Vec<String>, StateMismatch> {
         adopted_uids(stored, planned, |uid| uid != "sink-idle")
     }
 
@@ -201,7 +202,7 @@ mod tests {
             "sink-1",
             "sink-2",
         ];
-        let stored = stored.map(Identity::unknown);
+        let stored = stored.map(OperatorIdentity::unknown);
         let planned = [
             operator("source-2", "source b", ""),
             operator("source-9", "source a", ""),

@@ -6,9 +6,9 @@
 
 use crate::descriptor::ConnectorDescriptor;
 use crate::graph::TableSpec;
-use crate::notes::Notes;
 use crate::rejection::{Rejections, RowOrigins};
 pub use crate::rows::{Changelog, RowKind};
+use crate::warnings::Warnings;
 use arrow::array::ArrayRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::clock::SharedClock;
@@ -250,7 +250,7 @@ pub struct SourceContext {
     /// Rows that did not parse and were skipped by option.
     pub bad_records: Arc<AtomicU64>,
     /// What the people who run the job should know of the input, beside that number.
-    pub notes: Arc<Notes>,
+    pub notes: Arc<Warnings>,
     /// For when input has come.
     pub wake: Wake,
     /// Other subtasks, and the next reader of the positions, may run a build of this level ([`holdfast_common::features`]).
@@ -439,7 +439,7 @@ pub struct SinkContext {
     /// For when there is room again.
     pub wake: Wake,
     /// Warnings for the people who run the job.
-    pub notes: Arc<Notes>,
+    pub notes: Arc<Warnings>,
     /// The committables may be read by a build of this level ([`holdfast_common::features`]).
     pub feature_level: u32,
     /// Decides about rows that cannot be written.

@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 /// What `NOW()`, `UUID()` and their like draw their values from.
 #[derive(Clone)]
-pub struct World {
+pub struct RuntimeContext {
     /// The time.
     pub clock: SharedClock,
     /// Random bits.
     pub random: SharedRandom,
 }
 
-/// A vectorised expression. Its values depend on the rows alone, unless it is given a [`World`].
+/// A vectorised expression. Its values depend on the rows alone, unless it is given a [`RuntimeContext`].
 pub trait RowExpr: Send + Sync + Debug {
     /// The value of the expression for every row of `batch`; the array has as many rows as the batch.
     ///
@@ -33,7 +33,7 @@ pub trait RowExpr: Send + Sync + Debug {
 
     /// The expression as one subtask evaluates it, if it reads the clock or draws random values. Such an expression
     /// fails as it stands in the graph.
-    fn in_world(&self, _world: &World) -> Option<ExprRef> {
+    fn with_runtime_context(&self, _runtime: &RuntimeContext) -> Option<ExprRef> {
         None
     }
 }

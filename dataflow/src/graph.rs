@@ -5,7 +5,7 @@
 //! ([`crate::adopt`]).
 
 use crate::descriptor::ConnectorDescriptor;
-use crate::operator::OperatorSpec;
+use crate::operator::{OperatorSpec, list};
 use crate::retractions::{RepeatedRows, RetractionRule};
 use arrow::datatypes::{Schema, SchemaRef};
 use holdfast_common::VertexId;
@@ -64,7 +64,7 @@ pub struct OperatorNode {
 impl OperatorNode {
     /// The table of a sink or a source.
     #[must_use]
-    pub fn written_or_scanned(&self) -> Option<&TableSpec> {
+    pub fn table(&self) -> Option<&TableSpec> {
         match &self.spec {
             OperatorSpec::Source(source) => Some(&source.table),
             OperatorSpec::Sink(table) => Some(table),
@@ -75,7 +75,7 @@ impl OperatorNode {
     /// The dead-letter table of a sink or a source, with the uid that names its committables and files.
     #[must_use]
     pub fn dead_letter_sink(&self) -> Option<(String, &TableSpec)> {
-        let table = self.written_or_scanned()?.dead_letter.as_deref()?;
+        let table = self.table()?.dead_letter.as_deref()?;
         Some((format!("{}-rejected", self.uid), table))
     }
 }
@@ -169,6 +169,17 @@ pub enum Partitioning {
     Rebalance,
 }
 
+impl Partitioning {
+    /// Its text in [`JobGraph::canonical_text`]. The fingerprint hashes it, so it never changes.
+    fn canonical_text(&self) -> String {
+        match self {
+            Self::Forward => "Forward".to_owned(),
+            Self::Hash(columns) => format!("Hash([{}])", list(columns, usize::to_string)),
+            Self::Rebalance => "Rebalance".to_owned(),
+        }
+    }
+}
+
 impl JobGraph {
     /// SHA-256 over a canonical text of the graph, as hexadecimal digits. Of the graph as it was planned: one that has adopted
     /// other uids has another.
@@ -254,7 +265,7 @@ impl JobGraph {
                 vertex.id, vertex.parallelism, vertex.name
             );
             for node in &vertex.chain {
-                let _ = writeln!(text, "  {} {}", node.uid, node.spec.facts().text());
+                let _ = writeln!(text, "  {} {}", node.uid, node.spec.properties().text());
                 for field in node.schema.fields() {
                     let _ = writeln!(text, "    {}: {}", field.name(), field.data_type());
                 }
@@ -263,15 +274,28 @@ impl JobGraph {
         for edge in &self.edges {
             let _ = writeln!(
                 text,
-                "edge {} {}->{}.{} {:?}{}",
+                "edge {} {}->{}.{} {}{}",
                 edge.id,
                 edge.from,
                 edge.to,
                 edge.input,
-                edge.partitioning,
+                edge.partitioning.canonical_text(),
                 if edge.changes { " changes" } else { "" }
             );
         }
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hashed_text_of_a_partitioning_is_pinned() {
+        assert_eq!(Partitioning::Forward.canonical_text(), "Forward");
+        assert_eq!(Partitioning::Rebalance.canonical_text(), "Rebalance");
+        assert_eq!(Partitioning::Hash(Vec::new()).canonical_text(), "Hash([])");
+        assert_eq!(Partitioning::Hash(vec![2, 0]).canonical_text(), "Hash([2, 0])");
     }
 }

@@ -1,5 +1,5 @@
 //! Who an operator is. Its uid is the name of its state in checkpoints and of its output in files, so it must come out the
-//! same in every version: a uid is a digest of a text, made of [`crate::operator::Facts::text`] and the types
+//! same in every version: a uid is a digest of a text, made of [`crate::operator::OperatorProperties::text`] and the types
 //! spelled out here. Nothing in it may change, and no name of a Rust type or field stands in it.
 //! `sql/golden/uids.txt` holds it to that.
 //!
@@ -12,12 +12,12 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// What [`Identity::state`] says of an operator that keeps nothing.
+/// What [`OperatorIdentity::state`] says of an operator that keeps nothing.
 pub const STATELESS: &str = "none";
 
 /// An operator as checkpoints know it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Identity {
+pub struct OperatorIdentity {
     /// The name of its state.
     pub uid: String,
     /// What its state is: operators with equal texts read each other's. Empty if that is not known, as of checkpoints of the
@@ -27,7 +27,7 @@ pub struct Identity {
     pub about: String,
 }
 
-impl Identity {
+impl OperatorIdentity {
     /// One that only the uid is known of.
     #[must_use]
     pub fn unknown(uid: &str) -> Self {
@@ -46,16 +46,20 @@ impl Identity {
 
 /// Gives the operators of one graph their uids, inputs before their consumers.
 #[derive(Debug, Default)]
-pub struct Uids {
+pub struct UidGenerator {
     seen: BTreeMap<String, u32>,
 }
 
-impl Uids {
+impl UidGenerator {
     /// The uid of the next operator. It depends on what the operator does and on what comes before it, not on its place in
     /// the script; of equal operators the first comes first.
     pub fn next(&mut self, spec: &OperatorSpec, schema: &Schema, inputs: &[&str]) -> String {
-        let (kind, inputs) = (spec.facts().kind(), inputs.join(","));
-        let text = format!("{kind}|{}|{}|{inputs}", spec.facts().text(), schema_text(schema));
+        let (kind, inputs) = (spec.properties().kind(), inputs.join(","));
+        let text = format!(
+            "{kind}|{}|{}|{inputs}",
+            spec.properties().text(),
+            schema_text(schema)
+        );
         let ordinal = self.seen.entry(text.clone()).or_insert(0);
         let digest = Sha256::digest(format!("{text}|{ordinal}").as_bytes());
         *ordinal += 1;
@@ -111,18 +115,18 @@ pub(crate) fn type_text(data: &DataType) -> String {
 impl JobGraph {
     /// Every operator, vertex by vertex and first to last.
     #[must_use]
-    pub fn identities(&self) -> Vec<Identity> {
+    pub fn identities(&self) -> Vec<OperatorIdentity> {
         self.vertices.iter().flat_map(|v| self.identities_of(v)).collect()
     }
 
     /// Every operator of a vertex, first to last.
     #[must_use]
-    pub fn identities_of(&self, vertex: &Vertex) -> Vec<Identity> {
+    pub fn identities_of(&self, vertex: &Vertex) -> Vec<OperatorIdentity> {
         let identity = |(node, inputs): (&OperatorNode, Vec<SchemaRef>)| {
-            let meaning = node.spec.facts().meaning(&inputs);
-            let (state, about) = meaning.unwrap_or_else(|| (STATELESS.to_owned(), String::new()));
+            let state_signature = node.spec.properties().state_signature(&inputs);
+            let (state, about) = state_signature.unwrap_or_else(|| (STATELESS.to_owned(), String::new()));
             let uid = node.uid.clone();
-            Identity { uid, state, about }
+            OperatorIdentity { uid, state, about }
         };
         self.operators(vertex).map(identity).collect()
     }

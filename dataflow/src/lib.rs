@@ -10,7 +10,6 @@ pub mod expr;
 pub mod graph;
 pub mod identity;
 pub mod nested;
-pub mod notes;
 pub mod operator;
 pub mod options;
 pub mod rejection;
@@ -18,6 +17,7 @@ pub mod replay;
 pub mod retractions;
 pub mod rows;
 pub mod text;
+pub mod warnings;
 pub mod zone;
 
 pub use arrow;

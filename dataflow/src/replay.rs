@@ -2,7 +2,7 @@
 //! sources have the same input, and its operators compute the same from it.
 
 use crate::connector::{ConnectorRegistry, Replay};
-use crate::expr::{ExprRef, World};
+use crate::expr::{ExprRef, RuntimeContext};
 use crate::graph::{JobGraph, OperatorNode};
 use crate::operator::{CalcSpec, OperatorSpec};
 use holdfast_common::clock::{Clock, Random};
@@ -99,10 +99,10 @@ impl Random for Unused {
 }
 
 fn first_non_deterministic<'a>(mut expressions: impl Iterator<Item = &'a ExprRef>) -> Option<String> {
-    let world = World {
+    let runtime = RuntimeContext {
         clock: Arc::new(Unused),
         random: Arc::new(Unused),
     };
-    let found = expressions.find(|expression| expression.in_world(&world).is_some())?;
+    let found = expressions.find(|expression| expression.with_runtime_context(&runtime).is_some())?;
     Some(format!("it evaluates {}", found.describe()))
 }

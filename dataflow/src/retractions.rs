@@ -70,7 +70,7 @@ impl InexactRetractions {
     pub fn include(self, kind: RowKind) -> bool {
         match self {
             Self::Deletes => kind == RowKind::Delete,
-            Self::All => !kind.adds(),
+            Self::All => !kind.is_accumulate(),
         }
     }
 }

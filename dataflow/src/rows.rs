@@ -40,7 +40,7 @@ impl RowKind {
     /// Whether the row comes; else it goes.
     #[must_use]
     #[inline]
-    pub fn adds(self) -> bool {
+    pub fn is_accumulate(self) -> bool {
         matches!(self, Self::Insert | Self::UpdateAfter)
     }
 
@@ -53,20 +53,20 @@ impl RowKind {
 
 /// A batch with the kinds of its rows.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Rows {
+pub struct RowBatch {
     /// The values.
     pub batch: RecordBatch,
     /// One for each row; `None` if all are inserts.
     pub kinds: Option<Vec<RowKind>>,
 }
 
-impl From<RecordBatch> for Rows {
+impl From<RecordBatch> for RowBatch {
     fn from(batch: RecordBatch) -> Self {
         Self { batch, kinds: None }
     }
 }
 
-impl Rows {
+impl RowBatch {
     /// Rows of these kinds, one for each.
     #[must_use]
     pub fn new(batch: RecordBatch, kinds: Vec<RowKind>) -> Self {

@@ -3,7 +3,7 @@
 
 use chrono::{DateTime, Datelike, NaiveDateTime, Offset, TimeZone};
 use chrono_tz::{OffsetName, TZ_VARIANTS, Tz};
-use holdfast_common::config::{Configuration, options};
+use holdfast_common::config::{ConfigError, Configuration, options};
 use std::fmt;
 
 const DAY_S: i64 = 86_400;
@@ -27,6 +27,28 @@ impl Default for Zone {
     }
 }
 
+/// Why a time zone cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum ZoneError {
+    /// The name is unknown, but its city belongs to a known zone.
+    #[error("invalid time zone '{name}'; did you mean '{suggestion}'?")]
+    Misspelt {
+        /// The name as given.
+        name: String,
+        /// The zone of that city.
+        suggestion: &'static str,
+    },
+    /// The name is neither a zone nor an offset.
+    #[error("invalid time zone '{0}'; expected a name like 'Europe/Oslo' or an offset like 'GMT+08:00'")]
+    Unknown(String),
+    /// `table.local-time-zone` has an invalid value.
+    #[error("'table.local-time-zone': {0}")]
+    Setting(#[source] Box<ZoneError>),
+    /// The configuration cannot be read.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+}
+
 impl Zone {
     /// The zone of a job that sets none.
     pub const UTC: Zone = Zone::Fixed(0);
@@ -35,20 +57,20 @@ impl Zone {
     ///
     /// # Errors
     /// If there is no such zone.
-    pub fn of(config: &Configuration) -> Result<Zone, String> {
-        let name = config.get(&options::LOCAL_TIME_ZONE).map_err(|e| e.to_string())?;
+    pub fn of(config: &Configuration) -> Result<Zone, ZoneError> {
+        let name = config.get(&options::LOCAL_TIME_ZONE)?;
         // Flink's word for the machine's zone. The machines of a cluster need not agree on one.
         if name == "default" {
             return Ok(Self::UTC);
         }
-        Self::parse(&name).map_err(|reason| format!("'table.local-time-zone': {reason}"))
+        Self::parse(&name).map_err(|error| ZoneError::Setting(Box::new(error)))
     }
 
     /// Reads `Europe/Oslo`, `UTC`, `GMT+08:00`, `UTC-3` or `+0530`.
     ///
     /// # Errors
     /// If there is no such zone.
-    pub fn parse(name: &str) -> Result<Zone, String> {
+    pub fn parse(name: &str) -> Result<Zone, ZoneError> {
         let upper = name.to_ascii_uppercase();
         if matches!(upper.as_str(), "UTC" | "GMT" | "UT" | "Z" | "ETC/UTC") {
             return Ok(Self::UTC);
@@ -63,10 +85,11 @@ impl Zone {
             let town = |name: &str| name.rsplit('/').next().unwrap_or_default().to_ascii_uppercase();
             let meant = town(&name.replace(' ', "_"));
             match TZ_VARIANTS.iter().find(|zone| town(zone.name()) == meant) {
-                Some(zone) => format!("'{name}' is no time zone; did you mean '{zone}'?"),
-                None => format!(
-                    "'{name}' is no time zone: write a name like 'Europe/Oslo' or an offset like 'GMT+08:00'"
-                ),
+                Some(zone) => ZoneError::Misspelt {
+                    name: name.to_owned(),
+                    suggestion: zone.name(),
+                },
+                None => ZoneError::Unknown(name.to_owned()),
             }
         })
     }
@@ -202,6 +225,7 @@ mod tests {
         assert!(
             Zone::parse("new york")
                 .unwrap_err()
+                .to_string()
                 .contains("'America/New_York'")
         );
     }

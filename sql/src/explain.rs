@@ -3,7 +3,7 @@
 use crate::{sqltext, types};
 use arrow::datatypes::Schema;
 use holdfast_dataflow::graph::{Edge, JobGraph, Partitioning};
-use holdfast_dataflow::operator::Around;
+use holdfast_dataflow::operator::ExplainContext;
 use holdfast_dataflow::zone::Zone;
 use std::fmt::Write;
 
@@ -38,13 +38,13 @@ pub fn explain(graph: &JobGraph) -> String {
             );
         }
         for (node, inputs) in graph.operators(vertex) {
-            let around = Around {
+            let around = ExplainContext {
                 inputs: &inputs,
                 output: &node.schema,
                 type_name: types::name,
                 identifier: sqltext::identifier,
             };
-            let _ = writeln!(out, "  {}", node.spec.facts().explain(&around));
+            let _ = writeln!(out, "  {}", node.spec.properties().explain(&around));
         }
     }
     out

@@ -17,7 +17,7 @@ use datafusion_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion_expr::{ColumnarValue, Expr, Operator};
 use datafusion_physical_expr::expressions::{BinaryExpr, CastExpr, Column as PhysicalColumn};
 use datafusion_physical_expr::{PhysicalExpr, ScalarFunctionExpr, create_physical_expr};
-use holdfast_dataflow::expr::{ExprError, ExprRef, RowExpr, Term, World};
+use holdfast_dataflow::expr::{ExprError, ExprRef, RowExpr, RuntimeContext, Term};
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -86,7 +86,7 @@ impl RowExpr for DrawingExpr {
         self.terms.clone()
     }
 
-    fn in_world(&self, world: &World) -> Option<ExprRef> {
+    fn with_runtime_context(&self, runtime: &RuntimeContext) -> Option<ExprRef> {
         Some(Arc::new(DrawingExpr {
             text: self.text.clone(),
             terms: self.terms.clone(),
@@ -95,7 +95,7 @@ impl RowExpr for DrawingExpr {
             drawers: self
                 .draws
                 .iter()
-                .map(|draw| ValueGenerator::new(*draw, world))
+                .map(|draw| ValueGenerator::new(*draw, runtime))
                 .collect(),
         }))
     }

@@ -77,8 +77,9 @@ impl SessionSettings {
             _ => match resolve_for_job(key, value) {
                 Ok(Resolution::Applied { key, value }) => {
                     self.kept.insert(key, value);
-                    Zone::of(&self.over(&Configuration::new())?)
-                        .map_err(|reason| PlanError::of_kind(PlanErrorKind::Configuration, pos, reason))?;
+                    Zone::of(&self.over(&Configuration::new())?).map_err(|reason| {
+                        PlanError::of_kind(PlanErrorKind::Configuration, pos, reason.to_string())
+                    })?;
                     true
                 }
                 // A SET does not change a running cluster of Flink's either.

@@ -11,12 +11,12 @@ pub mod inspect;
 pub mod keys;
 pub mod memory;
 pub mod operators;
-#[doc(hidden)]
-pub mod rehearsal;
 pub mod snapshots;
 pub mod state;
+#[cfg(feature = "testing")]
+pub mod testing;
 
-pub use agent::run::{RunError, run};
+pub use agent::run::{WorkerError, run};
 
 /// Target of the log lines that say what this worker has accepted of leaders, and what became of an attempt's tasks. No
 /// filter shows them unless it names the target; the fault harness does, and judges fencing by them. Their fields:
@@ -24,6 +24,6 @@ pub use agent::run::{RunError, run};
 pub const FENCE_TARGET: &str = "holdfast::fence";
 
 #[cfg(test)]
-mod released_tests;
+mod fixtures;
 #[cfg(test)]
-mod testing;
+mod released_tests;

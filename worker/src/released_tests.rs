@@ -2,9 +2,9 @@
 //! `t` were read. c9aec77 ran with `execution.checkpointing.data-inline-threshold: 1 kb`, so its windows are in a keyed object.
 #![allow(clippy::unwrap_used)]
 
+use crate::fixtures::{Input, World};
 use crate::operators::{END_WATERMARK, Operator, WindowAggregate};
 use crate::snapshots::read::{StoredObjects, fetch};
-use crate::testing::{Input, World};
 use arrow::array::AsArray;
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Decimal128Type, Float64Type, Int64Type};
@@ -12,7 +12,7 @@ use arrow::record_batch::RecordBatch;
 use holdfast_common::config::Configuration;
 use holdfast_dataflow::adopt::adopted_uids;
 use holdfast_dataflow::graph::JobGraph;
-use holdfast_dataflow::identity::{Identity, STATELESS};
+use holdfast_dataflow::identity::{OperatorIdentity, STATELESS};
 use holdfast_dataflow::operator::OperatorSpec;
 use holdfast_proto::control::Restore;
 use holdfast_proto::snapshot::{KeyGroupState, SubtaskState};
@@ -43,7 +43,7 @@ fn its_operators_are_found() {
     let manifest = include_bytes!("../../storage/released/01c8cf5/manifest");
     let manifest = manifest_decode(manifest, None).unwrap();
     let uids = manifest.vertices.iter().flat_map(|vertex| &vertex.operator_uids);
-    let stored: Vec<Identity> = uids.map(|uid| Identity::unknown(uid)).collect();
+    let stored: Vec<OperatorIdentity> = uids.map(|uid| OperatorIdentity::unknown(uid)).collect();
     let planned = graph().identities();
     let takes = adopted_uids(&stored, &planned, |_| true).unwrap();
     let mut uids: Vec<&str> = stored.iter().map(|o| o.uid.as_str()).collect();
@@ -59,7 +59,7 @@ fn its_operators_are_found_by_other_plans_too() {
     let manifest = include_bytes!("../../storage/released/01c8cf5/manifest");
     let manifest = manifest_decode(manifest, None).unwrap();
     let uids = manifest.vertices.iter().flat_map(|vertex| &vertex.operator_uids);
-    let stored: Vec<Identity> = uids.map(|uid| Identity::unknown(uid)).collect();
+    let stored: Vec<OperatorIdentity> = uids.map(|uid| OperatorIdentity::unknown(uid)).collect();
     let mut planned = graph().identities();
     for operator in &mut planned {
         operator.uid = format!("{}-9", operator.kind());

@@ -2,26 +2,32 @@
 //! in the middle, on every backend of this build.
 //!
 //! A file begins with statements that all its cases share. A case is `== name`, a script, `--`, and its rows in any order;
-//! `-- by N` says that they are upserts by their first N columns. `holdfast_worker::rehearsal::tables` has the form of rows.
+//! `-- by N` says that they are upserts by their first N columns. `holdfast_worker::testing::tables` has the form of rows.
 //! `HOLDFAST_QUERY=TEXT` runs only the cases with that text in their file's or their own name.
 #![allow(clippy::unwrap_used)]
 
-use holdfast_worker::rehearsal::tables::fold;
-use holdfast_worker::rehearsal::{Backend, Example, Rehearsal};
+use holdfast_worker::testing::tables::fold;
+use holdfast_worker::testing::{Example, TestBackend, TestHarness};
 use std::path::Path;
 
-const MEMORY: Backend = Backend::Named("hashmap");
+const MEMORY: TestBackend = TestBackend::Named("hashmap");
 /// The second one writes after every batch, the third after some.
-const BACKENDS: &[Backend] = &[
+const BACKENDS: &[TestBackend] = &[
     MEMORY,
-    Backend::Pretended(0),
-    Backend::Pretended(1000),
+    TestBackend::Spilling(0),
+    TestBackend::Spilling(1000),
     #[cfg(feature = "rocksdb")]
-    Backend::Named("rocksdb"),
+    TestBackend::Named("rocksdb"),
 ];
 
-fn rows(script: &str, seed: u64, backends: &[Backend], key: Option<usize>) -> Result<Vec<String>, String> {
-    let changes = Rehearsal::with_restores(script, seed, backends).map_err(|failure| failure.to_string())?;
+fn rows(
+    script: &str,
+    seed: u64,
+    backends: &[TestBackend],
+    key: Option<usize>,
+) -> Result<Vec<String>, String> {
+    let changes =
+        TestHarness::with_restores(script, seed, backends).map_err(|failure| failure.to_string())?;
     fold(&changes, key)
 }
 
@@ -65,7 +71,7 @@ fn scripts_leave_their_rows() {
 }
 
 /// Rows of two small numbers that come and go, and those of them that stay.
-fn history(dice: &Rehearsal, len: usize) -> (String, String) {
+fn history(dice: &TestHarness, len: usize) -> (String, String) {
     let value = |end| match dice.roll(end) {
         0 => "null".to_owned(),
         number => number.to_string(),
@@ -100,7 +106,7 @@ fn rows_that_came_and_went_leave_no_trace() {
         &format!("SELECT k, v FROM ({ranked}) WHERE n = 1"),
     ];
     for (seed, query) in (0..).zip(queries.iter().cycle().take(3 * queries.len())) {
-        let dice = Rehearsal::new("", seed);
+        let dice = TestHarness::new("", seed);
         let (a, b) = (history(&dice, 90), history(&dice, 50));
         let script = |a: &str, b: &str| {
             format!(

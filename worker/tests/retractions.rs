@@ -1,6 +1,6 @@
 //! What stateful operators emit for updates, and for retractions of rows that their state does not hold.
 
-use holdfast_worker::rehearsal::{Backend, Example};
+use holdfast_worker::testing::{Example, TestBackend};
 
 const TTL: &str = "SET 'table.exec.state.ttl' = '10 s';";
 
@@ -247,7 +247,7 @@ fn nan_and_infinity_leave_a_sum_when_they_are_retracted() {
 
 #[test]
 fn a_group_with_a_long_list_changes_once_for_a_batch() {
-    for backend in [Backend::Named("hashmap"), Backend::Pretended(0)] {
+    for backend in [TestBackend::Named("hashmap"), TestBackend::Spilling(0)] {
         let mut counts = Example::on("SELECT COLLECT(v)[1] FROM a GROUP BY k", backend);
         assert!(counts.rows(&"1 1,".repeat(20_000)).matches("+U").count() < 300);
         // The next change waits for more rows, but not for long.

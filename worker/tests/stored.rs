@@ -3,7 +3,7 @@
 //! `released/tables/NAME.state` is written by the first run of a new case, and never again.
 #![allow(clippy::unwrap_used)]
 
-use holdfast_worker::rehearsal::Example;
+use holdfast_worker::testing::Example;
 use std::path::Path;
 
 /// The feature level of the jobs that stored it.

@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 use holdfast_common::features::FEATURE_LEVEL;
-use holdfast_worker::rehearsal::tables::fold;
-use holdfast_worker::rehearsal::{Backend, Rehearsal};
+use holdfast_worker::testing::tables::fold;
+use holdfast_worker::testing::{TestBackend, TestHarness};
 
 const TABLES: &str = "
 CREATE TABLE orders (id INT, customer INT, PRIMARY KEY (id) NOT ENFORCED)
@@ -22,15 +22,15 @@ const TTL: &str = "SET 'table.exec.state.ttl' = '1 min';";
 const LOOKUP: &str = "timed_orders o JOIN customers FOR SYSTEM_TIME AS OF o.now AS c ON o.customer = c.id";
 
 /// A job that takes no checkpoints, so that no barrier releases a deletion.
-struct Job(Rehearsal);
+struct Job(TestHarness);
 
 impl Job {
     fn start(script: &str, plan_level: u32, parallelism: usize, seed: u64) -> Self {
-        let mut job = Rehearsal::new(&format!("{TABLES}{script}"), seed);
+        let mut job = TestHarness::new(&format!("{TABLES}{script}"), seed);
         job.settings
             .set("pipeline.plan-level", &plan_level.to_string())
             .unwrap();
-        job.start(parallelism, Backend::Named("hashmap")).unwrap();
+        job.start(parallelism, TestBackend::Named("hashmap")).unwrap();
         Self(job)
     }
 

@@ -6,7 +6,7 @@ use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::output::{Table, colours, count, moment, or_dash};
 use holdfast_storage::S3Settings;
-use holdfast_worker::inspect::{Inventory, OperatorInventory, inventory};
+use holdfast_worker::inspect::{OperatorInventory, SavepointInventory, inventory};
 use serde_json::{Value, json};
 
 /// `state`.
@@ -34,7 +34,7 @@ fn location(args: &InspectArgs) -> Result<String, Failure> {
     Ok(path.display().to_string())
 }
 
-fn as_json(found: &Inventory) -> Value {
+fn as_json(found: &SavepointInventory) -> Value {
     let operator = |operator: &OperatorInventory| {
         json!({
             "uid": operator.uid,
@@ -55,7 +55,7 @@ fn as_json(found: &Inventory) -> Value {
     })
 }
 
-fn text(found: &Inventory) -> String {
+fn text(found: &SavepointInventory) -> String {
     let what = match &found.job_name {
         Some(name) => format!("savepoint of job '{name}', checkpoint {}", found.checkpoint),
         None => format!("checkpoint {}", found.checkpoint),

@@ -39,5 +39,5 @@ pub(super) fn was_removed(path: &Path, file_mtime_ns: i64) -> bool {
 pub(super) fn report_removed(context: &SourceContext, path: &Path, position: &str) {
     let what = "files that were removed or emptied before they were read to their end";
     let example = || format!("{}: read up to {position}", path.display());
-    context.notes.tell(what, 1, example);
+    context.notes.report(what, 1, example);
 }

@@ -4,7 +4,7 @@ use super::position::Position;
 use super::split::Split;
 use super::stream::Stream;
 use holdfast_dataflow::connector::ConnectorError;
-use holdfast_dataflow::notes::Notes;
+use holdfast_dataflow::warnings::Warnings;
 use holdfast_formats::{Consumed, DecodeWarning, FileHeader, HEAD_BYTES_MAX, ParseFailure, TextDecoder};
 
 /// What some programs put before the first character of a text in UTF-8.
@@ -17,7 +17,7 @@ pub(super) fn preamble(
     stream: &Stream,
     split: &mut Split,
     at_end: bool,
-    notes: &Notes,
+    notes: &Warnings,
 ) -> Result<Option<Consumed>, ConnectorError> {
     let offset = split.position.offset;
     if offset == 0 && stream.window().starts_with(BYTE_ORDER_MARK) {
@@ -94,8 +94,8 @@ pub(super) fn head(decoder: &dyn TextDecoder, split: &Split) -> Result<Option<Fi
 }
 
 /// Tells people of something in a split's file.
-pub(super) fn tell(notes: &Notes, split: &Split, warning: DecodeWarning) {
-    notes.tell(warning.what, warning.count, || {
+pub(super) fn tell(notes: &Warnings, split: &Split, warning: DecodeWarning) {
+    notes.report(warning.what, warning.count, || {
         format!("{}: {}", split.place(warning.line), warning.example)
     });
 }

@@ -198,7 +198,7 @@ impl PartWriter {
         if self.output.changelog == Changelog::Append {
             return Ok(stored);
         }
-        let adds = (0..rows.num_rows()).map(|row| kinds.get(row).is_none_or(|kind| kind.adds()));
+        let adds = (0..rows.num_rows()).map(|row| kinds.get(row).is_none_or(|kind| kind.is_accumulate()));
         let (mut fields, mut columns) = (stored.schema_ref().fields().to_vec(), stored.columns().to_vec());
         fields.push(Arc::new(Field::new("adds", DataType::Boolean, false)));
         columns.push(Arc::new(BooleanArray::new(adds.collect(), None)));

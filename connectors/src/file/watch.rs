@@ -260,7 +260,7 @@ impl FileReader {
                     )
                 };
                 let what = "files that were replaced before all of them was read";
-                self.context.notes.tell(what, 1, example);
+                self.context.notes.report(what, 1, example);
             } else if was_removed(&split.path, position.mtime_ns) {
                 report_removed(&self.context, &split.path, &position.place());
             } else {

@@ -12,8 +12,8 @@ use holdfast_common::clock::Clock;
 use holdfast_dataflow::connector::{
     ConnectorError, Source, SourceContext, SourcePoll, SourceReader, SplitState, Wake,
 };
-use holdfast_dataflow::notes::Notes;
 use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections};
+use holdfast_dataflow::warnings::Warnings;
 use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ pub(super) struct World {
     clock: Arc<TestClock>,
     pub(super) bad: Arc<AtomicU64>,
     pub(super) feature_level: u32,
-    pub(super) notes: Arc<Notes>,
+    pub(super) notes: Arc<Warnings>,
     rejections: Arc<Rejections>,
 }
 

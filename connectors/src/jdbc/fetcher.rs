@@ -116,7 +116,7 @@ impl Fetcher {
                         let emitted = std::mem::take(&mut split.position).rows;
                         self.context
                             .notes
-                            .tell(what, emitted, || format!("{}, {}", self.table, split.id));
+                            .report(what, emitted, || format!("{}, {}", self.table, split.id));
                     }
                     Err(error) if error.cause.is_retriable() && retries < RETRIES_MAX => {
                         retries += 1;

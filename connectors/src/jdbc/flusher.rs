@@ -71,7 +71,7 @@ impl Reporter for NoteReporter<'_> {
 
     fn count(&self, warning: &Warning, rows: u64) {
         let example = || format!("{}: {}", self.table, warning.example);
-        self.context.notes.tell(warning.what, rows, example);
+        self.context.notes.report(warning.what, rows, example);
     }
 }
 
@@ -252,7 +252,7 @@ impl Flusher<'_> {
                 "changes skipped because they conflict with another row and a later change replaces them";
             self.context
                 .notes
-                .tell(what, 1, || self.table.failed(error).to_string());
+                .report(what, 1, || self.table.failed(error).to_string());
             self.next += 1;
         }
         is_superseded

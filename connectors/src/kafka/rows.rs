@@ -170,7 +170,7 @@ impl Rows {
             for warning in decoder.take_warnings() {
                 context
                     .notes
-                    .tell(warning.what, warning.count, || here(&warning.example));
+                    .report(warning.what, warning.count, || here(&warning.example));
             }
             Ok(rows)
         };
@@ -183,7 +183,7 @@ impl Rows {
             return Ok((values, kinds));
         }
         let keys = self.key.as_mut().map(flush).transpose()?;
-        context.notes.tell(
+        context.notes.report(
             "records left out since they have no key",
             std::mem::take(&mut self.keyless),
             || here("a table of connector 'kafka' without 'key.format' reads them"),

@@ -108,7 +108,7 @@ pub(super) async fn positions(
                 // Flink needs no right to such a group, so its scripts must run without one.
                 Err(error @ Error::Refused { .. }) => {
                     let what = "topics whose start moves if the job restarts before its first checkpoint";
-                    context.notes.tell(what, 1, || error.to_string());
+                    context.notes.report(what, 1, || error.to_string());
                 }
                 other => other?,
             }

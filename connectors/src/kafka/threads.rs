@@ -1,7 +1,7 @@
 //! The threads on which all Kafka tables of a process wait for brokers.
 
 use holdfast_dataflow::connector::ConnectorError;
-use holdfast_dataflow::notes::Notes;
+use holdfast_dataflow::warnings::Warnings;
 use holdfast_kafka::{Error, ResponseError};
 use holdfast_runtime::io_pool;
 use std::time::Duration;
@@ -85,8 +85,8 @@ fn advice(code: ResponseError) -> &'static str {
 }
 
 /// Counts a request that a broker has delayed because of `quota`.
-pub(super) fn report_throttle(notes: &Notes, broker: i32, quota: &str) {
-    notes.tell("requests that Kafka has throttled", 1, || {
+pub(super) fn report_throttle(notes: &Warnings, broker: i32, quota: &str) {
+    notes.report("requests that Kafka has throttled", 1, || {
         format!("broker {broker} enforces a quota on this client; see {quota} and request_percentage")
     });
 }

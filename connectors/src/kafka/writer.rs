@@ -208,8 +208,8 @@ impl KafkaWriter {
                 let is_there = messages.map_or(Ok(false), |messages| messages.write(&mut bytes, row))?;
                 Ok(is_there.then_some(begin..bytes.len()))
             };
-            let is_tombstone =
-                self.layout.changelog == Changelog::Upsert && kinds.get(row).is_some_and(|kind| !kind.adds());
+            let is_tombstone = self.layout.changelog == Changelog::Upsert
+                && kinds.get(row).is_some_and(|kind| !kind.is_accumulate());
             let (key, value) = (write(keys.as_ref())?, write((!is_tombstone).then_some(&values))?);
             let timestamp_ms = times
                 .filter(|times| times.is_valid(row))

@@ -90,7 +90,7 @@ fn result_changes(graph: &JobGraph) -> bool {
         vertex
             .chain
             .iter()
-            .fold(input, |changes, node| node.spec.facts().changes(changes))
+            .fold(input, |changes, node| node.spec.properties().changes(changes))
     })
 }
 

@@ -6,7 +6,7 @@ use holdfast_common::{Incarnation, VertexId};
 use holdfast_dataflow::adopt::{StateMismatch, adopted_uids};
 use holdfast_dataflow::compatibility::JobDescription;
 use holdfast_dataflow::graph::JobGraph;
-use holdfast_dataflow::identity::Identity;
+use holdfast_dataflow::identity::OperatorIdentity;
 use holdfast_dataflow::operator::OperatorSpec;
 use holdfast_machine::state::SlotAssignment;
 use holdfast_proto::snapshot::{Manifest, StateSignature};
@@ -37,7 +37,7 @@ pub struct VertexShape {
     /// Number of subtasks.
     pub parallelism: u32,
     /// Its operators, first to last.
-    pub operators: Vec<Identity>,
+    pub operators: Vec<OperatorIdentity>,
 }
 
 /// What planning a job's script has brought.
@@ -62,7 +62,7 @@ impl VertexShape {
     /// What a manifest says of its operators' state.
     #[must_use]
     pub fn state_signatures(&self) -> Vec<StateSignature> {
-        let meaning = |operator: &Identity| StateSignature {
+        let meaning = |operator: &OperatorIdentity| StateSignature {
             state: operator.state.clone(),
             description: operator.about.clone(),
         };
@@ -99,7 +99,8 @@ impl Shape {
     pub fn of_manifest(manifest: &Manifest) -> Self {
         let vertices = manifest.vertices.iter().map(|vertex| {
             let uids = vertex.operator_uids.iter();
-            let mut operators: Vec<Identity> = uids.map(|uid| Identity::unknown(uid)).collect();
+            let mut operators: Vec<OperatorIdentity> =
+                uids.map(|uid| OperatorIdentity::unknown(uid)).collect();
             for (operator, meaning) in operators.iter_mut().zip(&vertex.state_signatures) {
                 operator.state.clone_from(&meaning.state);
                 operator.about.clone_from(&meaning.description);
@@ -125,7 +126,7 @@ impl Shape {
     /// # Errors
     /// If state of the checkpoint has no operator, or an operator no state.
     pub fn adopting(mut self, manifest: &Manifest) -> Result<Self, StateMismatch> {
-        let all = |shape: &Self| -> Vec<Identity> {
+        let all = |shape: &Self| -> Vec<OperatorIdentity> {
             let operators = shape.vertices.iter().flat_map(|vertex| &vertex.operators);
             operators.cloned().collect()
         };

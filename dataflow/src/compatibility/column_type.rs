@@ -36,6 +36,14 @@ impl Default for ColumnType {
     }
 }
 
+/// A checkpoint describes a column with a type that this build does not know.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("unknown column type '{name}'")]
+pub struct UnknownColumnType {
+    /// The type as the checkpoint spells it.
+    pub name: String,
+}
+
 impl ColumnType {
     /// The stored form of a type.
     #[must_use]
@@ -63,16 +71,16 @@ impl ColumnType {
     ///
     /// # Errors
     /// If this build does not know the type.
-    pub fn data_type(&self) -> Result<DataType, String> {
+    pub fn data_type(&self) -> Result<DataType, UnknownColumnType> {
         Ok(match self {
             Self::Scalar(text) => text
                 .parse()
-                .map_err(|_| format!("unknown column type '{text}'"))?,
+                .map_err(|_| UnknownColumnType { name: text.clone() })?,
             Self::Array { element } => nested::array(element.data_type()?),
             Self::Map { key, value } => nested::map(key.data_type()?, value.data_type()?),
             Self::Row { fields } => {
                 let fields = fields.iter().map(|(name, ty)| Ok((name, ty.data_type()?)));
-                nested::row(fields.collect::<Result<Vec<_>, String>>()?)
+                nested::row(fields.collect::<Result<Vec<_>, UnknownColumnType>>()?)
             }
         })
     }

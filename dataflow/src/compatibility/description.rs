@@ -1,9 +1,9 @@
 //! What a checkpoint says about its operators' state, so that another script can be compared with it.
 
-use super::lineage::Plan;
+use super::lineage::TracedPlan;
 use super::{ColumnType, TableIdentity};
 use crate::graph::JobGraph;
-use crate::identity::Identity;
+use crate::identity::OperatorIdentity;
 use crate::operator::AggregateFunction;
 use holdfast_common::config::options;
 use serde::{Deserialize, Serialize};
@@ -31,7 +31,7 @@ pub struct OperatorDescription {
     pub name: String,
     /// Its lines of the script.
     pub lines: Vec<u32>,
-    /// [`Identity::state`].
+    /// [`OperatorIdentity::state`].
     pub state: String,
     /// What its state is made of. Without it, only an operator with the same uid takes the state.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -131,7 +131,7 @@ impl OperatorDescription {
     /// Whether it keeps state, or is a sink.
     #[must_use]
     pub fn has_state(&self) -> bool {
-        crate::adopt::keeps(&Identity {
+        crate::adopt::keeps(&OperatorIdentity {
             uid: self.uid.clone(),
             state: self.state.clone(),
             about: String::new(),
@@ -144,15 +144,16 @@ impl JobDescription {
     #[must_use]
     pub fn of(graph: &JobGraph) -> Self {
         let nodes = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
-        let operators = nodes.zip(graph.identities()).zip(Plan::of(graph).describe()).map(
-            |((node, identity), details)| OperatorDescription {
+        let operators = nodes
+            .zip(graph.identities())
+            .zip(TracedPlan::of(graph).describe())
+            .map(|((node, identity), details)| OperatorDescription {
                 details,
                 uid: identity.uid,
                 name: node.name.clone(),
                 lines: node.lines.clone(),
                 state: identity.state,
-            },
-        );
+            });
         let plan_level = graph.settings.get(options::PLAN_LEVEL.info.key);
         Self {
             plan_level: plan_level.and_then(|level| level.parse().ok()),
@@ -162,7 +163,7 @@ impl JobDescription {
 
     /// What is known of a checkpoint from before feature level 3, which stores no description.
     #[must_use]
-    pub fn of_identities(identities: impl IntoIterator<Item = Identity>) -> Self {
+    pub fn of_identities(identities: impl IntoIterator<Item = OperatorIdentity>) -> Self {
         let operators = identities.into_iter().map(|identity| OperatorDescription {
             name: identity.kind().to_owned(),
             uid: identity.uid,

@@ -1,21 +1,21 @@
 //! Holds one operator of a plan against one stored operator.
 
-use super::lineage::{Layout, Plan, Route, Traced};
-use super::matching::{Decisions, Verdict};
+use super::lineage::{InputRoute, PartIndexes, TracedOperator, TracedPlan};
+use super::matching::{Decisions, StartState};
 use super::{PathDescription, StateDescription, table};
 use crate::operator::{JoinKind, OperatorSpec};
 
 /// What the two have in common, given that they have the same form and the same keys.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Fit {
-    pub layout: Layout,
+pub(super) struct StateFit {
+    pub layout: PartIndexes,
     /// The operator gets the same rows as the stored one, apart from their columns.
     pub has_same_rows: bool,
     /// Why the stored state would give wrong results, if it would.
     pub conflict: Option<&'static str>,
 }
 
-impl Fit {
+impl StateFit {
     /// How many parts it takes, and how many start empty.
     pub fn counts(&self) -> (usize, usize) {
         let parts = self.layout.iter().flatten();
@@ -25,19 +25,19 @@ impl Fit {
 }
 
 /// The routes of one input, each with the stored path that it continues, and the stored paths that have ended.
-pub(super) struct Pairing<'a> {
-    pub routes: Vec<(&'a Route, Option<&'a PathDescription>)>,
+pub(super) struct RoutePairing<'a> {
+    pub routes: Vec<(&'a InputRoute, Option<&'a PathDescription>)>,
     pub ended: Vec<&'a PathDescription>,
 }
 
 /// A route continues a path from the same origin. `needs_keys`: only if it also has the same keys.
 pub(super) fn pair<'a>(
-    routes: &'a [Route],
+    routes: &'a [InputRoute],
     paths: &'a [PathDescription],
     decisions: &Decisions,
     needs_keys: bool,
-) -> Pairing<'a> {
-    let mut pairing = Pairing {
+) -> RoutePairing<'a> {
+    let mut pairing = RoutePairing {
         routes: routes.iter().map(|route| (route, None)).collect(),
         ended: paths.iter().collect(),
     };
@@ -69,25 +69,21 @@ pub(super) fn pair<'a>(
 
 /// `None` if the two are different operators.
 pub(super) fn fit(
-    plan: &Plan<'_>,
+    plan: &TracedPlan<'_>,
     index: usize,
-    own: &Traced,
+    own: &TracedOperator,
     stored: &StateDescription,
     decisions: &Decisions,
-) -> Option<Fit> {
+) -> Option<StateFit> {
     if own.details.form != stored.form || own.routes.len() != stored.inputs.len() {
         return None;
     }
     let spec = &plan.nodes[index].operator.spec;
-    let mut fit = Fit {
+    let mut fit = StateFit {
         has_same_rows: true,
-        ..Fit::default()
+        ..StateFit::default()
     };
-    if let Some((table, identity)) = plan.nodes[index]
-        .operator
-        .written_or_scanned()
-        .zip(own.details.table.as_ref())
-    {
+    if let Some((table, identity)) = plan.nodes[index].operator.table().zip(own.details.table.as_ref()) {
         fit.layout = vec![table::same_columns(
             table,
             &own.details.inputs[0].parts,
@@ -122,11 +118,11 @@ pub(super) fn fit(
                 .zip(&layout)
                 .any(|(part, stored)| stored.is_none() && !part.was_null);
             let conflict = match (origin, route.path.changes) {
-                (Some(Verdict::Filled), _) => Some("the operator before it emits all its rows again"),
-                (Some(Verdict::Kept), true) if !is_same => {
+                (Some(StartState::Filled), _) => Some("the operator before it emits all its rows again"),
+                (Some(StartState::Kept), true) if !is_same => {
                     Some("its input retracts rows, and is filtered differently")
                 }
-                (Some(Verdict::Kept), true) if misses_values && needs_whole_retractions => {
+                (Some(StartState::Kept), true) if misses_values && needs_whole_retractions => {
                     Some("its input retracts rows, and it needs values of them that it has not kept")
                 }
                 _ => None,

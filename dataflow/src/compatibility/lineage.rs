@@ -4,7 +4,7 @@
 //! operator. An origin names its columns by their positions in the stored state. Two plans therefore agree on a lineage if
 //! they compute the same value from the same state, whatever the names are and however the expression is cut into operators.
 
-use super::shape::Shape;
+use super::shape::StateShape;
 use super::{
     AggregateDescription, ColumnType, InputDescription, PathDescription, StateDescription, StatePart,
     TableIdentity, table,
@@ -36,7 +36,7 @@ pub(super) fn digest<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
 
 /// Where the values of a column or an aggregate come from.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Lineage {
+pub(super) struct ColumnLineage {
     pub id: String,
     /// For people.
     pub label: String,
@@ -48,29 +48,29 @@ pub(super) struct Lineage {
 
 /// The rows that go from an origin to one input of an operator.
 #[derive(Debug, Clone)]
-pub(super) struct Route {
+pub(super) struct InputRoute {
     /// As it is stored, with an index of the plan as its origin.
     pub path: PathDescription,
     /// Its first operator that does not get all rows of the origin's task: the first of another vertex, or a sink.
     pub branch: usize,
     /// One for each part.
-    pub parts: Vec<Lineage>,
+    pub parts: Vec<ColumnLineage>,
 }
 
 /// For each input and part of an operator, its index in the stored state; `None` if it starts empty.
-pub(super) type Layout = Vec<Vec<Option<usize>>>;
+pub(super) type PartIndexes = Vec<Vec<Option<usize>>>;
 
 /// An operator with its state and with the rows that it gets.
-pub(super) struct Traced {
+pub(super) struct TracedOperator {
     pub details: StateDescription,
     /// By input.
-    pub routes: Vec<Vec<Route>>,
+    pub routes: Vec<Vec<InputRoute>>,
 }
 
-impl Traced {
+impl TracedOperator {
     /// All that decides which rows it gets: for each input and route, its origin and its conditions.
     pub fn row_selection(&self) -> Vec<Vec<(usize, String)>> {
-        let selection = |route: &Route| (route.path.from, route.path.conditions.clone());
+        let selection = |route: &InputRoute| (route.path.from, route.path.conditions.clone());
         self.routes
             .iter()
             .map(|routes| routes.iter().map(selection).collect())
@@ -78,7 +78,7 @@ impl Traced {
     }
 
     /// Every part is where it is.
-    pub fn own_layout(&self) -> Layout {
+    pub fn own_layout(&self) -> PartIndexes {
         let inputs = self.details.inputs.iter();
         inputs
             .map(|input| (0..input.parts.len()).map(Some).collect())
@@ -87,18 +87,18 @@ impl Traced {
 }
 
 /// Rows on their way.
-struct Flow {
+struct TracedStream {
     origin: usize,
     branch: Option<usize>,
     conditions: Vec<String>,
-    columns: Vec<Lineage>,
+    columns: Vec<ColumnLineage>,
 }
 
 /// One operator of a plan.
-pub(super) struct Node<'a> {
+pub(super) struct TracedNode<'a> {
     pub operator: &'a OperatorNode,
     /// `None` for one without state.
-    pub shape: Option<Shape<'a>>,
+    pub shape: Option<StateShape<'a>>,
     /// How many stateful operators its longest way from a source has.
     pub depth: usize,
     /// The operators that it reads, each with the number of the input.
@@ -109,15 +109,15 @@ pub(super) struct Node<'a> {
 }
 
 /// The operators of a graph in the order of descriptions, in which producers come first.
-pub(super) struct Plan<'a> {
-    pub nodes: Vec<Node<'a>>,
+pub(super) struct TracedPlan<'a> {
+    pub nodes: Vec<TracedNode<'a>>,
     /// The columns that each origin emits, once it is known what state it has.
-    outputs: Vec<Vec<Lineage>>,
+    outputs: Vec<Vec<ColumnLineage>>,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> TracedPlan<'a> {
     pub fn of(graph: &'a JobGraph) -> Self {
-        let (mut nodes, mut last_of_vertex) = (Vec::<Node<'a>>::new(), Vec::new());
+        let (mut nodes, mut last_of_vertex) = (Vec::<TracedNode<'a>>::new(), Vec::new());
         for vertex in &graph.vertices {
             for (position, (operator, schemas)) in graph.operators(vertex).enumerate() {
                 let producer = |edge: &crate::graph::Edge| {
@@ -133,16 +133,16 @@ impl<'a> Plan<'a> {
                         .any(|(from, to)| *to == input && nodes[*from].changes)
                 };
                 let changes: Vec<bool> = (0..schemas.len()).map(retracts).collect();
-                let shape = Shape::of(&operator.spec, &changes);
+                let shape = StateShape::of(&operator.spec, &changes);
                 let depth = producers.iter().map(|(from, _)| nodes[*from].depth).max();
-                nodes.push(Node {
+                nodes.push(TracedNode {
                     operator,
                     depth: depth.unwrap_or(0) + usize::from(shape.is_some()),
                     shape,
                     producers,
                     schemas,
                     is_chained: position > 0 && !matches!(operator.spec, OperatorSpec::Sink(_)),
-                    changes: operator.spec.facts().changes(changes.contains(&true)),
+                    changes: operator.spec.properties().changes(changes.contains(&true)),
                 });
             }
             last_of_vertex.push(nodes.len().saturating_sub(1));
@@ -165,10 +165,10 @@ impl<'a> Plan<'a> {
     }
 
     /// An operator whose origins are settled; `None` if it has no state.
-    pub fn trace(&self, index: usize) -> Option<Traced> {
+    pub fn trace(&self, index: usize) -> Option<TracedOperator> {
         let node = &self.nodes[index];
         let shape = node.shape.as_ref()?;
-        let mut traced = Traced {
+        let mut traced = TracedOperator {
             details: StateDescription {
                 form: shape.form.clone(),
                 pane_ms: match &node.operator.spec {
@@ -176,7 +176,7 @@ impl<'a> Plan<'a> {
                     _ => None,
                 },
                 ttl_ms: shape.inputs.iter().map(|input| input.ttl_ms).collect(),
-                table: node.operator.written_or_scanned().map(TableIdentity::of),
+                table: node.operator.table().map(TableIdentity::of),
                 ..StateDescription::default()
             },
             routes: Vec::new(),
@@ -187,7 +187,7 @@ impl<'a> Plan<'a> {
             for (producer, _) in node.producers.iter().filter(|(_, to)| *to == number) {
                 for flow in self.flows(*producer) {
                     let typed = |column: usize| typed(&flow.columns, schema, column);
-                    let parts: Vec<Lineage> = match shape.aggregates {
+                    let parts: Vec<ColumnLineage> = match shape.aggregates {
                         Some(calls) => calls.iter().map(|call| aggregate(call, &typed)).collect(),
                         None => (0..schema.fields().len()).map(typed).collect(),
                     };
@@ -203,7 +203,7 @@ impl<'a> Plan<'a> {
                         parts: parts.iter().map(|part| part.id.clone()).collect(),
                     };
                     let branch = flow.branch.unwrap_or(index);
-                    routes.push(Route { path, branch, parts });
+                    routes.push(InputRoute { path, branch, parts });
                 }
             }
             traced.details.inputs.push(InputDescription {
@@ -219,7 +219,7 @@ impl<'a> Plan<'a> {
     }
 
     /// [`StateDescription::condition`] of an operator that has this layout.
-    pub fn condition(&self, index: usize, layout: &Layout) -> String {
+    pub fn condition(&self, index: usize, layout: &PartIndexes) -> String {
         let node = &self.nodes[index];
         let condition = match &node.operator.spec {
             OperatorSpec::Join(join) => {
@@ -238,22 +238,22 @@ impl<'a> Plan<'a> {
     }
 
     /// An origin has this layout. `is_kept`: it has emitted rows before, in which its added parts were empty.
-    pub fn settle(&mut self, index: usize, layout: &Layout, is_kept: bool) {
+    pub fn settle(&mut self, index: usize, layout: &PartIndexes, is_kept: bool) {
         self.outputs[index] = self.nodes[index].output(layout, is_kept);
     }
 
     /// What an operator emits, by origin.
-    fn flows(&self, index: usize) -> Vec<Flow> {
+    fn flows(&self, index: usize) -> Vec<TracedStream> {
         let node = &self.nodes[index];
         if node.shape.is_some() {
-            return vec![Flow {
+            return vec![TracedStream {
                 origin: index,
                 branch: None,
                 conditions: Vec::new(),
                 columns: self.outputs[index].clone(),
             }];
         }
-        let mut flows: Vec<Flow> = node
+        let mut flows: Vec<TracedStream> = node
             .producers
             .iter()
             .flat_map(|(producer, _)| self.flows(*producer))
@@ -266,9 +266,9 @@ impl<'a> Plan<'a> {
     }
 }
 
-impl Node<'_> {
+impl TracedNode<'_> {
     fn input_schema(&self, number: usize) -> &Schema {
-        match self.operator.written_or_scanned() {
+        match self.operator.table() {
             Some(table) => &table.schema,
             None => self.schemas.get(number).unwrap_or(&self.operator.schema),
         }
@@ -305,7 +305,7 @@ impl Node<'_> {
     }
 
     /// The parts of an origin under the names that they have in the stored state.
-    fn named_parts(&self, layout: &Layout, is_kept: bool) -> Vec<Vec<Lineage>> {
+    fn named_parts(&self, layout: &PartIndexes, is_kept: bool) -> Vec<Vec<ColumnLineage>> {
         let aggregates = self
             .shape
             .as_ref()
@@ -317,7 +317,7 @@ impl Node<'_> {
             let counts = aggregates
                 .get(index)
                 .is_some_and(|call| call.function == AggregateFunction::Count);
-            Lineage {
+            ColumnLineage {
                 id: stored.map_or_else(
                     || format!("new {input}.{index}"),
                     |stored| format!("{input}.{stored}"),
@@ -338,14 +338,14 @@ impl Node<'_> {
     }
 
     /// The columns that an origin emits.
-    fn output(&self, layout: &Layout, is_kept: bool) -> Vec<Lineage> {
-        let own = |id: String| Lineage {
+    fn output(&self, layout: &PartIndexes, is_kept: bool) -> Vec<ColumnLineage> {
+        let own = |id: String| ColumnLineage {
             id,
-            ..Lineage::default()
+            ..ColumnLineage::default()
         };
         let key = |index: usize| own(format!("key {index}"));
         let mut parts = self.named_parts(layout, is_kept).concat();
-        let mut columns: Vec<Lineage> = match &self.operator.spec {
+        let mut columns: Vec<ColumnLineage> = match &self.operator.spec {
             OperatorSpec::Source(source) => match &source.computed {
                 Some(computed) => project(computed, parts),
                 None => parts,
@@ -373,10 +373,10 @@ impl Node<'_> {
     }
 
     /// Takes rows through a stateless operator.
-    fn pass(&self, flow: &mut Flow) {
+    fn pass(&self, flow: &mut TracedStream) {
         let input = std::mem::take(&mut flow.columns);
         let column = |index: &usize| input.get(*index).cloned().unwrap_or_default();
-        let appended = |from: &Lineage, first: usize| -> Vec<Lineage> {
+        let appended = |from: &ColumnLineage, first: usize| -> Vec<ColumnLineage> {
             let count = self.operator.schema.fields().len().saturating_sub(first);
             (0..count)
                 .map(|index| derive(&index.to_string(), std::slice::from_ref(from)))
@@ -411,10 +411,10 @@ impl Node<'_> {
                 let identity = TableIdentity::of(&lookup.table);
                 let locations = identity.locations.iter().map(String::as_str);
                 let asked = digest(locations.chain(lookup.table_keys.iter().map(name)));
-                let keys: Vec<Lineage> = lookup.keys.iter().map(column).collect();
+                let keys: Vec<ColumnLineage> = lookup.keys.iter().map(column).collect();
                 let found = [derive(&format!("LOOKUP {asked} {}", lookup.outer), &keys)];
                 let fields = lookup.table.schema.fields().iter();
-                let columns: Vec<Lineage> = (input
+                let columns: Vec<ColumnLineage> = (input
                     .iter()
                     .cloned()
                     .chain(fields.map(|field| derive(field.name(), &found))))
@@ -442,12 +442,12 @@ fn column_part(schema: &Schema, column: usize) -> StatePart {
 }
 
 /// A column as an operator gets it: with its type, and with its name unless that is made up.
-fn typed(columns: &[Lineage], schema: &Schema, index: usize) -> Lineage {
+fn typed(columns: &[ColumnLineage], schema: &Schema, index: usize) -> ColumnLineage {
     let (column, field) = (
         columns.get(index).cloned().unwrap_or_default(),
         schema.field(index),
     );
-    Lineage {
+    ColumnLineage {
         id: digest([column.id.as_str(), &type_text(field.data_type())]),
         label: if column.label.is_empty() {
             field.name().clone()
@@ -458,15 +458,15 @@ fn typed(columns: &[Lineage], schema: &Schema, index: usize) -> Lineage {
     }
 }
 
-fn aggregate(call: &AggregateSpec, column: &dyn Fn(usize) -> Lineage) -> Lineage {
+fn aggregate(call: &AggregateSpec, column: &dyn Fn(usize) -> ColumnLineage) -> ColumnLineage {
     let (argument, filter) = (call.argument.map(column), call.filter.map(column));
     let (function, distinct) = (call.function.name(), if call.distinct { "DISTINCT " } else { "" });
-    let id = |value: &Option<Lineage>| value.as_ref().map(|value| value.id.clone()).unwrap_or_default();
+    let id = |value: &Option<ColumnLineage>| value.as_ref().map(|value| value.id.clone()).unwrap_or_default();
     let filtered = filter
         .as_ref()
         .map(|filter| format!(" FILTER (WHERE {})", filter.label));
     let shown = argument.as_ref().map_or("*", |argument| &argument.label);
-    Lineage {
+    ColumnLineage {
         id: digest([
             function,
             distinct,
@@ -482,7 +482,7 @@ fn aggregate(call: &AggregateSpec, column: &dyn Fn(usize) -> Lineage) -> Lineage
     }
 }
 
-fn project(calc: &CalcSpec, input: Vec<Lineage>) -> Vec<Lineage> {
+fn project(calc: &CalcSpec, input: Vec<ColumnLineage>) -> Vec<ColumnLineage> {
     match &calc.projection {
         Some(projection) => projection.iter().map(|expr| evaluate(expr, &input)).collect(),
         None => input,
@@ -490,9 +490,9 @@ fn project(calc: &CalcSpec, input: Vec<Lineage>) -> Vec<Lineage> {
 }
 
 /// The result of a function.
-fn derive(function: &str, arguments: &[Lineage]) -> Lineage {
+fn derive(function: &str, arguments: &[ColumnLineage]) -> ColumnLineage {
     let ids = arguments.iter().map(|argument| argument.id.as_str());
-    Lineage {
+    ColumnLineage {
         id: digest([function].into_iter().chain(ids)),
         label: String::new(),
         is_added: arguments.iter().any(|argument| argument.is_added),
@@ -500,8 +500,8 @@ fn derive(function: &str, arguments: &[Lineage]) -> Lineage {
     }
 }
 
-fn evaluate(expr: &ExprRef, columns: &[Lineage]) -> Lineage {
-    let mut stack: Vec<Lineage> = Vec::new();
+fn evaluate(expr: &ExprRef, columns: &[ColumnLineage]) -> ColumnLineage {
+    let mut stack: Vec<ColumnLineage> = Vec::new();
     for term in expr.terms() {
         let value = match term {
             Term::Column(index) => columns.get(index).cloned().unwrap_or_default(),

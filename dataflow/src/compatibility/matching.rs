@@ -3,8 +3,8 @@
 //! An operator keeps the state of a stored one that has its form, and whose keys have the same lineage from the same origins.
 //! Over append-only rows anything else may change. Over rows that are retracted, each retraction must still find its row.
 
-use super::fit::{Fit, fit};
-use super::lineage::{Layout, Plan, Route, Traced};
+use super::fit::{StateFit, fit};
+use super::lineage::{InputRoute, PartIndexes, TracedOperator, TracedPlan};
 use super::{JobDescription, StateMapping, StateReport, outcome};
 use crate::graph::JobGraph;
 use crate::operator::OperatorSpec;
@@ -24,7 +24,7 @@ pub struct Comparison {
 
 /// What an operator starts with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum StartState {
     /// Stored state; for a sink, the rows that it has written.
     Kept,
     /// The rows of a kept `GROUP BY`.
@@ -34,24 +34,24 @@ pub(super) enum Verdict {
 }
 
 /// What becomes of one operator.
-pub(super) struct Decision {
-    pub verdict: Verdict,
+pub(super) struct OperatorDecision {
+    pub verdict: StartState,
     /// The stored operator that it continues. One that is filled ends up with the rows that this one had.
     pub stored: Option<usize>,
     /// Another operator is the stored one's successor, and this one takes a copy.
     pub is_copy: bool,
-    pub layout: Layout,
-    pub traced: Traced,
+    pub layout: PartIndexes,
+    pub traced: TracedOperator,
     /// The routes over which it is filled, as their origins and branches.
     pub fills: Vec<(usize, usize)>,
     pub is_loss: bool,
     pub note: Option<String>,
 }
 
-impl Decision {
-    pub fn empty(traced: Traced) -> Self {
+impl OperatorDecision {
+    pub fn empty(traced: TracedOperator) -> Self {
         Self {
-            verdict: Verdict::Empty,
+            verdict: StartState::Empty,
             stored: None,
             is_copy: false,
             layout: traced.own_layout(),
@@ -64,12 +64,12 @@ impl Decision {
 }
 
 /// By the index in the plan.
-pub(super) type Decisions = BTreeMap<usize, Decision>;
+pub(super) type Decisions = BTreeMap<usize, OperatorDecision>;
 
 /// One comparison.
 pub(super) struct Matcher<'a> {
     pub stored: &'a JobDescription,
-    pub plan: Plan<'a>,
+    pub plan: TracedPlan<'a>,
     pub decisions: Decisions,
     /// Branches that also lead to an operator which must not get the rows again.
     shared_branches: BTreeSet<(usize, usize)>,
@@ -88,7 +88,7 @@ impl<'a> Matcher<'a> {
     pub(super) fn decide(stored: &'a JobDescription, planned: &'a JobGraph) -> Self {
         let mut matcher = Matcher {
             stored,
-            plan: Plan::of(planned),
+            plan: TracedPlan::of(planned),
             decisions: Decisions::new(),
             shared_branches: BTreeSet::new(),
             sinks: [reached_sinks(&JobDescription::of(planned)), reached_sinks(stored)],
@@ -145,7 +145,7 @@ impl Matcher<'_> {
 
     /// Decides for operators that do not read each other. The best pairs are made first.
     fn decide_wave(&mut self, wave: &[usize]) {
-        let traced: Vec<(usize, Traced)> = wave
+        let traced: Vec<(usize, TracedOperator)> = wave
             .iter()
             .filter_map(|index| Some((*index, self.plan.trace(*index)?)))
             .collect();
@@ -161,7 +161,7 @@ impl Matcher<'_> {
             .values()
             .filter_map(|decision| decision.stored)
             .collect();
-        let mut successors: BTreeMap<usize, (usize, &Fit)> = BTreeMap::new();
+        let mut successors: BTreeMap<usize, (usize, &StateFit)> = BTreeMap::new();
         for (index, stored, fit) in &candidates {
             if !successors.contains_key(index) && taken.insert(*stored) {
                 successors.insert(*index, (*stored, fit));
@@ -193,7 +193,7 @@ impl Matcher<'_> {
                     let note = kept.note.clone().unwrap_or_else(|| {
                         "it takes a copy of the state that another operator keeps".to_owned()
                     });
-                    Decision {
+                    OperatorDecision {
                         is_copy: true,
                         note: Some(note),
                         ..kept
@@ -202,19 +202,19 @@ impl Matcher<'_> {
                 _ => self.start_anew(index, traced, successor),
             };
             self.plan
-                .settle(index, &decision.layout, decision.verdict == Verdict::Kept);
+                .settle(index, &decision.layout, decision.verdict == StartState::Kept);
             self.decisions.insert(index, decision);
         }
     }
 
-    fn fit(&self, index: usize, own: &Traced, stored: usize) -> Option<Fit> {
+    fn fit(&self, index: usize, own: &TracedOperator, stored: usize) -> Option<StateFit> {
         let (operator, stored) = (self.plan.nodes[index].operator, &self.stored.operators[stored]);
         if let Some(details) = &stored.details {
             return fit(&self.plan, index, own, details, &self.decisions);
         }
         // A sink that counted as new would get rows that it has already.
         let is_same_sink = matches!(&operator.spec, OperatorSpec::Sink(table) if stored.state == format!("sink {}", table.name));
-        (stored.uid == operator.uid || is_same_sink).then(|| Fit {
+        (stored.uid == operator.uid || is_same_sink).then(|| StateFit {
             layout: own.own_layout(),
             has_same_rows: true,
             conflict: None,
@@ -222,7 +222,7 @@ impl Matcher<'_> {
     }
 
     /// The greater, the more likely it is that the two are one operator of the script.
-    fn score(&self, index: usize, stored: usize, fit: &Fit) -> impl Ord + use<> {
+    fn score(&self, index: usize, stored: usize, fit: &StateFit) -> impl Ord + use<> {
         let (operator, former) = (self.plan.nodes[index].operator, &self.stored.operators[stored]);
         let (taken, added) = fit.counts();
         let shares_sink = !self.sinks[0][index].is_disjoint(&self.sinks[1][stored]);
@@ -238,32 +238,39 @@ impl Matcher<'_> {
     }
 
     /// A query that is added to the script often repeats an operator with fewer columns.
-    fn may_copy(&self, index: usize, fit: &Fit) -> bool {
+    fn may_copy(&self, index: usize, fit: &StateFit) -> bool {
         let (taken, added) = fit.counts();
-        let is_table = self.plan.nodes[index].operator.written_or_scanned().is_some();
+        let is_table = self.plan.nodes[index].operator.table().is_some();
         !is_table && fit.conflict.is_none() && (taken > 0 || added == 0)
     }
 
-    pub(super) fn verdict_of(&self, route: &Route) -> Verdict {
+    pub(super) fn verdict_of(&self, route: &InputRoute) -> StartState {
         self.decisions
             .get(&route.path.from)
-            .map_or(Verdict::Empty, |origin| origin.verdict)
+            .map_or(StartState::Empty, |origin| origin.verdict)
     }
 
     /// Whether the origin of a route can emit all its rows again, and to this route alone.
-    pub(super) fn can_fill(&self, route: &Route) -> bool {
+    pub(super) fn can_fill(&self, route: &InputRoute) -> bool {
         matches!(
             self.plan.nodes[route.path.from].operator.spec,
             OperatorSpec::GroupAggregate(_)
-        ) && self.verdict_of(route) == Verdict::Kept
+        ) && self.verdict_of(route) == StartState::Kept
             && !self.shared_branches.contains(&(route.path.from, route.branch))
     }
 
     /// An operator that takes no state. `former` is the stored one whose state it cannot use.
-    fn start_anew(&self, index: usize, traced: Traced, former: Option<(usize, &Fit)>) -> Decision {
+    fn start_anew(
+        &self,
+        index: usize,
+        traced: TracedOperator,
+        former: Option<(usize, &StateFit)>,
+    ) -> OperatorDecision {
         let routes = || traced.routes.iter().flatten();
-        let gets_all = |route: &Route| self.can_fill(route) || self.verdict_of(route) == Verdict::Filled;
-        let misses_rows = |route: &Route| self.verdict_of(route) == Verdict::Kept && !self.can_fill(route);
+        let gets_all =
+            |route: &InputRoute| self.can_fill(route) || self.verdict_of(route) == StartState::Filled;
+        let misses_rows =
+            |route: &InputRoute| self.verdict_of(route) == StartState::Kept && !self.can_fill(route);
         let fills = routes()
             .filter(|route| self.can_fill(route))
             .map(|route| (route.path.from, route.branch))
@@ -271,14 +278,14 @@ impl Matcher<'_> {
         let (is_filled, is_whole) = (routes().any(gets_all), routes().all(gets_all));
         let is_partial = routes().any(misses_rows);
         let misses_retracted = routes().any(|route| route.path.changes && misses_rows(route));
-        let mut decision = Decision {
+        let mut decision = OperatorDecision {
             fills,
             verdict: if is_filled {
-                Verdict::Filled
+                StartState::Filled
             } else {
-                Verdict::Empty
+                StartState::Empty
             },
-            ..Decision::empty(traced)
+            ..OperatorDecision::empty(traced)
         };
         let spec = &self.plan.nodes[index].operator.spec;
         // Of rows that tie, a Top-N may choose others when they come in another order.
@@ -326,13 +333,13 @@ impl Matcher<'_> {
     }
 }
 
-fn keep(traced: Traced, stored: usize, fit: &Fit) -> Decision {
+fn keep(traced: TracedOperator, stored: usize, fit: &StateFit) -> OperatorDecision {
     let note = "its input or condition has changed, which applies to the rows that come from now on";
-    Decision {
-        verdict: Verdict::Kept,
+    OperatorDecision {
+        verdict: StartState::Kept,
         stored: Some(stored),
         layout: fit.layout.clone(),
         note: (!fit.has_same_rows).then(|| note.to_owned()),
-        ..Decision::empty(traced)
+        ..OperatorDecision::empty(traced)
     }
 }

@@ -29,7 +29,7 @@ mod shape;
 mod sinks;
 mod table;
 
-pub use column_type::ColumnType;
+pub use column_type::{ColumnType, UnknownColumnType};
 pub use description::{
     AggregateDescription, InputDescription, JobDescription, OperatorDescription, PathDescription,
     StateDescription, StatePart,

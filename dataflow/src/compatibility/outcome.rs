@@ -1,6 +1,6 @@
 //! Turns the decisions of a comparison into the mapping for workers and the report for people.
 
-use super::matching::{Comparison, Decision, Matcher, Verdict};
+use super::matching::{Comparison, Matcher, OperatorDecision, StartState};
 use super::{OperatorDescription, OperatorMapping, PartsMapping, StateEntry, StateOutcome};
 use crate::operator::OperatorSpec;
 use std::collections::BTreeSet;
@@ -35,12 +35,12 @@ pub(super) fn comparison(matcher: &Matcher<'_>, is_drained: bool) -> Comparison 
     comparison
 }
 
-fn mapping(matcher: &Matcher<'_>, index: usize, decision: &Decision) -> OperatorMapping {
+fn mapping(matcher: &Matcher<'_>, index: usize, decision: &OperatorDecision) -> OperatorMapping {
     let spec = &matcher.plan.nodes[index].operator.spec;
     let is_sink = matches!(spec, OperatorSpec::Sink(_));
     let Some(stored) = decision
         .stored
-        .filter(|_| is_sink || decision.verdict == Verdict::Kept)
+        .filter(|_| is_sink || decision.verdict == StartState::Kept)
     else {
         return OperatorMapping::default();
     };
@@ -80,16 +80,16 @@ fn mapping(matcher: &Matcher<'_>, index: usize, decision: &Decision) -> Operator
 }
 
 /// An operator of the plan, then its aggregates and its added columns.
-fn entries(matcher: &Matcher<'_>, index: usize, decision: &Decision) -> Vec<StateEntry> {
+fn entries(matcher: &Matcher<'_>, index: usize, decision: &OperatorDecision) -> Vec<StateEntry> {
     let operator = matcher.plan.nodes[index].operator;
-    let is_kept = decision.verdict == Verdict::Kept;
+    let is_kept = decision.verdict == StartState::Kept;
     let whole = StateEntry {
         operator: operator.name.clone(),
         lines: operator.lines.clone(),
         outcome: match decision.verdict {
-            Verdict::Kept => StateOutcome::Kept,
-            Verdict::Filled => StateOutcome::Filled,
-            Verdict::Empty => StateOutcome::StartsEmpty,
+            StartState::Kept => StateOutcome::Kept,
+            StartState::Filled => StateOutcome::Filled,
+            StartState::Empty => StateOutcome::StartsEmpty,
         },
         is_loss: decision.is_loss,
         stored_uid: (decision.stored.filter(|_| is_kept))
@@ -98,7 +98,7 @@ fn entries(matcher: &Matcher<'_>, index: usize, decision: &Decision) -> Vec<Stat
         ..StateEntry::default()
     };
     let mut entries = vec![whole.clone()];
-    if operator.written_or_scanned().is_some() {
+    if operator.table().is_some() {
         return entries;
     }
     // It is the only copy of a table whose snapshot is not read again.
@@ -144,9 +144,9 @@ fn dropped(matcher: &Matcher<'_>) -> Vec<StateEntry> {
             .decisions
             .values()
             .filter(|decision| decision.stored == Some(index));
-        let keepers: Vec<&Decision> = successors
+        let keepers: Vec<&OperatorDecision> = successors
             .clone()
-            .filter(|decision| decision.verdict == Verdict::Kept)
+            .filter(|decision| decision.verdict == StartState::Kept)
             .collect();
         let inputs = operator.details.iter().flat_map(|details| &details.inputs);
         let mut paths = inputs.flat_map(|input| &input.paths).peekable();
@@ -174,7 +174,7 @@ fn dropped(matcher: &Matcher<'_>) -> Vec<StateEntry> {
 /// A part that is only removed takes nothing from the new script's results. One that another replaces does.
 fn dropped_parts(
     operator: &OperatorDescription,
-    keepers: &[&Decision],
+    keepers: &[&OperatorDecision],
     whole: &StateEntry,
 ) -> Vec<StateEntry> {
     let mut entries = Vec::new();
@@ -183,7 +183,7 @@ fn dropped_parts(
         .iter()
         .flat_map(|details| details.inputs.iter().enumerate())
     {
-        let has = |keeper: &Decision, stored: Option<usize>| keeper.layout[number].contains(&stored);
+        let has = |keeper: &OperatorDecision, stored: Option<usize>| keeper.layout[number].contains(&stored);
         let is_replaced = operator.kind() != "materialize"
             && keepers.iter().any(|keeper| !keeper.is_copy && has(keeper, None));
         for (index, part) in input.parts.iter().enumerate() {

@@ -1,7 +1,7 @@
 //! The way back from an update that fails. Its script may have filled upsert tables with other values, which no checkpoint
 //! undoes, so the former script fills them again.
 
-use super::matching::{Decision, Matcher, Verdict};
+use super::matching::{Matcher, OperatorDecision, StartState};
 use super::{JobDescription, OperatorMapping, StateMapping, outcome};
 use crate::graph::JobGraph;
 use crate::operator::OperatorSpec;
@@ -24,7 +24,7 @@ pub fn on_return(former: &JobGraph, failed: &JobGraph) -> Option<StateMapping> {
         let operator = matcher.plan.nodes[*index].operator;
         let (is_sink, is_filled) = (
             matches!(operator.spec, OperatorSpec::Sink(_)),
-            decision.verdict == Verdict::Filled,
+            decision.verdict == StartState::Filled,
         );
         let is_harmless = match &operator.spec {
             OperatorSpec::Sink(table) => super::table::takes_upserts(table),
@@ -44,7 +44,7 @@ pub fn on_return(former: &JobGraph, failed: &JobGraph) -> Option<StateMapping> {
 }
 
 /// Whether an operator that starts empty comes to the state that it had.
-fn gets_all_rows(matcher: &Matcher<'_>, decision: &Decision) -> bool {
+fn gets_all_rows(matcher: &Matcher<'_>, decision: &OperatorDecision) -> bool {
     let mut routes = decision.traced.routes.iter().flatten();
-    routes.all(|route| matcher.can_fill(route) || matcher.verdict_of(route) == Verdict::Filled)
+    routes.all(|route| matcher.can_fill(route) || matcher.verdict_of(route) == StartState::Filled)
 }

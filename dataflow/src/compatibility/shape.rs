@@ -7,7 +7,7 @@ use crate::operator::{
 use crate::zone::Zone;
 
 /// See the module.
-pub(super) struct Shape<'a> {
+pub(super) struct StateShape<'a> {
     /// See [`super::StateDescription::form`]. The text is stored, and never changes.
     pub form: String,
     /// By their numbers.
@@ -24,7 +24,7 @@ pub(super) struct InputShape<'a> {
     pub ttl_ms: Option<i64>,
 }
 
-impl<'a> Shape<'a> {
+impl<'a> StateShape<'a> {
     /// `None` for an operator without state, unless it is a sink. `changes`: whether each input retracts rows.
     pub fn of(spec: &'a OperatorSpec, changes: &[bool]) -> Option<Self> {
         let keyed = |keys: &'a [usize], ttl_ms| InputShape {
@@ -97,7 +97,7 @@ impl<'a> Shape<'a> {
             inputs[0].keys.len()
         };
         Some(Self {
-            form: format!("{}|{manner}|{key_count}|{modes}", spec.facts().kind()),
+            form: format!("{}|{manner}|{key_count}|{modes}", spec.properties().kind()),
             inputs,
             aggregates,
         })

@@ -1,8 +1,8 @@
 //! Decides for sinks. A sink has no state, but its table has the rows that were written: later changes must fit them.
 
 use super::fit::pair;
-use super::lineage::{Route, Traced};
-use super::matching::{Decision, Matcher, Verdict};
+use super::lineage::{InputRoute, TracedOperator};
+use super::matching::{Matcher, OperatorDecision, StartState};
 use super::{InputDescription, PathDescription, StatePart, table};
 use crate::descriptor::SinkKind;
 use crate::graph::TableSpec;
@@ -17,7 +17,7 @@ const ONLY_CHANGES: &str = "it gets only the changes from now on, also retractio
 
 /// What an edit does to a sink's table.
 #[derive(Default)]
-struct Effects {
+struct SinkEffects {
     fills: Vec<(usize, usize)>,
     is_filled: bool,
     loss: Option<&'static str>,
@@ -26,8 +26,13 @@ struct Effects {
 
 impl Matcher<'_> {
     /// `stored` is the sink that wrote the same table.
-    pub(super) fn decide_sink(&self, table: &TableSpec, traced: Traced, stored: Option<usize>) -> Decision {
-        let mut effects = Effects::default();
+    pub(super) fn decide_sink(
+        &self,
+        table: &TableSpec,
+        traced: TracedOperator,
+        stored: Option<usize>,
+    ) -> OperatorDecision {
+        let mut effects = SinkEffects::default();
         let details = stored.map(|stored| self.stored.operators[stored].details.as_ref());
         match details {
             None => traced.routes[0]
@@ -38,28 +43,28 @@ impl Matcher<'_> {
             }
             Some(_) => {}
         }
-        Decision {
+        OperatorDecision {
             verdict: match (effects.is_filled, stored) {
-                (true, _) => Verdict::Filled,
-                (false, Some(_)) => Verdict::Kept,
-                (false, None) => Verdict::Empty,
+                (true, _) => StartState::Filled,
+                (false, Some(_)) => StartState::Kept,
+                (false, None) => StartState::Empty,
             },
             stored,
             fills: effects.fills,
             is_loss: effects.loss.is_some(),
             note: effects.loss.or(effects.note).map(str::to_owned),
-            ..Decision::empty(traced)
+            ..OperatorDecision::empty(traced)
         }
     }
 
     /// The sink is to have all rows of a route.
-    fn add_route(&self, route: &Route, effects: &mut Effects) {
+    fn add_route(&self, route: &InputRoute, effects: &mut SinkEffects) {
         if self.can_fill(route) {
             effects.fills.push((route.path.from, route.branch));
             effects.is_filled = true;
-        } else if self.verdict_of(route) == Verdict::Filled {
+        } else if self.verdict_of(route) == StartState::Filled {
             effects.is_filled = true;
-        } else if self.verdict_of(route) == Verdict::Kept {
+        } else if self.verdict_of(route) == StartState::Kept {
             effects.note = Some(if route.path.changes {
                 ONLY_CHANGES
             } else {
@@ -71,9 +76,9 @@ impl Matcher<'_> {
     fn continue_table(
         &self,
         table: &TableSpec,
-        own: &Traced,
+        own: &TracedOperator,
         stored: &InputDescription,
-        effects: &mut Effects,
+        effects: &mut SinkEffects,
     ) {
         let takes_upserts = table::takes_upserts(table);
         let pairing = pair(&own.routes[0], &stored.paths, &self.decisions, false);
@@ -88,7 +93,7 @@ impl Matcher<'_> {
         for (route, path) in &pairing.routes {
             // The rows of a new route may be those that one which has ended wrote.
             let may_repeat = !takes_upserts && (path.is_some() || !pairing.ended.is_empty());
-            let is_replayed = self.verdict_of(route) == Verdict::Filled;
+            let is_replayed = self.verdict_of(route) == StartState::Filled;
             lose.extend((is_replayed && may_repeat).then_some(REPEATED_ROWS));
             effects.is_filled |= is_replayed;
             let Some(path) = path else {
@@ -131,7 +136,7 @@ impl Matcher<'_> {
 
 /// The columns whose values the sink did not get before: under the same name, or for a new name under any.
 fn changed_columns(
-    route: &Route,
+    route: &InputRoute,
     columns: &[StatePart],
     path: &PathDescription,
     stored: &[StatePart],

@@ -96,7 +96,11 @@ impl AggregateSpec {
 }
 
 /// Keys and calls by their types, and by their names.
-pub(super) fn meaning(inputs: &[SchemaRef], keys: &[usize], calls: &[AggregateSpec]) -> (String, String) {
+pub(super) fn state_signature(
+    inputs: &[SchemaRef],
+    keys: &[usize],
+    calls: &[AggregateSpec],
+) -> (String, String) {
     let typed = |a: &AggregateSpec| a.call(function_text(a.function), |column| type_of(inputs, column));
     let named = |a: &AggregateSpec| {
         let filter = a.filter.map(|f| format!(" FILTER {}", name(inputs, f)));

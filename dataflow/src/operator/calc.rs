@@ -1,6 +1,6 @@
 //! Filter and projection. A row keeps its kind.
 
-use super::{Around, Facts};
+use super::{ExplainContext, OperatorProperties};
 use crate::expr::ExprRef;
 use arrow::datatypes::SchemaRef;
 use std::fmt::Write;
@@ -35,8 +35,8 @@ impl CalcSpec {
         text
     }
 
-    pub(super) fn clauses(&self, around: &Around<'_>) -> String {
-        let columns = self.columns(|expr, name| match (around.identifier)(name) {
+    pub(super) fn clauses(&self, context: &ExplainContext<'_>) -> String {
+        let columns = self.columns(|expr, name| match (context.identifier)(name) {
             name if name == expr => expr,
             name => format!("{expr} AS {name}"),
         });
@@ -49,7 +49,7 @@ impl CalcSpec {
     }
 }
 
-impl Facts for CalcSpec {
+impl OperatorProperties for CalcSpec {
     fn kind(&self) -> &'static str {
         "calc"
     }
@@ -62,7 +62,7 @@ impl Facts for CalcSpec {
         format!("Calc {}", self.identity())
     }
 
-    fn explain(&self, around: &Around<'_>) -> String {
-        format!("Calc {}", self.clauses(around))
+    fn explain(&self, context: &ExplainContext<'_>) -> String {
+        format!("Calc {}", self.clauses(context))
     }
 }

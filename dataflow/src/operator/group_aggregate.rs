@@ -1,7 +1,10 @@
 //! `GROUP BY` without a window, and `DISTINCT`. A group is emitted with its first row, updated whenever a result changes, and
 //! deleted with its last row.
 
-use super::{AggregateSpec, Around, Facts, aggregate, length, list, name, names, numbers, ttl, when};
+use super::{
+    AggregateSpec, ExplainContext, OperatorProperties, aggregate, length, list, name, names, numbers, ttl,
+    when,
+};
 use arrow::datatypes::SchemaRef;
 
 /// Aggregation per key. The output has the keys, then the aggregates.
@@ -28,7 +31,7 @@ pub struct MiniBatch {
     pub rows: usize,
 }
 
-impl Facts for GroupAggregateSpec {
+impl OperatorProperties for GroupAggregateSpec {
     fn kind(&self) -> &'static str {
         "group-aggregate"
     }
@@ -47,13 +50,13 @@ impl Facts for GroupAggregateSpec {
         )
     }
 
-    fn explain(&self, around: &Around<'_>) -> String {
-        let keys = self.keys.iter().map(|key| name(around.inputs, *key));
-        let calls = self.aggregates.iter().map(|call| call.explain(around.inputs));
+    fn explain(&self, context: &ExplainContext<'_>) -> String {
+        let keys = self.keys.iter().map(|key| name(context.inputs, *key));
+        let calls = self.aggregates.iter().map(|call| call.explain(context.inputs));
         let outputs: Vec<String> = keys
             .chain(calls)
             .enumerate()
-            .map(|(at, text)| around.named(text, at))
+            .map(|(at, text)| context.named(text, at))
             .collect();
         let mini_batch = self.mini_batch.map_or_else(String::new, |batch| {
             format!(
@@ -64,14 +67,14 @@ impl Facts for GroupAggregateSpec {
         });
         format!(
             "GroupAggregate by({}) select({}){mini_batch}{}",
-            names(around.inputs, &self.keys),
+            names(context.inputs, &self.keys),
             outputs.join(", "),
             ttl(self.ttl_ms)
         )
     }
 
-    fn meaning(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
-        let (state, about) = aggregate::meaning(inputs, &self.keys, &self.aggregates);
+    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+        let (state, about) = aggregate::state_signature(inputs, &self.keys, &self.aggregates);
         Some((
             format!("groups {state}{}", when(self.retracts, " retracts")),
             about,

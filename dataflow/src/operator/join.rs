@@ -1,7 +1,7 @@
 //! Joins of two inputs: regular ones, which keep their rows and correct their results, and those bounded in time, which forget
 //! their rows and emit each result once.
 
-use super::{Around, Facts, all, length, list, names, numbers, ttl, types};
+use super::{ExplainContext, OperatorProperties, all, length, list, names, numbers, ttl, types};
 use crate::expr::ExprRef;
 use crate::zone::Zone;
 use arrow::datatypes::SchemaRef;
@@ -124,7 +124,7 @@ impl JoinSpec {
     }
 }
 
-impl Facts for JoinSpec {
+impl OperatorProperties for JoinSpec {
     fn kind(&self) -> &'static str {
         match self.time {
             None => "join",
@@ -163,10 +163,10 @@ impl Facts for JoinSpec {
         )
     }
 
-    fn explain(&self, around: &Around<'_>) -> String {
+    fn explain(&self, context: &ExplainContext<'_>) -> String {
         let keys = |side: usize| {
             names(
-                around.inputs.get(side..).unwrap_or_default(),
+                context.inputs.get(side..).unwrap_or_default(),
                 &self.sides[side].keys,
             )
         };
@@ -184,7 +184,7 @@ impl Facts for JoinSpec {
         )
     }
 
-    fn meaning(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
         let sides = |columns: fn(&[SchemaRef], &[usize]) -> String| {
             list(&[0, 1], |side| {
                 let input = inputs.get(*side..).unwrap_or_default();
@@ -195,7 +195,12 @@ impl Facts for JoinSpec {
                 )
             })
         };
-        let state = format!("{} {} of {}", Facts::kind(self), self.kind.name(), sides(types));
+        let state = format!(
+            "{} {} of {}",
+            OperatorProperties::kind(self),
+            self.kind.name(),
+            sides(types)
+        );
         Some((state, sides(names)))
     }
 

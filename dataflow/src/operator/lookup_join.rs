@@ -1,6 +1,6 @@
 //! `JOIN … FOR SYSTEM_TIME AS OF` processing time: each row asks a table as it is now. A row keeps its kind.
 
-use super::{Around, Facts, names, numbers};
+use super::{ExplainContext, OperatorProperties, names, numbers};
 use crate::expr::ExprRef;
 use crate::graph::TableSpec;
 
@@ -28,7 +28,7 @@ impl LookupJoinSpec {
     }
 }
 
-impl Facts for LookupJoinSpec {
+impl OperatorProperties for LookupJoinSpec {
     fn kind(&self) -> &'static str {
         "lookup-join"
     }
@@ -45,11 +45,11 @@ impl Facts for LookupJoinSpec {
         )
     }
 
-    fn explain(&self, around: &Around<'_>) -> String {
+    fn explain(&self, context: &ExplainContext<'_>) -> String {
         let table_keys = names(std::slice::from_ref(&self.table.schema), &self.table_keys);
         self.line(
-            &around.table(&self.table, ""),
-            &names(around.inputs, &self.keys),
+            &context.table(&self.table, ""),
+            &names(context.inputs, &self.keys),
             &table_keys,
         )
     }

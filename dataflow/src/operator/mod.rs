@@ -1,4 +1,4 @@
-//! What a plan says of each operator, one file each: its specification, and the [`Facts`] that follow from it.
+//! What a plan says of each operator, one file each: its specification, and the [`OperatorProperties`] that follow from it.
 
 mod aggregate;
 mod calc;
@@ -70,7 +70,7 @@ pub enum OperatorSpec {
 impl OperatorSpec {
     /// What planner, checkpoints and people need to know of it.
     #[must_use]
-    pub fn facts(&self) -> &dyn Facts {
+    pub fn properties(&self) -> &dyn OperatorProperties {
         match self {
             Self::Source(spec) => spec,
             Self::Calc(spec) => spec,
@@ -92,12 +92,12 @@ impl OperatorSpec {
     /// Whether a restored job cannot go on without what the operator kept. A sink's output is committed before.
     #[must_use]
     pub fn is_stateful(&self) -> bool {
-        !matches!(self, Self::Sink(_)) && self.facts().meaning(&[]).is_some()
+        !matches!(self, Self::Sink(_)) && self.properties().state_signature(&[]).is_some()
     }
 }
 
 /// What follows from an operator's specification.
-pub trait Facts {
+pub trait OperatorProperties {
     /// The beginning of its uid, like `window-aggregate`. Never changes.
     fn kind(&self) -> &'static str;
 
@@ -109,11 +109,11 @@ pub trait Facts {
     fn text(&self) -> String;
 
     /// Its line in `EXPLAIN`.
-    fn explain(&self, around: &Around<'_>) -> String;
+    fn explain(&self, context: &ExplainContext<'_>) -> String;
 
-    /// [`crate::identity::Identity::state`] and `about`, unless it keeps nothing. Stored with checkpoints: what changes here
+    /// [`crate::identity::OperatorIdentity::state`] and `about`, unless it keeps nothing. Stored with checkpoints: what changes here
     /// is only found again by uid.
-    fn meaning(&self, _inputs: &[SchemaRef]) -> Option<(String, String)> {
+    fn state_signature(&self, _inputs: &[SchemaRef]) -> Option<(String, String)> {
         None
     }
 
@@ -123,8 +123,8 @@ pub trait Facts {
     }
 }
 
-/// What [`Facts::explain`] needs beside the specification.
-pub struct Around<'a> {
+/// What [`OperatorProperties::explain`] needs beside the specification.
+pub struct ExplainContext<'a> {
     /// The schemas of the operator's inputs.
     pub inputs: &'a [SchemaRef],
     /// The schema of what it emits.
@@ -135,7 +135,7 @@ pub struct Around<'a> {
     pub identifier: fn(&str) -> String,
 }
 
-impl Around<'_> {
+impl ExplainContext<'_> {
     /// `text`, with the name of the output's column if that is another.
     fn named(&self, text: String, column: usize) -> String {
         match self.output.fields().get(column) {

@@ -1,6 +1,6 @@
 //! `ROW_NUMBER()` with a bound: top-N, the first or last row of each key, the same per window, and `ORDER BY … LIMIT`.
 
-use super::{Around, Facts, all, list, name, names, numbers, ttl, type_of, types, when};
+use super::{ExplainContext, OperatorProperties, all, list, name, names, numbers, ttl, type_of, types, when};
 use crate::zone::Zone;
 use arrow::datatypes::SchemaRef;
 
@@ -81,7 +81,7 @@ impl RankSpec {
     }
 }
 
-impl Facts for RankSpec {
+impl OperatorProperties for RankSpec {
     fn kind(&self) -> &'static str {
         "rank"
     }
@@ -106,17 +106,17 @@ impl Facts for RankSpec {
         )
     }
 
-    fn explain(&self, around: &Around<'_>) -> String {
-        let sorted = self.sorted(|column| name(around.inputs, column));
+    fn explain(&self, context: &ExplainContext<'_>) -> String {
+        let sorted = self.sorted(|column| name(context.inputs, column));
         format!(
             "{} by({}) {sorted}{}",
             self.name(),
-            names(around.inputs, &self.keys),
+            names(context.inputs, &self.keys),
             ttl(self.ttl_ms)
         )
     }
 
-    fn meaning(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
         let state = format!(
             "ranks of [{}] by [{}] {}{}",
             types(inputs, &all(inputs)),

@@ -1,6 +1,6 @@
 //! The window table function `SESSION` by itself. It keeps each row until its session has ended.
 
-use super::{Around, Facts, WindowKind, all, name, names, numbers, types, window};
+use super::{ExplainContext, OperatorProperties, WindowKind, all, name, names, numbers, types, window};
 use crate::zone::Zone;
 use arrow::datatypes::SchemaRef;
 
@@ -29,7 +29,7 @@ impl SessionAssignSpec {
     }
 }
 
-impl Facts for SessionAssignSpec {
+impl OperatorProperties for SessionAssignSpec {
     fn kind(&self) -> &'static str {
         "session-assign"
     }
@@ -47,16 +47,20 @@ impl Facts for SessionAssignSpec {
         )
     }
 
-    fn explain(&self, around: &Around<'_>) -> String {
+    fn explain(&self, context: &ExplainContext<'_>) -> String {
         format!(
             "SessionAssign {}{} by({})",
-            window::explain(self.sessions(), self.zone, &name(around.inputs, self.time_column)),
+            window::explain(
+                self.sessions(),
+                self.zone,
+                &name(context.inputs, self.time_column)
+            ),
             window::clock(self.processing_time),
-            names(around.inputs, &self.keys)
+            names(context.inputs, &self.keys)
         )
     }
 
-    fn meaning(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
         let (keys, all) = (&self.keys, all(inputs));
         Some((
             format!(

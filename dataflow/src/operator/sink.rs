@@ -1,6 +1,6 @@
 //! Writing a table.
 
-use super::{Around, Facts};
+use super::{ExplainContext, OperatorProperties};
 use crate::graph::TableSpec;
 use arrow::datatypes::SchemaRef;
 
@@ -12,7 +12,7 @@ impl TableSpec {
     }
 }
 
-impl Facts for TableSpec {
+impl OperatorProperties for TableSpec {
     fn kind(&self) -> &'static str {
         "sink"
     }
@@ -25,11 +25,11 @@ impl Facts for TableSpec {
         format!("Sink {}", self.identity())
     }
 
-    fn explain(&self, around: &Around<'_>) -> String {
-        format!("Sink {}", around.table(self, ""))
+    fn explain(&self, context: &ExplainContext<'_>) -> String {
+        format!("Sink {}", context.table(self, ""))
     }
 
-    fn meaning(&self, _inputs: &[SchemaRef]) -> Option<(String, String)> {
+    fn state_signature(&self, _inputs: &[SchemaRef]) -> Option<(String, String)> {
         Some((format!("sink {}", self.name), String::new()))
     }
 }

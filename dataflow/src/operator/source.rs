@@ -1,6 +1,6 @@
 //! Reading a table: its physical columns, the computed ones, and the watermark.
 
-use super::{Around, CalcSpec, Facts, name};
+use super::{CalcSpec, ExplainContext, OperatorProperties, name};
 use crate::expr::ExprRef;
 use crate::graph::TableSpec;
 use arrow::datatypes::SchemaRef;
@@ -35,7 +35,7 @@ pub struct WatermarkSpec {
     pub expression: ExprRef,
 }
 
-impl Facts for SourceSpec {
+impl OperatorProperties for SourceSpec {
     fn kind(&self) -> &'static str {
         "source"
     }
@@ -55,11 +55,11 @@ impl Facts for SourceSpec {
         text
     }
 
-    fn explain(&self, around: &Around<'_>) -> String {
+    fn explain(&self, context: &ExplainContext<'_>) -> String {
         let bounded = if self.bounded { " bounded" } else { " unbounded" };
-        let mut text = format!("Source {}", around.table(&self.table, bounded));
+        let mut text = format!("Source {}", context.table(&self.table, bounded));
         if let Some(computed) = &self.computed {
-            let _ = write!(text, "; columns {}", computed.clauses(around));
+            let _ = write!(text, "; columns {}", computed.clauses(context));
         }
         if let Some(watermark) = &self.watermark {
             let schema = self.computed.as_ref().map_or(&self.table.schema, |c| &c.schema);
@@ -73,7 +73,7 @@ impl Facts for SourceSpec {
         text
     }
 
-    fn meaning(&self, _inputs: &[SchemaRef]) -> Option<(String, String)> {
+    fn state_signature(&self, _inputs: &[SchemaRef]) -> Option<(String, String)> {
         Some((format!("source {}", self.table.name), String::new()))
     }
 

@@ -1,6 +1,6 @@
 //! `UNNEST`: a row for each element of an array or entry of a map. It has the kind of the row that it comes from.
 
-use super::{Around, Facts, name, numbers, when};
+use super::{ExplainContext, OperatorProperties, name, numbers, when};
 
 /// The output has the kept columns, then those of the element, then perhaps its place.
 #[derive(Debug, Clone)]
@@ -25,7 +25,7 @@ impl UnnestSpec {
     }
 }
 
-impl Facts for UnnestSpec {
+impl OperatorProperties for UnnestSpec {
     fn kind(&self) -> &'static str {
         "unnest"
     }
@@ -42,7 +42,7 @@ impl Facts for UnnestSpec {
         )
     }
 
-    fn explain(&self, around: &Around<'_>) -> String {
-        self.line(&name(around.inputs, self.column))
+    fn explain(&self, context: &ExplainContext<'_>) -> String {
+        self.line(&name(context.inputs, self.column))
     }
 }

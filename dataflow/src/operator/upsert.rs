@@ -1,7 +1,7 @@
 //! The two ends of a changing stream: from a source's upserts to changes, and from changes to a sink's upserts. Both emit the
 //! columns that they take, and their in-edges are hashed by their keys.
 
-use super::{Around, Facts, all, names, numbers, ttl, types};
+use super::{ExplainContext, OperatorProperties, all, names, numbers, ttl, types};
 use arrow::datatypes::SchemaRef;
 
 /// Keeps the last row of each key, so that an update or a deletion can name it.
@@ -35,7 +35,7 @@ pub struct RecallSpec {
     pub ttl_ms: Option<i64>,
 }
 
-impl Facts for RecallSpec {
+impl OperatorProperties for RecallSpec {
     fn kind(&self) -> &'static str {
         "recall"
     }
@@ -48,20 +48,20 @@ impl Facts for RecallSpec {
         format!("Recall keys [{}]{}", numbers(&self.keys), ttl(self.ttl_ms))
     }
 
-    fn explain(&self, around: &Around<'_>) -> String {
+    fn explain(&self, context: &ExplainContext<'_>) -> String {
         format!(
             "Recall by({}){}",
-            names(around.inputs, &self.keys),
+            names(context.inputs, &self.keys),
             ttl(self.ttl_ms)
         )
     }
 
-    fn meaning(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
-        Some(meaning("drawn rows", inputs, &self.keys))
+    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+        Some(state_signature("drawn rows", inputs, &self.keys))
     }
 }
 
-impl Facts for NormalizeSpec {
+impl OperatorProperties for NormalizeSpec {
     fn kind(&self) -> &'static str {
         "normalize"
     }
@@ -78,20 +78,20 @@ impl Facts for NormalizeSpec {
         )
     }
 
-    fn explain(&self, around: &Around<'_>) -> String {
+    fn explain(&self, context: &ExplainContext<'_>) -> String {
         format!(
             "ChangelogNormalize by({}){}",
-            names(around.inputs, &self.keys),
+            names(context.inputs, &self.keys),
             ttl(self.ttl_ms)
         )
     }
 
-    fn meaning(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
-        Some(meaning("last rows", inputs, &self.keys))
+    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+        Some(state_signature("last rows", inputs, &self.keys))
     }
 }
 
-impl Facts for MaterializeSpec {
+impl OperatorProperties for MaterializeSpec {
     fn kind(&self) -> &'static str {
         "materialize"
     }
@@ -108,20 +108,20 @@ impl Facts for MaterializeSpec {
         )
     }
 
-    fn explain(&self, around: &Around<'_>) -> String {
+    fn explain(&self, context: &ExplainContext<'_>) -> String {
         format!(
             "SinkMaterializer by({}){}",
-            names(around.inputs, &self.keys),
+            names(context.inputs, &self.keys),
             ttl(self.ttl_ms)
         )
     }
 
-    fn meaning(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
-        Some(meaning("all rows", inputs, &self.keys))
+    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+        Some(state_signature("all rows", inputs, &self.keys))
     }
 }
 
-fn meaning(what: &str, inputs: &[SchemaRef], keys: &[usize]) -> (String, String) {
+fn state_signature(what: &str, inputs: &[SchemaRef], keys: &[usize]) -> (String, String) {
     let columns = all(inputs);
     (
         format!(

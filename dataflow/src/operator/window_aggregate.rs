@@ -1,6 +1,9 @@
 //! Aggregation per key and window. Each result is emitted once.
 
-use super::{AggregateSpec, Around, Facts, WindowKind, aggregate, list, name, names, numbers, when, window};
+use super::{
+    AggregateSpec, ExplainContext, OperatorProperties, WindowKind, aggregate, list, name, names, numbers,
+    when, window,
+};
 use crate::zone::Zone;
 use arrow::datatypes::SchemaRef;
 
@@ -74,7 +77,7 @@ impl WindowAggregateSpec {
     }
 }
 
-impl Facts for WindowAggregateSpec {
+impl OperatorProperties for WindowAggregateSpec {
     fn kind(&self) -> &'static str {
         "window-aggregate"
     }
@@ -95,8 +98,8 @@ impl Facts for WindowAggregateSpec {
         )
     }
 
-    fn explain(&self, around: &Around<'_>) -> String {
-        let inputs = around.inputs;
+    fn explain(&self, context: &ExplainContext<'_>) -> String {
+        let inputs = context.inputs;
         let text = |output: &WindowOutput| match *output {
             WindowOutput::Key(k) => self.keys.get(k).map(|column| name(inputs, *column)),
             WindowOutput::Start => Some("window_start".to_owned()),
@@ -106,7 +109,7 @@ impl Facts for WindowAggregateSpec {
         };
         let outputs = self.output.iter().enumerate();
         let outputs: Vec<String> = outputs
-            .map(|(at, output)| around.named(text(output).unwrap_or_default(), at))
+            .map(|(at, output)| context.named(text(output).unwrap_or_default(), at))
             .collect();
         format!(
             "WindowAggregate {}{} by({}) select({})",
@@ -117,8 +120,8 @@ impl Facts for WindowAggregateSpec {
         )
     }
 
-    fn meaning(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
-        let (state, about) = aggregate::meaning(inputs, &self.keys, &self.aggregates);
+    fn state_signature(&self, inputs: &[SchemaRef]) -> Option<(String, String)> {
+        let (state, about) = aggregate::state_signature(inputs, &self.keys, &self.aggregates);
         Some((
             format!(
                 "windows {}{} {state}",

@@ -1,6 +1,6 @@
 //! A window table function by itself.
 
-use super::{Around, Facts, WindowKind, name, window};
+use super::{ExplainContext, OperatorProperties, WindowKind, name, window};
 use crate::zone::Zone;
 
 /// Window table function without aggregation.
@@ -14,7 +14,7 @@ pub struct WindowAssignSpec {
     pub time_column: usize,
 }
 
-impl Facts for WindowAssignSpec {
+impl OperatorProperties for WindowAssignSpec {
     fn kind(&self) -> &'static str {
         "window-assign"
     }
@@ -31,8 +31,8 @@ impl Facts for WindowAssignSpec {
         )
     }
 
-    fn explain(&self, around: &Around<'_>) -> String {
-        let time = name(around.inputs, self.time_column);
+    fn explain(&self, context: &ExplainContext<'_>) -> String {
+        let time = name(context.inputs, self.time_column);
         format!("WindowAssign {}", window::explain(self.kind, self.zone, &time))
     }
 }

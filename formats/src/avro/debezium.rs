@@ -157,7 +157,7 @@ fn envelope(table: &Schema) -> SchemaRef {
 /// Rows in their envelopes. Without kinds all are new.
 fn wrap(rows: &RecordBatch, kinds: &[RowKind]) -> Result<RecordBatch, ArrowError> {
     let schema = envelope(rows.schema_ref());
-    let adds = || (0..rows.num_rows()).map(|row| kinds.get(row).is_none_or(|kind| kind.adds()));
+    let adds = || (0..rows.num_rows()).map(|row| kinds.get(row).is_none_or(|kind| kind.is_accumulate()));
     let half = |is_after: bool| -> Result<ArrayRef, ArrowError> {
         let fields = crate::builder::nested::inner_fields(schema.field(AFTER).data_type());
         let valid: NullBuffer = adds().map(|adds| adds == is_after).collect();

@@ -190,7 +190,7 @@ pub struct JsonMessages<'b> {
 impl WriteMessage for JsonMessages<'_> {
     #[inline]
     fn write_message(&self, out: &mut Vec<u8>, row: usize) -> Result<bool, ConnectorError> {
-        let accumulates = self.kinds.get(row).is_none_or(|kind| kind.adds());
+        let accumulates = self.kinds.get(row).is_none_or(|kind| kind.is_accumulate());
         self.encoder.change(out, &self.columns, row, accumulates);
         Ok(true)
     }

@@ -11,7 +11,7 @@ use arrow::datatypes::{DataType, TimeUnit};
 use datafusion_common::Column;
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_expr::Expr;
-use holdfast_dataflow::expr::World;
+use holdfast_dataflow::expr::RuntimeContext;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -113,7 +113,7 @@ pub(crate) fn as_columns(expr: Expr, known: &mut Vec<Expr>) -> datafusion_common
 /// Generates the values of one call in one subtask.
 pub(crate) struct ValueGenerator {
     value: NonDeterministic,
-    world: World,
+    world: RuntimeContext,
     sequence: Mutex<JavaRandom>,
 }
 
@@ -124,7 +124,7 @@ impl fmt::Debug for ValueGenerator {
 }
 
 impl ValueGenerator {
-    pub(crate) fn new(value: NonDeterministic, world: &World) -> Self {
+    pub(crate) fn new(value: NonDeterministic, world: &RuntimeContext) -> Self {
         let seed = value
             .seed()
             .map_or_else(|| world.random.next_u64() as i64, i64::from);

@@ -178,6 +178,7 @@ pub(crate) fn zone_named(name: &str) -> Result<Zone, String> {
         "JST" => "Asia/Tokyo",
         name => name,
     })
+    .map_err(|error| error.to_string())
 }
 
 /// `CONVERT_TZ(text, from, to)`: NULL for a text that is no time.

@@ -127,7 +127,7 @@ impl Dag {
 
     /// Names the part of the script that an operator is, if it would take rows back whatever its input does.
     pub(super) fn set_update_cause(&mut self, id: usize, what: String) {
-        if self.nodes[id].spec.facts().changes(false) {
+        if self.nodes[id].spec.properties().changes(false) {
             self.infos[id].changes = Some(what);
         }
     }
@@ -142,7 +142,7 @@ impl Dag {
     pub(super) fn add_from(&mut self, node: DagNode, lines: BTreeSet<u32>) -> usize {
         let key = format!(
             "{}|{}|{:?}|{:?}",
-            node.spec.facts().text(),
+            node.spec.properties().text(),
             schema_text(&node.schema),
             node.inputs,
             node.exchange
@@ -152,10 +152,10 @@ impl Dag {
             self.infos[*known].lines.extend(lines);
             return *known;
         }
-        let (facts, cause) = (node.spec.facts(), self.update_cause(&node.inputs));
-        let changes = facts
+        let (properties, cause) = (node.spec.properties(), self.update_cause(&node.inputs));
+        let changes = properties
             .changes(cause.is_some())
-            .then(|| cause.map_or_else(|| facts.name(), str::to_owned));
+            .then(|| cause.map_or_else(|| properties.name(), str::to_owned));
         self.infos.push(DagNodeInfo {
             lines,
             statement_line: self.statement_line,

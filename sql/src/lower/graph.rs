@@ -6,7 +6,7 @@ use holdfast_common::VertexId;
 use holdfast_dataflow::graph::{
     Edge, JobGraph, OperatorNode, Partitioning, SCAN_PARALLELISM, SINK_PARALLELISM, Vertex,
 };
-use holdfast_dataflow::identity::Uids;
+use holdfast_dataflow::identity::UidGenerator;
 use holdfast_dataflow::operator::OperatorSpec;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(super) fn build(
     for (id, node) in dag.nodes.iter().enumerate() {
         let operator = OperatorNode {
             uid: uids[id].clone(),
-            name: node.spec.facts().name(),
+            name: node.spec.properties().name(),
             lines: dag.lines(id),
             retractions: dag.retractions(id).clone(),
             spec: node.spec.clone(),
@@ -150,7 +150,7 @@ fn edges(dag: &Dag, parallelisms: &[u32], vertex_of: &[usize]) -> Vec<Edge> {
 
 /// Every operator's uid.
 fn uids(dag: &Dag) -> Vec<String> {
-    let mut given = Uids::default();
+    let mut given = UidGenerator::default();
     let mut uids: Vec<String> = Vec::with_capacity(dag.nodes.len());
     for node in &dag.nodes {
         let inputs: Vec<&str> = node.inputs.iter().map(|i| uids[*i].as_str()).collect();

@@ -77,7 +77,7 @@ pub(crate) fn lower(
         Some(name) => name,
         None => generated_name(&sinks),
     };
-    let zone = Zone::of(config).map_err(|reason| PlanError::new(Pos::default(), reason))?;
+    let zone = Zone::of(config).map_err(|reason| PlanError::new(Pos::default(), reason.to_string()))?;
     let mut known_calls = Vec::new();
     let mut plans = Vec::new();
     let mut read = ReadColumns::new();

@@ -4,7 +4,7 @@ use super::plan_after;
 use arrow::array::{AsArray, Int32Array, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use holdfast_common::clock::{Clock, Random};
-use holdfast_dataflow::expr::World;
+use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::operator::OperatorSpec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,8 +27,8 @@ impl Random for Restless {
     }
 }
 
-pub(super) fn world() -> World {
-    World {
+pub(super) fn world() -> RuntimeContext {
+    RuntimeContext {
         clock: Arc::new(Restless::default()),
         random: Arc::new(Restless::default()),
     }
@@ -73,7 +73,7 @@ fn written(sql: &str) -> BTreeMap<String, Vec<String>> {
                         texts.map(|text| text.unwrap_or("NULL").to_owned()).collect(),
                     );
                 }
-                other => panic!("unexpected {}", other.facts().text()),
+                other => panic!("unexpected {}", other.properties().text()),
             }
         }
         emitted.insert(vertex.id, batches);

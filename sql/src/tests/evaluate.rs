@@ -13,7 +13,7 @@ use arrow::array::{
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::{DataType, Schema};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
-use holdfast_dataflow::expr::{ExprError, ExprRef, World};
+use holdfast_dataflow::expr::{ExprError, ExprRef, RuntimeContext};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::operator::{CalcSpec, OperatorSpec};
 use std::sync::Arc;
@@ -62,8 +62,15 @@ fn batch(schema: &Arc<Schema>) -> RecordBatch {
 }
 
 /// What a worker does with a Calc.
-pub(super) fn calc(spec: &CalcSpec, batch: RecordBatch, world: &World) -> Result<RecordBatch, ExprError> {
-    let ready = |expr: &ExprRef| expr.in_world(world).unwrap_or_else(|| Arc::clone(expr));
+pub(super) fn calc(
+    spec: &CalcSpec,
+    batch: RecordBatch,
+    world: &RuntimeContext,
+) -> Result<RecordBatch, ExprError> {
+    let ready = |expr: &ExprRef| {
+        expr.with_runtime_context(world)
+            .unwrap_or_else(|| Arc::clone(expr))
+    };
     let batch = match &spec.filter {
         Some(filter) => {
             let mask = ready(filter).evaluate(&batch)?;
@@ -93,7 +100,7 @@ pub(super) fn run(graph: &JobGraph) -> Result<RecordBatch, ExprError> {
                 rows = Some(calc(spec, rows.take().unwrap(), &super::drawn::world())?)
             }
             OperatorSpec::Sink(_) => {}
-            other => panic!("unexpected {}", other.facts().text()),
+            other => panic!("unexpected {}", other.properties().text()),
         }
     }
     Ok(rows.unwrap())

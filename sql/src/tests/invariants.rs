@@ -98,7 +98,7 @@ fn check_changes(node: &OperatorNode, takes_changes: bool) -> bool {
         _ => {}
     }
     assert!(!node.lines.is_empty(), "{} has no line", node.name);
-    node.spec.facts().changes(takes_changes)
+    node.spec.properties().changes(takes_changes)
 }
 
 fn check_join(join: &JoinSpec, node: &OperatorNode, inputs: &[SchemaRef]) {

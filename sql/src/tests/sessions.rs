@@ -67,7 +67,7 @@ fn steps(prelude: &str, sql: &str) -> Result<String, PlanError> {
                         OperatorSpec::Sink(table) => columns(table),
                         _ => String::new(),
                     };
-                    lines.push(format!("  {}{columns}", operator.spec.facts().text()));
+                    lines.push(format!("  {}{columns}", operator.spec.properties().text()));
                 }
             }
             ScriptStep::Explain(sql) => lines.push(format!("Explain {}", planned(&sql)?.name)),

@@ -105,7 +105,7 @@ impl Table {
             };
             let rows = calcs.iter().copied().try_fold(batch.rows, project)?;
             let texts = rows.column(0).as_string::<i32>().iter().enumerate();
-            let added = texts.filter(|(row, _)| kinds.get(*row).copied().is_none_or(RowKind::adds));
+            let added = texts.filter(|(row, _)| kinds.get(*row).copied().is_none_or(RowKind::is_accumulate));
             values.extend(added.map(|(_, text)| text.unwrap_or("null").to_owned()));
         }
         let examples: Vec<String> = notes.list().into_iter().map(|note| note.example).collect();

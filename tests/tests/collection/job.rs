@@ -15,7 +15,7 @@ use holdfast_machine::state::{Checkpoint, Job, JobStatus, SlotAssignment};
 use holdfast_machine::{Command, Proposal, Response, State};
 use holdfast_proto::snapshot::{Manifest, SubtaskPart, VertexState};
 use holdfast_storage::{SnapshotStore, StorageError, manifest_encode, manifest_sha256};
-use holdfast_worker::snapshots::write::Origin;
+use holdfast_worker::snapshots::write::SnapshotOwner;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -248,7 +248,7 @@ impl SimulatedJob {
     }
 
     fn write_part(&mut self, checkpoint: CheckpointId, index: usize) -> SubtaskPart {
-        let origin = Origin {
+        let origin = SnapshotOwner {
             job: JOB,
             attempt: self.attempt().unwrap(),
             checkpoint,

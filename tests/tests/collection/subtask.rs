@@ -5,14 +5,14 @@ use holdfast_common::config::Configuration;
 use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_proto::snapshot::{ObjectRef, SubtaskState};
 use holdfast_storage::SnapshotStore;
-use holdfast_worker::engine::{CapturedOperator, CapturedState, Tally};
+use holdfast_worker::engine::{CapturedOperator, CapturedState, RowCounts};
 use holdfast_worker::keys::canonical::KeyBatch;
 use holdfast_worker::snapshots::read::StoredObjects;
 use holdfast_worker::snapshots::write::SnapshotWriter;
-use holdfast_worker::state::bytes::{Reader, Writer};
+use holdfast_worker::state::bytes::{StateReader, StateWriter};
 use holdfast_worker::state::runs::{Loading, ObjectReader, RangeRequest};
-use holdfast_worker::state::table::{Stored, Table};
-use holdfast_worker::state::{Home, Restored, StateError, StoredTable};
+use holdfast_worker::state::table::{StateTable, StateValue};
+use holdfast_worker::state::{RestoredState, StateBackend, StateError, StoredTable};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const GROUPS: u32 = 64;
 #[derive(Debug, Clone, Default)]
 struct Value(Vec<u8>);
 
-impl Stored for Value {
+impl StateValue for Value {
     fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -36,11 +36,11 @@ impl Stored for Value {
         self.0.len()
     }
 
-    fn encode(&self, out: &mut Writer) {
+    fn encode(&self, out: &mut StateWriter) {
         out.bytes(&self.0);
     }
 
-    fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+    fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError> {
         Ok(Self(from.bytes()?.to_vec()))
     }
 }
@@ -49,8 +49,8 @@ impl Stored for Value {
 pub type Model = Vec<u8>;
 
 pub struct Subtask {
-    table: Table<Value>,
-    home: Home,
+    table: StateTable<Value>,
+    backend: StateBackend,
     pub writer: SnapshotWriter,
     pub model: Model,
 }
@@ -61,13 +61,13 @@ fn settings() -> Configuration {
 
 impl Subtask {
     pub fn empty() -> Self {
-        let home = Home {
+        let backend = StateBackend {
             retained: Some(Arc::default()),
-            ..Home::of(&settings(), GROUPS).unwrap()
+            ..StateBackend::of(&settings(), GROUPS).unwrap()
         };
         Self {
-            table: Table::new("values", &home, None).unwrap(),
-            home,
+            table: StateTable::new("values", &backend, None).unwrap(),
+            backend,
             writer: SnapshotWriter::new(&settings(), FEATURE_LEVEL).unwrap(),
             model: vec![0; KEYS as usize],
         }
@@ -85,12 +85,12 @@ impl Subtask {
                 *self.table.get_mut(slot) = Value(vec![*byte; VALUE_BYTES]);
             }
         }
-        self.table.settle().unwrap();
+        self.table.end_batch().unwrap();
         self.table.tidy().unwrap();
     }
 
     pub fn capture(&mut self, checkpoint: CheckpointId) -> CapturedState {
-        self.home.checkpoints.on_capture(checkpoint);
+        self.backend.checkpoints.on_capture(checkpoint);
         let operator = CapturedOperator {
             history: Vec::new(),
             uid: "values".to_owned(),
@@ -102,16 +102,16 @@ impl Subtask {
             operators: vec![operator],
             watermark_ms: None,
             ended: false,
-            tally: Tally::default(),
+            tally: RowCounts::default(),
         }
     }
 
     pub fn notify(&self, checkpoint: CheckpointId, is_complete: bool) {
         if is_complete {
-            self.writer.settled(checkpoint);
-            self.home.checkpoints.on_complete(checkpoint);
+            self.writer.notify_checkpoint_complete(checkpoint);
+            self.backend.checkpoints.on_complete(checkpoint);
         } else {
-            self.home.checkpoints.on_abort(checkpoint);
+            self.backend.checkpoints.on_abort(checkpoint);
         }
     }
 
@@ -125,15 +125,15 @@ impl Subtask {
         let _entered = runtime.enter();
         let mut state = SubtaskState::decode(runtime.block_on(store.get(part)).unwrap()).unwrap();
         let operator = state.operators.remove(0);
-        self.home.checkpoints = Arc::default();
-        self.table = Table::new("values", &self.home, None).unwrap();
+        self.backend.checkpoints = Arc::default();
+        self.table = StateTable::new("values", &self.backend, None).unwrap();
         self.writer = SnapshotWriter::new(&settings(), FEATURE_LEVEL).unwrap();
         let stored = StoredTable {
             runs: operator.objects,
             tables: operator.table.into_iter().collect(),
             reader: Arc::new(Stepwise(StoredObjects::new(store.clone()))),
         };
-        let restored = Restored {
+        let restored = RestoredState {
             checkpoint,
             stored: Some(stored),
             check_cancelled: &|| Ok(()),

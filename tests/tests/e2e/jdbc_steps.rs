@@ -12,7 +12,7 @@ use holdfast_dataflow::connector::{
     SplitState, Wake,
 };
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_dataflow::notes::Notes;
+use holdfast_dataflow::warnings::Warnings;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -339,7 +339,7 @@ pub fn reader(
     table: &TableSpec,
     (subtask, parallelism): (u32, u32),
     restored: &[SplitState],
-    notes: &Arc<Notes>,
+    notes: &Arc<Warnings>,
 ) -> Result<Box<dyn SourceReader>> {
     let context = SourceContext {
         job: JobId(1),

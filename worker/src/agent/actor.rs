@@ -1,22 +1,22 @@
 //! The agent's loop: obeys the leader, hands the engine's events on, reports, and stays with its tasks while it looks
 //! for the next leader.
 
-use super::alone::Alone;
 use super::commands::arrived;
-use super::departure::{Departure, overdue};
-use super::holds::Holds;
-use super::ledger::Ledger;
-use super::link::{Found, MakeRegister, Session, seek};
-use super::snapshots::{Captured, declined, make_durable};
-use super::told::Told;
+use super::discovery::{DiscoveryResult, LeaderStream, MakeRegister, seek};
+use super::fencing::FencingState;
+use super::leaderless::LeaderlessTimer;
+use super::reported_warnings::ReportedWarnings;
+use super::shutdown::{GracefulShutdown, overdue};
+use super::snapshots::{PendingSnapshot, declined, make_durable};
+use super::source_pause::SourcePauses;
 use super::uploads::Uploads;
-use super::{deploy, run::RunError};
-use crate::engine::{Engine, EngineEvent, EngineEvents};
-use crate::flow::cell::LeaderNews;
+use super::{deploy, run::WorkerError};
+use crate::engine::{EngineEvent, EngineEvents, TaskEngine};
+use crate::flow::cell::LeaderEvent;
 use crate::operators::{ErrorKind, OperatorError};
-use crate::snapshots::follow::Followers;
+use crate::snapshots::follow::CheckpointFollowers;
 use crate::snapshots::local::LocalCopies;
-use crate::snapshots::write::Origin;
+use crate::snapshots::write::SnapshotOwner;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::inject::{self, points};
 use holdfast_common::limits::WORKER_LOG_BYTES_MAX;
@@ -43,18 +43,27 @@ use tokio_util::sync::CancellationToken;
 /// How long a worker that leaves waits for the leader to take note.
 const LEAVE_WAIT: Duration = Duration::from_millis(500);
 
-/// A commit's slice, told apart from others that may be under way: with its number, their count, and whether sinks
-/// recover.
-pub(super) type CommitKey = (JobId, AttemptId, CheckpointId, (u32, u32, bool));
+/// Identifies one slice of a commit among those that are in flight.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct InFlightCommit {
+    pub job: JobId,
+    pub attempt: AttemptId,
+    pub checkpoint: CheckpointId,
+    /// The index of the slice, below `slices`.
+    pub slice: u32,
+    pub slices: u32,
+    /// Whether the sinks also recover.
+    pub recover: bool,
+}
 
 /// What a side task brings back.
-pub(super) enum Done {
+pub(super) enum BackgroundResult {
     /// To be said to the leader, and again to the next one.
     Say(Box<Said>),
     /// A deployment has ended.
     Deployed(JobId, AttemptId, Result<(), deploy::DeployError>),
     /// A commit has ended.
-    Committed(CommitKey, Box<Said>),
+    Committed(InFlightCommit, Box<Said>),
     /// A sync failed: this process must not say that anything it covered is durable.
     SyncFailed(String),
     /// An attempt's tasks are gone.
@@ -64,13 +73,13 @@ pub(super) enum Done {
 }
 
 /// The connection to the leader.
-enum Link {
-    Seeking(Pin<Box<dyn Future<Output = Found> + Send>>),
-    Attached(Box<Attached>),
+enum LeaderConnection {
+    Seeking(Pin<Box<dyn Future<Output = DiscoveryResult> + Send>>),
+    Attached(Box<AttachedLeader>),
 }
 
-struct Attached {
-    session: Session,
+struct AttachedLeader {
+    session: LeaderStream,
     heard: Instant,
     sequence: u64,
     /// Bytes of this process's log up to which this leader has it.
@@ -82,7 +91,7 @@ struct Attached {
 
 /// What the registration says and the loop changes.
 #[derive(Debug, Default)]
-struct Identity {
+struct RegistrationState {
     cluster: Option<ClusterId>,
     epoch: LeaderEpoch,
     leaving: bool,
@@ -103,7 +112,7 @@ pub struct AgentConfig {
     /// How long a stop waits for the worker's jobs to move.
     pub stop_timeout: Duration,
     /// Holds the readers that the engine's connectors make.
-    pub holds: Holds,
+    pub holds: SourcePauses,
     /// Copies of checkpoints on this worker's disk.
     pub copies: Arc<LocalCopies>,
     /// The worker's own settings; a job's lie on top.
@@ -115,29 +124,29 @@ pub struct AgentConfig {
 /// See the module.
 pub struct Agent {
     pub(super) config: Arc<AgentConfig>,
-    pub(super) engine: Engine,
+    pub(super) engine: TaskEngine,
     events: EngineEvents,
     pub(super) store: SnapshotStore,
     pub(super) registry: Arc<dyn ConnectorRegistry>,
     pub(super) planner: Planner,
     clock: SharedClock,
     random: SharedRandom,
-    pub(super) ledger: Ledger,
-    identity: Arc<Mutex<Identity>>,
-    link: Link,
-    pub(super) tasks: JoinSet<Done>,
+    pub(super) ledger: FencingState,
+    identity: Arc<Mutex<RegistrationState>>,
+    link: LeaderConnection,
+    pub(super) tasks: JoinSet<BackgroundResult>,
     /// Deployments under way, and how to end them.
     pub(super) deploying: BTreeMap<(JobId, AttemptId), CancellationToken>,
-    pub(super) committing: BTreeSet<CommitKey>,
+    pub(super) committing: BTreeSet<InFlightCommit>,
     pub(super) triggered: BTreeMap<(JobId, AttemptId), CheckpointId>,
     pub(super) uploads: Uploads,
-    pub(super) followers: Followers,
-    alone: Alone,
+    pub(super) followers: CheckpointFollowers,
+    alone: LeaderlessTimer,
     pub(super) looks_for_takeover: bool,
     started: Instant,
-    departure: Option<Departure>,
+    departure: Option<GracefulShutdown>,
     /// What this leader knows of the tasks' notes.
-    told: Told,
+    told: ReportedWarnings,
 }
 
 impl Agent {
@@ -145,7 +154,7 @@ impl Agent {
     #[must_use]
     pub fn new(
         config: AgentConfig,
-        engine: (Engine, EngineEvents),
+        engine: (TaskEngine, EngineEvents),
         store: SnapshotStore,
         registry: Arc<dyn ConnectorRegistry>,
         planner: Planner,
@@ -154,7 +163,7 @@ impl Agent {
     ) -> Self {
         let (engine, events) = engine;
         let mut agent = Self {
-            followers: Followers::new(store.clone(), config.copies.clone()),
+            followers: CheckpointFollowers::new(store.clone(), config.copies.clone()),
             config: Arc::new(config),
             engine,
             events,
@@ -163,19 +172,19 @@ impl Agent {
             planner,
             clock,
             random,
-            ledger: Ledger::default(),
+            ledger: FencingState::default(),
             identity: Arc::default(),
-            link: Link::Seeking(Box::pin(pending())),
+            link: LeaderConnection::Seeking(Box::pin(pending())),
             tasks: JoinSet::new(),
             deploying: BTreeMap::new(),
             committing: BTreeSet::new(),
             triggered: BTreeMap::new(),
             uploads: Uploads::default(),
-            alone: Alone::default(),
+            alone: LeaderlessTimer::default(),
             looks_for_takeover: false,
             started: Instant::now(),
             departure: None,
-            told: Told::default(),
+            told: ReportedWarnings::default(),
         };
         agent.seek();
         agent
@@ -185,7 +194,7 @@ impl Agent {
     ///
     /// # Errors
     /// If the cluster does not want this worker, or the engine has stopped.
-    pub async fn run(mut self, shutdown: impl Future<Output = ()>) -> Result<(), RunError> {
+    pub async fn run(mut self, shutdown: impl Future<Output = ()>) -> Result<(), WorkerError> {
         tokio::pin!(shutdown);
         loop {
             tokio::select! {
@@ -202,30 +211,30 @@ impl Agent {
                     return Ok(());
                 }
                 heard = next_message(&mut self.link) => match heard {
-                    Heard::Found(Found::Leader(session)) => {
+                    ConnectionEvent::Found(DiscoveryResult::Leader(session)) => {
                         self.attach(*session);
                         if self.departure.is_some() && !self.wait_to_leave() {
                             self.leave("the process was told to stop").await;
                             return Ok(());
                         }
                     }
-                    Heard::Found(Found::Refused(reason)) => {
+                    ConnectionEvent::Found(DiscoveryResult::Refused(reason)) => {
                         self.stop_all().await;
-                        return Err(RunError::Refused(reason));
+                        return Err(WorkerError::Refused(reason));
                     }
-                    Heard::Message(body) if matches!(*body, Body::Released(_)) => {
+                    ConnectionEvent::Message(body) if matches!(*body, Body::Released(_)) => {
                         tracing::info!("worker is leaving: no job needs it any more");
                         self.stop_all().await;
                         return Ok(());
                     }
-                    Heard::Message(body) => {
+                    ConnectionEvent::Message(body) => {
                         if let Some(reason) = self.obey(*body) {
                             self.stop_all().await;
-                            return Err(RunError::Refused(reason));
+                            return Err(WorkerError::Refused(reason));
                         }
                     }
-                    Heard::Lost(reason) => self.detach(&reason),
-                    Heard::HeartbeatDue => self.heartbeat(),
+                    ConnectionEvent::Lost(reason) => self.detach(&reason),
+                    ConnectionEvent::HeartbeatDue => self.heartbeat(),
                 },
                 () = self.alone.patience() => {
                     self.engine.release_alignments();
@@ -233,17 +242,17 @@ impl Agent {
                     self.look_for_takeover(cluster);
                 }
                 event = self.events.recv() => match event {
-                    Some(EngineEvent::Hangs(reason)) => return Err(RunError::Engine(reason)),
+                    Some(EngineEvent::Hangs(reason)) => return Err(WorkerError::Engine(reason)),
                     Some(event) => self.on_engine(event),
-                    None => return Err(RunError::Engine("its threads have stopped".to_owned())),
+                    None => return Err(WorkerError::Engine("its threads have stopped".to_owned())),
                 },
                 Some(done) = self.tasks.join_next(), if !self.tasks.is_empty() => match done {
-                    Ok(Done::SyncFailed(reason)) => {
+                    Ok(BackgroundResult::SyncFailed(reason)) => {
                         tracing::error!(reason, "a sync failed; the process ends");
-                        return Err(RunError::Sync(reason));
+                        return Err(WorkerError::Sync(reason));
                     }
                     Ok(done) => self.on_done(done),
-                    Err(error) => return Err(RunError::Engine(format!("a task of the agent broke: {error}"))),
+                    Err(error) => return Err(WorkerError::Engine(format!("a task of the agent broke: {error}"))),
                 },
             }
         }
@@ -256,7 +265,7 @@ impl Agent {
         let register = self.make_register();
         let seen = self.ledger.epoch();
         let known = [self.config.coordinators.clone(), self.ledger.members()];
-        self.link = Link::Seeking(Box::pin(seek(known, register, seen, self.random.clone())));
+        self.link = LeaderConnection::Seeking(Box::pin(seek(known, register, seen, self.random.clone())));
     }
 
     fn make_register(&self) -> MakeRegister {
@@ -264,7 +273,7 @@ impl Agent {
         let (identity, started) = (Arc::clone(&self.identity), self.started);
         Arc::new(move || {
             let mut attempts = engine.report();
-            Told::default().leave_out(&mut attempts);
+            ReportedWarnings::default().leave_out(&mut attempts);
             let (cluster, epoch, leaving) = {
                 let identity = identity.lock().unwrap_or_else(PoisonError::into_inner);
                 (identity.cluster, identity.epoch, identity.leaving)
@@ -293,7 +302,7 @@ impl Agent {
         })
     }
 
-    fn attach(&mut self, session: Session) {
+    fn attach(&mut self, session: LeaderStream) {
         let welcome = &session.welcome;
         let epoch = LeaderEpoch(welcome.leader_epoch);
         let cluster = ClusterId::from_bytes(&welcome.cluster_id).ok();
@@ -316,11 +325,11 @@ impl Agent {
         let timeout = Duration::from_millis(welcome.heartbeat_timeout_ms.clamp(20, 600_000));
         let now = Instant::now();
         self.alone.end();
-        self.engine.note_leader(LeaderNews::Found);
+        self.engine.note_leader(LeaderEvent::Found);
         self.departure.iter_mut().for_each(|d| d.note_leader(true));
         self.config.leader.send_replace(Some(session.addr.clone()));
-        self.told = Told::default();
-        self.link = Link::Attached(Box::new(Attached {
+        self.told = ReportedWarnings::default();
+        self.link = LeaderConnection::Attached(Box::new(AttachedLeader {
             session,
             heard: now,
             sequence: 0,
@@ -336,10 +345,10 @@ impl Agent {
     }
 
     fn detach(&mut self, reason: &str) {
-        if let Link::Attached(attached) = &self.link {
+        if let LeaderConnection::Attached(attached) = &self.link {
             inject::pass(points::WORKER_REATTACH);
             let heard = attached.heard;
-            self.engine.note_leader(LeaderNews::Lost { heard });
+            self.engine.note_leader(LeaderEvent::Lost { heard });
             tracing::warn!(
                 addr = attached.session.addr,
                 reason,
@@ -351,7 +360,7 @@ impl Agent {
 
     /// Says something to the leader, if there is one.
     fn send(&mut self, body: Said) {
-        let Link::Attached(attached) = &mut self.link else {
+        let LeaderConnection::Attached(attached) = &mut self.link else {
             return;
         };
         let message = WorkerMessage { body: Some(body) };
@@ -370,7 +379,7 @@ impl Agent {
         let now = Instant::now();
         let sent_ms = self.clock.now_ms();
         let mut attempts = self.engine.report();
-        let Link::Attached(attached) = &mut self.link else {
+        let LeaderConnection::Attached(attached) = &mut self.link else {
             return;
         };
         if now.duration_since(attached.heard) >= attached.timeout {
@@ -420,14 +429,14 @@ impl Agent {
                 sync_us,
                 alignment_ms,
             } => {
-                let origin = Origin {
+                let origin = SnapshotOwner {
                     job,
                     attempt,
                     checkpoint,
                     vertex,
                     subtask,
                 };
-                self.make_durable(Captured {
+                self.make_durable(PendingSnapshot {
                     origin,
                     state,
                     prepares,
@@ -445,7 +454,7 @@ impl Agent {
                 reason,
                 busy,
             } => {
-                let origin = Origin {
+                let origin = SnapshotOwner {
                     job,
                     attempt,
                     checkpoint,
@@ -494,7 +503,7 @@ impl Agent {
         if failed { self.say(body) } else { self.send(body) }
     }
 
-    fn make_durable(&mut self, captured: Captured) {
+    fn make_durable(&mut self, captured: PendingSnapshot) {
         let cluster = {
             let identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
             identity.cluster
@@ -512,32 +521,32 @@ impl Agent {
         let writer = self.uploads.writer(of.job, of.attempt);
         self.tasks.spawn(async move {
             let body = make_durable(engine, store, writer, cluster, captured, over).await;
-            Done::Say(Box::new(body))
+            BackgroundResult::Say(Box::new(body))
         });
     }
 
-    fn on_done(&mut self, done: Done) {
+    fn on_done(&mut self, done: BackgroundResult) {
         match done {
-            Done::Say(body) => self.say(*body),
+            BackgroundResult::Say(body) => self.say(*body),
             // The loop has ended on it.
-            Done::SyncFailed(_) => {}
-            Done::Takeover(successor) => self.takeover_found(successor),
-            Done::Committed(key, body) => {
+            BackgroundResult::SyncFailed(_) => {}
+            BackgroundResult::Takeover(successor) => self.takeover_found(successor),
+            BackgroundResult::Committed(key, body) => {
                 self.committing.remove(&key);
                 self.say(*body);
             }
-            Done::Cancelled(job, attempt) => self.send(Said::Cancelled(Cancelled {
+            BackgroundResult::Cancelled(job, attempt) => self.send(Said::Cancelled(Cancelled {
                 job_id: job.to_bytes().to_vec().into(),
                 attempt: attempt.0,
             })),
-            Done::Deployed(job, attempt, result) => {
+            BackgroundResult::Deployed(job, attempt, result) => {
                 self.deploying.remove(&(job, attempt));
                 if self.ledger.require_current(job, attempt).is_err() {
                     return self.spawn_cancel(job, attempt);
                 }
                 self.accepted("deployed", self.ledger.epoch(), Some((job, attempt)), None);
                 if let Err(error) = &result {
-                    tracing::warn!(%job, %attempt, reason = error.reason, "deployment has failed");
+                    tracing::warn!(%job, %attempt, reason = error.to_string(), "deployment has failed");
                 }
                 if attempt.0 < self.ledger.epoch().0 || self.engine.is_out_of_memory(job, attempt) {
                     // The leader goes by reports for an attempt that an earlier one began, and for a lack of memory.
@@ -552,15 +561,15 @@ impl Agent {
     fn wait_to_leave(&mut self) -> bool {
         let (has_leader, is_worth_it) = match &self.link {
             // The leader may have given it slots that it has not heard of yet.
-            Link::Attached(attached) => (true, attached.session.welcome.moves_jobs),
-            Link::Seeking(_) => (false, !self.ledger.running().is_empty()),
+            LeaderConnection::Attached(attached) => (true, attached.session.welcome.moves_jobs),
+            LeaderConnection::Seeking(_) => (false, !self.ledger.running().is_empty()),
         };
         if !is_worth_it || self.config.stop_timeout.is_zero() {
             return false;
         }
         if self.departure.is_none() {
             tracing::info!("worker is told to stop, and waits for its jobs to move");
-            self.departure = Some(Departure::new(self.config.stop_timeout, has_leader));
+            self.departure = Some(GracefulShutdown::new(self.config.stop_timeout, has_leader));
             self.identity
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
@@ -580,7 +589,7 @@ impl Agent {
             reason: reason.to_owned(),
             waits: false,
         }));
-        if let Link::Attached(attached) = &mut self.link {
+        if let LeaderConnection::Attached(attached) = &mut self.link {
             let closed = async { while let Ok(Some(_)) = attached.session.incoming.message().await {} };
             let _ = tokio::time::timeout(LEAVE_WAIT, closed).await;
         }
@@ -596,28 +605,31 @@ impl Agent {
 }
 
 /// What the link brings.
-enum Heard {
-    Found(Found),
+enum ConnectionEvent {
+    Found(DiscoveryResult),
     Message(Box<Body>),
     Lost(String),
     HeartbeatDue,
 }
 
-async fn next_message(link: &mut Link) -> Heard {
+async fn next_message(link: &mut LeaderConnection) -> ConnectionEvent {
     match link {
-        Link::Seeking(search) => Heard::Found(search.await),
-        Link::Attached(attached) => {
+        LeaderConnection::Seeking(search) => ConnectionEvent::Found(search.await),
+        LeaderConnection::Attached(attached) => {
             tokio::select! {
                 biased;
                 message = attached.session.incoming.message() => {
                     attached.heard = Instant::now();
                     match message {
-                        Ok(Some(message)) => arrived(message.body).map_or_else(Heard::Lost, Heard::Message),
-                        Ok(None) => Heard::Lost("it has ended the stream".to_owned()),
-                        Err(status) => Heard::Lost(status.to_string()),
+                        Ok(Some(message)) => match arrived(message.body) {
+                            Ok(body) => ConnectionEvent::Message(body),
+                            Err(error) => ConnectionEvent::Lost(error.to_string()),
+                        },
+                        Ok(None) => ConnectionEvent::Lost("it has ended the stream".to_owned()),
+                        Err(status) => ConnectionEvent::Lost(status.to_string()),
                     }
                 }
-                () = tokio::time::sleep_until(attached.next_heartbeat) => Heard::HeartbeatDue,
+                () = tokio::time::sleep_until(attached.next_heartbeat) => ConnectionEvent::HeartbeatDue,
             }
         }
     }

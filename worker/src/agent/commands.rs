@@ -1,11 +1,13 @@
 //! The leader's commands: what the agent does about each, after the ledger has found it not to be stale.
 
-use super::actor::{Agent, Done};
-use super::commits::{CommitWork, commit, recover_replaced};
+use super::actor::{Agent, BackgroundResult, InFlightCommit};
+use super::commits::{CommitError, CommitWork, commit, recover_replaced};
 use super::deploy;
+use super::fencing::StaleCommand;
 use super::offsets::commit_offsets;
 use crate::snapshots::write::SnapshotWriter;
 use holdfast_common::config::recovery::Recovery;
+use holdfast_common::ids::ParseIdError;
 use holdfast_common::inject::{self, points};
 use holdfast_common::{AttemptId, CheckpointId, JobId, LeaderEpoch};
 use holdfast_proto::control::coordinator_message::Body;
@@ -14,19 +16,32 @@ use holdfast_proto::control::{CacheCheckpoint, Commit, CommitDone, CommitFailed,
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
+/// Why a command of the leader is ignored.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CommandError {
+    #[error(transparent)]
+    Stale(#[from] StaleCommand),
+    #[error(transparent)]
+    InvalidId(#[from] ParseIdError),
+    #[error("received a message without a body")]
+    Empty,
+    #[error(transparent)]
+    Injected(std::io::Error),
+}
+
 /// A command has come. An error at its crash point stands for a stream that broke before it was heard.
 ///
 /// # Errors
 /// Why the stream is of no use any more.
-pub(super) fn arrived(body: Option<Body>) -> Result<Box<Body>, String> {
-    let body = body.ok_or("a message without a body")?;
+pub(super) fn arrived(body: Option<Body>) -> Result<Box<Body>, CommandError> {
+    let body = body.ok_or(CommandError::Empty)?;
     let passed = match &body {
         Body::Start(_) => inject::point(points::WORKER_RUNNING),
         Body::Trigger(_) => inject::point(points::WORKER_TRIGGER),
         Body::Cancel(_) => inject::point(points::WORKER_CANCEL),
         _ => Ok(()),
     };
-    passed.map_err(|error| error.to_string())?;
+    passed.map_err(CommandError::Injected)?;
     Ok(Box::new(body))
 }
 
@@ -93,14 +108,17 @@ impl Agent {
                         .ledger
                         .checkpoints_decided(job, attempt, CheckpointId(m.checkpoint + 1));
                     agent.uploads.decided(job, attempt, checkpoint);
-                    agent.uploads.writer(job, attempt).settled(checkpoint);
-                    agent.engine.settled(job, attempt, checkpoint);
+                    agent
+                        .uploads
+                        .writer(job, attempt)
+                        .notify_checkpoint_complete(checkpoint);
+                    agent.engine.notify_checkpoint_complete(job, attempt, checkpoint);
                 })
             }
             Body::Cancel(m) => self.cancel(m.leader_epoch, &m.job_id, AttemptId(m.attempt)),
         };
-        if let Err(reason) = outcome {
-            tracing::warn!(reason, "a command is not obeyed");
+        if let Err(error) = outcome {
+            tracing::warn!(reason = error.to_string(), "a command is not obeyed");
         }
         None
     }
@@ -131,25 +149,21 @@ impl Agent {
         what: &str,
         (epoch, job, attempt): (u64, &[u8], u64),
         act: impl FnOnce(&mut Self, JobId, AttemptId),
-    ) -> Result<(), String> {
-        self.ledger.obey(LeaderEpoch(epoch)).map_err(|e| e.to_string())?;
-        let job = JobId::from_bytes(job).map_err(|e| e.to_string())?;
+    ) -> Result<(), CommandError> {
+        self.ledger.obey(LeaderEpoch(epoch))?;
+        let job = JobId::from_bytes(job)?;
         let attempt = AttemptId(attempt);
-        self.ledger
-            .require_current(job, attempt)
-            .map_err(|e| e.to_string())?;
+        self.ledger.require_current(job, attempt)?;
         self.accepted(what, LeaderEpoch(epoch), Some((job, attempt)), None);
         act(self, job, attempt);
         Ok(())
     }
 
-    fn deploy(&mut self, command: Deploy) -> Result<(), String> {
-        self.ledger
-            .obey(LeaderEpoch(command.leader_epoch))
-            .map_err(|e| e.to_string())?;
-        let job = JobId::from_bytes(&command.job_id).map_err(|e| e.to_string())?;
+    fn deploy(&mut self, command: Deploy) -> Result<(), CommandError> {
+        self.ledger.obey(LeaderEpoch(command.leader_epoch))?;
+        let job = JobId::from_bytes(&command.job_id)?;
         let attempt = AttemptId(command.attempt);
-        let old = self.ledger.deploy(job, attempt).map_err(|e| e.to_string())?;
+        let old = self.ledger.deploy(job, attempt)?;
         let restored = command.restore.as_ref().map(|r| CheckpointId(r.checkpoint));
         self.accepted(
             "deploy",
@@ -185,29 +199,23 @@ impl Agent {
         };
         self.tasks.spawn(async move {
             let result = deploy::deploy(work, job, attempt, stop).await;
-            Done::Deployed(job, attempt, result)
+            BackgroundResult::Deployed(job, attempt, result)
         });
         Ok(())
     }
 
-    fn follow(&mut self, command: CacheCheckpoint) -> Result<(), String> {
-        self.ledger
-            .obey(LeaderEpoch(command.leader_epoch))
-            .map_err(|e| e.to_string())?;
-        let job = JobId::from_bytes(&command.job_id).map_err(|e| e.to_string())?;
+    fn follow(&mut self, command: CacheCheckpoint) -> Result<(), CommandError> {
+        self.ledger.obey(LeaderEpoch(command.leader_epoch))?;
+        let job = JobId::from_bytes(&command.job_id)?;
         self.followers.follow(job, command);
         Ok(())
     }
 
-    fn commit(&mut self, command: Commit) -> Result<(), String> {
-        self.ledger
-            .obey(LeaderEpoch(command.leader_epoch))
-            .map_err(|e| e.to_string())?;
-        let job = JobId::from_bytes(&command.job_id).map_err(|e| e.to_string())?;
+    fn commit(&mut self, command: Commit) -> Result<(), CommandError> {
+        self.ledger.obey(LeaderEpoch(command.leader_epoch))?;
+        let job = JobId::from_bytes(&command.job_id)?;
         let attempt = AttemptId(command.attempt);
-        self.ledger
-            .require_not_over(job, attempt)
-            .map_err(|e| e.to_string())?;
+        self.ledger.require_not_over(job, attempt)?;
         let checkpoint = CheckpointId(command.checkpoint);
         let (slice, slices, recover) = (command.slice, command.slices, command.recover);
         self.accepted(
@@ -216,7 +224,14 @@ impl Agent {
             Some((job, attempt)),
             Some(checkpoint),
         );
-        let key = (job, attempt, checkpoint, (slice, slices, recover));
+        let key = InFlightCommit {
+            job,
+            attempt,
+            checkpoint,
+            slice,
+            slices,
+            recover,
+        };
         if !self.committing.insert(key) {
             return Ok(());
         }
@@ -231,7 +246,6 @@ impl Agent {
                 &command.operator_uids,
             )
             .await;
-            let plan_mismatch = planned.as_ref().is_err_and(|error| error.is_other);
             let result = match planned {
                 Ok(graph) => {
                     let work = CommitWork {
@@ -264,12 +278,9 @@ impl Agent {
                     if let (Ok(()), Some(last)) = (&result, &command.last_checkpoint) {
                         result = commit_offsets(&graph, &registry, &store, last).await;
                     }
-                    match result {
-                        Err(e) if e.sync_failed => return Done::SyncFailed(e.reason),
-                        result => result.map_err(|e| (e.reason, e.retryable)),
-                    }
+                    result
                 }
-                Err(error) => Err((error.reason, true)),
+                Err(error) => Err(CommitError::Plan(error)),
             };
             let job_id = job.to_bytes().to_vec().into();
             let said = match result {
@@ -281,26 +292,29 @@ impl Agent {
                     slices,
                     recover,
                 }),
-                Err((reason, retryable)) => Said::CommitFailed(CommitFailed {
+                Err(error) if error.is_sync_failure() => {
+                    return BackgroundResult::SyncFailed(error.to_string());
+                }
+                Err(error) => Said::CommitFailed(CommitFailed {
                     job_id,
                     attempt: attempt.0,
                     checkpoint: checkpoint.0,
-                    reason,
-                    retryable,
+                    reason: error.to_string(),
+                    retryable: error.is_retriable(),
                     slice,
                     slices,
                     recover,
-                    plan_mismatch,
+                    plan_mismatch: matches!(&error, CommitError::Plan(error) if error.is_version_mismatch()),
                 }),
             };
-            Done::Committed(key, Box::new(said))
+            BackgroundResult::Committed(key, Box::new(said))
         });
         Ok(())
     }
 
-    pub(super) fn cancel(&mut self, epoch: u64, job: &[u8], attempt: AttemptId) -> Result<(), String> {
-        self.ledger.obey(LeaderEpoch(epoch)).map_err(|e| e.to_string())?;
-        let job = JobId::from_bytes(job).map_err(|e| e.to_string())?;
+    pub(super) fn cancel(&mut self, epoch: u64, job: &[u8], attempt: AttemptId) -> Result<(), CommandError> {
+        self.ledger.obey(LeaderEpoch(epoch))?;
+        let job = JobId::from_bytes(job)?;
         self.accepted("cancel", LeaderEpoch(epoch), Some((job, attempt)), None);
         tracing::info!(%job, %attempt, "attempt is being stopped");
         let older = self.ledger.cancel(job, attempt);
@@ -320,7 +334,7 @@ impl Agent {
         let engine = self.engine.clone();
         self.tasks.spawn(async move {
             engine.cancel(job, attempt).await;
-            Done::Cancelled(job, attempt)
+            BackgroundResult::Cancelled(job, attempt)
         });
     }
 }

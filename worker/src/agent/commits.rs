@@ -30,14 +30,58 @@ pub struct CommitWork {
 }
 
 /// Why a commit failed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CommitError {
-    /// Which sink, what, why.
-    pub reason: String,
-    /// Trying again may help.
-    pub retryable: bool,
-    /// A sync failed: this process must end, and another one try again.
-    pub sync_failed: bool,
+#[derive(Debug, thiserror::Error)]
+pub enum CommitError {
+    /// This worker cannot reproduce the leader's plan.
+    #[error(transparent)]
+    Plan(#[from] super::plans::ReplanError),
+    /// A sink failed to commit or to recover.
+    #[error("sink '{table}': {source}")]
+    Sink {
+        /// The sink's table.
+        table: String,
+        /// What the connector reported.
+        source: ConnectorError,
+    },
+    /// A source failed to commit its last offsets.
+    #[error("source '{table}' cannot commit its last offsets: {source}")]
+    Offsets {
+        /// The source's table.
+        table: String,
+        /// What the connector reported.
+        source: ConnectorError,
+    },
+    /// The checkpoint has committables of a sink with this uid.
+    #[error("the checkpoint lists output of sink {0}, which the plan does not have")]
+    UnknownSink(String),
+    /// A sink panicked.
+    #[error("a sink panicked while committing: {0}")]
+    Panic(#[from] holdfast_runtime::BlockingError),
+}
+
+impl CommitError {
+    /// Whether another try, on this worker or another, may succeed.
+    #[must_use]
+    pub fn is_retriable(&self) -> bool {
+        match self {
+            Self::Plan(_) => true,
+            Self::Sink { source, .. } => matches!(source, ConnectorError::Io(_) | ConnectorError::Sync(_)),
+            Self::Offsets { source, .. } => matches!(source, ConnectorError::Io(_)),
+            Self::UnknownSink(_) | Self::Panic(_) => false,
+        }
+    }
+
+    /// Whether an fsync failed: this process must end, and another one must retry.
+    #[must_use]
+    pub fn is_sync_failure(&self) -> bool {
+        matches!(
+            self,
+            Self::Sink {
+                source: ConnectorError::Sync(_),
+                ..
+            }
+        )
+    }
 }
 
 /// Commits, then recovers if asked.
@@ -50,13 +94,7 @@ pub async fn commit(
     work: CommitWork,
 ) -> Result<(), CommitError> {
     let running = holdfast_runtime::blocking(move || commit_blocking(&graph, registry.as_ref(), &work));
-    running.await.unwrap_or_else(|panic| {
-        Err(CommitError {
-            reason: format!("a sink has panicked while committing: {panic}"),
-            retryable: false,
-            sync_failed: false,
-        })
-    })
+    running.await?
 }
 
 /// Has the sinks of the script that an update has replaced remove their unfinished output, unless the job has them still.
@@ -95,20 +133,13 @@ fn commit_blocking(
     crash_point(points::WORKER_COMMIT_BEFORE)?;
     let mut sinks: BTreeMap<String, (&str, Arc<dyn Sink>)> = BTreeMap::new();
     for (uid, table) in graph.sinks() {
-        let sink = registry.sink(table).map_err(|e| failed(&table.name, &e))?;
+        let sink = registry.sink(table).map_err(|e| failed(&table.name, e))?;
         sinks.insert(uid, (&table.name, sink));
     }
     let mut conflict = None;
     for listed in &work.sinks {
         let Some((name, sink)) = sinks.get(listed.uid.as_str()) else {
-            return Err(CommitError {
-                reason: format!(
-                    "the checkpoint lists output of sink {}, which the plan does not have",
-                    listed.uid
-                ),
-                retryable: false,
-                sync_failed: false,
-            });
+            return Err(CommitError::UnknownSink(listed.uid.clone()));
         };
         let committables: Vec<Committable> = listed
             .committables
@@ -122,9 +153,9 @@ fn commit_blocking(
         match sink.commit(work.checkpoint.unwrap_or_default(), &committables) {
             // It would not go away, and what the other sinks have to commit would be lost with it.
             Err(error @ ConnectorError::Conflict(_)) => {
-                conflict.get_or_insert_with(|| failed(name, &error));
+                conflict.get_or_insert_with(|| failed(name, error));
             }
-            other => other.map_err(|e| failed(name, &e))?,
+            other => other.map_err(|e| failed(name, e))?,
         }
     }
     conflict.map_or(Ok(()), Err)?;
@@ -133,7 +164,7 @@ fn commit_blocking(
         for (name, sink) in sinks.values() {
             let kept = work.output_kept_through.filter(|_| !sink.retracts_output());
             sink.recover(work.job, work.attempt, work.checkpoint.max(kept))
-                .map_err(|e| failed(name, &e))?;
+                .map_err(|e| failed(name, e))?;
         }
     }
     crash_point(points::WORKER_COMMIT_AFTER)
@@ -141,14 +172,13 @@ fn commit_blocking(
 
 /// An injected error stands for output that could not be reached.
 fn crash_point(name: &'static str) -> Result<(), CommitError> {
-    inject::point(name).map_err(|e| failed("any", &ConnectorError::Io(e.to_string())))
+    inject::point(name).map_err(|e| failed("any", ConnectorError::Io(e.to_string())))
 }
 
-fn failed(table: &str, error: &ConnectorError) -> CommitError {
-    CommitError {
-        reason: format!("sink '{table}': {error}"),
-        retryable: matches!(error, ConnectorError::Io(_) | ConnectorError::Sync(_)),
-        sync_failed: matches!(error, ConnectorError::Sync(_)),
+fn failed(table: &str, source: ConnectorError) -> CommitError {
+    CommitError::Sink {
+        table: table.to_owned(),
+        source,
     }
 }
 
@@ -305,10 +335,10 @@ mod tests {
             let failed = commit(graph(), Arc::clone(&registry), work("a", false))
                 .await
                 .unwrap_err();
-            assert_eq!(failed.retryable, retryable, "{}", failed.reason);
-            assert_eq!(failed.sync_failed, !synced, "{}", failed.reason);
+            assert_eq!(failed.is_retriable(), retryable, "{failed}");
+            assert_eq!(failed.is_sync_failure(), !synced, "{failed}");
         }
         let unknown = commit(graph(), registry, work("zzz", false)).await.unwrap_err();
-        assert!(!unknown.retryable && unknown.reason.contains("zzz"));
+        assert!(!unknown.is_retriable() && unknown.to_string().contains("zzz"));
     }
 }

@@ -1,11 +1,12 @@
 //! Deploys an attempt's tasks on this worker: plan, read the state back, hand both to the engine.
 
 use super::actor::AgentConfig;
-use super::plans::{self, PlanError};
-use crate::engine::{Deployment, Engine, EngineError, ErrorHandling, SlotLocation};
+use super::plans::{self, ReplanError};
+use crate::engine::{Deployment, EngineError, ErrorHandling, SlotLocation, TaskEngine};
 use crate::snapshots::local::LocalCopies;
 use crate::snapshots::read::{RestoreError, StoredObjects, fetch};
 use holdfast_common::config::{ConfigError, Configuration};
+use holdfast_common::ids::ParseIdError;
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::compatibility::StateMapping;
@@ -19,56 +20,38 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 /// Why an attempt was not deployed here.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DeployError {
-    /// What happened, to what.
-    pub reason: String,
-    /// The restored checkpoint is missing or damaged.
-    pub damaged: bool,
-    /// This version plans the script differently than the leader's.
-    pub plan_mismatch: bool,
-}
-
-impl From<PlanError> for DeployError {
-    fn from(error: PlanError) -> Self {
-        Self {
-            reason: error.reason,
-            damaged: false,
-            plan_mismatch: error.is_other,
-        }
-    }
-}
-
-impl From<String> for DeployError {
-    fn from(reason: String) -> Self {
-        Self {
-            reason,
-            damaged: false,
-            plan_mismatch: false,
-        }
-    }
-}
-
-impl From<RestoreError> for DeployError {
-    fn from(error: RestoreError) -> Self {
-        Self {
-            reason: error.reason,
-            damaged: error.damaged,
-            plan_mismatch: false,
-        }
-    }
-}
-
-impl From<EngineError> for DeployError {
-    fn from(error: EngineError) -> Self {
-        Self::from(error.to_string())
-    }
+#[derive(Debug, thiserror::Error)]
+pub enum DeployError {
+    /// This worker cannot reproduce the leader's plan.
+    #[error(transparent)]
+    Plan(#[from] ReplanError),
+    /// The checkpoint cannot be read.
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+    /// The engine cannot build or connect the tasks.
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    /// A setting of the job is invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The command has a malformed id.
+    #[error(transparent)]
+    InvalidId(#[from] ParseIdError),
+    /// The command has a malformed state mapping.
+    #[error("failed to read the deployment's state mapping: {0}")]
+    InvalidMapping(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// None of the command's slots belongs to this worker.
+    #[error("the deployment has no slot on this worker")]
+    NoSlot,
+    /// A crash point was armed to fail.
+    #[error(transparent)]
+    Injected(std::io::Error),
 }
 
 /// What a deployment needs.
 pub struct DeployWork {
     /// Runs the tasks.
-    pub engine: Engine,
+    pub engine: TaskEngine,
     /// Plans the script.
     pub planner: Planner,
     /// Holds the state.
@@ -101,13 +84,13 @@ pub async fn deploy(
         result = place(work, job, attempt) => result,
         () = stop.cancelled() => {
             engine.cancel(job, attempt).await;
-            Err("the attempt was cancelled while it was being deployed".to_owned().into())
+            Err(EngineError::Cancelled.into())
         }
     }
 }
 
 async fn place(work: DeployWork, job: JobId, attempt: AttemptId) -> Result<(), DeployError> {
-    inject::point(points::WORKER_DEPLOY).map_err(|e| e.to_string())?;
+    inject::point(points::WORKER_DEPLOY).map_err(DeployError::Injected)?;
     let command = &work.command;
     let graph = plans::as_leader_has(
         &work.planner,
@@ -134,8 +117,7 @@ async fn place(work: DeployWork, job: JobId, attempt: AttemptId) -> Result<(), D
     let mapping = mapping
         .map(|json| StateMapping::decode(json).map(Arc::new))
         .transpose();
-    let mapping =
-        mapping.map_err(|error| format!("the deployment's state mapping cannot be read: {error}"))?;
+    let mapping = mapping.map_err(|error| DeployError::InvalidMapping(error.into()))?;
     let restore = match &restore {
         Some(restore) => Some(
             fetch(
@@ -149,7 +131,7 @@ async fn place(work: DeployWork, job: JobId, attempt: AttemptId) -> Result<(), D
         ),
         None => None,
     };
-    let settings = settings(&work.config, command).map_err(|e| e.to_string())?;
+    let settings = settings(&work.config, command)?;
     let deployment = Deployment {
         job,
         attempt,
@@ -177,11 +159,11 @@ pub(super) fn settings(config: &AgentConfig, command: &Deploy) -> Result<Configu
 }
 
 /// All slots of the job, and which of them are this process's.
-fn slots(command: &Deploy, own: Incarnation) -> Result<(Vec<SlotLocation>, Vec<u32>), String> {
+fn slots(command: &Deploy, own: Incarnation) -> Result<(Vec<SlotLocation>, Vec<u32>), DeployError> {
     let mut slots = Vec::with_capacity(command.slots.len());
     let mut mine = Vec::new();
     for (index, slot) in (0u32..).zip(&command.slots) {
-        let incarnation = Incarnation::from_bytes(&slot.incarnation).map_err(|e| e.to_string())?;
+        let incarnation = Incarnation::from_bytes(&slot.incarnation)?;
         if incarnation == own {
             mine.push(index);
         }
@@ -191,7 +173,7 @@ fn slots(command: &Deploy, own: Incarnation) -> Result<(Vec<SlotLocation>, Vec<u
         });
     }
     if mine.is_empty() {
-        return Err("the deployment has no slot on this worker".to_owned());
+        return Err(DeployError::NoSlot);
     }
     Ok((slots, mine))
 }
@@ -218,9 +200,9 @@ pub fn answer(job: JobId, attempt: AttemptId, result: Result<(), DeployError>) -
         Err(error) => Body::DeployFailed(DeployFailed {
             job_id,
             attempt: attempt.0,
-            reason: error.reason,
-            checkpoint_damaged: error.damaged,
-            plan_mismatch: error.plan_mismatch,
+            reason: error.to_string(),
+            checkpoint_damaged: matches!(&error, DeployError::Restore(error) if error.is_damaged()),
+            plan_mismatch: matches!(&error, DeployError::Plan(error) if error.is_version_mismatch()),
         }),
     }
 }

@@ -5,20 +5,20 @@
 //! else is refused and logged. What the leader may not have heard is said again to the next one.
 
 pub mod actor;
-mod alone;
 mod commands;
 pub mod commits;
-mod departure;
 pub mod deploy;
+pub mod discovery;
+pub mod fencing;
 mod health;
-pub mod holds;
-pub mod ledger;
-pub mod link;
+mod leaderless;
 mod offsets;
 pub mod plans;
+mod reported_warnings;
 mod results;
 pub mod run;
+mod shutdown;
 pub mod snapshots;
+pub mod source_pause;
 mod takeover;
-mod told;
 mod uploads;

@@ -40,19 +40,15 @@ pub(super) async fn commit_offsets(
                     .await
                     .unwrap_or_else(|panic| Err(ConnectorError::Conflict(format!("it panicked: {panic}"))))
             }
-            Err(error) if error.damaged => Err(ConnectorError::Conflict(error.reason)),
-            Err(error) => Err(ConnectorError::Io(error.reason)),
+            Err(error) if error.is_damaged() => Err(ConnectorError::Conflict(error.to_string())),
+            Err(error) => Err(ConnectorError::Io(error.to_string())),
         };
-        let Err(error) = committed else { continue };
-        let reason = format!("source '{name}' cannot commit its last offsets: {error}");
-        if matches!(error, ConnectorError::Io(_)) {
-            result = Err(CommitError {
-                reason,
-                retryable: true,
-                sync_failed: false,
-            });
+        let Err(source) = committed else { continue };
+        let error = CommitError::Offsets { table: name, source };
+        if error.is_retriable() {
+            result = Err(error);
         } else {
-            tracing::warn!("{reason}");
+            tracing::warn!("{error}");
         }
     }
     result

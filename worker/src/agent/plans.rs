@@ -6,27 +6,39 @@ use holdfast_planner::{PlannedJob, Planner};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Why there is no plan.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{reason}")]
-pub struct PlanError {
-    /// What happened.
-    pub reason: String,
+/// Why this worker cannot reproduce the leader's plan.
+#[derive(Debug, thiserror::Error)]
+pub enum ReplanError {
+    /// The planner rejects the script.
+    #[error("the script cannot be planned here: {0}")]
+    Planning(#[from] holdfast_planner::PlannerError),
     /// This version plans the script differently than the leader's.
-    pub is_other: bool,
+    #[error(
+        "this worker's version, {}, plans the script differently than the leader's (fingerprint {actual} instead of \
+         {expected}); run one version of Holdfast everywhere",
+        super::run::VERSION
+    )]
+    FingerprintMismatch {
+        /// The fingerprint of this worker's plan.
+        actual: String,
+        /// The leader's.
+        expected: String,
+    },
+    /// The leader's uids do not match the plan's operators.
+    #[error(transparent)]
+    Uids(#[from] holdfast_dataflow::adopt::UidCountMismatch),
 }
 
-impl From<String> for PlanError {
-    fn from(reason: String) -> Self {
-        Self {
-            reason,
-            is_other: false,
-        }
+impl ReplanError {
+    /// Whether a worker of the leader's version would succeed.
+    #[must_use]
+    pub fn is_version_mismatch(&self) -> bool {
+        matches!(self, Self::FingerprintMismatch { .. })
     }
 }
 
-/// The plan of a script, checked against the leader's fingerprint, with these uids for its operators; with none they keep
-/// their own.
+/// The plan of a script, checked against the leader's fingerprint. Its operators get `uids`, or keep their own if that is
+/// empty.
 ///
 /// # Errors
 /// If the script cannot be planned here, or is planned differently.
@@ -36,20 +48,15 @@ pub async fn as_leader_has(
     settings: &BTreeMap<String, String>,
     fingerprint: &str,
     uids: &[String],
-) -> Result<Arc<JobGraph>, PlanError> {
-    let planned = planner.plan_job(sql, settings).await;
+) -> Result<Arc<JobGraph>, ReplanError> {
     let PlannedJob {
         mut graph,
-        fingerprint: reached,
-    } = planned.map_err(|reason| format!("the script cannot be planned here: {reason}"))?;
-    if reached != fingerprint {
-        return Err(PlanError {
-            reason: format!(
-                "this worker's version, {}, plans the script differently than the leader's (fingerprint {reached} instead \
-                 of {fingerprint}); run one version of Holdfast everywhere",
-                super::run::VERSION
-            ),
-            is_other: true,
+        fingerprint: actual,
+    } = planner.plan_job(sql, settings).await?;
+    if actual != fingerprint {
+        return Err(ReplanError::FingerprintMismatch {
+            actual,
+            expected: fingerprint.to_owned(),
         });
     }
     let own = graph
@@ -58,7 +65,7 @@ pub async fn as_leader_has(
         .flat_map(|vertex| &vertex.chain)
         .map(|node| &node.uid);
     if !uids.is_empty() && own.ne(uids) {
-        Arc::make_mut(&mut graph).adopt(uids).map_err(|e| e.to_string())?;
+        Arc::make_mut(&mut graph).adopt(uids)?;
     }
     Ok(graph)
 }

@@ -3,8 +3,8 @@
 //! A checkpoint waits until the client has the rows before its barrier. So a restart loses no row, and a bounded query, which
 //! ends with a checkpoint, finishes only after its last row has arrived.
 
-use super::holds::Holds;
-use super::link;
+use super::discovery;
+use super::source_pause::SourcePauses;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::limits::{
     RESULT_OFFER_WAIT, RESULT_PAGE_BYTES, RESULT_ROW_BYTES_MAX, RESULT_WAITING_BYTES_MAX, RPC_DEADLINE,
@@ -32,19 +32,19 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const CHECKPOINT_WAIT: Duration = Duration::from_secs(super::snapshots::PREPARE_DEADLINE.as_secs() / 2);
 
 /// The RPC address of the leader that this worker last attached to.
-type Leader = watch::Receiver<Option<String>>;
+type LeaderAddress = watch::Receiver<Option<String>>;
 
 /// A worker's connectors: those of the build, with a [`COLLECT`] sink that reaches the leader, and sources
 /// that can be held.
 #[derive(Clone)]
-pub(super) struct Collecting {
+pub(super) struct WorkerConnectors {
     pub(super) connectors: Arc<dyn ConnectorRegistry>,
-    pub(super) leader: Leader,
-    pub(super) holds: Holds,
+    pub(super) leader: LeaderAddress,
+    pub(super) holds: SourcePauses,
     pub(super) runtime: Handle,
 }
 
-impl ConnectorRegistry for Collecting {
+impl ConnectorRegistry for WorkerConnectors {
     fn descriptors(&self) -> Vec<&'static ConnectorDescriptor> {
         self.connectors.descriptors()
     }
@@ -63,17 +63,17 @@ impl ConnectorRegistry for Collecting {
     }
 }
 
-impl Sink for Collecting {
+impl Sink for WorkerConnectors {
     fn changelog(&self) -> Changelog {
         Changelog::Retract
     }
 
     fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
-        let outbox = Arc::<Outbox>::default();
+        let outbox = Arc::<ResultBuffer>::default();
         let delivery = self
             .runtime
             .spawn(deliver(Arc::clone(&outbox), context, self.leader.clone()));
-        Ok(Box::new(Writer {
+        Ok(Box::new(CollectWriter {
             connectors: Arc::clone(&self.connectors),
             outbox,
             delivery,
@@ -95,7 +95,7 @@ impl Sink for Collecting {
 
 /// The rows that the client has not confirmed.
 #[derive(Default)]
-struct Waiting {
+struct UnconfirmedRows {
     /// How many rows came before them.
     first: u64,
     rows: VecDeque<QueryRow>,
@@ -110,15 +110,15 @@ fn bytes_of(row: &QueryRow) -> usize {
 }
 
 #[derive(Default)]
-struct Outbox {
-    waiting: Mutex<Waiting>,
+struct ResultBuffer {
+    waiting: Mutex<UnconfirmedRows>,
     filled: Notify,
     /// Rows were confirmed, or another checkpoint waits.
     changed: Condvar,
 }
 
-impl Outbox {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+impl ResultBuffer {
+    fn lock(&self) -> MutexGuard<'_, UnconfirmedRows> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -167,7 +167,8 @@ impl Outbox {
         };
         self.changed.notify_all();
         Box::new(move || {
-            let waits = |waiting: &mut Waiting| waiting.first < end && waiting.checkpoint == Some(checkpoint);
+            let waits =
+                |waiting: &mut UnconfirmedRows| waiting.first < end && waiting.checkpoint == Some(checkpoint);
             let waited = self
                 .changed
                 .wait_timeout_while(self.lock(), CHECKPOINT_WAIT, waits);
@@ -181,13 +182,13 @@ impl Outbox {
     }
 }
 
-struct Writer {
+struct CollectWriter {
     connectors: Arc<dyn ConnectorRegistry>,
-    outbox: Arc<Outbox>,
+    outbox: Arc<ResultBuffer>,
     delivery: JoinHandle<()>,
 }
 
-impl SinkWriter for Writer {
+impl SinkWriter for CollectWriter {
     fn poll(&mut self, _now_ms: u64) -> Result<Readiness, ConnectorError> {
         Ok(match self.outbox.lock().bytes < RESULT_WAITING_BYTES_MAX {
             true => Readiness::Ready(None),
@@ -216,7 +217,7 @@ impl SinkWriter for Writer {
     }
 }
 
-impl Drop for Writer {
+impl Drop for CollectWriter {
     fn drop(&mut self) {
         self.delivery.abort();
         self.outbox.lock().checkpoint = None;
@@ -225,7 +226,7 @@ impl Drop for Writer {
 }
 
 /// Offers the rows to one leader after another.
-async fn deliver(outbox: Arc<Outbox>, context: SinkContext, mut leader: Leader) {
+async fn deliver(outbox: Arc<ResultBuffer>, context: SinkContext, mut leader: LeaderAddress) {
     loop {
         let addr = leader.borrow_and_update().clone();
         tokio::select! {
@@ -238,8 +239,12 @@ async fn deliver(outbox: Arc<Outbox>, context: SinkContext, mut leader: Leader) 
     }
 }
 
-async fn offer_for_ever(outbox: &Outbox, context: &SinkContext, addr: Option<String>) {
-    let Some(mut client) = addr.as_deref().and_then(link::channel).map(ResultsClient::new) else {
+async fn offer_for_ever(outbox: &ResultBuffer, context: &SinkContext, addr: Option<String>) {
+    let Some(mut client) = addr
+        .as_deref()
+        .and_then(discovery::channel)
+        .map(ResultsClient::new)
+    else {
         return std::future::pending().await;
     };
     loop {
@@ -284,7 +289,7 @@ mod tests {
 
     #[test]
     fn rows_are_offered_until_they_are_confirmed() {
-        let outbox = Outbox::default();
+        let outbox = ResultBuffer::default();
         (0..3).for_each(|_| outbox.push(row(RESULT_PAGE_BYTES / 2)).unwrap());
         // A new leader knows of fewer rows than the old one.
         for (confirmed, offered) in [(0, (0, 2)), (2, (2, 1)), (0, (2, 1)), (9, (3, 0))] {
@@ -298,7 +303,7 @@ mod tests {
 
     #[test]
     fn a_checkpoint_needs_the_rows_before_its_barrier_and_no_others() {
-        let outbox = Arc::<Outbox>::default();
+        let outbox = Arc::<ResultBuffer>::default();
         outbox.push(row(1)).unwrap();
         let [older, newer] = [1, 2].map(|id| Arc::clone(&outbox).prepare(CheckpointId(id)));
         assert!(matches!(older(), Err(ConnectorError::Postponed(_))));

@@ -2,9 +2,9 @@
 
 use super::actor::{Agent, AgentConfig};
 use super::health;
-use super::holds::Holds;
-use super::results::Collecting;
-use crate::engine::{Engine, EngineConfig, EngineError};
+use super::results::WorkerConnectors;
+use super::source_pause::SourcePauses;
+use crate::engine::{EngineConfig, EngineError, TaskEngine};
 use crate::memory::ResidentMemory;
 use crate::snapshots::local::LocalCopies;
 use futures::future::LocalBoxFuture;
@@ -25,7 +25,7 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Why a worker does not run.
 #[derive(Debug, thiserror::Error)]
-pub enum RunError {
+pub enum WorkerError {
     /// A setting is missing or wrong.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -44,7 +44,7 @@ pub enum RunError {
     Refused(String),
     /// Snapshot storage cannot be opened.
     #[error("cannot open snapshot storage (execution.checkpointing.dir): {0}")]
-    Storage(StorageError),
+    Storage(#[source] StorageError),
     /// A directory cannot be made.
     #[error("cannot create the directory for temporary files {} (io.tmp.dirs): {reason}", path.display())]
     TmpDir {
@@ -55,7 +55,7 @@ pub enum RunError {
     },
     /// The port for probes cannot be bound.
     #[error("cannot listen at {0} (taskmanager.health.port): {1}")]
-    Health(SocketAddr, std::io::Error),
+    Health(SocketAddr, #[source] std::io::Error),
     /// The engine does not start.
     #[error(transparent)]
     Start(#[from] EngineError),
@@ -67,7 +67,7 @@ pub enum RunError {
     Engine(String),
 }
 
-impl RunError {
+impl WorkerError {
     /// The process's exit code: 3 if the cluster refuses the worker, so that nobody starts it again as it is; 2 if its
     /// settings are wrong; 1 otherwise.
     #[must_use]
@@ -92,7 +92,7 @@ pub fn run<'a>(
     clock: SharedClock,
     random: SharedRandom,
     shutdown: LocalBoxFuture<'a, ()>,
-) -> LocalBoxFuture<'a, Result<(), RunError>> {
+) -> LocalBoxFuture<'a, Result<(), WorkerError>> {
     Box::pin(run_until(config, registry, clock, random, shutdown))
 }
 
@@ -102,13 +102,13 @@ async fn run_until(
     clock: SharedClock,
     random: SharedRandom,
     shutdown: impl Future<Output = ()>,
-) -> Result<(), RunError> {
+) -> Result<(), WorkerError> {
     let resource_id = config
         .get_optional(&options::TM_RESOURCE_ID)?
         .unwrap_or_else(|| format!("worker-{:08x}", random.next_u64() >> 32));
     let peers = validation::peers(config)?;
     let coordinators: Vec<(u64, String)> = peers.into_iter().map(|(id, address)| (id.0, address)).collect();
-    let places = Places::read(config)?;
+    let places = DataAddresses::read(config)?;
     let is_far = |(_, addr): &(u64, String)| host_of(addr).is_some_and(|host| !is_loopback(host));
     if is_loopback(&places.host) && coordinators.iter().any(is_far) {
         tracing::warn!(
@@ -122,7 +122,7 @@ async fn run_until(
         || std::env::temp_dir().join(format!("holdfast-{resource_id}")),
         PathBuf::from,
     );
-    std::fs::create_dir_all(&tmp_dir).map_err(|error| RunError::TmpDir {
+    std::fs::create_dir_all(&tmp_dir).map_err(|error| WorkerError::TmpDir {
         path: tmp_dir.clone(),
         reason: error.to_string(),
     })?;
@@ -131,7 +131,7 @@ async fn run_until(
     }
     let url = config.get(&options::CHECKPOINT_DIR)?;
     let store = SnapshotStore::open(&url, config)
-        .map_err(RunError::Storage)?
+        .map_err(WorkerError::Storage)?
         .requiring_marker();
     let incarnation = Incarnation(random.next_u128());
     let engine_config = EngineConfig {
@@ -151,17 +151,17 @@ async fn run_until(
         let address = SocketAddr::new(places.bind, port);
         let listener = tokio::net::TcpListener::bind(address)
             .await
-            .map_err(|error| RunError::Health(address, error))?;
+            .map_err(|error| WorkerError::Health(address, error))?;
         probes.spawn(health::serve(listener.into(), leader.subscribe()));
     }
-    let holds = Holds::default();
-    let registry: Arc<dyn ConnectorRegistry> = Arc::new(Collecting {
+    let holds = SourcePauses::default();
+    let registry: Arc<dyn ConnectorRegistry> = Arc::new(WorkerConnectors {
         holds: holds.clone(),
         connectors: registry,
         leader: leader.subscribe(),
         runtime: runtime.clone(),
     });
-    let engine = Engine::start(
+    let engine = TaskEngine::start(
         engine_config,
         Arc::clone(&registry),
         clock.clone(),
@@ -199,7 +199,7 @@ async fn run_until(
 
 /// Where the data port is bound, and where peers reach it.
 #[derive(Debug)]
-struct Places {
+struct DataAddresses {
     bind: IpAddr,
     bind_port: u16,
     host: String,
@@ -207,8 +207,8 @@ struct Places {
     port: u16,
 }
 
-impl Places {
-    fn read(config: &Configuration) -> Result<Self, RunError> {
+impl DataAddresses {
+    fn read(config: &Configuration) -> Result<Self, WorkerError> {
         let host = validation::advertised(config, &options::TM_HOST, &options::TM_BIND_HOST)?;
         let (host_key, bind_key) = (options::TM_HOST.info.key, options::TM_BIND_HOST.info.key);
         let bind = match config.get_optional(&options::TM_BIND_HOST)? {
@@ -226,13 +226,15 @@ impl Places {
     }
 }
 
-fn resolve(key: &'static str, host: &str) -> Result<IpAddr, RunError> {
+fn resolve(key: &'static str, host: &str) -> Result<IpAddr, WorkerError> {
     let address = holdfast_runtime::address_to_bind((bare(host), 0));
-    address.map(|at| at.ip()).map_err(|error| RunError::Unresolved {
-        key,
-        host: host.to_owned(),
-        reason: error.to_string(),
-    })
+    address
+        .map(|at| at.ip())
+        .map_err(|error| WorkerError::Unresolved {
+            key,
+            host: host.to_owned(),
+            reason: error.to_string(),
+        })
 }
 
 #[cfg(test)]
@@ -240,8 +242,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn places(pairs: &[(&str, &str)]) -> Result<Places, RunError> {
-        Places::read(&Configuration::from_pairs(pairs.iter().copied()).unwrap())
+    fn places(pairs: &[(&str, &str)]) -> Result<DataAddresses, WorkerError> {
+        DataAddresses::read(&Configuration::from_pairs(pairs.iter().copied()).unwrap())
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Makes a task's captured state durable: runs what its sinks prepared, uploads the state, and says so, or declines.
 
-use crate::engine::{CapturedState, Engine};
-use crate::snapshots::write::{Origin, SnapshotWriter, not_stored};
+use crate::engine::{CapturedState, TaskEngine};
+use crate::snapshots::write::{SnapshotOwner, SnapshotWriter, UploadError};
 use holdfast_common::ClusterId;
 use holdfast_common::inject::{self, points};
 use holdfast_common::limits::COMMITTABLES_TASK_BYTES_MAX;
@@ -21,9 +21,9 @@ use tokio_util::sync::CancellationToken;
 pub(super) const PREPARE_DEADLINE: Duration = Duration::from_secs(600);
 
 /// A captured state.
-pub struct Captured {
+pub struct PendingSnapshot {
     /// Whose.
-    pub origin: Origin,
+    pub origin: SnapshotOwner,
     /// The state.
     pub state: CapturedState,
     /// What sinks have yet to do, by uid.
@@ -39,11 +39,11 @@ pub struct Captured {
 /// Makes it durable. The answer is an acknowledgement or a refusal.
 /// Once its checkpoint or its attempt is `over` no upload goes on.
 pub async fn make_durable(
-    engine: Engine,
+    engine: TaskEngine,
     store: SnapshotStore,
     writer: Arc<SnapshotWriter>,
     cluster: ClusterId,
-    captured: Captured,
+    captured: PendingSnapshot,
     over: CancellationToken,
 ) -> Body {
     let begun = Instant::now();
@@ -79,7 +79,8 @@ pub async fn make_durable(
         }
     }
     let committables: Vec<SinkCommittables> = sinks.into_iter().map(to_record).collect();
-    if let Err(text) = check_size(&committables) {
+    if let Err(error) = check_size(&committables) {
+        let text = error.to_string();
         engine.fail_task(
             origin.job,
             origin.attempt,
@@ -91,12 +92,12 @@ pub async fn make_durable(
     }
     let uploaded = writer.write(&store, cluster, origin, captured.state, &over).await;
     let acknowledged = uploaded.and_then(|written| {
-        inject::point(points::WORKER_UPLOAD_AFTER).map_err(not_stored)?;
+        inject::point(points::WORKER_UPLOAD_AFTER).map_err(UploadError::Injected)?;
         Ok(written)
     });
     let written = match acknowledged {
         Ok(written) => written,
-        Err(reason) => return declined(origin, reason, false),
+        Err(error) => return declined(origin, error.to_string(), false),
     };
     for error in &written.damage {
         engine.note_repaired(
@@ -133,17 +134,25 @@ pub async fn make_durable(
     })
 }
 
+/// A task's pending committables do not fit its acknowledgement.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{count} committables of {bytes} bytes are waiting for a checkpoint to complete, more than the \
+     {COMMITTABLES_TASK_BYTES_MAX} bytes that one task may have: too many checkpoints have failed since the last complete one"
+)]
+struct TooManyCommittables {
+    count: usize,
+    bytes: usize,
+}
+
 /// What waits for a checkpoint to complete must fit the message that names it.
-fn check_size(sinks: &[SinkCommittables]) -> Result<(), String> {
+fn check_size(sinks: &[SinkCommittables]) -> Result<(), TooManyCommittables> {
     let bytes: usize = sinks.iter().map(Message::encoded_len).sum();
     if bytes <= COMMITTABLES_TASK_BYTES_MAX {
         return Ok(());
     }
     let count: usize = sinks.iter().map(|s| s.committables.len()).sum();
-    Err(format!(
-        "{count} pieces of unfinished output wait for a checkpoint to complete, described by {bytes} bytes, more than the \
-         {COMMITTABLES_TASK_BYTES_MAX} that one task may have: too many checkpoints have failed since the last complete one"
-    ))
+    Err(TooManyCommittables { count, bytes })
 }
 
 fn injected(error: std::io::Error) -> ConnectorError {
@@ -201,7 +210,7 @@ async fn run_prepare(
 
 /// A refusal to take part in a checkpoint.
 #[must_use]
-pub fn declined(origin: Origin, reason: String, busy: bool) -> Body {
+pub fn declined(origin: SnapshotOwner, reason: String, busy: bool) -> Body {
     Body::Declined(Declined {
         job_id: origin.job.to_bytes().to_vec().into(),
         attempt: origin.attempt.0,
@@ -244,8 +253,8 @@ mod tests {
             [to_record(("sink".to_owned(), vec![committable; count]))]
         };
         check_size(&waiting(1000)).unwrap();
-        let refused = check_size(&waiting(9000)).unwrap_err();
-        assert!(refused.contains("9000 pieces of unfinished output"), "{refused}");
+        let refused = check_size(&waiting(9000)).unwrap_err().to_string();
+        assert!(refused.contains("9000 committables"), "{refused}");
     }
 
     #[tokio::test]

@@ -1,7 +1,7 @@
 //! A worker without a leader runs its tasks on, unless `holdfast recover` has moved its jobs to a cluster that it does not
 //! reach. Sinks without transactions would then write beside their successors for ever.
 
-use super::actor::{Agent, Done};
+use super::actor::{Agent, BackgroundResult};
 use holdfast_common::{ClusterId, LeaderEpoch, generation, layout};
 
 impl Agent {
@@ -16,7 +16,7 @@ impl Agent {
         let store = self.store.clone();
         self.tasks.spawn(async move {
             let exists = store.exists(&layout::takeover(cluster, next)).await == Ok(true);
-            Done::Takeover(exists.then(|| LeaderEpoch(generation::number(next, 0))))
+            BackgroundResult::Takeover(exists.then(|| LeaderEpoch(generation::number(next, 0))))
         });
     }
 
@@ -28,8 +28,8 @@ impl Agent {
         };
         tracing::error!("`holdfast recover` has moved this worker's jobs to another cluster; its tasks stop");
         for (job, attempt) in self.ledger.running() {
-            if let Err(reason) = self.cancel(epoch.0, &job.to_bytes(), attempt) {
-                tracing::warn!(%job, reason, "an attempt was not stopped");
+            if let Err(error) = self.cancel(epoch.0, &job.to_bytes(), attempt) {
+                tracing::warn!(%job, %error, "an attempt was not stopped");
             }
         }
     }

@@ -6,7 +6,7 @@
 //! An object that is being written to `file://` storage is written to its end, and may stay until the next checkpoint that
 //! fails, the next attempt or the next leader.
 
-use super::ledger::Ledger;
+use super::fencing::FencingState;
 use crate::snapshots::write::SnapshotWriter;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ impl Uploads {
     /// For one upload: it is not to begin once the token is cancelled, which it is if the attempt is over already.
     pub(super) fn token(
         &mut self,
-        ledger: &Ledger,
+        ledger: &FencingState,
         (job, attempt): (JobId, AttemptId),
         checkpoint: CheckpointId,
     ) -> CancellationToken {
@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn an_attempt_that_is_over_begins_no_upload_and_another_one_does() {
         let (job, other) = (JobId(1), JobId(2));
-        let (mut ledger, mut uploads) = (Ledger::default(), Uploads::default());
+        let (mut ledger, mut uploads) = (FencingState::default(), Uploads::default());
         ledger.deploy(job, AttemptId(5)).unwrap();
         ledger.deploy(other, AttemptId(4)).unwrap();
         let first = uploads.token(&ledger, (job, AttemptId(5)), CheckpointId(1));
@@ -100,7 +100,11 @@ mod tests {
 
     #[test]
     fn an_aborted_checkpoint_is_not_uploaded_any_further_and_the_next_one_is() {
-        let (of, mut ledger, mut uploads) = ((JobId(1), AttemptId(5)), Ledger::default(), Uploads::default());
+        let (of, mut ledger, mut uploads) = (
+            (JobId(1), AttemptId(5)),
+            FencingState::default(),
+            Uploads::default(),
+        );
         ledger.deploy(of.0, of.1).unwrap();
         let [first, second] = [1, 2].map(|n| uploads.token(&ledger, of, CheckpointId(n)));
         uploads.decided(of.0, of.1, CheckpointId(1));

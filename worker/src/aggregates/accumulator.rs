@@ -3,8 +3,8 @@
 use super::distinct::DistinctValues;
 use super::exact::{add_exact, divide, fits, wrap};
 use super::moments::Moments;
-use crate::keys::canonical::{KeyDecoder, Value, put_value, take_value};
-use crate::keys::column::{Column, Kind, Lane, Values};
+use crate::keys::canonical::{KeyDecoder, KeyField, put_value, take_value};
+use crate::keys::column::{PhysicalColumn, PhysicalSlice, PhysicalType, PhysicalValues};
 use crate::state::StateError;
 use arrow::array::{Array, ArrayRef, AsArray, ListArray};
 use arrow::buffer::{BooleanBuffer, OffsetBuffer};
@@ -20,7 +20,7 @@ pub struct AggregateCall {
     /// The plan's form.
     pub spec: AggregateSpec,
     /// Kind of the argument; COUNT(*) has none.
-    pub(super) kind: Option<Kind>,
+    pub(super) kind: Option<PhysicalType>,
     /// Digits after the point of a decimal argument.
     scale: i8,
     /// Distinct values matter.
@@ -33,7 +33,7 @@ pub struct AggregateCall {
 
 /// An aggregate's argument over one batch.
 pub struct AggregateArgument {
-    pub(super) column: Option<Column>,
+    pub(super) column: Option<PhysicalColumn>,
     /// Rows that count; `None` is all.
     pub(super) counts: Option<BooleanBuffer>,
 }
@@ -81,15 +81,18 @@ impl AggregateCall {
         // COUNT needs no value unless it must tell values apart.
         let needs_value = spec.function != AggregateFunction::Count || spec.distinct;
         let kind = match field {
-            Some(f) if needs_value => {
-                Some(Kind::of(f.data_type()).map_err(|e| StateError(format!("{text}: {e}")))?)
-            }
+            Some(f) if needs_value => Some(PhysicalType::of(f.data_type()).map_err(|e| e.context(&text))?),
             _ => None,
         };
         let sums = matches!(spec.function, AggregateFunction::Sum | AggregateFunction::Avg);
-        if sums && !matches!(kind, Some(Kind::I64 | Kind::F64 | Kind::I128)) || needs_value && kind.is_none()
+        if sums
+            && !matches!(
+                kind,
+                Some(PhysicalType::I64 | PhysicalType::F64 | PhysicalType::I128)
+            )
+            || needs_value && kind.is_none()
         {
-            return Err(StateError(format!(
+            return Err(StateError::UnsupportedType(format!(
                 "{text}: the argument's type cannot be aggregated so"
             )));
         }
@@ -130,7 +133,7 @@ impl AggregateCall {
     pub(super) fn plain(&self) -> Accumulator {
         match (self.spec.function, self.kind) {
             (AggregateFunction::Count, _) | (_, None) => Accumulator::Count(Vec::new()),
-            (AggregateFunction::Sum | AggregateFunction::Avg, Some(Kind::F64)) => {
+            (AggregateFunction::Sum | AggregateFunction::Avg, Some(PhysicalType::F64)) => {
                 Accumulator::SumFloat(Vec::new(), Vec::new())
             }
             (AggregateFunction::Sum | AggregateFunction::Avg, Some(_)) => {
@@ -138,10 +141,10 @@ impl AggregateCall {
             }
             (AggregateFunction::List, _) => Accumulator::List(DistinctValues::default()),
             (AggregateFunction::SquaredDeviations, _) => Accumulator::Moments(Vec::new()),
-            (_, Some(Kind::I64 | Kind::Bool)) => Accumulator::I64(Vec::new(), Vec::new()),
-            (_, Some(Kind::F64)) => Accumulator::F64(Vec::new(), Vec::new()),
-            (_, Some(Kind::I128)) => Accumulator::I128(Vec::new(), Vec::new()),
-            (_, Some(Kind::Bytes)) => Accumulator::Bytes(Vec::new()),
+            (_, Some(PhysicalType::I64 | PhysicalType::Bool)) => Accumulator::I64(Vec::new(), Vec::new()),
+            (_, Some(PhysicalType::F64)) => Accumulator::F64(Vec::new(), Vec::new()),
+            (_, Some(PhysicalType::I128)) => Accumulator::I128(Vec::new(), Vec::new()),
+            (_, Some(PhysicalType::Bytes)) => Accumulator::Bytes(Vec::new()),
         }
     }
 
@@ -160,7 +163,7 @@ impl AggregateCall {
         if let Some(filter) = self.spec.filter {
             let filter = batch.column(filter);
             if filter.data_type() != &DataType::Boolean {
-                return Err(StateError(format!(
+                return Err(StateError::UnsupportedType(format!(
                     "{}: the FILTER column is not boolean",
                     self.text
                 )));
@@ -179,7 +182,7 @@ impl AggregateCall {
             require(nulls.inner());
         }
         let column = match (array, self.kind) {
-            (Some(array), Some(_)) => Some(Column::new(array)?),
+            (Some(array), Some(_)) => Some(PhysicalColumn::new(array)?),
             _ => None,
         };
         Ok(AggregateArgument { column, counts })
@@ -201,50 +204,62 @@ impl AggregateCall {
         let lane = argument.column.as_ref().map(|c| &c.lane);
         match (acc, lane) {
             (Accumulator::Count(n), _) => each(counts, rows, keys, |_, k| n[k] += 1),
-            (Accumulator::SumExact(sum, n), Some(Lane::I64(v))) => each(counts, rows, keys, |r, k| {
-                // 2^63 additions of 64-bit values fit 127 bits: no check is needed.
-                sum[k] += i128::from(v[r]);
-                n[k] += 1;
-            }),
-            (Accumulator::SumExact(sum, n), Some(Lane::I128(v))) => {
+            (Accumulator::SumExact(sum, n), Some(PhysicalSlice::I64(v))) => {
+                each(counts, rows, keys, |r, k| {
+                    // 2^63 additions of 64-bit values fit 127 bits: no check is needed.
+                    sum[k] += i128::from(v[r]);
+                    n[k] += 1;
+                })
+            }
+            (Accumulator::SumExact(sum, n), Some(PhysicalSlice::I128(v))) => {
                 each(counts, rows, keys, |r, k| {
                     add_exact((&mut sum[k], &mut n[k]), v[r], 1)
                 });
             }
-            (Accumulator::SumFloat(sum, n), Some(Lane::F64(v))) => each(counts, rows, keys, |r, k| {
-                sum[k] += v[r];
-                n[k] += 1;
-            }),
-            (Accumulator::I64(best, seen), Some(Lane::I64(v))) => each(counts, rows, keys, |r, k| {
-                if !seen[k] || keep.takes(v[r] < best[k]) {
-                    (best[k], seen[k]) = (v[r], true);
-                }
-            }),
-            (Accumulator::I64(best, seen), Some(Lane::Bool(v))) => each(counts, rows, keys, |r, k| {
-                let value = i64::from(v.value(r));
-                if !seen[k] || keep.takes(value < best[k]) {
-                    (best[k], seen[k]) = (value, true);
-                }
-            }),
-            (Accumulator::F64(best, seen), Some(Lane::F64(v))) => each(counts, rows, keys, |r, k| {
-                if !seen[k] || keep.takes_float(v[r], best[k]) {
-                    (best[k], seen[k]) = (v[r], true);
-                }
-            }),
-            (Accumulator::I128(best, seen), Some(Lane::I128(v))) => each(counts, rows, keys, |r, k| {
-                if !seen[k] || keep.takes(v[r] < best[k]) {
-                    (best[k], seen[k]) = (v[r], true);
-                }
-            }),
-            (Accumulator::Bytes(best), Some(Lane::Bytes(offsets, data))) => {
+            (Accumulator::SumFloat(sum, n), Some(PhysicalSlice::F64(v))) => {
                 each(counts, rows, keys, |r, k| {
-                    let value = Lane::slice(offsets, data, r);
+                    sum[k] += v[r];
+                    n[k] += 1;
+                })
+            }
+            (Accumulator::I64(best, seen), Some(PhysicalSlice::I64(v))) => {
+                each(counts, rows, keys, |r, k| {
+                    if !seen[k] || keep.takes(v[r] < best[k]) {
+                        (best[k], seen[k]) = (v[r], true);
+                    }
+                })
+            }
+            (Accumulator::I64(best, seen), Some(PhysicalSlice::Bool(v))) => {
+                each(counts, rows, keys, |r, k| {
+                    let value = i64::from(v.value(r));
+                    if !seen[k] || keep.takes(value < best[k]) {
+                        (best[k], seen[k]) = (value, true);
+                    }
+                })
+            }
+            (Accumulator::F64(best, seen), Some(PhysicalSlice::F64(v))) => {
+                each(counts, rows, keys, |r, k| {
+                    if !seen[k] || keep.takes_float(v[r], best[k]) {
+                        (best[k], seen[k]) = (v[r], true);
+                    }
+                })
+            }
+            (Accumulator::I128(best, seen), Some(PhysicalSlice::I128(v))) => {
+                each(counts, rows, keys, |r, k| {
+                    if !seen[k] || keep.takes(v[r] < best[k]) {
+                        (best[k], seen[k]) = (v[r], true);
+                    }
+                })
+            }
+            (Accumulator::Bytes(best), Some(PhysicalSlice::Bytes(offsets, data))) => {
+                each(counts, rows, keys, |r, k| {
+                    let value = PhysicalSlice::slice(offsets, data, r);
                     if best[k].as_deref().is_none_or(|b| keep.takes(value < b)) {
                         best[k] = Some(value.into());
                     }
                 })
             }
-            (Accumulator::Moments(all), Some(Lane::F64(v))) => {
+            (Accumulator::Moments(all), Some(PhysicalSlice::F64(v))) => {
                 each(counts, rows, keys, |r, k| all[k].add(v[r]))
             }
             (Accumulator::Distinct(values) | Accumulator::List(values), Some(_)) => {
@@ -263,7 +278,7 @@ impl AggregateCall {
                 });
             }
             _ => {
-                return Err(StateError(format!(
+                return Err(StateError::UnsupportedType(format!(
                     "{}: the argument changed its type",
                     self.text
                 )));
@@ -273,7 +288,7 @@ impl AggregateCall {
     }
 
     fn overflow(&self) -> StateError {
-        StateError(format!("{} overflows its type {}", self.text, self.spec.result))
+        StateError::OutOfRange(format!("{} overflows its type {}", self.text, self.spec.result))
     }
 
     /// Adds a part of another accumulator: its key `first + i` to key `keys[i]`.
@@ -332,7 +347,12 @@ impl AggregateCall {
                 }
             }
             (A::Moments(all), A::Moments(others)) => pairs().for_each(|(i, k)| all[k].merge(others[i])),
-            _ => return Err(StateError(format!("{}: state of another kind", self.text))),
+            _ => {
+                return Err(StateError::Incompatible(format!(
+                    "{}: state of another kind",
+                    self.text
+                )));
+            }
         }
         Ok(())
     }
@@ -351,20 +371,18 @@ impl AggregateCall {
         values
             .into_array(valid, &self.spec.result)
             .map_err(|e| match self.spec.function {
-                AggregateFunction::Sum | AggregateFunction::Avg => {
-                    StateError(format!("{}: {e}", self.overflow()))
-                }
-                _ => StateError(format!("{}: {e}", self.text)),
+                AggregateFunction::Sum | AggregateFunction::Avg => e.context(self.overflow()),
+                _ => e.context(&self.text),
             })
     }
 
-    fn results(&self, acc: &Accumulator, keys: &[u32]) -> Result<(Values, Vec<bool>), StateError> {
+    fn results(&self, acc: &Accumulator, keys: &[u32]) -> Result<(PhysicalValues, Vec<bool>), StateError> {
         let of = |seen: &[bool]| keys.iter().map(|k| seen[*k as usize]).collect::<Vec<_>>();
         let some = |n: &[i64]| keys.iter().map(|k| n[*k as usize] > 0).collect::<Vec<_>>();
         let index = || keys.iter().map(|k| *k as usize);
         Ok(match acc {
             Accumulator::Count(n) => (
-                Values::I64(index().map(|k| n[k]).collect()),
+                PhysicalValues::I64(index().map(|k| n[k]).collect()),
                 vec![true; keys.len()],
             ),
             Accumulator::SumExact(sum, n) => {
@@ -374,11 +392,14 @@ impl AggregateCall {
                     let unit = 10f64.powi(i32::from(self.scale));
                     let per = |k: usize| if avg { (n[k].max(1)) as f64 } else { 1.0 };
                     let values = index().map(|k| sum[k] as f64 / unit / per(k)).collect();
-                    return Ok((Values::F64(values), some(n)));
+                    return Ok((PhysicalValues::F64(values), some(n)));
                 }
                 // The usual sum: nothing to divide, and it wraps around.
                 if !avg && self.scale == 0 && *result == DataType::Int64 {
-                    return Ok((Values::I64(index().map(|k| sum[k] as i64).collect()), some(n)));
+                    return Ok((
+                        PhysicalValues::I64(index().map(|k| sum[k] as i64).collect()),
+                        some(n),
+                    ));
                 }
                 let (wanted, round) = match result {
                     DataType::Decimal128(_, s) | DataType::Decimal64(_, s) | DataType::Decimal32(_, s) => {
@@ -395,30 +416,43 @@ impl AggregateCall {
                 let values: Vec<Option<i128>> = index().map(exact).collect();
                 let valid = values.iter().map(Option::is_some).collect();
                 let values = values.into_iter().map(Option::unwrap_or_default).collect();
-                (Values::I128(values), valid)
+                (PhysicalValues::I128(values), valid)
             }
             Accumulator::SumFloat(sum, n) => {
                 let avg = self.spec.function == AggregateFunction::Avg;
                 let per = |k: usize| if avg { (n[k].max(1)) as f64 } else { 1.0 };
-                (Values::F64(index().map(|k| sum[k] / per(k)).collect()), some(n))
+                (
+                    PhysicalValues::F64(index().map(|k| sum[k] / per(k)).collect()),
+                    some(n),
+                )
             }
-            Accumulator::I64(best, seen) if self.kind == Some(Kind::Bool) => {
-                (Values::Bool(index().map(|k| best[k] != 0).collect()), of(seen))
+            Accumulator::I64(best, seen) if self.kind == Some(PhysicalType::Bool) => (
+                PhysicalValues::Bool(index().map(|k| best[k] != 0).collect()),
+                of(seen),
+            ),
+            Accumulator::I64(best, seen) => {
+                (PhysicalValues::I64(index().map(|k| best[k]).collect()), of(seen))
             }
-            Accumulator::I64(best, seen) => (Values::I64(index().map(|k| best[k]).collect()), of(seen)),
-            Accumulator::F64(best, seen) => (Values::F64(index().map(|k| best[k]).collect()), of(seen)),
-            Accumulator::I128(best, seen) => (Values::I128(index().map(|k| best[k]).collect()), of(seen)),
+            Accumulator::F64(best, seen) => {
+                (PhysicalValues::F64(index().map(|k| best[k]).collect()), of(seen))
+            }
+            Accumulator::I128(best, seen) => {
+                (PhysicalValues::I128(index().map(|k| best[k]).collect()), of(seen))
+            }
             Accumulator::Bytes(best) => {
-                let mut values = Values::empty(Kind::Bytes);
+                let mut values = PhysicalValues::empty(PhysicalType::Bytes);
                 index().for_each(|k| values.push_bytes(best[k].as_deref().unwrap_or_default()));
                 (values, index().map(|k| best[k].is_some()).collect())
             }
             Accumulator::Moments(all) => (
-                Values::F64(index().map(|k| all[k].squares).collect()),
+                PhysicalValues::F64(index().map(|k| all[k].squares).collect()),
                 index().map(|k| all[k].count > 0).collect(),
             ),
             Accumulator::List(_) => {
-                return Err(StateError(format!("{}: the result is no ARRAY", self.text)));
+                return Err(StateError::UnsupportedType(format!(
+                    "{}: the result is no ARRAY",
+                    self.text
+                )));
             }
             Accumulator::Distinct(values) => {
                 let mut plain = self.plain();
@@ -439,22 +473,22 @@ impl AggregateCall {
             n[key] += 1;
             return Ok(());
         }
-        let kind = self.kind.unwrap_or(Kind::I64);
+        let kind = self.kind.unwrap_or(PhysicalType::I64);
         match (plain, take_value(&mut value, kind)?) {
-            (Accumulator::SumExact(sum, n), Some(Value::I64(v))) => {
+            (Accumulator::SumExact(sum, n), Some(KeyField::I64(v))) => {
                 sum[key] += i128::from(v);
                 n[key] += 1;
             }
-            (Accumulator::SumExact(sum, n), Some(Value::I128(v))) => {
+            (Accumulator::SumExact(sum, n), Some(KeyField::I128(v))) => {
                 add_exact((&mut sum[key], &mut n[key]), v, 1);
             }
-            (Accumulator::Moments(all), Some(Value::F64(v))) => all[key].add(v),
-            (Accumulator::SumFloat(sum, n), Some(Value::F64(v))) => {
+            (Accumulator::Moments(all), Some(KeyField::F64(v))) => all[key].add(v),
+            (Accumulator::SumFloat(sum, n), Some(KeyField::F64(v))) => {
                 sum[key] += v;
                 n[key] += 1;
             }
             _ => {
-                return Err(StateError(format!(
+                return Err(StateError::Incompatible(format!(
                     "{}: a distinct value of another kind",
                     self.text
                 )));

@@ -3,7 +3,7 @@
 use super::accumulator::Accumulator;
 use super::moments::Moments;
 use crate::state::StateError;
-use crate::state::bytes::{Reader, Writer};
+use crate::state::bytes::{StateReader, StateWriter};
 
 impl Accumulator {
     /// Makes room for keys up to `len`.
@@ -60,7 +60,7 @@ impl Accumulator {
     }
 
     /// Appends the state of one key.
-    pub fn encode(&self, key: usize, out: &mut Writer) {
+    pub fn encode(&self, key: usize, out: &mut StateWriter) {
         match self {
             Self::Count(n) => out.i64(n[key]),
             Self::SumExact(sum, n) => {
@@ -103,7 +103,7 @@ impl Accumulator {
     ///
     /// # Errors
     /// If the bytes end early.
-    pub fn decode(&mut self, key: usize, from: &mut Reader<'_>) -> Result<(), StateError> {
+    pub fn decode(&mut self, key: usize, from: &mut StateReader<'_>) -> Result<(), StateError> {
         match self {
             Self::Count(n) => n[key] = from.i64()?,
             Self::SumExact(sum, n) => (sum[key], n[key]) = (from.i128()?, from.i64()?),

@@ -1,12 +1,12 @@
 //! Canonical values in the order of their arrival: the state of lists, and of FIRST_VALUE and LAST_VALUE over retractions.
 
-use crate::state::sequenced::{Item, Sequenced, Ties};
-use crate::state::table::Short;
+use crate::state::sequenced::{Sequenced, SequencedItem, Ties};
+use crate::state::table::SmallBytes;
 
 /// See the module.
-pub type Arrivals = Sequenced<Short>;
+pub type Arrivals = Sequenced<SmallBytes>;
 
-impl Item for Short {
+impl SequencedItem for SmallBytes {
     fn order(&self) -> &[u8] {
         &[]
     }
@@ -20,7 +20,7 @@ impl Arrivals {
     /// Appends a value, or removes the oldest one that equals it.
     pub(super) fn change(&mut self, value: &[u8], adds: bool) {
         if adds {
-            self.push(Short::from_slice(value));
+            self.push(SmallBytes::from_slice(value));
         } else if let Some(index) = self.find(&[], value) {
             self.remove(index);
         }

@@ -1,14 +1,14 @@
 //! Canonical values with their multiplicities, sorted: the state of MIN and MAX over retractions, and of `DISTINCT`.
 
 use crate::state::StateError;
-use crate::state::bytes::{Reader, Writer};
-use crate::state::sorted::Sorted;
-use crate::state::table::Short;
+use crate::state::bytes::{StateReader, StateWriter};
+use crate::state::sorted::CountedTree;
+use crate::state::table::SmallBytes;
 
 /// See the module.
 #[derive(Debug, Clone, Default)]
 pub struct Bag {
-    pub(super) values: Sorted<(Short, i64)>,
+    pub(super) values: CountedTree<(SmallBytes, i64)>,
     /// The sum of the multiplicities.
     pub(super) total: i64,
     bytes: usize,
@@ -42,7 +42,7 @@ impl Bag {
                 self.bytes -= value.len();
             }
             None if step > 0 => {
-                self.values.insert(index, (Short::from_slice(value), step));
+                self.values.insert(index, (SmallBytes::from_slice(value), step));
                 self.total += step;
                 self.bytes += value.len();
             }
@@ -62,10 +62,10 @@ impl Bag {
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        self.bytes + self.values.len() * size_of::<(Short, i64)>()
+        self.bytes + self.values.len() * size_of::<(SmallBytes, i64)>()
     }
 
-    pub(super) fn encode(&self, out: &mut Writer) {
+    pub(super) fn encode(&self, out: &mut StateWriter) {
         out.u32(self.values.len() as u32);
         for (value, count) in self.values.iter() {
             out.bytes(value);
@@ -73,13 +73,13 @@ impl Bag {
         }
     }
 
-    pub(super) fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+    pub(super) fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError> {
         let mut bag = Self::default();
         for _ in 0..from.u32()? {
             let (value, count) = (from.bytes()?, from.i64()?);
             bag.bytes += value.len();
             bag.total = bag.total.saturating_add(count);
-            bag.values.push((Short::from_slice(value), count));
+            bag.values.push((SmallBytes::from_slice(value), count));
         }
         Ok(bag)
     }

@@ -2,7 +2,7 @@
 //! subtraction takes them out of a sum again.
 
 use crate::state::StateError;
-use crate::state::bytes::{Reader, Writer};
+use crate::state::bytes::{StateReader, StateWriter};
 
 /// How many values of each kind there are.
 #[derive(Debug, Clone, Copy, Default)]
@@ -43,13 +43,13 @@ impl NonFinite {
         self.negative += other.negative;
     }
 
-    pub(super) fn encode(&self, out: &mut Writer) {
+    pub(super) fn encode(&self, out: &mut StateWriter) {
         out.i64(self.nan);
         out.i64(self.positive);
         out.i64(self.negative);
     }
 
-    pub(super) fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+    pub(super) fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError> {
         Ok(Self {
             nan: from.i64()?,
             positive: from.i64()?,

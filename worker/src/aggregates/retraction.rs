@@ -5,7 +5,7 @@ use super::accumulator::AggregateArgument;
 use super::exact::OVERFLOWN;
 use super::running::RetractableAccumulator;
 use crate::keys::canonical::put_value;
-use crate::keys::column::{Column, Lane};
+use crate::keys::column::{PhysicalColumn, PhysicalSlice};
 
 /// Whether `row` of a batch may be one of the `rows` rows of a group with these aggregates. `scratch` is any buffer.
 #[inline]
@@ -51,7 +51,7 @@ impl RetractableAccumulator {
     }
 
     #[inline]
-    fn can_retract(&mut self, column: Option<&Column>, row: usize, value: &mut Vec<u8>) -> bool {
+    fn can_retract(&mut self, column: Option<&PhysicalColumn>, row: usize, value: &mut Vec<u8>) -> bool {
         let Some(column) = column else {
             return self.value_count().is_none_or(|count| count > 0);
         };
@@ -63,13 +63,15 @@ impl RetractableAccumulator {
             (Self::Ordered(bag), _) => bag.contains(value),
             (Self::Distinct(both), _) => both.0.contains(value),
             (Self::Arrivals(all), _) => all.find(&[], value).is_some(),
-            (Self::Exact(sum, 1), Lane::I64(values)) => *sum == i128::from(values[row]),
-            (Self::Exact(sum, 1), Lane::I128(values)) => *sum == values[row],
-            (Self::NonFinite(both), Lane::F64(values)) => {
+            (Self::Exact(sum, 1), PhysicalSlice::I64(values)) => *sum == i128::from(values[row]),
+            (Self::Exact(sum, 1), PhysicalSlice::I128(values)) => *sum == values[row],
+            (Self::NonFinite(both), PhysicalSlice::F64(values)) => {
                 let is_counted = !values[row].is_finite() && *both.0.count_of(values[row]) > 0;
                 is_counted || both.1.can_retract(Some(column), row, value)
             }
-            (running, Lane::F64(values)) if !values[row].is_finite() => running.has_absorbed_non_finite(),
+            (running, PhysicalSlice::F64(values)) if !values[row].is_finite() => {
+                running.has_absorbed_non_finite()
+            }
             (running, _) => running.value_count().is_none_or(|count| count > 0),
         }
     }

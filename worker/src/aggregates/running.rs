@@ -6,8 +6,8 @@ use super::bag::Bag;
 use super::exact::add_exact;
 use super::moments::Moments;
 use super::non_finite::NonFinite;
-use crate::keys::canonical::{Value, put_value, take_value};
-use crate::keys::column::{Column, Kind, Lane};
+use crate::keys::canonical::{KeyField, put_value, take_value};
+use crate::keys::column::{PhysicalColumn, PhysicalSlice, PhysicalType};
 use crate::state::StateError;
 use holdfast_dataflow::operator::AggregateFunction;
 
@@ -70,12 +70,12 @@ impl RetractableAccumulator {
         use AggregateFunction as F;
         let plain = match (plan.spec.function, plan.kind) {
             (F::Count, _) | (_, None) => Self::Count(0),
-            (F::Sum | F::Avg, Some(Kind::F64)) => Self::Float(0.0, 0),
+            (F::Sum | F::Avg, Some(PhysicalType::F64)) => Self::Float(0.0, 0),
             (F::Sum | F::Avg, _) => Self::Exact(0, 0),
             (F::SquaredDeviations, _) => Self::Moments(Moments::default()),
             (F::Min | F::Max, _) if retracts => Self::Ordered(Box::default()),
             (function, _) if retracts || function == F::List => Self::Arrivals(Box::default()),
-            (_, Some(Kind::I64)) => Self::Number(None),
+            (_, Some(PhysicalType::I64)) => Self::Number(None),
             _ => Self::One(Vec::new()),
         };
         if plan.distinct {
@@ -108,18 +108,18 @@ impl RetractableAccumulator {
             argument.column.as_ref().map(|column| (column, &column.lane)),
         ) {
             (Self::Count(count), _) => *count += step,
-            (Self::Exact(sum, count), Some((_, Lane::I64(values)))) => {
+            (Self::Exact(sum, count), Some((_, PhysicalSlice::I64(values)))) => {
                 *sum += i128::from(values[row]) * i128::from(step);
                 *count += step;
             }
-            (Self::Exact(sum, count), Some((_, Lane::I128(values)))) => {
+            (Self::Exact(sum, count), Some((_, PhysicalSlice::I128(values)))) => {
                 add_exact((sum, count), values[row].wrapping_mul(i128::from(step)), step);
             }
             (
                 running @ (Self::Float(..) | Self::Moments(_) | Self::NonFinite(_)),
-                Some((_, Lane::F64(values))),
+                Some((_, PhysicalSlice::F64(values))),
             ) => running.change_float(plan, values[row], step),
-            (Self::Number(kept), Some((_, Lane::I64(values)))) => {
+            (Self::Number(kept), Some((_, PhysicalSlice::I64(values)))) => {
                 if kept.is_none_or(|kept| takes(function, values[row] < kept)) {
                     *kept = Some(values[row]);
                 }
@@ -187,7 +187,7 @@ impl RetractableAccumulator {
         &mut self,
         plan: &AggregateCall,
         argument: &AggregateArgument,
-        column: &Column,
+        column: &PhysicalColumn,
         (row, adds): (usize, bool),
         value: &mut Vec<u8>,
     ) -> Result<(), StateError> {
@@ -254,14 +254,17 @@ impl RetractableAccumulator {
     fn add_value(&mut self, plan: &AggregateCall, mut value: &[u8]) -> Result<(), StateError> {
         match self {
             Self::Count(count) => *count += 1,
-            sums => match (sums, take_value(&mut value, plan.kind.unwrap_or(Kind::I64))?) {
-                (Self::Exact(sum, count), Some(Value::I64(value))) => {
+            sums => match (
+                sums,
+                take_value(&mut value, plan.kind.unwrap_or(PhysicalType::I64))?,
+            ) {
+                (Self::Exact(sum, count), Some(KeyField::I64(value))) => {
                     add_exact((sum, count), value.into(), 1)
                 }
-                (Self::Exact(sum, count), Some(Value::I128(value))) => add_exact((sum, count), value, 1),
+                (Self::Exact(sum, count), Some(KeyField::I128(value))) => add_exact((sum, count), value, 1),
                 (
                     sums @ (Self::Float(..) | Self::Moments(_) | Self::NonFinite(_)),
-                    Some(Value::F64(value)),
+                    Some(KeyField::F64(value)),
                 ) => sums.change_float(plan, value, 1),
                 _ => return Err(misfit(plan)),
             },
@@ -325,8 +328,8 @@ fn merge_distinct(
 
 /// Whether a canonical value of an aggregate's argument is NaN.
 pub(super) fn is_nan(plan: &AggregateCall, mut value: &[u8]) -> bool {
-    plan.kind == Some(Kind::F64)
-        && matches!(take_value(&mut value, Kind::F64), Ok(Some(Value::F64(value))) if value.is_nan())
+    plan.kind == Some(PhysicalType::F64)
+        && matches!(take_value(&mut value, PhysicalType::F64), Ok(Some(KeyField::F64(value))) if value.is_nan())
 }
 
 /// As [`takes`], of canonical values. NaN sorts last, but is the MAX only where there is nothing else.
@@ -349,5 +352,5 @@ fn takes(function: AggregateFunction, is_less: bool) -> bool {
 }
 
 pub(super) fn misfit(plan: &AggregateCall) -> StateError {
-    StateError(format!("{}: state of another kind", plan.spec.function.name()))
+    StateError::Incompatible(format!("{}: state of another kind", plan.spec.function.name()))
 }

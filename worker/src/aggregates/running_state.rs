@@ -6,11 +6,11 @@ use super::moments::Moments;
 use super::non_finite::NonFinite;
 use super::running::RetractableAccumulator;
 use crate::state::StateError;
-use crate::state::bytes::{Reader, Writer};
+use crate::state::bytes::{StateReader, StateWriter};
 
 impl RetractableAccumulator {
     /// Appends it. The first byte says what follows.
-    pub fn encode(&self, out: &mut Writer) {
+    pub fn encode(&self, out: &mut StateWriter) {
         match self {
             Self::Count(count) => {
                 out.u8(1);
@@ -67,7 +67,7 @@ impl RetractableAccumulator {
     ///
     /// # Errors
     /// If the bytes are damaged.
-    pub fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+    pub fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError> {
         match from.u8()? {
             10 => {
                 let (bag, form) = (Bag::decode(from)?, from.u8()?);
@@ -77,7 +77,7 @@ impl RetractableAccumulator {
         }
     }
 
-    fn decode_plain(form: u8, from: &mut Reader<'_>) -> Result<Self, StateError> {
+    fn decode_plain(form: u8, from: &mut StateReader<'_>) -> Result<Self, StateError> {
         Ok(match form {
             1 => Self::Count(from.i64()?),
             2 => Self::Exact(from.i128()?, from.i64()?),
@@ -103,12 +103,16 @@ impl RetractableAccumulator {
                     Self::NonFinite(Box::new((others, Self::decode_plain(form, from)?)))
                 }
                 (_, other) => {
-                    return Err(StateError(format!(
+                    return Err(StateError::Corrupt(format!(
                         "a sum of floats has the unknown form {other}"
                     )));
                 }
             },
-            other => return Err(StateError(format!("an aggregate has the unknown form {other}"))),
+            other => {
+                return Err(StateError::Corrupt(format!(
+                    "an aggregate has the unknown form {other}"
+                )));
+            }
         })
     }
 }
@@ -140,7 +144,7 @@ mod tests {
             let plan = AggregateCall::new(&sum, &batch.schema())
                 .unwrap()
                 .retracting(true, level);
-            let (mut running, mut out) = (RetractableAccumulator::new(&plan, true), Writer::default());
+            let (mut running, mut out) = (RetractableAccumulator::new(&plan, true), StateWriter::default());
             let argument = plan.argument(&batch).unwrap();
             running
                 .apply(

@@ -11,7 +11,7 @@ use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Channel {
+enum ChannelAlignment {
     Open,
     Blocked,
     Ended,
@@ -20,7 +20,7 @@ enum Channel {
 /// What follows from an input's event. Both may be set: a newer barrier can decline one checkpoint and complete
 /// another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Verdict {
+pub struct AlignmentOutcome {
     /// This checkpoint will not be captured here.
     pub declined: Option<CheckpointId>,
     /// Capture the state for this checkpoint now, before any further input.
@@ -29,19 +29,19 @@ pub struct Verdict {
 
 /// See the module.
 #[derive(Debug, Clone)]
-pub struct Aligner {
-    channels: Vec<Channel>,
+pub struct BarrierAligner {
+    channels: Vec<ChannelAlignment>,
     aligning: Option<CheckpointId>,
     /// Newest checkpoint that is over for this task.
     last: CheckpointId,
 }
 
-impl Aligner {
+impl BarrierAligner {
     /// All inputs open; checkpoints up to `last` are over.
     #[must_use]
     pub fn new(channels: usize, last: CheckpointId) -> Self {
         Self {
-            channels: vec![Channel::Open; channels],
+            channels: vec![ChannelAlignment::Open; channels],
             aligning: None,
             last,
         }
@@ -50,19 +50,19 @@ impl Aligner {
     /// Whether an input may be read.
     #[must_use]
     pub fn is_open(&self, channel: usize) -> bool {
-        self.channels.get(channel) == Some(&Channel::Open)
+        self.channels.get(channel) == Some(&ChannelAlignment::Open)
     }
 
     /// Whether an input has ended.
     #[must_use]
     pub fn has_ended(&self, channel: usize) -> bool {
-        self.channels.get(channel) == Some(&Channel::Ended)
+        self.channels.get(channel) == Some(&ChannelAlignment::Ended)
     }
 
     /// Whether every input has ended.
     #[must_use]
     pub fn all_ended(&self) -> bool {
-        self.channels.iter().all(|c| *c == Channel::Ended)
+        self.channels.iter().all(|c| *c == ChannelAlignment::Ended)
     }
 
     /// The checkpoint that is being aligned.
@@ -78,8 +78,8 @@ impl Aligner {
     }
 
     /// A barrier has come out of an open input.
-    pub fn on_barrier(&mut self, channel: usize, checkpoint: CheckpointId) -> Verdict {
-        let mut verdict = Verdict::default();
+    pub fn on_barrier(&mut self, channel: usize, checkpoint: CheckpointId) -> AlignmentOutcome {
+        let mut verdict = AlignmentOutcome::default();
         if !self.is_open(channel) || checkpoint <= self.last {
             return verdict;
         }
@@ -92,17 +92,17 @@ impl Aligner {
             _ => {}
         }
         self.aligning = Some(checkpoint);
-        self.channels[channel] = Channel::Blocked;
+        self.channels[channel] = ChannelAlignment::Blocked;
         verdict.capture = self.complete();
         verdict
     }
 
     /// An input has ended: it counts as aligned from now on.
-    pub fn on_end(&mut self, channel: usize) -> Verdict {
+    pub fn on_end(&mut self, channel: usize) -> AlignmentOutcome {
         if let Some(state) = self.channels.get_mut(channel) {
-            *state = Channel::Ended;
+            *state = ChannelAlignment::Ended;
         }
-        Verdict {
+        AlignmentOutcome {
             declined: None,
             capture: self.complete(),
         }
@@ -128,7 +128,7 @@ impl Aligner {
 
     fn complete(&mut self) -> Option<CheckpointId> {
         let current = self.aligning?;
-        if self.channels.contains(&Channel::Open) && !inject::bug(bugs::SKIP_ALIGNMENT) {
+        if self.channels.contains(&ChannelAlignment::Open) && !inject::bug(bugs::SKIP_ALIGNMENT) {
             return None;
         }
         self.give_up(current);
@@ -139,8 +139,8 @@ impl Aligner {
         self.aligning = None;
         self.last = self.last.max(checkpoint);
         for channel in &mut self.channels {
-            if *channel == Channel::Blocked {
-                *channel = Channel::Open;
+            if *channel == ChannelAlignment::Blocked {
+                *channel = ChannelAlignment::Open;
             }
         }
     }
@@ -159,8 +159,8 @@ mod tests {
 
     #[test]
     fn waits_for_every_input() {
-        let mut a = Aligner::new(2, cp(0));
-        assert_eq!(a.on_barrier(0, cp(1)), Verdict::default());
+        let mut a = BarrierAligner::new(2, cp(0));
+        assert_eq!(a.on_barrier(0, cp(1)), AlignmentOutcome::default());
         assert!(!a.is_open(0) && a.is_open(1));
         assert_eq!(a.on_barrier(1, cp(1)).capture, Some(cp(1)));
         assert!(a.is_open(0) && a.is_open(1));
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn an_ended_input_counts_as_aligned() {
-        let mut a = Aligner::new(3, cp(0));
+        let mut a = BarrierAligner::new(3, cp(0));
         a.on_end(2);
         a.on_barrier(0, cp(1));
         assert_eq!(a.on_end(1).capture, Some(cp(1)));
@@ -182,28 +182,28 @@ mod tests {
 
     #[test]
     fn late_barriers_of_an_aborted_checkpoint_are_dropped() {
-        let mut a = Aligner::new(2, cp(0));
+        let mut a = BarrierAligner::new(2, cp(0));
         a.on_barrier(0, cp(1));
         a.on_abort(cp(1));
         assert!(a.is_open(0));
-        assert_eq!(a.on_barrier(1, cp(1)), Verdict::default());
+        assert_eq!(a.on_barrier(1, cp(1)), AlignmentOutcome::default());
         assert!(a.is_open(1));
     }
 
     #[test]
     fn a_newer_barrier_declines_the_older_checkpoint() {
-        let mut a = Aligner::new(2, cp(0));
+        let mut a = BarrierAligner::new(2, cp(0));
         a.on_barrier(0, cp(1));
         let verdict = a.on_barrier(1, cp(2));
         assert_eq!(
             verdict,
-            Verdict {
+            AlignmentOutcome {
                 declined: Some(cp(1)),
                 capture: None
             }
         );
         assert!(a.is_open(0) && !a.is_open(1));
-        assert_eq!(a.on_barrier(0, cp(1)), Verdict::default());
+        assert_eq!(a.on_barrier(0, cp(1)), AlignmentOutcome::default());
         assert_eq!(a.on_barrier(0, cp(2)).capture, Some(cp(2)));
     }
 
@@ -243,7 +243,7 @@ mod tests {
             let barriers = [2u64, 3, 5, 8, 9];
             let mut inputs: Vec<_> = ends.iter().map(|e| script(&barriers, data, *e)).collect();
             let channels = inputs.len();
-            let mut aligner = Aligner::new(channels, cp(1));
+            let mut aligner = BarrierAligner::new(channels, cp(1));
             let mut processed: Vec<Vec<u64>> = vec![Vec::new(); channels];
             let mut captured = BTreeSet::new();
             let mut over: BTreeMap<u64, &str> = BTreeMap::new();
@@ -263,7 +263,7 @@ mod tests {
                 let verdict = match inputs[channel].pop_front().unwrap() {
                     Item::Data(tag) => {
                         processed[channel].push(tag);
-                        Verdict::default()
+                        AlignmentOutcome::default()
                     }
                     Item::Barrier(b) => aligner.on_barrier(channel, cp(b)),
                     Item::End => aligner.on_end(channel),
@@ -294,7 +294,7 @@ mod tests {
         /// Whatever comes, in whatever order: at most one capture each, increasing, never for what is over.
         #[test]
         fn nonsense_does_no_harm(events in prop::collection::vec((0u8..4, 0usize..3, 1u64..6), 0..100)) {
-            let mut aligner = Aligner::new(3, cp(0));
+            let mut aligner = BarrierAligner::new(3, cp(0));
             let mut last = 0;
             for (kind, channel, checkpoint) in events {
                 let before = aligner.last();

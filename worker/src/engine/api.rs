@@ -93,12 +93,12 @@ pub struct RestoreState {
 }
 
 /// Pieces of keyed state as they are read.
-pub type Pieces<'a> = Box<dyn Iterator<Item = Result<KeyGroupState, StateError>> + 'a>;
+pub type StateChunks<'a> = Box<dyn Iterator<Item = Result<KeyGroupState, StateError>> + 'a>;
 
 /// Keyed state that is too large to be handed over at once.
 pub trait KeyedObjects: ObjectReader {
     /// The pieces of these objects, in their order. The iterator blocks.
-    fn read(&self, objects: Vec<ObjectRef>) -> Pieces<'_>;
+    fn read(&self, objects: Vec<ObjectRef>) -> StateChunks<'_>;
 }
 
 /// The state of all former subtasks of one vertex.
@@ -147,7 +147,7 @@ pub enum EngineEvent {
         /// The state, to be written and made durable.
         state: CapturedState,
         /// By sink uid, what must run for the output to be durable; the results go into the acknowledgement and to
-        /// [`super::Engine::prepared`]. If one fails, the agent calls [`super::Engine::fail_task`].
+        /// [`super::TaskEngine::prepared`]. If one fails, the agent calls [`super::TaskEngine::fail_task`].
         prepares: Vec<(String, PrepareJob)>,
         /// By sink uid, what earlier checkpoints prepared that never completed; goes into the acknowledgement too.
         pending: Vec<(String, Vec<Committable>)>,
@@ -213,41 +213,6 @@ impl fmt::Debug for EngineEvent {
                     "Declined({vertex}/{subtask} checkpoint {checkpoint}: {reason})"
                 )
             }
-        }
-    }
-}
-
-/// Why the engine refuses.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum EngineError {
-    /// The data port could not be bound, or a thread not started.
-    #[error("cannot start the engine: {0}")]
-    Start(String),
-    /// The deployment contradicts itself or this worker.
-    #[error("deployment refused: {0}")]
-    Invalid(String),
-    /// The state does not fit the job, or is damaged.
-    #[error("cannot restore: {0}")]
-    Restore(String),
-    /// The restored state does not fit in memory.
-    #[error("{0}")]
-    OutOfMemory(String),
-    /// A connector could not be opened.
-    #[error("cannot open a connector: {0}")]
-    Connector(String),
-    /// A peer could not be reached in time, or refused.
-    #[error("cannot connect the exchange: {0}")]
-    Connect(String),
-}
-
-impl EngineError {
-    /// The same, naming the operator that it is about.
-    pub(super) fn at_operator(self, name: &str) -> Self {
-        match self {
-            Self::Invalid(e) => Self::Invalid(format!("operator '{name}': {e}")),
-            Self::Restore(e) => Self::Restore(format!("operator '{name}': {e}")),
-            Self::Connector(e) => Self::Connector(format!("operator '{name}': {e}")),
-            other => other,
         }
     }
 }

@@ -1,28 +1,29 @@
 //! Builds an attempt's tasks on this worker: operators with their state, channels with their ends. Opens connectors but
 //! makes no connections; the links that must be dialled and those that will be are handed back. Must not know threads.
 
-use super::api::{Deployment, EngineError};
+use super::api::Deployment;
 use super::debloating::debloating;
+use super::error::EngineError;
 use super::events::EventQueue;
 use super::input::{InputChannel, InputGate};
-use super::output::{OutEdge, Outlet, Output, Target};
-use super::partition::Partitioner;
-use super::rejections::{Discard, TaskRejections, is_discarded};
+use super::output::{ChannelTarget, OutEdge, OutputChannel, TaskOutput};
+use super::partition::RowPartitioner;
+use super::rejections::{DiscardingWriter, TaskRejections, is_discarded};
 use super::restore::VertexState;
-use super::task::{Head, Task, TaskParts};
-use crate::exchange::{InboundChannels, Link, LinkChannel, Peer, RemoteOutlet};
+use super::task::{StreamTask, TaskInput, TaskParts};
+use crate::exchange::{InboundChannels, LinkChannel, Peer, PeerConnection, RemoteOutlet};
 use crate::flow::cell::{TaskCell, TaskId};
 use crate::flow::channel::{Credit, Inbox};
 use crate::flow::debloat::Debloating;
 use crate::flow::waker::Waker;
 use crate::memory::AttemptMemory;
 use crate::operators::{
-    self, BuildError, Chain, ChainNode, NO_WATERMARK, Operator, Setting, SinkOperator, SourceHead,
-    SourceTiming, WindowEnds, operator_label,
+    self, Chain, ChainNode, NO_WATERMARK, Operator, OperatorContext, SinkOperator, SourceHead, SourceTiming,
+    WindowEnds, operator_label,
 };
-use crate::state::disk::Disks;
-use crate::state::retained::{Owner, RetainedState};
-use crate::state::{Home, Restored, StateError};
+use crate::state::retained::{RetainedState, StateOwner};
+use crate::state::spill::SpillStoreFactory;
+use crate::state::{RestoredState, StateBackend, StateError};
 use arrow::datatypes::SchemaRef;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::config::options::{BUFFER_TIMEOUT, HEARTBEAT_TIMEOUT, IDLE_TIMEOUT, WATERMARK_INTERVAL};
@@ -31,11 +32,11 @@ use holdfast_common::keygroup::range_of;
 use holdfast_common::{CheckpointId, Incarnation, VertexId};
 use holdfast_dataflow::compatibility::{OperatorMapping, StateHistory};
 use holdfast_dataflow::connector::{ConnectorRegistry, SinkContext, SourceContext, SplitState};
-use holdfast_dataflow::expr::World;
+use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::graph::{Edge, OperatorNode, Partitioning, Vertex};
 use holdfast_dataflow::operator::{OperatorSpec, SourceSpec};
 use holdfast_dataflow::rejection::Rejections;
-use holdfast_dataflow::rows::Rows;
+use holdfast_dataflow::rows::RowBatch;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -43,7 +44,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// What building needs besides the deployment.
-pub struct Site {
+pub struct BuildEnvironment {
     /// This process.
     pub incarnation: Incarnation,
     /// Connectors.
@@ -57,7 +58,7 @@ pub struct Site {
     /// Temporary files of sinks.
     pub tmp_dir: PathBuf,
     /// Stand in for the backend that a job names, in rehearsals.
-    pub disks: Option<Arc<dyn Disks>>,
+    pub disks: Option<Arc<dyn SpillStoreFactory>>,
     /// State that earlier attempts have left here.
     pub retained: Arc<RetainedState>,
     /// Where the attempt's operators account their state.
@@ -68,9 +69,9 @@ pub struct Site {
     pub stop: CancellationToken,
 }
 
-impl Site {
-    fn world(&self) -> World {
-        World {
+impl BuildEnvironment {
+    fn world(&self) -> RuntimeContext {
+        RuntimeContext {
             clock: self.clock.clone(),
             random: self.random.clone(),
         }
@@ -78,18 +79,18 @@ impl Site {
 }
 
 /// An attempt's tasks here, not yet connected.
-pub struct Built {
+pub struct BuiltTasks {
     /// The tasks, with their slot.
-    pub tasks: Vec<(u32, Task)>,
+    pub tasks: Vec<(u32, StreamTask)>,
     /// Links that peers will dial.
     pub inbound: InboundChannels,
     /// Links to dial.
-    pub outbound: Vec<(Peer, Arc<Link>)>,
+    pub outbound: Vec<(Peer, Arc<PeerConnection>)>,
 }
 
 /// What one operator goes on from.
 #[derive(Default)]
-struct Inheritance<'a> {
+struct InheritedState<'a> {
     /// `None` if it starts empty.
     state: Option<VertexState<'a>>,
     /// `from` is its uid in the checkpoint.
@@ -97,13 +98,13 @@ struct Inheritance<'a> {
     history: Arc<StateHistory>,
 }
 
-struct Builder<'a> {
+struct TaskBuilder<'a> {
     d: &'a Deployment,
-    site: &'a Site,
-    home: Home,
+    site: &'a BuildEnvironment,
+    backend: StateBackend,
     cells: BTreeMap<(VertexId, u32), Arc<TaskCell>>,
     inbound: InboundChannels,
-    outbound: BTreeMap<Incarnation, (Peer, Arc<Link>)>,
+    outbound: BTreeMap<Incarnation, (Peer, Arc<PeerConnection>)>,
     /// Channels within this process, by channel id.
     local: BTreeMap<u32, (Arc<Inbox>, Arc<Credit>)>,
     /// First channel id of every edge.
@@ -117,44 +118,41 @@ struct Builder<'a> {
 ///
 /// # Errors
 /// If the deployment contradicts itself, a connector cannot be opened or state does not fit.
-pub fn build(d: &Deployment, site: &Site) -> Result<Built, EngineError> {
+pub fn build(d: &Deployment, site: &BuildEnvironment) -> Result<BuiltTasks, EngineError> {
     check(d, site)?;
-    let mut builder = Builder {
+    let mut builder = TaskBuilder {
         d,
         site,
-        home: Home::of(&d.settings, d.graph.max_parallelism).map_err(|e| EngineError::Invalid(e.0))?,
+        backend: StateBackend::of(&d.settings, d.graph.max_parallelism).map_err(EngineError::Backend)?,
         cells: BTreeMap::new(),
         inbound: BTreeMap::new(),
         outbound: BTreeMap::new(),
         local: BTreeMap::new(),
         first_channel: number_channels(d)?,
         debloating: debloating(d, &*site.registry)?,
-        silence: d
-            .settings
-            .get(&HEARTBEAT_TIMEOUT)
-            .map_err(|e| EngineError::Invalid(e.to_string()))?,
+        silence: d.settings.get(&HEARTBEAT_TIMEOUT)?,
     };
-    builder.home.disks = site.disks.clone().or(builder.home.disks);
+    builder.backend.disks = site.disks.clone().or(builder.backend.disks);
     builder.make_cells();
     let mut tasks = Vec::new();
     for vertex in &d.graph.vertices {
         for &slot in d.my_slots.iter().filter(|s| **s < vertex.parallelism) {
             if site.stop.is_cancelled() {
                 // The next attempt's state would have to find room beside this one's.
-                return Err(EngineError::Invalid("the attempt was cancelled".to_owned()));
+                return Err(EngineError::Cancelled);
             }
             tasks.push((slot, builder.task(vertex, slot)?));
         }
     }
     site.retained.deployed(d.job, d.attempt);
-    Ok(Built {
+    Ok(BuiltTasks {
         tasks,
         inbound: builder.inbound,
         outbound: builder.outbound.into_values().collect(),
     })
 }
 
-fn check(d: &Deployment, site: &Site) -> Result<(), EngineError> {
+fn check(d: &Deployment, site: &BuildEnvironment) -> Result<(), EngineError> {
     let invalid = |what: String| {
         Err(EngineError::Invalid(format!(
             "job {} attempt {}: {what}",
@@ -207,7 +205,7 @@ fn number_channels(d: &Deployment) -> Result<BTreeMap<u32, u32>, EngineError> {
     Ok(first)
 }
 
-impl Builder<'_> {
+impl TaskBuilder<'_> {
     fn make_cells(&mut self) {
         let now_ms = self.site.clock.now_ms();
         for vertex in &self.d.graph.vertices {
@@ -256,7 +254,7 @@ impl Builder<'_> {
         self.first_channel.get(&edge.id).copied().unwrap_or(0) + from * width + to
     }
 
-    fn task(&mut self, vertex: &Vertex, subtask: u32) -> Result<Task, EngineError> {
+    fn task(&mut self, vertex: &Vertex, subtask: u32) -> Result<StreamTask, EngineError> {
         let cell = self.cell(vertex.id, subtask)?;
         let d = self.d;
         let state = d
@@ -277,8 +275,7 @@ impl Builder<'_> {
             &self.site.world(),
             &cell,
             context,
-        )
-        .map_err(|e| EngineError::Connector(e.to_string()))?;
+        )?;
         let source = vertex.chain.first().and_then(|node| match &node.spec {
             OperatorSpec::Source(spec) => Some((spec, node)),
             _ => None,
@@ -288,9 +285,9 @@ impl Builder<'_> {
                 let head = self
                     .source(vertex, spec, &node.uid, subtask, state, &rejections.of_source)
                     .map_err(|e| e.at_operator(&node.name))?;
-                Head::Source(node.uid.clone(), Box::new(head))
+                TaskInput::Source(node.uid.clone(), Box::new(head))
             }
-            None => Head::Inputs(InputGate::new(self.inputs(vertex, subtask)?, last, watermark_ms)),
+            None => TaskInput::Inputs(InputGate::new(self.inputs(vertex, subtask)?, last, watermark_ms)),
         };
         let mut nodes = Vec::new();
         for (node, inputs) in d.graph.operators(vertex).skip(usize::from(source.is_some())) {
@@ -314,7 +311,7 @@ impl Builder<'_> {
                 history: inheritance.history.encode(),
             });
         }
-        Ok(Task::new(TaskParts {
+        Ok(StreamTask::new(TaskParts {
             chain: Chain::new(nodes, cell.meters.clone()),
             cell,
             head,
@@ -337,7 +334,7 @@ impl Builder<'_> {
         &self,
         node: &'s OperatorNode,
         state: Option<VertexState<'s>>,
-    ) -> Result<Inheritance<'s>, EngineError> {
+    ) -> Result<InheritedState<'s>, EngineError> {
         let edit = match self
             .d
             .restore
@@ -351,9 +348,9 @@ impl Builder<'_> {
             },
         };
         let Some(state) = state.filter(|_| node.spec.is_stateful() && edit.from.is_some()) else {
-            return Ok(Inheritance::default());
+            return Ok(InheritedState::default());
         };
-        Ok(Inheritance {
+        Ok(InheritedState {
             state: Some(state),
             history: Arc::new(state.history(&node.uid, &edit)?),
             edit: Arc::new(edit),
@@ -369,7 +366,6 @@ impl Builder<'_> {
         state: Option<VertexState<'_>>,
         rejections: &Arc<Rejections>,
     ) -> Result<SourceHead, EngineError> {
-        let failed = |e: holdfast_dataflow::connector::ConnectorError| EngineError::Connector(e.to_string());
         let splits = state.map(|s| s.splits(uid)).unwrap_or_default();
         let cell = self.cell(vertex.id, subtask)?;
         let counters = &cell.counters;
@@ -392,23 +388,18 @@ impl Builder<'_> {
                 finished: s.finished,
             })
             .collect();
-        let source = self.site.registry.source(&spec.table).map_err(failed)?;
-        let reader = source.reader(context, restored).map_err(failed)?;
+        let source = self.site.registry.source(&spec.table)?;
+        let reader = source.reader(context, restored)?;
         if let Some((start, operator)) = reader.continued_from().zip(self.d.graph.stateful_from(vertex)) {
             let what = "source subtasks that continue from an earlier job's offsets with empty state";
-            counters.notes.tell(what, 1, || {
+            counters.notes.report(what, 1, || {
                 format!(
                     "'{}' has not seen the earlier rows, whose state `holdfast update` would keep: {start}",
                     operator.name
                 )
             });
         }
-        let setting = |option| {
-            self.d
-                .settings
-                .get(option)
-                .map_err(|e: holdfast_common::config::ConfigError| EngineError::Invalid(e.to_string()))
-        };
+        let setting = |option| self.d.settings.get(option);
         let timing = SourceTiming {
             watermark_interval: source
                 .watermark_interval()
@@ -417,9 +408,9 @@ impl Builder<'_> {
             window_ends: WindowEnds::of(&self.d.graph),
         };
         SourceHead::new(spec, reader, &splits, timing, self.site.clock.now_ms())
-            .map(|head| head.in_world(&self.site.world()))
+            .map(|head| head.with_runtime_context(&self.site.world()))
             .map(|head| head.reporting_to(counters.event_time.clone()))
-            .map_err(|e| EngineError::Connector(e.to_string()))
+            .map_err(EngineError::Build)
     }
 
     fn sink_context(
@@ -450,18 +441,14 @@ impl Builder<'_> {
         node: &OperatorNode,
         inputs: &[SchemaRef],
         cell: &TaskCell,
-        inheritance: &Inheritance<'_>,
+        inheritance: &InheritedState<'_>,
         rejections: &Arc<Rejections>,
     ) -> Result<Box<dyn Operator>, EngineError> {
         if let OperatorSpec::Sink(table) = &node.spec {
-            let sink = self
-                .site
-                .registry
-                .sink(table)
-                .map_err(|e| EngineError::Connector(e.to_string()))?;
+            let sink = self.site.registry.sink(table)?;
             if is_discarded(self.d, sink.as_ref()) {
                 return Ok(Box::new(SinkOperator::new(
-                    Box::new(Discard),
+                    Box::new(DiscardingWriter),
                     false,
                     Arc::default(),
                 )));
@@ -470,8 +457,8 @@ impl Builder<'_> {
         let (subtask, groups) = (cell.id.subtask, self.d.graph.max_parallelism);
         let range = range_of(subtask, groups, vertex.parallelism);
         let memory = self.site.memory.operator(&node.uid, subtask).unwrap_or_default();
-        let home = Home {
-            owner: Owner {
+        let backend = StateBackend {
+            owner: StateOwner {
                 job: self.d.job,
                 attempt: self.d.attempt,
                 uid: node.uid.clone(),
@@ -487,13 +474,13 @@ impl Builder<'_> {
             retained: Some(self.site.retained.clone()),
             memory_bytes: memory.gauge(),
             memory,
-            ..self.home.clone()
+            ..self.backend.clone()
         };
-        let setting = Setting {
+        let setting = OperatorContext {
             inputs,
             output: &node.schema,
             retractions: &node.retractions,
-            home: &home,
+            backend: &backend,
             world: self.site.world(),
             registry: &*self.site.registry,
             subtask: self.sink_context(vertex, cell, node.uid.clone(), Arc::clone(rejections)),
@@ -501,22 +488,19 @@ impl Builder<'_> {
             written: cell.counters.records_out.clone(),
             notes: cell.counters.notes.clone(),
         };
-        let mut operator = operators::build(&node.spec, setting).map_err(|e| match e {
-            BuildError::Connector(e) => EngineError::Connector(e.to_string()),
-            BuildError::Operator(e) => EngineError::Invalid(e.to_string()),
-        })?;
+        let mut operator = operators::build(&node.spec, setting)?;
         if let Some(state) = inheritance.state {
             let is_rescaled = state.parallelism() != vertex.parallelism;
             let read =
                 range.start..range.end - u32::from(is_rescaled && inject::bug(bugs::RESCALE_LOSES_KEY_GROUP));
             let check_cancelled = || match self.site.stop.is_cancelled() {
-                true => Err(StateError("the attempt was cancelled".to_owned())),
+                true => Err(StateError::Cancelled),
                 false => Ok(()),
             };
             let mut mine = state
                 .keyed(&node.uid, read.clone())
                 .map(|piece| check_cancelled().and(piece));
-            let restored = Restored {
+            let restored = RestoredState {
                 checkpoint: state.checkpoint,
                 stored: state.stored_table(&node.uid, &read)?,
                 check_cancelled: &check_cancelled,
@@ -525,9 +509,7 @@ impl Builder<'_> {
                 watermark_ms: state.watermark_ms(subtask, vertex.parallelism),
                 reached: state.reached(&node.uid, &range, groups)?,
             };
-            operator
-                .restore(restored)
-                .map_err(|e| EngineError::Restore(e.to_string()))?;
+            operator.restore(restored).map_err(EngineError::Restore)?;
         }
         Ok(operator)
     }
@@ -579,7 +561,7 @@ impl Builder<'_> {
         let link = self
             .inbound
             .entry(peer.incarnation)
-            .or_insert_with(|| Link::new(peer.addr, silence, stop.clone()));
+            .or_insert_with(|| PeerConnection::new(peer.addr, silence, stop.clone()));
         let inbox = Arc::new(Inbox::new(task.waker.clone(), link.credit_return(id)));
         link.add(
             id,
@@ -591,36 +573,37 @@ impl Builder<'_> {
         inbox
     }
 
-    fn output(&mut self, vertex: &Vertex, subtask: u32, cell: &Arc<TaskCell>) -> Result<Output, EngineError> {
+    fn output(
+        &mut self,
+        vertex: &Vertex,
+        subtask: u32,
+        cell: &Arc<TaskCell>,
+    ) -> Result<TaskOutput, EngineError> {
         let edges: Vec<Edge> = self.d.graph.outputs(vertex.id).cloned().collect();
         let mut out = Vec::new();
         for edge in &edges {
             let width = self.d.graph.vertex(edge.to).map_or(0, |v| v.parallelism);
             let (partitioner, receivers) = match &edge.partitioning {
-                Partitioning::Forward => (Partitioner::single(), vec![subtask]),
+                Partitioning::Forward => (RowPartitioner::single(), vec![subtask]),
                 Partitioning::Rebalance => (
-                    Partitioner::turns(width as usize, subtask as usize),
+                    RowPartitioner::turns(width as usize, subtask as usize),
                     (0..width).collect(),
                 ),
                 Partitioning::Hash(columns) => (
-                    Partitioner::hash(columns.clone(), self.d.graph.max_parallelism, width as usize),
+                    RowPartitioner::hash(columns.clone(), self.d.graph.max_parallelism, width as usize),
                     (0..width).collect(),
                 ),
             };
             let outlets = receivers
                 .into_iter()
-                .map(|to| self.outlet(edge, subtask, to, cell).map(Outlet::new))
+                .map(|to| self.outlet(edge, subtask, to, cell).map(OutputChannel::new))
                 .collect::<Result<Vec<_>, _>>()?;
-            let packed = edge.changes.then(|| Rows::packed_schema(&edge.schema));
+            let packed = edge.changes.then(|| RowBatch::packed_schema(&edge.schema));
             out.push(OutEdge::new(partitioner, outlets, packed));
         }
-        let linger = self
-            .d
-            .settings
-            .get(&BUFFER_TIMEOUT)
-            .map_err(|e| EngineError::Invalid(e.to_string()))?;
+        let linger = self.d.settings.get(&BUFFER_TIMEOUT)?;
         let linger_ms = u64::try_from(linger.as_millis()).unwrap_or(u64::MAX);
-        Ok(Output::new(out, cell.clone(), linger_ms))
+        Ok(TaskOutput::new(out, cell.clone(), linger_ms))
     }
 
     fn outlet(
@@ -629,17 +612,17 @@ impl Builder<'_> {
         from: u32,
         to: u32,
         sender: &Arc<TaskCell>,
-    ) -> Result<Target, EngineError> {
+    ) -> Result<ChannelTarget, EngineError> {
         let id = self.channel_id(edge, from, to);
         if self.is_here(to) {
             let receiver = self.cell(edge.to, to)?;
             let (inbox, credit) = self.local_channel(id, &receiver, from);
-            return Ok(Target::Local(inbox, credit));
+            return Ok(ChannelTarget::Local(inbox, credit));
         }
         let peer = self.peer(to);
         let (stop, silence) = (&self.site.stop, self.silence);
         let (_, link) = self.outbound.entry(peer.incarnation).or_insert_with(|| {
-            let link = Link::new(peer.addr.clone(), silence, stop.clone());
+            let link = PeerConnection::new(peer.addr.clone(), silence, stop.clone());
             (peer, link)
         });
         let credit = Arc::new(Credit::new(sender.waker.clone()));
@@ -650,6 +633,6 @@ impl Builder<'_> {
                 task: sender.clone(),
             },
         );
-        Ok(Target::Remote(RemoteOutlet::new(link.clone(), id, credit)))
+        Ok(ChannelTarget::Remote(RemoteOutlet::new(link.clone(), id, credit)))
     }
 }

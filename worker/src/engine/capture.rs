@@ -1,6 +1,6 @@
 //! A task's state at a barrier, captured on its slot thread and written elsewhere. Must not know where it is kept.
 
-use crate::flow::cell::Tally;
+use crate::flow::cell::RowCounts;
 use crate::state::{KeyedCapture, StateError, collect};
 use holdfast_proto::snapshot::{
     KeyGroupState, KeyedObject, OperatorState, SplitState, SubtaskState, TableState,
@@ -47,7 +47,7 @@ pub struct CapturedState {
     /// Everything had been emitted before the barrier.
     pub ended: bool,
     /// What the task had told and counted.
-    pub tally: Tally,
+    pub tally: RowCounts,
 }
 
 impl CapturedState {

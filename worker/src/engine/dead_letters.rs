@@ -13,8 +13,8 @@ use holdfast_common::CheckpointId;
 use holdfast_common::clock::SharedClock;
 use holdfast_dataflow::connector::{Committable, ConnectorError, PrepareJob, Readiness, SinkWriter, Wake};
 use holdfast_dataflow::dead_letter::{self, DeadLetter};
-use holdfast_dataflow::notes::Notes;
 use holdfast_dataflow::rejection::{RecordOrigin, Rejections};
+use holdfast_dataflow::warnings::Warnings;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -38,7 +38,7 @@ pub(super) struct DeadLetterRows {
     pub rejections: Arc<Rejections>,
     /// Of a task that has a source.
     pub tracer: Option<Arc<RowTracer>>,
-    pub notes: Arc<Notes>,
+    pub notes: Arc<Warnings>,
     pub clock: SharedClock,
 }
 
@@ -66,7 +66,7 @@ impl DeadLetterRows {
             self.table_name, self.dead_letter_table
         );
         self.notes
-            .tell(&what, letters.len() as u64, || match &first.origin {
+            .report(&what, letters.len() as u64, || match &first.origin {
                 Some(origin) => format!("{origin}: {}", first.record.reason),
                 None => first.record.reason.clone(),
             });
@@ -77,7 +77,7 @@ impl DeadLetterRows {
     }
 }
 
-struct Shared {
+struct SharedDeadLetterRows {
     rows: DeadLetterRows,
     /// `None` while a prepare job has it.
     writer: Mutex<Option<Box<dyn SinkWriter>>>,
@@ -87,11 +87,11 @@ struct Shared {
 }
 
 /// The dead-letter table's writer, fed from the rejections in place of an input.
-struct Feeder(Arc<Shared>);
+struct DeadLetterWriter(Arc<SharedDeadLetterRows>);
 
-impl SinkWriter for Feeder {
+impl SinkWriter for DeadLetterWriter {
     fn poll(&mut self, now_ms: u64) -> Result<Readiness, ConnectorError> {
-        let Shared { rows, writer, .. } = &*self.0;
+        let SharedDeadLetterRows { rows, writer, .. } = &*self.0;
         let mut due = None;
         if let Some(writer) = writer.lock().as_mut()
             && let Readiness::Ready(writer_due) = writer.poll(now_ms)?
@@ -147,7 +147,7 @@ impl SinkWriter for Feeder {
 pub struct DeadLetters {
     uid: String,
     label: String,
-    shared: Arc<Shared>,
+    shared: Arc<SharedDeadLetterRows>,
     sink: SinkOperator,
 }
 
@@ -165,7 +165,7 @@ pub(super) struct DeadLetterSink {
 impl DeadLetters {
     pub(super) fn new(rows: DeadLetterRows, sink: DeadLetterSink) -> Self {
         let label = dead_letter_label(&rows.dead_letter_table);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedDeadLetterRows {
             rows,
             writer: Mutex::new(Some(sink.writer)),
             sink_rows: sink.sink_rows,
@@ -175,7 +175,7 @@ impl DeadLetters {
             uid: sink.uid,
             label,
             sink: SinkOperator::new(
-                Box::new(Feeder(Arc::clone(&shared))),
+                Box::new(DeadLetterWriter(Arc::clone(&shared))),
                 sink.commits,
                 Arc::default(),
             ),
@@ -185,7 +185,7 @@ impl DeadLetters {
 
     /// Writes what waits. The answer is whether the task may take input.
     pub(super) fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
-        let polled = self.sink.turn(now_ms);
+        let polled = self.sink.poll(now_ms);
         polled.map_err(|error| error.with_kind(ErrorKind::Retriable).in_operator(&self.label))
     }
 
@@ -208,8 +208,8 @@ impl DeadLetters {
         Ok((self.uid.clone(), self.sink.snapshot(checkpoint)?))
     }
 
-    pub(super) fn settled(&mut self, checkpoint: CheckpointId) {
-        self.sink.settled(checkpoint);
+    pub(super) fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
+        self.sink.notify_checkpoint_complete(checkpoint);
     }
 
     pub(super) fn prepared(&mut self, uid: &str, checkpoint: CheckpointId, committables: &[Committable]) {

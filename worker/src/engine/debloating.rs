@@ -1,9 +1,10 @@
 //! Decides from a deployment how its tasks debloat their buffers.
 
-use super::api::{Deployment, EngineError};
+use super::api::Deployment;
+use super::error::EngineError;
 use crate::flow::debloat::Debloating;
+use holdfast_common::config::Configuration;
 use holdfast_common::config::options::{CHECKPOINT_INTERVAL, DEBLOAT_ENABLED, DEBLOAT_TARGET};
-use holdfast_common::config::{ConfigError, Configuration};
 use holdfast_common::features::DEBLOATING;
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::operator::OperatorSpec;
@@ -23,18 +24,17 @@ pub(super) fn debloating(
     deployment: &Deployment,
     registry: &dyn ConnectorRegistry,
 ) -> Result<Option<Debloating>, EngineError> {
-    let invalid = |error: ConfigError| EngineError::Invalid(error.to_string());
     let settings = &deployment.settings;
     // Both ends of a channel must agree, so a worker's own configuration has no say.
-    let of_job = Configuration::from_pairs(&deployment.graph.settings).map_err(invalid)?;
-    if deployment.feature_level < DEBLOATING || !of_job.get(&DEBLOAT_ENABLED).map_err(invalid)? {
+    let of_job = Configuration::from_pairs(&deployment.graph.settings)?;
+    if deployment.feature_level < DEBLOATING || !of_job.get(&DEBLOAT_ENABLED)? {
         return Ok(None);
     }
-    let default_target = match settings.get(&CHECKPOINT_INTERVAL).map_err(invalid)? {
+    let default_target = match settings.get(&CHECKPOINT_INTERVAL)? {
         Duration::ZERO => DEFAULT_TARGET_MAX,
         interval => (interval / TARGETS_PER_INTERVAL).clamp(DEFAULT_TARGET_MIN, DEFAULT_TARGET_MAX),
     };
-    let target = settings.get_optional(&DEBLOAT_TARGET).map_err(invalid)?;
+    let target = settings.get_optional(&DEBLOAT_TARGET)?;
     let target = target.unwrap_or(default_target).min(TARGET_MAX);
     let mut operators = deployment.graph.vertices.iter().flat_map(|vertex| &vertex.chain);
     // A table that cannot be opened fails the task that writes it.

@@ -1,15 +1,15 @@
 //! The way into a task: its channels, their watermarks, and the alignment of barriers. Must not know operators.
 
-use super::aligner::{Aligner, Verdict};
+use super::aligner::{AlignmentOutcome, BarrierAligner};
 use crate::exchange::decode_rows;
-use crate::flow::channel::{Grant, Inbox, Payload};
-use crate::flow::event::{Barrier, Event, batch_bytes};
+use crate::flow::channel::{Grant, Inbox, QueuedEvent};
+use crate::flow::event::{Barrier, StreamEvent, batch_bytes};
 use crate::flow::rounds::Rounds;
 use crate::operators::{END_WATERMARK, NO_WATERMARK, OperatorError};
 use arrow::datatypes::SchemaRef;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::graph::Edge;
-use holdfast_dataflow::rows::Rows;
+use holdfast_dataflow::rows::RowBatch;
 use std::sync::Arc;
 
 /// One channel into a task.
@@ -55,7 +55,7 @@ impl InputChannel {
     pub fn of(inbox: Arc<Inbox>, edge: &Edge) -> Self {
         Self {
             input: edge.input as usize,
-            packed: edge.changes.then(|| Rows::packed_schema(&edge.schema)),
+            packed: edge.changes.then(|| RowBatch::packed_schema(&edge.schema)),
             ..Self::new(inbox, edge.schema.clone())
         }
     }
@@ -63,11 +63,11 @@ impl InputChannel {
 
 /// What the inputs brought.
 #[derive(Debug)]
-pub enum InputTurn {
+pub enum InputPoll {
     /// Rows, with what they took in the channel: to be given back by [`InputGate::release`].
     Rows {
         /// The rows.
-        rows: Rows,
+        rows: RowBatch,
         /// The number of their input.
         input: usize,
         /// Bytes of the rows.
@@ -82,7 +82,7 @@ pub enum InputTurn {
     /// Every input that has not ended is silent, and event time has come this far.
     Idle(i64),
     /// A barrier or an end: see the verdict.
-    Verdict(Verdict),
+    Verdict(AlignmentOutcome),
     /// Something that changes nothing; ask again.
     Again,
     /// Nothing can be read now.
@@ -92,7 +92,7 @@ pub enum InputTurn {
 /// See the module.
 pub struct InputGate {
     channels: Vec<InputChannel>,
-    aligner: Aligner,
+    aligner: BarrierAligner,
     next: usize,
     combined_ms: i64,
     idle: bool,
@@ -107,7 +107,7 @@ impl InputGate {
     /// Over the task's channels; checkpoints up to `last` are over and event time had reached `watermark_ms`.
     #[must_use]
     pub fn new(channels: Vec<InputChannel>, last: CheckpointId, watermark_ms: i64) -> Self {
-        let aligner = Aligner::new(channels.len(), last);
+        let aligner = BarrierAligner::new(channels.len(), last);
         Self {
             channels,
             aligner,
@@ -128,7 +128,7 @@ impl InputGate {
     }
 
     /// The state of alignment.
-    pub fn aligner(&mut self) -> &mut Aligner {
+    pub fn aligner(&mut self) -> &mut BarrierAligner {
         &mut self.aligner
     }
 
@@ -183,7 +183,7 @@ impl InputGate {
     ///
     /// # Errors
     /// If rows cannot be decoded.
-    pub fn turn(&mut self, now_ms: u64) -> Result<InputTurn, OperatorError> {
+    pub fn poll(&mut self, now_ms: u64) -> Result<InputPoll, OperatorError> {
         let count = self.channels.len();
         for step in 0..count {
             let at = (self.next + step) % count;
@@ -195,34 +195,34 @@ impl InputGate {
             };
             self.next = (at + 1) % count;
             let event = match payload {
-                Payload::Event(event) => event,
-                Payload::Encoded(body) => {
+                QueuedEvent::Event(event) => event,
+                QueuedEvent::Encoded(body) => {
                     let channel = &self.channels[at];
                     let schema = channel.packed.as_ref().unwrap_or(&channel.schema);
-                    Event::Data(decode_rows(&body, schema).map_err(OperatorError::retriable)?)
+                    StreamEvent::Data(decode_rows(&body, schema).map_err(OperatorError::exchange)?)
                 }
             };
             return self.take(at, event, charge, now_ms);
         }
-        Ok(InputTurn::Empty)
+        Ok(InputPoll::Empty)
     }
 
     fn take(
         &mut self,
         at: usize,
-        event: Event,
+        event: StreamEvent,
         charge: u32,
         now_ms: u64,
-    ) -> Result<InputTurn, OperatorError> {
+    ) -> Result<InputPoll, OperatorError> {
         Ok(match event {
-            Event::Data(batch) => {
+            StreamEvent::Data(batch) => {
                 let bytes = batch_bytes(&batch);
                 let channel = &self.channels[at];
                 let rows = match channel.packed {
-                    Some(_) => Rows::unpack(&batch, &channel.schema)?,
+                    Some(_) => RowBatch::unpack(&batch, &channel.schema)?,
                     None => batch.into(),
                 };
-                InputTurn::Rows {
+                InputPoll::Rows {
                     rows,
                     input: channel.input,
                     bytes,
@@ -232,8 +232,8 @@ impl InputGate {
             }
             // The input's end follows and counts instead: it knows whether others go on. If those are silent for now, every
             // row that they still bring would be late otherwise.
-            Event::Watermark(END_WATERMARK) => InputTurn::Again,
-            Event::Watermark(watermark_ms) => {
+            StreamEvent::Watermark(END_WATERMARK) => InputPoll::Again,
+            StreamEvent::Watermark(watermark_ms) => {
                 let channel = &mut self.channels[at];
                 channel.watermark_ms = channel.watermark_ms.max(watermark_ms);
                 if std::mem::take(&mut channel.idle) {
@@ -242,14 +242,14 @@ impl InputGate {
                 }
                 self.combine()
             }
-            Event::Idle => {
+            StreamEvent::Idle => {
                 let channel = &mut self.channels[at];
                 if !std::mem::replace(&mut channel.idle, true) {
                     channel.silent_ms = self.combined_ms;
                 }
                 self.combine()
             }
-            Event::Barrier(barrier) => {
+            StreamEvent::Barrier(barrier) => {
                 if self.aligner.aligning().is_none() {
                     self.aligning_since_ms = now_ms;
                 }
@@ -269,13 +269,13 @@ impl InputGate {
                 }
                 self.judged(verdict, now_ms)
             }
-            Event::Rounds(rounds) => {
+            StreamEvent::Rounds(rounds) => {
                 self.channels[at].oldest_round = rounds.oldest;
                 self.rounds.newest = self.rounds.newest.max(rounds.newest);
                 self.update_oldest_round();
-                InputTurn::Again
+                InputPoll::Again
             }
-            Event::End => {
+            StreamEvent::End => {
                 let verdict = self.aligner.on_end(at);
                 self.update_oldest_round();
                 self.judged(verdict, now_ms)
@@ -283,17 +283,17 @@ impl InputGate {
         })
     }
 
-    fn judged(&mut self, verdict: Verdict, now_ms: u64) -> InputTurn {
+    fn judged(&mut self, verdict: AlignmentOutcome, now_ms: u64) -> InputPoll {
         if verdict.capture.is_some() {
             let took = now_ms.saturating_sub(self.aligning_since_ms);
             self.alignment_ms = u32::try_from(took).unwrap_or(u32::MAX);
         }
-        InputTurn::Verdict(verdict)
+        InputPoll::Verdict(verdict)
     }
 
     /// The least watermark of channels that have neither ended nor fallen silent. Never goes back. One that returns from
     /// silence with old rows does not hold up the others, as in Flink, if those had gone on meanwhile.
-    fn combine(&mut self) -> InputTurn {
+    fn combine(&mut self) -> InputPoll {
         let open = (0..self.channels.len()).filter(|i| !self.aligner.has_ended(*i));
         let active = open.filter(|i| !self.channels[*i].idle);
         let counts = |i: &usize| self.channels[*i].watermark_ms >= self.channels[*i].resume_ms;
@@ -304,7 +304,7 @@ impl InputGate {
             .min();
         let Some(least) = least.or_else(|| active.map(|_| self.combined_ms).next()) else {
             if self.aligner.all_ended() || std::mem::replace(&mut self.idle, true) {
-                return InputTurn::Again;
+                return InputPoll::Again;
             }
             // Whoever falls silent first must not decide which windows fire: as in Flink, the furthest one counts. So does
             // the last watermark of an input that has ended.
@@ -312,25 +312,25 @@ impl InputGate {
             let reached_ms = self.combined_ms.max(furthest.unwrap_or(NO_WATERMARK));
             self.combined_ms = reached_ms;
             self.channels.iter_mut().for_each(|c| c.silent_ms = reached_ms);
-            return InputTurn::Idle(reached_ms);
+            return InputPoll::Idle(reached_ms);
         };
         let back = std::mem::take(&mut self.idle);
         if least > self.combined_ms {
             self.combined_ms = least;
-            return InputTurn::Watermark(least);
+            return InputPoll::Watermark(least);
         }
         if back {
-            InputTurn::Watermark(self.combined_ms)
+            InputPoll::Watermark(self.combined_ms)
         } else {
-            InputTurn::Again
+            InputPoll::Again
         }
     }
 
     /// What follows for event time from an input's end, which may have held it back.
-    pub fn after_end(&mut self) -> InputTurn {
+    pub fn after_end(&mut self) -> InputPoll {
         if self.aligner.all_ended() {
             self.combined_ms = END_WATERMARK;
-            return InputTurn::Watermark(END_WATERMARK);
+            return InputPoll::Watermark(END_WATERMARK);
         }
         self.combine()
     }
@@ -347,7 +347,7 @@ mod tests {
         let inboxes: Vec<Arc<Inbox>> = (0..count)
             .map(|_| Arc::new(Inbox::new(Arc::default(), Arc::new(Credit::new(Arc::default())))))
             .collect();
-        let schema = crate::testing::Input::schema();
+        let schema = crate::fixtures::Input::schema();
         let channels = inboxes
             .iter()
             .map(|i| InputChannel::new(i.clone(), schema.clone()))
@@ -355,13 +355,13 @@ mod tests {
         (InputGate::new(channels, CheckpointId(0), watermark_ms), inboxes)
     }
 
-    fn send(gate: &mut InputGate, inbox: &Inbox, event: Event) -> String {
-        assert!(inbox.push(Payload::Event(event), 0));
-        match gate.turn(0).unwrap() {
-            InputTurn::Watermark(at) => format!("watermark {at}"),
-            InputTurn::Verdict(_) => match gate.after_end() {
-                InputTurn::Watermark(at) => format!("end, watermark {at}"),
-                InputTurn::Idle(at) => format!("end, idle at {at}"),
+    fn send(gate: &mut InputGate, inbox: &Inbox, event: StreamEvent) -> String {
+        assert!(inbox.push(QueuedEvent::Event(event), 0));
+        match gate.poll(0).unwrap() {
+            InputPoll::Watermark(at) => format!("watermark {at}"),
+            InputPoll::Verdict(_) => match gate.after_end() {
+                InputPoll::Watermark(at) => format!("end, watermark {at}"),
+                InputPoll::Idle(at) => format!("end, idle at {at}"),
                 _ => "end".to_owned(),
             },
             other => format!("{other:?}"),
@@ -371,43 +371,64 @@ mod tests {
     #[test]
     fn an_input_that_returns_with_old_rows_holds_nobody_up() {
         let (mut gate, i) = gate(2, NO_WATERMARK);
-        assert_eq!(send(&mut gate, &i[0], Event::Watermark(100)), "Again");
-        assert_eq!(send(&mut gate, &i[1], Event::Watermark(50)), "watermark 50");
-        assert_eq!(send(&mut gate, &i[1], Event::Idle), "watermark 100");
-        assert_eq!(send(&mut gate, &i[1], Event::Watermark(60)), "Again");
-        assert_eq!(send(&mut gate, &i[0], Event::Watermark(120)), "watermark 120");
-        assert_eq!(send(&mut gate, &i[1], Event::Watermark(130)), "Again");
-        assert_eq!(send(&mut gate, &i[0], Event::Watermark(150)), "watermark 130");
+        assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(100)), "Again");
+        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(50)), "watermark 50");
+        assert_eq!(send(&mut gate, &i[1], StreamEvent::Idle), "watermark 100");
+        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(60)), "Again");
+        assert_eq!(
+            send(&mut gate, &i[0], StreamEvent::Watermark(120)),
+            "watermark 120"
+        );
+        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(130)), "Again");
+        assert_eq!(
+            send(&mut gate, &i[0], StreamEvent::Watermark(150)),
+            "watermark 130"
+        );
         // Alone among silent ones it keeps event time where it is.
-        assert_eq!(send(&mut gate, &i[0], Event::Idle), "Again");
-        assert_eq!(send(&mut gate, &i[1], Event::Idle), "Idle(150)");
-        assert_eq!(send(&mut gate, &i[1], Event::Watermark(140)), "watermark 150");
-        assert_eq!(send(&mut gate, &i[1], Event::Watermark(160)), "watermark 160");
+        assert_eq!(send(&mut gate, &i[0], StreamEvent::Idle), "Again");
+        assert_eq!(send(&mut gate, &i[1], StreamEvent::Idle), "Idle(150)");
+        assert_eq!(
+            send(&mut gate, &i[1], StreamEvent::Watermark(140)),
+            "watermark 150"
+        );
+        assert_eq!(
+            send(&mut gate, &i[1], StreamEvent::Watermark(160)),
+            "watermark 160"
+        );
     }
 
     #[test]
     fn inputs_that_return_together_wait_for_each_other() {
         let (mut gate, i) = gate(2, NO_WATERMARK);
-        assert_eq!(send(&mut gate, &i[0], Event::Watermark(100)), "Again");
-        assert_eq!(send(&mut gate, &i[1], Event::Watermark(150)), "watermark 100");
-        assert_eq!(send(&mut gate, &i[0], Event::Idle), "watermark 150");
-        assert_eq!(send(&mut gate, &i[1], Event::Idle), "Idle(150)");
-        assert_eq!(send(&mut gate, &i[1], Event::Watermark(150)), "watermark 150");
-        assert_eq!(send(&mut gate, &i[0], Event::Watermark(100)), "Again");
-        assert_eq!(send(&mut gate, &i[1], Event::Watermark(300)), "Again");
-        assert_eq!(send(&mut gate, &i[0], Event::Watermark(250)), "watermark 250");
+        assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(100)), "Again");
+        assert_eq!(
+            send(&mut gate, &i[1], StreamEvent::Watermark(150)),
+            "watermark 100"
+        );
+        assert_eq!(send(&mut gate, &i[0], StreamEvent::Idle), "watermark 150");
+        assert_eq!(send(&mut gate, &i[1], StreamEvent::Idle), "Idle(150)");
+        assert_eq!(
+            send(&mut gate, &i[1], StreamEvent::Watermark(150)),
+            "watermark 150"
+        );
+        assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(100)), "Again");
+        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(300)), "Again");
+        assert_eq!(
+            send(&mut gate, &i[0], StreamEvent::Watermark(250)),
+            "watermark 250"
+        );
     }
 
     #[test]
     fn the_least_watermark_counts_and_never_goes_back() {
         let (mut gate, i) = gate(2, 10);
-        assert_eq!(send(&mut gate, &i[0], Event::Watermark(50)), "Again");
-        assert_eq!(send(&mut gate, &i[1], Event::Watermark(5)), "Again");
-        assert_eq!(send(&mut gate, &i[1], Event::Watermark(20)), "watermark 20");
-        assert_eq!(send(&mut gate, &i[1], Event::Watermark(7)), "Again");
-        assert_eq!(send(&mut gate, &i[1], Event::End), "end, watermark 50");
+        assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(50)), "Again");
+        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(5)), "Again");
+        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(20)), "watermark 20");
+        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(7)), "Again");
+        assert_eq!(send(&mut gate, &i[1], StreamEvent::End), "end, watermark 50");
         assert_eq!(
-            send(&mut gate, &i[0], Event::End),
+            send(&mut gate, &i[0], StreamEvent::End),
             format!("end, watermark {END_WATERMARK}")
         );
     }
@@ -415,42 +436,48 @@ mod tests {
     #[test]
     fn silent_inputs_hold_nobody_back_and_announce_their_return() {
         let (mut gate, i) = gate(3, NO_WATERMARK);
-        assert_eq!(send(&mut gate, &i[0], Event::Watermark(50)), "Again");
-        assert_eq!(send(&mut gate, &i[1], Event::Idle), "Again");
-        assert_eq!(send(&mut gate, &i[2], Event::Idle), "watermark 50");
-        assert_eq!(send(&mut gate, &i[0], Event::Idle), "Idle(50)");
-        assert_eq!(send(&mut gate, &i[1], Event::Watermark(30)), "watermark 50");
-        assert_eq!(send(&mut gate, &i[1], Event::End), "end, idle at 50");
-        assert_eq!(send(&mut gate, &i[0], Event::Watermark(60)), "watermark 60");
+        assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(50)), "Again");
+        assert_eq!(send(&mut gate, &i[1], StreamEvent::Idle), "Again");
+        assert_eq!(send(&mut gate, &i[2], StreamEvent::Idle), "watermark 50");
+        assert_eq!(send(&mut gate, &i[0], StreamEvent::Idle), "Idle(50)");
+        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(30)), "watermark 50");
+        assert_eq!(send(&mut gate, &i[1], StreamEvent::End), "end, idle at 50");
+        assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(60)), "watermark 60");
     }
 
     /// The end of one input says nothing about another that is silent for now.
     #[test]
     fn an_input_that_ends_beside_a_silent_one_does_not_end_event_time() {
         let (mut gate, i) = gate(2, 10);
-        assert_eq!(send(&mut gate, &i[0], Event::Watermark(20)), "Again");
-        assert_eq!(send(&mut gate, &i[1], Event::Idle), "watermark 20");
-        assert_eq!(send(&mut gate, &i[0], Event::Watermark(END_WATERMARK)), "Again");
-        assert_eq!(send(&mut gate, &i[0], Event::End), "end, idle at 20");
-        assert_eq!(send(&mut gate, &i[1], Event::Watermark(50)), "watermark 50");
+        assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(20)), "Again");
+        assert_eq!(send(&mut gate, &i[1], StreamEvent::Idle), "watermark 20");
+        assert_eq!(
+            send(&mut gate, &i[0], StreamEvent::Watermark(END_WATERMARK)),
+            "Again"
+        );
+        assert_eq!(send(&mut gate, &i[0], StreamEvent::End), "end, idle at 20");
+        assert_eq!(send(&mut gate, &i[1], StreamEvent::Watermark(50)), "watermark 50");
     }
 
     #[test]
     fn a_finished_input_counts_once_the_others_are_idle() {
         let (mut gate, i) = gate(2, NO_WATERMARK);
-        assert_eq!(send(&mut gate, &i[0], Event::Watermark(20)), "Again");
-        assert_eq!(send(&mut gate, &i[0], Event::End), "end");
-        assert_eq!(send(&mut gate, &i[1], Event::Idle), "Idle(20)");
+        assert_eq!(send(&mut gate, &i[0], StreamEvent::Watermark(20)), "Again");
+        assert_eq!(send(&mut gate, &i[0], StreamEvent::End), "end");
+        assert_eq!(send(&mut gate, &i[1], StreamEvent::Idle), "Idle(20)");
     }
 
     #[test]
     fn the_furthest_input_counts_whoever_falls_silent_last() {
         for last in 0..2 {
             let (mut gate, i) = gate(2, NO_WATERMARK);
-            send(&mut gate, &i[0], Event::Watermark(50));
-            assert_eq!(send(&mut gate, &i[1], Event::Watermark(100)), "watermark 50");
-            send(&mut gate, &i[1 - last], Event::Idle);
-            assert_eq!(send(&mut gate, &i[last], Event::Idle), "Idle(100)");
+            send(&mut gate, &i[0], StreamEvent::Watermark(50));
+            assert_eq!(
+                send(&mut gate, &i[1], StreamEvent::Watermark(100)),
+                "watermark 50"
+            );
+            send(&mut gate, &i[1 - last], StreamEvent::Idle);
+            assert_eq!(send(&mut gate, &i[last], StreamEvent::Idle), "Idle(100)");
         }
     }
 }

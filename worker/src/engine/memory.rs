@@ -2,8 +2,9 @@
 //! names. The guard has a thread of its own, and drops tasks without asking the leader: memory does not wait for either.
 
 use super::restore::VertexState;
-use super::{Deployment, Engine, EngineError, Inner};
+use super::{Deployment, EngineError, EngineInner, TaskEngine};
 use crate::memory::{AttemptMemory, MemoryGuard, OperatorAccount, ProcessMemory};
+use crate::operators::FailureCause;
 use crate::operators::{OperatorError, operator_label};
 use holdfast_common::config::options::STATE_BACKEND;
 use holdfast_common::keygroup::range_of;
@@ -18,14 +19,14 @@ use std::time::{Duration, Instant};
 const STORED_FACTOR_MAX: u64 = 2;
 
 /// The guard with its clock.
-pub(super) struct Guarded {
+pub(super) struct GuardState {
     guard: Mutex<MemoryGuard>,
     /// A copy, since heartbeats must not wait while the guard frees memory.
     report: Mutex<Option<MemoryReport>>,
     since: Instant,
 }
 
-impl Guarded {
+impl GuardState {
     fn with<T>(&self, call: impl FnOnce(&mut MemoryGuard, u64) -> T) -> T {
         let mut guard = self.guard.lock();
         let now_ms = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -68,7 +69,7 @@ pub(super) fn accounts(d: &Deployment) -> AttemptMemory {
     AttemptMemory::new(d.job, d.attempt, has_disk, operators)
 }
 
-impl Engine {
+impl TaskEngine {
     /// Keeps the process below its memory limit from now on. Errors name the worker so.
     ///
     /// # Errors
@@ -77,7 +78,7 @@ impl Engine {
         if holdfast_runtime::is_simulated() {
             return Ok(());
         }
-        self.inner.memory.get_or_init(|| Guarded {
+        self.inner.memory.get_or_init(|| GuardState {
             guard: Mutex::new(MemoryGuard::new(process, self.inner.retained.clone(), name)),
             report: Mutex::default(),
             since: Instant::now(),
@@ -93,9 +94,10 @@ impl Engine {
         let spawned = std::thread::Builder::new()
             .name("memory-guard".to_owned())
             .spawn(run);
-        spawned
-            .map(drop)
-            .map_err(|e| EngineError::Start(format!("no thread for the memory guard: {e}")))
+        spawned.map(drop).map_err(|source| EngineError::Thread {
+            purpose: "the memory guard",
+            source,
+        })
     }
 
     /// For a heartbeat; `None` if no limit is known.
@@ -112,7 +114,7 @@ impl Engine {
     }
 }
 
-impl Inner {
+impl EngineInner {
     fn accounts(&self) -> Vec<Arc<AttemptMemory>> {
         let attempts = self.attempts.lock();
         attempts.values().map(|attempt| attempt.memory.clone()).collect()
@@ -132,7 +134,9 @@ impl Inner {
         let checked = guarded.with(|guard, now_ms| guard.check(&self.accounts(), now_ms));
         if let Some(stopped) = checked.stop {
             let (job, attempt) = stopped.id();
-            let error = OperatorError::retriable(stopped.error().unwrap_or_default());
+            let error = OperatorError::from(FailureCause::LimitExceeded(
+                stopped.error().unwrap_or_default().to_owned(),
+            ));
             self.with(job, attempt, |a| {
                 if a.cells.is_empty() {
                     return a.stop.cancel();

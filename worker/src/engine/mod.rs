@@ -34,40 +34,41 @@ mod build;
 mod capture;
 mod dead_letters;
 mod debloating;
+mod error;
 mod events;
 mod input;
 mod memory;
 mod output;
 mod partition;
-mod placing;
 mod rejections;
 pub(crate) mod remap;
 mod restore;
 mod slot;
+#[cfg(feature = "testing")]
 pub(crate) mod stepped;
 mod task;
+mod thread_loads;
 
-#[cfg(test)]
-mod output_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod threads_tests;
 
-pub use crate::flow::cell::Tally;
-pub use aligner::{Aligner, Verdict};
+pub use crate::flow::cell::RowCounts;
+pub use aligner::{AlignmentOutcome, BarrierAligner};
 pub use api::{
-    Deployment, EngineConfig, EngineError, EngineEvent, EngineEvents, ErrorHandling, KeyedObjects, Pieces,
-    RestoreState, SlotLocation, VertexRestore,
+    Deployment, EngineConfig, EngineEvent, EngineEvents, ErrorHandling, KeyedObjects, RestoreState,
+    SlotLocation, StateChunks, VertexRestore,
 };
 pub use capture::{CapturedOperator, CapturedState, RUNS_VERSION, STATE_VERSION, WrittenKeyed};
+pub use error::EngineError;
 pub(crate) use restore::VertexState;
 
-use crate::exchange::{Hub, Peer};
-use crate::flow::cell::{LeaderNews, Mail, TaskCell};
+use crate::exchange::{ConnectionManager, Peer};
+use crate::flow::cell::{LeaderEvent, Mail, TaskCell};
 use crate::memory::AttemptMemory;
 use crate::state::retained::RetainedState;
-use build::{Built, Site, build};
+use build::{BuildEnvironment, BuiltTasks, build};
 use events::EventQueue;
 use holdfast_common::clock::{SharedClock, SharedRandom};
 use holdfast_common::config::address::join;
@@ -76,11 +77,11 @@ use holdfast_common::{AttemptId, CheckpointId, JobId, VertexId};
 use holdfast_dataflow::connector::{Committable, ConnectorRegistry};
 use holdfast_proto::control::{AttemptReport, TaskStatus};
 use parking_lot::Mutex;
-use placing::{Placed, Threads};
-use slot::Slot;
+use slot::SlotThread;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use thread_loads::{ThreadAssignment, ThreadLoads};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -90,32 +91,32 @@ const STATE_RETAINED: Duration = Duration::from_secs(30);
 
 /// Handle of the engine; cheap to clone. When the last one is dropped, the slot threads end.
 #[derive(Clone)]
-pub struct Engine {
-    inner: Arc<Inner>,
+pub struct TaskEngine {
+    inner: Arc<EngineInner>,
 }
 
-struct Inner {
+struct EngineInner {
     config: EngineConfig,
     me: Peer,
     registry: Arc<dyn ConnectorRegistry>,
     clock: SharedClock,
     random: SharedRandom,
     runtime: Handle,
-    hub: Arc<Hub>,
-    slots: Vec<Slot>,
-    threads: Threads,
+    hub: Arc<ConnectionManager>,
+    slots: Vec<SlotThread>,
+    threads: ThreadLoads,
     events: EventQueue,
-    attempts: Mutex<BTreeMap<(JobId, AttemptId), Attempt>>,
+    attempts: Mutex<BTreeMap<(JobId, AttemptId), DeployedAttempt>>,
     gone: Arc<Notify>,
     retained: Arc<RetainedState>,
-    memory: OnceLock<memory::Guarded>,
+    memory: OnceLock<memory::GuardState>,
 }
 
 /// An attempt's tasks here.
-struct Attempt {
+struct DeployedAttempt {
     cells: Vec<Arc<TaskCell>>,
     /// Their threads. Those of tasks that hang stay taken.
-    placed: Option<Placed>,
+    placed: Option<ThreadAssignment>,
     /// Ends its links, and its deployment if that is still going on.
     stop: CancellationToken,
     started: bool,
@@ -127,11 +128,11 @@ struct Attempt {
     memory: Arc<AttemptMemory>,
 }
 
-impl Engine {
+impl TaskEngine {
     /// Binds the data port and starts the slot threads.
     ///
     /// # Errors
-    /// [`EngineError::Start`].
+    /// If the data port cannot be bound or a thread cannot be started.
     pub async fn start(
         config: EngineConfig,
         registry: Arc<dyn ConnectorRegistry>,
@@ -147,7 +148,11 @@ impl Engine {
                 }
                 _ => "",
             };
-            EngineError::Start(format!("data port {bind}: {e}{hint}"))
+            EngineError::Bind {
+                address: bind,
+                source: e,
+                hint: hint.to_string(),
+            }
         };
         let listener = holdfast_runtime::listen(&bind.to_string())
             .await
@@ -162,13 +167,16 @@ impl Engine {
         };
         let gone = Arc::new(Notify::new());
         let slots = (0..config.slots)
-            .map(|i| Slot::start(i, gone.clone()))
+            .map(|i| SlotThread::start(i, gone.clone()))
             .collect::<std::io::Result<Vec<_>>>()
-            .map_err(|e| EngineError::Start(format!("no thread for a slot: {e}")))?;
+            .map_err(|source| EngineError::Thread {
+                purpose: "a slot",
+                source,
+            })?;
         let events = EventQueue::default();
         let receiver = events.deliver(&runtime);
-        let hub = Hub::start(listener, me.clone(), runtime.clone());
-        let inner = Inner {
+        let hub = ConnectionManager::start(listener, me.clone(), runtime.clone());
+        let inner = EngineInner {
             config,
             me,
             registry,
@@ -176,7 +184,7 @@ impl Engine {
             random,
             runtime,
             hub,
-            threads: Threads::new(slots.len()),
+            threads: ThreadLoads::new(slots.len()),
             slots,
             events,
             attempts: Mutex::default(),
@@ -219,7 +227,7 @@ impl Engine {
                 .restore
                 .as_ref()
                 .map_or(CheckpointId(0), |r| r.checkpoint);
-            let attempt = Attempt {
+            let attempt = DeployedAttempt {
                 cells: Vec::new(),
                 placed: None,
                 stop: stop.clone(),
@@ -233,7 +241,7 @@ impl Engine {
         }
         let result = tokio::select! {
             result = self.try_deploy(deployment, stop.clone(), memory.clone()) => result,
-            () = stop.cancelled() => Err(EngineError::Invalid("the attempt was cancelled meanwhile".to_owned())),
+            () = stop.cancelled() => Err(EngineError::Cancelled),
         };
         if result.is_err() {
             self.inner.discard_state_later(key.0, key.1);
@@ -254,7 +262,7 @@ impl Engine {
         let inner = self.inner.clone();
         let (job, attempt) = (d.job, d.attempt);
         let placed = inner.threads.place(&d.my_slots);
-        let site = Site {
+        let site = BuildEnvironment {
             disks: None,
             retained: inner.retained.clone(),
             memory,
@@ -272,11 +280,11 @@ impl Engine {
         };
         // Connectors open files here, and state is decoded: not on a thread that serves sockets.
         let built = holdfast_runtime::blocking_on(&inner.runtime, move || build(&d, &site)).await;
-        let Built {
+        let BuiltTasks {
             tasks,
             inbound,
             outbound,
-        } = built.map_err(|e| EngineError::Connector(format!("building the tasks failed: {e}")))??;
+        } = built??;
         inner.hub.expect(job, attempt, inbound);
         // All at once: the deadline is one for the whole deployment.
         let dialled = outbound.into_iter().map(|(peer, link)| {
@@ -293,14 +301,12 @@ impl Engine {
                 .get_mut(&(job, attempt))
                 .filter(|a| !a.stop.is_cancelled())
             else {
-                return Err(EngineError::Invalid(
-                    "the attempt was cancelled meanwhile".to_owned(),
-                ));
+                return Err(EngineError::Cancelled);
             };
             entry.cells = cells.clone();
             entry.memory.set_deployed();
             // Under the lock, so that a cancel finds the tasks either not at all or in their slots.
-            let mut by_thread: BTreeMap<usize, Vec<task::Task>> = BTreeMap::new();
+            let mut by_thread: BTreeMap<usize, Vec<task::StreamTask>> = BTreeMap::new();
             for (slot, task) in tasks {
                 by_thread.entry(placed.thread(slot)).or_default().push(task);
             }
@@ -347,14 +353,14 @@ impl Engine {
     }
 
     /// Sinks measure how long their rows pause while there is no leader.
-    pub(crate) fn note_leader(&self, news: LeaderNews) {
+    pub(crate) fn note_leader(&self, news: LeaderEvent) {
         let attempts = self.inner.attempts.lock();
         let cells = attempts.values().flat_map(|attempt| &attempt.cells);
         cells.for_each(|cell| cell.note_leader(news));
     }
 
     /// The checkpoint is complete in the log.
-    pub fn settled(&self, job: JobId, attempt: AttemptId, checkpoint: CheckpointId) {
+    pub fn notify_checkpoint_complete(&self, job: JobId, attempt: AttemptId, checkpoint: CheckpointId) {
         self.inner.with(job, attempt, |a| {
             a.cells.iter().for_each(|c| c.send(Mail::Settled(checkpoint)));
         });
@@ -390,7 +396,9 @@ impl Engine {
                 ?leaked,
                 "tasks did not stop in time: a connector blocks their slot"
             );
-            inner.with(job, attempt, |a| a.placed.iter_mut().for_each(Placed::hangs));
+            inner.with(job, attempt, |a| {
+                a.placed.iter_mut().for_each(ThreadAssignment::hangs)
+            });
             inner
                 .runtime
                 .spawn(Arc::clone(inner).watch_hanging(job, attempt, cells));
@@ -484,7 +492,7 @@ impl Engine {
     }
 }
 
-impl Inner {
+impl EngineInner {
     fn discard_state_later(&self, job: JobId, attempt: AttemptId) {
         let retained = self.retained.clone();
         self.runtime.spawn(async move {
@@ -519,7 +527,7 @@ impl Inner {
         }
     }
 
-    fn with(&self, job: JobId, attempt: AttemptId, f: impl FnOnce(&mut Attempt)) {
+    fn with(&self, job: JobId, attempt: AttemptId, f: impl FnOnce(&mut DeployedAttempt)) {
         match self.attempts.lock().get_mut(&(job, attempt)) {
             Some(entry) => f(entry),
             None => tracing::debug!(%job, %attempt, "a command for an attempt that is not here"),

@@ -1,23 +1,23 @@
 //! The way out of a task: partitions rows, collects full batches per destination, and keeps the order of rows,
 //! watermarks and barriers per channel. Must not know operators or sockets.
 
-use super::partition::Partitioner;
+use super::partition::RowPartitioner;
 use crate::exchange::RemoteOutlet;
 use crate::flow::cell::TaskCell;
-use crate::flow::channel::{Credit, CreditReturn, Grant, Inbox, Payload};
-use crate::flow::event::{Barrier, Event, batch_bytes};
+use crate::flow::channel::{Credit, CreditReturn, Grant, Inbox, QueuedEvent};
+use crate::flow::event::{Barrier, StreamEvent, batch_bytes};
 use crate::flow::rounds::Rounds;
 use crate::operators::{Collector, OperatorError};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_common::inject::{self, bugs};
-use holdfast_dataflow::rows::Rows;
+use holdfast_dataflow::rows::RowBatch;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Where a channel leads.
-pub enum Target {
+pub enum ChannelTarget {
     /// To a task of this process.
     Local(Arc<Inbox>, Arc<Credit>),
     /// To another process.
@@ -25,18 +25,18 @@ pub enum Target {
 }
 
 /// The sending end of a channel.
-pub struct Outlet {
-    target: Target,
+pub struct OutputChannel {
+    target: ChannelTarget,
     /// Events that wait for credit, in order.
-    waiting: VecDeque<Event>,
+    waiting: VecDeque<StreamEvent>,
     /// Whether batches have the kinds of their rows as a last column.
     is_packed: bool,
 }
 
-impl Outlet {
+impl OutputChannel {
     /// Nothing sent yet.
     #[must_use]
-    pub fn new(target: Target) -> Self {
+    pub fn new(target: ChannelTarget) -> Self {
         Self {
             target,
             waiting: VecDeque::new(),
@@ -44,7 +44,7 @@ impl Outlet {
         }
     }
 
-    fn send(&mut self, event: Event) -> Result<(), OperatorError> {
+    fn send(&mut self, event: StreamEvent) -> Result<(), OperatorError> {
         self.waiting.push_back(event);
         self.flush().map(|_| ())
     }
@@ -53,7 +53,7 @@ impl Outlet {
     fn flush(&mut self) -> Result<bool, OperatorError> {
         while let Some(mut event) = self.waiting.pop_front() {
             let mut charge = 0;
-            if let Event::Data(batch) = &mut event {
+            if let StreamEvent::Data(batch) = &mut event {
                 let grant = self.credit().granted();
                 let rows = self.first_rows(batch, grant.batch_rows());
                 let rest_rows = batch.num_rows() - rows;
@@ -65,19 +65,22 @@ impl Outlet {
                     return Ok(false);
                 }
                 if let Some(part) = part {
-                    self.waiting.push_front(Event::Data(batch.slice(rows, rest_rows)));
+                    self.waiting
+                        .push_front(StreamEvent::Data(batch.slice(rows, rest_rows)));
                     *batch = part;
                 }
             }
             match &mut self.target {
-                Target::Local(inbox, _) => {
-                    if !inbox.push(Payload::Event(event), charge) {
-                        return Err(OperatorError::retriable(
+                ChannelTarget::Local(inbox, _) => {
+                    if !inbox.push(QueuedEvent::Event(event), charge) {
+                        return Err(OperatorError::internal(
                             "a channel's credit does not add up".to_owned(),
                         ));
                     }
                 }
-                Target::Remote(outlet) => outlet.send(event, charge).map_err(OperatorError::retriable)?,
+                ChannelTarget::Remote(outlet) => {
+                    outlet.send(event, charge).map_err(OperatorError::exchange)?
+                }
             }
         }
         Ok(true)
@@ -88,13 +91,13 @@ impl Outlet {
         if batch.num_rows() <= rows_max {
             return batch.num_rows();
         }
-        rows_max + usize::from(self.is_packed && Rows::is_packed_update_before(batch, rows_max - 1))
+        rows_max + usize::from(self.is_packed && RowBatch::is_packed_update_before(batch, rows_max - 1))
     }
 
     fn credit(&self) -> &Credit {
         match &self.target {
-            Target::Local(_, credit) => credit,
-            Target::Remote(outlet) => outlet.credit(),
+            ChannelTarget::Local(_, credit) => credit,
+            ChannelTarget::Remote(outlet) => outlet.credit(),
         }
     }
 }
@@ -105,8 +108,8 @@ const COLUMN_BYTES: usize = 256;
 
 /// One edge out of the task.
 pub struct OutEdge {
-    partitioner: Partitioner,
-    outlets: Vec<Outlet>,
+    partitioner: RowPartitioner,
+    outlets: Vec<OutputChannel>,
     /// The schema in which changes travel, if it carries any.
     packed: Option<SchemaRef>,
 }
@@ -114,7 +117,11 @@ pub struct OutEdge {
 impl OutEdge {
     /// `outlets` in the order of the destinations that the partitioner names.
     #[must_use]
-    pub fn new(partitioner: Partitioner, mut outlets: Vec<Outlet>, packed: Option<SchemaRef>) -> Self {
+    pub fn new(
+        partitioner: RowPartitioner,
+        mut outlets: Vec<OutputChannel>,
+        packed: Option<SchemaRef>,
+    ) -> Self {
         outlets
             .iter_mut()
             .for_each(|outlet| outlet.is_packed = packed.is_some());
@@ -125,12 +132,12 @@ impl OutEdge {
         }
     }
 
-    fn push(&mut self, rows: &Rows) -> Result<(), OperatorError> {
+    fn push(&mut self, rows: &RowBatch) -> Result<(), OperatorError> {
         let batch = match (&self.packed, &rows.kinds) {
             (Some(packed), _) => rows.pack(packed)?,
             (None, None) => rows.batch.clone(),
             (None, Some(_)) => {
-                return Err(OperatorError::retriable(
+                return Err(OperatorError::internal(
                     "a row is taken back where the plan has only inserts".to_owned(),
                 ));
             }
@@ -165,8 +172,8 @@ impl OutEdge {
 
     fn send(&mut self, to: usize, batch: RecordBatch) -> Result<(), OperatorError> {
         match self.outlets.get_mut(to) {
-            Some(outlet) => outlet.send(Event::Data(batch)),
-            None => Err(OperatorError::retriable(format!(
+            Some(outlet) => outlet.send(StreamEvent::Data(batch)),
+            None => Err(OperatorError::internal(format!(
                 "an edge has no destination {to}"
             ))),
         }
@@ -177,14 +184,14 @@ impl OutEdge {
         self.send_full()
     }
 
-    fn broadcast(&mut self, event: &Event) -> Result<(), OperatorError> {
+    fn broadcast(&mut self, event: &StreamEvent) -> Result<(), OperatorError> {
         self.send_all()?;
         self.outlets.iter_mut().try_for_each(|o| o.send(event.clone()))
     }
 }
 
 /// All edges out of a task.
-pub struct Output {
+pub struct TaskOutput {
     edges: Vec<OutEdge>,
     cell: Arc<TaskCell>,
     linger_ms: u64,
@@ -195,7 +202,7 @@ pub struct Output {
     filled: Option<Vec<bool>>,
 }
 
-impl Output {
+impl TaskOutput {
     /// Over the task's edges; rows wait at most `linger_ms` for a batch to fill.
     #[must_use]
     pub fn new(edges: Vec<OutEdge>, cell: Arc<TaskCell>, linger_ms: u64) -> Self {
@@ -264,7 +271,7 @@ impl Output {
             .any(|outlet| !outlet.waiting.is_empty() && outlet.credit().granted().has_back_pressure)
     }
 
-    fn outlets(&self) -> impl Iterator<Item = &Outlet> {
+    fn outlets(&self) -> impl Iterator<Item = &OutputChannel> {
         self.edges.iter().flat_map(|edge| &edge.outlets)
     }
 
@@ -275,7 +282,7 @@ impl Output {
             .map(|since| self.linger_ms.saturating_sub(now_ms.abs_diff(since)))
     }
 
-    fn broadcast(&mut self, event: &Event) -> Result<(), OperatorError> {
+    fn broadcast(&mut self, event: &StreamEvent) -> Result<(), OperatorError> {
         self.since_ms = None;
         self.edges.iter_mut().try_for_each(|e| e.broadcast(event))
     }
@@ -285,7 +292,7 @@ impl Output {
     /// # Errors
     /// If a destination is gone; so for the others.
     pub fn idle(&mut self) -> Result<(), OperatorError> {
-        self.broadcast(&Event::Idle)
+        self.broadcast(&StreamEvent::Idle)
     }
 
     /// Announces the rounds of the rows that follow.
@@ -293,7 +300,7 @@ impl Output {
     /// # Errors
     /// If a destination is gone.
     pub fn rounds(&mut self, rounds: Rounds) -> Result<(), OperatorError> {
-        self.broadcast(&Event::Rounds(rounds))
+        self.broadcast(&StreamEvent::Rounds(rounds))
     }
 
     /// A checkpoint's cut.
@@ -301,7 +308,7 @@ impl Output {
     /// # Errors
     /// If a destination is gone.
     pub fn barrier(&mut self, barrier: Barrier) -> Result<(), OperatorError> {
-        let event = Event::Barrier(barrier);
+        let event = StreamEvent::Barrier(barrier);
         if inject::bug(bugs::BARRIER_OVERTAKES) {
             let mut outlets = self.edges.iter_mut().flat_map(|e| &mut e.outlets);
             return outlets.try_for_each(|o| o.send(event.clone()));
@@ -314,12 +321,12 @@ impl Output {
     /// # Errors
     /// If a destination is gone.
     pub fn end(&mut self) -> Result<(), OperatorError> {
-        self.broadcast(&Event::End)
+        self.broadcast(&StreamEvent::End)
     }
 }
 
-impl Collector for Output {
-    fn emit(&mut self, rows: Rows) -> Result<(), OperatorError> {
+impl Collector for TaskOutput {
+    fn emit(&mut self, rows: RowBatch) -> Result<(), OperatorError> {
         let counters = &self.cell.counters;
         counters
             .records_out
@@ -346,6 +353,9 @@ impl Collector for Output {
             .counters
             .watermark_ms
             .store(watermark_ms, Ordering::Relaxed);
-        self.broadcast(&Event::Watermark(watermark_ms))
+        self.broadcast(&StreamEvent::Watermark(watermark_ms))
     }
 }
+
+#[cfg(test)]
+mod tests;

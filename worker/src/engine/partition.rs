@@ -14,8 +14,8 @@ use std::collections::VecDeque;
 const OPEN_BYTES_MAX: usize = 32 << 20;
 
 /// Distributes the batches of one edge.
-pub struct Partitioner {
-    rule: Rule,
+pub struct RowPartitioner {
+    rule: PartitionRule,
     destinations: usize,
     /// Rows that wait for company.
     open: Vec<RecordBatch>,
@@ -25,7 +25,7 @@ pub struct Partitioner {
     full: VecDeque<(usize, RecordBatch)>,
 }
 
-enum Rule {
+enum PartitionRule {
     /// Everything to the only destination.
     Single,
     /// Batches in turn.
@@ -44,18 +44,18 @@ struct HashRule {
     rows: Vec<Vec<(usize, usize)>>,
 }
 
-impl Partitioner {
+impl RowPartitioner {
     /// Everything to one destination.
     #[must_use]
     pub fn single() -> Self {
-        Self::with(Rule::Single, 1)
+        Self::with(PartitionRule::Single, 1)
     }
 
     /// Batches in turn; `first` spreads the subtasks' beginnings.
     #[must_use]
     pub fn turns(destinations: usize, first: usize) -> Self {
         Self::with(
-            Rule::Turns {
+            PartitionRule::Turns {
                 next: first % destinations.max(1),
             },
             destinations,
@@ -78,10 +78,10 @@ impl Partitioner {
             keys: KeyBatch::default(),
             rows: vec![Vec::new(); destinations],
         };
-        Self::with(Rule::Hash(Box::new(rule)), destinations)
+        Self::with(PartitionRule::Hash(Box::new(rule)), destinations)
     }
 
-    fn with(rule: Rule, destinations: usize) -> Self {
+    fn with(rule: PartitionRule, destinations: usize) -> Self {
         Self {
             rule,
             destinations,
@@ -101,7 +101,7 @@ impl Partitioner {
         if rows == 0 {
             return Ok(());
         }
-        if let Rule::Hash(rule) = &mut self.rule {
+        if let PartitionRule::Hash(rule) = &mut self.rule {
             rule.assign(&batch, self.open.len())?;
         }
         self.open_bytes += batch_bytes(&batch);
@@ -109,7 +109,7 @@ impl Partitioner {
         self.open_rows += rows;
         // A hash splits the rows: collecting several batches' worth fills every destination's batch.
         let wanted = match self.rule {
-            Rule::Hash(_) => BATCH_ROWS * self.destinations.min(PARTITION_BATCHES_MAX),
+            PartitionRule::Hash(_) => BATCH_ROWS * self.destinations.min(PARTITION_BATCHES_MAX),
             _ => BATCH_ROWS / 2,
         };
         if self.open_rows >= wanted || self.open_bytes >= OPEN_BYTES_MAX {
@@ -129,10 +129,10 @@ impl Partitioner {
             return Ok(());
         };
         match &mut self.rule {
-            Rule::Hash(rule) => rule.gather(&open, &mut self.full)?,
+            PartitionRule::Hash(rule) => rule.gather(&open, &mut self.full)?,
             rule => {
                 let to = match rule {
-                    Rule::Turns { next } => {
+                    PartitionRule::Turns { next } => {
                         let to = *next;
                         *next = (to + 1) % self.destinations;
                         to
@@ -208,7 +208,7 @@ fn gather_rows(batches: &[&RecordBatch], rows: &[(usize, usize)]) -> Result<Reco
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::Input;
+    use crate::fixtures::Input;
     use arrow::array::{Array, AsArray};
     use arrow::datatypes::TimestampMillisecondType;
     use proptest::prelude::*;
@@ -227,7 +227,7 @@ mod tests {
         #[test]
         fn hashing_keeps_keys_together_and_in_order(sizes in prop::collection::vec(0u64..900, 1..12), to in 1usize..5) {
             let input = Input { splits: 1, rows: 0, keys: 6, disorder_ms: 0 };
-            let mut partitioner = Partitioner::hash(vec![0], 16, to);
+            let mut partitioner = RowPartitioner::hash(vec![0], 16, to);
             let (mut sent, mut offset) = (Vec::new(), 0);
             let mut received: BTreeMap<usize, Vec<(Option<String>, i64)>> = BTreeMap::new();
             for size in sizes {
@@ -269,7 +269,7 @@ mod tests {
             disorder_ms: 0,
         };
         let full: Vec<_> = (0..BATCH_ROWS as u64).map(|o| input.row(0, o)).collect();
-        let mut partitioner = Partitioner::turns(3, 4);
+        let mut partitioner = RowPartitioner::turns(3, 4);
         for _ in 0..3 {
             partitioner.push(Input::batch(&full)).unwrap();
         }

@@ -10,7 +10,7 @@ use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{
     ConnectorError, ConnectorRegistry, PrepareJob, Readiness, Sink, SinkContext, SinkWriter,
 };
-use holdfast_dataflow::expr::World;
+use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::graph::{OperatorNode, TableSpec, Vertex};
 use holdfast_dataflow::operator::OperatorSpec;
 use holdfast_dataflow::rejection::{RecordOrigin, RejectionPolicy, Rejections};
@@ -28,12 +28,12 @@ pub struct TaskRejections {
     /// The rejections of each dead-letter table's own writer, with the table's label.
     of_dead_letter_tables: Vec<(String, Arc<Rejections>)>,
     /// The row that the task's report names as held.
-    reported: Option<Held>,
+    reported: Option<PendingRejection>,
 }
 
 /// A row that a writer holds.
 #[derive(PartialEq, Eq)]
-struct Held {
+struct PendingRejection {
     /// Of the sink or the dead-letter table.
     label: String,
     origin: RecordOrigin,
@@ -41,9 +41,9 @@ struct Held {
 }
 
 /// Stands in for a sink's writer in a dry run.
-pub(super) struct Discard;
+pub(super) struct DiscardingWriter;
 
-impl SinkWriter for Discard {
+impl SinkWriter for DiscardingWriter {
     fn write(&mut self, _rows: &RecordBatch) -> Result<(), ConnectorError> {
         Ok(())
     }
@@ -72,7 +72,7 @@ impl TaskRejections {
         deployment: &Deployment,
         vertex: &Vertex,
         registry: &dyn ConnectorRegistry,
-        world: &World,
+        world: &RuntimeContext,
         cell: &TaskCell,
         context: impl Fn(String) -> SinkContext,
     ) -> Result<Self, ConnectorError> {
@@ -81,7 +81,7 @@ impl TaskRejections {
             ..Self::default()
         };
         for node in &vertex.chain {
-            let Some(table) = node.written_or_scanned() else {
+            let Some(table) = node.table() else {
                 continue;
             };
             let is_sink = matches!(node.spec, OperatorSpec::Sink(_));
@@ -111,7 +111,7 @@ impl TaskRejections {
                     },
                     wake: context.wake.clone(),
                     writer: match deployment.errors.is_dry_run {
-                        true => Box::new(Discard),
+                        true => Box::new(DiscardingWriter),
                         false => sink.writer(context)?,
                     },
                 };
@@ -158,10 +158,10 @@ impl TaskRejections {
     }
 
     /// The row that the sink holds, or else a dead-letter table.
-    fn held(&self) -> Option<Held> {
+    fn held(&self) -> Option<PendingRejection> {
         if let Some((origin, reason)) = self.of_sink.blocked_on() {
             let label = self.sink_label.clone();
-            return Some(Held {
+            return Some(PendingRejection {
                 label,
                 origin,
                 reason,
@@ -169,7 +169,7 @@ impl TaskRejections {
         }
         self.of_dead_letter_tables.iter().find_map(|(label, rejections)| {
             let (_, reason) = rejections.blocked_on()?;
-            Some(Held {
+            Some(PendingRejection {
                 label: label.clone(),
                 // Its row numbers count dead letters, which the tracer does not know.
                 origin: RecordOrigin::Table,
@@ -185,7 +185,7 @@ impl TaskRejections {
             return;
         }
         let error = held.as_ref().map(|held| {
-            let error = OperatorError::permanent(held.reason.as_str()).in_operator(&held.label);
+            let error = OperatorError::invalid_row(held.reason.as_str()).in_operator(&held.label);
             error.caused_by(self.trace(&held.origin)).to_string()
         });
         match &error {
@@ -216,7 +216,7 @@ impl TaskRejections {
 fn tracer(
     vertex: &Vertex,
     registry: &dyn ConnectorRegistry,
-    world: &World,
+    world: &RuntimeContext,
 ) -> Result<Option<Arc<RowTracer>>, ConnectorError> {
     let [
         OperatorNode {
@@ -233,7 +233,7 @@ fn tracer(
             operator_label(&node.name, &node.lines),
             Calc::new(spec.clone())
                 .with_rule(&node.retractions)
-                .in_world(world),
+                .with_runtime_context(world),
         )),
         _ => None,
     });

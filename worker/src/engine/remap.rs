@@ -8,6 +8,19 @@ use holdfast_dataflow::compatibility::StateMapping;
 use holdfast_dataflow::graph::{JobGraph, OperatorNode, Vertex};
 use holdfast_dataflow::operator::OperatorSpec;
 
+/// Why a checkpoint cannot restore a vertex. Each variant names the operator and its vertex.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum RemapError {
+    /// The checkpoint has no state for a stateful operator.
+    #[error("no state for {0}; restore it with the Holdfast version that took it")]
+    Missing(String),
+    /// The operator's state is in another task than that of the operators chained with it.
+    #[error(
+        "{0} in another task than the rest of its chain; restore it with the Holdfast version that took it"
+    )]
+    Scattered(String),
+}
+
 /// An operator's uid in the checkpoint; `None` if it starts empty.
 fn stored_uid<'a>(node: &'a OperatorNode, mapping: Option<&'a StateMapping>) -> Option<&'a str> {
     match mapping {
@@ -20,12 +33,12 @@ fn stored_uid<'a>(node: &'a OperatorNode, mapping: Option<&'a StateMapping>) -> 
 /// the one that began with one of its operators.
 ///
 /// # Errors
-/// What the checkpoint lacks, as the rest of a sentence about it.
+/// If the checkpoint lacks the state of an operator, or stores the vertex's operators in different tasks.
 pub fn former_vertex(
     stored: &[&[String]],
     vertex: &Vertex,
     mapping: Option<&StateMapping>,
-) -> Result<Option<usize>, String> {
+) -> Result<Option<usize>, RemapError> {
     let taken = || {
         vertex
             .chain
@@ -34,18 +47,13 @@ pub fn former_vertex(
     };
     let mut found = None;
     for (node, uid) in taken().filter(|(node, _)| node.spec.is_stateful()) {
-        let misfit = |what: &str| {
-            format!(
-                "{what} operator '{uid}' ({}) of vertex '{}'; the version that took it goes on with it",
-                node.name, vertex.name
-            )
-        };
+        let operator = || format!("operator '{uid}' ({}) of vertex '{}'", node.name, vertex.name);
         let former = stored
             .iter()
             .position(|uids| uids.iter().any(|known| known == uid));
-        let former = former.ok_or_else(|| misfit("has no state for"))?;
+        let former = former.ok_or_else(|| RemapError::Missing(operator()))?;
         if found.replace(former).is_some_and(|found| found != former) {
-            return Err(misfit("has in another task than its neighbours"));
+            return Err(RemapError::Scattered(operator()));
         }
     }
     // An operator that starts empty must not go on from another one's event time.

@@ -2,7 +2,8 @@
 //! time by key group, since a subtask must neither fire again what a former owner of a key group had fired, nor take rows
 //! for late that none had taken for late. Pure. Must not know how operators use it.
 
-use super::api::{EngineError, KeyedObjects, Pieces, RestoreState, VertexRestore};
+use super::api::{KeyedObjects, RestoreState, StateChunks, VertexRestore};
+use super::error::EngineError;
 use crate::operators::{GroupTimes, NO_WATERMARK};
 use crate::state::{StateError, StoredTable, piece_clock_ms};
 use holdfast_common::CheckpointId;
@@ -40,7 +41,7 @@ impl<'a> VertexState<'a> {
     /// If the vertex is missing, a part is, or operators' identities do not match the job.
     pub fn find(restore: &'a RestoreState, vertex: &Vertex) -> Result<Self, EngineError> {
         let refuse = |what: String| {
-            EngineError::Restore(format!(
+            EngineError::StateMismatch(format!(
                 "checkpoint {}, vertex {} '{}': {what}",
                 restore.checkpoint, vertex.id, vertex.name
             ))
@@ -57,11 +58,15 @@ impl<'a> VertexState<'a> {
             )));
         }
         let found = Self::of(restore, state);
-        found.check_operators(vertex).map_err(refuse)?;
+        found.check_operators(vertex, refuse)?;
         Ok(found)
     }
 
-    fn check_operators(&self, vertex: &Vertex) -> Result<(), String> {
+    fn check_operators(
+        &self,
+        vertex: &Vertex,
+        refuse: impl Fn(String) -> EngineError,
+    ) -> Result<(), EngineError> {
         let known: BTreeSet<&str> = vertex.chain.iter().map(|n| n.uid.as_str()).collect();
         for (subtask, part) in self.parts {
             for operator in &part.operators {
@@ -70,21 +75,21 @@ impl<'a> VertexState<'a> {
                     && operator.splits.is_empty()
                     && operator.operator.is_empty();
                 if !known.contains(operator.uid.as_str()) && !empty {
-                    return Err(format!(
+                    return Err(refuse(format!(
                         "subtask {subtask} has state of operator '{}', which this version's plan of the script does not \
                          have; the version that took the checkpoint goes on with it",
                         operator.uid
-                    ));
+                    )));
                 }
             }
             let present: BTreeSet<&str> = part.operators.iter().map(|o| o.uid.as_str()).collect();
             for node in vertex.chain.iter().filter(|n| n.spec.is_stateful()) {
                 if !present.contains(node.uid.as_str()) {
-                    return Err(format!(
+                    return Err(refuse(format!(
                         "subtask {subtask} has no state of operator '{}' ({}), which this version's plan of the script \
                          has; the version that took the checkpoint goes on with it",
                         node.uid, node.name
-                    ));
+                    )));
                 }
             }
         }
@@ -100,7 +105,7 @@ impl<'a> VertexState<'a> {
 
     /// An operator's pieces of some key groups, of all former subtasks. Objects of other key groups are not read.
     #[must_use]
-    pub fn keyed(&self, uid: &'a str, groups: Range<u32>) -> Pieces<'a> {
+    pub fn keyed(&self, uid: &'a str, groups: Range<u32>) -> StateChunks<'a> {
         let (reader, Range { start, end }) = (self.objects, groups);
         let pieces = self.operators(uid).flat_map(move |operator| {
             let needed = operator
@@ -110,10 +115,10 @@ impl<'a> VertexState<'a> {
             let needed: Vec<_> = needed
                 .map(|keyed| keyed.object.clone().unwrap_or_default())
                 .collect();
-            let read: Pieces<'a> = match reader {
+            let read: StateChunks<'a> = match reader {
                 _ if needed.is_empty() => Box::new(std::iter::empty()),
                 Some(reader) => reader.read(needed),
-                None => Box::new(std::iter::once(Err(StateError(
+                None => Box::new(std::iter::once(Err(StateError::Internal(
                     "its keyed objects were not given".to_owned(),
                 )))),
             };
@@ -154,7 +159,7 @@ impl<'a> VertexState<'a> {
         }
         let reader = self
             .objects
-            .ok_or_else(|| EngineError::Restore("its runs were not given".to_owned()))?;
+            .ok_or_else(|| EngineError::StateMismatch("its runs were not given".to_owned()))?;
         Ok(Some(StoredTable {
             runs,
             tables,
@@ -192,7 +197,7 @@ impl<'a> VertexState<'a> {
             .next()
             .map_or(&[][..], |operator| &operator.history);
         let mut history = StateHistory::decode(stored).map_err(|error| {
-            EngineError::Restore(format!("the history of its updates is damaged: {error}"))
+            EngineError::StateMismatch(format!("the history of its updates is damaged: {error}"))
         })?;
         let clock_ms = |operator: &OperatorState| match &operator.table {
             Some(table) => Some(table.clock_ms),
@@ -259,7 +264,7 @@ impl<'a> VertexState<'a> {
         let mut reached = range.clone().map(|group| (group, at(group))).collect();
         for operator in self.operators(uid) {
             GroupTimes::decode(&operator.operator, range, &mut reached)
-                .map_err(|e| EngineError::Restore(e.0))?;
+                .map_err(|e| EngineError::Restore(e.into()))?;
         }
         Ok(reached)
     }

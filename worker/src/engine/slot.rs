@@ -1,9 +1,9 @@
 //! Slot threads: the only threads that the worker starts for rows. Each steps its tasks in turn and sleeps when none
 //! has anything to do. A panic in a task fails the task, never the process. Must not know what tasks do.
 
-use super::task::{Progress, Task};
+use super::task::{StepOutcome, StreamTask};
 use crate::flow::waker::Waker;
-use crate::operators::OperatorError;
+use crate::operators::FailureCause;
 use holdfast_common::limits::{SLOT_PARK_MAX, SLOT_STACK_BYTES, TASK_POLLS_PER_STEP};
 use holdfast_proto::control::TaskStatus;
 use parking_lot::Mutex;
@@ -17,30 +17,30 @@ use tokio::sync::Notify;
 const SIMULATED_STEP: Duration = Duration::from_millis(1);
 
 /// A slot thread's handle.
-pub struct Slot {
-    shared: Arc<Shared>,
+pub struct SlotThread {
+    shared: Arc<SlotShared>,
 }
 
-struct Shared {
+struct SlotShared {
     waker: Arc<Waker>,
-    arriving: Mutex<Vec<Task>>,
+    arriving: Mutex<Vec<StreamTask>>,
     stop: AtomicBool,
     /// Rung whenever a task is gone.
     gone: Arc<Notify>,
 }
 
-struct Running {
-    task: Task,
+struct ScheduledTask {
+    task: StreamTask,
     blocked_since: Option<Instant>,
 }
 
-impl Slot {
+impl SlotThread {
     /// Starts the thread; `gone` is rung whenever one of its tasks is dropped.
     ///
     /// # Errors
     /// If the system gives no thread.
     pub fn start(index: u32, gone: Arc<Notify>) -> std::io::Result<Self> {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SlotShared {
             waker: Arc::new(Waker::default()),
             arriving: Mutex::default(),
             stop: AtomicBool::new(false),
@@ -65,22 +65,22 @@ impl Slot {
     }
 
     /// Gives the thread tasks.
-    pub fn add(&self, tasks: Vec<Task>) {
+    pub fn add(&self, tasks: Vec<StreamTask>) {
         self.shared.arriving.lock().extend(tasks);
         self.shared.waker.wake();
     }
 }
 
-impl Drop for Slot {
+impl Drop for SlotThread {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Release);
         self.shared.waker.wake();
     }
 }
 
-impl Shared {
+impl SlotShared {
     fn run(&self) {
-        let mut tasks: Vec<Running> = Vec::new();
+        let mut tasks: Vec<ScheduledTask> = Vec::new();
         while !self.stop.load(Ordering::Acquire) {
             if let Some(sleep) = self.turn(&mut tasks) {
                 self.waker.sleep(sleep);
@@ -90,7 +90,7 @@ impl Shared {
 
     /// As [`Self::run`], as a task in a simulator, where a step takes time and nobody else runs meanwhile.
     async fn run_in_turns(&self) {
-        let mut tasks: Vec<Running> = Vec::new();
+        let mut tasks: Vec<ScheduledTask> = Vec::new();
         while !self.stop.load(Ordering::Acquire) {
             match self.turn(&mut tasks) {
                 Some(sleep) => self.waker.rest(sleep).await,
@@ -100,10 +100,10 @@ impl Shared {
     }
 
     /// Steps every task once. How long to sleep then; `None` if somebody has more to do.
-    fn turn(&self, tasks: &mut Vec<Running>) -> Option<Duration> {
+    fn turn(&self, tasks: &mut Vec<ScheduledTask>) -> Option<Duration> {
         self.waker.reset();
         let arriving = std::mem::take(&mut *self.arriving.lock());
-        tasks.extend(arriving.into_iter().map(|task| Running {
+        tasks.extend(arriving.into_iter().map(|task| ScheduledTask {
             task,
             blocked_since: None,
         }));
@@ -112,15 +112,15 @@ impl Shared {
         let mut sleep = SLOT_PARK_MAX;
         for running in tasks {
             match running.step() {
-                Progress::Busy => busy = true,
-                Progress::Idle(Some(wait)) => sleep = sleep.min(wait),
-                Progress::Idle(None) | Progress::Blocked | Progress::Failed => {}
+                StepOutcome::Busy => busy = true,
+                StepOutcome::Idle(Some(wait)) => sleep = sleep.min(wait),
+                StepOutcome::Idle(None) | StepOutcome::Blocked | StepOutcome::Failed => {}
             }
         }
         (!busy).then_some(sleep)
     }
 
-    fn drop_cancelled(&self, tasks: &mut Vec<Running>) {
+    fn drop_cancelled(&self, tasks: &mut Vec<ScheduledTask>) {
         let mut i = 0;
         while i < tasks.len() {
             if !tasks[i].task.cell().is_cancelled() {
@@ -140,8 +140,8 @@ impl Shared {
     }
 }
 
-impl Running {
-    fn step(&mut self) -> Progress {
+impl ScheduledTask {
+    fn step(&mut self) -> StepOutcome {
         let began = Instant::now();
         let task = &mut self.task;
         if let Some(since) = self.blocked_since.take() {
@@ -153,19 +153,16 @@ impl Running {
         let progress = match catch_unwind(AssertUnwindSafe(|| task.step(TASK_POLLS_PER_STEP))) {
             Ok(progress) => progress,
             Err(panic) => {
-                task.fail(OperatorError::retriable(format!(
-                    "panic: {}",
-                    panic_text(panic.as_ref())
-                )));
-                Progress::Failed
+                task.fail(FailureCause::Panic(panic_text(panic.as_ref()).to_string()).into());
+                StepOutcome::Failed
             }
         };
         // Before it had to wait for its receivers it may have worked for long.
-        if matches!(progress, Progress::Busy | Progress::Blocked) {
+        if matches!(progress, StepOutcome::Busy | StepOutcome::Blocked) {
             let ended = Instant::now();
             add(&task.cell().counters.busy_us, ended.duration_since(began));
             task.watch().worked(ended);
-            self.blocked_since = (progress == Progress::Blocked).then_some(ended);
+            self.blocked_since = (progress == StepOutcome::Blocked).then_some(ended);
         }
         progress
     }

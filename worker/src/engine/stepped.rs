@@ -1,35 +1,36 @@
 //! An attempt whose tasks one thread steps by hand, without sockets or slot threads: what rehearsals run on.
 
-use super::api::{Deployment, EngineError, EngineEvent, RestoreState, SlotLocation};
-use super::build::{Site, build};
+use super::api::{Deployment, EngineEvent, RestoreState, SlotLocation};
+use super::build::{BuildEnvironment, build};
+use super::error::EngineError;
 use super::events::EventQueue;
-use super::task::{Progress, Task};
+use super::task::{StepOutcome, StreamTask};
 use crate::flow::cell::Mail;
-use crate::state::disk::Disks;
 use crate::state::retained::RetainedState;
+use crate::state::spill::SpillStoreFactory;
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::connector::ConnectorRegistry;
-use holdfast_dataflow::expr::World;
+use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::graph::JobGraph;
-use holdfast_dataflow::notes::Note;
+use holdfast_dataflow::warnings::TaskWarning;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 /// See the module.
-pub(crate) struct Stepped {
-    tasks: Vec<Task>,
+pub(crate) struct SteppedAttempt {
+    tasks: Vec<StreamTask>,
     events: EventQueue,
 }
 
-impl Stepped {
+impl SteppedAttempt {
     /// All tasks of a graph, started. `disks` stand in for the backend that the graph's settings name.
     pub(crate) fn start(
         graph: JobGraph,
         registry: Arc<dyn ConnectorRegistry>,
-        world: World,
-        disks: Option<Arc<dyn Disks>>,
+        world: RuntimeContext,
+        disks: Option<Arc<dyn SpillStoreFactory>>,
         restore: Option<RestoreState>,
         retained: Arc<RetainedState>,
     ) -> Result<Self, EngineError> {
@@ -44,14 +45,13 @@ impl Stepped {
             plan: String::new(),
             feature_level: holdfast_common::features::FEATURE_LEVEL,
             errors: super::ErrorHandling::default(),
-            settings: Configuration::from_pairs(&graph.settings)
-                .map_err(|e| EngineError::Invalid(e.to_string()))?,
+            settings: Configuration::from_pairs(&graph.settings)?,
             slots: vec![here; graph.parallelism as usize],
             my_slots: (0..graph.parallelism).collect(),
             graph: Arc::new(graph),
             restore,
         };
-        let site = Site {
+        let site = BuildEnvironment {
             retained,
             memory: Arc::default(),
             incarnation,
@@ -67,7 +67,7 @@ impl Stepped {
         let tasks = build(&deployment, &site)?.tasks.into_iter().map(|(_, task)| task);
         let tasks = tasks.collect();
         let attempt = Self { tasks, events };
-        attempt.tell(|| Mail::Start);
+        attempt.broadcast(|| Mail::Start);
         Ok(attempt)
     }
 
@@ -78,7 +78,7 @@ impl Stepped {
 
     /// Lets a task do some pieces of work. False if it had none.
     pub(crate) fn step(&mut self, task: usize, turns: usize) -> bool {
-        self.tasks[task].step(turns) == Progress::Busy
+        self.tasks[task].step(turns) == StepOutcome::Busy
     }
 
     /// The next thing that happened.
@@ -87,7 +87,7 @@ impl Stepped {
     }
 
     /// The warnings of all tasks.
-    pub(crate) fn notes(&self) -> Vec<Note> {
+    pub(crate) fn notes(&self) -> Vec<TaskWarning> {
         self.tasks
             .iter()
             .flat_map(|task| task.cell().counters.notes.list())
@@ -95,13 +95,13 @@ impl Stepped {
     }
 
     /// Mail to all tasks.
-    pub(crate) fn tell(&self, mail: impl Fn() -> Mail) {
+    pub(crate) fn broadcast(&self, mail: impl Fn() -> Mail) {
         self.tasks.iter().for_each(|task| task.cell().send(mail()));
     }
 
     /// Mail to one task.
     pub(crate) fn tell_one(&self, vertex: VertexId, subtask: u32, mail: Mail) {
-        let mut cells = self.tasks.iter().map(Task::cell);
+        let mut cells = self.tasks.iter().map(StreamTask::cell);
         if let Some(cell) = cells.find(|cell| (cell.id.vertex, cell.id.subtask) == (vertex, subtask)) {
             cell.send(mail);
         }

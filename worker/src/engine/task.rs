@@ -4,23 +4,23 @@
 use super::api::EngineEvent;
 use super::capture::{CapturedOperator, CapturedState};
 use super::events::EventQueue;
-use super::input::{InputGate, InputTurn};
-use super::output::Output;
+use super::input::{InputGate, InputPoll};
+use super::output::TaskOutput;
 use super::rejections::TaskRejections;
 use crate::flow::cell::{Mail, TaskCell};
-use crate::flow::debloat::{Debloater, Debloating, Wait};
+use crate::flow::debloat::{Debloater, Debloating, WaitReason};
 use crate::flow::event::Barrier;
 use crate::flow::meter::Stopwatch;
 use crate::flow::rounds::Rounds;
 use crate::operators::{
-    BatchOrigins, Chain, END_WATERMARK, ErrorKind, NO_WATERMARK, OperatorError, SnapshotError, SourceHead,
-    SourceTurn,
+    BatchOrigins, Chain, END_WATERMARK, ErrorKind, FailureCause, NO_WATERMARK, OperatorError, SnapshotError,
+    SourceHead, SourceStep,
 };
 use holdfast_common::CheckpointId;
 use holdfast_common::clock::SharedClock;
 use holdfast_common::inject::{self, points};
 use holdfast_dataflow::connector::{Committable, PrepareJob, Readiness};
-use holdfast_dataflow::rows::Rows;
+use holdfast_dataflow::rows::RowBatch;
 use holdfast_proto::control::TaskStatus;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,7 +32,7 @@ const AHEAD_BYTES_MAX: usize = 256 << 20;
 
 /// What a step came to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Progress {
+pub enum StepOutcome {
     /// It worked, and may go on at once.
     Busy,
     /// There is no room downstream.
@@ -44,7 +44,7 @@ pub enum Progress {
 }
 
 /// Where a task's rows come from.
-pub enum Head {
+pub enum TaskInput {
     /// A reader, with the uid of its state.
     Source(String, Box<SourceHead>),
     /// Channels.
@@ -52,7 +52,7 @@ pub enum Head {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum TaskPhase {
     /// Sources wait for the start.
     Created,
     Running,
@@ -64,14 +64,14 @@ enum Phase {
 }
 
 /// See the module.
-pub struct Task {
+pub struct StreamTask {
     cell: Arc<TaskCell>,
-    head: Head,
+    head: TaskInput,
     chain: Chain,
-    output: Output,
+    output: TaskOutput,
     events: EventQueue,
     clock: SharedClock,
-    phase: Phase,
+    phase: TaskPhase,
     /// Newest checkpoint asked for directly.
     triggered: Option<CheckpointId>,
     /// Newest checkpoint that is over here, for sources.
@@ -97,11 +97,11 @@ pub struct TaskParts {
     /// Mailbox, status, counters.
     pub cell: Arc<TaskCell>,
     /// Where rows come from.
-    pub head: Head,
+    pub head: TaskInput,
     /// The operators.
     pub chain: Chain,
     /// Where rows go.
-    pub output: Output,
+    pub output: TaskOutput,
     /// Where events for the agent go.
     pub events: EventQueue,
     /// Stamps.
@@ -122,7 +122,7 @@ pub struct TaskParts {
     pub debloating: Option<Debloating>,
 }
 
-impl Task {
+impl StreamTask {
     /// A task that has not started.
     #[must_use]
     pub fn new(mut parts: TaskParts) -> Self {
@@ -132,8 +132,8 @@ impl Task {
                 parts.output.start_small();
             }
             let channels = match &parts.head {
-                Head::Source(..) => 0,
-                Head::Inputs(gate) => gate.channel_count(),
+                TaskInput::Source(..) => 0,
+                TaskInput::Inputs(gate) => gate.channel_count(),
             };
             Debloater::new(settings, channels)
         });
@@ -145,7 +145,7 @@ impl Task {
             output: parts.output,
             events: parts.events,
             clock: parts.clock,
-            phase: Phase::Created,
+            phase: TaskPhase::Created,
             triggered: None,
             last: parts.last,
             settled: parts.last,
@@ -172,22 +172,22 @@ impl Task {
     }
 
     /// Does at most `turns` pieces of work.
-    pub fn step(&mut self, turns: usize) -> Progress {
-        if self.phase == Phase::Failed {
-            return Progress::Failed;
+    pub fn step(&mut self, turns: usize) -> StepOutcome {
+        if self.phase == TaskPhase::Failed {
+            return StepOutcome::Failed;
         }
         match self.try_step(turns) {
             Ok(progress) => progress,
             Err(error) => {
                 self.fail(self.rejections.explain(error));
-                Progress::Failed
+                StepOutcome::Failed
             }
         }
     }
 
     /// Ends the task with an error.
     pub fn fail(&mut self, error: OperatorError) {
-        self.phase = Phase::Failed;
+        self.phase = TaskPhase::Failed;
         if self.cell.set_status(TaskStatus::Failed) {
             tracing::warn!(task = %self.cell.id, %error, "task failed");
             self.events.status(&self.cell.id, TaskStatus::Failed, Some(error));
@@ -203,7 +203,7 @@ impl Task {
         }
     }
 
-    fn try_step(&mut self, turns: usize) -> Result<Progress, OperatorError> {
+    fn try_step(&mut self, turns: usize) -> Result<StepOutcome, OperatorError> {
         let now_ms = self.clock.now_ms();
         if let Some(debloater) = &mut self.debloater {
             debloater.on_step(now_ms);
@@ -215,19 +215,19 @@ impl Task {
             watch.switch(watch.last());
             if !self.output.flush(now_ms)? {
                 if self.output.has_back_pressure() {
-                    self.begin_wait(Wait::BackPressure);
+                    self.begin_wait(WaitReason::BackPressure);
                 }
-                return Ok(Progress::Blocked);
+                return Ok(StepOutcome::Blocked);
             }
-            let Readiness::Ready(sink_due) = self.chain.turn(now_ms)? else {
+            let Readiness::Ready(sink_due) = self.chain.poll(now_ms)? else {
                 // A lookup's wait does not count: it is for round trips, which smaller batches would only multiply.
                 if self.output.is_empty() && self.chain.is_last_full() {
-                    self.begin_wait(Wait::BackPressure);
+                    self.begin_wait(WaitReason::BackPressure);
                 }
-                return Ok(Progress::Blocked);
+                return Ok(StepOutcome::Blocked);
             };
             let Readiness::Ready(dead_letters_due) = self.rejections.poll(now_ms)? else {
-                return Ok(Progress::Blocked);
+                return Ok(StepOutcome::Blocked);
             };
             if let Some(idle) = self.turn(now_ms)? {
                 let linger = self.output.linger_left_ms(now_ms);
@@ -244,18 +244,18 @@ impl Task {
                 .min();
                 self.count_late();
                 return Ok(if turn == 0 {
-                    self.begin_wait(Wait::Input);
-                    Progress::Idle(wait)
+                    self.begin_wait(WaitReason::Input);
+                    StepOutcome::Idle(wait)
                 } else {
-                    Progress::Busy
+                    StepOutcome::Busy
                 });
             }
         }
         self.count_late();
-        Ok(Progress::Busy)
+        Ok(StepOutcome::Busy)
     }
 
-    fn begin_wait(&mut self, wait: Wait) {
+    fn begin_wait(&mut self, wait: WaitReason) {
         if let Some(debloater) = &mut self.debloater {
             debloater.on_wait(wait, self.clock.now_ms());
         }
@@ -279,8 +279,8 @@ impl Task {
         };
         self.chain.limit_mini_batches(debloater.mini_batch_rows());
         match &mut self.head {
-            Head::Source(_, head) => head.set_batch_rows(debloater.source_batch_rows()),
-            Head::Inputs(gate) => gate.grant(debloater.grants()),
+            TaskInput::Source(_, head) => head.set_batch_rows(debloater.source_batch_rows()),
+            TaskInput::Inputs(gate) => gate.grant(debloater.grants()),
         }
     }
 
@@ -295,8 +295,8 @@ impl Task {
         for mail in self.cell.receive() {
             match mail {
                 Mail::Start => {
-                    if self.phase == Phase::Created {
-                        self.phase = Phase::Running;
+                    if self.phase == TaskPhase::Created {
+                        self.phase = TaskPhase::Running;
                         self.apply_limit();
                         self.repeat_watermark();
                         if self.cell.set_status(TaskStatus::Running) {
@@ -308,7 +308,7 @@ impl Task {
                 Mail::Abort(checkpoint) => {
                     self.cell.checkpoints.on_abort(checkpoint);
                     self.last = self.last.max(checkpoint);
-                    if let Head::Inputs(gate) = &mut self.head {
+                    if let TaskInput::Inputs(gate) = &mut self.head {
                         gate.aligner().on_abort(checkpoint);
                     }
                 }
@@ -324,7 +324,7 @@ impl Task {
                     }
                     self.chain.prepared(&sink_uid, checkpoint, committables);
                 }
-                Mail::Fail(reason) => return Err(OperatorError::retriable(reason)),
+                Mail::Fail(reason) => return Err(FailureCause::Aborted(reason).into()),
             }
         }
         Ok(())
@@ -332,7 +332,7 @@ impl Task {
 
     /// Whoever reads this task's output has forgotten how far event time had come: a source says so again by itself.
     fn repeat_watermark(&mut self) {
-        let Head::Inputs(gate) = &self.head else {
+        let TaskInput::Inputs(gate) = &self.head else {
             return;
         };
         // A busy chain passes on a newer one already.
@@ -344,7 +344,7 @@ impl Task {
     }
 
     fn release_alignment(&mut self) {
-        if let Head::Inputs(gate) = &mut self.head
+        if let TaskInput::Inputs(gate) = &mut self.head
             && let Some(checkpoint) = gate.aligner().aligning()
         {
             gate.aligner().on_abort(checkpoint);
@@ -359,12 +359,12 @@ impl Task {
         }
         self.settled = checkpoint;
         self.cell.checkpoints.on_complete(checkpoint);
-        self.chain.settled(checkpoint);
+        self.chain.notify_checkpoint_complete(checkpoint);
         for dead_letters in &mut self.rejections.dead_letters {
-            dead_letters.settled(checkpoint);
+            dead_letters.notify_checkpoint_complete(checkpoint);
         }
-        if let Head::Source(_, head) = &mut self.head {
-            head.settled(checkpoint);
+        if let TaskInput::Source(_, head) = &mut self.head {
+            head.notify_checkpoint_complete(checkpoint);
         }
     }
 
@@ -389,24 +389,24 @@ impl Task {
             return Ok(None);
         }
         match self.phase {
-            Phase::Ending => {
+            TaskPhase::Ending => {
                 self.output.end()?;
-                self.phase = Phase::Ended;
+                self.phase = TaskPhase::Ended;
                 if self.cell.set_status(TaskStatus::Finished) {
                     self.events.status(&self.cell.id, TaskStatus::Finished, None);
                 }
                 Ok(None)
             }
-            Phase::Ended => match self.due_trigger() {
+            TaskPhase::Ended => match self.due_trigger() {
                 Some(checkpoint) => self.on_trigger(checkpoint).map(|()| None),
                 None => Ok(Some(None)),
             },
-            Phase::Created | Phase::Running => match (self.debloat(now_ms), &self.head) {
+            TaskPhase::Created | TaskPhase::Running => match (self.debloat(now_ms), &self.head) {
                 (Some(pause), _) => Ok(Some(Some(pause))),
-                (None, Head::Source(..)) => self.source_turn(now_ms),
-                (None, Head::Inputs(_)) => self.input_turn(now_ms),
+                (None, TaskInput::Source(..)) => self.source_turn(now_ms),
+                (None, TaskInput::Inputs(_)) => self.input_turn(now_ms),
             },
-            Phase::Failed => Ok(Some(None)),
+            TaskPhase::Failed => Ok(Some(None)),
         }
     }
 
@@ -414,15 +414,15 @@ impl Task {
     fn announce_rounds(&mut self, now_ms: u64) -> Result<bool, OperatorError> {
         let Some(announced) = self
             .rounds
-            .filter(|_| matches!(self.phase, Phase::Created | Phase::Running))
+            .filter(|_| matches!(self.phase, TaskPhase::Created | TaskPhase::Running))
         else {
             return Ok(false);
         };
         let mut rounds = match &self.head {
             // The rest of a batch may hold the second half of an update.
-            Head::Source(_, head) if head.holds_rows() || self.phase == Phase::Created => announced,
-            Head::Source(..) => announced.of_source(now_ms),
-            Head::Inputs(gate) => gate.rounds(),
+            TaskInput::Source(_, head) if head.holds_rows() || self.phase == TaskPhase::Created => announced,
+            TaskInput::Source(..) => announced.of_source(now_ms),
+            TaskInput::Inputs(gate) => gate.rounds(),
         };
         if self.chain.is_buffering() {
             rounds.oldest = announced.oldest;
@@ -438,8 +438,9 @@ impl Task {
 
     /// When a running source begins its next round.
     fn next_round_in(&self, now_ms: u64) -> Option<Duration> {
-        let begins_rounds =
-            self.rounds.is_some() && self.phase == Phase::Running && matches!(self.head, Head::Source(..));
+        let begins_rounds = self.rounds.is_some()
+            && self.phase == TaskPhase::Running
+            && matches!(self.head, TaskInput::Source(..));
         begins_rounds.then(|| Duration::from_millis(Rounds::next_in_ms(now_ms)))
     }
 
@@ -448,15 +449,15 @@ impl Task {
     fn overtake(&mut self, now_ms: u64) -> Result<bool, OperatorError> {
         let asked = self.due_trigger();
         let is_under_way = asked.is_some() || self.flushing.is_some();
-        if !is_under_way || !matches!(self.head, Head::Inputs(_)) || !self.chain.can_pause() {
+        if !is_under_way || !matches!(self.head, TaskInput::Inputs(_)) || !self.chain.can_pause() {
             return Ok(false);
         }
         if self.capture_flushed()? {
             return Ok(true);
         }
         match (self.phase, asked) {
-            (Phase::Ending, Some(checkpoint)) => self.on_trigger(checkpoint).map(|()| true),
-            (Phase::Running, _) if self.ahead_bytes < AHEAD_BYTES_MAX => {
+            (TaskPhase::Ending, Some(checkpoint)) => self.on_trigger(checkpoint).map(|()| true),
+            (TaskPhase::Running, _) if self.ahead_bytes < AHEAD_BYTES_MAX => {
                 Ok(self.input_turn(now_ms)?.is_none())
             }
             _ => Ok(false),
@@ -476,8 +477,8 @@ impl Task {
     /// A checkpoint that was asked for and is not over.
     fn due_trigger(&mut self) -> Option<CheckpointId> {
         let last = match &mut self.head {
-            Head::Source(..) => self.last,
-            Head::Inputs(gate) => gate.aligner().last(),
+            TaskInput::Source(..) => self.last,
+            TaskInput::Inputs(gate) => gate.aligner().last(),
         };
         self.triggered.take_if(|c| *c <= last);
         self.triggered
@@ -486,7 +487,7 @@ impl Task {
     fn on_trigger(&mut self, checkpoint: CheckpointId) -> Result<(), OperatorError> {
         self.triggered = None;
         self.last = self.last.max(checkpoint);
-        if let Head::Inputs(gate) = &mut self.head
+        if let TaskInput::Inputs(gate) = &mut self.head
             && gate.aligner().on_trigger(checkpoint).is_none()
         {
             return Ok(());
@@ -499,7 +500,7 @@ impl Task {
     }
 
     fn source_turn(&mut self, now_ms: u64) -> Result<Option<Option<Duration>>, OperatorError> {
-        let Head::Source(_, head) = &self.head else {
+        let TaskInput::Source(_, head) = &self.head else {
             return Ok(Some(None));
         };
         if !head.holds_rows()
@@ -508,18 +509,18 @@ impl Task {
             self.on_trigger(checkpoint)?;
             return Ok(None);
         }
-        if self.phase == Phase::Created {
+        if self.phase == TaskPhase::Created {
             return Ok(Some(None));
         }
-        let Head::Source(_, head) = &mut self.head else {
+        let TaskInput::Source(_, head) = &mut self.head else {
             return Ok(Some(None));
         };
         self.chain.watch().switch(0);
         match head
-            .turn(now_ms)
+            .step(now_ms)
             .map_err(|error| error.in_operator(&self.source_label))?
         {
-            SourceTurn::Rows(rows) => {
+            SourceStep::Rows(rows) => {
                 let origins = head.take_origins(rows.len());
                 if !rows.is_empty() {
                     let bytes = crate::flow::event::batch_bytes(&rows.batch);
@@ -528,12 +529,12 @@ impl Task {
                     self.process_traced(rows, origins)?;
                 }
             }
-            SourceTurn::Watermark(watermark_ms) => self.advance(watermark_ms),
-            SourceTurn::Idle => self.fall_idle = true,
-            SourceTurn::Again => {}
-            SourceTurn::Wait(wait) => return Ok(Some(Some(wait))),
-            SourceTurn::End => {
-                self.phase = Phase::Ending;
+            SourceStep::Watermark(watermark_ms) => self.advance(watermark_ms),
+            SourceStep::Idle => self.fall_idle = true,
+            SourceStep::Again => {}
+            SourceStep::Wait(wait) => return Ok(Some(Some(wait))),
+            SourceStep::End => {
+                self.phase = TaskPhase::Ending;
                 self.advance(END_WATERMARK);
             }
         }
@@ -541,7 +542,7 @@ impl Task {
     }
 
     /// Passes a source's rows down the chain, so that an error can name the record at fault.
-    fn process_traced(&mut self, rows: Rows, origins: Option<BatchOrigins>) -> Result<(), OperatorError> {
+    fn process_traced(&mut self, rows: RowBatch, origins: Option<BatchOrigins>) -> Result<(), OperatorError> {
         let Some(tracer) = &self.rejections.tracer else {
             return self.chain.process(0, rows, &mut self.output);
         };
@@ -583,12 +584,12 @@ impl Task {
     }
 
     fn input_turn(&mut self, now_ms: u64) -> Result<Option<Option<Duration>>, OperatorError> {
-        let Head::Inputs(gate) = &mut self.head else {
+        let TaskInput::Inputs(gate) = &mut self.head else {
             return Ok(Some(None));
         };
         self.chain.watch().switch(0);
-        match gate.turn(now_ms)? {
-            InputTurn::Rows {
+        match gate.poll(now_ms)? {
+            InputPoll::Rows {
                 rows,
                 input,
                 bytes,
@@ -598,14 +599,14 @@ impl Task {
                 self.count_in(Some(channel), rows.len(), bytes);
                 self.ahead_bytes += bytes;
                 let done = self.chain.process(input, rows, &mut self.output);
-                if let Head::Inputs(gate) = &self.head {
+                if let TaskInput::Inputs(gate) = &self.head {
                     gate.release(channel, charge);
                 }
                 done?;
             }
-            InputTurn::Watermark(watermark_ms) => self.advance(watermark_ms),
-            InputTurn::Idle(watermark_ms) => self.fall_idle_at(watermark_ms),
-            InputTurn::Verdict(verdict) => {
+            InputPoll::Watermark(watermark_ms) => self.advance(watermark_ms),
+            InputPoll::Idle(watermark_ms) => self.fall_idle_at(watermark_ms),
+            InputPoll::Verdict(verdict) => {
                 let barrier = gate.barrier();
                 let alignment_ms = gate.alignment_ms();
                 if let Some(declined) = verdict.declined {
@@ -623,24 +624,24 @@ impl Task {
                 }
                 self.after_verdict();
             }
-            InputTurn::Again => {}
-            InputTurn::Empty => return Ok(Some(None)),
+            InputPoll::Again => {}
+            InputPoll::Empty => return Ok(Some(None)),
         }
         Ok(None)
     }
 
     fn after_verdict(&mut self) {
-        let (Head::Inputs(gate), None) = (&mut self.head, self.flushing) else {
+        let (TaskInput::Inputs(gate), None) = (&mut self.head, self.flushing) else {
             return;
         };
         match gate.after_end() {
-            InputTurn::Watermark(watermark_ms) => {
+            InputPoll::Watermark(watermark_ms) => {
                 if gate.aligner().all_ended() {
-                    self.phase = Phase::Ending;
+                    self.phase = TaskPhase::Ending;
                 }
                 self.advance(watermark_ms);
             }
-            InputTurn::Idle(watermark_ms) => self.fall_idle_at(watermark_ms),
+            InputPoll::Idle(watermark_ms) => self.fall_idle_at(watermark_ms),
             _ => {}
         }
     }
@@ -671,7 +672,7 @@ impl Task {
                     sync_us: u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX),
                     alignment_ms,
                 });
-                if self.phase != Phase::Ended {
+                if self.phase != TaskPhase::Ended {
                     self.output.barrier(barrier)?;
                 }
                 Ok(())
@@ -688,7 +689,7 @@ impl Task {
         }
     }
 
-    fn snapshot(&mut self, checkpoint: CheckpointId) -> Result<Captured, SnapshotError> {
+    fn snapshot(&mut self, checkpoint: CheckpointId) -> Result<TaskSnapshot, SnapshotError> {
         if self.is_dry_run {
             return Err(SnapshotError::Declined("the attempt is a dry run".to_owned()));
         }
@@ -699,12 +700,14 @@ impl Task {
         self.cell.checkpoints.on_capture(checkpoint);
         self.count_late();
         let mut operators = Vec::new();
-        if let Head::Source(uid, head) = &mut self.head {
+        if let TaskInput::Source(uid, head) = &mut self.head {
             operators.push(CapturedOperator {
                 uid: uid.clone(),
                 keyed: None,
                 operator: Vec::new(),
-                splits: head.snapshot().map_err(SnapshotError::Declined)?,
+                splits: head.snapshot().map_err(|error| {
+                    SnapshotError::Declined(format!("the source failed to snapshot its splits: {error}"))
+                })?,
                 history: Vec::new(),
             });
         }
@@ -732,7 +735,7 @@ impl Task {
         let state = CapturedState {
             operators,
             watermark_ms: Some(self.chain.time_reached(self.watermark_ms)).filter(|at| *at != NO_WATERMARK),
-            ended: self.phase == Phase::Ended,
+            ended: self.phase == TaskPhase::Ended,
             tally: self.cell.counters.tally(),
         };
         Ok((state, prepares, pending))
@@ -741,10 +744,10 @@ impl Task {
 
 /// A crash point. An injected error fails the task, as one in its operators does.
 fn fail_at(point: &'static str) -> Result<(), OperatorError> {
-    inject::point(point).map_err(|error| OperatorError::retriable(error.to_string()))
+    inject::point(point).map_err(|error| FailureCause::Injected(error).into())
 }
 
-type Captured = (
+type TaskSnapshot = (
     CapturedState,
     Vec<(String, PrepareJob)>,
     Vec<(String, Vec<Committable>)>,

@@ -4,12 +4,12 @@
 #![allow(clippy::unwrap_used)]
 
 use super::api::{Deployment, EngineEvent, RestoreState, SlotLocation, VertexRestore};
-use super::build::{Site, build};
+use super::build::{BuildEnvironment, build};
 use super::capture::CapturedState;
 use super::events::EventQueue;
-use super::task::{Progress, Task};
+use super::task::{StepOutcome, StreamTask};
+use crate::fixtures::{Dice, Input, ManualClock, World, graph};
 use crate::flow::cell::Mail;
-use crate::testing::{Dice, Input, ManualClock, World, graph};
 use holdfast_common::config::Configuration;
 use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::connector::{Committable, PrepareJob};
@@ -36,7 +36,7 @@ struct Sim {
     clock: Arc<ManualClock>,
     dice: Dice,
     events: EventQueue,
-    tasks: Vec<Task>,
+    tasks: Vec<StreamTask>,
     parallelism: u32,
     windows: (i64, i64),
     /// How far the watermark stays behind the rows.
@@ -116,14 +116,14 @@ impl Sim {
             feature_level: holdfast_common::features::FEATURE_LEVEL,
             errors: super::ErrorHandling::default(),
         };
-        let site = Site {
+        let site = BuildEnvironment {
             retained: Arc::default(),
             memory: Arc::default(),
             disks: None,
             incarnation: me,
             registry: self.world.registry(),
             clock: self.clock.clone(),
-            random: Arc::new(crate::testing::Counter::default()),
+            random: Arc::new(crate::fixtures::Counter::default()),
             events: self.events.clone(),
             tmp_dir: std::path::PathBuf::new(),
             wakers: BTreeMap::new(),
@@ -194,7 +194,7 @@ impl Sim {
         let turns = 1 + self.dice.roll(4) as usize;
         self.clock.0.fetch_add(self.dice.roll(2), Ordering::Relaxed);
         let progress = self.tasks[which].step(turns);
-        assert_ne!(progress, Progress::Failed, "{:?}", self.events.pop());
+        assert_ne!(progress, StepOutcome::Failed, "{:?}", self.events.pop());
         while let Some(event) = self.events.pop() {
             self.on_event(event);
         }

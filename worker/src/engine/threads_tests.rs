@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::testing::{Input, ManualClock, World, graph};
+use crate::fixtures::{Input, ManualClock, World, graph};
 use holdfast_common::config::Configuration;
 use holdfast_common::{Incarnation, limits};
 use holdfast_proto::snapshot::SubtaskState;
@@ -15,7 +15,7 @@ const JOB: JobId = JobId(5);
 
 struct Cluster {
     world: Arc<World>,
-    engines: Vec<Engine>,
+    engines: Vec<TaskEngine>,
     events: mpsc::UnboundedReceiver<(usize, EngineEvent)>,
 }
 
@@ -34,11 +34,11 @@ async fn cluster(world: Arc<World>, count: u32) -> Cluster {
             incarnation: Incarnation(u128::from(i) + 1),
         };
         let clock = Arc::new(ManualClock::default());
-        let (engine, mut receiver) = Engine::start(
+        let (engine, mut receiver) = TaskEngine::start(
             config,
             world.registry(),
             clock,
-            Arc::new(crate::testing::Counter::default()),
+            Arc::new(crate::fixtures::Counter::default()),
             Handle::current(),
         )
         .await
@@ -147,7 +147,7 @@ impl Cluster {
         self.world.commit(&committables);
         self.engines
             .iter()
-            .for_each(|e| e.settled(JOB, attempt, checkpoint));
+            .for_each(|e| e.notify_checkpoint_complete(JOB, attempt, checkpoint));
         let mut vertices: BTreeMap<VertexId, VertexRestore> = BTreeMap::new();
         for (vertex, subtask, state) in states {
             let entry = vertices.entry(vertex).or_default();
@@ -341,7 +341,7 @@ fn a_deployment_ends_when_it_is_cancelled() {
             .await
             .unwrap()
             .unwrap();
-        assert!(matches!(result, Err(EngineError::Invalid(_))), "{result:?}");
+        assert!(matches!(result, Err(EngineError::Cancelled)), "{result:?}");
         assert!(engine.report().is_empty());
     });
 }

@@ -1,5 +1,6 @@
 //! Rows as Arrow IPC messages without schema: both ends know it from the edge. Must not know frames or channels.
 
+use super::error::ExchangeError;
 use arrow::buffer::Buffer;
 use arrow::datatypes::SchemaRef;
 use arrow::ipc::reader::read_record_batch;
@@ -15,14 +16,14 @@ const ALIGNMENT: usize = 64;
 ///
 /// # Errors
 /// If a column is dictionary encoded, or the rows cannot be encoded.
-pub fn encode_rows(rows: &RecordBatch) -> Result<Vec<u8>, String> {
+pub fn encode_rows(rows: &RecordBatch) -> Result<Vec<u8>, ExchangeError> {
     let mut tracker = DictionaryTracker::new(true);
     let options = IpcWriteOptions::default();
     let (dictionaries, encoded) = IpcDataGenerator::default()
         .encode(rows, &mut tracker, &options, &mut Default::default())
-        .map_err(|e| format!("rows cannot be encoded: {e}"))?;
+        .map_err(ExchangeError::Encode)?;
     if !dictionaries.is_empty() {
-        return Err("a dictionary-encoded column cannot be sent to another worker".to_owned());
+        return Err(ExchangeError::DictionaryColumn);
     }
     let (message, body) = (encoded.ipc_message, encoded.arrow_data);
     let head = (4 + message.len()).next_multiple_of(ALIGNMENT);
@@ -38,8 +39,8 @@ pub fn encode_rows(rows: &RecordBatch) -> Result<Vec<u8>, String> {
 ///
 /// # Errors
 /// If the bytes are no rows of the schema.
-pub fn decode_rows(bytes: &Bytes, schema: &SchemaRef) -> Result<RecordBatch, String> {
-    let damaged = |what: &str| format!("rows from another worker are damaged: {what}");
+pub fn decode_rows(bytes: &Bytes, schema: &SchemaRef) -> Result<RecordBatch, ExchangeError> {
+    let damaged = |what: &str| ExchangeError::Malformed(what.to_owned());
     let (length, rest) = bytes
         .split_first_chunk::<4>()
         .ok_or_else(|| damaged("no length"))?;
@@ -79,7 +80,7 @@ pub fn decode_rows(bytes: &Bytes, schema: &SchemaRef) -> Result<RecordBatch, Str
         None,
         &message.version(),
     )
-    .map_err(|e| damaged(&e.to_string()))
+    .map_err(ExchangeError::Decode)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! u32 CRC-32C over type, channel, sequence and payload; then the payload. Must not know sockets' owners.
 
 use crate::flow::channel::Grant;
-use crate::flow::event::{Barrier, Event};
+use crate::flow::event::{Barrier, StreamEvent};
 use crate::flow::rounds::Rounds;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_common::limits::{EXCHANGE_FRAME_BYTES_MAX, EXCHANGE_HELLO_BYTES_MAX};
@@ -28,7 +28,7 @@ const GRANT: u8 = 12;
 
 /// The first frame of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Hello {
+pub struct Handshake {
     /// The job.
     pub job: JobId,
     /// The attempt; others are refused.
@@ -44,8 +44,8 @@ pub struct Hello {
 /// A frame.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Frame {
-    /// See [`Hello`].
-    Hello(Hello),
+    /// See [`Handshake`].
+    Hello(Handshake),
     /// The connection is accepted.
     Welcome,
     /// It is not.
@@ -96,19 +96,19 @@ pub enum Frame {
 /// An event without rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signal {
-    /// See [`Event::Watermark`].
+    /// See [`StreamEvent::Watermark`].
     Watermark(i64),
-    /// See [`Event::Idle`].
+    /// See [`StreamEvent::Idle`].
     Idle,
-    /// See [`Event::Barrier`].
+    /// See [`StreamEvent::Barrier`].
     Barrier(Barrier),
-    /// See [`Event::Rounds`].
+    /// See [`StreamEvent::Rounds`].
     Rounds(Rounds),
-    /// See [`Event::End`].
+    /// See [`StreamEvent::End`].
     End,
 }
 
-impl From<Signal> for Event {
+impl From<Signal> for StreamEvent {
     fn from(signal: Signal) -> Self {
         match signal {
             Signal::Watermark(at) => Self::Watermark(at),
@@ -322,7 +322,7 @@ fn decode_hello(mut rest: &[u8]) -> Result<Frame, FrameError> {
     let from = Incarnation(u128::from_be_bytes(take(&mut rest)?));
     let to = Incarnation(u128::from_be_bytes(take(&mut rest)?));
     let from_addr = String::from_utf8_lossy(rest).into_owned();
-    Ok(Frame::Hello(Hello {
+    Ok(Frame::Hello(Handshake {
         job,
         attempt,
         from,
@@ -358,7 +358,7 @@ mod tests {
             checkpoint: CheckpointId(9),
             settled: CheckpointId(7),
         };
-        let hello = Hello {
+        let hello = Handshake {
             job: JobId(1),
             attempt: AttemptId(2),
             from: Incarnation(3),

@@ -3,15 +3,17 @@
 //! operators.
 
 mod codec;
+mod connection;
+mod error;
 mod frame;
-mod hub;
-mod life;
-mod link;
+mod liveness;
+mod manager;
 mod socket;
 
 pub use codec::{decode_rows, encode_rows};
-pub use hub::{Hub, InboundChannels, Peer};
-pub use link::{Link, LinkChannel, RemoteOutlet};
+pub use connection::{LinkChannel, PeerConnection, RemoteOutlet};
+pub use error::ExchangeError;
+pub use manager::{ConnectionManager, InboundChannels, Peer};
 
 #[cfg(test)]
 mod tests;

@@ -2,13 +2,13 @@
 #![allow(clippy::unwrap_used)]
 
 use super::codec::decode_rows;
-use super::frame::{Frame, Hello, Signal};
-use super::hub::{Hub, Peer};
-use super::link::{Link, LinkChannel, RemoteOutlet};
+use super::connection::{LinkChannel, PeerConnection, RemoteOutlet};
+use super::frame::{Frame, Handshake, Signal};
+use super::manager::{ConnectionManager, Peer};
+use crate::fixtures::Input;
 use crate::flow::cell::{Mail, TaskCell, TaskId};
-use crate::flow::channel::{Credit, Grant, Inbox, Payload, charge_of};
-use crate::flow::event::{Event, batch_bytes};
-use crate::testing::Input;
+use crate::flow::channel::{Credit, Grant, Inbox, QueuedEvent, charge_of};
+use crate::flow::event::{StreamEvent, batch_bytes};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::limits::EXCHANGE_CREDIT_BYTES;
 use holdfast_common::{AttemptId, Incarnation, JobId, VertexId};
@@ -35,7 +35,7 @@ fn cell(subtask: u32) -> Arc<TaskCell> {
     Arc::new(TaskCell::new(id, 1, false, Arc::default(), 0))
 }
 
-async fn hub(incarnation: u128) -> (Arc<Hub>, Peer) {
+async fn hub(incarnation: u128) -> (Arc<ConnectionManager>, Peer) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let me = Peer {
@@ -43,14 +43,14 @@ async fn hub(incarnation: u128) -> (Arc<Hub>, Peer) {
         addr,
     };
     (
-        Hub::start(listener, me.clone(), tokio::runtime::Handle::current()),
+        ConnectionManager::start(listener, me.clone(), tokio::runtime::Handle::current()),
         me,
     )
 }
 
 /// The receiving side: a hub that expects process 1, with one channel.
 struct Receiver {
-    _hub: Arc<Hub>,
+    _hub: Arc<ConnectionManager>,
     peer: Peer,
     inbox: Arc<Inbox>,
     task: Arc<TaskCell>,
@@ -60,7 +60,7 @@ struct Receiver {
 async fn receiver() -> Receiver {
     let (hub, peer) = hub(2).await;
     let (task, stop) = (cell(0), CancellationToken::new());
-    let link = Link::new("the-sender:1".to_owned(), SILENCE, stop.clone());
+    let link = PeerConnection::new("the-sender:1".to_owned(), SILENCE, stop.clone());
     let inbox = Arc::new(Inbox::new(task.waker.clone(), link.credit_return(CHANNEL)));
     link.add(
         CHANNEL,
@@ -80,10 +80,17 @@ async fn receiver() -> Receiver {
 }
 
 /// The sending side, connected.
-async fn sender(to: &Peer) -> (Arc<Hub>, RemoteOutlet, Arc<TaskCell>, CancellationToken) {
+async fn sender(
+    to: &Peer,
+) -> (
+    Arc<ConnectionManager>,
+    RemoteOutlet,
+    Arc<TaskCell>,
+    CancellationToken,
+) {
     let (hub, _) = hub(1).await;
     let (task, stop) = (cell(1), CancellationToken::new());
-    let link = Link::new(to.addr.clone(), SILENCE, stop.clone());
+    let link = PeerConnection::new(to.addr.clone(), SILENCE, stop.clone());
     let credit = Arc::new(Credit::new(task.waker.clone()));
     link.add(
         CHANNEL,
@@ -150,16 +157,16 @@ fn rows_and_events_arrive_in_order_and_credit_returns() {
         // A slow consumer: the sender gets exactly one window in.
         let mut sent = 0;
         while outlet.credit().take(charge) {
-            outlet.send(Event::Data(batch.clone()), charge).unwrap();
+            outlet.send(StreamEvent::Data(batch.clone()), charge).unwrap();
             sent += 1;
         }
         assert_eq!(sent, EXCHANGE_CREDIT_BYTES / charge as usize);
         // What needs no credit passes nevertheless.
-        outlet.send(Event::Watermark(5), 0).unwrap();
-        outlet.send(Event::End, 0).unwrap();
+        outlet.send(StreamEvent::Watermark(5), 0).unwrap();
+        outlet.send(StreamEvent::End, 0).unwrap();
         for _ in 0..sent {
             let (payload, taken) = eventually(|| receiver.inbox.pop()).await;
-            let Payload::Encoded(body) = payload else {
+            let QueuedEvent::Encoded(body) = payload else {
                 panic!("not rows")
             };
             assert_eq!(decode_rows(&body, &batch.schema()).unwrap(), batch);
@@ -169,7 +176,7 @@ fn rows_and_events_arrive_in_order_and_credit_returns() {
         for expected in ["Watermark(5)", "End"] {
             let (payload, _) = eventually(|| receiver.inbox.pop()).await;
             assert!(
-                matches!(&payload, Payload::Event(e) if format!("{e:?}") == expected),
+                matches!(&payload, QueuedEvent::Event(e) if format!("{e:?}") == expected),
                 "{payload:?}"
             );
         }
@@ -195,7 +202,7 @@ fn a_grant_reaches_the_sender_and_bounds_its_rows() {
 }
 
 fn hello(attempt: AttemptId, from: u128, to: Incarnation) -> Frame {
-    Frame::Hello(Hello {
+    Frame::Hello(Handshake {
         job: JOB,
         attempt,
         from: Incarnation(from),
@@ -322,7 +329,7 @@ fn a_dead_peer_fails_tasks_that_still_need_it() {
     run(async {
         let receiver = receiver().await;
         let (_hub, mut outlet, _, stop) = sender(&receiver.peer).await;
-        outlet.send(Event::End, 0).unwrap();
+        outlet.send(StreamEvent::End, 0).unwrap();
         eventually(|| receiver.inbox.pop()).await;
         stop.cancel();
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -337,7 +344,7 @@ fn a_peer_that_falls_silent_is_lost_after_the_timeout_and_one_that_says_nothing_
         let silence = Duration::from_millis(400);
         let ends = || {
             let task = cell(0);
-            let link = Link::new("the-peer:1".to_owned(), silence, CancellationToken::new());
+            let link = PeerConnection::new("the-peer:1".to_owned(), silence, CancellationToken::new());
             let inbox = Arc::new(Inbox::new(task.waker.clone(), link.credit_return(CHANNEL)));
             let channel = LinkChannel::In {
                 inbox,
@@ -349,7 +356,7 @@ fn a_peer_that_falls_silent_is_lost_after_the_timeout_and_one_that_says_nothing_
         let (cut_off, deaf) = tokio::io::duplex(1 << 16);
         let (one, other) = tokio::io::duplex(1 << 16);
         let ((lonely, lonely_task), (first, first_task), (second, _)) = (ends(), ends(), ends());
-        let spawn = |link: Arc<Link>, io| {
+        let spawn = |link: Arc<PeerConnection>, io| {
             let (reader, writer) = tokio::io::split(io);
             tokio::spawn(link.run(reader, writer));
         };

@@ -2,14 +2,14 @@
 //! task does.
 
 use super::meter::{Meter, Meters, meters};
-pub use super::pace::LeaderNews;
-use super::pace::Pacer;
+pub use super::rates::LeaderEvent;
+use super::rates::RateTracker;
 use super::waker::Waker;
 use crate::state::CheckpointProgress;
 use holdfast_common::limits::TASK_MAIL_MAX;
 use holdfast_common::{AttemptId, CheckpointId, JobId, VertexId};
 use holdfast_dataflow::connector::{Committable, Wake};
-use holdfast_dataflow::notes::{self, Notes};
+use holdfast_dataflow::warnings::{self, Warnings};
 use holdfast_proto::control::{BlockedRow, EventTimeReport, RepairedObject, TaskReport, TaskStatus};
 use holdfast_proto::snapshot::{SubtaskState, TaskWarning};
 use parking_lot::Mutex;
@@ -72,7 +72,7 @@ pub enum Mail {
 
 /// Counters of a task since its start.
 #[derive(Debug, Default)]
-pub struct Counters {
+pub struct TaskCounters {
     /// Rows taken.
     pub records_in: AtomicU64,
     /// Rows emitted, or handed to a sink.
@@ -90,7 +90,7 @@ pub struct Counters {
     /// Rows that did not parse and were skipped by option.
     pub bad: Arc<AtomicU64>,
     /// What connectors and operators tell the people who run the job.
-    pub notes: Arc<Notes>,
+    pub notes: Arc<Warnings>,
     /// Microseconds in which the task worked.
     pub busy_us: AtomicU64,
     /// Microseconds in which it waited for room downstream.
@@ -100,7 +100,7 @@ pub struct Counters {
 /// What people are told of a task's rows. It belongs to the task's state: rows that an attempt reads once more are counted
 /// once more, so that it counts on from the checkpoint it was restored from.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Tally {
+pub struct RowCounts {
     /// Notes of connectors and operators.
     pub notes: Vec<TaskWarning>,
     /// Rows dropped because they came too late.
@@ -111,11 +111,11 @@ pub struct Tally {
     pub records_in: u64,
 }
 
-impl Counters {
+impl TaskCounters {
     /// What people are told so far.
     #[must_use]
-    pub fn tally(&self) -> Tally {
-        Tally {
+    pub fn tally(&self) -> RowCounts {
+        RowCounts {
             notes: self.notes.list().into_iter().map(wire).collect(),
             late: self.late.load(Ordering::Relaxed),
             bad: self.bad.load(Ordering::Relaxed),
@@ -127,7 +127,7 @@ impl Counters {
     pub fn go_on(&self, from: &SubtaskState) {
         for note in &from.warnings {
             self.notes
-                .tell(&note.message, note.count, || note.example.clone());
+                .report(&note.message, note.count, || note.example.clone());
         }
         self.late.fetch_add(from.late_records_dropped, Ordering::Relaxed);
         self.bad.fetch_add(from.bad_records_skipped, Ordering::Relaxed);
@@ -140,7 +140,7 @@ pub struct TaskCell {
     /// Which task.
     pub id: TaskId,
     /// Counters.
-    pub counters: Counters,
+    pub counters: TaskCounters,
     /// Those of each operator.
     pub meters: Meters,
     /// What its tables know of its checkpoints.
@@ -148,7 +148,7 @@ pub struct TaskCell {
     /// Rings the task's slot.
     pub waker: Arc<Waker>,
     started_ms: u64,
-    pacer: Pacer,
+    pacer: RateTracker,
     status: AtomicI32,
     cancelled: AtomicBool,
     /// The task is gone from its slot.
@@ -163,7 +163,7 @@ impl TaskCell {
     /// A task that is being built, of so many operators. The last one of a sink writes the job's output.
     #[must_use]
     pub fn new(id: TaskId, operators: usize, is_sink: bool, waker: Arc<Waker>, now_ms: u64) -> Self {
-        let counters = Counters::default();
+        let counters = TaskCounters::default();
         counters.watermark_ms.store(i64::MIN, Ordering::Relaxed);
         Self {
             id,
@@ -172,7 +172,7 @@ impl TaskCell {
             checkpoints: Arc::default(),
             waker,
             started_ms: now_ms,
-            pacer: Pacer::new(now_ms, is_sink),
+            pacer: RateTracker::new(now_ms, is_sink),
             status: AtomicI32::new(TaskStatus::Initializing as i32),
             cancelled: AtomicBool::new(false),
             gone: AtomicBool::new(false),
@@ -260,7 +260,7 @@ impl TaskCell {
     /// An object of the task's checkpoints was missing or damaged, and its state has been written again.
     pub fn note_repaired(&self, error: String, at_ms: u64) {
         let what = "objects in snapshot storage that were missing or damaged, and were written again";
-        self.counters.notes.tell(what, 1, || error.clone());
+        self.counters.notes.report(what, 1, || error.clone());
         *self.repaired.lock() = Some(RepairedObject { error, at_ms });
     }
 
@@ -282,7 +282,7 @@ impl TaskCell {
     pub fn report(&self) -> TaskReport {
         let c = &self.counters;
         let read = |n: &AtomicU64| n.load(Ordering::Relaxed);
-        let Tally { notes, late, bad, .. } = c.tally();
+        let RowCounts { notes, late, bad, .. } = c.tally();
         self.pacer.paced(TaskReport {
             vertex: self.id.vertex.0,
             subtask: self.id.subtask,
@@ -307,12 +307,12 @@ impl TaskCell {
     }
 
     /// For the figure of how a leader change has held the output up.
-    pub fn note_leader(&self, news: LeaderNews) {
+    pub fn note_leader(&self, news: LeaderEvent) {
         self.pacer.note_leader(news);
     }
 }
 
-fn wire(note: notes::Note) -> TaskWarning {
+fn wire(note: warnings::TaskWarning) -> TaskWarning {
     TaskWarning {
         message: note.what,
         count: note.count,
@@ -326,23 +326,23 @@ mod tests {
 
     #[test]
     fn an_attempt_counts_on_from_its_checkpoint() {
-        let before = Counters::default();
+        let before = TaskCounters::default();
         before
             .notes
-            .tell("rows left out", 2, || "a.csv, line 3".to_owned());
+            .report("rows left out", 2, || "a.csv, line 3".to_owned());
         before.late.store(5, Ordering::Relaxed);
-        let Tally { notes, late, bad, .. } = before.tally();
+        let RowCounts { notes, late, bad, .. } = before.tally();
         let state = SubtaskState {
             warnings: notes,
             late_records_dropped: late,
             bad_records_skipped: bad,
             ..SubtaskState::default()
         };
-        let after = Counters::default();
+        let after = TaskCounters::default();
         after.go_on(&state);
         after
             .notes
-            .tell("rows left out", 1, || "a.csv, line 9".to_owned());
+            .report("rows left out", 1, || "a.csv, line 9".to_owned());
         let tally = after.tally();
         assert_eq!((tally.late, tally.bad), (5, 0));
         assert_eq!(

@@ -3,7 +3,7 @@
 //!
 //! The window is a constant number of bytes. A receiver that wants fewer rows sends a [`Grant`], which makes each row cost more.
 
-use super::event::Event;
+use super::event::StreamEvent;
 use super::waker::Waker;
 use bytes::Bytes;
 use holdfast_common::limits::EXCHANGE_CREDIT_BYTES;
@@ -154,23 +154,23 @@ impl CreditReturn for Credit {
 
 /// An event as it lies in a channel.
 #[derive(Debug)]
-pub enum Payload {
+pub enum QueuedEvent {
     /// From a task of this process.
-    Event(Event),
+    Event(StreamEvent),
     /// Rows from another process, still encoded: the task decodes them on its own thread.
     Encoded(Bytes),
 }
 
 #[derive(Default)]
-struct Queue {
-    events: VecDeque<(Payload, u32)>,
+struct InboxQueue {
+    events: VecDeque<(QueuedEvent, u32)>,
     /// Sum of the events' charges.
     charged: usize,
 }
 
 /// The receiving end of a channel.
 pub struct Inbox {
-    queue: Mutex<Queue>,
+    queue: Mutex<InboxQueue>,
     receiver: Arc<Waker>,
     credit: Arc<dyn CreditReturn>,
 }
@@ -189,7 +189,7 @@ impl Inbox {
     /// Puts an event in; rows have taken their credit before, so that the window bounds the queue. False, and nothing
     /// is put in, if a sender ignores its credit.
     #[must_use]
-    pub fn push(&self, payload: Payload, charge: u32) -> bool {
+    pub fn push(&self, payload: QueuedEvent, charge: u32) -> bool {
         let mut queue = self.queue.lock();
         let charged = queue.charged + charge as usize;
         if charged > EXCHANGE_CREDIT_BYTES {
@@ -197,7 +197,7 @@ impl Inbox {
         }
         queue.charged = charged;
         // Rounds need no credit, and an idle source announces them for as long as the receiver is blocked.
-        let is_rounds = |payload: &Payload| matches!(payload, Payload::Event(Event::Rounds(_)));
+        let is_rounds = |payload: &QueuedEvent| matches!(payload, QueuedEvent::Event(StreamEvent::Rounds(_)));
         if is_rounds(&payload) {
             queue.events.pop_back_if(|(last, _)| is_rounds(last));
         }
@@ -209,7 +209,7 @@ impl Inbox {
 
     /// Takes the next event with its charge, which the caller gives back by [`Self::release`] once it is consumed.
     #[must_use]
-    pub fn pop(&self) -> Option<(Payload, u32)> {
+    pub fn pop(&self) -> Option<(QueuedEvent, u32)> {
         let mut queue = self.queue.lock();
         let event = queue.events.pop_front()?;
         queue.charged -= event.1 as usize;
@@ -248,12 +248,15 @@ mod tests {
                 oldest: round,
                 newest: round,
             };
-            assert!(inbox.push(Payload::Event(Event::Rounds(rounds)), 0));
+            assert!(inbox.push(QueuedEvent::Event(StreamEvent::Rounds(rounds)), 0));
         }
         let newest = inbox.pop();
         assert!(matches!(
             newest,
-            Some((Payload::Event(Event::Rounds(Rounds { oldest: 100, .. })), _))
+            Some((
+                QueuedEvent::Event(StreamEvent::Rounds(Rounds { oldest: 100, .. })),
+                _
+            ))
         ));
         assert!(inbox.pop().is_none());
     }

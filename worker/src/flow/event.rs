@@ -16,7 +16,7 @@ pub struct Barrier {
 
 /// One event of a channel.
 #[derive(Debug, Clone)]
-pub enum Event {
+pub enum StreamEvent {
     /// Rows.
     Data(RecordBatch),
     /// Event time in milliseconds. Also says that a silent sender is back.

@@ -6,7 +6,7 @@ pub mod channel;
 pub mod debloat;
 pub mod event;
 pub mod meter;
-mod pace;
 mod pauses;
+mod rates;
 pub mod rounds;
 pub mod waker;

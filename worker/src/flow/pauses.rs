@@ -3,7 +3,7 @@
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Pauses {
+pub(super) struct OutputPauses {
     first_ms: Option<u64>,
     last_ms: u64,
     /// Each pause that is longer than all after it, as its end and its length. Lengths fall, so there are few.
@@ -21,7 +21,7 @@ enum Leaderless {
     Measured(u64),
 }
 
-impl Pauses {
+impl OutputPauses {
     /// Rows have gone out.
     pub(super) fn output(&mut self, now_ms: u64) {
         let pause_ms = now_ms.saturating_sub(std::mem::replace(&mut self.last_ms, now_ms));
@@ -79,7 +79,7 @@ mod tests {
             let mut places = places.map(|place| place.index(lengths.len() - 1));
             places.sort_unstable();
             let [heard, missed, found] = places;
-            let (mut pauses, mut now_ms) = (Pauses::default(), 0);
+            let (mut pauses, mut now_ms) = (OutputPauses::default(), 0);
             for (row, length) in lengths.iter().enumerate() {
                 prop_assert_eq!(pauses.longest_leaderless().is_some(), row > found + 1);
                 now_ms += length;
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn a_task_whose_first_rows_come_later_has_no_figure() {
-        let mut pauses = Pauses::default();
+        let mut pauses = OutputPauses::default();
         pauses.leader_lost(10);
         pauses.leader_found();
         pauses.output(500);

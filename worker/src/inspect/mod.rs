@@ -8,7 +8,7 @@ pub use table::with_savepoints;
 
 use arrow::array::{ArrayRef, Int32Array, Int64Array, RecordBatch, StringArray};
 use holdfast_dataflow::compatibility::{JobDescription, OperatorDescription};
-use holdfast_dataflow::identity::Identity;
+use holdfast_dataflow::identity::OperatorIdentity;
 use holdfast_storage::S3Settings;
 use holdfast_storage::savepoint::{Savepoint, SavepointError, operator_bytes};
 use operator::StoredOperator;
@@ -31,7 +31,7 @@ pub enum InspectError {
 
 /// What a savepoint or a checkpoint holds.
 #[derive(Debug, Clone)]
-pub struct Inventory {
+pub struct SavepointInventory {
     /// Where it is.
     pub url: String,
     /// The job's name, if it is a savepoint.
@@ -46,7 +46,7 @@ pub struct Inventory {
     pub operators: Vec<OperatorInventory>,
 }
 
-/// One operator of an [`Inventory`].
+/// One operator of an [`SavepointInventory`].
 #[derive(Debug, Clone)]
 pub struct OperatorInventory {
     /// For `operator.uid`.
@@ -72,13 +72,13 @@ fn description_of(savepoint: &Savepoint) -> Result<JobDescription, InspectError>
                 .operator_uids
                 .iter()
                 .enumerate()
-                .map(|(index, uid)| Identity {
+                .map(|(index, uid)| OperatorIdentity {
                     state: vertex
                         .state_signatures
                         .get(index)
                         .map(|meaning| meaning.state.clone())
                         .unwrap_or_default(),
-                    ..Identity::unknown(uid)
+                    ..OperatorIdentity::unknown(uid)
                 })
         });
         return Ok(JobDescription::of_identities(identities));
@@ -102,7 +102,7 @@ fn stateful(description: &JobDescription) -> impl Iterator<Item = &OperatorDescr
 ///
 /// # Errors
 /// See [`InspectError`].
-pub async fn inventory(location: &str, s3: &S3Settings) -> Result<Inventory, InspectError> {
+pub async fn inventory(location: &str, s3: &S3Settings) -> Result<SavepointInventory, InspectError> {
     let savepoint = Savepoint::open(location, s3).await?;
     let bytes = operator_bytes(&savepoint.store, &savepoint.manifest)
         .await
@@ -133,7 +133,7 @@ pub async fn inventory(location: &str, s3: &S3Settings) -> Result<Inventory, Ins
         operators.push(listed);
     }
     let manifest = savepoint.manifest;
-    Ok(Inventory {
+    Ok(SavepointInventory {
         url: savepoint.url,
         job_name: manifest.savepoint.map(|savepoint| savepoint.job_name),
         checkpoint: manifest.checkpoint,

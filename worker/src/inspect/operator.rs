@@ -4,7 +4,7 @@ use super::InspectError;
 use crate::engine::{RestoreState, VertexState};
 use crate::operators::{NO_WATERMARK, StoredRows, stored_fields, stored_rows};
 use crate::snapshots::read::{RestoreError, StoredObjects, fetch_operator};
-use crate::state::{Home, Restored, StateError};
+use crate::state::{RestoredState, StateBackend, StateError};
 use arrow::array::{ArrayRef, BinaryArray, BooleanArray, StringArray, TimestampMillisecondArray};
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use holdfast_common::config::Configuration;
@@ -33,7 +33,7 @@ pub(super) struct StoredOperator {
 
 fn failed(url: &str, error: &RestoreError) -> InspectError {
     let text = format!("cannot read '{url}': {error}");
-    if error.damaged {
+    if error.is_damaged() {
         InspectError::Unreadable(text)
     } else {
         InspectError::Unavailable(text)
@@ -62,7 +62,9 @@ impl StoredOperator {
                 ),
                 Field::new("split_position", DataType::Binary, true),
             ],
-            Some(details) => stored_fields(operator.kind(), details).map_err(|error| unreadable(error.0))?,
+            Some(details) => {
+                stored_fields(operator.kind(), details).map_err(|error| unreadable(error.to_string()))?
+            }
             None => {
                 return Err(unreadable(
                     "checkpoints describe their columns from feature level 3 on".to_owned(),
@@ -120,20 +122,23 @@ impl StoredOperator {
         else {
             return Ok(split_rows(state, uid));
         };
-        let failed = |error: crate::engine::EngineError| StateError(error.to_string());
-        let mut home = Home::of(&Configuration::new(), self.groups)?;
-        home.owner.groups = groups.clone();
-        home.history = Arc::new(state.history(uid, &OperatorMapping::default()).map_err(failed)?);
-        let restored = Restored {
+        let mut backend = StateBackend::of(&Configuration::new(), self.groups)?;
+        backend.owner.groups = groups.clone();
+        backend.history = Arc::new(
+            state
+                .history(uid, &OperatorMapping::default())
+                .map_err(StateError::storage)?,
+        );
+        let restored = RestoredState {
             checkpoint: state.checkpoint,
-            stored: state.stored_table(uid, &groups).map_err(failed)?,
+            stored: state.stored_table(uid, &groups).map_err(StateError::storage)?,
             check_cancelled: &|| Ok(()),
             keyed: &mut state.keyed(uid, groups.clone()),
             groups,
             watermark_ms: NO_WATERMARK,
             reached: BTreeMap::new(),
         };
-        stored_rows(self.operator.kind(), details, &home, restored)
+        stored_rows(self.operator.kind(), details, &backend, restored)
     }
 }
 

@@ -34,10 +34,10 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 /// Some connectors, and `savepoint`.
 #[must_use]
 pub fn with_savepoints(others: Arc<dyn ConnectorRegistry>, s3: S3Settings) -> Arc<dyn ConnectorRegistry> {
-    Arc::new(Registry { others, s3 })
+    Arc::new(SavepointRegistry { others, s3 })
 }
 
-struct Registry {
+struct SavepointRegistry {
     others: Arc<dyn ConnectorRegistry>,
     s3: S3Settings,
 }
@@ -53,7 +53,7 @@ const fn descriptor(identifier: &'static str) -> ConnectorDescriptor {
 static SAVEPOINT: ConnectorDescriptor = descriptor(CONNECTOR);
 static METADATA: ConnectorDescriptor = descriptor(SAVEPOINT_METADATA);
 
-impl ConnectorRegistry for Registry {
+impl ConnectorRegistry for SavepointRegistry {
     fn descriptors(&self) -> Vec<&'static ConnectorDescriptor> {
         [self.others.descriptors(), vec![&SAVEPOINT, &METADATA]].concat()
     }
@@ -92,7 +92,7 @@ struct SavepointTable {
 }
 
 /// The rows of an opened table.
-struct Content {
+struct TableContent {
     fields: Vec<Field>,
     split_count: usize,
     read: Box<dyn Fn(usize) -> Result<Batches, InspectError>>,
@@ -101,7 +101,7 @@ struct Content {
 type Batches = Vec<Vec<ArrayRef>>;
 
 /// From the thread: rows of a share by its index among the subtask's, or the end of that share.
-type Message = Result<(usize, Option<RecordBatch>), InspectError>;
+type ReaderMessage = Result<(usize, Option<RecordBatch>), InspectError>;
 
 impl SavepointTable {
     fn new(table: &TableSpec, s3: &S3Settings) -> Result<Self, ConnectorError> {
@@ -132,11 +132,11 @@ impl SavepointTable {
         })
     }
 
-    async fn open(&self) -> Result<Content, InspectError> {
+    async fn open(&self) -> Result<TableContent, InspectError> {
         let savepoint = Savepoint::open(&self.url, &self.s3).await?;
         let Some(uid) = &self.uid else {
             let batch = metadata(&savepoint).await?;
-            return Ok(Content {
+            return Ok(TableContent {
                 fields: batch
                     .schema()
                     .fields()
@@ -158,7 +158,7 @@ impl SavepointTable {
             )));
         };
         let stored = StoredOperator::open(&savepoint, operator).await?;
-        Ok(Content {
+        Ok(TableContent {
             fields: stored.fields.clone(),
             split_count: stored.split_count(),
             read: Box::new(move |split| Ok(stored.read(split)?.batches)),
@@ -199,7 +199,12 @@ impl SavepointTable {
     }
 
     /// Sends the rows of some shares after those that were read before. It ends when the reader is gone.
-    fn send(&self, shares: &[Share], sender: &SyncSender<Message>, wake: &Wake) -> Result<(), InspectError> {
+    fn send(
+        &self,
+        shares: &[AssignedSplit],
+        sender: &SyncSender<ReaderMessage>,
+        wake: &Wake,
+    ) -> Result<(), InspectError> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -251,13 +256,13 @@ impl Source for SavepointTable {
         let share = |number: usize| {
             let split = restored.get(number.to_string().as_str());
             let position = split.and_then(|split| split.position.first_chunk());
-            Share {
+            AssignedSplit {
                 number,
                 rows: position.map_or(0, |bytes| u64::from_le_bytes(*bytes)),
                 is_finished: split.is_some_and(|split| split.finished),
             }
         };
-        let shares: Vec<Share> = (context.subtask as usize..SHARES)
+        let shares: Vec<AssignedSplit> = (context.subtask as usize..SHARES)
             .step_by(context.parallelism as usize)
             .map(share)
             .collect();
@@ -285,7 +290,7 @@ impl Source for SavepointTable {
 }
 
 #[derive(Clone)]
-struct Share {
+struct AssignedSplit {
     number: usize,
     /// How many of its rows were emitted.
     rows: u64,
@@ -294,8 +299,8 @@ struct Share {
 
 struct SavepointReader {
     table: String,
-    shares: Vec<Share>,
-    receiver: Receiver<Message>,
+    shares: Vec<AssignedSplit>,
+    receiver: Receiver<ReaderMessage>,
     /// Of a batch that had more rows than were asked for.
     rest: Option<(usize, Option<RecordBatch>)>,
 }
@@ -342,7 +347,7 @@ impl SourceReader for SavepointReader {
     }
 
     fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
-        let state = |share: &Share| SplitState {
+        let state = |share: &AssignedSplit| SplitState {
             split_id: share.number.to_string(),
             position: share.rows.to_le_bytes().to_vec(),
             finished: share.is_finished,

@@ -1,7 +1,7 @@
 //! Keys of rows: a batch's grouping columns to canonical bytes and hashes, and bytes back to columns. The byte form
 //! itself is `holdfast_common::keys`. Must not know operators or channels.
 
-use super::column::{Column, Kind, Lane, Values};
+use super::column::{PhysicalColumn, PhysicalSlice, PhysicalType, PhysicalValues};
 use crate::state::StateError;
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType;
@@ -45,13 +45,13 @@ impl KeyBatch {
         let rows = batch.num_rows();
         let columns = columns
             .iter()
-            .map(|c| Column::new(batch.column(*c)))
+            .map(|c| PhysicalColumn::new(batch.column(*c)))
             .collect::<Result<Vec<_>, _>>()?;
         self.ends.reserve(rows);
         self.hashes.reserve(rows);
         if let [
-            Column {
-                lane: Lane::I64(values),
+            PhysicalColumn {
+                lane: PhysicalSlice::I64(values),
                 nulls: None,
             },
         ] = &columns[..]
@@ -81,39 +81,39 @@ impl KeyBatch {
 
 /// Appends the canonical form of one value.
 #[inline]
-pub fn put_value(out: &mut Vec<u8>, column: &Column, row: usize) {
+pub fn put_value(out: &mut Vec<u8>, column: &PhysicalColumn, row: usize) {
     if column.is_null(row) {
         put_null(out);
         return;
     }
     match &column.lane {
-        Lane::I64(values) => put_i64(out, values[row]),
-        Lane::F64(values) => put_f64(out, values[row]),
-        Lane::I128(values) => put_i128(out, values[row]),
-        Lane::Bool(values) => put_bool(out, values.value(row)),
-        Lane::Bytes(offsets, data) => put_bytes(out, Lane::slice(offsets, data, row)),
+        PhysicalSlice::I64(values) => put_i64(out, values[row]),
+        PhysicalSlice::F64(values) => put_f64(out, values[row]),
+        PhysicalSlice::I128(values) => put_i128(out, values[row]),
+        PhysicalSlice::Bool(values) => put_bool(out, values.value(row)),
+        PhysicalSlice::Bytes(offsets, data) => put_bytes(out, PhysicalSlice::slice(offsets, data, row)),
     }
 }
 
 /// One decoded value.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Value {
-    /// See [`Lane::I64`].
+pub enum KeyField {
+    /// See [`PhysicalSlice::I64`].
     I64(i64),
-    /// See [`Lane::F64`].
+    /// See [`PhysicalSlice::F64`].
     F64(f64),
-    /// See [`Lane::I128`].
+    /// See [`PhysicalSlice::I128`].
     I128(i128),
-    /// See [`Lane::Bool`].
+    /// See [`PhysicalSlice::Bool`].
     Bool(bool),
-    /// See [`Lane::Bytes`].
+    /// See [`PhysicalSlice::Bytes`].
     Bytes(Vec<u8>),
 }
 
 fn head<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], StateError> {
     let (head, tail) = rest
         .split_first_chunk::<N>()
-        .ok_or_else(|| StateError("a key ends early".to_owned()))?;
+        .ok_or_else(|| StateError::Corrupt("a key ends early".to_owned()))?;
     *rest = tail;
     Ok(*head)
 }
@@ -122,26 +122,26 @@ fn head<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], StateError> {
 ///
 /// # Errors
 /// If the bytes are not canonical.
-pub fn take_value(rest: &mut &[u8], kind: Kind) -> Result<Option<Value>, StateError> {
+pub fn take_value(rest: &mut &[u8], kind: PhysicalType) -> Result<Option<KeyField>, StateError> {
     match head::<1>(rest)?[0] {
         0 => return Ok(None),
         1 => {}
-        other => return Err(StateError(format!("a key field starts with {other}"))),
+        other => return Err(StateError::Corrupt(format!("a key field starts with {other}"))),
     }
     Ok(Some(match kind {
-        Kind::I64 => Value::I64((u64::from_be_bytes(head(rest)?) ^ (1 << 63)) as i64),
-        Kind::F64 => {
+        PhysicalType::I64 => KeyField::I64((u64::from_be_bytes(head(rest)?) ^ (1 << 63)) as i64),
+        PhysicalType::F64 => {
             let ordered = u64::from_be_bytes(head(rest)?);
             let bits = if ordered >> 63 == 1 {
                 ordered ^ (1 << 63)
             } else {
                 !ordered
             };
-            Value::F64(f64::from_bits(bits))
+            KeyField::F64(f64::from_bits(bits))
         }
-        Kind::I128 => Value::I128((u128::from_be_bytes(head(rest)?) ^ (1 << 127)) as i128),
-        Kind::Bool => Value::Bool(head::<1>(rest)?[0] != 0),
-        Kind::Bytes => Value::Bytes(take_string(rest)?),
+        PhysicalType::I128 => KeyField::I128((u128::from_be_bytes(head(rest)?) ^ (1 << 127)) as i128),
+        PhysicalType::Bool => KeyField::Bool(head::<1>(rest)?[0] != 0),
+        PhysicalType::Bytes => KeyField::Bytes(take_string(rest)?),
     }))
 }
 
@@ -155,7 +155,7 @@ fn take_string(rest: &mut &[u8]) -> Result<Vec<u8>, StateError> {
         match head::<1>(rest)?[0] {
             0 => return Ok(out),
             0xff => out.push(0),
-            other => return Err(StateError(format!("0x00 {other:#04x} in a key"))),
+            other => return Err(StateError::Corrupt(format!("0x00 {other:#04x} in a key"))),
         }
     }
 }
@@ -163,7 +163,7 @@ fn take_string(rest: &mut &[u8]) -> Result<Vec<u8>, StateError> {
 /// Columns from canonical keys.
 #[derive(Debug)]
 pub struct KeyDecoder {
-    types: Vec<(DataType, Kind)>,
+    types: Vec<(DataType, PhysicalType)>,
 }
 
 impl KeyDecoder {
@@ -174,7 +174,7 @@ impl KeyDecoder {
     pub fn new(types: impl IntoIterator<Item = DataType>) -> Result<Self, StateError> {
         let types = types
             .into_iter()
-            .map(|t| Kind::of(&t).map(|k| (t, k)))
+            .map(|t| PhysicalType::of(&t).map(|k| (t, k)))
             .collect::<Result<_, _>>()?;
         Ok(Self { types })
     }
@@ -184,26 +184,29 @@ impl KeyDecoder {
     /// # Errors
     /// If a key is damaged.
     pub fn decode<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Result<Vec<ArrayRef>, StateError> {
-        let mut columns: Vec<(Values, Vec<bool>)> = self
+        let mut columns: Vec<(PhysicalValues, Vec<bool>)> = self
             .types
             .iter()
-            .map(|(_, k)| (Values::empty(*k), Vec::new()))
+            .map(|(_, k)| (PhysicalValues::empty(*k), Vec::new()))
             .collect();
         for mut key in keys {
             for ((_, kind), (values, valid)) in self.types.iter().zip(&mut columns) {
                 let value = take_value(&mut key, *kind)?;
                 valid.push(value.is_some());
                 match (value, &mut *values) {
-                    (Some(Value::I64(v)), Values::I64(out)) => out.push(v),
-                    (Some(Value::F64(v)), Values::F64(out)) => out.push(v),
-                    (Some(Value::I128(v)), Values::I128(out)) => out.push(v),
-                    (Some(Value::Bool(v)), Values::Bool(out)) => out.push(v),
-                    (Some(Value::Bytes(v)), out @ Values::Bytes(..)) => out.push_bytes(&v),
+                    (Some(KeyField::I64(v)), PhysicalValues::I64(out)) => out.push(v),
+                    (Some(KeyField::F64(v)), PhysicalValues::F64(out)) => out.push(v),
+                    (Some(KeyField::I128(v)), PhysicalValues::I128(out)) => out.push(v),
+                    (Some(KeyField::Bool(v)), PhysicalValues::Bool(out)) => out.push(v),
+                    (Some(KeyField::Bytes(v)), out @ PhysicalValues::Bytes(..)) => out.push_bytes(&v),
                     (_, out) => out.push_null(),
                 }
             }
             if !key.is_empty() {
-                return Err(StateError(format!("{} bytes too many in a key", key.len())));
+                return Err(StateError::Corrupt(format!(
+                    "{} bytes too many in a key",
+                    key.len()
+                )));
             }
         }
         columns
@@ -254,7 +257,7 @@ mod tests {
         .unwrap()
     }
 
-    fn cell() -> impl Strategy<Value = Row> {
+    fn cell() -> impl Strategy<KeyField = Row> {
         (
             any::<Option<i32>>(),
             proptest::option::of(-1e9f64..1e9).prop_map(|f| f.map(|v| if v == 0.0 { 0.0 } else { v })),

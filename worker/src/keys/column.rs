@@ -12,7 +12,7 @@ use arrow::datatypes::*;
 
 /// The values of a column; where it is null, any value stands.
 #[derive(Debug, Clone)]
-pub enum Lane {
+pub enum PhysicalSlice {
     /// Integers up to 64 bits, dates, times, timestamps.
     I64(ScalarBuffer<i64>),
     /// Floats.
@@ -27,29 +27,29 @@ pub enum Lane {
 
 /// A column's values and where they are.
 #[derive(Debug, Clone)]
-pub struct Column {
+pub struct PhysicalColumn {
     /// The values.
-    pub lane: Lane,
+    pub lane: PhysicalSlice,
     /// Where there is one.
     pub nulls: Option<NullBuffer>,
 }
 
-/// Which [`Lane`] a type has.
+/// Which [`PhysicalSlice`] a type has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    /// See [`Lane::I64`].
+pub enum PhysicalType {
+    /// See [`PhysicalSlice::I64`].
     I64,
-    /// See [`Lane::F64`].
+    /// See [`PhysicalSlice::F64`].
     F64,
-    /// See [`Lane::I128`].
+    /// See [`PhysicalSlice::I128`].
     I128,
-    /// See [`Lane::Bool`].
+    /// See [`PhysicalSlice::Bool`].
     Bool,
-    /// See [`Lane::Bytes`].
+    /// See [`PhysicalSlice::Bytes`].
     Bytes,
 }
 
-impl Kind {
+impl PhysicalType {
     /// The kind of a type.
     ///
     /// # Errors
@@ -66,7 +66,7 @@ impl Kind {
             T::Boolean | T::Null => Self::Bool,
             T::Utf8 | T::Binary | T::List(_) | T::Map(..) | T::Struct(_) => Self::Bytes,
             other => {
-                return Err(StateError(format!(
+                return Err(StateError::UnsupportedType(format!(
                     "type {other} is not supported as a key or in an aggregate"
                 )));
             }
@@ -74,7 +74,7 @@ impl Kind {
     }
 }
 
-impl Lane {
+impl PhysicalSlice {
     /// The byte string of a row.
     #[must_use]
     pub fn slice<'a>(offsets: &OffsetBuffer<i32>, data: &'a Buffer, row: usize) -> &'a [u8] {
@@ -82,11 +82,11 @@ impl Lane {
     }
 }
 
-fn widen<T: ArrowPrimitiveType>(array: &dyn Array) -> Lane
+fn widen<T: ArrowPrimitiveType>(array: &dyn Array) -> PhysicalSlice
 where
     T::Native: Into<i64>,
 {
-    Lane::I64(
+    PhysicalSlice::I64(
         array
             .as_primitive::<T>()
             .values()
@@ -96,15 +96,15 @@ where
     )
 }
 
-fn same<T: ArrowPrimitiveType<Native = i64>>(array: &dyn Array) -> Lane {
-    Lane::I64(array.as_primitive::<T>().values().clone())
+fn same<T: ArrowPrimitiveType<Native = i64>>(array: &dyn Array) -> PhysicalSlice {
+    PhysicalSlice::I64(array.as_primitive::<T>().values().clone())
 }
 
-impl Column {
+impl PhysicalColumn {
     /// Reads an array.
     ///
     /// # Errors
-    /// As [`Kind::of`].
+    /// As [`PhysicalType::of`].
     pub fn new(array: &ArrayRef) -> Result<Self, StateError> {
         use DataType as T;
         use TimeUnit as U;
@@ -130,24 +130,28 @@ impl Column {
             T::Duration(U::Millisecond) => same::<DurationMillisecondType>(array),
             T::Duration(U::Microsecond) => same::<DurationMicrosecondType>(array),
             T::Duration(U::Nanosecond) => same::<DurationNanosecondType>(array),
-            T::Float64 => Lane::F64(array.as_primitive::<Float64Type>().values().clone()),
-            T::Float32 => Lane::F64(collect(array.as_primitive::<Float32Type>(), f64::from)),
-            T::UInt64 => Lane::I128(collect(array.as_primitive::<UInt64Type>(), i128::from)),
-            T::Decimal32(..) => Lane::I128(collect(array.as_primitive::<Decimal32Type>(), i128::from)),
-            T::Decimal64(..) => Lane::I128(collect(array.as_primitive::<Decimal64Type>(), i128::from)),
-            T::Decimal128(..) => Lane::I128(array.as_primitive::<Decimal128Type>().values().clone()),
-            T::Boolean => Lane::Bool(array.as_boolean().values().clone()),
+            T::Float64 => PhysicalSlice::F64(array.as_primitive::<Float64Type>().values().clone()),
+            T::Float32 => PhysicalSlice::F64(collect(array.as_primitive::<Float32Type>(), f64::from)),
+            T::UInt64 => PhysicalSlice::I128(collect(array.as_primitive::<UInt64Type>(), i128::from)),
+            T::Decimal32(..) => {
+                PhysicalSlice::I128(collect(array.as_primitive::<Decimal32Type>(), i128::from))
+            }
+            T::Decimal64(..) => {
+                PhysicalSlice::I128(collect(array.as_primitive::<Decimal64Type>(), i128::from))
+            }
+            T::Decimal128(..) => PhysicalSlice::I128(array.as_primitive::<Decimal128Type>().values().clone()),
+            T::Boolean => PhysicalSlice::Bool(array.as_boolean().values().clone()),
             T::Utf8 => {
                 let strings = array.as_string::<i32>();
-                Lane::Bytes(strings.offsets().clone(), strings.values().clone())
+                PhysicalSlice::Bytes(strings.offsets().clone(), strings.values().clone())
             }
             T::Binary => {
                 let strings = array.as_binary::<i32>();
-                Lane::Bytes(strings.offsets().clone(), strings.values().clone())
+                PhysicalSlice::Bytes(strings.offsets().clone(), strings.values().clone())
             }
-            T::Null => Lane::Bool(BooleanBuffer::new_unset(array.len())),
+            T::Null => PhysicalSlice::Bool(BooleanBuffer::new_unset(array.len())),
             T::List(_) | T::Map(..) | T::Struct(_) => row::flatten(array)?,
-            other => return Err(Kind::of(other).err().unwrap_or_else(|| unexpected(other))),
+            other => return Err(PhysicalType::of(other).err().unwrap_or_else(|| unexpected(other))),
         };
         let nulls = array.logical_nulls().filter(|n| n.null_count() > 0);
         Ok(Self { lane, nulls })
@@ -168,17 +172,19 @@ impl Column {
             return self.is_null(a) == self.is_null(b);
         }
         match &self.lane {
-            Lane::I64(values) => values[a] == values[b],
-            Lane::F64(values) => values[a].to_bits() == values[b].to_bits(),
-            Lane::I128(values) => values[a] == values[b],
-            Lane::Bool(values) => values.value(a) == values.value(b),
-            Lane::Bytes(offsets, data) => Lane::slice(offsets, data, a) == Lane::slice(offsets, data, b),
+            PhysicalSlice::I64(values) => values[a] == values[b],
+            PhysicalSlice::F64(values) => values[a].to_bits() == values[b].to_bits(),
+            PhysicalSlice::I128(values) => values[a] == values[b],
+            PhysicalSlice::Bool(values) => values.value(a) == values.value(b),
+            PhysicalSlice::Bytes(offsets, data) => {
+                PhysicalSlice::slice(offsets, data, a) == PhysicalSlice::slice(offsets, data, b)
+            }
         }
     }
 }
 
 fn unexpected(data_type: &DataType) -> StateError {
-    StateError(format!("type {data_type} has no values here"))
+    StateError::UnsupportedType(format!("type {data_type} has no values here"))
 }
 
 fn collect<T: ArrowPrimitiveType, V: arrow::datatypes::ArrowNativeType>(
@@ -188,31 +194,31 @@ fn collect<T: ArrowPrimitiveType, V: arrow::datatypes::ArrowNativeType>(
     array.values().iter().map(|v| convert(*v)).collect()
 }
 
-/// Values to make an array of, the reverse of [`Lane`].
+/// Values to make an array of, the reverse of [`PhysicalSlice`].
 #[derive(Debug, Clone, PartialEq)]
-pub enum Values {
-    /// See [`Lane::I64`].
+pub enum PhysicalValues {
+    /// See [`PhysicalSlice::I64`].
     I64(Vec<i64>),
-    /// See [`Lane::F64`].
+    /// See [`PhysicalSlice::F64`].
     F64(Vec<f64>),
-    /// See [`Lane::I128`].
+    /// See [`PhysicalSlice::I128`].
     I128(Vec<i128>),
-    /// See [`Lane::Bool`].
+    /// See [`PhysicalSlice::Bool`].
     Bool(Vec<bool>),
-    /// See [`Lane::Bytes`]: the ends of the strings, and all strings.
+    /// See [`PhysicalSlice::Bytes`]: the ends of the strings, and all strings.
     Bytes(Vec<i32>, Vec<u8>),
 }
 
-impl Values {
+impl PhysicalValues {
     /// No values of a kind.
     #[must_use]
-    pub fn empty(kind: Kind) -> Self {
+    pub fn empty(kind: PhysicalType) -> Self {
         match kind {
-            Kind::I64 => Self::I64(Vec::new()),
-            Kind::F64 => Self::F64(Vec::new()),
-            Kind::I128 => Self::I128(Vec::new()),
-            Kind::Bool => Self::Bool(Vec::new()),
-            Kind::Bytes => Self::Bytes(vec![0], Vec::new()),
+            PhysicalType::I64 => Self::I64(Vec::new()),
+            PhysicalType::F64 => Self::F64(Vec::new()),
+            PhysicalType::I128 => Self::I128(Vec::new()),
+            PhysicalType::Bool => Self::Bool(Vec::new()),
+            PhysicalType::Bytes => Self::Bytes(vec![0], Vec::new()),
         }
     }
 
@@ -260,7 +266,7 @@ impl Values {
                 match data_type {
                     DataType::Utf8 => StringArray::try_new(offsets, data, nulls)
                         .map(|a| std::sync::Arc::new(a) as ArrayRef)
-                        .map_err(|e| StateError(e.to_string())),
+                        .map_err(StateError::from),
                     DataType::Binary => Ok(std::sync::Arc::new(BinaryArray::new(offsets, data, nulls))),
                     nested => row::unflatten(&offsets, &data, nulls, nested),
                 }
@@ -276,7 +282,8 @@ where
     let values = values
         .into_iter()
         .map(|v| {
-            T::Native::try_from(v).map_err(|_| StateError(format!("{v} does not fit type {}", T::DATA_TYPE)))
+            T::Native::try_from(v)
+                .map_err(|_| StateError::OutOfRange(format!("{v} does not fit type {}", T::DATA_TYPE)))
         })
         .collect::<Result<Vec<_>, _>>()?;
     Ok(std::sync::Arc::new(PrimitiveArray::<T>::new(
@@ -307,11 +314,11 @@ fn from_i64(
             from_i128(values.into_iter().map(i128::from).collect(), nulls, data_type)
         }
         T::Decimal128(..) => from_i128(values.into_iter().map(i128::from).collect(), nulls, data_type),
-        _ if Kind::of(data_type) == Ok(Kind::I64) => {
+        _ if matches!(PhysicalType::of(data_type), Ok(PhysicalType::I64)) => {
             // The remaining types are 64 bits wide: the same buffer under another type.
             let mut builder = arrow::array::ArrayData::builder(data_type.clone()).len(values.len());
             builder = builder.add_buffer(Buffer::from_vec(values)).nulls(nulls);
-            let data = builder.build().map_err(|e| StateError(e.to_string()))?;
+            let data = builder.build()?;
             Ok(arrow::array::make_array(data))
         }
         other => Err(unexpected(other)),
@@ -336,7 +343,9 @@ fn from_f64(
 fn fit<V: TryFrom<i128>>(values: Vec<i128>, data_type: &DataType) -> Result<Vec<V>, StateError> {
     values
         .into_iter()
-        .map(|v| V::try_from(v).map_err(|_| StateError(format!("{v} does not fit type {data_type}"))))
+        .map(|v| {
+            V::try_from(v).map_err(|_| StateError::OutOfRange(format!("{v} does not fit type {data_type}")))
+        })
         .collect()
 }
 
@@ -345,12 +354,8 @@ fn decimal<T: DecimalType>(
     precision: u8,
     scale: i8,
 ) -> Result<ArrayRef, StateError> {
-    let array = array
-        .with_precision_and_scale(precision, scale)
-        .map_err(|e| StateError(e.to_string()))?;
-    array
-        .validate_decimal_precision(precision)
-        .map_err(|e| StateError(e.to_string()))?;
+    let array = array.with_precision_and_scale(precision, scale)?;
+    array.validate_decimal_precision(precision)?;
     Ok(std::sync::Arc::new(array))
 }
 

@@ -3,9 +3,9 @@
 //! A value is 0 for NULL, or 1 and then: a number in little endian, a boolean's byte, or a length of four bytes and a string.
 //! An array is the string of its elements, a map that of its entries, a `ROW` that of its fields. Checkpoints hold this form.
 
-use super::column::{Column, Kind, Lane, Values};
+use super::column::{PhysicalColumn, PhysicalSlice, PhysicalType, PhysicalValues};
 use crate::state::StateError;
-use crate::state::bytes::Reader;
+use crate::state::bytes::StateReader;
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, StructArray};
 use arrow::buffer::{Buffer, NullBuffer, OffsetBuffer};
 use arrow::datatypes::{DataType, FieldRef};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// Writes the rows of some columns.
-pub struct RowEncoder(Vec<Column>);
+pub struct RowEncoder(Vec<PhysicalColumn>);
 
 impl RowEncoder {
     /// Over these columns.
@@ -26,7 +26,7 @@ impl RowEncoder {
     pub fn new(columns: &[ArrayRef]) -> Result<Self, StateError> {
         columns
             .iter()
-            .map(Column::new)
+            .map(PhysicalColumn::new)
             .collect::<Result<_, _>>()
             .map(Self)
     }
@@ -41,12 +41,12 @@ impl RowEncoder {
             }
             out.push(1);
             match &column.lane {
-                Lane::I64(values) => out.extend_from_slice(&values[row].to_le_bytes()),
-                Lane::F64(values) => out.extend_from_slice(&values[row].to_le_bytes()),
-                Lane::I128(values) => out.extend_from_slice(&values[row].to_le_bytes()),
-                Lane::Bool(values) => out.push(u8::from(values.value(row))),
-                Lane::Bytes(offsets, data) => {
-                    let value = Lane::slice(offsets, data, row);
+                PhysicalSlice::I64(values) => out.extend_from_slice(&values[row].to_le_bytes()),
+                PhysicalSlice::F64(values) => out.extend_from_slice(&values[row].to_le_bytes()),
+                PhysicalSlice::I128(values) => out.extend_from_slice(&values[row].to_le_bytes()),
+                PhysicalSlice::Bool(values) => out.push(u8::from(values.value(row))),
+                PhysicalSlice::Bytes(offsets, data) => {
+                    let value = PhysicalSlice::slice(offsets, data, row);
                     out.extend_from_slice(&(value.len() as u32).to_le_bytes());
                     out.extend_from_slice(value);
                 }
@@ -57,7 +57,7 @@ impl RowEncoder {
 
 /// Collects written rows into columns.
 pub struct RowDecoder {
-    columns: Vec<(DataType, Kind, Values, Vec<bool>)>,
+    columns: Vec<(DataType, PhysicalType, PhysicalValues, Vec<bool>)>,
     rows: usize,
     bytes: usize,
 }
@@ -69,8 +69,13 @@ impl RowDecoder {
     /// If a type cannot be kept.
     pub fn new(fields: &[FieldRef]) -> Result<Self, StateError> {
         let column = |field: &FieldRef| {
-            let kind = Kind::of(field.data_type())?;
-            Ok((field.data_type().clone(), kind, Values::empty(kind), Vec::new()))
+            let kind = PhysicalType::of(field.data_type())?;
+            Ok((
+                field.data_type().clone(),
+                kind,
+                PhysicalValues::empty(kind),
+                Vec::new(),
+            ))
         };
         Ok(Self {
             columns: fields.iter().map(column).collect::<Result<_, StateError>>()?,
@@ -97,24 +102,24 @@ impl RowDecoder {
     /// If the bytes are no row of these types.
     pub fn push(&mut self, row: &[u8]) -> Result<(), StateError> {
         self.bytes += row.len();
-        let mut from = Reader::new(row);
+        let mut from = StateReader::new(row);
         self.read(&mut from)?;
         from.finish()
     }
 
     #[inline]
-    fn read(&mut self, from: &mut Reader<'_>) -> Result<(), StateError> {
+    fn read(&mut self, from: &mut StateReader<'_>) -> Result<(), StateError> {
         self.rows += 1;
         for (_, _, values, valid) in &mut self.columns {
             let is_there = from.u8()? != 0;
             valid.push(is_there);
             match values {
                 values if !is_there => values.push_null(),
-                Values::I64(values) => values.push(from.i64()?),
-                Values::F64(values) => values.push(from.f64()?),
-                Values::I128(values) => values.push(from.i128()?),
-                Values::Bool(values) => values.push(from.u8()? != 0),
-                values @ Values::Bytes(..) => values.push_bytes(from.bytes()?),
+                PhysicalValues::I64(values) => values.push(from.i64()?),
+                PhysicalValues::F64(values) => values.push(from.f64()?),
+                PhysicalValues::I128(values) => values.push(from.i128()?),
+                PhysicalValues::Bool(values) => values.push(from.u8()? != 0),
+                values @ PhysicalValues::Bytes(..) => values.push_bytes(from.bytes()?),
             }
         }
         Ok(())
@@ -136,14 +141,14 @@ impl RowDecoder {
     pub fn finish(&mut self) -> Result<Vec<ArrayRef>, StateError> {
         (self.rows, self.bytes) = (0, 0);
         let columns = self.columns.iter_mut().map(|(ty, kind, values, valid)| {
-            std::mem::replace(values, Values::empty(*kind)).into_array(std::mem::take(valid), ty)
+            std::mem::replace(values, PhysicalValues::empty(*kind)).into_array(std::mem::take(valid), ty)
         });
         columns.collect()
     }
 }
 
 /// Each array, map or row as one string.
-pub(super) fn flatten(array: &ArrayRef) -> Result<Lane, StateError> {
+pub(super) fn flatten(array: &ArrayRef) -> Result<PhysicalSlice, StateError> {
     let (inner, offsets) = match array.data_type() {
         DataType::List(_) => {
             let list = array.as_list::<i32>();
@@ -165,9 +170,11 @@ pub(super) fn flatten(array: &ArrayRef) -> Result<Lane, StateError> {
             parts.for_each(|part| encoder.put(part, &mut data));
         }
         let end = i32::try_from(data.len());
-        ends.push(end.map_err(|_| StateError("nested values of one batch exceed 2 GiB".to_owned()))?);
+        ends.push(
+            end.map_err(|_| StateError::LimitExceeded("nested values of one batch exceed 2 GiB".to_owned()))?,
+        );
     }
-    Ok(Lane::Bytes(
+    Ok(PhysicalSlice::Bytes(
         OffsetBuffer::new(ends.into()),
         Buffer::from_vec(data),
     ))
@@ -185,12 +192,16 @@ pub(super) fn unflatten(
         DataType::List(element) => vec![element.clone()].into(),
         DataType::Map(entries, _) if let DataType::Struct(fields) = entries.data_type() => fields.clone(),
         DataType::Struct(fields) => fields.clone(),
-        other => return Err(StateError(format!("type {other} has no values here"))),
+        other => {
+            return Err(StateError::UnsupportedType(format!(
+                "type {other} has no values here"
+            )));
+        }
     };
     let mut decoder = RowDecoder::new(&fields)?;
     let mut ends = vec![0];
     for row in 0..rows {
-        let mut from = Reader::new(Lane::slice(strings, data, row));
+        let mut from = StateReader::new(PhysicalSlice::slice(strings, data, row));
         match ty {
             DataType::Struct(_) if from.remaining() == 0 => decoder.push_nulls(),
             DataType::Struct(_) => decoder.read(&mut from)?,

@@ -48,14 +48,14 @@ const HUGE_PAGES_FREE_BYTES_MIN: u64 = 1 << 30;
 
 /// What came of one look.
 #[derive(Debug)]
-pub struct Checked {
+pub struct MemoryCheck {
     /// The attempt that must stop now. It has its error.
     pub stop: Option<Arc<AttemptMemory>>,
     /// When to look again.
     pub next_in: Duration,
 }
 
-struct Stop {
+struct MemoryVictim {
     attempt: AttemptId,
     at_ms: u64,
     error: String,
@@ -68,7 +68,7 @@ pub struct MemoryGuard {
     retained: Arc<RetainedState>,
     /// The worker's name.
     name: String,
-    stops: BTreeMap<JobId, Stop>,
+    stops: BTreeMap<JobId, MemoryVictim>,
     /// When an attempt was stopped last, and the state of the others then.
     freeing: Option<(u64, u64)>,
     released_ms: u64,
@@ -174,8 +174,8 @@ impl MemoryGuard {
     }
 
     /// Looks at the memory once.
-    pub fn check(&mut self, attempts: &[Arc<AttemptMemory>], now_ms: u64) -> Checked {
-        let mut checked = Checked {
+    pub fn check(&mut self, attempts: &[Arc<AttemptMemory>], now_ms: u64) -> MemoryCheck {
+        let mut checked = MemoryCheck {
             stop: None,
             next_in: Duration::from_millis(INTERVAL_MS.1),
         };
@@ -292,7 +292,7 @@ impl MemoryGuard {
             .min(factor * demand_bytes(attempt))
             .max(attempt.bytes());
         // With less than a quarter more room the job would soon be stopped again.
-        let stop = Stop {
+        let stop = MemoryVictim {
             attempt: attempt.attempt,
             at_ms: now_ms,
             error: attempt.error.get_or_init(|| error).clone(),
@@ -348,3 +348,6 @@ impl MemoryGuard {
         });
     }
 }
+
+#[cfg(test)]
+mod tests;

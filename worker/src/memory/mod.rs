@@ -4,10 +4,8 @@
 
 mod account;
 mod guard;
-#[cfg(test)]
-mod guard_tests;
 mod limit;
 
 pub use account::{AttemptMemory, OperatorAccount, OperatorMemory};
-pub use guard::{Checked, MemoryGuard};
+pub use guard::{MemoryCheck, MemoryGuard};
 pub use limit::{MemoryUsage, ProcessMemory, ResidentMemory, limit_bytes};

@@ -1,19 +1,14 @@
 //! Filter, then projection. Must not know who planned the expressions.
 
+use super::FailureCause;
 use super::calc_by_key;
 use super::{Collector, Operator, OperatorError, batch_of};
 use arrow::array::{Array, AsArray, BooleanArray};
 use arrow::record_batch::RecordBatch;
-use holdfast_dataflow::expr::{ExprError, ExprRef, World};
+use holdfast_dataflow::expr::{ExprError, ExprRef, RuntimeContext};
 use holdfast_dataflow::operator::CalcSpec;
 use holdfast_dataflow::retractions::{CalcByKey, RetractionRule};
-use holdfast_dataflow::rows::{RowKind, Rows};
-
-impl From<ExprError> for OperatorError {
-    fn from(error: ExprError) -> Self {
-        Self::permanent(error.to_string())
-    }
-}
+use holdfast_dataflow::rows::{RowBatch, RowKind};
 
 /// The operator of a [`CalcSpec`].
 pub struct Calc {
@@ -39,7 +34,7 @@ impl Calc {
 
     /// Hands the time and random bits to the expressions that ask for them.
     #[must_use]
-    pub fn in_world(mut self, world: &World) -> Self {
+    pub fn with_runtime_context(mut self, world: &RuntimeContext) -> Self {
         for expr in self
             .spec
             .projection
@@ -47,7 +42,7 @@ impl Calc {
             .flatten()
             .chain(&mut self.spec.filter)
         {
-            if let Some(drawing) = expr.in_world(world) {
+            if let Some(drawing) = expr.with_runtime_context(world) {
                 *expr = drawing;
             }
         }
@@ -58,7 +53,7 @@ impl Calc {
     ///
     /// # Errors
     /// If an expression has no value for some row.
-    pub fn apply(&self, rows: Rows) -> Result<Rows, OperatorError> {
+    pub fn apply(&self, rows: RowBatch) -> Result<RowBatch, OperatorError> {
         if let Some(by_key) = &self.by_key
             && rows
                 .kinds
@@ -83,7 +78,7 @@ impl Calc {
             .map(|e| e.evaluate(&rows.batch))
             .collect::<Result<Vec<_>, _>>()
             .map_err(|error| projection_error(error, projection, &rows))?;
-        Ok(Rows {
+        Ok(RowBatch {
             batch: batch_of(&self.spec.schema, columns, rows.len())?,
             kinds: rows.kinds,
         })
@@ -91,7 +86,7 @@ impl Calc {
 }
 
 /// Names the likely cause if a projection fails only for deletions: their values may be missing in the source.
-fn projection_error(error: ExprError, projection: &[ExprRef], rows: &Rows) -> OperatorError {
+fn projection_error(error: ExprError, projection: &[ExprRef], rows: &RowBatch) -> OperatorError {
     let is_no_delete = (0..rows.len()).map(|row| Some(rows.kind(row) != RowKind::Delete));
     let others = rows.clone().filter(&is_no_delete.collect());
     let only_deletes_fail = others.is_ok_and(|others| {
@@ -100,10 +95,7 @@ fn projection_error(error: ExprError, projection: &[ExprRef], rows: &Rows) -> Op
     if !only_deletes_fail {
         return error.into();
     }
-    OperatorError::permanent(format!(
-        "{error}; the row is a deletion, whose 'before' may hold only the source's key: \
-         with PostgreSQL run ALTER TABLE … REPLICA IDENTITY FULL"
-    ))
+    FailureCause::PartialDelete(error).into()
 }
 
 /// The values of a boolean expression.
@@ -111,12 +103,17 @@ pub(super) fn condition(expr: &ExprRef, batch: &RecordBatch) -> Result<BooleanAr
     let values = expr.evaluate(batch)?;
     values.as_boolean_opt().cloned().ok_or_else(|| {
         let (text, ty) = (expr.describe(), values.data_type());
-        OperatorError::permanent(format!("filter {text} is of type {ty}, not boolean"))
+        OperatorError::invalid_plan(format!("filter {text} is of type {ty}, not boolean"))
     })
 }
 
 impl Operator for Calc {
-    fn on_rows(&mut self, _input: usize, rows: Rows, out: &mut dyn Collector) -> Result<(), OperatorError> {
+    fn on_rows(
+        &mut self,
+        _input: usize,
+        rows: RowBatch,
+        out: &mut dyn Collector,
+    ) -> Result<(), OperatorError> {
         out.emit(self.apply(rows)?)
     }
 }

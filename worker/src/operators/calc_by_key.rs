@@ -12,11 +12,15 @@ use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::expr::ExprRef;
 use holdfast_dataflow::operator::CalcSpec;
 use holdfast_dataflow::retractions::CalcByKey;
-use holdfast_dataflow::rows::Rows;
+use holdfast_dataflow::rows::RowBatch;
 
 /// Filters and projects one batch.
-pub(super) fn apply(spec: &CalcSpec, by_key: &CalcByKey, mut rows: Rows) -> Result<Rows, OperatorError> {
-    let exact_rows = |rows: &Rows| {
+pub(super) fn apply(
+    spec: &CalcSpec,
+    by_key: &CalcByKey,
+    mut rows: RowBatch,
+) -> Result<RowBatch, OperatorError> {
+    let exact_rows = |rows: &RowBatch| {
         let is_exact = (0..rows.len()).map(|row| !by_key.inexact.include(rows.kind(row)));
         BooleanArray::from(is_exact.collect::<Vec<_>>())
     };
@@ -52,7 +56,7 @@ pub(super) fn apply(spec: &CalcSpec, by_key: &CalcByKey, mut rows: Rows) -> Resu
             values => values?,
         });
     }
-    Ok(Rows {
+    Ok(RowBatch {
         batch: batch_of(&spec.schema, columns, rows.len())?,
         kinds: rows.kinds,
     })

@@ -7,7 +7,7 @@ use crate::flow::meter::{Meters, Stopwatch};
 use crate::flow::rounds::Rounds;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{Committable, Readiness};
-use holdfast_dataflow::rows::Rows;
+use holdfast_dataflow::rows::RowBatch;
 use std::time::Duration;
 
 /// An operator with the identity of its state.
@@ -43,7 +43,7 @@ struct Downstream<'a> {
 }
 
 impl Collector for Downstream<'_> {
-    fn emit(&mut self, rows: Rows) -> Result<(), OperatorError> {
+    fn emit(&mut self, rows: RowBatch) -> Result<(), OperatorError> {
         self.give(0, rows)
     }
 
@@ -53,7 +53,7 @@ impl Collector for Downstream<'_> {
 }
 
 impl Downstream<'_> {
-    fn give(&mut self, input: usize, rows: Rows) -> Result<(), OperatorError> {
+    fn give(&mut self, input: usize, rows: RowBatch) -> Result<(), OperatorError> {
         if rows.is_empty() {
             return Ok(());
         }
@@ -126,7 +126,7 @@ impl Chain {
     pub fn process(
         &mut self,
         input: usize,
-        rows: Rows,
+        rows: RowBatch,
         out: &mut dyn Collector,
     ) -> Result<(), OperatorError> {
         Downstream {
@@ -247,13 +247,13 @@ impl Chain {
     ///
     /// # Errors
     /// The attempt fails.
-    pub fn turn(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
+    pub fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let mut soonest = None;
         for (place, node) in (self.first..).zip(&mut self.nodes) {
             self.watch.switch(place);
             let turn = node
                 .operator
-                .turn(now_ms)
+                .poll(now_ms)
                 .map_err(|e| e.in_operator(&node.label))?;
             let Readiness::Ready(again) = turn else {
                 self.is_last_full = place == self.watch.last();
@@ -298,9 +298,9 @@ impl Chain {
     }
 
     /// A checkpoint is complete in the log.
-    pub fn settled(&mut self, checkpoint: CheckpointId) {
+    pub fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
         for node in &mut self.nodes {
-            node.operator.settled(checkpoint);
+            node.operator.notify_checkpoint_complete(checkpoint);
         }
     }
 

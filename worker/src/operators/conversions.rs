@@ -1,15 +1,15 @@
 //! Converts the aggregates and rows that were stored before an update changed them. [`crate::state::layouts`] says when.
 
 use crate::aggregates::{AggregateCall, RetractableAccumulator};
-use crate::keys::column::Kind;
+use crate::keys::column::PhysicalType;
 use crate::state::StateError;
-use crate::state::bytes::Reader;
+use crate::state::bytes::StateReader;
 use arrow::datatypes::{Field, Schema};
 use holdfast_dataflow::compatibility::{PartsMapping, StateHistory, StatePart};
 use holdfast_dataflow::operator::AggregateSpec;
 
 fn misfit() -> StateError {
-    StateError("a stored value lacks an aggregate or a column of its layout".to_owned())
+    StateError::Corrupt("a stored value lacks an aggregate or a column of its layout".to_owned())
 }
 
 /// The aggregate that a description names.
@@ -17,20 +17,15 @@ fn misfit() -> StateError {
 /// # Errors
 /// If this build does not have it.
 pub fn stored_plan(part: &StatePart) -> Result<AggregateCall, StateError> {
-    let unknown = || StateError(format!("unknown aggregate {}", part.label));
+    let unknown = || StateError::Incompatible(format!("unknown aggregate {}", part.label));
     let aggregate = part.aggregate.as_ref().ok_or_else(unknown)?;
-    let argument = aggregate
-        .argument
-        .as_ref()
-        .map(|ty| ty.data_type())
-        .transpose()
-        .map_err(StateError)?;
+    let argument = aggregate.argument.as_ref().map(|ty| ty.data_type()).transpose()?;
     let spec = AggregateSpec {
         function: aggregate.function().ok_or_else(unknown)?,
         argument: argument.as_ref().map(|_| 0),
         filter: None,
         distinct: aggregate.distinct,
-        result: part.ty.data_type().map_err(StateError)?,
+        result: part.ty.data_type()?,
     };
     let fields: Vec<Field> = argument
         .into_iter()
@@ -82,13 +77,13 @@ impl AggregateConversions {
 
 /// For the rows of one input in one layout, in the form of [`crate::keys::row`].
 pub struct RowConversion {
-    stored: Vec<Kind>,
+    stored: Vec<PhysicalType>,
     from: Vec<Option<usize>>,
 }
 
 impl RowConversion {
     fn new(parts: &PartsMapping) -> Result<Self, StateError> {
-        let kind = |part: &StatePart| Kind::of(&part.ty.data_type().map_err(StateError)?);
+        let kind = |part: &StatePart| PhysicalType::of(&part.ty.data_type()?);
         Ok(Self {
             stored: parts.stored.iter().map(kind).collect::<Result<_, _>>()?,
             from: parts.from.clone(),
@@ -105,15 +100,15 @@ impl RowConversion {
 
     /// The row with the current columns.
     pub fn convert(&self, row: &[u8]) -> Result<Vec<u8>, StateError> {
-        let (mut from, mut values) = (Reader::new(row), Vec::with_capacity(self.stored.len()));
+        let (mut from, mut values) = (StateReader::new(row), Vec::with_capacity(self.stored.len()));
         for kind in &self.stored {
             let start = row.len() - from.remaining();
             match kind {
                 _ if from.u8()? == 0 => {}
-                Kind::I64 | Kind::F64 => _ = from.i64()?,
-                Kind::I128 => _ = from.i128()?,
-                Kind::Bool => _ = from.u8()?,
-                Kind::Bytes => _ = from.bytes()?,
+                PhysicalType::I64 | PhysicalType::F64 => _ = from.i64()?,
+                PhysicalType::I128 => _ = from.i128()?,
+                PhysicalType::Bool => _ = from.u8()?,
+                PhysicalType::Bytes => _ = from.bytes()?,
             }
             values.push(&row[start..row.len() - from.remaining()]);
         }

@@ -1,8 +1,12 @@
 //! Why an operator fails its attempt, and whether a restart can help.
 
 use crate::state::StateError;
+use arrow::error::ArrowError;
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::expr::ExprError;
+use std::error::Error;
 use std::fmt;
+use std::sync::Arc;
 
 /// Whether a restart can help.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,11 +17,90 @@ pub enum ErrorKind {
     Permanent,
 }
 
-/// Why an operator fails its attempt.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+/// What made an operator fail.
+#[derive(Debug, thiserror::Error)]
+pub enum FailureCause {
+    /// The operator's specification contradicts itself or its input schema.
+    #[error("{0}")]
+    InvalidPlan(String),
+    /// An input row cannot be processed.
+    #[error("{0}")]
+    InvalidRow(String),
+    /// An expression fails on a row.
+    #[error(transparent)]
+    Expression(#[from] ExprError),
+    /// An expression fails only on deletions, which may lack their non-key columns.
+    #[error(
+        "{0}; the row is a deletion, whose 'before' may hold only the source's key: \
+         with PostgreSQL run ALTER TABLE … REPLICA IDENTITY FULL"
+    )]
+    PartialDelete(#[source] ExprError),
+    /// Arrow cannot build a batch.
+    #[error(transparent)]
+    Arrow(#[from] ArrowError),
+    /// The state backend failed.
+    #[error(transparent)]
+    State(#[from] StateError),
+    /// A source, a sink or a lookup failed.
+    #[error("{action}: {source}")]
+    Connector {
+        /// What failed, such as `the source failed`.
+        action: &'static str,
+        /// What the connector reported.
+        source: ConnectorError,
+    },
+    /// Rows cannot be sent to another worker, or read from it.
+    #[error(transparent)]
+    Exchange(Box<dyn Error + Send + Sync>),
+    /// The task has exceeded a limit of the worker, such as its memory.
+    #[error("{0}")]
+    LimitExceeded(String),
+    /// Another thread of the worker has failed the task, for example after a lost connection.
+    #[error("{0}")]
+    Aborted(String),
+    /// The operator panicked.
+    #[error("panic: {0}")]
+    Panic(String),
+    /// A crash point was armed to fail.
+    #[error(transparent)]
+    Injected(std::io::Error),
+    /// An invariant of the worker does not hold.
+    #[error("{0}")]
+    Internal(String),
+}
+
+impl FailureCause {
+    fn kind(&self) -> ErrorKind {
+        match self {
+            Self::InvalidPlan(_)
+            | Self::InvalidRow(_)
+            | Self::Expression(_)
+            | Self::PartialDelete(_)
+            | Self::Arrow(_) => ErrorKind::Permanent,
+            Self::Connector { source, .. } => match source {
+                ConnectorError::Data(_) | ConnectorError::Definition(_) | ConnectorError::Conflict(_) => {
+                    ErrorKind::Permanent
+                }
+                ConnectorError::Io(_) | ConnectorError::Sync(_) | ConnectorError::Postponed(_) => {
+                    ErrorKind::Retriable
+                }
+            },
+            Self::State(_)
+            | Self::Exchange(_)
+            | Self::LimitExceeded(_)
+            | Self::Aborted(_)
+            | Self::Panic(_)
+            | Self::Injected(_)
+            | Self::Internal(_) => ErrorKind::Retriable,
+        }
+    }
+}
+
+/// Why an operator fails its attempt: the cause, and where it happened.
+#[derive(Debug, Clone)]
 pub struct OperatorError {
     kind: ErrorKind,
-    reason: String,
+    cause: Arc<FailureCause>,
     /// The operator with its script lines.
     operator: Option<String>,
     /// The input record at fault.
@@ -25,37 +108,36 @@ pub struct OperatorError {
 }
 
 impl OperatorError {
-    fn new(kind: ErrorKind, reason: String) -> Self {
-        Self {
-            kind,
-            reason,
-            operator: None,
-            origin: None,
-        }
+    /// See [`FailureCause::InvalidPlan`].
+    pub fn invalid_plan(message: impl Into<String>) -> Self {
+        FailureCause::InvalidPlan(message.into()).into()
     }
 
-    /// An error that the same input causes again.
-    pub fn permanent(reason: impl Into<String>) -> Self {
-        Self::new(ErrorKind::Permanent, reason.into())
+    /// See [`FailureCause::InvalidRow`].
+    pub fn invalid_row(message: impl Into<String>) -> Self {
+        FailureCause::InvalidRow(message.into()).into()
     }
 
-    /// An error that a restart may cure.
-    pub fn retriable(reason: impl Into<String>) -> Self {
-        Self::new(ErrorKind::Retriable, reason.into())
+    /// See [`FailureCause::Internal`].
+    pub fn internal(message: impl Into<String>) -> Self {
+        FailureCause::Internal(message.into()).into()
+    }
+
+    /// See [`FailureCause::Exchange`].
+    pub fn exchange(source: impl Error + Send + Sync + 'static) -> Self {
+        FailureCause::Exchange(Box::new(source)).into()
     }
 
     /// A connector's error, after the words that say what failed.
     #[must_use]
-    pub fn of_connector(what: &str, error: &ConnectorError) -> Self {
-        let kind = match error {
-            ConnectorError::Data(_) | ConnectorError::Definition(_) | ConnectorError::Conflict(_) => {
-                ErrorKind::Permanent
-            }
-            ConnectorError::Io(_) | ConnectorError::Sync(_) | ConnectorError::Postponed(_) => {
-                ErrorKind::Retriable
-            }
-        };
-        Self::new(kind, format!("{what}: {error}"))
+    pub fn connector(action: &'static str, source: ConnectorError) -> Self {
+        FailureCause::Connector { action, source }.into()
+    }
+
+    /// What made the operator fail.
+    #[must_use]
+    pub fn failure_cause(&self) -> &FailureCause {
+        &self.cause
     }
 
     /// Whether a restart can help.
@@ -90,7 +172,7 @@ impl fmt::Display for OperatorError {
         if let Some(operator) = &self.operator {
             write!(f, "{operator}: ")?;
         }
-        f.write_str(&self.reason)?;
+        write!(f, "{}", self.cause)?;
         match &self.origin {
             Some(origin) => write!(f, " (input: {origin})"),
             None => Ok(()),
@@ -98,15 +180,39 @@ impl fmt::Display for OperatorError {
     }
 }
 
-impl From<StateError> for OperatorError {
-    fn from(error: StateError) -> Self {
-        Self::retriable(error.0)
+impl Error for OperatorError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        Some(&*self.cause)
     }
 }
 
-impl From<arrow::error::ArrowError> for OperatorError {
-    fn from(error: arrow::error::ArrowError) -> Self {
-        Self::permanent(error.to_string())
+impl From<FailureCause> for OperatorError {
+    #[cold]
+    fn from(cause: FailureCause) -> Self {
+        Self {
+            kind: cause.kind(),
+            cause: Arc::new(cause),
+            operator: None,
+            origin: None,
+        }
+    }
+}
+
+impl From<StateError> for OperatorError {
+    fn from(error: StateError) -> Self {
+        FailureCause::from(error).into()
+    }
+}
+
+impl From<ArrowError> for OperatorError {
+    fn from(error: ArrowError) -> Self {
+        FailureCause::from(error).into()
+    }
+}
+
+impl From<ExprError> for OperatorError {
+    fn from(error: ExprError) -> Self {
+        FailureCause::from(error).into()
     }
 }
 
@@ -118,5 +224,22 @@ pub fn operator_label(name: &str, lines: &[u32]) -> String {
         [] => format!("operator '{name}'"),
         [line] => format!("operator '{name}' (script line {line})"),
         _ => format!("operator '{name}' (script lines {})", numbers.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cause_decides_whether_a_restart_can_help() {
+        let of_state = OperatorError::from(StateError::Cancelled).in_operator("operator 'Join'");
+        assert_eq!(of_state.kind(), ErrorKind::Retriable);
+        assert!(matches!(
+            of_state.failure_cause(),
+            FailureCause::State(StateError::Cancelled)
+        ));
+        assert_eq!(of_state.to_string(), "operator 'Join': the attempt was cancelled");
+        assert_eq!(OperatorError::invalid_row("bad").kind(), ErrorKind::Permanent);
     }
 }

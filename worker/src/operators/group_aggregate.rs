@@ -2,7 +2,7 @@
 //! and the row after it are one change if they belong to the same group.
 //!
 //! ```
-//! # use holdfast_worker::rehearsal::Example;
+//! # use holdfast_worker::testing::Example;
 //! let mut totals = Example::of("SELECT k, SUM(v) FROM a GROUP BY k");
 //! assert_eq!(totals.rows("+I 1 5, +I 1 2"), "+I 1 5, -U 1 5, +U 1 7");
 //! assert_eq!(totals.rows("-U 1 2, +U 1 3"), "-U 1 7, +U 1 8");
@@ -13,11 +13,11 @@ use super::unknown_retractions::UnknownRetractions;
 use super::{Collector, END_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
 use crate::aggregates::{AggregateCall, Direction, ResultBuilder, RetractableAccumulator, can_retract};
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
-use crate::keys::column::Column;
-use crate::state::bytes::{Reader, Writer};
-use crate::state::scan::Scan;
-use crate::state::table::{Short, Stored, Table};
-use crate::state::{Home, Restored, StateError};
+use crate::keys::column::PhysicalColumn;
+use crate::state::bytes::{StateReader, StateWriter};
+use crate::state::scan::TableScan;
+use crate::state::table::{SmallBytes, StateTable, StateValue};
+use crate::state::{RestoredState, StateBackend, StateError};
 use arrow::array::{ArrayRef, UInt32Array};
 use arrow::compute::{concat_batches, take};
 use arrow::datatypes::{Schema, SchemaRef};
@@ -25,7 +25,7 @@ use holdfast_common::CheckpointId;
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{AggregateFunction, GroupAggregateSpec};
-use holdfast_dataflow::rows::{RowKind, Rows};
+use holdfast_dataflow::rows::{RowBatch, RowKind};
 use prefetch_index::prefetch_index;
 use std::time::Duration;
 
@@ -52,10 +52,10 @@ pub struct GroupAggregate {
     /// The indexes of those whose result is a list.
     lists: Vec<usize>,
     schema: SchemaRef,
-    groups: Table<Group>,
+    groups: StateTable<GroupState>,
     keys: KeyBatch,
     /// Rows that are not worked yet, and how many they are.
-    held: Vec<Rows>,
+    held: Vec<RowBatch>,
     held_rows: usize,
     /// How many may be held, and how many once those are worked: the task's limit grows while rows are only collected.
     held_rows_max: usize,
@@ -72,17 +72,17 @@ pub struct GroupAggregate {
     /// Whether an update has added operators that start with all groups, and the groups that they have yet to get. No input
     /// and no barrier comes between, so a checkpoint has either none of these rows or all.
     fills: bool,
-    unsent: Option<Scan>,
+    unsent: Option<TableScan>,
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Group {
+pub(super) struct GroupState {
     rows: i64,
     /// One for each aggregate.
     pub(super) running: Box<[RetractableAccumulator]>,
 }
 
-impl Group {
+impl GroupState {
     /// How many values its lists have together.
     fn list_len(&self, lists: &[usize]) -> usize {
         let running = lists.iter().filter_map(|list| self.running.get(*list));
@@ -91,8 +91,8 @@ impl Group {
 }
 
 /// What a step did.
-struct Applied {
-    changes: Vec<Change>,
+struct StepResult {
+    changes: Vec<GroupChange>,
     /// The results that the changes name.
     results: Vec<ArrayRef>,
     /// Whether the changes name the results in ascending order.
@@ -102,13 +102,13 @@ struct Applied {
 }
 
 /// What some rows did to a group: one of the rows, and the places of the results before and after.
-struct Change {
+struct GroupChange {
     row: u32,
     before: Option<u32>,
     after: Option<u32>,
 }
 
-impl Change {
+impl GroupChange {
     #[inline]
     fn new(row: usize, before: Option<u32>) -> Self {
         Self {
@@ -120,20 +120,22 @@ impl Change {
 }
 
 /// The results of groups, as they were at some moments.
-struct Log<'a> {
+struct ResultLog<'a> {
     columns: Vec<ResultBuilder<'a>>,
     len: u32,
 }
 
-impl Log<'_> {
+impl ResultLog<'_> {
     /// The place of a group's results as they are now; none if it has no rows.
     #[inline(always)]
-    fn note(&mut self, group: &Group) -> Result<Option<u32>, StateError> {
+    fn note(&mut self, group: &GroupState) -> Result<Option<u32>, StateError> {
         if group.rows == 0 {
             return Ok(None);
         }
         if group.running.len() != self.columns.len() {
-            return Err(StateError("a group has the state of other aggregates".to_owned()));
+            return Err(StateError::Incompatible(
+                "a group has the state of other aggregates".to_owned(),
+            ));
         }
         for (column, running) in self.columns.iter_mut().zip(&group.running) {
             column.push(running)?;
@@ -152,22 +154,22 @@ impl GroupAggregate {
         spec: &GroupAggregateSpec,
         input: &Schema,
         schema: SchemaRef,
-        home: &Home,
+        backend: &StateBackend,
         feature_level: u32,
         unknown: UnknownRetractions,
     ) -> Result<Self, OperatorError> {
         let plan =
             |call| AggregateCall::new(call, input).map(|plan| plan.retracting(spec.retracts, feature_level));
         let plans: Vec<AggregateCall> = spec.aggregates.iter().map(plan).collect::<Result<_, _>>()?;
-        let conversions = AggregateConversions::new(&home.history, &plans, spec.retracts);
-        let convert = move |group: &mut Group, version| conversions.convert(&mut group.running, version);
+        let conversions = AggregateConversions::new(&backend.history, &plans, spec.retracts);
+        let convert = move |group: &mut GroupState, version| conversions.convert(&mut group.running, version);
         let is_list = |call: &usize| spec.aggregates[*call].function == AggregateFunction::List;
         Ok(Self {
             spec: spec.clone(),
             plans,
             lists: (0..spec.aggregates.len()).filter(is_list).collect(),
             schema,
-            groups: Table::new("groups", home, spec.ttl_ms)?.converting(convert)?,
+            groups: StateTable::new("groups", backend, spec.ttl_ms)?.converting(convert)?,
             keys: KeyBatch::default(),
             held: Vec::new(),
             held_rows: 0,
@@ -179,21 +181,21 @@ impl GroupAggregate {
             met: Vec::new(),
             awaited_rows: 0,
             unknown,
-            fills: !home.edit.fills.is_empty(),
+            fills: !backend.edit.fills.is_empty(),
             unsent: None,
         })
     }
 
     /// The next groups of a scan, as inserts.
-    fn scanned(&self, scan: &mut Scan) -> Result<Rows, OperatorError> {
+    fn scanned(&self, scan: &mut TableScan) -> Result<RowBatch, OperatorError> {
         let columns = self.plans.iter().map(ResultBuilder::new).collect();
-        let (mut log, mut keys, mut key_bytes) = (Log { columns, len: 0 }, Vec::new(), 0);
+        let (mut log, mut keys, mut key_bytes) = (ResultLog { columns, len: 0 }, Vec::new(), 0);
         while keys.len() < BATCH_ROWS
             && log.bytes() + key_bytes <= RESULT_BYTES_MAX
             && let Some((key, group)) = self.groups.next_scanned(scan)?
         {
             key_bytes += key.len();
-            keys.extend(log.note(&group)?.map(|_| Short::from_slice(key)));
+            keys.extend(log.note(&group)?.map(|_| SmallBytes::from_slice(key)));
         }
         let key_fields = self.schema.fields().iter().take(self.spec.keys.len());
         let decoder = KeyDecoder::new(key_fields.map(|field| field.data_type().clone()))?;
@@ -205,7 +207,7 @@ impl GroupAggregate {
     }
 
     /// All rows that are held, as one batch.
-    fn take_held(&mut self) -> Result<Rows, OperatorError> {
+    fn take_held(&mut self) -> Result<RowBatch, OperatorError> {
         let mut held = std::mem::take(&mut self.held);
         (self.held_rows, self.is_due) = (0, false);
         if held.len() == 1 {
@@ -215,11 +217,11 @@ impl GroupAggregate {
         let kinds = held
             .iter()
             .flat_map(|rows| (0..rows.len()).map(|row| rows.kind(row)));
-        Ok(Rows::new(batch, kinds.collect()))
+        Ok(RowBatch::new(batch, kinds.collect()))
     }
 
     /// Applies rows to their groups.
-    fn apply(&mut self, rows: &Rows) -> Result<Applied, StateError> {
+    fn apply(&mut self, rows: &RowBatch) -> Result<StepResult, StateError> {
         self.keys.fill(&rows.batch, &self.spec.keys)?;
         let arguments = self.plans.iter().map(|plan| plan.argument(&rows.batch));
         let arguments = arguments.collect::<Result<Vec<_>, _>>()?;
@@ -227,7 +229,10 @@ impl GroupAggregate {
         columns
             .iter_mut()
             .for_each(|column| column.reserve(2 * rows.len()));
-        let (mut log, mut changes) = (Log { columns, len: 0 }, Vec::<Change>::with_capacity(rows.len()));
+        let (mut log, mut changes) = (
+            ResultLog { columns, len: 0 },
+            Vec::<GroupChange>::with_capacity(rows.len()),
+        );
         let (mut slots, mut scratch, mut done) = (Vec::with_capacity(rows.len()), Vec::new(), rows.len());
         // The changes of groups that change once in this step, and the bytes of their results before it.
         let (mut coalesced, mut coalesced_bytes) = (Vec::new(), 0);
@@ -248,7 +253,7 @@ impl GroupAggregate {
                 self.groups.get(*later).prefetch();
             }
             let slot = slots[row];
-            let (group, adds) = (self.groups.get_mut(slot), rows.kind(row).adds());
+            let (group, adds) = (self.groups.get_mut(slot), rows.kind(row).is_accumulate());
             if !adds && !can_retract(group.rows, &mut group.running, &arguments, row, &mut scratch) {
                 self.unknown.count();
                 continue;
@@ -261,10 +266,10 @@ impl GroupAggregate {
                 self.met[slot as usize] = true;
                 coalesced.push(changes.len());
                 let bytes = log.bytes();
-                changes.push(Change::new(row, log.note(group)?));
+                changes.push(GroupChange::new(row, log.note(group)?));
                 coalesced_bytes += log.bytes() - bytes;
             } else if !coalesces && !completes_update {
-                changes.push(Change::new(row, log.note(group)?));
+                changes.push(GroupChange::new(row, log.note(group)?));
             }
             if group.rows == 0 {
                 group.running = self
@@ -280,7 +285,8 @@ impl GroupAggregate {
             if coalesces {
                 continue;
             }
-            completes_update = !adds && slots.get(row + 1) == Some(&slot) && rows.kind(row + 1).adds();
+            completes_update =
+                !adds && slots.get(row + 1) == Some(&slot) && rows.kind(row + 1).is_accumulate();
             if let Some(change) = changes.last_mut().filter(|_| !completes_update) {
                 change.after = log.note(group)?;
             }
@@ -291,7 +297,7 @@ impl GroupAggregate {
             .collect();
         let mut listed = 0;
         for (at, change) in coalesced.iter().enumerate() {
-            self.groups.fetch_ahead(&met, at, Group::prefetch);
+            self.groups.fetch_ahead(&met, at, GroupState::prefetch);
             self.met[met[at] as usize] = false;
             let group = self.groups.get(met[at]);
             listed += group.list_len(&self.lists);
@@ -304,13 +310,13 @@ impl GroupAggregate {
             0
         };
         self.unknown.report();
-        self.groups.settle()?;
+        self.groups.end_batch()?;
         let results = log
             .columns
             .into_iter()
             .map(ResultBuilder::finish)
             .collect::<Result<_, _>>()?;
-        Ok(Applied {
+        Ok(StepResult {
             changes,
             results,
             is_in_order: coalesced.is_empty(),
@@ -318,9 +324,12 @@ impl GroupAggregate {
         })
     }
 
-    fn emitted(&self, input: &Rows, applied: &Applied) -> Result<Rows, OperatorError> {
-        let Applied { changes, results, .. } = applied;
-        let columns = results.iter().map(Column::new).collect::<Result<Vec<_>, _>>()?;
+    fn emitted(&self, input: &RowBatch, applied: &StepResult) -> Result<RowBatch, OperatorError> {
+        let StepResult { changes, results, .. } = applied;
+        let columns = results
+            .iter()
+            .map(PhysicalColumn::new)
+            .collect::<Result<Vec<_>, _>>()?;
         // As in Flink, an update that changes nothing keeps state further down from expiring.
         let keeps_alive = self.spec.ttl_ms.is_some() && !columns.is_empty();
         let most = 2 * changes.len();
@@ -363,12 +372,20 @@ impl GroupAggregate {
             false => take(column, &places, None),
         });
         let columns = keys.chain(results).collect::<Result<_, _>>()?;
-        Ok(Rows::new(batch_of(&self.schema, columns, kinds.len())?, kinds))
+        Ok(RowBatch::new(
+            batch_of(&self.schema, columns, kinds.len())?,
+            kinds,
+        ))
     }
 }
 
 impl Operator for GroupAggregate {
-    fn on_rows(&mut self, _input: usize, rows: Rows, out: &mut dyn Collector) -> Result<(), OperatorError> {
+    fn on_rows(
+        &mut self,
+        _input: usize,
+        rows: RowBatch,
+        out: &mut dyn Collector,
+    ) -> Result<(), OperatorError> {
         if self.held.is_empty() {
             self.since_ms = self.now_ms;
             self.held_rows_max = self.next_held_rows_max;
@@ -394,7 +411,7 @@ impl Operator for GroupAggregate {
         Ok(())
     }
 
-    fn turn(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
+    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         self.now_ms = now_ms;
         let tick = self.groups.tick(now_ms);
         self.groups.tidy()?;
@@ -447,14 +464,14 @@ impl Operator for GroupAggregate {
         OperatorSnapshot::of(self.groups.capture())
     }
 
-    fn restore(&mut self, state: Restored<'_>) -> Result<(), OperatorError> {
+    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
         self.groups.restore(state)?;
         self.unsent = self.fills.then(|| self.groups.scan()).transpose()?;
         Ok(())
     }
 }
 
-impl Stored for Group {
+impl StateValue for GroupState {
     fn is_empty(&self) -> bool {
         self.rows == 0
     }
@@ -472,12 +489,12 @@ impl Stored for Group {
         (0..=self.running.len()).for_each(|at| prefetch_index(&self.running, at));
     }
 
-    fn encode(&self, out: &mut Writer) {
+    fn encode(&self, out: &mut StateWriter) {
         out.i64(self.rows);
         self.running.iter().for_each(|running| running.encode(out));
     }
 
-    fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+    fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError> {
         let (rows, mut running) = (from.i64()?, Vec::new());
         while from.remaining() > 0 {
             running.push(RetractableAccumulator::decode(from)?);

@@ -4,7 +4,7 @@
 //! task stands still without holding its slot's thread.
 //!
 //! ```
-//! # use holdfast_worker::rehearsal::Example;
+//! # use holdfast_worker::testing::Example;
 //! let mut asked = Example::of("SELECT x.k, b.v FROM (SELECT k, PROCTIME() AS now FROM a) x
 //!     LEFT JOIN b FOR SYSTEM_TIME AS OF x.now ON x.k = b.k");
 //! assert_eq!(asked.rows("+I 1 0"), "+I 1 null");
@@ -19,11 +19,11 @@ use arrow::compute::{take, take_arrays};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::{ConnectorError, Lookup, LookupResult, Readiness};
-use holdfast_dataflow::expr::World;
-use holdfast_dataflow::notes::Notes;
+use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::operator::LookupJoinSpec;
 use holdfast_dataflow::retractions::RetractionRule;
-use holdfast_dataflow::rows::Rows;
+use holdfast_dataflow::rows::RowBatch;
+use holdfast_dataflow::warnings::Warnings;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ pub struct LookupJoin {
     schema: SchemaRef,
     lookup: Box<dyn Lookup>,
     /// The table was asked for the first of them.
-    waiting: VecDeque<Rows>,
+    waiting: VecDeque<RowBatch>,
     /// Its answer. Ranges shrink as their pairs are emitted.
     found: Option<LookupResult>,
     /// Its next row, and whether that has had a pair.
@@ -45,14 +45,14 @@ pub struct LookupJoin {
     /// See [`RetractionRule::LookupByKey`].
     retracts_by_key: bool,
     /// Where retractions are counted, if their lookup must find the same values as before.
-    notes: Option<Arc<Notes>>,
+    notes: Option<Arc<Warnings>>,
 }
 
 /// A row of the input, and a row that was found or none.
 type Pair = (u32, Option<u32>);
 
 fn failed(error: ConnectorError) -> OperatorError {
-    OperatorError::of_connector("the lookup failed", &error)
+    OperatorError::connector("the lookup failed", error)
 }
 
 impl LookupJoin {
@@ -71,18 +71,18 @@ impl LookupJoin {
     }
 
     /// Treats retractions as the planner has decided.
-    pub(super) fn with_rule(mut self, rule: &RetractionRule, notes: Arc<Notes>) -> Self {
+    pub(super) fn with_rule(mut self, rule: &RetractionRule, notes: Arc<Warnings>) -> Self {
         self.retracts_by_key = matches!(rule, RetractionRule::LookupByKey);
         self.notes = matches!(rule, RetractionRule::ByValue).then_some(notes);
         self
     }
 
     /// Hands the time and random bits to a condition that asks for them.
-    pub(super) fn in_world(mut self, world: &World) -> Self {
+    pub(super) fn with_runtime_context(mut self, world: &RuntimeContext) -> Self {
         self.spec.condition = self
             .spec
             .condition
-            .map(|expr| expr.in_world(world).unwrap_or(expr));
+            .map(|expr| expr.with_runtime_context(world).unwrap_or(expr));
         self
     }
 
@@ -118,7 +118,7 @@ impl LookupJoin {
     }
 
     /// The next batch that comes of `input`.
-    fn step(&mut self, input: &Rows, found: &mut LookupResult) -> Result<Rows, OperatorError> {
+    fn step(&mut self, input: &RowBatch, found: &mut LookupResult) -> Result<RowBatch, OperatorError> {
         let (first, mut pairs) = (self.row, Vec::<Pair>::new());
         let mut room = fan_out::rows_max(input.batch.columns().iter().chain(found.rows.columns()));
         while self.row < input.len() && room > 0 {
@@ -140,16 +140,19 @@ impl LookupJoin {
             pairs = self.with_lone_rows(input, first, pairs);
         }
         let kinds = pairs.iter().map(|pair| input.kind(pair.0 as usize)).collect();
-        Ok(Rows::new(self.joined(&input.batch, &found.rows, &pairs)?, kinds))
+        Ok(RowBatch::new(
+            self.joined(&input.batch, &found.rows, &pairs)?,
+            kinds,
+        ))
     }
 
     /// Puts in the rows from `first` on that are done, have had no pair, and go on all the same.
-    fn with_lone_rows(&mut self, input: &Rows, first: usize, pairs: Vec<Pair>) -> Vec<Pair> {
+    fn with_lone_rows(&mut self, input: &RowBatch, first: usize, pairs: Vec<Pair>) -> Vec<Pair> {
         let (mut all, mut pairs) = (Vec::new(), pairs.into_iter().peekable());
         for row in first as u32..self.row as u32 {
             let before = all.len();
             all.extend(std::iter::from_fn(|| pairs.next_if(|pair| pair.0 == row)));
-            let goes_on = self.spec.outer || !input.kind(row as usize).adds();
+            let goes_on = self.spec.outer || !input.kind(row as usize).is_accumulate();
             if !std::mem::take(&mut self.has_pair) && all.len() == before && goes_on {
                 all.push((row, None));
             }
@@ -161,10 +164,15 @@ impl LookupJoin {
 }
 
 impl Operator for LookupJoin {
-    fn on_rows(&mut self, _input: usize, rows: Rows, _out: &mut dyn Collector) -> Result<(), OperatorError> {
+    fn on_rows(
+        &mut self,
+        _input: usize,
+        rows: RowBatch,
+        _out: &mut dyn Collector,
+    ) -> Result<(), OperatorError> {
         if let (Some(notes), Some(kinds)) = (&self.notes, &rows.kinds) {
-            let retractions = kinds.iter().filter(|kind| !kind.adds()).count();
-            notes.tell(LOOKED_UP_AGAIN, retractions as u64, || {
+            let retractions = kinds.iter().filter(|kind| !kind.is_accumulate()).count();
+            notes.report(LOOKED_UP_AGAIN, retractions as u64, || {
                 format!(
                     "table '{}'; a new job remembers what it has found if it looks the table up by its PRIMARY KEY",
                     self.spec.table.name
@@ -178,7 +186,7 @@ impl Operator for LookupJoin {
         }
     }
 
-    fn turn(&mut self, _now_ms: u64) -> Result<Readiness, OperatorError> {
+    fn poll(&mut self, _now_ms: u64) -> Result<Readiness, OperatorError> {
         if self.found.is_none() {
             self.found = self.lookup.poll_result().map_err(failed)?;
         }
@@ -248,7 +256,7 @@ mod tests {
     struct Emitted(Vec<(RowKind, i32, Option<i32>)>);
 
     impl Collector for Emitted {
-        fn emit(&mut self, rows: Rows) -> Result<(), OperatorError> {
+        fn emit(&mut self, rows: RowBatch) -> Result<(), OperatorError> {
             assert!(rows.len() <= BATCH_ROWS);
             let column = |place: usize| rows.batch.column(place).as_primitive::<Int32Type>().iter();
             let pairs = column(0).flatten().zip(column(1)).enumerate();
@@ -304,12 +312,12 @@ mod tests {
             let mut join = LookupJoin::new(&spec, numbers(&[&[], &[]]).schema(), Box::<Counting>::default());
             let (mut got, mut expected) = (Emitted(Vec::new()), Vec::new());
             for keys in &batches {
-                let rows = Rows::new(numbers(&[keys]), keys.iter().copied().map(kind).collect());
+                let rows = RowBatch::new(numbers(&[keys]), keys.iter().copied().map(kind).collect());
                 join.on_rows(0, rows, &mut got).unwrap();
             }
-            assert_eq!(join.turn(0), Ok(Readiness::Full));
+            assert_eq!(join.poll(0).unwrap(), Readiness::Full);
             while join.has_more() {
-                if join.turn(0) != Ok(Readiness::Full) {
+                if !matches!(join.poll(0), Ok(Readiness::Full)) {
                     join.drain(&mut got).unwrap();
                 }
             }

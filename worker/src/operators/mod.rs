@@ -24,25 +24,25 @@ mod watermark;
 mod watermark_holder;
 mod window;
 
-pub use build::{BuildError, Setting, build};
+pub use build::{BuildError, OperatorContext, build};
 pub use calc::Calc;
 pub use chain::{Chain, ChainNode};
-pub use error::{ErrorKind, OperatorError, operator_label};
+pub use error::{ErrorKind, FailureCause, OperatorError, operator_label};
 pub use origins::{BatchOrigins, RowTracer};
 pub use sink::SinkOperator;
-pub use source::{SourceHead, SourceTiming, SourceTurn};
+pub use source::{SourceHead, SourceStep, SourceTiming};
 pub(crate) use stored_rows::{StoredRows, stored_fields, stored_rows};
 pub use upsert::UpsertBuffer;
 pub use window::{GroupTimes, WindowAggregate, WindowAssign, WindowEnds};
 
 use crate::flow::rounds::Rounds;
-use crate::state::{KeyedCapture, Restored, StateError};
+use crate::state::{KeyedCapture, RestoredState, StateError};
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::{Committable, PrepareJob, Readiness};
-use holdfast_dataflow::rows::Rows;
+use holdfast_dataflow::rows::RowBatch;
 use holdfast_proto::snapshot::KeyGroupState;
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ pub trait Collector {
     ///
     /// # Errors
     /// If an operator downstream in the same task fails.
-    fn emit(&mut self, rows: Rows) -> Result<(), OperatorError>;
+    fn emit(&mut self, rows: RowBatch) -> Result<(), OperatorError>;
 
     /// Passes the watermark on, after everything that was emitted before.
     ///
@@ -108,7 +108,7 @@ impl OperatorSnapshot {
 }
 
 /// Why an operator gives no snapshot.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub enum SnapshotError {
     /// This checkpoint cannot be had; the task goes on.
     Declined(String),
@@ -121,7 +121,8 @@ pub enum SnapshotError {
 /// One operator of a chain. An error fails the attempt. A call emits one batch at most; more waits for [`Self::drain`].
 pub trait Operator: Send {
     /// Takes rows of the input with this number.
-    fn on_rows(&mut self, input: usize, rows: Rows, out: &mut dyn Collector) -> Result<(), OperatorError>;
+    fn on_rows(&mut self, input: usize, rows: RowBatch, out: &mut dyn Collector)
+    -> Result<(), OperatorError>;
 
     /// Event time has advanced on all inputs.
     fn on_watermark(&mut self, _watermark_ms: i64) -> Result<(), OperatorError> {
@@ -134,7 +135,7 @@ pub trait Operator: Send {
     }
 
     /// Tells the time, before each piece of work of the task. The answer is whether the operator takes rows, and until when.
-    fn turn(&mut self, _now_ms: u64) -> Result<Readiness, OperatorError> {
+    fn poll(&mut self, _now_ms: u64) -> Result<Readiness, OperatorError> {
         Ok(Readiness::Ready(None))
     }
 
@@ -186,12 +187,12 @@ pub trait Operator: Send {
     }
 
     /// Takes over captured state, before any input.
-    fn restore(&mut self, _state: Restored<'_>) -> Result<(), OperatorError> {
+    fn restore(&mut self, _state: RestoredState<'_>) -> Result<(), OperatorError> {
         Ok(())
     }
 
     /// A checkpoint is complete in the log.
-    fn settled(&mut self, _checkpoint: CheckpointId) {}
+    fn notify_checkpoint_complete(&mut self, _checkpoint: CheckpointId) {}
 
     /// The result of a prepare job.
     fn prepared(&mut self, _checkpoint: CheckpointId, _committables: Vec<Committable>) {}

@@ -5,7 +5,7 @@
 
 use super::{Calc, OperatorError};
 use holdfast_dataflow::rejection::RowOrigins;
-use holdfast_dataflow::rows::Rows;
+use holdfast_dataflow::rows::RowBatch;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -63,9 +63,9 @@ fn shortest_prefix(rows: usize, holds: impl Fn(usize) -> bool) -> usize {
 /// The error of the first row for which `apply` fails, with that row's origin. Unlike the error of the whole batch, it does
 /// not depend on where the batch begins and ends. `None` if no single row fails.
 pub(super) fn first_error(
-    rows: &Rows,
+    rows: &RowBatch,
     origins: Option<&BatchOrigins>,
-    apply: impl Fn(Rows) -> Result<Rows, OperatorError>,
+    apply: impl Fn(RowBatch) -> Result<RowBatch, OperatorError>,
 ) -> Option<OperatorError> {
     let row = shortest_prefix(rows.len(), |end| apply(rows.slice(0, end)).is_err()).checked_sub(1)?;
     let error = apply(rows.slice(row, 1)).err()?;
@@ -73,7 +73,7 @@ pub(super) fn first_error(
 }
 
 /// A batch whose rows have gone to the sink.
-struct Written {
+struct WrittenBatch {
     /// Their numbers at the sink.
     numbers: Range<u64>,
     origins: BatchOrigins,
@@ -81,12 +81,12 @@ struct Written {
     /// No row of it is a change. A sink of upserts drops and merges changes.
     is_append_only: bool,
     /// The rows themselves with their size, if a filter has dropped some.
-    filtered: Option<(Rows, usize)>,
+    filtered: Option<(RowBatch, usize)>,
 }
 
 #[derive(Default)]
-struct Recent {
-    batches: VecDeque<Written>,
+struct RecentBatches {
+    batches: VecDeque<WrittenBatch>,
     rows: usize,
     kept_bytes: usize,
 }
@@ -96,7 +96,7 @@ pub struct RowTracer {
     /// The Calcs at the start of the chain, with their labels.
     calcs: Vec<(String, Calc)>,
     /// `None` unless those lead straight to a sink that rejects rows.
-    recent: Option<Mutex<Recent>>,
+    recent: Option<Mutex<RecentBatches>>,
 }
 
 impl RowTracer {
@@ -109,7 +109,7 @@ impl RowTracer {
         }
     }
 
-    fn apply(&self, rows: Rows) -> Result<Rows, OperatorError> {
+    fn apply(&self, rows: RowBatch) -> Result<RowBatch, OperatorError> {
         self.calcs.iter().try_fold(rows, |rows, (label, calc)| {
             calc.apply(rows).map_err(|error| error.in_operator(label))
         })
@@ -117,12 +117,12 @@ impl RowTracer {
 
     /// The error of the first of these rows that a Calc fails on, if there is one.
     #[must_use]
-    pub fn first_error(&self, rows: &Rows, origins: Option<&BatchOrigins>) -> Option<OperatorError> {
+    pub fn first_error(&self, rows: &RowBatch, origins: Option<&BatchOrigins>) -> Option<OperatorError> {
         first_error(rows, origins, |rows| self.apply(rows))
     }
 
     /// Remembers that the sink was given these rows, less those that were filtered out, under these numbers.
-    pub fn written(&self, rows: Rows, origins: BatchOrigins, numbers: Range<u64>) {
+    pub fn written(&self, rows: RowBatch, origins: BatchOrigins, numbers: Range<u64>) {
         let Some(recent) = self.recent.as_ref().filter(|_| !numbers.is_empty()) else {
             return;
         };
@@ -135,7 +135,7 @@ impl RowTracer {
         let mut recent = recent.lock();
         recent.rows += count;
         recent.kept_bytes += filtered.as_ref().map_or(0, |(_, bytes)| *bytes);
-        recent.batches.push_back(Written {
+        recent.batches.push_back(WrittenBatch {
             numbers,
             origins,
             rows: count,
@@ -186,7 +186,7 @@ mod tests {
     use arrow::record_batch::RecordBatch;
     use std::sync::Arc;
 
-    fn numbers(values: Range<i64>) -> Rows {
+    fn numbers(values: Range<i64>) -> RowBatch {
         let column: ArrayRef = Arc::new(Int64Array::from_iter_values(values));
         RecordBatch::try_from_iter([("n", column)]).unwrap().into()
     }
@@ -198,10 +198,10 @@ mod tests {
     #[test]
     fn the_first_failing_row_is_named_wherever_the_batch_begins() {
         // Like an expression that meets the later of two bad values first.
-        let apply = |rows: Rows| {
+        let apply = |rows: RowBatch| {
             let values = rows.batch.column(0).as_primitive::<Int64Type>().values();
             match values.iter().rfind(|value| [41, 77].contains(*value)) {
-                Some(bad) => Err(OperatorError::permanent(format!("{bad} is bad"))),
+                Some(bad) => Err(OperatorError::invalid_row(format!("{bad} is bad"))),
                 None => Ok(rows),
             }
         };

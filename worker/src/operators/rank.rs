@@ -1,7 +1,7 @@
 //! The first rows of each key in some order: top-N, and with N = 1 the first or last row.
 //!
 //! ```
-//! # use holdfast_worker::rehearsal::Example;
+//! # use holdfast_worker::testing::Example;
 //! let mut best = Example::of("SELECT * FROM a QUALIFY ROW_NUMBER() OVER (PARTITION BY k ORDER BY v DESC) <= 2");
 //! assert_eq!(best.rows("+I 1 5, +I 1 3, +I 1 1, +I 1 4"), "+I 1 5, +I 1 3, -D 1 3, +I 1 4");
 //! assert_eq!(best.rows("-U 1 4, +U 1 6"), "-U 1 4, +U 1 6");
@@ -12,18 +12,18 @@ use super::time::{times_ms, window_closes_ms};
 use super::unknown_retractions::UnknownRetractions;
 use super::{Collector, NO_WATERMARK, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
 use crate::keys::canonical::{KeyBatch, put_value};
-use crate::keys::column::Column;
+use crate::keys::column::PhysicalColumn;
 use crate::keys::row::{RowDecoder, RowEncoder};
-use crate::state::bytes::{Reader, Writer};
-use crate::state::sequenced::{Item, Sequenced, Ties};
-use crate::state::table::{Slot, Stored, Table};
-use crate::state::{Home, Restored, StateError};
+use crate::state::bytes::{StateReader, StateWriter};
+use crate::state::sequenced::{Sequenced, SequencedItem, Ties};
+use crate::state::table::{EntryIndex, StateTable, StateValue};
+use crate::state::{RestoredState, StateBackend, StateError};
 use arrow::array::Int64Array;
 use arrow::datatypes::{Schema, SchemaRef};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{RankEmit, RankSpec};
-use holdfast_dataflow::rows::{RowKind, Rows};
+use holdfast_dataflow::rows::{RowBatch, RowKind};
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
@@ -33,11 +33,11 @@ pub struct Rank {
     spec: RankSpec,
     /// The indexes of the rows that are emitted.
     shown: Range<usize>,
-    table: Table<Ranking>,
+    table: StateTable<RankState>,
     keys: KeyBatch,
     /// A batch whose changes did not fit one step.
-    open: Option<Open>,
-    output: Output,
+    open: Option<PendingBatch>,
+    output: RankOutput,
     watermark_ms: i64,
     late_rows: u64,
     unknown: UnknownRetractions,
@@ -45,8 +45,8 @@ pub struct Rank {
 
 /// The rows of one key, the best first.
 #[derive(Clone, Default)]
-pub(super) struct Ranking {
-    rows: Sequenced<Ranked>,
+pub(super) struct RankState {
+    rows: Sequenced<RankedRow>,
     /// When the rows are final.
     due_ms: Option<i64>,
     /// The first row in time was emitted.
@@ -55,12 +55,12 @@ pub(super) struct Ranking {
 
 /// Bytes that sort as the row does, then the row.
 #[derive(Clone)]
-struct Ranked {
+struct RankedRow {
     bytes: Box<[u8]>,
     order_len: u32,
 }
 
-impl Item for Ranked {
+impl SequencedItem for RankedRow {
     #[inline]
     fn order(&self) -> &[u8] {
         &self.bytes[..self.order_len as usize]
@@ -72,9 +72,9 @@ impl Item for Ranked {
     }
 }
 
-impl Ranked {
+impl RankedRow {
     /// Completes `bytes`, which sort as the row does.
-    fn new(open: &Open, row: usize, bytes: &mut Vec<u8>) -> Self {
+    fn new(open: &PendingBatch, row: usize, bytes: &mut Vec<u8>) -> Self {
         let order_len = bytes.len() as u32;
         open.encoder.put(row, bytes);
         Self {
@@ -88,26 +88,26 @@ impl Ranked {
     }
 }
 
-struct Open {
-    rows: Rows,
+struct PendingBatch {
+    rows: RowBatch,
     encoder: RowEncoder,
-    order: Vec<Column>,
-    slots: Vec<Slot>,
+    order: Vec<PhysicalColumn>,
+    slots: Vec<EntryIndex>,
     /// When each row is final, unless changes are emitted at once.
     due_ms: Option<Vec<i64>>,
     next: usize,
 }
 
 /// Collects what is emitted.
-struct Output {
+struct RankOutput {
     schema: SchemaRef,
     decoder: RowDecoder,
     places: Option<Vec<i64>>,
     kinds: Vec<RowKind>,
 }
 
-impl Output {
-    fn push(&mut self, row: &Ranked, index: usize, kind: RowKind) -> Result<(), StateError> {
+impl RankOutput {
+    fn push(&mut self, row: &RankedRow, index: usize, kind: RowKind) -> Result<(), StateError> {
         if let Some(places) = &mut self.places {
             places.push(index as i64 + 1);
         }
@@ -118,8 +118,8 @@ impl Output {
     /// One row goes and another comes; either may be missing.
     fn replace(
         &mut self,
-        old: Option<&Ranked>,
-        new: Option<&Ranked>,
+        old: Option<&RankedRow>,
+        new: Option<&RankedRow>,
         index: usize,
         updates: bool,
     ) -> Result<(), StateError> {
@@ -135,7 +135,7 @@ impl Output {
     /// Emits what it changes that the row at `index` of `rows` has come, or is about to go.
     fn shift(
         &mut self,
-        rows: &Sequenced<Ranked>,
+        rows: &Sequenced<RankedRow>,
         shown: &Range<usize>,
         index: usize,
         adds: bool,
@@ -168,9 +168,9 @@ impl Output {
     /// rows between the two have moved. `is_update`: whether the input called it an update.
     fn exchange(
         &mut self,
-        rows: &Sequenced<Ranked>,
+        rows: &Sequenced<RankedRow>,
         shown: &Range<usize>,
-        old: &Ranked,
+        old: &RankedRow,
         (from, to): (usize, usize),
         is_update: bool,
     ) -> Result<(), StateError> {
@@ -197,13 +197,16 @@ impl Output {
         self.replace(before(leaves), rows.get(enters), enters, updates)
     }
 
-    fn finish(&mut self) -> Result<Rows, OperatorError> {
+    fn finish(&mut self) -> Result<RowBatch, OperatorError> {
         let mut columns = self.decoder.finish()?;
         if let Some(places) = &mut self.places {
             columns.push(Arc::new(Int64Array::from(std::mem::take(places))));
         }
         let kinds = std::mem::take(&mut self.kinds);
-        Ok(Rows::new(batch_of(&self.schema, columns, kinds.len())?, kinds))
+        Ok(RowBatch::new(
+            batch_of(&self.schema, columns, kinds.len())?,
+            kinds,
+        ))
     }
 }
 
@@ -212,20 +215,21 @@ impl Rank {
         spec: &RankSpec,
         input: &Schema,
         schema: SchemaRef,
-        home: &Home,
+        backend: &StateBackend,
         unknown: UnknownRetractions,
     ) -> Result<Self, OperatorError> {
         let index = |place: u64| usize::try_from(place).unwrap_or(usize::MAX);
         let is_windowed = matches!(spec.emit, RankEmit::AtWindowEnd { .. });
-        let conversions = RowConversion::all(&home.history, 0)?;
-        let convert = move |ranking: &mut Ranking, version: usize| ranking.convert(&conversions[version]);
+        let conversions = RowConversion::all(&backend.history, 0)?;
+        let convert = move |ranking: &mut RankState, version: usize| ranking.convert(&conversions[version]);
         Ok(Self {
             spec: spec.clone(),
             shown: index(spec.first.saturating_sub(1))..index(spec.last),
-            table: Table::new("ranks", home, spec.ttl_ms.filter(|_| !is_windowed))?.converting(convert)?,
+            table: StateTable::new("ranks", backend, spec.ttl_ms.filter(|_| !is_windowed))?
+                .converting(convert)?,
             keys: KeyBatch::default(),
             open: None,
-            output: Output {
+            output: RankOutput {
                 schema,
                 decoder: RowDecoder::new(input.fields())?,
                 places: spec.numbered.then(Vec::new),
@@ -246,7 +250,7 @@ impl Rank {
     }
 
     /// Replaces `out` with bytes that sort as a row does.
-    fn put_order(&self, open: &Open, row: usize, out: &mut Vec<u8>) {
+    fn put_order(&self, open: &PendingBatch, row: usize, out: &mut Vec<u8>) {
         out.clear();
         for (key, column) in self.spec.order.iter().zip(&open.order) {
             if column.is_null(row) {
@@ -262,7 +266,7 @@ impl Rank {
         }
     }
 
-    fn add(&mut self, open: &Open, row: usize, bytes: &mut Vec<u8>) -> Result<(), StateError> {
+    fn add(&mut self, open: &PendingBatch, row: usize, bytes: &mut Vec<u8>) -> Result<(), StateError> {
         let (slot, due_ms) = (open.slots[row], open.due_ms.as_ref().map(|due_ms| due_ms[row]));
         let ranking = self.table.get(slot);
         if ranking.is_done {
@@ -280,7 +284,7 @@ impl Rank {
             return Ok(());
         }
         let ranking = self.table.get_mut(slot);
-        ranking.rows.insert(index, Ranked::new(open, row, bytes), ties);
+        ranking.rows.insert(index, RankedRow::new(open, row, bytes), ties);
         match due_ms {
             Some(due_ms) => {
                 ranking.due_ms = Some(ranking.due_ms.map_or(due_ms, |known_ms| known_ms.min(due_ms)))
@@ -295,7 +299,7 @@ impl Rank {
 
     /// Applies a retraction, together with the next row if that adds to the same key: no other row enters the result between
     /// the two. Returns how many rows are done.
-    fn retract(&mut self, open: &Open, row: usize, bytes: &mut Vec<u8>) -> Result<usize, StateError> {
+    fn retract(&mut self, open: &PendingBatch, row: usize, bytes: &mut Vec<u8>) -> Result<usize, StateError> {
         let (slot, order_len) = (open.slots[row], bytes.len());
         open.encoder.put(row, bytes);
         let rows = &mut self.table.get_mut(slot).rows;
@@ -303,7 +307,7 @@ impl Rank {
             self.unknown.count();
             return Ok(1);
         };
-        if open.slots.get(row + 1) != Some(&slot) || !open.rows.kind(row + 1).adds() {
+        if open.slots.get(row + 1) != Some(&slot) || !open.rows.kind(row + 1).is_accumulate() {
             self.output.shift(rows, &self.shown, from, false)?;
             rows.remove(from);
             return Ok(1);
@@ -313,7 +317,7 @@ impl Rank {
         let ties = self.ties();
         let rows = &mut self.table.get_mut(slot).rows;
         let to = rows.index_for(bytes, ties);
-        rows.insert(to, Ranked::new(open, row + 1, bytes), ties);
+        rows.insert(to, RankedRow::new(open, row + 1, bytes), ties);
         let is_update = open.rows.kind(row) == RowKind::UpdateBefore;
         self.output
             .exchange(rows, &self.shown, &old, (from, to), is_update)?;
@@ -321,11 +325,11 @@ impl Rank {
     }
 
     /// Works rows until the output is full.
-    fn step(&mut self, open: &mut Open) -> Result<(), StateError> {
+    fn step(&mut self, open: &mut PendingBatch) -> Result<(), StateError> {
         let mut bytes = Vec::new();
         while open.next < open.slots.len() && !self.output.decoder.is_full() {
             self.put_order(open, open.next, &mut bytes);
-            if open.rows.kind(open.next).adds() {
+            if open.rows.kind(open.next).is_accumulate() {
                 self.add(open, open.next, &mut bytes)?;
                 open.next += 1;
             } else {
@@ -342,9 +346,9 @@ impl Rank {
             if self.output.decoder.is_full() {
                 break;
             }
-            let after = Ranking {
+            let after = RankState {
                 is_done: matches!(self.spec.emit, RankEmit::FirstInTime { .. }),
-                ..Ranking::default()
+                ..RankState::default()
             };
             let ranking = std::mem::replace(self.table.get_mut(slot), after);
             for (index, row) in ranking.rows.iter().enumerate().skip(self.shown.start) {
@@ -356,14 +360,19 @@ impl Rank {
 }
 
 impl Operator for Rank {
-    fn on_rows(&mut self, _input: usize, rows: Rows, out: &mut dyn Collector) -> Result<(), OperatorError> {
+    fn on_rows(
+        &mut self,
+        _input: usize,
+        rows: RowBatch,
+        out: &mut dyn Collector,
+    ) -> Result<(), OperatorError> {
         self.keys.fill(&rows.batch, &self.spec.keys)?;
         let order = self
             .spec
             .order
             .iter()
-            .map(|key| Column::new(rows.batch.column(key.column)));
-        self.open = Some(Open {
+            .map(|key| PhysicalColumn::new(rows.batch.column(key.column)));
+        self.open = Some(PendingBatch {
             encoder: RowEncoder::new(rows.batch.columns())?,
             order: order.collect::<Result<_, _>>()?,
             slots: self.table.load(&self.keys)?,
@@ -383,7 +392,7 @@ impl Operator for Rank {
         Ok(())
     }
 
-    fn turn(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
+    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let again = self.table.tick(now_ms);
         if self.open.is_none() {
             self.table.tidy()?;
@@ -404,7 +413,7 @@ impl Operator for Rank {
             None => self.emit_due()?,
         }
         if self.open.is_none() {
-            self.table.settle()?;
+            self.table.end_batch()?;
         }
         out.emit(self.output.finish()?)
     }
@@ -413,7 +422,7 @@ impl Operator for Rank {
         OperatorSnapshot::of(self.table.capture())
     }
 
-    fn restore(&mut self, state: Restored<'_>) -> Result<(), OperatorError> {
+    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
         self.watermark_ms = state.watermark_ms;
         Ok(self.table.restore(state)?)
     }
@@ -423,14 +432,14 @@ impl Operator for Rank {
     }
 }
 
-impl Ranking {
+impl RankState {
     pub(super) fn rows(&self) -> impl Iterator<Item = &[u8]> {
-        self.rows.iter().map(Ranked::row)
+        self.rows.iter().map(RankedRow::row)
     }
 
     pub(super) fn convert(&mut self, conversion: &RowConversion) -> Result<(), StateError> {
         for stored in std::mem::take(&mut self.rows).iter() {
-            self.rows.push(Ranked {
+            self.rows.push(RankedRow {
                 bytes: [stored.order(), &conversion.convert(stored.row())?]
                     .concat()
                     .into(),
@@ -441,7 +450,7 @@ impl Ranking {
     }
 }
 
-impl Stored for Ranking {
+impl StateValue for RankState {
     fn is_empty(&self) -> bool {
         self.rows.is_empty() && !self.is_done
     }
@@ -454,7 +463,7 @@ impl Stored for Ranking {
         self.due_ms
     }
 
-    fn encode(&self, out: &mut Writer) {
+    fn encode(&self, out: &mut StateWriter) {
         out.time(self.due_ms);
         out.u8(u8::from(self.is_done));
         for row in self.rows.iter() {
@@ -463,7 +472,7 @@ impl Stored for Ranking {
         }
     }
 
-    fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+    fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError> {
         let mut ranking = Self {
             due_ms: from.time()?,
             is_done: from.u8()? != 0,
@@ -472,7 +481,7 @@ impl Stored for Ranking {
         while from.remaining() > 0 {
             let order = from.bytes()?;
             let bytes: Box<[u8]> = [order, from.bytes()?].concat().into();
-            ranking.rows.push(Ranked {
+            ranking.rows.push(RankedRow {
                 bytes,
                 order_len: order.len() as u32,
             });

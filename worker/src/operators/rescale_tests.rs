@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::testing::{Input, result_schema, window_spec};
+use crate::fixtures::{Input, result_schema, window_spec};
 use arrow::array::AsArray;
 use arrow::datatypes::{Int64Type, TimestampMillisecondType};
 use holdfast_common::keygroup::{key_group, key_hash, range_of, subtask_of};

@@ -1,6 +1,7 @@
 //! The end of a chain: hands rows to a writer, and keeps what was prepared until a checkpoint that covers it is
 //! complete in the log. Must not commit anything: that is the leader's decision.
 
+use super::FailureCause;
 use super::{
     Collector, END_WATERMARK, ErrorKind, Operator, OperatorError, OperatorSnapshot, SnapshotError,
     UpsertBuffer,
@@ -10,7 +11,7 @@ use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::COMMITTABLES_PENDING_MAX;
 use holdfast_dataflow::connector::{Committable, ConnectorError, Readiness, SinkWriter};
-use holdfast_dataflow::rows::Rows;
+use holdfast_dataflow::rows::RowBatch;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -51,14 +52,14 @@ impl SinkOperator {
         Self { upserts, ..self }
     }
 
-    fn write(&mut self, rows: &Rows) -> Result<(), OperatorError> {
+    fn write(&mut self, rows: &RowBatch) -> Result<(), OperatorError> {
         self.rows.fetch_add(rows.len() as u64, Ordering::Relaxed);
         let written = match &rows.kinds {
             _ if rows.is_empty() => Ok(()),
             None => self.writer.write(&rows.batch),
             Some(kinds) => self.writer.write_changelog(&rows.batch, kinds),
         };
-        written.map_err(|e| self.failed("the sink refused rows", &e))
+        written.map_err(|e| self.failed("the sink refused rows", e))
     }
 
     /// For a writer whose rows no reader sees before they are committed.
@@ -72,8 +73,8 @@ impl SinkOperator {
 
     /// A permanent error is one that a dry run meets again, and a dry run writes only to sinks that stage their output. The
     /// others hold a rejected row in the next attempt.
-    fn failed(&self, what: &str, error: &ConnectorError) -> OperatorError {
-        let error = OperatorError::of_connector(what, error);
+    fn failed(&self, what: &'static str, error: ConnectorError) -> OperatorError {
+        let error = OperatorError::connector(what, error);
         match self.stages_output {
             true => error,
             false => error.with_kind(ErrorKind::Retriable),
@@ -96,18 +97,25 @@ impl SinkOperator {
             pending.extend(committables.iter().cloned());
         }
         if pending.len() > COMMITTABLES_PENDING_MAX {
-            return Err(SnapshotError::Failed(OperatorError::retriable(format!(
-                "{} outputs wait for a checkpoint to complete; none has since checkpoint {}",
-                pending.len(),
-                self.unsettled.keys().next().copied().unwrap_or_default()
-            ))));
+            return Err(SnapshotError::Failed(OperatorError::from(
+                FailureCause::LimitExceeded(format!(
+                    "{} outputs wait for a checkpoint to complete; none has since checkpoint {}",
+                    pending.len(),
+                    self.unsettled.keys().next().copied().unwrap_or_default()
+                )),
+            )));
         }
         Ok(pending)
     }
 }
 
 impl Operator for SinkOperator {
-    fn on_rows(&mut self, _input: usize, rows: Rows, _out: &mut dyn Collector) -> Result<(), OperatorError> {
+    fn on_rows(
+        &mut self,
+        _input: usize,
+        rows: RowBatch,
+        _out: &mut dyn Collector,
+    ) -> Result<(), OperatorError> {
         let ready = match &mut self.upserts {
             Some(upserts) => upserts.push(rows)?,
             None => Some(rows),
@@ -152,10 +160,10 @@ impl Operator for SinkOperator {
         Ok(())
     }
 
-    fn turn(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
+    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let buffer_due = self.upserts.as_mut().and_then(|upserts| upserts.tick(now_ms));
         let turn = self.writer.poll(now_ms);
-        Ok(match turn.map_err(|e| self.failed("the sink failed", &e))? {
+        Ok(match turn.map_err(|e| self.failed("the sink failed", e))? {
             Readiness::Ready(writer_due) => Readiness::Ready(writer_due.into_iter().chain(buffer_due).min()),
             Readiness::Full => Readiness::Full,
         })
@@ -167,7 +175,7 @@ impl Operator for SinkOperator {
             .writer
             .prepare(checkpoint)
             // Rows that could not be closed are lost to this attempt: only replaying brings them back.
-            .map_err(|e| SnapshotError::Failed(self.failed("the sink cannot prepare", &e)))?;
+            .map_err(|e| SnapshotError::Failed(self.failed("the sink cannot prepare", e)))?;
         if self.commits {
             self.unsettled.insert(checkpoint, None);
         }
@@ -178,7 +186,7 @@ impl Operator for SinkOperator {
         })
     }
 
-    fn settled(&mut self, checkpoint: CheckpointId) {
+    fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
         self.writer.notify_checkpoint_complete(checkpoint);
         self.unsettled = self.unsettled.split_off(&CheckpointId(checkpoint.0 + 1));
     }
@@ -225,19 +233,19 @@ mod tests {
     #[test]
     fn what_did_not_complete_rides_along_until_it_is_settled() {
         let mut sink = SinkOperator::new(Box::new(Nothing), true, Arc::default());
-        assert_eq!(pending(&mut sink, 1), Ok(vec![]));
+        assert_eq!(pending(&mut sink, 1).unwrap(), [0; 0]);
         // While the outcome of 1 is unknown, 2 would not cover all rows.
         assert!(matches!(pending(&mut sink, 2), Err(SnapshotError::Busy(_))));
         sink.prepared(CheckpointId(1), output(1));
-        assert_eq!(pending(&mut sink, 3), Ok(vec![1]));
+        assert_eq!(pending(&mut sink, 3).unwrap(), [1]);
         sink.prepared(CheckpointId(3), output(3));
-        assert_eq!(pending(&mut sink, 4), Ok(vec![1, 3]));
+        assert_eq!(pending(&mut sink, 4).unwrap(), [1, 3]);
         sink.prepared(CheckpointId(4), output(4));
-        sink.settled(CheckpointId(3));
-        assert_eq!(pending(&mut sink, 5), Ok(vec![4]));
+        sink.notify_checkpoint_complete(CheckpointId(3));
+        assert_eq!(pending(&mut sink, 5).unwrap(), [4]);
         sink.prepared(CheckpointId(5), Vec::new());
-        sink.settled(CheckpointId(5));
-        assert_eq!(pending(&mut sink, 6), Ok(vec![]));
+        sink.notify_checkpoint_complete(CheckpointId(5));
+        assert_eq!(pending(&mut sink, 6).unwrap(), [0; 0]);
     }
 
     /// Its file cannot be closed: the disk is full, say.
@@ -268,7 +276,7 @@ mod tests {
     #[test]
     fn a_sink_that_does_not_commit_keeps_nothing() {
         let mut sink = SinkOperator::new(Box::new(Nothing), false, Arc::default());
-        assert_eq!(pending(&mut sink, 1), Ok(vec![]));
-        assert_eq!(pending(&mut sink, 2), Ok(vec![]));
+        assert_eq!(pending(&mut sink, 1).unwrap(), [0; 0]);
+        assert_eq!(pending(&mut sink, 2).unwrap(), [0; 0]);
     }
 }

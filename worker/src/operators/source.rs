@@ -13,19 +13,19 @@ use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::{ConnectorError, SourcePoll, SourceReader};
-use holdfast_dataflow::expr::World;
+use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::operator::{SourceSpec, WatermarkSpec};
-use holdfast_dataflow::rows::Rows;
+use holdfast_dataflow::rows::RowBatch;
 use holdfast_proto::snapshot::SplitState;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// What a turn of a source brought.
 #[derive(Debug)]
-pub enum SourceTurn {
+pub enum SourceStep {
     /// Rows in the table's schema.
-    Rows(Rows),
-    /// The subtask's watermark; after [`SourceTurn::Idle`] it also says that the subtask is back.
+    Rows(RowBatch),
+    /// The subtask's watermark; after [`SourceStep::Idle`] it also says that the subtask is back.
     Watermark(i64),
     /// Every split has fallen silent: the subtask holds nobody back.
     Idle,
@@ -61,7 +61,7 @@ pub struct SourceHead {
     last_turn_ms: u64,
     waiting_ms: u64,
     /// What the last batch brought, if it could not go out at once: the rest of its rows, and watermarks between them.
-    held: VecDeque<SourceTurn>,
+    held: VecDeque<SourceStep>,
     /// The origins of the last batch's rows that have not been passed on.
     origins: Option<BatchOrigins>,
     /// For a seeded bug: what the last checkpoint saved.
@@ -127,10 +127,10 @@ impl SourceHead {
 
     /// Hands the time and random bits to computed columns and the watermark.
     #[must_use]
-    pub fn in_world(mut self, world: &World) -> Self {
-        self.computed = self.computed.map(|calc| calc.in_world(world));
+    pub fn with_runtime_context(mut self, world: &RuntimeContext) -> Self {
+        self.computed = self.computed.map(|calc| calc.with_runtime_context(world));
         if let Some(watermark) = &mut self.watermark
-            && let Some(drawing) = watermark.expression.in_world(world)
+            && let Some(drawing) = watermark.expression.with_runtime_context(world)
         {
             watermark.expression = drawing;
         }
@@ -162,7 +162,7 @@ impl SourceHead {
     ///
     /// # Errors
     /// The attempt fails.
-    pub fn turn(&mut self, now_ms: u64) -> Result<SourceTurn, OperatorError> {
+    pub fn step(&mut self, now_ms: u64) -> Result<SourceStep, OperatorError> {
         let since_last_ms = now_ms.saturating_sub(std::mem::replace(&mut self.last_turn_ms, now_ms));
         self.waited_ms += since_last_ms.min(self.waiting_ms);
         let due = self.due(now_ms);
@@ -175,44 +175,44 @@ impl SourceHead {
         }
         match self.poll().map_err(failed)? {
             SourcePoll::Batch(batch) => self.on_rows(batch.split, batch.rows.into()),
-            SourcePoll::Changes(batch, kinds) => self.on_rows(batch.split, Rows::new(batch.rows, kinds)),
+            SourcePoll::Changes(batch, kinds) => self.on_rows(batch.split, RowBatch::new(batch.rows, kinds)),
             SourcePoll::Pending(wanted) => {
                 let wait = self.wait(wanted);
                 if !wanted.is_zero() {
                     self.waiting_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1);
                 }
-                Ok(SourceTurn::Wait(wait))
+                Ok(SourceStep::Wait(wait))
             }
             SourcePoll::SplitFinished(split) => {
                 self.list_splits(&BTreeMap::new());
                 self.marks.finish(split);
-                Ok(SourceTurn::Again)
+                Ok(SourceStep::Again)
             }
             SourcePoll::End => Ok(self.on_end(now_ms)),
         }
     }
 
     /// The last watermark goes out before the end: beside an idle input, event time stays there.
-    fn on_end(&mut self, now_ms: u64) -> SourceTurn {
+    fn on_end(&mut self, now_ms: u64) -> SourceStep {
         if self.watermark.is_none() {
-            return SourceTurn::End;
+            return SourceStep::End;
         }
         self.holder.finish(now_ms, &self.marks);
         if self.marks.furthest_ms() <= self.emitted_ms {
-            return SourceTurn::End;
+            return SourceStep::End;
         }
         self.emitted_ms = self.marks.furthest_ms();
-        self.held.push_back(SourceTurn::End);
-        SourceTurn::Watermark(self.emitted_ms)
+        self.held.push_back(SourceStep::End);
+        SourceStep::Watermark(self.emitted_ms)
     }
 
-    fn on_rows(&mut self, split: usize, rows: Rows) -> Result<SourceTurn, OperatorError> {
+    fn on_rows(&mut self, split: usize, rows: RowBatch) -> Result<SourceStep, OperatorError> {
         if std::mem::take(&mut self.idle) {
-            self.held.push_back(SourceTurn::Watermark(self.emitted_ms));
+            self.held.push_back(SourceStep::Watermark(self.emitted_ms));
         }
         self.origins = self.reader.origins().map(BatchOrigins::new);
         self.take(split, rows)?;
-        Ok(self.held.pop_front().unwrap_or(SourceTurn::Again))
+        Ok(self.held.pop_front().unwrap_or(SourceStep::Again))
     }
 
     fn poll(&mut self) -> Result<SourcePoll, ConnectorError> {
@@ -225,7 +225,7 @@ impl SourceHead {
     }
 
     /// The watermark or the silence, when it is time for one.
-    fn due(&mut self, now_ms: u64) -> Option<SourceTurn> {
+    fn due(&mut self, now_ms: u64) -> Option<SourceStep> {
         self.watermark.as_ref()?;
         let waited = self.checked_at_ms.map(|at| now_ms.abs_diff(at));
         if self.holds_rows() || waited.is_some_and(|w| w < self.interval_ms) {
@@ -248,20 +248,20 @@ impl SourceHead {
         if combined > self.emitted_ms {
             self.emitted_ms = combined;
             self.idle = false;
-            return Some(SourceTurn::Watermark(combined));
+            return Some(SourceStep::Watermark(combined));
         }
         if is_waiting
             && !self.idle
             && (self.reader.has_no_assigned_splits() || self.marks.all_idle(self.waited_ms))
         {
             self.idle = true;
-            return Some(SourceTurn::Idle);
+            return Some(SourceStep::Idle);
         }
         None
     }
 
     /// Puts a batch's rows into `held`, and watermarks between them where a row would slip into a window that has ended.
-    fn take(&mut self, split: usize, rows: Rows) -> Result<(), OperatorError> {
+    fn take(&mut self, split: usize, rows: RowBatch) -> Result<(), OperatorError> {
         let rows = match &self.computed {
             Some(calc) => calc.apply(rows.clone()).map_err(|error| {
                 first_error(&rows, self.origins.as_ref(), |rows| calc.apply(rows)).unwrap_or(error)
@@ -277,14 +277,14 @@ impl SourceHead {
             for (row, watermark_ms) in self.observe(split, rows.batch.column(column), &marks)? {
                 if row > next {
                     self.held
-                        .push_back(SourceTurn::Rows(rows.slice(next, row - next)));
+                        .push_back(SourceStep::Rows(rows.slice(next, row - next)));
                 }
-                self.held.push_back(SourceTurn::Watermark(watermark_ms));
+                self.held.push_back(SourceStep::Watermark(watermark_ms));
                 next = row;
             }
         }
         let rest = rows.slice(next, rows.len() - next);
-        self.held.push_back(SourceTurn::Rows(rest));
+        self.held.push_back(SourceStep::Rows(rest));
         Ok(())
     }
 
@@ -357,7 +357,7 @@ impl SourceHead {
     ///
     /// # Errors
     /// Why the reader cannot say.
-    pub fn snapshot(&mut self) -> Result<Vec<SplitState>, String> {
+    pub fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
         if inject::bug(bugs::SOURCE_OFFSET_AHEAD)
             && let Ok(SourcePoll::Batch(batch)) = self.reader.poll(BATCH_ROWS)
         {
@@ -370,11 +370,8 @@ impl SourceHead {
         Ok(states)
     }
 
-    fn positions(&mut self) -> Result<Vec<SplitState>, String> {
-        let states = self
-            .reader
-            .snapshot()
-            .map_err(|e| format!("the source cannot snapshot: {e}"))?;
+    fn positions(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
+        let states = self.reader.snapshot()?;
         // A file that goes on growing has another split after each pause: those before it are not asked for again.
         let numbers = states
             .iter()
@@ -411,15 +408,14 @@ impl SourceHead {
     }
 
     /// A checkpoint is complete in the log.
-    pub fn settled(&mut self, checkpoint: CheckpointId) {
+    pub fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
         self.reader.notify_checkpoint_complete(checkpoint);
     }
 }
 
 fn failed(error: ConnectorError) -> OperatorError {
-    OperatorError::of_connector("the source failed", &error)
+    OperatorError::connector("the source failed", error)
 }
 
 #[cfg(test)]
-#[path = "source_tests.rs"]
 mod tests;

@@ -1,17 +1,17 @@
 //! An operator's stored state as rows, for people. It needs no plan: the checkpoint's description says what the state is.
 
 use super::conversions::{AggregateConversions, RowConversion, stored_plan};
-use super::group_aggregate::Group;
+use super::group_aggregate::GroupState;
 use super::join::KeyRows;
-use super::rank::Ranking;
+use super::rank::RankState;
 use super::upsert::Versions;
 use super::window::{KeyWindows, read_panes};
 use crate::aggregates::{AggregateCall, ResultBuilder, RetractableAccumulator};
 use crate::keys::canonical::KeyDecoder;
 use crate::keys::row::RowDecoder;
-use crate::state::bytes::Reader;
-use crate::state::table::{Short, Stored, Table};
-use crate::state::{Home, Restored, StateError};
+use crate::state::bytes::StateReader;
+use crate::state::table::{SmallBytes, StateTable, StateValue};
+use crate::state::{RestoredState, StateBackend, StateError};
 use arrow::array::{ArrayRef, StringArray, TimestampMillisecondArray};
 use arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
 use holdfast_dataflow::compatibility::{StateDescription, StatePart};
@@ -31,7 +31,7 @@ pub struct StoredRows {
 
 /// What one row of an operator's state is.
 #[derive(Clone, Copy)]
-enum Form {
+enum StateForm {
     Groups,
     Panes(i64),
     Windows,
@@ -41,7 +41,7 @@ enum Form {
     Sessions,
 }
 
-impl Form {
+impl StateForm {
     fn of(kind: &str, state: &StateDescription) -> Result<Self, StateError> {
         let form = match kind {
             "group-aggregate" => Self::Groups,
@@ -51,14 +51,16 @@ impl Form {
             "normalize" | "materialize" | "recall" => Self::Versions,
             "session-assign" => Self::Sessions,
             other => {
-                return Err(StateError(format!(
+                return Err(StateError::Incompatible(format!(
                     "this build cannot read the state of a '{other}' operator"
                 )));
             }
         };
         match state.inputs.len() == 1 + usize::from(matches!(form, Self::Join)) {
             true => Ok(form),
-            false => Err(StateError("the operator's description is damaged".to_owned())),
+            false => Err(StateError::Corrupt(
+                "the operator's description is damaged".to_owned(),
+            )),
         }
     }
 }
@@ -73,11 +75,7 @@ fn fields_of(parts: &[StatePart], prefix: &str) -> Result<Vec<FieldRef>, StateEr
             Some(_) => words.collect::<Vec<_>>().join("_").to_lowercase(),
             None => format!("{prefix}{}", part.label),
         };
-        Ok(Arc::new(Field::new(
-            name,
-            part.ty.data_type().map_err(StateError)?,
-            true,
-        )))
+        Ok(Arc::new(Field::new(name, part.ty.data_type()?, true)))
     };
     parts.iter().map(field).collect()
 }
@@ -87,7 +85,7 @@ fn fields_of(parts: &[StatePart], prefix: &str) -> Result<Vec<FieldRef>, StateEr
 /// # Errors
 /// If this build does not know the operator or one of its types.
 pub fn stored_fields(kind: &str, state: &StateDescription) -> Result<Vec<Field>, StateError> {
-    let form = Form::of(kind, state)?;
+    let form = StateForm::of(kind, state)?;
     let time = |name| {
         Arc::new(Field::new(
             name,
@@ -101,9 +99,9 @@ pub fn stored_fields(kind: &str, state: &StateDescription) -> Result<Vec<Field>,
         fields_of(&state.inputs[0].parts, "")?,
     );
     let fields = match form {
-        Form::Groups => [keys, parts].concat(),
-        Form::Panes(_) | Form::Windows => [keys, bounds, parts].concat(),
-        Form::Join => {
+        StateForm::Groups => [keys, parts].concat(),
+        StateForm::Panes(_) | StateForm::Windows => [keys, bounds, parts].concat(),
+        StateForm::Join => {
             let side = vec![Arc::new(Field::new("side", DataType::Utf8, true))];
             [
                 side,
@@ -112,8 +110,8 @@ pub fn stored_fields(kind: &str, state: &StateDescription) -> Result<Vec<Field>,
             ]
             .concat()
         }
-        Form::Ranks | Form::Versions => parts,
-        Form::Sessions => [parts, bounds].concat(),
+        StateForm::Ranks | StateForm::Versions => parts,
+        StateForm::Sessions => [parts, bounds].concat(),
     };
     let mut taken = BTreeSet::new();
     let distinct = |field: FieldRef| {
@@ -126,15 +124,15 @@ pub fn stored_fields(kind: &str, state: &StateDescription) -> Result<Vec<Field>,
     Ok(fields.into_iter().map(distinct).collect())
 }
 
-/// Reads the key groups of `home`.
+/// Reads the key groups of `backend`.
 ///
 /// # Errors
 /// If the state is damaged, or the storage fails.
 pub fn stored_rows(
     kind: &str,
     state: &StateDescription,
-    home: &Home,
-    restored: Restored<'_>,
+    backend: &StateBackend,
+    restored: RestoredState<'_>,
 ) -> Result<StoredRows, StateError> {
     let key_decoder = || {
         KeyDecoder::new(
@@ -156,26 +154,27 @@ pub fn stored_rows(
         .flat_map(|input| &input.paths)
         .any(|path| path.changes);
     let decoder = |input: usize| RowDecoder::new(&fields_of(&state.inputs[input].parts, "")?);
-    let conversions = |input| RowConversion::all(&home.history, input);
-    let source = Source {
+    let conversions = |input| RowConversion::all(&backend.history, input);
+    let source = CheckpointTable {
         state,
-        home,
+        backend,
         restored,
     };
-    let (keys, columns) = match Form::of(kind, state)? {
-        Form::Groups => {
+    let (keys, columns) = match StateForm::of(kind, state)? {
+        StateForm::Groups => {
             let plans = plans()?;
-            let conversions = AggregateConversions::new(&home.history, &plans, retracts);
+            let conversions = AggregateConversions::new(&backend.history, &plans, retracts);
             let mut rows = AggregateRows::new(&plans);
-            let convert = move |group: &mut Group, version| conversions.convert(&mut group.running, version);
+            let convert =
+                move |group: &mut GroupState, version| conversions.convert(&mut group.running, version);
             let keys = source.read("groups", convert, |key, group| {
                 rows.push(key, None, &group.running)
             })?;
             (keys, rows.finish(&key_decoder()?, false)?)
         }
-        Form::Windows => {
+        StateForm::Windows => {
             let plans = plans()?;
-            let conversions = AggregateConversions::new(&home.history, &plans, retracts);
+            let conversions = AggregateConversions::new(&backend.history, &plans, retracts);
             let mut rows = AggregateRows::new(&plans);
             let convert =
                 move |windows: &mut KeyWindows, version| windows.convert_aggregates(&conversions, version);
@@ -185,8 +184,8 @@ pub fn stored_rows(
             })?;
             (keys, rows.finish(&key_decoder()?, true)?)
         }
-        Form::Panes(pane_ms) => return pane_rows(pane_ms, plans()?.into(), &key_decoder()?, source),
-        Form::Join => {
+        StateForm::Panes(pane_ms) => return pane_rows(pane_ms, plans()?.into(), &key_decoder()?, source),
+        StateForm::Join => {
             let (conversions, mut decoders) =
                 ([conversions(0)?, conversions(1)?], [decoder(0)?, decoder(1)?]);
             let mut sides = Vec::new();
@@ -196,7 +195,7 @@ pub fn stored_rows(
                 for (side, name) in SIDES.into_iter().enumerate() {
                     let ttl_ms = state.ttl_ms.get(side).copied().flatten();
                     let by_ttl = ttl_ms.map_or(i64::MIN, |ttl_ms| clock_ms.saturating_sub(ttl_ms));
-                    let expired_ms = by_ttl.max(home.history.input_expired_ms(side));
+                    let expired_ms = by_ttl.max(backend.history.input_expired_ms(side));
                     for kept in rows.sides[side].iter().filter(|kept| kept.time_ms > expired_ms) {
                         decoders[side].push(kept.row)?;
                         decoders[1 - side].push_nulls();
@@ -211,15 +210,16 @@ pub fn stored_rows(
                 [vec![sides], decoders[0].finish()?, decoders[1].finish()?].concat(),
             )
         }
-        Form::Ranks => {
+        StateForm::Ranks => {
             let (conversions, mut decoder) = (conversions(0)?, decoder(0)?);
-            let convert = move |ranking: &mut Ranking, version: usize| ranking.convert(&conversions[version]);
+            let convert =
+                move |ranking: &mut RankState, version: usize| ranking.convert(&conversions[version]);
             let keys = source.read("ranks", convert, |_, ranking| {
                 ranking.rows().try_for_each(|row| decoder.push(row))
             })?;
             (keys, decoder.finish()?)
         }
-        Form::Versions => {
+        StateForm::Versions => {
             let (conversions, mut decoder) = (conversions(0)?, decoder(0)?);
             let convert =
                 move |versions: &mut Versions, version: usize| versions.convert(&conversions[version]);
@@ -228,13 +228,13 @@ pub fn stored_rows(
             })?;
             (keys, decoder.finish()?)
         }
-        Form::Sessions => {
+        StateForm::Sessions => {
             let (conversions, mut decoder, mut bounds) = (conversions(0)?, decoder(0)?, Vec::new());
             let convert =
                 move |windows: &mut KeyWindows, version: usize| windows.convert_rows(&conversions[version]);
             let keys = source.read("key windows", convert, |_, windows| {
                 for open in windows.open.iter() {
-                    let mut from = Reader::new(&open.rows);
+                    let mut from = StateReader::new(&open.rows);
                     while from.remaining() > 0 {
                         decoder.push(from.bytes()?)?;
                         bounds.push((open.start_ms, open.end_ms));
@@ -252,13 +252,13 @@ pub fn stored_rows(
 }
 
 /// A table in a checkpoint.
-struct Source<'a, 'r> {
+struct CheckpointTable<'a, 'r> {
     state: &'a StateDescription,
-    home: &'a Home,
-    restored: Restored<'r>,
+    backend: &'a StateBackend,
+    restored: RestoredState<'r>,
 }
 
-impl Source<'_, '_> {
+impl CheckpointTable<'_, '_> {
     /// The clock of its runs. Pieces hold nothing that had expired, apart from single rows of a join.
     fn clock_ms(&self) -> i64 {
         let tables = self.restored.stored.iter().flat_map(|stored| &stored.tables);
@@ -266,7 +266,7 @@ impl Source<'_, '_> {
     }
 
     /// Visits its values. The answer is their number.
-    fn read<V: Stored>(
+    fn read<V: StateValue>(
         self,
         name: &'static str,
         convert: impl Fn(&mut V, usize) -> Result<(), StateError> + Send + Sync + 'static,
@@ -278,8 +278,8 @@ impl Source<'_, '_> {
             .iter()
             .map(|ttl_ms| ttl_ms.unwrap_or(i64::MAX))
             .max();
-        let mut table =
-            Table::new(name, self.home, ttl_ms.filter(|ttl_ms| *ttl_ms < i64::MAX))?.converting(convert)?;
+        let mut table = StateTable::new(name, self.backend, ttl_ms.filter(|ttl_ms| *ttl_ms < i64::MAX))?
+            .converting(convert)?;
         table.restore(self.restored)?;
         let (mut scan, mut keys) = (table.scan()?, 0);
         while let Some((key, value)) = table.next_scanned(&mut scan)? {
@@ -292,7 +292,7 @@ impl Source<'_, '_> {
 
 /// Keys with their aggregates, and perhaps their windows.
 struct AggregateRows<'a> {
-    keys: Vec<Short>,
+    keys: Vec<SmallBytes>,
     bounds: Vec<(i64, i64)>,
     results: Vec<ResultBuilder<'a>>,
 }
@@ -312,7 +312,7 @@ impl<'a> AggregateRows<'a> {
         bounds: Option<(i64, i64)>,
         running: &[RetractableAccumulator],
     ) -> Result<(), StateError> {
-        self.keys.push(Short::from_slice(key));
+        self.keys.push(SmallBytes::from_slice(key));
         self.bounds.extend(bounds);
         self.results
             .iter_mut()
@@ -343,15 +343,15 @@ fn pane_rows(
     pane_ms: i64,
     plans: Arc<[AggregateCall]>,
     decoder: &KeyDecoder,
-    source: Source<'_, '_>,
+    source: CheckpointTable<'_, '_>,
 ) -> Result<StoredRows, StateError> {
     let (mut batches, mut keys) = (Vec::new(), BTreeSet::new());
-    for (start_ms, pane) in read_panes(pane_ms, &plans, source.home, source.restored)? {
+    for (start_ms, pane) in read_panes(pane_ms, &plans, source.backend, source.restored)? {
         let numbers: Vec<u32> = (0..pane.keys().len() as u32).collect();
         keys.extend(
             numbers
                 .iter()
-                .map(|number| Short::from_slice(pane.keys().get(*number))),
+                .map(|number| SmallBytes::from_slice(pane.keys().get(*number))),
         );
         let mut columns = decoder.decode(numbers.iter().map(|number| pane.keys().get(*number)))?;
         columns.extend(bound_columns(&vec![

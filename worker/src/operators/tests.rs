@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::testing::{Input, Row, aggregates, result_schema, window_spec};
+use crate::fixtures::{Input, Row, aggregates, result_schema, window_spec};
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, Decimal128Array, Float64Array, Int32Array, Int64Array,
 };

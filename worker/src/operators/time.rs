@@ -34,7 +34,7 @@ pub fn to_millis(array: &ArrayRef) -> Result<(ScalarBuffer<i64>, Option<NullBuff
             values.iter().map(|v| v.div_euclid(1_000_000)).collect()
         }
         other => {
-            return Err(OperatorError::permanent(format!(
+            return Err(OperatorError::invalid_plan(format!(
                 "an event-time column must be a timestamp, not {other}"
             )));
         }
@@ -49,7 +49,7 @@ pub fn to_millis(array: &ArrayRef) -> Result<(ScalarBuffer<i64>, Option<NullBuff
 pub fn times_ms(batch: &RecordBatch, column: usize) -> Result<ScalarBuffer<i64>, OperatorError> {
     match to_millis(batch.column(column))? {
         (times_ms, None) => Ok(times_ms),
-        _ => Err(OperatorError::permanent(format!(
+        _ => Err(OperatorError::invalid_row(format!(
             "the event time '{}' of a row is NULL; leave such rows out with WHERE, or give them a time with COALESCE",
             batch.schema().field(column).name()
         ))),
@@ -77,7 +77,7 @@ fn scaled<T: ArrowTimestampType>(
         .iter()
         .map(|v| {
             scale(*v).ok_or_else(|| {
-                OperatorError::permanent(format!("{v} ms is out of range for {}", T::DATA_TYPE))
+                OperatorError::invalid_row(format!("{v} ms is out of range for {}", T::DATA_TYPE))
             })
         })
         .collect::<Result<Vec<i64>, _>>()?;
@@ -92,7 +92,7 @@ fn scaled<T: ArrowTimestampType>(
 /// If the type is no timestamp, or a value out of its range.
 pub fn from_millis(values: &[i64], data_type: &DataType) -> Result<ArrayRef, OperatorError> {
     let DataType::Timestamp(unit, zone) = data_type else {
-        return Err(OperatorError::permanent(format!(
+        return Err(OperatorError::invalid_plan(format!(
             "a window bound must be a timestamp, not {data_type}"
         )));
     };

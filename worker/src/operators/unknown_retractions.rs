@@ -1,12 +1,12 @@
 //! Reports retractions of rows that an operator's state does not hold. The operator ignores them, because it retracts only
 //! what it has emitted; its result may then be stale, so `holdfast job` shows their number.
 
-use holdfast_dataflow::notes::Notes;
+use holdfast_dataflow::warnings::Warnings;
 use std::sync::Arc;
 
 /// Counts the unknown retractions of one subtask of an operator.
 pub struct UnknownRetractions {
-    notes: Arc<Notes>,
+    notes: Arc<Warnings>,
     what: String,
     has_ttl: bool,
     unreported: u64,
@@ -14,7 +14,7 @@ pub struct UnknownRetractions {
 
 impl UnknownRetractions {
     /// For the operator with this label. `has_ttl`: whether its state expires.
-    pub fn new(notes: Arc<Notes>, operator: &str, has_ttl: bool) -> Self {
+    pub fn new(notes: Arc<Warnings>, operator: &str, has_ttl: bool) -> Self {
         Self {
             notes,
             what: format!("retractions of rows that are not in the state of {operator}"),
@@ -47,6 +47,6 @@ impl UnknownRetractions {
             )
         };
         self.notes
-            .tell(&self.what, std::mem::take(&mut self.unreported), cause);
+            .report(&self.what, std::mem::take(&mut self.unreported), cause);
     }
 }

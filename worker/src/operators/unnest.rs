@@ -1,7 +1,7 @@
 //! A row for each element of an array, or entry of a map. Nothing is kept.
 //!
 //! ```
-//! # use holdfast_worker::rehearsal::Example;
+//! # use holdfast_worker::testing::Example;
 //! let mut lines = Example::of("SELECT k, x FROM a CROSS JOIN UNNEST(ARRAY[v, v + 1]) AS u (x)");
 //! assert_eq!(lines.rows("+I 1 5"), "+I 1 5, +I 1 6");
 //! ```
@@ -12,7 +12,7 @@ use arrow::buffer::NullBuffer;
 use arrow::compute::take;
 use arrow::datatypes::{DataType, SchemaRef};
 use holdfast_dataflow::operator::UnnestSpec;
-use holdfast_dataflow::rows::Rows;
+use holdfast_dataflow::rows::RowBatch;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use std::sync::Arc;
 pub struct Unnest {
     spec: UnnestSpec,
     schema: SchemaRef,
-    waiting: VecDeque<Rows>,
+    waiting: VecDeque<RowBatch>,
     /// The next row of the first batch that waits, and how many of its elements are done.
     row: usize,
     done: usize,
@@ -53,7 +53,7 @@ impl Unnest {
     }
 
     /// The next batch that comes of `input`.
-    fn step(&mut self, input: &Rows) -> Result<Rows, OperatorError> {
+    fn step(&mut self, input: &RowBatch) -> Result<RowBatch, OperatorError> {
         let lists = input.batch.column(self.spec.column);
         let (offsets, elements): (_, ArrayRef) = match lists.data_type() {
             DataType::List(_) => (
@@ -65,7 +65,7 @@ impl Unnest {
                 Arc::new(lists.as_map().entries().clone()),
             ),
             other => {
-                return Err(OperatorError::permanent(format!(
+                return Err(OperatorError::invalid_plan(format!(
                     "UNNEST takes an ARRAY or a MAP, not {other}"
                 )));
             }
@@ -101,12 +101,17 @@ impl Unnest {
         if self.spec.ordinality {
             columns.push(Arc::new(Int32Array::from(places)));
         }
-        Ok(Rows::new(batch_of(&self.schema, columns, rows.len())?, kinds))
+        Ok(RowBatch::new(batch_of(&self.schema, columns, rows.len())?, kinds))
     }
 }
 
 impl Operator for Unnest {
-    fn on_rows(&mut self, _input: usize, rows: Rows, out: &mut dyn Collector) -> Result<(), OperatorError> {
+    fn on_rows(
+        &mut self,
+        _input: usize,
+        rows: RowBatch,
+        out: &mut dyn Collector,
+    ) -> Result<(), OperatorError> {
         self.waiting.push_back(rows);
         self.drain(out)
     }

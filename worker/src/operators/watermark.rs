@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// A split that may bring more.
 #[derive(Debug, Clone)]
-struct Live {
+struct ActiveSplit {
     last_active_ms: u64,
     idle: bool,
     /// Rows with a time that it has brought in this attempt, and the least watermark of the first of them.
@@ -18,7 +18,7 @@ struct Live {
 
 /// The unfinished split with the least watermark among those that are not idle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Slowest {
+pub struct SlowestSplit {
     /// Its index.
     pub split: usize,
     /// Its watermark.
@@ -35,9 +35,9 @@ pub struct Slowest {
 pub struct SplitWatermarks {
     /// Of every split.
     marks_ms: Vec<i64>,
-    live: BTreeMap<usize, Live>,
+    live: BTreeMap<usize, ActiveSplit>,
     /// All that have ended, taken together: as active as the last of them was.
-    ended: Option<Live>,
+    ended: Option<ActiveSplit>,
     /// The greatest of all splits.
     furthest_ms: i64,
     /// The mean event time between two rows of the split that has it.
@@ -50,12 +50,12 @@ pub struct SplitWatermarks {
 
 /// One split's part in the subtask's watermark.
 #[derive(Debug, Clone, Copy)]
-pub struct Beside {
+pub struct SplitContribution {
     others_ms: i64,
     reached_ms: i64,
 }
 
-impl Beside {
+impl SplitContribution {
     /// The subtask's watermark once the split has come to `mark_ms`.
     #[must_use]
     pub fn combined(self, mark_ms: i64) -> i64 {
@@ -83,7 +83,7 @@ impl SplitWatermarks {
         let split = self.marks_ms.len();
         self.marks_ms.push(watermark_ms);
         self.furthest_ms = self.furthest_ms.max(watermark_ms);
-        let live = Live {
+        let live = ActiveSplit {
             last_active_ms: now_ms,
             idle: false,
             rows: 0,
@@ -150,12 +150,12 @@ impl SplitWatermarks {
 
     /// The split that the subtask's watermark waits for.
     #[must_use]
-    pub fn slowest(&self) -> Option<Slowest> {
+    pub fn slowest(&self) -> Option<SlowestSplit> {
         let active = || self.live.iter().filter(|(_, live)| !live.idle);
         let (split, live) = active().min_by_key(|(split, _)| self.of(**split))?;
         let watermark_ms = self.of(*split);
         let alike = active().filter(|(other, _)| self.of(**other) == watermark_ms);
-        Some(Slowest {
+        Some(SlowestSplit {
             split: *split,
             watermark_ms,
             last_active_ms: live.last_active_ms,
@@ -168,7 +168,7 @@ impl SplitWatermarks {
         if let Some(last) = self.live.remove(&split) {
             self.ended = Some(match self.ended.take() {
                 None => last,
-                Some(before) => Live {
+                Some(before) => ActiveSplit {
                     last_active_ms: before.last_active_ms.max(last.last_active_ms),
                     idle: before.idle && last.idle,
                     ..last
@@ -219,7 +219,7 @@ impl SplitWatermarks {
 
     /// What the subtask's watermark is as long as only `split` brings rows.
     #[must_use]
-    pub fn beside(&self, split: usize) -> Beside {
+    pub fn beside(&self, split: usize) -> SplitContribution {
         let mut others_ms = i64::MAX;
         let others = self
             .live
@@ -233,7 +233,7 @@ impl SplitWatermarks {
                 break;
             }
         }
-        Beside {
+        SplitContribution {
             others_ms,
             reached_ms: self.reached_ms,
         }

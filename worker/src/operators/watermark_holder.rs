@@ -3,7 +3,7 @@
 //! stalled.
 
 use super::NO_WATERMARK;
-use super::watermark::{Slowest, SplitWatermarks};
+use super::watermark::{SlowestSplit, SplitWatermarks};
 use holdfast_dataflow::connector::SourceReader;
 use holdfast_proto::control::{EventTimeReport, SlowestSplit, StallCause};
 use parking_lot::Mutex;
@@ -38,19 +38,19 @@ pub struct HolderTracker {
     slot: EventTimeSlot,
     sampled_ms: Option<u64>,
     /// The subtask's watermark and its slowest split at the sample since which neither has moved.
-    standing: Option<Standing>,
+    standing: Option<StalledWatermark>,
     /// The greatest watermark of any split, and when it was first seen.
     furthest: Option<(i64, u64)>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Standing {
+struct StalledWatermark {
     watermark_ms: i64,
-    slowest: Option<Slowest>,
+    slowest: Option<SlowestSplit>,
     since: SourceClock,
 }
 
-impl Standing {
+impl StalledWatermark {
     fn position(&self) -> (i64, Option<(usize, i64)>) {
         let slowest = self.slowest.map(|slowest| (slowest.split, slowest.watermark_ms));
         (self.watermark_ms, slowest)
@@ -82,7 +82,7 @@ impl HolderTracker {
             return;
         }
         self.sampled_ms = Some(clock.now_ms);
-        let now = Standing {
+        let now = StalledWatermark {
             watermark_ms: marks.reached_ms(),
             slowest: marks.slowest(),
             since: clock,
@@ -137,7 +137,7 @@ fn name(reader: &dyn SourceReader, split: usize) -> String {
 }
 
 /// Why the watermark has not moved between two samples; `None` if the subtask had no time to find out.
-fn cause(first: &Standing, now: &Standing, reader: &dyn SourceReader) -> Option<StallCause> {
+fn cause(first: &StalledWatermark, now: &StalledWatermark, reader: &dyn SourceReader) -> Option<StallCause> {
     let silence = now.slowest.and_then(|slowest| reader.idle_time(slowest.split));
     if silence.is_some_and(|silence| silence >= Duration::from_millis(WAITED_MS)) {
         return Some(StallCause::NoRows);

@@ -3,9 +3,9 @@
 //! Each job has one task. It copies one checkpoint to its end and then takes the newest, so a slow standby skips checkpoints
 //! and holds nobody up. What the worker's own tasks have written is there already.
 
-use super::local::LocalCopies;
-use super::read::read_manifest;
-use crate::state::steps;
+use super::local::{LocalCopies, LocalCopyError};
+use super::read::{RestoreError, read_manifest};
+use crate::state::crash_points;
 use futures::StreamExt;
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::{CheckpointId, JobId};
@@ -25,14 +25,14 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// See the module.
 #[derive(Debug)]
-pub struct Followers {
+pub struct CheckpointFollowers {
     store: SnapshotStore,
     copies: Arc<LocalCopies>,
     commands: BTreeMap<JobId, watch::Sender<CacheCheckpoint>>,
     tasks: JoinSet<()>,
 }
 
-impl Followers {
+impl CheckpointFollowers {
     /// None yet.
     #[must_use]
     pub fn new(store: SnapshotStore, copies: Arc<LocalCopies>) -> Self {
@@ -72,7 +72,7 @@ impl Followers {
         }
         let (sender, commands) = watch::channel(command);
         self.commands.insert(job, sender);
-        let follower = Follower {
+        let follower = CheckpointFollower {
             job,
             store: self.store.clone(),
             copies: self.copies(),
@@ -93,13 +93,13 @@ fn objects_of(manifest: &Manifest, slots: &[u32]) -> Vec<ObjectRef> {
     objects.into_values().rev().cloned().collect()
 }
 
-struct Follower {
+struct CheckpointFollower {
     job: JobId,
     store: SnapshotStore,
     copies: Arc<LocalCopies>,
 }
 
-impl Follower {
+impl CheckpointFollower {
     async fn run(self, mut commands: watch::Receiver<CacheCheckpoint>) {
         let (mut ends, mut has_failed) = (commands.clone(), false);
         loop {
@@ -113,9 +113,10 @@ impl Follower {
             let had_failed = std::mem::replace(&mut has_failed, copied.is_err());
             if let Err(error) = copied {
                 if !had_failed {
-                    tracing::warn!(job = %self.job, error, "cannot copy a checkpoint to the local disk; retrying");
+                    tracing::warn!(job = %self.job, %error, "cannot copy a checkpoint to the local disk; retrying");
                 }
-                self.copies.update(self.job, |state| state.error = error);
+                self.copies
+                    .update(self.job, |state| state.error = error.to_string());
             }
             tokio::select! {
                 biased;
@@ -127,24 +128,24 @@ impl Follower {
 
     async fn on_disk(
         &self,
-        work: impl FnOnce(&LocalCopies) -> Result<(), String> + Send + 'static,
-    ) -> Result<(), String> {
+        work: impl FnOnce(&LocalCopies) -> Result<(), LocalCopyError> + Send + 'static,
+    ) -> Result<(), LocalCopyError> {
         let copies = self.copies.clone();
         let done = holdfast_runtime::blocking(move || work(&copies)).await;
-        done.map_err(|panic| panic.to_string())?
+        done?
     }
 
-    async fn copy(&self, checkpoint: Restore, slots: Vec<u32>) -> Result<(), String> {
+    async fn copy(&self, checkpoint: Restore, slots: Vec<u32>) -> Result<(), LocalCopyError> {
         let job = self.job;
-        self.on_disk(|_| steps::pass_often(points::WORKER_FOLLOW).map_err(|error| error.to_string()))
+        self.on_disk(|_| crash_points::pass_often(points::WORKER_FOLLOW).map_err(LocalCopyError::from))
             .await?;
         if self.copies.held(job).is_some() && inject::bug(bugs::STALE_LOCAL_COPY) {
             return Ok(());
         }
         let sha256 = checkpoint.manifest_sha256.as_ref().try_into();
-        let sha256 = sha256.map_err(|_| "the manifest's digest is not 32 bytes long".to_owned())?;
+        let sha256 = sha256.map_err(|_| RestoreError::InvalidDigest)?;
         let read = read_manifest(&self.store, &checkpoint.manifest_path, sha256).await;
-        let (manifest, body) = read.map_err(|error| error.to_string())?;
+        let (manifest, body) = read.map_err(RestoreError::from)?;
         let named = objects_of(&manifest, &slots);
         let mut missing = named.clone();
         missing.retain(|object| self.copies.size_of(&object.path) != Some(object.size));
@@ -167,8 +168,8 @@ impl Follower {
             downloads.push(self.download(object));
         }
         let downloads = futures::stream::iter(downloads).buffer_unordered(DOWNLOADS_AT_ONCE);
-        let outcomes: Vec<Result<(), String>> = downloads.collect().await;
-        outcomes.into_iter().collect::<Result<(), String>>()?;
+        let outcomes: Vec<Result<(), LocalCopyError>> = downloads.collect().await;
+        outcomes.into_iter().collect::<Result<(), LocalCopyError>>()?;
         let state = LocalState {
             checkpoint: id.0,
             triggered_ms: manifest.triggered_ms,
@@ -179,10 +180,10 @@ impl Follower {
             .await
     }
 
-    async fn download(&self, object: ObjectRef) -> Result<(), String> {
+    async fn download(&self, object: ObjectRef) -> Result<(), LocalCopyError> {
         let bytes = object.size;
         self.on_disk(move |copies| copies.check_room(bytes)).await?;
-        let body = self.store.get(&object).await.map_err(|error| error.to_string())?;
+        let body = self.store.get(&object).await.map_err(RestoreError::from)?;
         self.on_disk(move |copies| copies.write(&object.path, &body))
             .await?;
         self.copies.update(self.job, |state| {

@@ -4,7 +4,7 @@
 //! A worker locks one directory `holdfast-local-state-N`. One that starts takes over a directory that has no owner, whoever has
 //! filled it, and reports its content to the leader. Beside the copies, `<job>.checkpoint` says which checkpoint is there whole.
 
-use crate::state::steps;
+use crate::state::crash_points;
 use bytes::Bytes;
 use holdfast_common::config::{ConfigError, Configuration, options};
 use holdfast_common::inject::points;
@@ -31,6 +31,23 @@ const DIRECTORIES_MAX: u32 = 1024;
 const FREE_ONE_IN: u64 = 10;
 /// A checkpoint waits for a copy no longer than this.
 const WRITE_THROUGH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why a checkpoint was not copied to the local disk.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LocalCopyError {
+    #[error("failed to write a local copy in {} ({}): {source}", root.display(), options::LOCAL_BACKUP_DIR.info.key)]
+    Io { root: PathBuf, source: io::Error },
+    #[error("local copies would take more than {0} bytes; raise {key}", key = options::LOCAL_BACKUP_SIZE.info.key)]
+    SizeLimit(u64),
+    #[error("'{0}' is not an object of a checkpoint")]
+    InvalidPath(String),
+    #[error(transparent)]
+    Read(#[from] super::read::RestoreError),
+    #[error(transparent)]
+    Injected(#[from] crate::state::StateError),
+    #[error(transparent)]
+    Panic(#[from] holdfast_runtime::BlockingError),
+}
 
 /// A directory that this process has locked.
 #[derive(Debug)]
@@ -112,13 +129,13 @@ struct JobCopies {
 }
 
 #[derive(Debug, Default)]
-struct Index {
+struct CopyIndex {
     jobs: BTreeMap<JobId, JobCopies>,
     /// Of all files, written or not.
     bytes: u64,
 }
 
-impl Index {
+impl CopyIndex {
     fn file(&mut self, job: JobId, name: &str) -> Option<&mut CopyFile> {
         self.jobs.get_mut(&job)?.files.get_mut(name)
     }
@@ -137,7 +154,7 @@ pub struct LocalCopies {
     bytes_max: u64,
     /// Made when the first copy is.
     directory: Mutex<Option<Arc<Directory>>>,
-    index: Mutex<Index>,
+    index: Mutex<CopyIndex>,
 }
 
 /// The job of an object, the checkpoint that wrote it, and the name of its copy.
@@ -159,7 +176,7 @@ impl LocalCopies {
         let (directory, files) = Directory::unowned(&root)
             .find(|(_, files)| !files.is_empty())
             .unzip();
-        let mut index = Index::default();
+        let mut index = CopyIndex::default();
         for entry in files.into_iter().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             if let Some((job, checkpoint)) = layout::parse_local_copy(&name) {
@@ -225,38 +242,33 @@ impl LocalCopies {
         }
     }
 
-    fn failed(&self, error: &io::Error) -> String {
-        let key = options::LOCAL_BACKUP_DIR.info.key;
-        format!(
-            "cannot write a local copy below {} ({key}): {error}",
-            self.root.display()
-        )
+    fn failed(&self, source: io::Error) -> LocalCopyError {
+        LocalCopyError::Io {
+            root: self.root.clone(),
+            source,
+        }
     }
 
     /// An error unless so many more bytes fit.
-    pub(super) fn check_room(&self, bytes: u64) -> Result<(), String> {
+    pub(super) fn check_room(&self, bytes: u64) -> Result<(), LocalCopyError> {
         if self.index.lock().bytes + bytes > self.bytes_max {
             return Err(self.too_large());
         }
         match self.directory().and_then(|directory| directory.has_room(bytes)) {
             Ok(true) => Ok(()),
-            Ok(false) => Err(self.failed(&io::Error::other("less than a tenth of the disk is free"))),
-            Err(error) => Err(self.failed(&error)),
+            Ok(false) => Err(self.failed(io::Error::other("less than a tenth of the disk is free"))),
+            Err(error) => Err(self.failed(error)),
         }
     }
 
-    fn too_large(&self) -> String {
-        let key = options::LOCAL_BACKUP_SIZE.info.key;
-        format!(
-            "local copies would take more than {} bytes; raise {key}",
-            self.bytes_max
-        )
+    fn too_large(&self) -> LocalCopyError {
+        LocalCopyError::SizeLimit(self.bytes_max)
     }
 
     /// Stores the copy of an object, unless it is there.
-    pub(super) fn write(&self, path: &str, body: &[u8]) -> Result<(), String> {
+    pub(super) fn write(&self, path: &str, body: &[u8]) -> Result<(), LocalCopyError> {
         let (job, checkpoint, name) =
-            locate(path).ok_or_else(|| format!("'{path}' is no checkpoint's object"))?;
+            locate(path).ok_or_else(|| LocalCopyError::InvalidPath(path.to_owned()))?;
         let bytes = body.len() as u64;
         if self.size_of(path) == Some(bytes) {
             return Ok(());
@@ -264,7 +276,7 @@ impl LocalCopies {
         self.check_room(bytes)?;
         let file = self
             .directory()
-            .map_err(|error| self.failed(&error))?
+            .map_err(|error| self.failed(error))?
             .path
             .join(&name);
         {
@@ -281,7 +293,7 @@ impl LocalCopies {
             index.insert(job, name.clone(), copy);
         }
         let written = File::create(&file).and_then(|mut file| {
-            steps::pass_often(points::WORKER_COPY_WRITE).map_err(io::Error::other)?;
+            crash_points::pass_often(points::WORKER_COPY_WRITE).map_err(io::Error::other)?;
             file.write_all(body)
         });
         if let Err(error) = written {
@@ -289,9 +301,9 @@ impl LocalCopies {
             if error.kind() == ErrorKind::NotFound {
                 // The directory was deleted, and all copies with it.
                 self.directory.lock().take();
-                *self.index.lock() = Index::default();
+                *self.index.lock() = CopyIndex::default();
             }
-            return Err(self.failed(&error));
+            return Err(self.failed(error));
         }
         let is_wanted = self
             .index
@@ -335,7 +347,7 @@ impl LocalCopies {
             .file(job, &name)
             .filter(|file| file.is_written)?;
         let read = || {
-            steps::pass_often(points::WORKER_COPY_READ).map_err(io::Error::other)?;
+            crash_points::pass_often(points::WORKER_COPY_READ).map_err(io::Error::other)?;
             let file = File::open(self.directory()?.path.join(&name))?;
             let read_range = |range: &Range<u64>| {
                 let mut bytes = vec![0; (range.end - range.start) as usize];
@@ -393,7 +405,12 @@ impl LocalCopies {
     }
 
     /// Notes that a checkpoint is here whole, also for the next process.
-    pub(super) fn record(&self, job: JobId, checkpoint: Restore, state: LocalState) -> Result<(), String> {
+    pub(super) fn record(
+        &self,
+        job: JobId,
+        checkpoint: Restore,
+        state: LocalState,
+    ) -> Result<(), LocalCopyError> {
         let write = |directory: Arc<Directory>| {
             std::fs::write(
                 directory.path.join(format!("{job}{RECORD_SUFFIX}")),
@@ -402,7 +419,7 @@ impl LocalCopies {
         };
         self.directory()
             .and_then(write)
-            .map_err(|error| self.failed(&error))?;
+            .map_err(|error| self.failed(error))?;
         let mut index = self.index.lock();
         let copies = index.jobs.entry(job).or_default();
         copies.held = Some(checkpoint);
@@ -425,7 +442,7 @@ impl LocalCopies {
     fn remove_where(&self, job: JobId, goes: impl Fn(&str, &CopyFile) -> bool) -> usize {
         let mut names = Vec::new();
         let mut index = self.index.lock();
-        let Index { jobs, bytes } = &mut *index;
+        let CopyIndex { jobs, bytes } = &mut *index;
         if let Some(copies) = jobs.get_mut(&job) {
             copies.files.retain(|name, file| {
                 let goes = goes(name, file);
@@ -449,3 +466,6 @@ impl LocalCopies {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

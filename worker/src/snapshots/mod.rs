@@ -12,16 +12,14 @@
 //!
 //! For local recovery and standbys, `local.rs` keeps copies of objects on the worker's disk, and `follow.rs` keeps them current.
 
-mod cut;
 pub mod follow;
 pub mod local;
 mod ranges;
 pub mod read;
 pub mod reuse;
+mod splitter;
 mod verify;
 pub mod write;
 
-#[cfg(test)]
-mod local_tests;
 #[cfg(test)]
 mod tests;

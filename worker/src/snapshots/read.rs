@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-use crate::engine::{KeyedObjects, Pieces, RUNS_VERSION, RestoreState, VertexRestore, remap};
+use crate::engine::{KeyedObjects, RUNS_VERSION, RestoreState, StateChunks, VertexRestore, remap};
 
 /// Parts read at the same time: enough to hide a store's latency, few enough for its connections.
 const PARTS_AT_ONCE: usize = 16;
@@ -31,31 +31,67 @@ const VERTICES_AT_ONCE: usize = 8;
 /// Keyed objects that are read ahead of the task that is built.
 const OBJECTS_AT_ONCE: usize = 4;
 
-/// Why a checkpoint was not read.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{reason}")]
-pub struct RestoreError {
-    /// What happened, to which object.
-    pub reason: String,
-    /// The checkpoint cannot be restored by anybody.
-    pub damaged: bool,
+/// Why a checkpoint cannot be read.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum RestoreError {
+    /// Snapshot storage failed, or an object is missing or fails its checksum.
+    #[error(transparent)]
+    Storage(Arc<StorageError>),
+    /// An object has the right checksum but cannot be decoded.
+    #[error("object '{path}' is damaged: {source}")]
+    Decode {
+        /// The object's path.
+        path: String,
+        /// What the decoder reported.
+        source: prost::DecodeError,
+    },
+    /// A later release wrote the object.
+    #[error(
+        "object '{path}' has state of version {version}, and this build reads up to {RUNS_VERSION}; use the release that \
+         wrote it"
+    )]
+    UnsupportedVersion {
+        /// The object's path.
+        path: String,
+        /// Its format version.
+        version: u32,
+    },
+    /// The checkpoint does not match the plan.
+    #[error("checkpoint {checkpoint} has {source}")]
+    Remap {
+        /// The checkpoint's id.
+        checkpoint: u64,
+        /// What does not match.
+        source: remap::RemapError,
+    },
+    /// The leader's command has a malformed digest.
+    #[error("invalid manifest digest; expected 32 bytes")]
+    InvalidDigest,
+    /// The task that read an object was cancelled or panicked.
+    #[error("reading an object was interrupted: {0}")]
+    Interrupted(#[source] Arc<tokio::task::JoinError>),
+    /// A crash point was armed to fail.
+    #[error(transparent)]
+    Injected(Arc<std::io::Error>),
 }
 
 impl RestoreError {
-    fn misfit(reason: String) -> Self {
-        Self {
-            reason,
-            damaged: false,
+    /// Whether the checkpoint itself is damaged, so that no worker can restore it.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        match self {
+            Self::Storage(error) => {
+                matches!(**error, StorageError::NotFound(_) | StorageError::Damaged { .. })
+            }
+            Self::Decode { .. } => true,
+            _ => false,
         }
     }
 }
 
 impl From<StorageError> for RestoreError {
     fn from(error: StorageError) -> Self {
-        Self {
-            damaged: matches!(error, StorageError::NotFound(_) | StorageError::Damaged { .. }),
-            reason: error.to_string(),
-        }
+        Self::Storage(Arc::new(error))
     }
 }
 
@@ -107,10 +143,10 @@ impl StoredObjects {
     }
 
     fn failed(&self, path: &str, error: RestoreError) -> StateError {
-        if error.damaged {
+        if error.is_damaged() {
             self.damaged_paths.lock().insert(path.to_owned());
         }
-        let text = StateError(error.reason.clone());
+        let text = StateError::storage(error.clone());
         self.failure.lock().get_or_insert(error);
         text
     }
@@ -166,7 +202,7 @@ impl StoredObjects {
 }
 
 fn broke_off(error: tokio::task::JoinError) -> RestoreError {
-    RestoreError::misfit(format!("reading an object broke off: {error}"))
+    RestoreError::Interrupted(Arc::new(error))
 }
 
 impl ObjectReader for StoredObjects {
@@ -224,7 +260,7 @@ impl ObjectReader for StoredObjects {
 }
 
 impl KeyedObjects for StoredObjects {
-    fn read(&self, objects: Vec<ObjectRef>) -> Pieces<'_> {
+    fn read(&self, objects: Vec<ObjectRef>) -> StateChunks<'_> {
         let reads = stream::iter(objects).map(move |object| async move {
             let loaded = self.loaded.lock().get(&object.path).cloned();
             if let Some(loaded) = loaded {
@@ -240,7 +276,7 @@ impl KeyedObjects for StoredObjects {
         Box::new(objects.flat_map(|object| match object {
             Ok(object) => object.chunks.into_iter().map(Ok).collect(),
             Err(error) => {
-                let text = StateError(error.reason.clone());
+                let text = StateError::storage(error.clone());
                 self.failure.lock().get_or_insert(error);
                 vec![Err(text)]
             }
@@ -259,10 +295,7 @@ pub async fn fetch(
     mapping: Option<Arc<StateMapping>>,
     vertices: &BTreeSet<VertexId>,
 ) -> Result<RestoreState, RestoreError> {
-    inject::point(points::WORKER_RESTORE).map_err(|error| RestoreError {
-        reason: error.to_string(),
-        damaged: false,
-    })?;
+    inject::point(points::WORKER_RESTORE).map_err(|error| RestoreError::Injected(Arc::new(error)))?;
     let manifest = fetch_manifest(objects, restore).await?;
     let mut state = RestoreState {
         checkpoint: CheckpointId(restore.checkpoint),
@@ -282,8 +315,12 @@ pub async fn fetch(
         .collect();
     let mut reads = Vec::new();
     for vertex in &here {
-        let former = remap::former_vertex(&stored, vertex, state.mapping.as_deref())
-            .map_err(|what| RestoreError::misfit(format!("checkpoint {} {what}", manifest.checkpoint)))?;
+        let former = remap::former_vertex(&stored, vertex, state.mapping.as_deref()).map_err(|source| {
+            RestoreError::Remap {
+                checkpoint: manifest.checkpoint,
+                source,
+            }
+        })?;
         let former = former.map(|index| &manifest.vertices[index]);
         reads.push(async move {
             match former {
@@ -359,10 +396,7 @@ async fn fetch_manifest(objects: &StoredObjects, restore: &Restore) -> Result<Ma
         .manifest_sha256
         .as_ref()
         .try_into()
-        .map_err(|_| RestoreError {
-            reason: "the manifest's digest in the log is not 32 bytes long".to_owned(),
-            damaged: false,
-        })?;
+        .map_err(|_| RestoreError::InvalidDigest)?;
     let check = |body: Bytes| manifest_decode(&body, Some(sha256)).ok();
     if let Some(copies) = &objects.copies
         && let Some(manifest) = copies.read_checked(&restore.manifest_path, check).await
@@ -405,9 +439,9 @@ async fn fetch_vertex(objects: &StoredObjects, vertex: &VertexState) -> Result<V
 }
 
 fn decode<M: Message + Default>(object: &ObjectRef, body: Bytes) -> Result<M, RestoreError> {
-    M::decode(body).map_err(|error| RestoreError {
-        reason: format!("object '{}' is damaged: {error}", object.path),
-        damaged: true,
+    M::decode(body).map_err(|source| RestoreError::Decode {
+        path: object.path.clone(),
+        source,
     })
 }
 
@@ -418,10 +452,10 @@ async fn fetch_part(
 ) -> Result<(u32, SubtaskState), RestoreError> {
     let state: SubtaskState = decode(&object, objects.get(object.clone()).await?)?;
     if state.version > RUNS_VERSION {
-        return Err(RestoreError::misfit(format!(
-            "object '{}' has state of version {}, and this build reads up to {RUNS_VERSION}; use the release that wrote it",
-            object.path, state.version
-        )));
+        return Err(RestoreError::UnsupportedVersion {
+            path: object.path.clone(),
+            version: state.version,
+        });
     }
     Ok((subtask, state))
 }
@@ -430,7 +464,7 @@ async fn fetch_part(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::graph;
+    use crate::fixtures::graph;
     use holdfast_common::config::Configuration;
     use holdfast_proto::snapshot::SubtaskPart;
     use holdfast_storage::{manifest_encode, manifest_sha256};
@@ -505,16 +539,19 @@ mod tests {
             fetch(&objects(&store), &other, &graph, None, &wanted)
                 .await
                 .unwrap_err()
-                .damaged,
+                .is_damaged(),
             "another manifest"
         );
         store.delete(vec!["a/v0-1.part".to_owned()]).await.unwrap();
         let error = fetch(&objects(&store), &restore, &graph, None, &wanted)
             .await
             .unwrap_err();
-        assert!(error.damaged && error.reason.contains("a/v0-1.part"), "{error}");
+        assert!(
+            error.is_damaged() && error.to_string().contains("a/v0-1.part"),
+            "{error}"
+        );
         let unavailable = RestoreError::from(StorageError::Unavailable("no route".into()));
-        assert!(!unavailable.damaged);
+        assert!(!unavailable.is_damaged());
     }
 
     /// Subtasks read side by side, so a large state takes longer than any single answer may.
@@ -523,7 +560,7 @@ mod tests {
         let store = SnapshotStore::open("memory://large-restore-test", &Configuration::new()).unwrap();
         let restore = checkpoint(&store, "large", 12 << 20).await;
         let is_slow = |path: &str| path.starts_with("large/") && path.ends_with(".part");
-        let _faults = crate::testing::slow_reads(is_slow, std::time::Duration::from_secs(18)).await;
+        let _faults = crate::fixtures::slow_reads(is_slow, std::time::Duration::from_secs(18)).await;
         let state = fetch(
             &objects(&store),
             &restore,

@@ -9,24 +9,24 @@ use holdfast_proto::snapshot::{KeyedObject, ObjectRef};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Stands for an object's content.
-pub type Digest = u128;
+pub type ContentDigest = u128;
 
 /// The digest of an object.
 #[must_use]
-pub fn digest(body: &[u8]) -> Digest {
+pub fn digest(body: &[u8]) -> ContentDigest {
     xxhash_rust::xxh3::xxh3_128(body)
 }
 
 /// Stored objects whose state is written again although they would stay.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Excluded {
+pub(super) struct ExcludedObjects {
     /// Those that a checkpoint before this one wrote, so that such a checkpoint shares nothing with the next.
     pub(super) written_before: CheckpointId,
     /// Those that are missing or damaged.
     pub(super) paths: BTreeSet<String>,
 }
 
-impl Excluded {
+impl ExcludedObjects {
     pub(super) fn is_too_old(&self, path: &str) -> bool {
         layout::writer_of(path).is_some_and(|writer| writer < self.written_before)
     }
@@ -34,16 +34,16 @@ impl Excluded {
 
 /// See the module.
 #[derive(Debug, Clone, Default)]
-pub struct Reusable {
-    kept: BTreeMap<Digest, ObjectRef>,
+pub struct ReusableObjects {
+    kept: BTreeMap<ContentDigest, ObjectRef>,
     /// The newest snapshot that was acknowledged.
-    last: (CheckpointId, Vec<(Digest, KeyedObject)>),
+    last: (CheckpointId, Vec<(ContentDigest, KeyedObject)>),
 }
 
-impl Reusable {
+impl ReusableObjects {
     /// The object with this content, if it is sure to stay.
     #[must_use]
-    pub fn find(&self, digest: Digest) -> Option<&ObjectRef> {
+    pub fn find(&self, digest: ContentDigest) -> Option<&ObjectRef> {
         self.kept.get(&digest)
     }
 
@@ -54,7 +54,7 @@ impl Reusable {
     }
 
     /// A snapshot with these objects is about to be acknowledged.
-    pub fn acknowledge(&mut self, checkpoint: CheckpointId, objects: Vec<(Digest, KeyedObject)>) {
+    pub fn acknowledge(&mut self, checkpoint: CheckpointId, objects: Vec<(ContentDigest, KeyedObject)>) {
         let named = objects.iter().filter_map(|(_, keyed)| keyed.object.as_ref());
         let named: BTreeSet<&str> = named.map(|object| object.path.as_str()).collect();
         self.kept.retain(|_, object| named.contains(object.path.as_str()));
@@ -70,7 +70,7 @@ impl Reusable {
     }
 
     /// The checkpoint is complete.
-    pub fn settled(&mut self, checkpoint: CheckpointId) {
+    pub fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
         if checkpoint == self.last.0 {
             let objects = self.last.1.iter();
             self.kept = objects
@@ -91,11 +91,11 @@ mod tests {
         fn only_what_the_newest_complete_checkpoint_names_is_named_again(
             checkpoints in prop::collection::vec((prop::collection::btree_set(0..4_u128, 0..4), any::<bool>(), 0..4_u64), 1..30)
         ) {
-            let mut reusable = Reusable::default();
+            let mut reusable = ReusableObjects::default();
             let (mut newest, mut news) = ((0, BTreeMap::new()), Vec::new());
             for (number, (contents, completes, delay)) in (1_u64..).zip(checkpoints) {
                 let heard = news.iter().filter(|(at, _)| *at == number);
-                heard.for_each(|(_, checkpoint)| reusable.settled(CheckpointId(*checkpoint)));
+                heard.for_each(|(_, checkpoint)| reusable.notify_checkpoint_complete(CheckpointId(*checkpoint)));
                 let is_up_to_date = newest.0 + 1 == number && news.contains(&(number, newest.0));
                 let mut objects = BTreeMap::new();
                 for content in contents {

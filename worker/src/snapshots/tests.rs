@@ -2,9 +2,9 @@
 #![allow(clippy::unwrap_used)]
 
 use super::read::StoredObjects;
-use super::write::{Origin, SnapshotWriter, Written};
+use super::write::{SnapshotOwner, SnapshotWriter, WrittenSnapshot};
 use crate::engine::{
-    CapturedOperator, CapturedState, RestoreState, STATE_VERSION, Tally, VertexRestore, VertexState,
+    CapturedOperator, CapturedState, RestoreState, RowCounts, STATE_VERSION, VertexRestore, VertexState,
 };
 use crate::state::StateError;
 use holdfast_common::config::Configuration;
@@ -46,7 +46,11 @@ impl Task {
     }
 
     /// A piece without a table stands for a backend that fails there.
-    async fn write(&self, checkpoint: u64, pieces: &[KeyGroupState]) -> Result<Written, String> {
+    async fn write(
+        &self,
+        checkpoint: u64,
+        pieces: &[KeyGroupState],
+    ) -> Result<WrittenSnapshot, super::write::UploadError> {
         let pieces = pieces.to_vec();
         let operator = CapturedOperator {
             history: Vec::new(),
@@ -55,7 +59,7 @@ impl Task {
                 pieces
                     .into_iter()
                     .try_for_each(|piece| match piece.table.is_empty() {
-                        true => Err(StateError("the disk is broken".to_owned())),
+                        true => Err(StateError::storage(std::io::Error::other("the disk is broken"))),
                         false => write(piece),
                     })
             }))),
@@ -66,9 +70,9 @@ impl Task {
             operators: vec![operator],
             watermark_ms: Some(7),
             ended: false,
-            tally: Tally::default(),
+            tally: RowCounts::default(),
         };
-        let origin = Origin {
+        let origin = SnapshotOwner {
             job: JobId(1),
             attempt: AttemptId(2),
             checkpoint: CheckpointId(checkpoint),
@@ -84,12 +88,12 @@ impl Task {
         self.store.list("").await.unwrap().len()
     }
 
-    async fn part(&self, written: &Written) -> SubtaskState {
+    async fn part(&self, written: &WrittenSnapshot) -> SubtaskState {
         SubtaskState::decode(self.store.get(written.part.as_ref().unwrap()).await.unwrap()).unwrap()
     }
 
     /// The pieces of some key groups, or whether damage is why there are none.
-    async fn read(&self, written: &Written, groups: Range<u32>) -> Result<Vec<KeyGroupState>, bool> {
+    async fn read(&self, written: &WrittenSnapshot, groups: Range<u32>) -> Result<Vec<KeyGroupState>, bool> {
         let objects = Arc::new(StoredObjects::new(self.store.clone()));
         let vertex = VertexRestore {
             old_parallelism: 1,
@@ -107,7 +111,7 @@ impl Task {
                 .collect::<Result<_, _>>()
         };
         let pieces = holdfast_runtime::blocking(read).await.unwrap();
-        pieces.map_err(|_| objects.failure().unwrap().damaged)
+        pieces.map_err(|_| objects.failure().unwrap().is_damaged())
     }
 }
 
@@ -159,7 +163,7 @@ async fn what_is_unchanged_since_a_complete_checkpoint_is_named_again() {
     task.write(1, &pieces).await.unwrap();
     let complete = task.write(2, &pieces).await.unwrap();
     assert_eq!(task.stored().await, 4 + 4, "the first has not completed");
-    task.writer.settled(CheckpointId(2));
+    task.writer.notify_checkpoint_complete(CheckpointId(2));
     pieces[5].data = vec![99; LARGE].into();
     let next = task.write(3, &pieces).await.unwrap();
     assert_eq!(task.stored().await, 4 + 4 + 2);
@@ -178,7 +182,7 @@ async fn checkpoints_that_are_not_incremental_share_nothing() {
     ];
     let task = Task::new("whole", FEATURE_LEVEL, &settings);
     task.write(1, &pieces(10)).await.unwrap();
-    task.writer.settled(CheckpointId(1));
+    task.writer.notify_checkpoint_complete(CheckpointId(1));
     task.write(2, &pieces(10)).await.unwrap();
     assert_eq!(task.stored().await, 2 + 2);
 }
@@ -191,6 +195,7 @@ async fn state_that_breaks_off_gets_no_part() {
         task.write(1, &pieces)
             .await
             .unwrap_err()
+            .to_string()
             .contains("the disk is broken")
     );
     let stored = task.store.list("").await.unwrap();
@@ -204,6 +209,12 @@ async fn state_that_breaks_off_gets_no_part() {
 async fn an_attempt_that_is_over_leaves_no_state_in_storage() {
     let task = Task::new("over", FEATURE_LEVEL, &[]);
     task.over.cancel();
-    assert!(task.write(1, &pieces(LARGE)).await.unwrap_err().contains("over"));
+    assert!(
+        task.write(1, &pieces(LARGE))
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("over")
+    );
     assert_eq!(task.stored().await, 0);
 }

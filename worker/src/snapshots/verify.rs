@@ -20,31 +20,31 @@ const CHECKS_AT_ONCE: usize = 8;
 const CHECKS_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy)]
-struct Checked {
+struct LastChecks {
     exists_at: Instant,
     checksum_at: Instant,
 }
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Verifier {
+pub(super) struct ObjectVerifier {
     /// By path, when each object's checks are due.
-    due: Mutex<BTreeMap<String, Checked>>,
+    due: Mutex<BTreeMap<String, LastChecks>>,
     damaged: Mutex<BTreeSet<String>>,
     /// What was found wrong, until a checkpoint reports it.
     unreported: Mutex<Vec<String>>,
 }
 
 /// The first checks of objects are spread over their periods, by the objects' checksums.
-fn first_checks(object: &ObjectRef, now: Instant) -> Checked {
+fn first_checks(object: &ObjectRef, now: Instant) -> LastChecks {
     let share = f64::from(object.crc32c) / f64::from(u32::MAX);
-    Checked {
+    LastChecks {
         exists_at: now + EXISTS_EVERY.mul_f64(share),
         checksum_at: now + CHECKSUM_EVERY.mul_f64(share),
     }
 }
 
-impl Verifier {
+impl ObjectVerifier {
     /// The paths of the objects that must not be named again.
     pub(super) fn damaged(&self) -> BTreeSet<String> {
         self.damaged.lock().clone()
@@ -77,7 +77,7 @@ impl Verifier {
             }
         }
         checks.sort_by_key(|(checked, _)| checked.exists_at);
-        let check = |(checked, object): (Checked, ObjectRef)| {
+        let check = |(checked, object): (LastChecks, ObjectRef)| {
             tokio::spawn(Arc::clone(self).check(store.clone(), checked, object))
         };
         let checks = futures::stream::iter(checks)
@@ -88,7 +88,7 @@ impl Verifier {
         std::mem::take(&mut self.unreported.lock())
     }
 
-    async fn check(self: Arc<Self>, store: SnapshotStore, mut checked: Checked, object: ObjectRef) {
+    async fn check(self: Arc<Self>, store: SnapshotStore, mut checked: LastChecks, object: ObjectRef) {
         let now = Instant::now();
         let reads = checked.checksum_at <= now;
         checked.exists_at = now + EXISTS_EVERY;
@@ -121,8 +121,8 @@ mod tests {
         let store = SnapshotStore::open("memory://verify-test", &Configuration::new()).unwrap();
         let mut object = store.put_new("slowly-verified", "state".into()).await.unwrap();
         object.crc32c = 0;
-        let _faults = crate::testing::slow_reads(|path| path == "slowly-verified", 2 * CHECKS_TIMEOUT).await;
-        let (verifier, suspects) = (Arc::<Verifier>::default(), BTreeSet::new());
+        let _faults = crate::fixtures::slow_reads(|path| path == "slowly-verified", 2 * CHECKS_TIMEOUT).await;
+        let (verifier, suspects) = (Arc::<ObjectVerifier>::default(), BTreeSet::new());
         let verify = || verifier.verify(&store, std::iter::once(&object), &suspects);
         assert_eq!(verify().await, [""; 0]);
         tokio::time::sleep(10 * CHECKS_TIMEOUT).await;

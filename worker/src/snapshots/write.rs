@@ -1,11 +1,11 @@
 //! Writes a task's captured state. A thread for blocking work reads the state and makes objects of it, while those before
 //! are uploaded: memory holds a few objects, however large the state is. The part is written last.
 
-use super::cut::{Cutter, OBJECT_BYTES};
 use super::local::LocalCopies;
 use super::read::StoredObjects;
-use super::reuse::{Digest, Excluded, Reusable, digest};
-use super::verify::Verifier;
+use super::reuse::{ContentDigest, ExcludedObjects, ReusableObjects, digest};
+use super::splitter::{OBJECT_BYTES, ObjectSplitter};
+use super::verify::ObjectVerifier;
 use crate::engine::{CapturedState, WrittenKeyed};
 use crate::state::capture::TableCapture;
 use crate::state::runs::ObjectReader;
@@ -19,11 +19,10 @@ use holdfast_common::inject::{self, points};
 use holdfast_common::limits::KEYED_OBJECTS_TASK_MAX;
 use holdfast_common::{AttemptId, CheckpointId, ClusterId, JobId, VertexId, layout};
 use holdfast_proto::snapshot::{KeyGroupState, KeyedChunks, KeyedObject, ObjectRef};
-use holdfast_storage::SnapshotStore;
+use holdfast_storage::{SnapshotStore, StorageError};
 use parking_lot::Mutex;
 use prost::Message;
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::sync::Arc;
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio_stream::wrappers::ReceiverStream;
@@ -32,12 +31,29 @@ use tokio_util::sync::CancellationToken;
 /// Objects of one task that are uploaded at the same time.
 const UPLOADS_AT_ONCE: usize = 3;
 
-/// Why state is not uploaded, or not to its end.
-const OVER: &str = "its checkpoint or its attempt is over";
+/// Why a task's state was not stored. The task declines the checkpoint.
+#[derive(Debug, thiserror::Error)]
+pub enum UploadError {
+    /// The checkpoint was aborted, or the attempt has ended.
+    #[error("its checkpoint or its attempt is over")]
+    Cancelled,
+    /// Snapshot storage failed.
+    #[error("its state could not be stored: {0}")]
+    Storage(#[from] StorageError),
+    /// The state cannot be read from its backend, or is too large.
+    #[error("its state could not be stored: {0}")]
+    State(#[from] StateError),
+    /// A crash point was armed to fail.
+    #[error("its state could not be stored: {0}")]
+    Injected(#[source] std::io::Error),
+    /// Encoding the state panicked.
+    #[error("its state could not be written: {0}")]
+    Panic(#[from] holdfast_runtime::BlockingError),
+}
 
 /// Whose state it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Origin {
+pub struct SnapshotOwner {
     /// The job.
     pub job: JobId,
     /// The attempt.
@@ -52,7 +68,7 @@ pub struct Origin {
 
 /// A task's state in storage.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Written {
+pub struct WrittenSnapshot {
     /// Its part.
     pub part: Option<ObjectRef>,
     /// The objects that the part lists.
@@ -61,7 +77,7 @@ pub struct Written {
     pub damage: Vec<String>,
 }
 
-impl Written {
+impl WrittenSnapshot {
     /// Bytes of all objects, older ones among them.
     #[must_use]
     pub fn bytes(&self) -> u64 {
@@ -72,7 +88,7 @@ impl Written {
 
 /// How an attempt's state is stored. By default a task's is one part.
 #[derive(Debug, Clone, Copy, Default)]
-struct Format {
+struct SnapshotFormat {
     /// An operator's keyed state beyond this goes into keyed objects; `None` while the cluster has builds without them.
     inline_bytes_max: Option<usize>,
     /// Those of tables are runs.
@@ -84,12 +100,12 @@ struct Format {
 /// Writes the snapshots of one attempt's tasks on this worker.
 #[derive(Debug, Default)]
 pub struct SnapshotWriter {
-    format: Format,
+    format: SnapshotFormat,
     /// Get a copy of each object that is written.
     copies: Option<Arc<LocalCopies>>,
-    tasks: Mutex<BTreeMap<(VertexId, u32), Reusable>>,
-    verifiers: Mutex<BTreeMap<(VertexId, u32), Arc<Verifier>>>,
-    excluded: Mutex<Excluded>,
+    tasks: Mutex<BTreeMap<(VertexId, u32), ReusableObjects>>,
+    verifiers: Mutex<BTreeMap<(VertexId, u32), Arc<ObjectVerifier>>>,
+    excluded: Mutex<ExcludedObjects>,
 }
 
 impl SnapshotWriter {
@@ -103,7 +119,7 @@ impl SnapshotWriter {
             .0
             .try_into()
             .unwrap_or(usize::MAX);
-        let format = Format {
+        let format = SnapshotFormat {
             inline_bytes_max: (feature_level >= KEYED_OBJECTS).then_some(inline_bytes_max),
             has_runs: feature_level >= INCREMENTAL_RUNS,
             reuses: settings
@@ -124,23 +140,23 @@ impl SnapshotWriter {
     }
 
     /// Stores an object, and meanwhile its copy.
-    async fn put(&self, store: &SnapshotStore, path: &str, body: Bytes) -> Result<ObjectRef, String> {
+    async fn put(&self, store: &SnapshotStore, path: &str, body: Bytes) -> Result<ObjectRef, UploadError> {
         let copy = self
             .copies
             .as_ref()
             .map(|copies| copies.write_through(path, body.clone()));
         let copy = futures::future::OptionFuture::from(copy);
         let (stored, _) = futures::future::join(store.put_new(path, body), copy).await;
-        stored.map_err(not_stored)
+        Ok(stored?)
     }
 
     /// The checkpoint is complete, so later ones may name its objects.
-    pub fn settled(&self, checkpoint: CheckpointId) {
+    pub fn notify_checkpoint_complete(&self, checkpoint: CheckpointId) {
         if self.format.reuses {
             self.tasks
                 .lock()
                 .values_mut()
-                .for_each(|task| task.settled(checkpoint));
+                .for_each(|task| task.notify_checkpoint_complete(checkpoint));
         }
     }
 
@@ -160,14 +176,14 @@ impl SnapshotWriter {
         &self,
         store: &SnapshotStore,
         cluster: ClusterId,
-        origin: Origin,
+        origin: SnapshotOwner,
         state: CapturedState,
         over: &CancellationToken,
-    ) -> Result<Written, String> {
+    ) -> Result<WrittenSnapshot, UploadError> {
         // The store gives large state its time; an attempt that is over has none, so that nothing lands long after its end.
         tokio::select! {
             biased;
-            () = over.cancelled() => Err(OVER.to_owned()),
+            () = over.cancelled() => Err(UploadError::Cancelled),
             written = self.upload(store, cluster, origin, state) => written,
         }
     }
@@ -176,9 +192,9 @@ impl SnapshotWriter {
         &self,
         store: &SnapshotStore,
         cluster: ClusterId,
-        origin: Origin,
+        origin: SnapshotOwner,
         state: CapturedState,
-    ) -> Result<Written, String> {
+    ) -> Result<WrittenSnapshot, UploadError> {
         let task = (origin.vertex, origin.subtask);
         let path = layout::part(
             cluster,
@@ -204,7 +220,7 @@ impl SnapshotWriter {
         let reader = (!holdfast_runtime::is_simulated()).then(|| Arc::new(StoredObjects::new(store.clone())));
         excluded.paths.extend(verifier.damaged());
         let (to, made) = mpsc::channel(room);
-        let mut maker = Maker {
+        let mut maker = ObjectEncoder {
             part: path.clone(),
             format: self.format,
             reusable,
@@ -216,11 +232,12 @@ impl SnapshotWriter {
             to,
         };
         let making = off_thread(move || {
-            inject::point(points::WORKER_UPLOAD_BEFORE).map_err(not_stored)?;
+            inject::point(points::WORKER_UPLOAD_BEFORE).map_err(UploadError::Injected)?;
             let state = state.write_with(|uid, capture| maker.take(uid, capture));
-            Ok((state.map_err(not_stored)?, maker.digests))
+            Ok((state?, maker.digests))
         });
-        let upload = |Made { path, body }| async move { self.put(store, &path, body).await.map(drop) };
+        let upload =
+            |EncodedObject { path, body }| async move { self.put(store, &path, body).await.map(drop) };
         let uploads = ReceiverStream::new(made).map(upload).buffered(UPLOADS_AT_ONCE);
         // Uploads come first: when they fail, the maker only learns that its receiver is gone.
         let uploaded = futures::future::try_join(uploads.try_collect::<()>(), making).await;
@@ -231,7 +248,7 @@ impl SnapshotWriter {
             .iter()
             .flat_map(|operator| operator.objects.clone())
             .collect();
-        check_count(keyed.len()).map_err(not_stored)?;
+        check_count(keyed.len())?;
         let body = off_thread(move || Ok(Bytes::from(state.encode_to_vec()))).await?;
         let part = self.put(store, &path, body).await?;
         // A run is never found by its content.
@@ -249,7 +266,7 @@ impl SnapshotWriter {
             .entry(task)
             .or_default()
             .acknowledge(origin.checkpoint, objects.collect());
-        Ok(Written {
+        Ok(WrittenSnapshot {
             part: Some(part),
             keyed,
             damage,
@@ -259,40 +276,34 @@ impl SnapshotWriter {
 
 /// Writing takes time in proportion to the state: not on a thread that serves sockets, and not on a slot's.
 async fn off_thread<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    let done = holdfast_runtime::blocking(work).await;
-    done.map_err(|panic| format!("its state could not be written: {panic}"))?
-}
-
-/// Why a checkpoint is declined whose state is not in storage.
-pub fn not_stored(reason: impl Display) -> String {
-    format!("its state could not be stored: {reason}")
+    work: impl FnOnce() -> Result<T, UploadError> + Send + 'static,
+) -> Result<T, UploadError> {
+    holdfast_runtime::blocking(work).await?
 }
 
 /// A keyed object on its way.
-struct Made {
+struct EncodedObject {
     path: String,
     body: Bytes,
 }
 
 /// Makes a task's keyed objects.
-struct Maker {
+struct ObjectEncoder {
     /// The part's path.
     part: String,
-    format: Format,
-    reusable: Reusable,
-    excluded: Excluded,
+    format: SnapshotFormat,
+    reusable: ReusableObjects,
+    excluded: ExcludedObjects,
     /// The operator that is being written still loads its state. It reads the old objects, so they stay whatever their age.
     is_loading: bool,
     reader: Option<Arc<StoredObjects>>,
     /// By path, the digests of the objects that hold pieces.
-    digests: BTreeMap<String, Digest>,
+    digests: BTreeMap<String, ContentDigest>,
     count: usize,
-    to: mpsc::Sender<Made>,
+    to: mpsc::Sender<EncodedObject>,
 }
 
-impl Maker {
+impl ObjectEncoder {
     /// Writes an operator's keyed state.
     fn take(&mut self, uid: &str, capture: KeyedCapture) -> Result<WrittenKeyed, StateError> {
         let Some(inline_bytes_max) = self.format.inline_bytes_max else {
@@ -305,7 +316,7 @@ impl Maker {
             }
             other => other,
         };
-        let mut cutter = Cutter::new(OBJECT_BYTES, &self.reusable.last_of(uid));
+        let mut cutter = ObjectSplitter::new(OBJECT_BYTES, &self.reusable.last_of(uid));
         let mut objects = Vec::new();
         capture.write_pieces(&mut |piece| {
             objects.extend(
@@ -346,7 +357,7 @@ impl Maker {
     }
 }
 
-impl RunSink for Maker {
+impl RunSink for ObjectEncoder {
     fn put(&mut self, body: Bytes) -> Result<ObjectRef, StateError> {
         check_count(self.count + 1)?;
         let object = ObjectRef {
@@ -356,13 +367,11 @@ impl RunSink for Maker {
         };
         self.count += 1;
         let path = object.path.clone();
-        let is_heard = match self.to.try_send(Made { path, body }) {
+        let is_heard = match self.to.try_send(EncodedObject { path, body }) {
             Err(TrySendError::Full(made)) => self.to.blocking_send(made).is_ok(),
             sent => sent.is_ok(),
         };
-        is_heard
-            .then_some(object)
-            .ok_or_else(|| StateError(OVER.to_owned()))
+        is_heard.then_some(object).ok_or(StateError::Cancelled)
     }
 
     fn may_reuse(&self, path: &str) -> bool {
@@ -395,7 +404,7 @@ fn check_count(objects: usize) -> Result<(), StateError> {
     if objects <= KEYED_OBJECTS_TASK_MAX {
         return Ok(());
     }
-    Err(StateError(format!(
+    Err(StateError::LimitExceeded(format!(
         "it fills more than the {KEYED_OBJECTS_TASK_MAX} objects that one task may have; run the job with a greater \
          parallelism.default"
     )))

@@ -1,18 +1,18 @@
 //! A table of byte strings that the operator encodes and assigns to key groups itself, for state that is kept in columns. It
-//! has the store of a [`Table`](super::table::Table), and so its checkpoints, rollbacks and lazy restores, but no working set.
+//! has the store of a [`StateTable`](super::table::Table), and so its checkpoints, rollbacks and lazy restores, but no working set.
 //!
 //! A blob expires at a time that is part of its identity, and so needs no tombstone. The operator also does the compaction:
 //! [`BlobTable::next_to_compact`] names a key group whose blobs it may merge, and the next checkpoint rewrites that key group.
 
 use super::capture::{OwnState, TableCapture};
-use super::disk::Found;
 use super::overflow::Overflow;
-use super::record::{self, Record};
+use super::record::{self, StateRecord};
 use super::restore::{self, TableKind};
-use super::runs::listing::{Listing, size_of_run};
+use super::runs::listing::{RunListing, size_of_run};
 use super::segment::Segment;
-use super::store::{Mark, Store};
-use super::{Home, KeyedCapture, Restored, StateError};
+use super::spill::LookupVisitor;
+use super::store::{BarrierMark, RecordStore};
+use super::{KeyedCapture, RestoredState, StateBackend, StateError};
 use holdfast_common::CheckpointId;
 use holdfast_common::keygroup::key_hash;
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ const SWEEP_BYTES: usize = 4 << 20;
 const SWEPT_VALUE_BYTES: usize = 4096;
 
 /// A mark, the hash, the expiry and the number.
-type Key = [u8; 21];
+type BlobKey = [u8; 21];
 
 /// Identifies a blob within its key group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,8 +42,8 @@ pub struct BlobId {
 }
 
 impl BlobId {
-    fn key(self, group: u32, groups: u32) -> (u64, Key) {
-        let mut key: Key = [record::HASH_FOLLOWS; _];
+    fn key(self, group: u32, groups: u32) -> (u64, BlobKey) {
+        let mut key: BlobKey = [record::HASH_FOLLOWS; _];
         key[9..17].copy_from_slice(&self.expires_ms.to_le_bytes());
         key[17..].copy_from_slice(&self.number.to_le_bytes());
         let below = key_hash(&key[9..]).saturating_sub(u64::from(groups));
@@ -88,8 +88,8 @@ struct Compaction {
 /// See the module.
 pub struct BlobTable {
     kind: TableKind,
-    home: Home,
-    store: Store,
+    backend: StateBackend,
+    store: RecordStore,
     expired_ms: i64,
     /// The times at which the blobs of the restored checkpoint expire. No other blob is looked for in snapshot storage.
     pub restored_times: BTreeSet<i64>,
@@ -107,8 +107,8 @@ impl BlobTable {
     ///
     /// # Errors
     /// If the state backend or snapshot storage fails; so for all others.
-    pub fn new(name: &'static str, home: &Home) -> Result<Self, StateError> {
-        let disk = home.disk()?.map(|disk| Overflow::new(disk, home.groups));
+    pub fn new(name: &'static str, backend: &StateBackend) -> Result<Self, StateError> {
+        let disk = backend.disk()?.map(|disk| Overflow::new(disk, backend.groups));
         Ok(Self {
             kind: TableKind {
                 name,
@@ -116,8 +116,8 @@ impl BlobTable {
                 formerly_expired_ms: i64::MIN,
                 due_of: |_| Ok(None),
             },
-            home: home.clone(),
-            store: Store::new(home.groups, &home.owner.groups, disk),
+            backend: backend.clone(),
+            store: RecordStore::new(backend.groups, &backend.owner.groups, disk),
             expired_ms: i64::MIN,
             restored_times: BTreeSet::new(),
             compaction: Compaction::default(),
@@ -131,7 +131,7 @@ impl BlobTable {
     /// The subtask's key groups.
     #[must_use]
     pub fn key_groups(&self) -> Range<u32> {
-        self.home.owner.groups.clone()
+        self.backend.owner.groups.clone()
     }
 
     /// The memory that it takes.
@@ -153,8 +153,8 @@ impl BlobTable {
     }
 
     /// Reports those of a key group's blobs that exist, in any order. Expired ones must not be asked for.
-    pub fn get(&mut self, group: u32, ids: &[BlobId], found: Found<'_>) -> Result<(), StateError> {
-        let keys: Vec<(u64, Key)> = ids.iter().map(|id| id.key(group, self.home.groups)).collect();
+    pub fn get(&mut self, group: u32, ids: &[BlobId], found: LookupVisitor<'_>) -> Result<(), StateError> {
+        let keys: Vec<(u64, BlobKey)> = ids.iter().map(|id| id.key(group, self.backend.groups)).collect();
         let keys: Vec<(u64, &[u8])> = keys.iter().map(|(hash, key)| (*hash, &key[..])).collect();
         let may_be_restored = |at: usize| self.restored_times.contains(&ids[at].expires_ms);
         self.store.get_where(&keys, &may_be_restored, &mut |at, value| {
@@ -171,19 +171,19 @@ impl BlobTable {
     ) -> Result<usize, StateError> {
         let encode = |(id, content): BlobChange| {
             let value = content.map(|content| [&id.expires_ms.to_le_bytes()[..], &content].concat());
-            (id.key(group, self.home.groups), value.unwrap_or_default())
+            (id.key(group, self.backend.groups), value.unwrap_or_default())
         };
-        let encoded: Vec<((u64, Key), Vec<u8>)> = changes.into_iter().map(encode).collect();
-        let records = encoded.iter().map(|((hash, key), value)| Record {
+        let encoded: Vec<((u64, BlobKey), Vec<u8>)> = changes.into_iter().map(encode).collect();
+        let records = encoded.iter().map(|((hash, key), value)| StateRecord {
             hash: *hash,
             key,
             value,
         });
-        let mut records: Vec<Record<'_>> = records.collect();
+        let mut records: Vec<StateRecord<'_>> = records.collect();
         if records.is_empty() {
             return Ok(0);
         }
-        records.sort_unstable_by(Record::order);
+        records.sort_unstable_by(StateRecord::order);
         let bytes = records
             .iter()
             .map(|record| 4 + record.key.len() + record.value.len())
@@ -263,10 +263,10 @@ impl BlobTable {
     /// Does a little of the work that can wait. The answer is when it wants the next call.
     pub fn tidy(&mut self, now_ms: u64) -> Result<Option<Duration>, StateError> {
         self.now_ms = Some(now_ms);
-        self.store.confirm(self.home.checkpoints.completed());
+        self.store.confirm(self.backend.checkpoints.completed());
         self.store.maintain()?;
-        self.home.memory.set_loading(self.store.is_loading());
-        self.home
+        self.backend.memory.set_loading(self.store.is_loading());
+        self.backend
             .memory
             .update_disk_bytes(now_ms, || self.store.disk_bytes());
         if self.unswept_bytes > 0 && now_ms.abs_diff(self.swept_ms) >= SWEEP_EVERY.as_millis() as u64 {
@@ -282,7 +282,7 @@ impl BlobTable {
 
     /// Captures it, with a `directory` that says what blobs there are.
     pub fn capture(&mut self, directory: Vec<u8>) -> Result<BlobCapture, StateError> {
-        let checkpoints = &self.home.checkpoints;
+        let checkpoints = &self.backend.checkpoints;
         let (checkpoint, completed) = (checkpoints.capturing(), checkpoints.completed());
         self.store.confirm(completed);
         self.store.listings.lock().aborted(checkpoints.aborted());
@@ -293,7 +293,7 @@ impl BlobTable {
         self.compaction.captured = (checkpoint, compacted.clone());
         let expired_ms = self.expired_ms;
         self.compaction.expired_bytes += std::mem::take(&mut self.store.freed_bytes);
-        let mut store = self.store.freeze(Mark {
+        let mut store = self.store.freeze(BarrierMark {
             checkpoint,
             expired_ms,
         })?;
@@ -307,7 +307,7 @@ impl BlobTable {
         let before_ms = std::mem::replace(&mut self.captured_ms, self.now_ms);
         Ok(BlobCapture(Box::new(TableCapture {
             name: self.kind.name,
-            groups: self.home.groups,
+            groups: self.backend.groups,
             checkpoint,
             clock_ms: 0,
             expired_ms,
@@ -323,10 +323,10 @@ impl BlobTable {
 
     /// Takes over the runs of a checkpoint, and leaves its pieces. The answer is the directories of the former subtasks,
     /// from which the caller fills [`Self::restored_times`].
-    pub fn restore(&mut self, state: &mut Restored<'_>) -> Result<Vec<Vec<u8>>, StateError> {
+    pub fn restore(&mut self, state: &mut RestoredState<'_>) -> Result<Vec<Vec<u8>>, StateError> {
         let tables = state.stored.iter().flat_map(|stored| &stored.tables);
         let directories = tables.map(|table| table.directory.to_vec()).collect();
-        let runs = Restored {
+        let runs = RestoredState {
             checkpoint: state.checkpoint,
             stored: state.stored.take(),
             check_cancelled: state.check_cancelled,
@@ -335,7 +335,7 @@ impl BlobTable {
             watermark_ms: state.watermark_ms,
             reached: state.reached.clone(),
         };
-        restore::restore(&mut self.store, &self.kind, &self.home, runs)?;
+        restore::restore(&mut self.store, &self.kind, &self.backend, runs)?;
         let (groups, listings) = (self.key_groups(), self.store.listings.lock());
         let oldest = listings.confirmed.bases().oldest_first().first().copied();
         self.compaction.next = oldest.map_or(0, |group| group - groups.start);
@@ -347,7 +347,7 @@ impl BlobTable {
 /// The store stays for the job's next attempt.
 impl Drop for BlobTable {
     fn drop(&mut self) {
-        restore::retain(&mut self.store, &self.home);
+        restore::retain(&mut self.store, &self.backend);
     }
 }
 
@@ -365,7 +365,7 @@ impl BlobCapture {
     #[must_use]
     pub fn without_runs(self) -> Self {
         let listings = &self.0.table_listings;
-        listings.lock().written(self.0.checkpoint, Listing::default());
+        listings.lock().written(self.0.checkpoint, RunListing::default());
         self
     }
 
@@ -376,8 +376,8 @@ impl BlobCapture {
     pub fn take_group(&mut self, group: u32) -> Result<Vec<(BlobId, Vec<u8>)>, StateError> {
         let mut blobs = Vec::new();
         self.0.visit_state(group, &mut |record| {
-            let id =
-                BlobId::of(record.key).ok_or_else(|| StateError("a key is none of a blob".to_owned()))?;
+            let id = BlobId::of(record.key)
+                .ok_or_else(|| StateError::Corrupt("a key is none of a blob".to_owned()))?;
             blobs.push((id, content(record.value).to_vec()));
             Ok(())
         })?;

@@ -4,12 +4,12 @@ use super::StateError;
 
 /// Appends to a byte string.
 #[derive(Debug, Default)]
-pub struct Writer {
+pub struct StateWriter {
     /// What was written.
     pub out: Vec<u8>,
 }
 
-impl Writer {
+impl StateWriter {
     /// One byte.
     pub fn u8(&mut self, value: u8) {
         self.out.push(value);
@@ -50,13 +50,13 @@ impl Writer {
     }
 }
 
-/// Reads what a [`Writer`] wrote; every read is checked.
+/// Reads what a [`StateWriter`] wrote; every read is checked.
 #[derive(Debug)]
-pub struct Reader<'a> {
+pub struct StateReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
+impl<'a> StateReader<'a> {
     /// Over all of `bytes`.
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Self {
@@ -65,7 +65,7 @@ impl<'a> Reader<'a> {
 
     fn take(&mut self, len: usize) -> Result<&'a [u8], StateError> {
         if self.rest.len() < len {
-            return Err(StateError(format!(
+            return Err(StateError::Corrupt(format!(
                 "state ends {} bytes early",
                 len - self.rest.len()
             )));
@@ -81,7 +81,7 @@ impl<'a> Reader<'a> {
         Ok(out)
     }
 
-    /// See [`Writer::u8`].
+    /// See [`StateWriter::u8`].
     ///
     /// # Errors
     /// If the bytes end early; so for all others.
@@ -89,7 +89,7 @@ impl<'a> Reader<'a> {
         Ok(self.array::<1>()?[0])
     }
 
-    /// See [`Writer::u32`].
+    /// See [`StateWriter::u32`].
     ///
     /// # Errors
     /// If the bytes end early.
@@ -97,7 +97,7 @@ impl<'a> Reader<'a> {
         self.array().map(u32::from_le_bytes)
     }
 
-    /// See [`Writer::i64`].
+    /// See [`StateWriter::i64`].
     ///
     /// # Errors
     /// If the bytes end early.
@@ -105,7 +105,7 @@ impl<'a> Reader<'a> {
         self.array().map(i64::from_le_bytes)
     }
 
-    /// See [`Writer::f64`].
+    /// See [`StateWriter::f64`].
     ///
     /// # Errors
     /// If the bytes end early.
@@ -113,7 +113,7 @@ impl<'a> Reader<'a> {
         self.array().map(|b| f64::from_bits(u64::from_le_bytes(b)))
     }
 
-    /// See [`Writer::i128`].
+    /// See [`StateWriter::i128`].
     ///
     /// # Errors
     /// If the bytes end early.
@@ -121,7 +121,7 @@ impl<'a> Reader<'a> {
         self.array().map(i128::from_le_bytes)
     }
 
-    /// See [`Writer::time`].
+    /// See [`StateWriter::time`].
     ///
     /// # Errors
     /// If the bytes end early.
@@ -129,7 +129,7 @@ impl<'a> Reader<'a> {
         (self.u8()? != 0).then(|| self.i64()).transpose()
     }
 
-    /// See [`Writer::bytes`].
+    /// See [`StateWriter::bytes`].
     ///
     /// # Errors
     /// If the bytes end early.
@@ -152,7 +152,10 @@ impl<'a> Reader<'a> {
         if self.rest.is_empty() {
             Ok(())
         } else {
-            Err(StateError(format!("{} bytes too many in state", self.rest.len())))
+            Err(StateError::Corrupt(format!(
+                "{} bytes too many in state",
+                self.rest.len()
+            )))
         }
     }
 }

@@ -1,12 +1,12 @@
 //! A table at a barrier. It shares the table's segments, and is read on a thread for blocking work.
 
-use super::bytes::Writer;
+use super::bytes::StateWriter;
 use super::layers::Layers;
-use super::record::{Merged, Record};
+use super::record::{MergedRecords, StateRecord};
 use super::runs::DueOf;
-use super::runs::listing::{Listing, Listings};
+use super::runs::listing::{RunListing, RunListings};
 use super::store::FrozenStore;
-use super::{StateError, WritePiece};
+use super::{StateError, WriteChunk};
 use holdfast_common::CheckpointId;
 use holdfast_proto::snapshot::{KeyGroupState, TableState};
 use parking_lot::Mutex;
@@ -30,7 +30,7 @@ pub fn piece_clock_ms(piece: &KeyGroupState) -> Option<i64> {
 }
 
 /// Takes records in their order.
-pub type VisitRecord<'a> = &'a mut dyn FnMut(&Record<'_>) -> Result<(), StateError>;
+pub type VisitRecord<'a> = &'a mut dyn FnMut(&StateRecord<'_>) -> Result<(), StateError>;
 
 /// What a table of blobs adds. Its operator compacts it, and writes small state in a form of its own.
 pub(super) struct OwnState {
@@ -55,8 +55,8 @@ pub struct TableCapture {
     pub(super) own: Option<OwnState>,
     pub(super) store: FrozenStore,
     /// As they were at the barrier: the changes are those since the confirmed one.
-    pub(super) listings: Listings,
-    pub(super) table_listings: Arc<Mutex<Listings>>,
+    pub(super) listings: RunListings,
+    pub(super) table_listings: Arc<Mutex<RunListings>>,
 }
 
 impl TableCapture {
@@ -106,7 +106,7 @@ impl TableCapture {
     }
 
     /// The checkpoint names these runs.
-    pub(super) fn written(self, listing: Listing) {
+    pub(super) fn written(self, listing: RunListing) {
         self.table_listings.lock().written(self.checkpoint, listing);
     }
 
@@ -119,7 +119,7 @@ impl TableCapture {
             .iter()
             .map(Vec::as_slice)
             .chain(layers.changes().iter().map(|segment| segment.data()));
-        let mut live = Merged::new(inputs).filter(|record| !record.is_expired(self.expired_ms));
+        let mut live = MergedRecords::new(inputs).filter(|record| !record.is_expired(self.expired_ms));
         live.try_for_each(|record| visit(&record))
     }
 
@@ -132,20 +132,20 @@ impl TableCapture {
         };
         let expired_ms = self.expired_ms;
         let mut visit_live =
-            |record: &Record<'_>| match record.is_tombstone() || record.is_expired(expired_ms) {
+            |record: &StateRecord<'_>| match record.is_tombstone() || record.is_expired(expired_ms) {
                 true => Ok(()),
                 false => visit(record),
             };
         let in_memory = layers.all().iter().map(|segment| segment.data());
         let inputs = stored.iter().map(|segment| segment.data()).chain(in_memory);
-        let mut others = Merged::new(inputs).peekable();
+        let mut others = MergedRecords::new(inputs).peekable();
         // The disk's records are newer than the stored ones and older than the segments. They are never in memory together.
         if let Some(disk) = self.store.disk.as_mut().filter(|_| layers.is_on_disk) {
             disk.visit_group(group, &mut |record| {
                 while let Some(other) = others.next_if(|other| other.order(record).is_lt()) {
                     visit_live(&other)?;
                 }
-                let is_newer = |other: &Record<'_>| {
+                let is_newer = |other: &StateRecord<'_>| {
                     let mut segments = layers.all().iter();
                     segments.any(|segment| segment.get(other.hash, other.key).is_some())
                 };
@@ -185,7 +185,7 @@ impl TableCapture {
         }
         self.table_listings
             .lock()
-            .written(self.checkpoint, Listing::default());
+            .written(self.checkpoint, RunListing::default());
         Ok(Some(pieces))
     }
 
@@ -193,7 +193,7 @@ impl TableCapture {
     ///
     /// # Errors
     /// If the state backend fails, or `write` does.
-    pub fn write_pieces(mut self, write: WritePiece<'_>) -> Result<(), StateError> {
+    pub fn write_pieces(mut self, write: WriteChunk<'_>) -> Result<(), StateError> {
         for group in self.key_groups() {
             self.group_pieces(group, write)?;
             self.release(group);
@@ -201,9 +201,9 @@ impl TableCapture {
         Ok(())
     }
 
-    fn group_pieces(&mut self, group: u32, write: WritePiece<'_>) -> Result<(), StateError> {
-        let (name, clock_ms, mut data) = (self.name, self.clock_ms, Writer::default());
-        let mut end_piece = |data: &mut Writer| {
+    fn group_pieces(&mut self, group: u32, write: WriteChunk<'_>) -> Result<(), StateError> {
+        let (name, clock_ms, mut data) = (self.name, self.clock_ms, StateWriter::default());
+        let mut end_piece = |data: &mut StateWriter| {
             write(KeyGroupState {
                 table: name.to_owned(),
                 key_group: group,

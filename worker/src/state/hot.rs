@@ -1,7 +1,7 @@
 //! Chooses the large values that stay in memory when a table's working set is full. A value is written and loaded as a
 //! whole, so a hot key would otherwise cost its whole state with every batch.
 
-use super::table::Slot;
+use super::table::EntryIndex;
 
 /// Bytes from which on a value is large.
 const LARGE_BYTES: usize = 64 << 10;
@@ -20,7 +20,7 @@ pub struct HotValues {
 }
 
 struct HotValue {
-    slot: Slot,
+    slot: EntryIndex,
     bytes: usize,
     until_row: u64,
 }
@@ -33,7 +33,7 @@ impl HotValues {
 
     /// A value that had `bytes` has changed, or is gone.
     #[inline]
-    pub fn forget(&mut self, slot: Slot, bytes: usize) {
+    pub fn forget(&mut self, slot: EntryIndex, bytes: usize) {
         if bytes >= LARGE_BYTES {
             self.values.retain(|value| value.slot != slot);
         }
@@ -41,7 +41,7 @@ impl HotValues {
 
     /// A batch has used a value that is not among the hot ones. The largest ones stay.
     #[inline]
-    pub fn note_use(&mut self, slot: Slot, bytes: usize) {
+    pub fn note_use(&mut self, slot: EntryIndex, bytes: usize) {
         if bytes < LARGE_BYTES {
             return;
         }
@@ -65,7 +65,7 @@ impl HotValues {
     }
 
     /// Their slots, which change when the table evicts the other values.
-    pub fn slots_mut(&mut self) -> impl Iterator<Item = &mut Slot> {
+    pub fn slots_mut(&mut self) -> impl Iterator<Item = &mut EntryIndex> {
         self.values.iter_mut().map(|value| &mut value.slot)
     }
 }
@@ -74,10 +74,10 @@ impl HotValues {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use crate::keys::canonical::KeyBatch;
-    use crate::state::bytes::{Reader, Writer};
-    use crate::state::disk::Pretended;
-    use crate::state::table::{Stored, Table};
-    use crate::state::{Home, StateError};
+    use crate::state::bytes::{StateReader, StateWriter};
+    use crate::state::table::{StateTable, StateValue};
+    use crate::state::{StateBackend, StateError};
+    use crate::testing::spill::InMemoryStoreFactory;
     use std::cell::Cell;
     use std::sync::Arc;
 
@@ -88,7 +88,7 @@ mod tests {
     #[derive(Clone, Default)]
     struct Bytes(Vec<u8>);
 
-    impl Stored for Bytes {
+    impl StateValue for Bytes {
         fn is_empty(&self) -> bool {
             self.0.is_empty()
         }
@@ -97,11 +97,11 @@ mod tests {
             self.0.len()
         }
 
-        fn encode(&self, out: &mut Writer) {
+        fn encode(&self, out: &mut StateWriter) {
             out.bytes(&self.0);
         }
 
-        fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+        fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError> {
             let bytes = from.bytes()?;
             LOADED_BYTES.set(LOADED_BYTES.get() + bytes.len());
             Ok(Self(bytes.to_vec()))
@@ -109,24 +109,24 @@ mod tests {
     }
 
     /// Appends to the value of a key in a batch of its own, and returns the value's length.
-    fn append(table: &mut Table<Bytes>, key: u32, bytes: usize) -> usize {
+    fn append(table: &mut StateTable<Bytes>, key: u32, bytes: usize) -> usize {
         let mut keys = KeyBatch::default();
         keys.push(&key.to_be_bytes());
         let slot = table.load(&keys).unwrap()[0];
         let value = &mut table.get_mut(slot).0;
         value.resize(value.len() + bytes, 7);
         let len = value.len();
-        table.settle().unwrap();
+        table.end_batch().unwrap();
         len
     }
 
     #[test]
     fn a_large_value_stays_in_memory_until_it_is_no_longer_used() {
-        let home = Home {
-            disks: Some(Arc::new(Pretended(0))),
-            ..Home::of(&holdfast_common::config::Configuration::new(), 8).unwrap()
+        let backend = StateBackend {
+            disks: Some(Arc::new(InMemoryStoreFactory(0))),
+            ..StateBackend::of(&holdfast_common::config::Configuration::new(), 8).unwrap()
         };
-        let mut table = Table::new("test", &home, None).unwrap();
+        let mut table = StateTable::new("test", &backend, None).unwrap();
         append(&mut table, 0, 100_000);
         for key in 1..=100 {
             append(&mut table, key, 1);

@@ -8,9 +8,9 @@
 //! Segments are merged only within one of these parts. A rollback drops the last two, and a checkpoint writes them.
 
 use super::StateError;
-use super::disk::SpilledCopy;
-use super::record::Record;
+use super::record::StateRecord;
 use super::segment::Segment;
+use super::spill::SpilledCopy;
 use holdfast_common::inject::{self, bugs};
 use std::ops::Range;
 use std::sync::Arc;
@@ -189,7 +189,7 @@ impl Layers {
         // A tombstone stays while there may be an older record. The confirmed segments show the last checkpoint, so one that
         // the next checkpoint needs stays too.
         let older = &self.segments[..due.start];
-        let hides_record = |tombstone: &Record<'_>| {
+        let hides_record = |tombstone: &StateRecord<'_>| {
             let has_key = |segment: &Arc<Segment>| segment.get(tombstone.hash, tombstone.key).is_some();
             self.is_on_disk || self.is_in_storage || older.iter().any(has_key)
         };

@@ -9,7 +9,7 @@
 //! No operator's encoding begins like a tag: it is no length, no flag, no count and no time.
 
 use super::StateError;
-use super::bytes::{Reader, Writer};
+use super::bytes::{StateReader, StateWriter};
 use holdfast_dataflow::compatibility::StateHistory;
 use std::sync::Arc;
 
@@ -19,13 +19,15 @@ use std::sync::Arc;
 /// If the operator has had more layouts than a tag can name.
 pub fn current_version(history: &StateHistory) -> Result<u16, StateError> {
     u16::try_from(history.layouts.len()).map_err(|_| {
-        StateError("the operator's aggregates or columns were changed more than 65,535 times".to_owned())
+        StateError::LimitExceeded(
+            "the operator's aggregates or columns were changed more than 65,535 times".to_owned(),
+        )
     })
 }
 
 /// Appends the tag of a version.
 #[inline]
-pub fn put_version(version: u16, out: &mut Writer) {
+pub fn put_version(version: u16, out: &mut StateWriter) {
     if version != 0 {
         let [low, high] = version.to_le_bytes();
         out.out
@@ -46,10 +48,10 @@ pub fn take_version(bytes: &[u8]) -> (u16, &[u8]) {
 }
 
 /// A stored value as the time of its last change, its version and its encoding.
-pub(super) fn split(value: &[u8]) -> Result<(i64, u16, Reader<'_>), StateError> {
-    let changed_ms = Reader::new(value).i64()?;
+pub(super) fn split(value: &[u8]) -> Result<(i64, u16, StateReader<'_>), StateError> {
+    let changed_ms = StateReader::new(value).i64()?;
     let (version, encoding) = take_version(&value[size_of::<i64>()..]);
-    Ok((changed_ms, version, Reader::new(encoding)))
+    Ok((changed_ms, version, StateReader::new(encoding)))
 }
 
 /// Brings a value from the layout of a version to the current one.
@@ -85,5 +87,5 @@ impl<V> Layouts<V> {
 /// The error for a value whose layout the operator's history lacks.
 #[must_use]
 pub fn unknown(version: u16) -> StateError {
-    StateError(format!("a stored value has the unknown layout {version}"))
+    StateError::Corrupt(format!("a stored value has the unknown layout {version}"))
 }

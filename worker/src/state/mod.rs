@@ -4,7 +4,8 @@
 pub mod blobs;
 pub mod bytes;
 pub mod capture;
-pub mod disk;
+pub mod crash_points;
+mod error;
 mod hot;
 mod layers;
 pub mod layouts;
@@ -21,46 +22,28 @@ pub mod scratch;
 mod segment;
 pub mod sequenced;
 pub mod sorted;
-pub mod steps;
+pub mod spill;
 mod store;
 pub mod table;
-#[cfg(test)]
-mod table_tests;
 mod timers;
 mod working_set;
 
 use crate::memory::OperatorMemory;
 use capture::TableCapture;
-use disk::{Disk, Disks};
 use holdfast_common::CheckpointId;
-use holdfast_common::config::{ConfigError, Configuration, options};
+use holdfast_common::config::{Configuration, options};
 use holdfast_dataflow::compatibility::{OperatorMapping, StateHistory};
 use holdfast_proto::snapshot::{KeyGroupState, KeyedObject, TableState};
-use retained::{Owner, RetainedState};
+use retained::{RetainedState, StateOwner};
 use runs::ObjectReader;
+use spill::{SpillStore, SpillStoreFactory};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use capture::piece_clock_ms;
-
-/// Why state cannot be read, or a column cannot be used.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct StateError(pub String);
-
-impl From<arrow::error::ArrowError> for StateError {
-    fn from(error: arrow::error::ArrowError) -> Self {
-        Self(error.to_string())
-    }
-}
-
-impl From<ConfigError> for StateError {
-    fn from(error: ConfigError) -> Self {
-        Self(error.to_string())
-    }
-}
+pub use error::StateError;
 
 /// What a task has heard of its checkpoints, for its tables.
 #[derive(Debug, Default)]
@@ -101,17 +84,17 @@ impl CheckpointProgress {
 
 /// The state backend of one subtask of an operator.
 #[derive(Clone)]
-pub struct Home {
+pub struct StateBackend {
     /// The job's number of key groups.
     pub groups: u32,
     /// Where state goes that memory does not hold; `None` for `hashmap`, where memory holds all.
-    pub disks: Option<Arc<dyn Disks>>,
+    pub disks: Option<Arc<dyn SpillStoreFactory>>,
     /// Checkpoints name the runs of earlier ones, so a restored checkpoint stays while it is being loaded.
     pub is_incremental: bool,
     /// State up to this size is stored in a checkpoint's part.
     pub inline_bytes_max: usize,
     /// Whose state it is.
-    pub owner: Owner,
+    pub owner: StateOwner,
     /// What updates have changed about the operator's values, the one of `edit` included.
     pub history: Arc<StateHistory>,
     /// How the operator differs from the one that took the restored checkpoint.
@@ -133,17 +116,22 @@ pub fn admit_backends() {
     }
 }
 
-impl Home {
+impl StateBackend {
     /// The backend that `state.backend.type` names, for a subtask that has all key groups.
     ///
     /// # Errors
     /// If this build does not have it.
     pub fn of(settings: &Configuration, groups: u32) -> Result<Self, StateError> {
-        let disks: Option<Arc<dyn Disks>> = match settings.get(&options::STATE_BACKEND)?.as_str() {
+        let disks: Option<Arc<dyn SpillStoreFactory>> = match settings.get(&options::STATE_BACKEND)?.as_str()
+        {
             "hashmap" => None,
             #[cfg(feature = "rocksdb")]
-            "rocksdb" => Some(Arc::new(rocksdb::RocksDisks::of(settings)?)),
-            other => return Err(StateError(format!("this worker has no state backend '{other}'"))),
+            "rocksdb" => Some(Arc::new(rocksdb::RocksStoreFactory::of(settings)?)),
+            other => {
+                return Err(StateError::Incompatible(format!(
+                    "this worker has no state backend '{other}'"
+                )));
+            }
         };
         let memory = Arc::<OperatorMemory>::default();
         Ok(Self {
@@ -154,9 +142,9 @@ impl Home {
                 .unwrap_or(true),
             inline_bytes_max: usize::try_from(settings.get(&options::CHECKPOINT_INLINE)?.0)
                 .unwrap_or(usize::MAX),
-            owner: Owner {
+            owner: StateOwner {
                 groups: 0..groups,
-                ..Owner::default()
+                ..StateOwner::default()
             },
             history: Arc::default(),
             edit: Arc::default(),
@@ -171,21 +159,21 @@ impl Home {
     ///
     /// # Errors
     /// If it cannot be made.
-    pub fn disk(&self) -> Result<Option<Box<dyn Disk>>, StateError> {
+    pub fn disk(&self) -> Result<Option<Box<dyn SpillStore>>, StateError> {
         self.disks.as_ref().map(|disks| disks.open()).transpose()
     }
 }
 
 /// Takes the pieces of captured state. They come in the order of their key groups, and a key group may have several.
-pub type WritePiece<'a> = &'a mut dyn FnMut(KeyGroupState) -> Result<(), StateError>;
+pub type WriteChunk<'a> = &'a mut dyn FnMut(KeyGroupState) -> Result<(), StateError>;
 
 /// Writes all of an operator's keyed state as pieces.
-pub type PiecesCapture = Box<dyn FnOnce(WritePiece<'_>) -> Result<(), StateError> + Send>;
+pub type ChunksCapture = Box<dyn FnOnce(WriteChunk<'_>) -> Result<(), StateError> + Send>;
 
 /// Keyed state that was captured, and is yet to be written on a thread for blocking work.
 pub enum KeyedCapture {
     /// State that can only be written whole.
-    Pieces(PiecesCapture),
+    Pieces(ChunksCapture),
     /// A table, which knows what has changed.
     Table(Box<TableCapture>),
 }
@@ -195,7 +183,7 @@ impl KeyedCapture {
     ///
     /// # Errors
     /// If the backend cannot be read, or `write` fails.
-    pub fn write_pieces(self, write: WritePiece<'_>) -> Result<(), StateError> {
+    pub fn write_pieces(self, write: WriteChunk<'_>) -> Result<(), StateError> {
         match self {
             Self::Pieces(capture) => capture(write),
             Self::Table(capture) => capture.write_pieces(write),
@@ -229,7 +217,7 @@ pub struct StoredTable {
 }
 
 /// What one subtask of an operator goes on from.
-pub struct Restored<'a> {
+pub struct RestoredState<'a> {
     /// The checkpoint.
     pub checkpoint: CheckpointId,
     /// The key groups that are stored as runs, if any are.

@@ -5,10 +5,10 @@
 
 use super::StateError;
 use super::capture::VisitRecord;
-use super::disk::{Disk, Found, Frozen, SpillFile, SpilledCopy};
 use super::layers::{Layers, Spilled};
-use super::record::{Record, Records, changed_ms, first_position, hash_of, position};
+use super::record::{RecordIter, StateRecord, changed_ms, first_position, hash_of, position};
 use super::segment::{Segment, merged};
+use super::spill::{LookupVisitor, SpillFile, SpillSnapshot, SpillStore, SpilledCopy};
 use holdfast_common::limits::BATCH_ROWS;
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ const RESTORED_RECORD_BYTES: usize = 512;
 
 /// The disk's keys of some records, in one buffer.
 #[derive(Default)]
-struct Keys {
+struct SpillKeys {
     bytes: Vec<u8>,
     ranges: Vec<Range<usize>>,
 }
 
-impl Keys {
+impl SpillKeys {
     fn of<'a>(keys: impl Iterator<Item = (u64, &'a [u8])>, groups: u32) -> Self {
         let mut this = Self::default();
         for (hash, key) in keys {
@@ -48,7 +48,7 @@ impl Keys {
 
 /// See the module.
 pub struct Overflow {
-    disk: Box<dyn Disk>,
+    disk: Box<dyn SpillStore>,
     groups: u32,
     /// Takes the copies of changes until the next barrier.
     spill_file: Option<Arc<dyn SpillFile>>,
@@ -59,7 +59,7 @@ pub struct Overflow {
 }
 
 impl Overflow {
-    pub fn new(disk: Box<dyn Disk>, groups: u32) -> Self {
+    pub fn new(disk: Box<dyn SpillStore>, groups: u32) -> Self {
         Self {
             disk,
             groups,
@@ -89,16 +89,16 @@ impl Overflow {
     }
 
     /// Reports the values of those keys, each given with its hash, that the disk has; an empty one for a tombstone.
-    pub fn get(&mut self, keys: &[(u64, &[u8])], found: Found<'_>) -> Result<(), StateError> {
+    pub fn get(&mut self, keys: &[(u64, &[u8])], found: LookupVisitor<'_>) -> Result<(), StateError> {
         let mut order: Vec<usize> = (0..keys.len()).collect();
         order.sort_unstable_by_key(|at| (position(keys[*at].0, self.groups), keys[*at].1));
-        let sorted = Keys::of(order.iter().map(|at| keys[*at]), self.groups);
+        let sorted = SpillKeys::of(order.iter().map(|at| keys[*at]), self.groups);
         self.disk
             .get(&sorted.list(), &mut |at, value| found(order[at], value))
     }
 
-    fn write(&mut self, records: &[Record<'_>], keeps_tombstones: bool) -> Result<(), StateError> {
-        let keys = Keys::of(
+    fn write(&mut self, records: &[StateRecord<'_>], keeps_tombstones: bool) -> Result<(), StateError> {
+        let keys = SpillKeys::of(
             records.iter().map(|record| (record.hash, record.key)),
             self.groups,
         );
@@ -145,7 +145,7 @@ impl Overflow {
         }
         let mut records = merged(&layers.all()[..count]).peekable();
         while records.peek().is_some() {
-            let batch: Vec<Record<'_>> = records.by_ref().take(BATCH_ROWS).collect();
+            let batch: Vec<StateRecord<'_>> = records.by_ref().take(BATCH_ROWS).collect();
             self.write(&batch, layers.is_in_storage)?;
         }
         drop(records);
@@ -179,7 +179,7 @@ impl Overflow {
     /// Adds the first `count` of a key group's restored records at most, beneath newer ones if it `has_newer`. The answer is
     /// their bytes.
     pub fn add_restored(&mut self, data: &[u8], count: usize, has_newer: bool) -> Result<usize, StateError> {
-        let (mut records, mut batch) = (Records(data), Vec::new());
+        let (mut records, mut batch) = (RecordIter(data), Vec::new());
         while batch.len() < count
             && data.len() - records.0.len() < count * RESTORED_RECORD_BYTES
             && let Some(record) = records.next()
@@ -187,7 +187,7 @@ impl Overflow {
             batch.push(record);
         }
         if has_newer {
-            let keys = Keys::of(batch.iter().map(|record| (record.hash, record.key)), self.groups);
+            let keys = SpillKeys::of(batch.iter().map(|record| (record.hash, record.key)), self.groups);
             let mut is_replaced = vec![false; batch.len()];
             self.disk.get(&keys.list(), &mut |at, _| {
                 is_replaced[at] = true;
@@ -236,7 +236,7 @@ impl Overflow {
 }
 
 /// The disk's content at a barrier.
-pub struct FrozenOverflow(Frozen);
+pub struct FrozenOverflow(SpillSnapshot);
 
 impl FrozenOverflow {
     /// Visits the records of a key group in their order.
@@ -248,7 +248,7 @@ impl FrozenOverflow {
         (self.0)(&first, Some(&end), &mut |key, value| {
             let key = key.get(size_of::<u64>()..).unwrap_or_default();
             let hash = hash_of(key);
-            visit(&Record { hash, key, value }).map(|()| true)
+            visit(&StateRecord { hash, key, value }).map(|()| true)
         })
     }
 }

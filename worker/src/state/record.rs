@@ -44,14 +44,14 @@ pub fn group_at(position: u64) -> u32 {
 
 /// See the module.
 #[derive(Debug, Clone, Copy)]
-pub struct Record<'a> {
+pub struct StateRecord<'a> {
     pub hash: u64,
     pub key: &'a [u8],
     /// Empty for a tombstone.
     pub value: &'a [u8],
 }
 
-impl Record<'_> {
+impl StateRecord<'_> {
     /// The order within one key group.
     #[inline]
     pub fn order(&self, other: &Self) -> Ordering {
@@ -138,69 +138,69 @@ pub fn find<'a>(mut records: &'a [u8], key: &[u8]) -> Option<&'a [u8]> {
 
 /// The records in some bytes, which this process wrote or whose checksum is right.
 #[derive(Debug, Clone)]
-pub struct Records<'a>(pub &'a [u8]);
+pub struct RecordIter<'a>(pub &'a [u8]);
 
-impl<'a> Iterator for Records<'a> {
-    type Item = Record<'a>;
+impl<'a> Iterator for RecordIter<'a> {
+    type Item = StateRecord<'a>;
 
     #[inline]
-    fn next(&mut self) -> Option<Record<'a>> {
+    fn next(&mut self) -> Option<StateRecord<'a>> {
         let key = take_bytes(&mut self.0)?;
         let value = take_bytes(&mut self.0)?;
         let hash = hash_of(key);
-        Some(Record { hash, key, value })
+        Some(StateRecord { hash, key, value })
     }
 }
 
-/// The next record of one of [`Merged`]'s inputs.
-struct Head<'a> {
-    record: Record<'a>,
+/// The next record of one of [`MergedRecords`]'s inputs.
+struct MergeHead<'a> {
+    record: StateRecord<'a>,
     age: usize,
-    rest: Records<'a>,
+    rest: RecordIter<'a>,
 }
 
-impl Ord for Head<'_> {
+impl Ord for MergeHead<'_> {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         self.record.order(&other.record).then(self.age.cmp(&other.age))
     }
 }
 
-impl PartialOrd for Head<'_> {
+impl PartialOrd for MergeHead<'_> {
     #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Head<'_> {
+impl PartialEq for MergeHead<'_> {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Head<'_> {}
+impl Eq for MergeHead<'_> {}
 
 /// The newest record of each key in several sorted inputs of one key group, tombstones included.
-pub struct Merged<'a>(BinaryHeap<Reverse<Head<'a>>>);
+pub struct MergedRecords<'a>(BinaryHeap<Reverse<MergeHead<'a>>>);
 
-impl<'a> Merged<'a> {
+impl<'a> MergedRecords<'a> {
     /// The inputs come oldest first.
     pub fn new(inputs: impl DoubleEndedIterator<Item = &'a [u8]>) -> Self {
         let heads = inputs.rev().enumerate().filter_map(|(age, bytes)| {
-            let mut rest = Records(bytes);
+            let mut rest = RecordIter(bytes);
             let record = rest.next()?;
-            Some(Reverse(Head { record, age, rest }))
+            Some(Reverse(MergeHead { record, age, rest }))
         });
         Self(heads.collect())
     }
 }
 
-impl<'a> Iterator for Merged<'a> {
-    type Item = Record<'a>;
+impl<'a> Iterator for MergedRecords<'a> {
+    type Item = StateRecord<'a>;
 
     #[inline]
-    fn next(&mut self) -> Option<Record<'a>> {
+    fn next(&mut self) -> Option<StateRecord<'a>> {
         let newest = self.0.peek()?.0.record;
         while let Some(mut head) = self.0.peek_mut()
             && head.0.record.hash == newest.hash

@@ -1,18 +1,18 @@
 //! Brings a table's store to the state of a checkpoint: by a rollback if this worker still has it, else from snapshot storage.
 
-use super::bytes::Reader;
+use super::bytes::StateReader;
 use super::capture::PIECE_VERSION;
-use super::record::Record;
+use super::crash_points;
+use super::record::StateRecord;
 use super::retained::free_in_background;
-use super::runs::listing::Listings;
-use super::runs::loader::Loader;
+use super::runs::listing::RunListings;
+use super::runs::loader::StateLoader;
 use super::runs::read::RunSet;
 use super::runs::{DueOf, Loading};
 use super::segment::Segment;
-use super::steps;
-use super::store::{Mark, Store};
-use super::table::Short;
-use super::{Home, Restored, StateError};
+use super::store::{BarrierMark, RecordStore};
+use super::table::SmallBytes;
+use super::{RestoredState, StateBackend, StateError};
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_common::keygroup::{key_group, key_hash};
 use holdfast_proto::snapshot::KeyGroupState;
@@ -37,32 +37,32 @@ impl TableKind {
 }
 
 /// Leaves the store of a table that is dropped for the job's next attempt.
-pub(super) fn retain(store: &mut Store, home: &Home) {
-    if let Some(retained) = &home.retained {
-        let store = std::mem::replace(store, Store::new(0, &(0..0), None));
+pub(super) fn retain(store: &mut RecordStore, backend: &StateBackend) {
+    if let Some(retained) = &backend.retained {
+        let store = std::mem::replace(store, RecordStore::new(0, &(0..0), None));
         if store.has_failed_to_load() {
-            retained.note_failed_load(home.owner.job);
+            retained.note_failed_load(backend.owner.job);
         }
-        retained.keep(home.owner.clone(), store);
+        retained.keep(backend.owner.clone(), store);
     }
 }
 
 /// Replaces or fills an empty store. The answer is the table's clock.
 pub(super) fn restore(
-    store: &mut Store,
+    store: &mut RecordStore,
     kind: &TableKind,
-    home: &Home,
-    state: Restored<'_>,
+    backend: &StateBackend,
+    state: RestoredState<'_>,
 ) -> Result<i64, StateError> {
     let tables = || state.stored.iter().flat_map(|stored| &stored.tables);
     if let Some(other) = tables().find(|table| table.name != kind.name) {
-        return Err(StateError(format!(
+        return Err(StateError::Incompatible(format!(
             "table '{}' is not table '{}'",
             other.name, kind.name
         )));
     }
     // A subtask whose clock is behind the others' must not write values that count as expired.
-    let least_clock_ms = home
+    let least_clock_ms = backend
         .history
         .expired_ms
         .iter()
@@ -72,13 +72,13 @@ pub(super) fn restore(
         .map(|table| table.clock_ms)
         .fold(least_clock_ms, i64::max);
     let timers_from_ms = tables().filter_map(|table| table.timers_from_ms).min();
-    let retained = home.retained.as_ref();
-    if let Some(kept) = retained.and_then(|retained| retained.take(&home.owner, state.checkpoint)) {
+    let retained = backend.retained.as_ref();
+    if let Some(kept) = retained.and_then(|retained| retained.take(&backend.owner, state.checkpoint)) {
         // Small state is in the part, which has been read already.
         let fits =
             state.stored.is_some() && kept.memory_bytes_max().is_some() == store.memory_bytes_max().is_some();
         match if fits {
-            steps::pass(points::STATE_ROLLBACK_BEFORE, kind.name)?;
+            crash_points::pass(points::STATE_ROLLBACK_BEFORE, kind.name)?;
             kept.rolled_back(state.checkpoint)
         } else {
             Err(Box::new(kept))
@@ -86,8 +86,8 @@ pub(super) fn restore(
             Ok(kept) => {
                 *store = kept;
                 *store.listings.lock() =
-                    Listings::restored(state.stored.map(|stored| stored.runs).unwrap_or_default());
-                steps::pass(points::STATE_ROLLBACK_AFTER, kind.name)?;
+                    RunListings::restored(state.stored.map(|stored| stored.runs).unwrap_or_default());
+                crash_points::pass(points::STATE_ROLLBACK_AFTER, kind.name)?;
                 return Ok(clock_ms);
             }
             Err(kept) => {
@@ -99,18 +99,15 @@ pub(super) fn restore(
     let lost = usize::from(inject::bug(bugs::STATE_LOST_ON_RESTORE));
     for piece in state.keyed.skip(lost) {
         let piece = piece?;
-        let piece_clock_ms = restore_piece(store, kind, home.groups, &piece).map_err(|error| {
-            StateError(format!(
-                "table '{}', key group {}: {error}",
-                piece.table, piece.key_group
-            ))
+        let piece_clock_ms = restore_piece(store, kind, backend.groups, &piece).map_err(|error| {
+            error.context(format!("table '{}', key group {}", piece.table, piece.key_group))
         })?;
         clock_ms = clock_ms.max(piece_clock_ms);
     }
-    let mark = Mark {
+    let mark = BarrierMark {
         checkpoint: state.checkpoint,
         // The job may return to the script that took the checkpoint, and to its TTL.
-        expired_ms: match home.edit.former_ttl_ms.is_empty() {
+        expired_ms: match backend.edit.former_ttl_ms.is_empty() {
             true => kind.expired_ms(clock_ms),
             false => kind.formerly_expired_ms,
         },
@@ -118,22 +115,22 @@ pub(super) fn restore(
     let Some(stored) = state.stored else {
         return store.restored(mark, None).map(|()| clock_ms);
     };
-    let has_failed = retained.is_some_and(|retained| retained.has_failed_load(home.owner.job));
-    let loading = match has_failed || !home.is_incremental {
+    let has_failed = retained.is_some_and(|retained| retained.has_failed_load(backend.owner.job));
+    let loading = match has_failed || !backend.is_incremental {
         true => Loading::Eager,
         false => stored.reader.loading(),
     };
-    let listings = Listings::restored(stored.runs);
-    let runs = RunSet::open(stored.reader, home.groups, &listings.confirmed, |_| true)?;
+    let listings = RunListings::restored(stored.runs);
+    let runs = RunSet::open(stored.reader, backend.groups, &listings.confirmed, |_| true)?;
     *store.listings.lock() = listings;
     let timers = timers_from_ms.map(|from_ms| (from_ms, kind.due_of));
-    let mut loader = Loader::new(runs, loading, mark.expired_ms, timers);
+    let mut loader = StateLoader::new(runs, loading, mark.expired_ms, timers);
     if store.memory_bytes_max().is_none() {
         loader = loader.in_memory();
     }
     store.restored(mark, Some(loader))?;
     if loading != Loading::Eager {
-        steps::pass(points::STATE_LOAD_BEFORE, kind.name)?;
+        crash_points::pass(points::STATE_LOAD_BEFORE, kind.name)?;
     }
     while loading == Loading::Eager && store.is_loading() {
         (state.check_cancelled)()?;
@@ -144,16 +141,16 @@ pub(super) fn restore(
 
 /// The answer is the table's clock.
 fn restore_piece(
-    store: &mut Store,
+    store: &mut RecordStore,
     kind: &TableKind,
     groups: u32,
     piece: &KeyGroupState,
 ) -> Result<i64, StateError> {
-    let mut from = Reader::new(&piece.data);
+    let mut from = StateReader::new(&piece.data);
     let version = from.u8()?;
     if piece.table != kind.name || version != PIECE_VERSION {
         let name = kind.name;
-        return Err(StateError(format!(
+        return Err(StateError::Incompatible(format!(
             "version {version} is not version {PIECE_VERSION} of table '{name}'"
         )));
     }
@@ -162,18 +159,18 @@ fn restore_piece(
     while from.remaining() > 0 {
         let (key, value) = (from.bytes()?, from.bytes()?);
         if let Some(due_ms) = (kind.due_of)(value)? {
-            store.add_restored_timer((due_ms, Short::from_slice(key)));
+            store.add_restored_timer((due_ms, SmallBytes::from_slice(key)));
         }
         let hash = key_hash(key);
-        records.push(Record { hash, key, value });
+        records.push(StateRecord { hash, key, value });
     }
     if records.is_empty() {
         return Ok(clock_ms);
     }
-    records.sort_unstable_by(Record::order);
-    let is_elsewhere = |record: &Record<'_>| key_group(record.hash, groups) != piece.key_group;
+    records.sort_unstable_by(StateRecord::order);
+    let is_elsewhere = |record: &StateRecord<'_>| key_group(record.hash, groups) != piece.key_group;
     if records.iter().any(is_elsewhere) || records.windows(2).any(|pair| pair[0].key == pair[1].key) {
-        return Err(StateError(
+        return Err(StateError::Corrupt(
             "a key is in another key group, or there twice".to_owned(),
         ));
     }

@@ -1,7 +1,7 @@
 //! The stores of tables whose attempt has ended, kept for the job's next attempt on this worker: it rolls them back to its
 //! checkpoint and reads nothing from snapshot storage.
 
-use super::store::Store;
+use super::store::RecordStore;
 use holdfast_common::{AttemptId, CheckpointId, JobId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ const FREED_IN_BACKGROUND_BYTES: usize = 1 << 20;
 
 /// Whose table it is.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Owner {
+pub struct StateOwner {
     /// The job.
     pub job: JobId,
     /// The attempt.
@@ -25,7 +25,7 @@ pub struct Owner {
     pub restored: Option<(CheckpointId, String)>,
 }
 
-impl Owner {
+impl StateOwner {
     /// The uid under which a checkpoint has this table, if it has it.
     fn uid_in(&self, checkpoint: CheckpointId) -> &str {
         match &self.restored {
@@ -38,7 +38,7 @@ impl Owner {
 /// See the module.
 #[derive(Default)]
 pub struct RetainedState {
-    stores: Mutex<BTreeMap<JobId, Vec<(Owner, Store)>>>,
+    stores: Mutex<BTreeMap<JobId, Vec<(StateOwner, RecordStore)>>>,
     failed_loads: Mutex<BTreeSet<JobId>>,
 }
 
@@ -56,7 +56,7 @@ pub(super) fn free_in_background<T: Send + 'static>(value: T, bytes: usize) {
 }
 
 impl RetainedState {
-    pub(super) fn keep(&self, owner: Owner, store: Store) {
+    pub(super) fn keep(&self, owner: StateOwner, store: RecordStore) {
         self.stores
             .lock()
             .entry(owner.job)
@@ -65,7 +65,7 @@ impl RetainedState {
     }
 
     /// The newest store of the same key groups that is the same operator in a checkpoint.
-    pub(super) fn take(&self, owner: &Owner, checkpoint: CheckpointId) -> Option<Store> {
+    pub(super) fn take(&self, owner: &StateOwner, checkpoint: CheckpointId) -> Option<RecordStore> {
         let mut stores = self.stores.lock();
         let of_job = stores.get_mut(&owner.job)?;
         let index = of_job.iter().rposition(|(kept, _)| {

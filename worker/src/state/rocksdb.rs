@@ -10,9 +10,9 @@
 //! | a quarter | filters, indexes and blocks | by use, in one cache |
 
 use super::StateError;
-use super::bytes::{Reader, Writer};
-use super::disk::{Disk, Disks, Found, Frozen, SpillFile, Visit};
-use super::scratch::{self, Scratch};
+use super::bytes::{StateReader, StateWriter};
+use super::scratch::{self, ScratchDir};
+use super::spill::{EntryVisitor, LookupVisitor, SpillFile, SpillSnapshot, SpillStore, SpillStoreFactory};
 use ::rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompactionStyle, DBCompressionType, DBRawIterator,
     DEFAULT_COLUMN_FAMILY_NAME, Env, LogLevel, Options, ReadOptions, WriteBatch, WriteOptions,
@@ -46,7 +46,7 @@ const READAHEAD_BYTES: usize = 64 << 10;
 
 /// What a process has configured.
 #[derive(Clone, PartialEq)]
-struct Budget {
+struct RocksBudget {
     root: PathBuf,
     working_bytes: usize,
     buffer_bytes: usize,
@@ -54,7 +54,7 @@ struct Budget {
     threads: i32,
 }
 
-impl Budget {
+impl RocksBudget {
     fn read(settings: &Configuration) -> Result<Self, StateError> {
         let mut bytes = settings.get(&options::TM_MANAGED_MEMORY)?.0;
         let limit_bytes = crate::memory::limit_bytes(settings);
@@ -81,13 +81,13 @@ impl Budget {
 }
 
 /// What the disks of a process share.
-struct Shared {
-    budget: Budget,
+struct RocksResources {
+    budget: RocksBudget,
     cache: Cache,
     open: AtomicUsize,
 }
 
-impl Shared {
+impl RocksResources {
     fn share_of(&self, bytes: usize) -> usize {
         bytes / self.open.load(Ordering::Relaxed).max(1)
     }
@@ -97,11 +97,11 @@ impl Shared {
         (self.share_of(self.budget.buffer_bytes) / 2).clamp(BUFFER_BYTES.0, BUFFER_BYTES.1)
     }
 
-    fn failed(&self, error: impl Display) -> StateError {
-        let (root, key) = (self.budget.root.display(), options::ROCKSDB_DIR.info.key);
-        StateError(format!(
-            "RocksDB below {root} has failed: {error}; check that disk, or name another with '{key}'"
-        ))
+    fn failed(&self, error: impl std::error::Error + Send + Sync + 'static) -> StateError {
+        StateError::RocksDb {
+            directory: self.budget.root.as_path().into(),
+            source: Arc::new(error),
+        }
     }
 
     fn options(&self, buffer_bytes: usize) -> Result<Options, ::rocksdb::Error> {
@@ -141,13 +141,13 @@ impl Shared {
 }
 
 /// See the module.
-pub(super) struct RocksDisks(Arc<Shared>);
+pub(super) struct RocksStoreFactory(Arc<RocksResources>);
 
-impl RocksDisks {
+impl RocksStoreFactory {
     /// Joins the attempts that run with the same settings, which in a worker are all. The cache ends with the last one.
     pub(super) fn of(settings: &Configuration) -> Result<Self, StateError> {
-        static IN_USE: Mutex<Vec<Weak<Shared>>> = Mutex::new(Vec::new());
-        let budget = Budget::read(settings)?;
+        static IN_USE: Mutex<Vec<Weak<RocksResources>>> = Mutex::new(Vec::new());
+        let budget = RocksBudget::read(settings)?;
         // A worker beside this one may have died, and this attempt takes its place.
         scratch::sweep(&budget.root);
         let mut in_use = IN_USE.lock();
@@ -157,7 +157,7 @@ impl RocksDisks {
             .filter_map(Weak::upgrade)
             .find(|shared| shared.budget == budget);
         Ok(Self(known.unwrap_or_else(|| {
-            let shared = Arc::new(Shared {
+            let shared = Arc::new(RocksResources {
                 cache: Cache::new_hyper_clock_cache(budget.cache_bytes, 0),
                 budget,
                 open: AtomicUsize::new(0),
@@ -168,16 +168,16 @@ impl RocksDisks {
     }
 }
 
-impl Disks for RocksDisks {
-    fn open(&self) -> Result<Box<dyn Disk>, StateError> {
+impl SpillStoreFactory for RocksStoreFactory {
+    fn open(&self) -> Result<Box<dyn SpillStore>, StateError> {
         let shared = self.0.clone();
-        let directory = Scratch::create(&shared.budget.root).map_err(|e| shared.failed(e))?;
+        let directory = ScratchDir::create(&shared.budget.root).map_err(|e| shared.failed(e))?;
         let mut writing = WriteOptions::default();
         writing.disable_wal(true);
         // Keys come sorted.
         writing.set_memtable_insert_hint_per_batch(true);
         shared.open.fetch_add(1, Ordering::Relaxed);
-        Ok(Box::new(RocksDisk {
+        Ok(Box::new(RocksStore {
             opening: None,
             database: None,
             directory: Arc::new(directory),
@@ -190,14 +190,18 @@ impl Disks for RocksDisks {
 }
 
 /// Lives until its disk and all that was frozen of it are gone. The database closes before its directory is removed.
-struct Database {
+struct RocksDatabase {
     db: DB,
-    _directory: Arc<Scratch>,
-    shared: Arc<Shared>,
+    _directory: Arc<ScratchDir>,
+    shared: Arc<RocksResources>,
 }
 
-impl Database {
-    fn open(directory: Arc<Scratch>, shared: Arc<Shared>, buffer_bytes: usize) -> Result<Self, StateError> {
+impl RocksDatabase {
+    fn open(
+        directory: Arc<ScratchDir>,
+        shared: Arc<RocksResources>,
+        buffer_bytes: usize,
+    ) -> Result<Self, StateError> {
         let options = shared.options(buffer_bytes).map_err(|e| shared.failed(e))?;
         let families = [(DEFAULT_COLUMN_FAMILY_NAME, options.clone())];
         let db = DB::open_cf_with_opts(&options, directory.path(), families).map_err(|e| shared.failed(e))?;
@@ -213,7 +217,7 @@ impl Database {
         &self,
         mut entries: DBRawIterator<'_>,
         first: &[u8],
-        visit: Visit<'_>,
+        visit: EntryVisitor<'_>,
     ) -> Result<bool, StateError> {
         entries.seek(first);
         while let Some((key, value)) = entries.item() {
@@ -226,7 +230,11 @@ impl Database {
     }
 
     /// Takes a snapshot, says so with an empty stretch, and answers requests for its content until there are no more.
-    fn serve_frozen(&self, requests: &Receiver<KeyRange>, to: &SyncSender<Result<Stretch, StateError>>) {
+    fn serve_frozen(
+        &self,
+        requests: &Receiver<KeyRange>,
+        to: &SyncSender<Result<ScannedEntries, StateError>>,
+    ) {
         let snapshot = self.db.snapshot();
         let read = |KeyRange { first, end }| {
             let mut reading = ReadOptions::default();
@@ -235,7 +243,7 @@ impl Database {
             if let Some(end) = end {
                 reading.set_iterate_upper_bound(end);
             }
-            let mut stretch = Stretch::default();
+            let mut stretch = ScannedEntries::default();
             // An iterator keeps write buffers and files that were merged, so none lives while snapshot storage is waited for.
             self.visit(snapshot.raw_iterator_opt(reading), &first, &mut |key, value| {
                 if stretch.entries.out.len() >= STRETCH_BYTES {
@@ -248,7 +256,7 @@ impl Database {
             })?;
             Ok(stretch)
         };
-        let mut stretches = std::iter::once(Ok(Stretch::default())).chain(requests.iter().map(read));
+        let mut stretches = std::iter::once(Ok(ScannedEntries::default())).chain(requests.iter().map(read));
         let _closed = stretches.try_for_each(|stretch| to.send(stretch).map_err(drop));
     }
 }
@@ -261,35 +269,35 @@ struct KeyRange {
 
 /// Some keys of frozen content, each followed by its value.
 #[derive(Default)]
-struct Stretch {
-    entries: Writer,
+struct ScannedEntries {
+    entries: StateWriter,
     /// The key after them, if the range has more.
     next: Option<Vec<u8>>,
 }
 
 /// Opening a database syncs several files, which takes hundreds of milliseconds on a busy disk. A restart must not wait for
 /// that, so a thread opens it when it is about to be needed.
-struct RocksDisk {
-    opening: Option<JoinHandle<Result<Database, StateError>>>,
+struct RocksStore {
+    opening: Option<JoinHandle<Result<RocksDatabase, StateError>>>,
     /// `None` until the first write.
-    database: Option<Arc<Database>>,
-    directory: Arc<Scratch>,
-    shared: Arc<Shared>,
+    database: Option<Arc<RocksDatabase>>,
+    directory: Arc<ScratchDir>,
+    shared: Arc<RocksResources>,
     writing: WriteOptions,
     /// What RocksDB was told last.
     buffer_bytes: usize,
     reads: u64,
 }
 
-impl Drop for RocksDisk {
+impl Drop for RocksStore {
     fn drop(&mut self) {
         self.shared.open.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl RocksDisk {
+impl RocksStore {
     /// Waits until the database is open.
-    fn opened(&mut self) -> Result<Arc<Database>, StateError> {
+    fn opened(&mut self) -> Result<Arc<RocksDatabase>, StateError> {
         self.prepare()?;
         if let Some(opening) = self.opening.take() {
             let opened = opening
@@ -304,7 +312,7 @@ impl RocksDisk {
 
     /// A number that RocksDB reports; 0 before it is open.
     fn property(&self, name: &str) -> u64 {
-        let value = |database: &Arc<Database>| database.db.property_int_value(name).ok()?;
+        let value = |database: &Arc<RocksDatabase>| database.db.property_int_value(name).ok()?;
         self.database.as_ref().and_then(value).unwrap_or(0)
     }
 
@@ -319,7 +327,7 @@ impl RocksDisk {
     }
 }
 
-impl Disk for RocksDisk {
+impl SpillStore for RocksStore {
     fn prepare(&mut self) -> Result<(), StateError> {
         if self.database.is_some() || self.opening.is_some() {
             return Ok(());
@@ -328,7 +336,7 @@ impl Disk for RocksDisk {
         let (directory, shared, buffer_bytes) =
             (self.directory.clone(), self.shared.clone(), self.buffer_bytes);
         let thread = std::thread::Builder::new().name("rocksdb-open".to_owned());
-        let opening = thread.spawn(move || Database::open(directory, shared, buffer_bytes));
+        let opening = thread.spawn(move || RocksDatabase::open(directory, shared, buffer_bytes));
         self.opening = Some(opening.map_err(|e| self.shared.failed(e))?);
         Ok(())
     }
@@ -353,8 +361,8 @@ impl Disk for RocksDisk {
         self.shared.share_of(self.shared.budget.working_bytes)
     }
 
-    fn get(&mut self, keys: &[&[u8]], found: Found<'_>) -> Result<(), StateError> {
-        let Some(Database { db, shared, .. }) = self.database.as_deref() else {
+    fn get(&mut self, keys: &[&[u8]], found: LookupVisitor<'_>) -> Result<(), StateError> {
+        let Some(RocksDatabase { db, shared, .. }) = self.database.as_deref() else {
             return Ok(());
         };
         let family = db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME);
@@ -378,7 +386,7 @@ impl Disk for RocksDisk {
             return Ok(());
         }
         let database = self.opened()?;
-        let Database { db, shared, .. } = &*database;
+        let RocksDatabase { db, shared, .. } = &*database;
         self.resize(db)?;
         let mut batch = WriteBatch::default();
         for (at, (key, value)) in changes.iter().enumerate() {
@@ -395,7 +403,7 @@ impl Disk for RocksDisk {
         Ok(())
     }
 
-    fn scan(&mut self, first: &[u8], visit: Visit<'_>) -> Result<(), StateError> {
+    fn scan(&mut self, first: &[u8], visit: EntryVisitor<'_>) -> Result<(), StateError> {
         match &self.database {
             Some(database) => database.visit(database.db.raw_iterator(), first, visit).map(drop),
             None => Ok(()),
@@ -403,7 +411,7 @@ impl Disk for RocksDisk {
     }
 
     /// RocksDB's snapshot borrows its database, so a thread holds both.
-    fn freeze(&mut self) -> Result<Frozen, StateError> {
+    fn freeze(&mut self) -> Result<SpillSnapshot, StateError> {
         let (database, shared) = (self.opened()?, self.shared.clone());
         let (sender, stretches) = sync_channel(0);
         let (ask, requests) = channel();
@@ -426,7 +434,7 @@ impl Disk for RocksDisk {
                     end: end.map(<[u8]>::to_vec),
                 });
                 let stretch = next()?;
-                let mut from = Reader::new(&stretch.entries.out);
+                let mut from = StateReader::new(&stretch.entries.out);
                 while from.remaining() > 0 {
                     if !visit(from.bytes()?, from.bytes()?)? {
                         return Ok(());
@@ -461,7 +469,7 @@ impl Disk for RocksDisk {
 struct UnlinkedFile {
     file: File,
     len: AtomicU64,
-    shared: Arc<Shared>,
+    shared: Arc<RocksResources>,
 }
 
 impl std::fmt::Debug for UnlinkedFile {
@@ -487,21 +495,21 @@ impl SpillFile for UnlinkedFile {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::disk::Pretended;
     use super::*;
+    use crate::testing::spill::InMemoryStoreFactory;
     use std::path::Path;
 
     type Entries = Vec<(Vec<u8>, Vec<u8>)>;
 
-    fn disks(root: &Path) -> RocksDisks {
+    fn disks(root: &Path) -> RocksStoreFactory {
         let settings = Configuration::from_pairs([
             ("state.backend.rocksdb.localdir", root.to_str().unwrap()),
             ("taskmanager.memory.managed.size", "4 mb"),
         ]);
-        RocksDisks::of(&settings.unwrap()).unwrap()
+        RocksStoreFactory::of(&settings.unwrap()).unwrap()
     }
 
-    fn visited(limit: usize, run: impl FnOnce(Visit<'_>) -> Result<(), StateError>) -> Entries {
+    fn visited(limit: usize, run: impl FnOnce(EntryVisitor<'_>) -> Result<(), StateError>) -> Entries {
         let mut entries = Vec::new();
         let mut keep = |key: &[u8], value: &[u8]| {
             entries.push((key.to_vec(), value.to_vec()));
@@ -512,7 +520,7 @@ mod tests {
     }
 
     /// Writes several times the memory, and tells all that is read on the way. What is frozen is read at the end.
-    fn story(disks: &dyn Disks) -> Vec<Entries> {
+    fn story(disks: &dyn SpillStoreFactory) -> Vec<Entries> {
         let mut disk = disks.open().unwrap();
         // The first one's write buffers shrink.
         let _other = disks.open().unwrap();
@@ -557,7 +565,7 @@ mod tests {
     #[test]
     fn it_reads_what_a_sorted_map_reads() {
         let root = tempfile::tempdir().unwrap();
-        let (found, expected) = (story(&disks(root.path())), story(&Pretended(0)));
+        let (found, expected) = (story(&disks(root.path())), story(&InMemoryStoreFactory(0)));
         let last = expected.last().unwrap().iter();
         assert!(last.map(|(_, value)| value.len()).sum::<usize>() > STRETCH_BYTES);
         assert!(found == expected);
@@ -585,7 +593,7 @@ mod tests {
     fn the_default_budget_fits_a_small_worker() {
         let working_mb = |pairs: &[(&str, &str)]| {
             let settings = Configuration::from_pairs(pairs.iter().copied()).unwrap();
-            Budget::read(&settings).unwrap().working_bytes >> 20
+            RocksBudget::read(&settings).unwrap().working_bytes >> 20
         };
         let limit = ("taskmanager.memory.limit", "200 mb");
         assert_eq!(working_mb(&[limit]), 25);

@@ -8,14 +8,14 @@ use std::ops::Range;
 type KeyValue<'a> = (&'a [u8], &'a [u8]);
 
 /// See the module. It shares the table's segments, and keeps one key group's records.
-pub struct Scan {
+pub struct TableScan {
     capture: TableCapture,
     unread: Range<u32>,
     records: Vec<u8>,
     offset: usize,
 }
 
-impl Scan {
+impl TableScan {
     pub(super) fn new(capture: TableCapture) -> Self {
         Self {
             unread: capture.key_groups(),

@@ -24,12 +24,12 @@ pub fn root(settings: &Configuration) -> Result<PathBuf, ConfigError> {
 
 /// A directory that is removed when this is dropped.
 #[derive(Debug)]
-pub struct Scratch {
+pub struct ScratchDir {
     path: PathBuf,
     _lock: File,
 }
 
-impl Scratch {
+impl ScratchDir {
     /// An empty one below `root`, which only this user reads.
     ///
     /// # Errors
@@ -77,7 +77,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
             tracing::warn!(path = %self.path.display(), %error, "a directory of state stays behind");
@@ -95,7 +95,7 @@ pub fn sweep(root: &Path) {
         let is_ours =
             numbers.is_some_and(|(id, number)| id.parse::<u32>().is_ok() && number.parse::<u64>().is_ok());
         if is_ours && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            let Ok(Some(abandoned)) = Scratch::take(entry.path()) else {
+            let Ok(Some(abandoned)) = ScratchDir::take(entry.path()) else {
                 continue;
             };
             let files = std::fs::read_dir(abandoned.path())
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn a_sweep_takes_what_a_crash_has_left_and_nothing_else() {
         let root = tempfile::tempdir().unwrap();
-        let owned = Scratch::create(root.path()).unwrap();
+        let owned = ScratchDir::create(root.path()).unwrap();
         let [left, foreign, linked] = [
             "holdfast-rocksdb-1-7",
             "holdfast-rocksdb-my-notes",

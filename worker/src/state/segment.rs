@@ -1,7 +1,7 @@
 //! Sorted records of one key group in memory, with a hash index. A segment never changes, so a capture shares it.
 
 use super::StateError;
-use super::record::{self, Merged, Record};
+use super::record::{self, MergedRecords, StateRecord};
 use prefetch_index::prefetch_index;
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ impl Segment {
     /// # Errors
     /// If they take more than 4 GiB.
     pub fn build<'a>(
-        records: impl Iterator<Item = Record<'a>>,
+        records: impl Iterator<Item = StateRecord<'a>>,
         records_max: usize,
         bytes: usize,
     ) -> Result<Self, StateError> {
@@ -66,7 +66,7 @@ impl Segment {
             }
         }
         let offset = u32::try_from(data.len()).map_err(|_| {
-            StateError(
+            StateError::LimitExceeded(
                 "the state of one key group exceeds 4 GiB; choose a finer key, or a greater pipeline.max-parallelism".to_owned(),
             )
         })?;
@@ -88,7 +88,10 @@ impl Segment {
     ///
     /// # Errors
     /// As [`Self::build`].
-    pub fn merge(segments: &[Arc<Self>], keep: impl FnMut(&Record<'_>) -> bool) -> Result<Self, StateError> {
+    pub fn merge(
+        segments: &[Arc<Self>],
+        keep: impl FnMut(&StateRecord<'_>) -> bool,
+    ) -> Result<Self, StateError> {
         let records = segments.iter().map(|segment| segment.records).sum();
         let bytes = segments.iter().map(|segment| segment.data.len()).sum();
         let obsolete_bytes: usize = segments.iter().map(|segment| segment.obsolete_bytes).sum();
@@ -159,6 +162,6 @@ impl Segment {
 }
 
 /// The newest record of each key in segments that come oldest first.
-pub fn merged(segments: &[Arc<Segment>]) -> Merged<'_> {
-    Merged::new(segments.iter().map(|segment| segment.data()))
+pub fn merged(segments: &[Arc<Segment>]) -> MergedRecords<'_> {
+    MergedRecords::new(segments.iter().map(|segment| segment.data()))
 }

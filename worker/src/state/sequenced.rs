@@ -1,7 +1,7 @@
 //! Byte strings of one key in a sort order, and in the order of their arrival where that order ties. One of them is found by
 //! its bytes in logarithmic time, however many tie: a retraction names its row by value.
 
-use super::sorted::Sorted;
+use super::sorted::CountedTree;
 use holdfast_common::keygroup::key_hash;
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 const SCANNED_MAX: usize = 16;
 
 /// What a [`Sequenced`] holds.
-pub trait Item {
+pub trait SequencedItem {
     /// Bytes that sort as the item does; empty if only arrival counts.
     fn order(&self) -> &[u8];
 
@@ -30,7 +30,7 @@ pub enum Ties {
 #[derive(Debug, Clone)]
 pub struct Sequenced<T> {
     /// Sorted by order, then by sequence number.
-    items: Sorted<(T, i64)>,
+    items: CountedTree<(T, i64)>,
     inserted: i64,
     bytes: usize,
     /// Built when [`Self::find`] first meets many ties.
@@ -44,7 +44,7 @@ struct HashIndex(BTreeSet<(u64, i64)>);
 impl<T> Default for Sequenced<T> {
     fn default() -> Self {
         Self {
-            items: Sorted::default(),
+            items: CountedTree::default(),
             inserted: 0,
             bytes: 0,
             index: None,
@@ -52,7 +52,7 @@ impl<T> Default for Sequenced<T> {
     }
 }
 
-impl<T: Item> Sequenced<T> {
+impl<T: SequencedItem> Sequenced<T> {
     /// How many items there are.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -186,7 +186,7 @@ mod tests {
         }
     }
 
-    impl Item for Counted {
+    impl SequencedItem for Counted {
         fn order(&self) -> &[u8] {
             &self.bytes()[..1]
         }

@@ -10,25 +10,25 @@ const CHILDREN_MAX: usize = 32;
 
 /// See the module. Only the root may be empty. Sparse nodes are not merged, so the depth follows the greatest length so far.
 #[derive(Debug, Clone)]
-pub struct Sorted<T> {
+pub struct CountedTree<T> {
     len: usize,
-    node: Node<T>,
+    node: TreeNode<T>,
 }
 
 #[derive(Debug, Clone)]
-enum Node<T> {
+enum TreeNode<T> {
     Leaf(Vec<T>),
-    Inner(Box<[Sorted<T>]>),
+    Inner(Box<[CountedTree<T>]>),
 }
 
-impl<T> Default for Sorted<T> {
+impl<T> Default for CountedTree<T> {
     fn default() -> Self {
         Self::leaf(Vec::new())
     }
 }
 
 /// The child that has the item at `index` of `len` items, and the item's index in it. The end belongs to the last child.
-fn locate<T>(children: &[Sorted<T>], len: usize, mut index: usize) -> (usize, usize) {
+fn locate<T>(children: &[CountedTree<T>], len: usize, mut index: usize) -> (usize, usize) {
     let last = children.len() - 1;
     if let Some(in_last) = index.checked_sub(len - children[last].len) {
         return (last, in_last);
@@ -41,18 +41,18 @@ fn locate<T>(children: &[Sorted<T>], len: usize, mut index: usize) -> (usize, us
     (child, index)
 }
 
-impl<T> Sorted<T> {
+impl<T> CountedTree<T> {
     fn leaf(items: Vec<T>) -> Self {
         Self {
             len: items.len(),
-            node: Node::Leaf(items),
+            node: TreeNode::Leaf(items),
         }
     }
 
     fn inner(children: Vec<Self>) -> Self {
         Self {
             len: children.iter().map(Self::len).sum(),
-            node: Node::Inner(children.into()),
+            node: TreeNode::Inner(children.into()),
         }
     }
 
@@ -74,8 +74,8 @@ impl<T> Sorted<T> {
         let (mut tree, mut skipped) = (self, 0);
         loop {
             match &tree.node {
-                Node::Leaf(items) => return skipped + items.partition_point(&before),
-                Node::Inner(children) => {
+                TreeNode::Leaf(items) => return skipped + items.partition_point(&before),
+                TreeNode::Inner(children) => {
                     let all_but_last = &children[..children.len() - 1];
                     let child = all_but_last.partition_point(|child| child.last().is_some_and(&before));
                     skipped += children[..child].iter().map(Self::len).sum::<usize>();
@@ -91,8 +91,8 @@ impl<T> Sorted<T> {
         let mut tree = self;
         loop {
             match &tree.node {
-                Node::Leaf(items) => return items.get(index..).unwrap_or_default(),
-                Node::Inner(children) => {
+                TreeNode::Leaf(items) => return items.get(index..).unwrap_or_default(),
+                TreeNode::Inner(children) => {
                     let (child, in_child) = locate(children, tree.len, index);
                     (tree, index) = (&children[child], in_child);
                 }
@@ -110,8 +110,8 @@ impl<T> Sorted<T> {
     /// The same, to change what does not decide the order.
     pub fn get_mut(&mut self, index: usize) -> Option<&mut T> {
         match &mut self.node {
-            Node::Leaf(items) => items.get_mut(index),
-            Node::Inner(children) => {
+            TreeNode::Leaf(items) => items.get_mut(index),
+            TreeNode::Inner(children) => {
                 let (child, in_child) = locate(children, self.len, index);
                 children[child].get_mut(in_child)
             }
@@ -122,8 +122,8 @@ impl<T> Sorted<T> {
     #[must_use]
     pub fn last(&self) -> Option<&T> {
         match &self.node {
-            Node::Leaf(items) => items.last(),
-            Node::Inner(children) => children.last()?.last(),
+            TreeNode::Leaf(items) => items.last(),
+            TreeNode::Inner(children) => children.last()?.last(),
         }
     }
 
@@ -154,7 +154,7 @@ impl<T> Sorted<T> {
         let len = self.len;
         self.len += 1;
         let upper = match &mut self.node {
-            Node::Leaf(items) => {
+            TreeNode::Leaf(items) => {
                 // Most keys have one item, and a vector begins with room for four.
                 if items.is_empty() {
                     items.reserve_exact(1);
@@ -162,7 +162,7 @@ impl<T> Sorted<T> {
                 items.insert(index, item);
                 (items.len() >= LEAF_MAX).then(|| Self::leaf(items.split_off(LEAF_MAX / 2)))?
             }
-            Node::Inner(children) => {
+            TreeNode::Inner(children) => {
                 let (child, in_child) = locate(children, len, index);
                 let sibling = children[child].insert_or_split(in_child, item)?;
                 let mut all = std::mem::take(children).into_vec();
@@ -186,14 +186,14 @@ impl<T> Sorted<T> {
         let len = self.len;
         self.len -= 1;
         match &mut self.node {
-            Node::Leaf(items) => {
+            TreeNode::Leaf(items) => {
                 let item = items.remove(index);
                 if items.capacity() > 4 * items.len().max(2) {
                     items.shrink_to(2 * items.len());
                 }
                 item
             }
-            Node::Inner(children) => {
+            TreeNode::Inner(children) => {
                 let (child, in_child) = locate(children, len, index);
                 let item = children[child].remove(in_child);
                 if children[child].is_empty() {
@@ -216,16 +216,16 @@ mod tests {
     use super::*;
     use holdfast_common::keygroup::key_hash;
 
-    fn depth<T>(tree: &Sorted<T>) -> usize {
+    fn depth<T>(tree: &CountedTree<T>) -> usize {
         match &tree.node {
-            Node::Leaf(_) => 1,
-            Node::Inner(children) => 1 + children.iter().map(depth).max().unwrap_or(0),
+            TreeNode::Leaf(_) => 1,
+            TreeNode::Inner(children) => 1 + children.iter().map(depth).max().unwrap_or(0),
         }
     }
 
     #[test]
     fn behaves_as_a_sorted_vector_while_it_grows_and_shrinks() {
-        let (mut sorted, mut model, mut deepest) = (Sorted::default(), Vec::new(), 0);
+        let (mut sorted, mut model, mut deepest) = (CountedTree::default(), Vec::new(), 0);
         for step in 0u64..40_000 {
             let random = key_hash(&step.to_le_bytes());
             let value = (random >> 32) % 5000;
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn stays_shallow_as_a_queue() {
-        let mut queue = Sorted::default();
+        let mut queue = CountedTree::default();
         for item in 0..200_000 {
             queue.push(item);
             if item >= 10_000 {

@@ -7,16 +7,16 @@
 //! Values expire by the table's own clock, which runs with the worker's. A capture records it and a restore goes on from
 //! there, so the time for which a job stands still forgets nothing.
 
-use super::bytes::{Reader, Writer};
+use super::bytes::{StateReader, StateWriter};
 use super::capture::TableCapture;
 use super::layouts::{self, Layouts};
 use super::overflow::Overflow;
 use super::restore::{self, TableKind};
 use super::retained::free_in_background;
-use super::scan::Scan;
-use super::store::{FrozenStore, Mark, Store};
-use super::working_set::{Entry, NEVER, WorkingSet, due_of, same};
-use super::{Home, KeyedCapture, Restored, StateError};
+use super::scan::TableScan;
+use super::store::{BarrierMark, FrozenStore, RecordStore};
+use super::working_set::{CachedEntry, NEVER, WorkingSet, due_of, same};
+use super::{KeyedCapture, RestoredState, StateBackend, StateError};
 use crate::keys::canonical::KeyBatch;
 use holdfast_common::limits::BATCH_ROWS;
 use smallvec::SmallVec;
@@ -37,20 +37,20 @@ const WORKING_SET_IDLE_BYTES: usize = 8 << 20;
 const UNUSED_AFTER: Duration = Duration::from_secs(5);
 /// Values that are fetched together; they fit the first cache.
 const FETCHED_AHEAD: usize = 64;
-const NO_SLOT: Slot = Slot::MAX;
+const NO_SLOT: EntryIndex = EntryIndex::MAX;
 
 /// Short byte strings need no allocation.
-pub type Short = SmallVec<[u8; 24]>;
+pub type SmallBytes = SmallVec<[u8; 24]>;
 
 /// What a table keeps for a key. A key that was never seen has the default.
-pub trait Stored: Default + Clone + Send + Sync + 'static {
+pub trait StateValue: Default + Clone + Send + Sync + 'static {
     /// Whether the key can be forgotten.
     fn is_empty(&self) -> bool;
 
     /// About how much memory it takes beside its own size. Over a disk it is asked after each batch that changes it.
     fn heap_bytes(&self) -> usize;
 
-    /// When [`Table::load_due`] is to bring it.
+    /// When [`StateTable::load_due`] is to bring it.
     fn due_ms(&self) -> Option<i64> {
         None
     }
@@ -59,23 +59,23 @@ pub trait Stored: Default + Clone + Send + Sync + 'static {
     fn prefetch(&self) {}
 
     /// Appends it, in the form that checkpoints keep for ever.
-    fn encode(&self, out: &mut Writer);
+    fn encode(&self, out: &mut StateWriter);
 
     /// The reverse; an error if the bytes are damaged.
-    fn decode(from: &mut Reader<'_>) -> Result<Self, StateError>;
+    fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError>;
 }
 
 /// Where a key's value is, from its loading until the table is settled.
-pub type Slot = u32;
+pub type EntryIndex = u32;
 
 /// See the module.
-pub struct Table<V: Stored> {
+pub struct StateTable<V: StateValue> {
     kind: TableKind,
-    home: Home,
+    backend: StateBackend,
     working: WorkingSet<V>,
     /// With `hashmap`; see [`WORKING_SET_BYTES`].
     working_bytes_max: usize,
-    store: Store,
+    store: RecordStore,
     /// The working set has every key of the store, so a key that it lacks is new.
     has_all_keys: bool,
     clock_ms: i64,
@@ -87,18 +87,18 @@ pub struct Table<V: Stored> {
     swept_ms: i64,
 }
 
-impl<V: Stored> Table<V> {
+impl<V: StateValue> StateTable<V> {
     /// An empty table, whose values expire `ttl_ms` after their last change. Checkpoints know it by its name.
     ///
     /// # Errors
     /// If the backend fails; so for all others.
-    pub fn new(name: &'static str, home: &Home, ttl_ms: Option<i64>) -> Result<Self, StateError> {
-        let disk = home.disk()?.map(|disk| Overflow::new(disk, home.groups));
+    pub fn new(name: &'static str, backend: &StateBackend, ttl_ms: Option<i64>) -> Result<Self, StateError> {
+        let disk = backend.disk()?.map(|disk| Overflow::new(disk, backend.groups));
         Ok(Self {
             kind: TableKind {
                 name,
                 ttl_ms,
-                formerly_expired_ms: home
+                formerly_expired_ms: backend
                     .history
                     .expired_ms
                     .iter()
@@ -108,10 +108,10 @@ impl<V: Stored> Table<V> {
                     .unwrap_or(i64::MIN),
                 due_of: due_of::<V>,
             },
-            home: home.clone(),
+            backend: backend.clone(),
             working: WorkingSet::default(),
             working_bytes_max: WORKING_SET_BYTES.0,
-            store: Store::new(home.groups, &home.owner.groups, disk),
+            store: RecordStore::new(backend.groups, &backend.owner.groups, disk),
             has_all_keys: true,
             clock_ms: 0,
             ticked_ms: None,
@@ -128,7 +128,7 @@ impl<V: Stored> Table<V> {
         convert: impl Fn(&mut V, usize) -> Result<(), StateError> + Send + Sync + 'static,
     ) -> Result<Self, StateError> {
         self.working.layouts = Layouts {
-            version: layouts::current_version(&self.home.history)?,
+            version: layouts::current_version(&self.backend.history)?,
             convert: Some(Arc::new(convert)),
         };
         Ok(self)
@@ -155,7 +155,7 @@ impl<V: Stored> Table<V> {
                 .clock_ms
                 .saturating_add_unsigned(now_ms.saturating_sub(before_ms));
         }
-        if self.store.needs_maintenance() || self.store.awaits(self.home.checkpoints.completed()) {
+        if self.store.needs_maintenance() || self.store.awaits(self.backend.checkpoints.completed()) {
             Some(MAINTAIN_EVERY)
         } else if self.expires() {
             Some(SWEEP_EVERY)
@@ -170,7 +170,7 @@ impl<V: Stored> Table<V> {
 
     /// Between batches: does a little of the work that can wait.
     pub fn tidy(&mut self) -> Result<(), StateError> {
-        self.store.confirm(self.home.checkpoints.completed());
+        self.store.confirm(self.backend.checkpoints.completed());
         self.store.expire(self.kind.expired_ms(self.clock_ms));
         self.store.maintain()?;
         if self.expires() && self.clock_ms - self.swept_ms >= SWEEP_EVERY.as_millis() as i64 {
@@ -192,11 +192,11 @@ impl<V: Stored> Table<V> {
     /// Reports the table's size, and shrinks its working set to what the worker can spare.
     fn account(&mut self) -> Result<(), StateError> {
         let large_value_bytes = self.working.hot.bytes_in_use();
-        let bytes_max = self.home.memory.working_set_bytes_max();
+        let bytes_max = self.backend.memory.working_set_bytes_max();
         if self.working.bytes.saturating_sub(large_value_bytes) > bytes_max && self.working.open.is_empty() {
             self.evict(bytes_max / 2)?;
         }
-        let memory = &self.home.memory;
+        let memory = &self.backend.memory;
         memory.set_bytes(self.working.bytes + self.store.bytes());
         memory.set_large_value_bytes(large_value_bytes);
         memory.set_loading(self.store.is_loading());
@@ -205,7 +205,7 @@ impl<V: Stored> Table<V> {
     }
 
     /// The slot of each key. Keys that the table does not have get the default value.
-    pub fn load(&mut self, keys: &KeyBatch) -> Result<Vec<Slot>, StateError> {
+    pub fn load(&mut self, keys: &KeyBatch) -> Result<Vec<EntryIndex>, StateError> {
         let mut slots = Vec::with_capacity(keys.hashes.len());
         self.load_rows(keys, 0..keys.hashes.len(), &mut slots)?;
         Ok(slots)
@@ -218,7 +218,7 @@ impl<V: Stored> Table<V> {
         &mut self,
         keys: &KeyBatch,
         wanted: usize,
-        slots: &mut Vec<Slot>,
+        slots: &mut Vec<EntryIndex>,
     ) -> Result<(), StateError> {
         let (loaded, all) = (slots.len(), keys.hashes.len());
         if loaded >= wanted.min(all) {
@@ -235,7 +235,7 @@ impl<V: Stored> Table<V> {
         &mut self,
         keys: &KeyBatch,
         rows: Range<usize>,
-        slots: &mut Vec<Slot>,
+        slots: &mut Vec<EntryIndex>,
     ) -> Result<(), StateError> {
         let working = &mut self.working;
         let (known, first_slot) = (working.open.len(), slots.len());
@@ -274,7 +274,7 @@ impl<V: Stored> Table<V> {
         Ok(())
     }
 
-    fn expire(&mut self, slot: Slot) {
+    fn expire(&mut self, slot: EntryIndex) {
         let entry = self.working.entries.get(slot);
         if entry.changed_ms <= self.kind.expired_ms(self.clock_ms) && !entry.value.is_empty() {
             *self.get_mut(slot) = V::default();
@@ -284,14 +284,14 @@ impl<V: Stored> Table<V> {
     /// A loaded value.
     #[must_use]
     #[inline]
-    pub fn get(&self, slot: Slot) -> &V {
+    pub fn get(&self, slot: EntryIndex) -> &V {
         &self.working.entries.get(slot).value
     }
 
     /// Has the processor fetch the next few values, if `row` begins such a stretch of `slots`, and lets `prefetch` ask for what
     /// they point to. These waits overlap; in an operator's loop they would follow each other.
     #[inline]
-    pub fn fetch_ahead(&self, slots: &[Slot], row: usize, prefetch: impl Fn(&V)) {
+    pub fn fetch_ahead(&self, slots: &[EntryIndex], row: usize, prefetch: impl Fn(&V)) {
         if row.is_multiple_of(FETCHED_AHEAD) {
             let next = || {
                 slots[row..]
@@ -299,20 +299,20 @@ impl<V: Stored> Table<V> {
                     .take(FETCHED_AHEAD)
                     .map(|slot| self.working.entries.get(*slot))
             };
-            next().for_each(Entry::prefetch);
+            next().for_each(CachedEntry::prefetch);
             next().for_each(|entry| prefetch(&entry.value));
         }
     }
 
     /// The canonical key of a loaded value.
     #[must_use]
-    pub fn key(&self, slot: Slot) -> &[u8] {
+    pub fn key(&self, slot: EntryIndex) -> &[u8] {
         &self.working.entries.get(slot).key
     }
 
     /// A loaded value, to change it.
     #[inline]
-    pub fn get_mut(&mut self, slot: Slot) -> &mut V {
+    pub fn get_mut(&mut self, slot: EntryIndex) -> &mut V {
         let entry = self.working.entries.get_mut(slot);
         if !entry.is_open {
             self.working.open.push(slot);
@@ -322,14 +322,14 @@ impl<V: Stored> Table<V> {
     }
 
     /// Ends a batch: slots are void afterwards.
-    pub fn settle(&mut self) -> Result<(), StateError> {
+    pub fn end_batch(&mut self) -> Result<(), StateError> {
         if self.expires() {
             // Faster than keys come, or expired ones would pile up on the disk.
             self.store.sweep(2 * self.working.open.len())?;
         }
         // Over a disk, the store's segments have the other half.
         let budget = self.store.memory_bytes_max().map(|bytes| bytes / 2);
-        let measures_all = budget.is_some() || self.home.memory.measures_batch();
+        let measures_all = budget.is_some() || self.backend.memory.measures_batch();
         self.working.close(&mut self.store, measures_all);
         let bytes_max = budget.unwrap_or(self.working_bytes_max);
         if self.working.bytes.saturating_sub(self.working.hot.bytes_in_use()) <= bytes_max {
@@ -348,7 +348,7 @@ impl<V: Stored> Table<V> {
     fn evict(&mut self, kept_bytes_max: usize) -> Result<(), StateError> {
         self.has_all_keys = false;
         self.working
-            .evict(&mut self.store, self.home.groups, kept_bytes_max)
+            .evict(&mut self.store, self.backend.groups, kept_bytes_max)
     }
 
     /// The earliest time at which a value may be due.
@@ -365,7 +365,7 @@ impl<V: Stored> Table<V> {
 
     /// Loads some of the values that are due by `time_ms`, the earliest first. One that is still due when the table is
     /// settled comes again.
-    pub fn load_due(&mut self, time_ms: i64) -> Result<Vec<Slot>, StateError> {
+    pub fn load_due(&mut self, time_ms: i64) -> Result<Vec<EntryIndex>, StateError> {
         let (mut keys, mut times) = (KeyBatch::default(), Vec::new());
         while times.len() < BATCH_ROWS / 4
             && let Some((due_ms, key)) = self.store.pop_timer(time_ms)?
@@ -391,13 +391,13 @@ impl<V: Stored> Table<V> {
     /// Captures a settled table. It takes time in proportion to what has changed since the last capture.
     pub fn capture(&mut self) -> Result<KeyedCapture, StateError> {
         // Their copies are about to be resident, and must not count twice.
-        self.home.memory.set_large_value_bytes(0);
-        let checkpoints = &self.home.checkpoints;
+        self.backend.memory.set_large_value_bytes(0);
+        let checkpoints = &self.backend.checkpoints;
         self.store.confirm(checkpoints.completed());
         self.store.listings.lock().aborted(checkpoints.aborted());
         self.working.close(&mut self.store, false);
-        self.working.flush(&mut self.store, self.home.groups)?;
-        let mark = Mark {
+        self.working.flush(&mut self.store, self.backend.groups)?;
+        let mark = BarrierMark {
             checkpoint: checkpoints.capturing(),
             expired_ms: self.kind.expired_ms(self.clock_ms),
         };
@@ -415,8 +415,8 @@ impl<V: Stored> Table<V> {
     fn capture_of(&self, store: FrozenStore) -> TableCapture {
         TableCapture {
             name: self.kind.name,
-            groups: self.home.groups,
-            checkpoint: self.home.checkpoints.capturing(),
+            groups: self.backend.groups,
+            checkpoint: self.backend.checkpoints.capturing(),
             clock_ms: self.clock_ms,
             expired_ms: self.kind.expired_ms(self.clock_ms),
             elapsed_ms: 0,
@@ -430,13 +430,13 @@ impl<V: Stored> Table<V> {
     }
 
     /// Begins to read all values of a table that was just restored.
-    pub fn scan(&mut self) -> Result<Scan, StateError> {
+    pub fn scan(&mut self) -> Result<TableScan, StateError> {
         let store = self.store.share()?;
-        Ok(Scan::new(self.capture_of(store)))
+        Ok(TableScan::new(self.capture_of(store)))
     }
 
     /// The next key of a scan with its value.
-    pub fn next_scanned<'a>(&self, scan: &'a mut Scan) -> Result<Option<(&'a [u8], V)>, StateError> {
+    pub fn next_scanned<'a>(&self, scan: &'a mut TableScan) -> Result<Option<(&'a [u8], V)>, StateError> {
         let Some((key, value)) = scan.next_record()? else {
             return Ok(None);
         };
@@ -448,19 +448,22 @@ impl<V: Stored> Table<V> {
     }
 
     /// Takes over what a table of the same name has captured, with either backend.
-    pub fn restore(&mut self, state: Restored<'_>) -> Result<(), StateError> {
+    pub fn restore(&mut self, state: RestoredState<'_>) -> Result<(), StateError> {
         self.has_all_keys = false;
-        self.clock_ms = restore::restore(&mut self.store, &self.kind, &self.home, state)?;
+        self.clock_ms = restore::restore(&mut self.store, &self.kind, &self.backend, state)?;
         Ok(())
     }
 }
 
 /// The store stays for the job's next attempt. Freeing millions of values would hold that attempt up.
-impl<V: Stored> Drop for Table<V> {
+impl<V: StateValue> Drop for StateTable<V> {
     fn drop(&mut self) {
         let working = std::mem::take(&mut self.working);
         let bytes = working.bytes;
         free_in_background(working, bytes);
-        restore::retain(&mut self.store, &self.home);
+        restore::retain(&mut self.store, &self.backend);
     }
 }
+
+#[cfg(test)]
+mod tests;

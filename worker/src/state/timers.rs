@@ -3,12 +3,12 @@
 //! A timer may be stale: the table compares it with the key's value when it fires. So a rollback only has to bring back the
 //! fired timers that its checkpoint had, and a key may have the same timer twice.
 
-use super::table::Short;
+use super::table::SmallBytes;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 /// When a key is due.
-pub type Timer = (i64, Short);
+pub type Timer = (i64, SmallBytes);
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct SetTimer {
@@ -34,7 +34,7 @@ pub struct Timers {
     /// The barriers so far, and those up to the last complete checkpoint. The restored checkpoint is the first.
     barriers: u64,
     confirmed_barriers: u64,
-    /// Of the keys that do not fit a [`Short`].
+    /// Of the keys that do not fit a [`SmallBytes`].
     key_bytes: usize,
 }
 

@@ -1,14 +1,14 @@
 //! The decoded values of the keys that a table has used lately, with a hash index, and which of them have changed.
 
 use super::StateError;
-use super::bytes::Writer;
+use super::bytes::StateWriter;
 use super::hot::HotValues;
 use super::layouts::{self, Layouts};
 use super::pages::Pages;
-use super::record::{self, Record, group_at, position};
+use super::record::{self, StateRecord, group_at, position};
 use super::segment::Segment;
-use super::store::Store;
-use super::table::{Short, Slot, Stored};
+use super::store::RecordStore;
+use super::table::{EntryIndex, SmallBytes, StateValue};
 use hashbrown::HashTable;
 use prefetch_index::prefetch_index;
 use std::slice::from_ref;
@@ -18,11 +18,11 @@ pub(super) const NEVER: i64 = i64::MAX;
 /// A flush asks for a value so many records before its turn, and for its entry twice as early.
 const ENCODED_AHEAD: usize = 8;
 
-/// The order of the fields is for [`Entry::prefetch`].
+/// The order of the fields is for [`CachedEntry::prefetch`].
 #[derive(Default)]
 #[repr(C)]
-pub(super) struct Entry<V> {
-    pub key: Short,
+pub(super) struct CachedEntry<V> {
+    pub key: SmallBytes,
     pub value: V,
     pub hash: u64,
     pub changed_ms: i64,
@@ -40,7 +40,7 @@ pub(super) struct Entry<V> {
     pub hits: u8,
 }
 
-impl<V: Stored> Entry<V> {
+impl<V: StateValue> CachedEntry<V> {
     /// Asks for each of its cache lines, if the value is no larger than one.
     #[inline]
     pub fn prefetch(&self) {
@@ -72,19 +72,19 @@ fn record_bytes(key: &[u8], value: &[u8]) -> u32 {
 /// The changed values of one key group on their way into a segment. The buffers serve all key groups of a flush, so that they
 /// stay in the processor's cache.
 #[derive(Default)]
-struct Encoded {
+struct EncodedChanges {
     /// Each key, followed by its value.
-    bytes: Writer,
+    bytes: StateWriter,
     /// For each record its hash, and where its key and its value end.
     ends: Vec<(u64, usize, usize)>,
     segment_bytes: usize,
     obsolete_bytes: usize,
 }
 
-impl Encoded {
+impl EncodedChanges {
     fn take_segment(&mut self) -> Result<Segment, StateError> {
         let (bytes, mut start) = (&self.bytes.out, 0);
-        let records = self.ends.iter().map(|&(hash, key_end, end)| Record {
+        let records = self.ends.iter().map(|&(hash, key_end, end)| StateRecord {
             hash,
             key: &bytes[std::mem::replace(&mut start, end)..key_end],
             value: &bytes[key_end..end],
@@ -97,8 +97,8 @@ impl Encoded {
 }
 
 /// When an encoded value is due.
-pub(super) fn due_of<V: Stored>(value: &[u8]) -> Result<Option<i64>, StateError> {
-    let mut entry = Entry::<V>::default();
+pub(super) fn due_of<V: StateValue>(value: &[u8]) -> Result<Option<i64>, StateError> {
+    let mut entry = CachedEntry::<V>::default();
     entry.decode(value)?;
     Ok(Some(entry.timer_ms).filter(|due_ms| *due_ms != NEVER))
 }
@@ -122,11 +122,11 @@ pub(super) fn same(a: &[u8], b: &[u8]) -> bool {
 
 /// See the module.
 pub(super) struct WorkingSet<V> {
-    pub entries: Pages<Entry<V>>,
-    index: HashTable<Slot>,
-    free: Vec<Slot>,
+    pub entries: Pages<CachedEntry<V>>,
+    index: HashTable<EntryIndex>,
+    free: Vec<EntryIndex>,
     /// The entries that wait for the end of the batch.
-    pub open: Vec<Slot>,
+    pub open: Vec<EntryIndex>,
     /// A bit for each slot that may be dirty.
     dirty: Vec<u64>,
     pub bytes: usize,
@@ -149,32 +149,32 @@ impl<V> Default for WorkingSet<V> {
     }
 }
 
-impl<V: Stored> WorkingSet<V> {
+impl<V: StateValue> WorkingSet<V> {
     /// The first slot with the hash's tag, which is nearly always the key's.
     #[inline]
-    pub fn likely(&self, hash: u64) -> Option<Slot> {
+    pub fn likely(&self, hash: u64) -> Option<EntryIndex> {
         self.index.find(spread(hash), |_| true).copied()
     }
 
-    pub fn find(&self, hash: u64, key: &[u8]) -> Option<Slot> {
-        let is_it = |slot: &Slot| same(&self.entries.get(*slot).key, key);
+    pub fn find(&self, hash: u64, key: &[u8]) -> Option<EntryIndex> {
+        let is_it = |slot: &EntryIndex| same(&self.entries.get(*slot).key, key);
         self.index.find(spread(hash), is_it).copied()
     }
 
     /// Adds an open entry with the default value.
-    pub fn add(&mut self, hash: u64, key: &[u8]) -> Slot {
-        let slot = self.insert(Entry {
-            key: Short::from_slice(key),
+    pub fn add(&mut self, hash: u64, key: &[u8]) -> EntryIndex {
+        let slot = self.insert(CachedEntry {
+            key: SmallBytes::from_slice(key),
             hash,
             timer_ms: NEVER,
             is_open: true,
-            ..Entry::default()
+            ..CachedEntry::default()
         });
         self.open.push(slot);
         slot
     }
 
-    fn insert(&mut self, entry: Entry<V>) -> Slot {
+    fn insert(&mut self, entry: CachedEntry<V>) -> EntryIndex {
         let hash = spread(entry.hash);
         let slot = match self.free.pop() {
             Some(slot) => {
@@ -192,7 +192,7 @@ impl<V: Stored> WorkingSet<V> {
         slot
     }
 
-    fn remove(&mut self, slot: Slot) {
+    fn remove(&mut self, slot: EntryIndex) {
         let entry = std::mem::take(self.entries.get_mut(slot));
         self.bytes -= entry.bytes as usize;
         self.hot.forget(slot, entry.bytes as usize);
@@ -203,14 +203,14 @@ impl<V: Stored> WorkingSet<V> {
     }
 
     /// Gives the entries that were opened from the `first` on their values from the store.
-    pub fn read(&mut self, first: usize, store: &mut Store) -> Result<(), StateError> {
+    pub fn read(&mut self, first: usize, store: &mut RecordStore) -> Result<(), StateError> {
         let slots = &self.open[first..];
         let mut keys = Vec::new();
         slots
             .iter()
             .for_each(|slot| record::append_bytes(&mut keys, &self.entries.get(*slot).key));
         let mut rest = keys.as_slice();
-        let with_hash = |slot: &Slot| {
+        let with_hash = |slot: &EntryIndex| {
             (
                 self.entries.get(*slot).hash,
                 record::take_bytes(&mut rest).unwrap_or_default(),
@@ -225,10 +225,11 @@ impl<V: Stored> WorkingSet<V> {
     }
 
     /// Counts an entry's memory anew.
-    fn measure(&mut self, slot: Slot) {
+    fn measure(&mut self, slot: EntryIndex) {
         let entry = self.entries.get_mut(slot);
         let key_bytes = if entry.key.spilled() { entry.key.len() } else { 0 };
-        let bytes = size_of::<Entry<V>>() + 2 * size_of::<Slot>() + key_bytes + entry.value.heap_bytes();
+        let bytes =
+            size_of::<CachedEntry<V>>() + 2 * size_of::<EntryIndex>() + key_bytes + entry.value.heap_bytes();
         let before = std::mem::replace(&mut entry.bytes, u32::try_from(bytes).unwrap_or(u32::MAX)) as usize;
         self.bytes = self.bytes - before + entry.bytes as usize;
         self.hot.forget(slot, before);
@@ -237,7 +238,7 @@ impl<V: Stored> WorkingSet<V> {
 
     /// Ends a batch: forgets open entries that are empty, and sets the timers of the others. Their memory is counted if they
     /// are new or `measures_all`; else that waits until they are written.
-    pub fn close(&mut self, store: &mut Store, measures_all: bool) {
+    pub fn close(&mut self, store: &mut RecordStore, measures_all: bool) {
         let mut open = std::mem::take(&mut self.open);
         for slot in open.drain(..) {
             let entry = self.entries.get_mut(slot);
@@ -260,9 +261,9 @@ impl<V: Stored> WorkingSet<V> {
     }
 
     /// Writes the changed values to the store, between batches.
-    pub fn flush(&mut self, store: &mut Store, groups: u32) -> Result<(), StateError> {
+    pub fn flush(&mut self, store: &mut RecordStore, groups: u32) -> Result<(), StateError> {
         let order = self.take_dirty(groups);
-        let mut encoded = Encoded::default();
+        let mut encoded = EncodedChanges::default();
         for same in order.chunk_by(|a, b| group_at(a.0) == group_at(b.0)) {
             for (nth, (_, slot)) in same.iter().enumerate() {
                 if let Some((_, later)) = same.get(nth + 2 * ENCODED_AHEAD) {
@@ -279,13 +280,13 @@ impl<V: Stored> WorkingSet<V> {
     }
 
     /// The position and slot of each changed value, in the order of records.
-    fn take_dirty(&mut self, groups: u32) -> Vec<(u64, Slot)> {
+    fn take_dirty(&mut self, groups: u32) -> Vec<(u64, EntryIndex)> {
         let count: u32 = self.dirty.iter().map(|word| word.count_ones()).sum();
         let mut order = Vec::with_capacity(count as usize);
         for (first, word) in (0..).step_by(64).zip(&mut self.dirty) {
             let mut bits = std::mem::take(word);
             while bits != 0 {
-                let slot: Slot = first + bits.trailing_zeros();
+                let slot: EntryIndex = first + bits.trailing_zeros();
                 bits &= bits - 1;
                 let entry = self.entries.get_mut(slot);
                 if std::mem::take(&mut entry.is_dirty) {
@@ -305,7 +306,7 @@ impl<V: Stored> WorkingSet<V> {
 
     /// Encodes a changed value, or the tombstone of an empty one. The answer is the bytes by which the state has shrunk.
     #[inline]
-    fn encode(&mut self, slot: Slot, to: &mut Encoded) -> u64 {
+    fn encode(&mut self, slot: EntryIndex, to: &mut EncodedChanges) -> u64 {
         let entry = self.entries.get_mut(slot);
         to.bytes.out.extend_from_slice(&entry.key);
         let key_end = to.bytes.out.len();
@@ -331,10 +332,15 @@ impl<V: Stored> WorkingSet<V> {
 
     /// Writes the changed values to the store, and keeps only the hot ones and, up to `bytes_max`, those that were found again
     /// lately. Hot values are not written: they would cost their whole size each time.
-    pub fn evict(&mut self, store: &mut Store, groups: u32, bytes_max: usize) -> Result<(), StateError> {
+    pub fn evict(
+        &mut self,
+        store: &mut RecordStore,
+        groups: u32,
+        bytes_max: usize,
+    ) -> Result<(), StateError> {
         let mut hot = std::mem::take(&mut self.hot);
-        let take = |slot: &mut Slot| std::mem::take(self.entries.get_mut(*slot));
-        let hot_entries: Vec<Entry<V>> = hot.slots_mut().map(take).collect();
+        let take = |slot: &mut EntryIndex| std::mem::take(self.entries.get_mut(*slot));
+        let hot_entries: Vec<CachedEntry<V>> = hot.slots_mut().map(take).collect();
         self.flush(store, groups)?;
         let mut bytes_by_hits = [0; 256];
         self.entries
@@ -363,7 +369,7 @@ impl<V: Stored> WorkingSet<V> {
         Ok(())
     }
 
-    fn keep(&mut self, mut entry: Entry<V>) -> Slot {
+    fn keep(&mut self, mut entry: CachedEntry<V>) -> EntryIndex {
         entry.hits /= 2;
         self.bytes += entry.bytes as usize;
         let is_dirty = entry.is_dirty;

@@ -2,7 +2,7 @@
 
 use crate::{TABLES, feed, restart, started, update};
 use holdfast_dataflow::compatibility::StateOutcome;
-use holdfast_worker::rehearsal::Rehearsal;
+use holdfast_worker::testing::TestHarness;
 use std::collections::{BTreeMap, BTreeSet};
 
 const KEYS: usize = 6;
@@ -46,7 +46,7 @@ fn query(windows: Option<&str>, aggregates: &[usize]) -> String {
     }
 }
 
-fn choose(job: &Rehearsal) -> Vec<usize> {
+fn choose(job: &TestHarness) -> Vec<usize> {
     let mut left: Vec<usize> = (0..AGGREGATES.len()).collect();
     (0..2 + job.roll(5))
         .map(|_| left.swap_remove(job.roll(left.len())))

@@ -1,13 +1,13 @@
 //! A changed `table.exec.state.ttl` keeps the state, and brings nothing back that had expired.
 
 use crate::{feed, output, restart, started, summary, update};
-use holdfast_worker::rehearsal::Rehearsal;
+use holdfast_worker::testing::TestHarness;
 
 fn with_ttl(seconds: u32, query: &str) -> String {
     format!("SET 'table.exec.state.ttl' = '{seconds} s'; {query}")
 }
 
-fn wait(job: &mut Rehearsal, seconds: u64) {
+fn wait(job: &mut TestHarness, seconds: u64) {
     job.rest().unwrap();
     job.wait(seconds * 1000);
     job.rest().unwrap();

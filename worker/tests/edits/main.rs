@@ -7,14 +7,14 @@ mod sources;
 mod table;
 
 use holdfast_dataflow::compatibility::{StateOutcome, StateReport};
-use holdfast_worker::rehearsal::{Backend, Rehearsal};
+use holdfast_worker::testing::{TestBackend, TestHarness};
 
-const BACKENDS: &[Backend] = &[
-    Backend::Named("hashmap"),
-    Backend::Named("hashmap"),
-    Backend::Pretended(0),
+const BACKENDS: &[TestBackend] = &[
+    TestBackend::Named("hashmap"),
+    TestBackend::Named("hashmap"),
+    TestBackend::Spilling(0),
     #[cfg(feature = "rocksdb")]
-    Backend::Named("rocksdb"),
+    TestBackend::Named("rocksdb"),
 ];
 
 /// `t` and `u` are append-only, `r` retracts rows, and `up` has upserts.
@@ -26,8 +26,8 @@ CREATE TABLE up (k INT, a INT, b INT, PRIMARY KEY (k) NOT ENFORCED) ROWS('', 'fe
 ";
 
 /// A job that has started. Odd seeds store even the smallest windows in runs.
-fn started(script: &str, seed: u64) -> Rehearsal {
-    let mut job = Rehearsal::new(&format!("{TABLES}{script}"), seed);
+fn started(script: &str, seed: u64) -> TestHarness {
+    let mut job = TestHarness::new(&format!("{TABLES}{script}"), seed);
     let threshold = if seed % 2 == 1 { "0 b" } else { "1 mb" };
     job.settings
         .set("execution.checkpointing.data-inline-threshold", threshold)
@@ -37,13 +37,13 @@ fn started(script: &str, seed: u64) -> Rehearsal {
 }
 
 /// Another attempt, at any parallelism and on any backend.
-fn restart(job: &mut Rehearsal) {
+fn restart(job: &mut TestHarness) {
     job.start(1 + job.roll(3), BACKENDS[job.roll(BACKENDS.len())])
         .unwrap();
 }
 
 /// Gives tables their rows, one after the other: `t: 1 2 3 0, 2 2 3 0; u: 1 5 x`.
-fn feed(job: &mut Rehearsal, rows: &str) {
+fn feed(job: &mut TestHarness, rows: &str) {
     for (table, rows) in rows.split(';').filter_map(|part| part.split_once(':')) {
         job.tables.feed(table.trim(), rows);
         job.rest().unwrap();
@@ -51,7 +51,7 @@ fn feed(job: &mut Rehearsal, rows: &str) {
 }
 
 /// Takes a checkpoint, and starts another script from it.
-fn update(job: &mut Rehearsal, script: &str) -> StateReport {
+fn update(job: &mut TestHarness, script: &str) -> StateReport {
     job.checkpoint().unwrap();
     let report = job.update(&format!("{TABLES}{script}"), false).unwrap();
     restart(job);
@@ -59,7 +59,7 @@ fn update(job: &mut Rehearsal, script: &str) -> StateReport {
 }
 
 /// What the job commits of some rows, sorted.
-fn output(job: &mut Rehearsal, rows: &str) -> String {
+fn output(job: &mut TestHarness, rows: &str) -> String {
     let before = job.committed().len();
     job.rest().unwrap();
     feed(job, rows);

@@ -4,7 +4,7 @@ use crate::summary;
 
 use holdfast_dataflow::compatibility::{Comparison, JobDescription, compare};
 use holdfast_dataflow::graph::JobGraph;
-use holdfast_worker::rehearsal::Rehearsal;
+use holdfast_worker::testing::TestHarness;
 
 const SCRIPT: &str = "
 CREATE TABLE orders (k INT, a INT) WITH ('connector' = 'kafka', 'topic' = 'one', 'format' = 'json', 'fed' = 'append',
@@ -13,7 +13,7 @@ CREATE TABLE totals (k INT, v INT) WITH ('connector' = 'filesystem', 'path' = '/
 INSERT INTO totals SELECT k, SUM(a) FROM orders GROUP BY k";
 
 fn plan(script: &str) -> JobGraph {
-    Rehearsal::new("", 0).plan(script).unwrap()
+    TestHarness::new("", 0).plan(script).unwrap()
 }
 
 fn edited(old: &str, replacements: &[(&str, &str)]) -> Comparison {

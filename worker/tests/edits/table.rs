@@ -410,7 +410,7 @@ fn a_job_returns_to_the_old_script_and_its_checkpoint() {
 
 #[test]
 fn a_worker_that_survives_an_update_reads_no_state() {
-    let hashmap = holdfast_worker::rehearsal::Backend::Named("hashmap");
+    let hashmap = holdfast_worker::testing::TestBackend::Named("hashmap");
     let (old, new) = (
         "SELECT k, SUM(a) FROM t GROUP BY k",
         "SELECT k, MAX(b), SUM(a) FROM t WHERE a > 0 GROUP BY k",
@@ -419,8 +419,10 @@ fn a_worker_that_survives_an_update_reads_no_state() {
     job.start_on(2, hashmap, true).unwrap();
     feed(&mut job, TWO_GROUPS);
     job.begin_checkpoint().unwrap();
-    job.end_checkpoint(holdfast_worker::rehearsal::Outcome::COMPLETE, |_| false)
-        .unwrap();
+    job.end_checkpoint(holdfast_worker::testing::TestCheckpointOutcome::COMPLETE, |_| {
+        false
+    })
+    .unwrap();
     job.tables.feed("t", "1 1 5 3");
     for (script, last) in [
         (new, "+U 1 5 11"),

@@ -7,7 +7,7 @@
 use crate::value::Random;
 use crate::{BACKENDS, Case, FAILURES_MAX, case, check, seeds};
 use holdfast_dataflow::compatibility::{StateEntry, StateOutcome, StateReport};
-use holdfast_worker::rehearsal::{Failure, Rehearsal};
+use holdfast_worker::testing::{HarnessError, TestHarness};
 
 const CASES: u64 = 120;
 /// The last random choices of a query are about its operators, and the earlier ones mostly about its tables.
@@ -53,8 +53,8 @@ fn half(rows: &[&str]) -> usize {
 }
 
 /// A job that has read the first half of each table, and taken a checkpoint.
-fn half_done(script: &str, seed: u64) -> Result<Rehearsal, Failure> {
-    let mut job = Rehearsal::new(&unbounded(script), seed);
+fn half_done(script: &str, seed: u64) -> Result<TestHarness, HarnessError> {
+    let mut job = TestHarness::new(&unbounded(script), seed);
     job.settings.set(
         "execution.checkpointing.data-inline-threshold",
         if seed.is_multiple_of(4) { "1 mb" } else { "0 b" },
@@ -133,7 +133,7 @@ fn promise(report: &StateReport) -> Promise {
 }
 
 /// Runs a job to its end. The first attempt dies before its checkpoint.
-fn finish(mut job: Rehearsal) -> Result<Vec<String>, Failure> {
+fn finish(mut job: TestHarness) -> Result<Vec<String>, HarnessError> {
     for attempt in 0..3 {
         job.start(1 + job.roll(3), BACKENDS[job.roll(BACKENDS.len())])?;
         (0..job.roll(30)).try_for_each(|_| job.step())?;
@@ -144,7 +144,7 @@ fn finish(mut job: Rehearsal) -> Result<Vec<String>, Failure> {
     job.finish()
 }
 
-fn run(old: &Case, new: &Case, seed: u64) -> Result<Promise, Failure> {
+fn run(old: &Case, new: &Case, seed: u64) -> Result<Promise, HarnessError> {
     let mut job = half_done(&old.script, seed)?;
     let written_before = job.committed().len();
     let report = job.update(&new.script, false)?;

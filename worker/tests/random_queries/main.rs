@@ -14,7 +14,7 @@ mod timed;
 mod value;
 
 use expression::columns;
-use holdfast_worker::rehearsal::{Backend, Failure, Rehearsal};
+use holdfast_worker::testing::{HarnessError, TestBackend, TestHarness};
 use query::{Composer, Relation, declared, select};
 use std::collections::BTreeMap;
 use value::{Random, Type, list, row_text};
@@ -22,13 +22,13 @@ use value::{Random, Type, list, row_text};
 const CASES: u64 = 300;
 /// Failures that are shown before the test gives up.
 const FAILURES_MAX: usize = 5;
-const BACKENDS: &[Backend] = &[
-    Backend::Named("hashmap"),
-    Backend::Named("hashmap"),
-    Backend::Pretended(0),
-    Backend::Pretended(1000),
+const BACKENDS: &[TestBackend] = &[
+    TestBackend::Named("hashmap"),
+    TestBackend::Named("hashmap"),
+    TestBackend::Spilling(0),
+    TestBackend::Spilling(1000),
     #[cfg(feature = "rocksdb")]
-    Backend::Named("rocksdb"),
+    TestBackend::Named("rocksdb"),
 ];
 const MINI_BATCH: &str = "SET 'table.exec.mini-batch.enabled' = 'true'; SET 'table.exec.mini-batch.allow-latency' = '1 s'; \
                           SET 'table.exec.mini-batch.size' = '7';";
@@ -102,8 +102,8 @@ fn case(random: &Random) -> Case {
 }
 
 /// The changes that the job commits.
-fn run(script: &str, seed: u64) -> Result<Vec<String>, Failure> {
-    let mut job = Rehearsal::new(script, seed);
+fn run(script: &str, seed: u64) -> Result<Vec<String>, HarnessError> {
+    let mut job = TestHarness::new(script, seed);
     for attempt in 0..4 {
         job.start(1 + job.roll(3), BACKENDS[job.roll(BACKENDS.len())])?;
         (0..job.roll(60)).try_for_each(|_| job.step())?;
@@ -122,7 +122,7 @@ fn run(script: &str, seed: u64) -> Result<Vec<String>, Failure> {
 }
 
 /// The rows that changes leave. A retract sink must have each row that it is told to retract.
-fn table_of(changes: &[String], key_len: Option<usize>) -> Result<Vec<String>, Failure> {
+fn table_of(changes: &[String], key_len: Option<usize>) -> Result<Vec<String>, HarnessError> {
     let mut table = BTreeMap::<Vec<&str>, Vec<&str>>::new();
     for change in changes {
         let (kind, row) = change.split_once(' ').unwrap();
@@ -142,7 +142,7 @@ fn table_of(changes: &[String], key_len: Option<usize>) -> Result<Vec<String>, F
 }
 
 /// Whether changes leave the expected rows.
-fn check(case: &Case, changes: &[String]) -> Result<(), Failure> {
+fn check(case: &Case, changes: &[String]) -> Result<(), HarnessError> {
     let mut surplus = table_of(changes, case.key_len)?;
     let mut missing = Vec::new();
     for row in &case.expected {

@@ -347,7 +347,7 @@ fn report_missing_fields(table: &FileTable, context: &SourceContext, path: &Path
             format!("{path} has no column '{name}' beside {:?}", missing.present)
         };
         let what = "columns that a file lacks and that are NULL in its rows";
-        context.notes.tell(what, 1, example);
+        context.notes.report(what, 1, example);
     }
 }
 
@@ -378,7 +378,7 @@ impl BinaryReader {
             if seen.tell_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
                 self.context
                     .notes
-                    .tell("files that are not read while they lack their end", 1, || {
+                    .report("files that are not read while they lack their end", 1, || {
                         path.display().to_string()
                     });
             }
@@ -476,7 +476,7 @@ impl BinaryReader {
                 } else if !is_being_written {
                     let example =
                         || format!("{}: behind row {}", split.path.display(), split.position.offset);
-                    self.context.notes.tell(
+                    self.context.notes.report(
                         "files that were replaced before all of them was read",
                         1,
                         example,

@@ -123,7 +123,7 @@ impl Fetcher {
 
     fn warn(&self, what: &str, example: String) {
         tracing::warn!("{example}");
-        self.context.notes.tell(what, 1, || example);
+        self.context.notes.report(what, 1, || example);
     }
 
     /// Remembers a retriable error, and fails with any other.
@@ -153,7 +153,7 @@ impl Fetcher {
                 };
                 if let Err(error) = committed {
                     let what = "offsets that Kafka did not take for the group";
-                    self.context.notes.tell(what, 1, || error.to_string());
+                    self.context.notes.report(what, 1, || error.to_string());
                 }
             }
             if let Some(group) = keeper.take() {

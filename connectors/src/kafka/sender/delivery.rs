@@ -150,7 +150,7 @@ impl Sender {
                     route.topic
                 )));
             } else if let Some(limit) = self.target.request_bytes.filter(|limit| batch.len() > *limit) {
-                self.context.notes.tell(
+                self.context.notes.report(
                     "records larger than 'properties.max.request.size', sent alone",
                     1,
                     || {
@@ -229,7 +229,7 @@ impl Sender {
             {
                 lane.split(1).map_err(|error| classify(&error))?;
                 lane.epoch_bumps += 1;
-                self.context.notes.tell("times that Kafka had lost the writer's last records", 1, || {
+                self.context.notes.report("times that Kafka had lost the writer's last records", 1, || {
                     format!("{error}; the log was truncated or emptied, or the topic recreated, and writing goes on")
                 });
             }

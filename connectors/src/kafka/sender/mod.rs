@@ -270,7 +270,7 @@ impl Sender {
     /// Has one subtask report what all of them find.
     fn warn_once(&self, what: &str, example: impl FnOnce() -> String) {
         if self.context.subtask == 0 {
-            self.context.notes.tell(what, 1, example);
+            self.context.notes.report(what, 1, example);
         }
     }
 

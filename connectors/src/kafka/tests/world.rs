@@ -11,8 +11,8 @@ use holdfast_dataflow::connector::{
     Committable, Sink, SinkContext, SinkWriter, Source, SourceContext, SourceReader, SplitState, Wake,
 };
 use holdfast_dataflow::graph::TableSpec;
-use holdfast_dataflow::notes::Notes;
 use holdfast_dataflow::rejection::{RejectionPolicy, Rejections};
+use holdfast_dataflow::warnings::Warnings;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -25,7 +25,7 @@ pub(super) struct World {
     pub(super) subtask: u32,
     pub(super) feature_level: u32,
     pub(super) rejections: Arc<Rejections>,
-    notes: Arc<Notes>,
+    notes: Arc<Warnings>,
 }
 
 pub(super) fn until(what: &str, mut holds: impl FnMut() -> bool) {

@@ -8,7 +8,7 @@ use crate::leader::shape::{Shape, VertexShape};
 use async_trait::async_trait;
 use bytes::Bytes;
 use holdfast_common::{ClusterId, JobId, NodeId, VertexId};
-use holdfast_dataflow::identity::Identity;
+use holdfast_dataflow::identity::OperatorIdentity;
 use holdfast_machine::command::Proposal;
 use holdfast_machine::state::{Job, State};
 use holdfast_proto::control::control_client::ControlClient;
@@ -170,7 +170,7 @@ impl Shapes for FixedPlan {
                     id: VertexId(v),
                     name: format!("v{v}"),
                     parallelism: if v == 0 { job.parallelism } else { 1 },
-                    operators: vec![Identity::unknown(&format!("op{v}"))],
+                    operators: vec![OperatorIdentity::unknown(&format!("op{v}"))],
                 })
                 .collect(),
         })

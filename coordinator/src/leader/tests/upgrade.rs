@@ -5,7 +5,7 @@ use crate::leader::error::JobPlanError;
 use crate::leader::shape::{Planned, Shape};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::adopt::StateMismatch;
-use holdfast_dataflow::identity::Identity;
+use holdfast_dataflow::identity::OperatorIdentity;
 use holdfast_machine::state::JobStatus;
 
 /// The job may lose both of its workers, and nothing else may be held against it.
@@ -93,7 +93,7 @@ fn a_job_without_a_plan_waits_for_one() {
         shape: Err(JobPlanError::IncompatibleState {
             checkpoint: CheckpointId(3),
             version: "0.1.0".to_owned(),
-            source: StateMismatch::Missing(Identity::unknown("sum")).into(),
+            source: StateMismatch::Missing(OperatorIdentity::unknown("sum")).into(),
         }),
         former: None,
     });

@@ -11,7 +11,7 @@ use holdfast_coordinator::leader::error::JobPlanError;
 use holdfast_coordinator::leader::input::{Effect, Input, Now};
 use holdfast_coordinator::leader::io::ManifestCache;
 use holdfast_coordinator::leader::shape::{Planned, Shape, VertexShape};
-use holdfast_dataflow::identity::Identity;
+use holdfast_dataflow::identity::OperatorIdentity;
 use holdfast_machine::command::{Command, Response};
 use holdfast_machine::state::State;
 use std::collections::BTreeMap;
@@ -456,7 +456,7 @@ impl World {
             id: VertexId(id),
             name: name.to_owned(),
             parallelism,
-            operators: vec![Identity::unknown(&format!("{name}-operator"))],
+            operators: vec![OperatorIdentity::unknown(&format!("{name}-operator"))],
         };
         Ok(Shape {
             commits_offsets: false,

@@ -15,7 +15,7 @@ use holdfast_proto::snapshot::{self, KeyedObject, Manifest, ObjectRef, SinkCommi
 pub(super) use holdfast_storage::checksum;
 use holdfast_storage::{StorageError, manifest_decode};
 use holdfast_worker::operators::Operator;
-use holdfast_worker::snapshots::reuse::{Reusable, digest};
+use holdfast_worker::snapshots::reuse::{ReusableObjects, digest};
 use std::collections::BTreeMap;
 
 /// The sink's uid in manifests.
@@ -26,7 +26,7 @@ const KEYED_TASK: TaskKey = (SOURCE, 0);
 
 /// Adds keyed objects to a snapshot, and answers those that are to be written. Nobody reads them; they are there to be
 /// collected. The content of one changes seldom, and that of the other keeps coming back.
-fn add_keyed(captured: &mut Captured, part: &str, reusable: &Reusable) -> Vec<(String, Bytes)> {
+fn add_keyed(captured: &mut Captured, part: &str, reusable: &ReusableObjects) -> Vec<(String, Bytes)> {
     let number = captured.checkpoint.0;
     let mut new = Vec::new();
     for (at, content) in [
@@ -142,7 +142,7 @@ impl World {
 
     pub(super) fn settle_tasks(&mut self, worker: usize, key: AttemptKey, checkpoint: CheckpointId) {
         if let Some(local) = self.workers[worker].engine.get_mut(&key) {
-            local.reusable.settled(checkpoint);
+            local.reusable.notify_checkpoint_complete(checkpoint);
         }
         self.each_task(worker, key, |t| t.settle(checkpoint));
     }
@@ -462,7 +462,7 @@ async fn build(
         seen: restored,
         slots,
         tasks: BTreeMap::new(),
-        reusable: Reusable::default(),
+        reusable: ReusableObjects::default(),
     };
     for (task, splits) in tasks {
         let state = match &manifest {

@@ -9,7 +9,7 @@ use holdfast_common::{AttemptId, CheckpointId, Incarnation, JobId, VertexId};
 use holdfast_dataflow::arrow::record_batch::RecordBatch;
 use holdfast_dataflow::connector::{Committable, ConnectorError, PrepareJob, SinkWriter};
 use holdfast_proto::control::TaskStatus;
-use holdfast_worker::engine::Aligner;
+use holdfast_worker::engine::BarrierAligner;
 use holdfast_worker::operators::{Operator, SinkOperator, SnapshotError};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -44,7 +44,7 @@ pub(super) struct Local {
     pub(super) slots: Vec<Incarnation>,
     pub(super) tasks: BTreeMap<TaskKey, Task>,
     /// What the first task may name again. It alone has keyed objects.
-    pub(super) reusable: holdfast_worker::snapshots::reuse::Reusable,
+    pub(super) reusable: holdfast_worker::snapshots::reuse::ReusableObjects,
 }
 
 pub(super) struct Task {
@@ -61,7 +61,7 @@ pub(super) enum Kind {
 }
 
 pub(super) struct Sink {
-    pub(super) aligner: Aligner,
+    pub(super) aligner: BarrierAligner,
     /// The split that each input brings.
     pub(super) splits: Vec<u32>,
     inputs: Vec<VecDeque<Item>>,
@@ -80,7 +80,7 @@ pub(super) struct Captured {
     pub(super) checkpoint: CheckpointId,
     pub(super) state: Vec<u8>,
     pub(super) keyed: Vec<(
-        holdfast_worker::snapshots::reuse::Digest,
+        holdfast_worker::snapshots::reuse::ContentDigest,
         holdfast_proto::snapshot::KeyedObject,
     )>,
     pub(super) committables: Vec<Committable>,
@@ -151,7 +151,7 @@ impl Task {
             };
             let stored = n.chunks_exact(2).map(|c| (c[0] as u32, c[1]));
             Kind::Sink(Box::new(Sink {
-                aligner: Aligner::new(splits.len(), restored),
+                aligner: BarrierAligner::new(splits.len(), restored),
                 inputs: vec![VecDeque::new(); splits.len()],
                 // A sink always has state, so that a missing part is noticed.
                 expected: splits.iter().map(|split| (*split, 0)).chain(stored).collect(),
@@ -172,7 +172,7 @@ impl Task {
         if checkpoint > self.settled {
             self.settled = checkpoint;
             if let Kind::Sink(sink) = &mut self.kind {
-                sink.operator.settled(checkpoint);
+                sink.operator.notify_checkpoint_complete(checkpoint);
             }
         }
     }

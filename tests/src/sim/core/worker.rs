@@ -15,7 +15,7 @@ use holdfast_proto::control::{
     AttemptReport, Cancelled, Commit, Deploy, DeployFailed, Deployed, Heartbeat, Leaving, Register,
     TaskReport, Welcome,
 };
-use holdfast_worker::agent::ledger::Ledger;
+use holdfast_worker::agent::fencing::FencingState;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) type Said = worker_message::Body;
@@ -57,7 +57,7 @@ pub(super) struct Worker {
     pub(super) held: Vec<Queued>,
     pub(super) link: Link,
     asks: BTreeMap<usize, (u64, u64)>,
-    pub(super) ledger: Ledger,
+    pub(super) ledger: FencingState,
     pub(super) cluster: Option<ClusterId>,
     pub(super) engine: BTreeMap<AttemptKey, Local>,
     deploying: BTreeSet<AttemptKey>,
@@ -81,7 +81,7 @@ impl Worker {
             held: Vec::new(),
             link: Link::Seeking,
             asks: BTreeMap::new(),
-            ledger: Ledger::default(),
+            ledger: FencingState::default(),
             cluster: None,
             engine: BTreeMap::new(),
             deploying: BTreeSet::new(),

@@ -4,7 +4,7 @@
 use super::faults::Host;
 use super::trace;
 use holdfast_common::inject::points::{self, POINTS};
-use holdfast_worker::state::steps::STATE_TARGET;
+use holdfast_worker::state::crash_points::STATE_TARGET;
 use std::cell::RefCell;
 use std::fmt::Debug;
 use tracing::field::{Field, Visit};

@@ -40,7 +40,7 @@ pub struct Debloating {
 
 /// What a task waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wait {
+pub enum WaitReason {
     /// Room in a sink, directly or through other tasks.
     BackPressure,
     /// Rows, or the end of a pause.
@@ -49,13 +49,13 @@ pub enum Wait {
 
 /// Rows that a task has taken, and the waits that they have cost, in target times.
 #[derive(Debug, Clone, Copy, Default)]
-struct Measured {
+struct ThroughputSample {
     rows: f64,
     back_pressure: f64,
     idle: f64,
 }
 
-impl Measured {
+impl ThroughputSample {
     fn waited(&self) -> f64 {
         self.back_pressure + self.idle * IDLE_WEIGHT
     }
@@ -69,12 +69,12 @@ pub struct Debloater {
     /// All rows that the task has taken.
     rows_taken: usize,
     /// The periods that have ended, the older the less.
-    past: Measured,
-    period: Measured,
+    past: ThroughputSample,
+    period: ThroughputSample,
     /// The rows of both, by channel.
     channel_rows: Vec<f64>,
     /// The wait that is under way, and its start.
-    waiting: Option<(Wait, u64)>,
+    waiting: Option<(WaitReason, u64)>,
     /// The most rows that an upsert buffer has held, and paused for, since it last held few.
     held_rows_max: usize,
     /// Start and length of the pause that is under way.
@@ -93,8 +93,8 @@ impl Debloater {
                 ROWS_MAX
             },
             rows_taken: 0,
-            past: Measured::default(),
-            period: Measured::default(),
+            past: ThroughputSample::default(),
+            period: ThroughputSample::default(),
             channel_rows: vec![0.0; channels],
             waiting: None,
             held_rows_max: 0,
@@ -112,7 +112,7 @@ impl Debloater {
     }
 
     /// The task begins to wait.
-    pub fn on_wait(&mut self, wait: Wait, now_ms: u64) {
+    pub fn on_wait(&mut self, wait: WaitReason, now_ms: u64) {
         self.waiting = Some((wait, now_ms));
     }
 
@@ -123,9 +123,9 @@ impl Debloater {
         };
         let targets = now_ms.saturating_sub(since_ms) as f64 / self.settings.target_ms.max(1) as f64;
         match wait {
-            Wait::BackPressure => self.period.back_pressure += targets,
-            Wait::Input if self.settings.starts_small => self.period.idle += targets,
-            Wait::Input => {}
+            WaitReason::BackPressure => self.period.back_pressure += targets,
+            WaitReason::Input if self.settings.starts_small => self.period.idle += targets,
+            WaitReason::Input => {}
         }
     }
 
@@ -139,7 +139,7 @@ impl Debloater {
         }
         let kept = KEPT_PER_PERIOD.powi(periods.min(256.0) as i32);
         let period = std::mem::take(&mut self.period);
-        self.past = Measured {
+        self.past = ThroughputSample {
             rows: self.past.rows * kept + period.rows,
             back_pressure: self.past.back_pressure * kept + period.back_pressure,
             idle: self.past.idle * kept + period.idle,

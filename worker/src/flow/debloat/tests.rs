@@ -87,7 +87,7 @@ impl Model {
     }
 
     /// One piece of work, or what the task waits for instead.
-    fn turn(&mut self, index: usize) -> Result<(), Option<Wait>> {
+    fn turn(&mut self, index: usize) -> Result<(), Option<WaitReason>> {
         self.pass_on(index)?;
         let stage = &mut self.stages[index];
         if stage.debloater.update() {
@@ -99,7 +99,7 @@ impl Model {
         let mut rows = stage.debloater.source_batch_rows();
         if index > 0 {
             let arrived = stage.channel.pop_front_if(|(at_ms, ..)| *at_ms <= self.now_ms);
-            let (_, batch_rows, charge) = arrived.ok_or(Some(Wait::Input))?;
+            let (_, batch_rows, charge) = arrived.ok_or(Some(WaitReason::Input))?;
             stage.credit.give_back(charge);
             rows = batch_rows;
         }
@@ -108,7 +108,7 @@ impl Model {
         Ok(())
     }
 
-    fn pass_on(&mut self, index: usize) -> Result<(), Option<Wait>> {
+    fn pass_on(&mut self, index: usize) -> Result<(), Option<WaitReason>> {
         let (before, after) = self.stages.split_at_mut(index + 1);
         let output = &mut before[index].output;
         let Some(next) = after.first_mut() else {
@@ -120,7 +120,7 @@ impl Model {
             }
             let is_full = self.sink_backlog > self.sink_rate * TARGET_MS as f64;
             return if is_full {
-                Err(Some(Wait::BackPressure))
+                Err(Some(WaitReason::BackPressure))
             } else {
                 Ok(())
             };
@@ -130,7 +130,7 @@ impl Model {
             let rows = grant.batch_rows().min(*output).min(BATCH_ROWS);
             let charge = grant.charge(rows, rows * ROW_BYTES);
             if !next.credit.take(charge) {
-                return Err(grant.has_back_pressure.then_some(Wait::BackPressure));
+                return Err(grant.has_back_pressure.then_some(WaitReason::BackPressure));
             }
             next.channel
                 .push_back((self.now_ms + self.latency_ms, rows, charge));
@@ -160,7 +160,7 @@ impl Model {
     }
 }
 
-fn fan_outs() -> impl Strategy<Value = Vec<usize>> {
+fn fan_outs() -> impl Strategy<KeyField = Vec<usize>> {
     prop::collection::vec(prop::sample::select(vec![1, 1, 1, 2, 7]), 1..4)
 }
 
@@ -217,7 +217,7 @@ fn a_quiet_task_meets_a_burst_with_a_small_limit() {
         debloater.on_step(second * 1000);
         debloater.update();
         debloater.on_rows(None, 100);
-        debloater.on_wait(Wait::Input, second * 1000);
+        debloater.on_wait(WaitReason::Input, second * 1000);
     }
     assert!((45..=55).contains(&debloater.source_batch_rows()));
 }
@@ -236,7 +236,7 @@ fn the_only_busy_channel_gets_the_whole_limit() {
     let mut debloater = Debloater::new(settings(true), 10);
     for period in 0..100 {
         debloater.on_rows(Some(3), 1000);
-        debloater.on_wait(Wait::BackPressure, period * TARGET_MS);
+        debloater.on_wait(WaitReason::BackPressure, period * TARGET_MS);
         debloater.on_step((period + 1) * TARGET_MS);
         assert!(debloater.update());
     }

@@ -2,13 +2,13 @@
 //! a key is a partner of every left one. A left row therefore reads no right rows, and a right row reads the left ones only if
 //! it is the key's first or last.
 
-use super::probe::{Change, Picks, Probe, kind_of, pick};
-use super::rows::Cursor;
-use super::{Alone, Join, LEFT, RIGHT};
+use super::probe::{OutputIndices, ProbeBatch, ProbeChange, kind_of, pick};
+use super::rows::ScanCursor;
+use super::{Join, LEFT, OuterEmission, RIGHT};
 use crate::operators::OperatorError;
 use crate::state::StateError;
 use arrow::array::ArrayRef;
-use holdfast_dataflow::rows::{RowKind, Rows};
+use holdfast_dataflow::rows::{RowBatch, RowKind};
 
 impl Join {
     /// Whether this is such a join.
@@ -17,8 +17,8 @@ impl Join {
     }
 
     /// One step of a probe.
-    pub(super) fn step_existence(&mut self, probe: &mut Probe) -> Result<Rows, OperatorError> {
-        let mut picks = Picks::default();
+    pub(super) fn step_existence(&mut self, probe: &mut ProbeBatch) -> Result<RowBatch, OperatorError> {
+        let mut picks = OutputIndices::default();
         while probe.row < probe.slots.len() {
             let row = probe.row;
             let unfinished = probe.change.take();
@@ -31,7 +31,7 @@ impl Join {
                 break;
             }
             self.finish(probe, change, &mut picks);
-            (probe.row, probe.cursor) = (row + probe.width(row), Cursor::START);
+            (probe.row, probe.cursor) = (row + probe.width(row), ScanCursor::START);
         }
         let columns: Vec<ArrayRef> = match probe.side {
             LEFT => pick(probe.rows.batch.columns(), picks.rows.into())?,
@@ -44,8 +44,8 @@ impl Join {
     /// their kinds into `kinds`. False if the batch is full before all are counted.
     fn count_left_rows(
         &mut self,
-        probe: &mut Probe,
-        change: Change,
+        probe: &mut ProbeBatch,
+        change: ProbeChange,
         kinds: &mut Vec<RowKind>,
     ) -> Result<bool, StateError> {
         let adds = change.new.is_some();
@@ -59,7 +59,7 @@ impl Join {
             sides[LEFT].count_all(adds);
             return Ok(true);
         }
-        let kind = kind_of(Alone::of(self.spec.kind, LEFT).shows(u32::from(adds)));
+        let kind = kind_of(OuterEmission::of(self.spec.kind, LEFT).shows(u32::from(adds)));
         let (decoder, mut offsets, mut stopped_at) = (&mut self.decoders[LEFT], Vec::new(), None);
         sides[LEFT].scan(i64::MIN..=i64::MAX, probe.cursor, |kept| {
             if decoder.is_full() {
@@ -77,7 +77,7 @@ impl Join {
         for offset in offsets {
             sides[LEFT].count(offset, adds);
         }
-        probe.cursor = stopped_at.unwrap_or(Cursor::START);
+        probe.cursor = stopped_at.unwrap_or(ScanCursor::START);
         Ok(stopped_at.is_none())
     }
 }

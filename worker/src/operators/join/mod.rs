@@ -4,7 +4,7 @@
 //! says so when it forgets the row, and takes nothing back.
 //!
 //! ```
-//! # use holdfast_worker::rehearsal::Example;
+//! # use holdfast_worker::testing::Example;
 //! let mut join = Example::of("SELECT * FROM a LEFT JOIN b ON a.k = b.k");
 //! assert_eq!(join.rows("+I 1 5"), "+I 1 5 null null");
 //! assert_eq!(join.right("+I 1 7"), "-D 1 5 null null, +I 1 5 1 7");
@@ -34,16 +34,16 @@ use super::{
 };
 use crate::keys::canonical::KeyBatch;
 use crate::keys::row::RowDecoder;
-use crate::state::table::{Slot, Table};
-use crate::state::{Home, Restored};
+use crate::state::table::{EntryIndex, StateTable};
+use crate::state::{RestoredState, StateBackend};
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::datatypes::{Schema, SchemaRef};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::Readiness;
-use holdfast_dataflow::expr::World;
+use holdfast_dataflow::expr::RuntimeContext;
 use holdfast_dataflow::operator::{JoinKind, JoinSpec, JoinTime};
-use holdfast_dataflow::rows::{RowKind, Rows};
-use probe::Probe;
+use holdfast_dataflow::rows::{RowBatch, RowKind};
+use probe::ProbeBatch;
 pub(super) use rows::KeyRows;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,14 +56,14 @@ pub struct Join {
     spec: JoinSpec,
     schema: SchemaRef,
     pair_schema: SchemaRef,
-    table: Table<KeyRows>,
+    table: StateTable<KeyRows>,
     /// For each side: rows of this time or before have expired under an earlier TTL.
     formerly_expired_ms: [i64; 2],
     keys: KeyBatch,
     /// For each side's kept rows.
     decoders: [RowDecoder; 2],
     /// A batch whose pairs did not fit one step.
-    probe: Option<Probe>,
+    probe: Option<ProbeBatch>,
     /// The watermark, or processing time in a join that goes by it.
     time_ms: i64,
     late_rows: u64,
@@ -72,7 +72,7 @@ pub struct Join {
 
 /// What the kind of a join says of the rows of one side.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Alone {
+enum OuterEmission {
     /// They only come out in pairs.
     Never,
     /// They come out by themselves while they are in no pair.
@@ -81,7 +81,7 @@ enum Alone {
     Paired,
 }
 
-impl Alone {
+impl OuterEmission {
     fn of(kind: JoinKind, side: usize) -> Self {
         match (kind, side) {
             (JoinKind::Full, _) | (JoinKind::Left | JoinKind::Anti, LEFT) | (JoinKind::Right, RIGHT) => {
@@ -98,13 +98,15 @@ impl Join {
         spec: &JoinSpec,
         inputs: [&SchemaRef; 2],
         schema: SchemaRef,
-        home: &Home,
-        world: &World,
+        backend: &StateBackend,
+        world: &RuntimeContext,
         unknown: UnknownRetractions,
     ) -> Result<Self, OperatorError> {
         let fields = inputs.iter().flat_map(|input| input.fields().iter().cloned());
         let mut spec = spec.clone();
-        spec.condition = spec.condition.map(|expr| expr.in_world(world).unwrap_or(expr));
+        spec.condition = spec
+            .condition
+            .map(|expr| expr.with_runtime_context(world).unwrap_or(expr));
         // Single rows expire when their key is met. A key goes as a whole once the rows of both sides have.
         let ttls = spec.sides.each_ref().map(|side| side.ttl_ms);
         let expires = spec.time.is_none() && ttls.iter().any(Option::is_some);
@@ -114,16 +116,16 @@ impl Join {
             .max()
             .filter(|_| expires);
         let conversions = [
-            RowConversion::all(&home.history, LEFT)?,
-            RowConversion::all(&home.history, RIGHT)?,
+            RowConversion::all(&backend.history, LEFT)?,
+            RowConversion::all(&backend.history, RIGHT)?,
         ];
         let convert = move |rows: &mut KeyRows, version| rows.convert(&conversions, version);
         Ok(Self {
             spec,
             schema,
             pair_schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())),
-            table: Table::new("rows", home, ttl_ms)?.converting(convert)?,
-            formerly_expired_ms: [LEFT, RIGHT].map(|side| home.history.input_expired_ms(side)),
+            table: StateTable::new("rows", backend, ttl_ms)?.converting(convert)?,
+            formerly_expired_ms: [LEFT, RIGHT].map(|side| backend.history.input_expired_ms(side)),
             keys: KeyBatch::default(),
             decoders: [
                 RowDecoder::new(inputs[LEFT].fields())?,
@@ -155,7 +157,7 @@ impl Join {
     }
 
     /// The rows that are not late, with their times.
-    fn timed(&mut self, side: usize, rows: Rows) -> Result<(Rows, Vec<i64>), OperatorError> {
+    fn timed(&mut self, side: usize, rows: RowBatch) -> Result<(RowBatch, Vec<i64>), OperatorError> {
         let times_ms = match self.spec.time {
             None => vec![self.table.clock_ms(); rows.len()],
             Some(JoinTime::Interval { columns: None, .. }) => vec![self.time_ms; rows.len()],
@@ -182,7 +184,7 @@ impl Join {
     }
 
     /// Forgets the rows of these keys that have outlived `table.exec.state.ttl`.
-    fn forget_expired(&mut self, slots: &[Slot]) {
+    fn forget_expired(&mut self, slots: &[EntryIndex]) {
         for side in [LEFT, RIGHT] {
             let expired_ms = self.expired_ms(side);
             if expired_ms == i64::MIN {
@@ -203,21 +205,24 @@ impl Join {
         &self,
         [mut columns, right]: [Vec<ArrayRef>; 2],
         kinds: Vec<RowKind>,
-    ) -> Result<Rows, OperatorError> {
+    ) -> Result<RowBatch, OperatorError> {
         if self.emits_pairs() {
             columns.extend(right);
         }
-        Ok(Rows::new(batch_of(&self.schema, columns, kinds.len())?, kinds))
+        Ok(RowBatch::new(
+            batch_of(&self.schema, columns, kinds.len())?,
+            kinds,
+        ))
     }
 
     /// Forgets some of the rows that can be in no further pair, and emits those that were in none.
-    fn forget_due(&mut self) -> Result<Rows, OperatorError> {
+    fn forget_due(&mut self) -> Result<RowBatch, OperatorError> {
         let kept_ms = [LEFT, RIGHT].map(|side| self.kept_ms(side).unwrap_or_default());
         let is_interval = matches!(self.spec.time, Some(JoinTime::Interval { .. }));
         for slot in self.table.load_due(self.time_ms)? {
             let (rows, mut next_ms) = (self.table.get_mut(slot), [None; 2]);
             for side in [LEFT, RIGHT] {
-                let is_outer = Alone::of(self.spec.kind, side) == Alone::Unpaired;
+                let is_outer = OuterEmission::of(self.spec.kind, side) == OuterEmission::Unpaired;
                 let last_ms = match self.time_ms {
                     END_WATERMARK => END_WATERMARK,
                     time_ms => time_ms.saturating_sub(kept_ms[side]),
@@ -242,7 +247,7 @@ impl Join {
             }
             rows.due_ms = next_ms.into_iter().flatten().min();
         }
-        self.table.settle()?;
+        self.table.end_batch()?;
         let kinds = vec![RowKind::Insert; self.decoders[LEFT].rows()];
         let columns = [self.decoders[LEFT].finish()?, self.decoders[RIGHT].finish()?];
         self.emitted(columns, kinds)
@@ -250,12 +255,12 @@ impl Join {
 }
 
 impl Operator for Join {
-    fn on_rows(&mut self, side: usize, rows: Rows, out: &mut dyn Collector) -> Result<(), OperatorError> {
+    fn on_rows(&mut self, side: usize, rows: RowBatch, out: &mut dyn Collector) -> Result<(), OperatorError> {
         let (rows, times_ms) = self.timed(side, rows)?;
         self.keys.fill(&rows.batch, &self.spec.sides[side].keys)?;
         let slots = self.table.load(&self.keys)?;
         self.forget_expired(&slots);
-        self.probe = Some(Probe::new(&self.spec, side, rows, slots, times_ms)?);
+        self.probe = Some(ProbeBatch::new(&self.spec, side, rows, slots, times_ms)?);
         self.drain(out)
     }
 
@@ -274,7 +279,7 @@ impl Operator for Join {
         input_ms.saturating_sub(kept_ms.unwrap_or_default().max(0))
     }
 
-    fn turn(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
+    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let mut again = self.table.tick(now_ms);
         if self.probe.is_none() {
             self.table.tidy()?;
@@ -307,7 +312,7 @@ impl Operator for Join {
         if probe.row < probe.slots.len() {
             self.probe = Some(probe);
         } else {
-            self.table.settle()?;
+            self.table.end_batch()?;
         }
         out.emit(rows)
     }
@@ -316,7 +321,7 @@ impl Operator for Join {
         OperatorSnapshot::of(self.table.capture())
     }
 
-    fn restore(&mut self, state: Restored<'_>) -> Result<(), OperatorError> {
+    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
         self.on_watermark(state.watermark_ms)?;
         Ok(self.table.restore(state)?)
     }

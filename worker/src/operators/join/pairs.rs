@@ -1,15 +1,15 @@
 //! The pairs of a probe's rows. A step finds a batch of candidates, evaluates the join's condition on all of them, and then
 //! applies the changes in their order.
 
-use super::probe::{Change, Picks, Probe, in_order, kind_of, pick};
-use super::rows::Cursor;
-use super::{Alone, Join, LEFT};
+use super::probe::{OutputIndices, ProbeBatch, ProbeChange, in_order, kind_of, pick};
+use super::rows::ScanCursor;
+use super::{Join, LEFT, OuterEmission};
 use crate::operators::calc::condition;
 use crate::operators::{OperatorError, batch_of};
 use crate::state::StateError;
 use arrow::array::Array;
 use holdfast_dataflow::operator::{JoinKind, JoinTime};
-use holdfast_dataflow::rows::{RowKind, Rows};
+use holdfast_dataflow::rows::{RowBatch, RowKind};
 
 /// Rows of the probe and kept rows with equal keys: for each such pair the row, and where the kept one lies. A change of two
 /// rows has two candidates side by side for each kept row.
@@ -29,7 +29,7 @@ struct Partner {
 
 impl Join {
     /// Moves the probe on until a batch of candidates is found. Their kept rows go into the other side's decoder.
-    fn candidates(&mut self, probe: &mut Probe) -> Result<Candidates, StateError> {
+    fn candidates(&mut self, probe: &mut ProbeBatch) -> Result<Candidates, StateError> {
         let other = 1 - probe.side;
         // How much later than a row its partners may be.
         let interval_ms = match self.spec.time {
@@ -78,13 +78,13 @@ impl Join {
                 probe.cursor = cursor;
                 break;
             }
-            (probe.row, probe.cursor) = (row + width, Cursor::START);
+            (probe.row, probe.cursor) = (row + width, ScanCursor::START);
         }
         Ok(found)
     }
 
     /// One step of a probe.
-    pub(super) fn step_pairs(&mut self, probe: &mut Probe) -> Result<Rows, OperatorError> {
+    pub(super) fn step_pairs(&mut self, probe: &mut ProbeBatch) -> Result<RowBatch, OperatorError> {
         let (side, mut row) = (probe.side, probe.row);
         let found = self.candidates(probe)?;
         #[cfg(test)]
@@ -106,7 +106,7 @@ impl Join {
                 .as_ref()
                 .is_none_or(|meets| meets.is_valid(*candidate) && meets.value(*candidate))
         };
-        let (mut picks, mut candidate) = (Picks::default(), 0);
+        let (mut picks, mut candidate) = (OutputIndices::default(), 0);
         while row < probe.slots.len().min(probe.row + 1) {
             let unfinished = probe.change.take();
             let mut change = unfinished.unwrap_or_else(|| self.begin(probe, row, &mut picks));
@@ -137,7 +137,13 @@ impl Join {
 
     /// A change ends a pair with a kept row, makes one, or both.
     #[inline]
-    fn pair(&mut self, probe: &Probe, change: &mut Change, partner: Partner, picks: &mut Picks) {
+    fn pair(
+        &mut self,
+        probe: &ProbeBatch,
+        change: &mut ProbeChange,
+        partner: Partner,
+        picks: &mut OutputIndices,
+    ) {
         let (old, new) = (change.old.zip(partner.of_old), change.new.zip(partner.of_new));
         let Some((row, candidate)) = new.or(old.map(|(old, candidate)| (old.row, candidate))) else {
             return;
@@ -145,9 +151,9 @@ impl Join {
         change.old_pairs += u32::from(old.is_some());
         change.new_pairs += u32::from(new.is_some());
         let other = 1 - probe.side;
-        let (adds, alone) = (new.is_some(), Alone::of(self.spec.kind, other));
+        let (adds, alone) = (new.is_some(), OuterEmission::of(self.spec.kind, other));
         let was_counted = old.is_some_and(|(old, _)| old.stored_pairs.is_some());
-        let counts = adds != was_counted && (alone != Alone::Never || self.partners_expire(other));
+        let counts = adds != was_counted && (alone != OuterEmission::Never || self.partners_expire(other));
         let turns = counts && {
             let is_done = self.ends_with_first_pair(other);
             let theirs = &mut self.table.get_mut(probe.slots[row]).sides[other];
@@ -158,8 +164,8 @@ impl Join {
             }
         };
         let by_itself = match alone {
-            Alone::Paired if turns => Some(kind_of(adds)),
-            Alone::Unpaired if turns && self.spec.time.is_none() => Some(kind_of(!adds)),
+            OuterEmission::Paired if turns => Some(kind_of(adds)),
+            OuterEmission::Unpaired if turns && self.spec.time.is_none() => Some(kind_of(!adds)),
             _ => None,
         };
         // What goes is emitted before what takes its place.
@@ -173,7 +179,11 @@ impl Join {
                 picks.push(
                     Some(row),
                     Some(candidate),
-                    if keeps_kinds { kind } else { kind_of(kind.adds()) },
+                    if keeps_kinds {
+                        kind
+                    } else {
+                        kind_of(kind.is_accumulate())
+                    },
                 );
             };
             if let Some((old, candidate)) = old {

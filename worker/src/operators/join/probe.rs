@@ -3,23 +3,23 @@
 //! A retraction and the row after it are one *change* if they have the same key. Their results are emitted side by side, and no
 //! row of the other side loses its last partner between them.
 
-use super::rows::Cursor;
-use super::{Alone, Join, LEFT};
-use crate::keys::column::Column;
+use super::rows::ScanCursor;
+use super::{Join, LEFT, OuterEmission};
+use crate::keys::column::PhysicalColumn;
 use crate::keys::row::RowEncoder;
 use crate::operators::{OperatorError, fan_out};
-use crate::state::table::Slot;
+use crate::state::table::EntryIndex;
 use arrow::array::{Array, ArrayRef, UInt32Array};
 use arrow::buffer::NullBuffer;
 use arrow::compute::take;
 use holdfast_dataflow::operator::JoinSpec;
-use holdfast_dataflow::rows::{RowKind, Rows};
+use holdfast_dataflow::rows::{RowBatch, RowKind};
 
 /// See the module. The other side's rows stay where they are until it has ended.
-pub struct Probe {
+pub struct ProbeBatch {
     pub side: usize,
-    pub rows: Rows,
-    pub slots: Vec<Slot>,
+    pub rows: RowBatch,
+    pub slots: Vec<EntryIndex>,
     pub times_ms: Vec<i64>,
     /// The pairs of one step: each repeats a row of the probe.
     pub pairs_max: usize,
@@ -27,20 +27,20 @@ pub struct Probe {
     /// Null where a key is NULL that equals nothing.
     has_key: Option<NullBuffer>,
     /// The columns of the sink's key, if deletes are forwarded.
-    sink_key: Option<Vec<Column>>,
+    sink_key: Option<Vec<PhysicalColumn>>,
     /// The first row of the next change, and where it goes on among the other side's rows.
     pub row: usize,
-    pub cursor: Cursor,
+    pub cursor: ScanCursor,
     /// The change that a step has left unfinished.
-    pub change: Option<Change>,
+    pub change: Option<ProbeChange>,
     /// Any buffer.
     scratch: Vec<u8>,
 }
 
 /// A retracted row, an accumulated one, or both.
 #[derive(Clone, Copy)]
-pub struct Change {
-    pub old: Option<Old>,
+pub struct ProbeChange {
+    pub old: Option<RetractedRow>,
     pub new: Option<usize>,
     /// The pairs that each has so far.
     pub old_pairs: u32,
@@ -49,7 +49,7 @@ pub struct Change {
 
 /// A retracted row.
 #[derive(Clone, Copy)]
-pub struct Old {
+pub struct RetractedRow {
     pub row: usize,
     /// Its pairs as the state had counted them; `None` if the state did not hold it.
     pub stored_pairs: Option<u32>,
@@ -61,13 +61,13 @@ pub struct Old {
 
 /// Rows to emit, each made of a row of the probe, a candidate's kept row, or both.
 #[derive(Default)]
-pub struct Picks {
+pub struct OutputIndices {
     pub rows: Vec<Option<u32>>,
     pub candidates: Vec<Option<u32>>,
     pub kinds: Vec<RowKind>,
 }
 
-impl Picks {
+impl OutputIndices {
     #[inline]
     pub fn push(&mut self, row: Option<usize>, candidate: Option<usize>, kind: RowKind) {
         self.rows.push(row.map(|row| row as u32));
@@ -102,12 +102,12 @@ pub fn in_order(side: usize, mine: Vec<ArrayRef>, theirs: Vec<ArrayRef>) -> [Vec
     }
 }
 
-impl Probe {
+impl ProbeBatch {
     pub fn new(
         spec: &JoinSpec,
         side: usize,
-        rows: Rows,
-        slots: Vec<Slot>,
+        rows: RowBatch,
+        slots: Vec<EntryIndex>,
         times_ms: Vec<i64>,
     ) -> Result<Self, OperatorError> {
         let keys = spec.sides[side].keys.iter().zip(&spec.nulls_equal);
@@ -119,7 +119,7 @@ impl Probe {
             let columns = forwarded
                 .key
                 .iter()
-                .map(|key| Column::new(rows.batch.column(*key)));
+                .map(|key| PhysicalColumn::new(rows.batch.column(*key)));
             columns.collect::<Result<_, _>>()
         });
         Ok(Self {
@@ -132,7 +132,7 @@ impl Probe {
             times_ms,
             has_key,
             row: 0,
-            cursor: Cursor::START,
+            cursor: ScanCursor::START,
             change: None,
             scratch: Vec::new(),
         })
@@ -146,9 +146,9 @@ impl Probe {
     /// How many rows the change has that begins at `row`.
     #[inline]
     pub fn width(&self, row: usize) -> usize {
-        let is_update = !self.rows.kind(row).adds()
+        let is_update = !self.rows.kind(row).is_accumulate()
             && self.slots.get(row + 1) == Some(&self.slots[row])
-            && self.rows.kind(row + 1).adds();
+            && self.rows.kind(row + 1).is_accumulate();
         1 + usize::from(is_update)
     }
 
@@ -157,7 +157,7 @@ impl Probe {
     fn deletes_sink_key(&self, row: usize) -> bool {
         self.sink_key.as_ref().is_some_and(|key| {
             let is_replaced = row + 1 < self.slots.len()
-                && self.rows.kind(row + 1).adds()
+                && self.rows.kind(row + 1).is_accumulate()
                 && key.iter().all(|column| column.same(row, row + 1));
             self.rows.kind(row) == RowKind::Delete && !is_replaced
         })
@@ -171,7 +171,7 @@ impl Probe {
     }
 }
 
-impl Alone {
+impl OuterEmission {
     /// Whether a row with so many pairs is in the result by itself.
     #[inline]
     pub(super) fn shows(self, pairs: u32) -> bool {
@@ -186,9 +186,14 @@ impl Alone {
 impl Join {
     /// Begins the change at `row`: takes its old row out of the state, and retracts what that row had emitted by itself.
     #[inline]
-    pub(super) fn begin(&mut self, probe: &mut Probe, row: usize, picks: &mut Picks) -> Change {
-        let adds = probe.rows.kind(row).adds();
-        Change {
+    pub(super) fn begin(
+        &mut self,
+        probe: &mut ProbeBatch,
+        row: usize,
+        picks: &mut OutputIndices,
+    ) -> ProbeChange {
+        let adds = probe.rows.kind(row).is_accumulate();
+        ProbeChange {
             old: (!adds).then(|| self.take_out(probe, row, picks)),
             new: if adds {
                 Some(row)
@@ -200,7 +205,7 @@ impl Join {
         }
     }
 
-    fn take_out(&mut self, probe: &mut Probe, row: usize, picks: &mut Picks) -> Old {
+    fn take_out(&mut self, probe: &mut ProbeBatch, row: usize, picks: &mut OutputIndices) -> RetractedRow {
         let (side, slot) = (probe.side, probe.slots[row]);
         // A row that is not kept has no pairs, and passes the join as it would a filter.
         let stored_pairs = if probe.has_key(row) || self.keeps_null_keys(side) {
@@ -208,11 +213,12 @@ impl Join {
         } else {
             Some(0)
         };
-        let is_emitted_alone = stored_pairs.is_some_and(|pairs| Alone::of(self.spec.kind, side).shows(pairs));
+        let is_emitted_alone =
+            stored_pairs.is_some_and(|pairs| OuterEmission::of(self.spec.kind, side).shows(pairs));
         if is_emitted_alone {
             picks.push(Some(row), None, RowKind::Delete);
         }
-        Old {
+        RetractedRow {
             row,
             stored_pairs,
             is_forwarded: probe.deletes_sink_key(row),
@@ -222,7 +228,7 @@ impl Join {
 
     /// Ends a change that has met all rows of the other side, and keeps its new row.
     #[inline]
-    pub(super) fn finish(&mut self, probe: &mut Probe, change: Change, picks: &mut Picks) {
+    pub(super) fn finish(&mut self, probe: &mut ProbeBatch, change: ProbeChange, picks: &mut OutputIndices) {
         if let Some(old) = change.old {
             self.finish_retraction(probe, old, change.old_pairs, picks);
         }
@@ -230,8 +236,8 @@ impl Join {
             return;
         };
         let (side, has_key) = (probe.side, probe.has_key(row));
-        let alone = Alone::of(self.spec.kind, side);
-        let waits = alone == Alone::Unpaired && self.spec.time.is_some() && has_key;
+        let alone = OuterEmission::of(self.spec.kind, side);
+        let waits = alone == OuterEmission::Unpaired && self.spec.time.is_some() && has_key;
         if alone.shows(change.new_pairs) && !waits {
             let retracted = change.old.filter(|old| {
                 picks.rows.last() == Some(&Some(old.row as u32)) && picks.candidates.last() == Some(&None)
@@ -257,7 +263,13 @@ impl Join {
     }
 
     /// Reports a retraction that has missed some of what its row had emitted, and forwards it if the sink needs it.
-    fn finish_retraction(&mut self, probe: &Probe, old: Old, found_pairs: u32, picks: &mut Picks) {
+    fn finish_retraction(
+        &mut self,
+        probe: &ProbeBatch,
+        old: RetractedRow,
+        found_pairs: u32,
+        picks: &mut OutputIndices,
+    ) {
         let has_lost_partners =
             |pairs| self.emits_pairs() && self.partners_expire(probe.side) && found_pairs < pairs;
         let is_incomplete = old.stored_pairs.is_none_or(has_lost_partners);
@@ -278,7 +290,8 @@ impl Join {
     /// Whether a side keeps the rows whose key equals nothing. A before image that has only the primary key looks like one.
     fn keeps_null_keys(&self, side: usize) -> bool {
         let spec = &self.spec.sides[side];
-        let may_emit = Alone::of(self.spec.kind, side) == Alone::Unpaired || spec.forwards_deletes.is_some();
+        let may_emit = OuterEmission::of(self.spec.kind, side) == OuterEmission::Unpaired
+            || spec.forwards_deletes.is_some();
         spec.checks_null_keys && may_emit
     }
 

@@ -5,8 +5,8 @@
 
 use crate::operators::conversions::RowConversion;
 use crate::state::StateError;
-use crate::state::bytes::{Reader, Writer};
-use crate::state::table::Stored;
+use crate::state::bytes::{StateReader, StateWriter};
+use crate::state::table::StateValue;
 use hashbrown::HashTable;
 use holdfast_common::keygroup::key_hash;
 use prefetch_index::prefetch_index;
@@ -40,7 +40,7 @@ pub struct SideRows {
     len: u32,
     /// Added to the pairs of every row, see [`Self::count_all`].
     shared_pairs: u32,
-    index: Option<Box<Index>>,
+    index: Option<Box<SideIndex>>,
 }
 
 /// The offsets of rows by their hash. Some may be of rows that are gone.
@@ -48,7 +48,7 @@ type ByValue = HashTable<(u64, SmallVec<[usize; 2]>)>;
 
 /// What a long side knows of its rows.
 #[derive(Clone, Default)]
-struct Index {
+struct SideIndex {
     /// All rows before this offset are gone.
     first: usize,
     /// Bytes of the rows that are gone.
@@ -56,7 +56,7 @@ struct Index {
     /// From the first retraction on: a changing table is often joined by a key with few values.
     by_value: Option<ByValue>,
     /// In an interval join.
-    by_time: Option<BTreeSet<Cursor>>,
+    by_time: Option<BTreeSet<ScanCursor>>,
 }
 
 fn add_value(by_value: &mut ByValue, row: &[u8], offset: usize) {
@@ -67,12 +67,12 @@ fn add_value(by_value: &mut ByValue, row: &[u8], offset: usize) {
 
 /// The row at which a scan goes on.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Cursor {
+pub struct ScanCursor {
     time_ms: i64,
     offset: usize,
 }
 
-impl Cursor {
+impl ScanCursor {
     /// Before all rows.
     pub const START: Self = Self {
         time_ms: i64::MIN,
@@ -81,7 +81,7 @@ impl Cursor {
 }
 
 /// One row.
-pub struct Kept<'a> {
+pub struct StoredRow<'a> {
     /// Its values.
     pub row: &'a [u8],
     /// In how many pairs it is. Only counted where the join's result depends on it.
@@ -94,10 +94,10 @@ pub struct Kept<'a> {
     pub next: usize,
 }
 
-impl Kept<'_> {
+impl StoredRow<'_> {
     /// Where a scan goes on that has stopped at it.
-    pub fn cursor(&self) -> Cursor {
-        Cursor {
+    pub fn cursor(&self) -> ScanCursor {
+        ScanCursor {
             time_ms: self.time_ms,
             offset: self.offset,
         }
@@ -117,7 +117,7 @@ impl SideRows {
 
     /// The first row from `offset` on, which is 0 or what a row has said.
     #[inline]
-    pub fn at(&self, offset: usize) -> Option<Kept<'_>> {
+    pub fn at(&self, offset: usize) -> Option<StoredRow<'_>> {
         let mut kept = self.read(
             self.index
                 .as_ref()
@@ -130,14 +130,14 @@ impl SideRows {
     }
 
     #[inline]
-    fn read(&self, offset: usize) -> Option<Kept<'_>> {
+    fn read(&self, offset: usize) -> Option<StoredRow<'_>> {
         #[cfg(test)]
         tests::READS.set(tests::READS.get() + 1);
         let (len, rest) = self.bytes.get(offset..)?.split_first_chunk()?;
         let (pairs, rest) = rest.split_first_chunk()?;
         let (time_ms, rest) = rest.split_first_chunk()?;
         let len = u32::from_le_bytes(*len) as usize;
-        Some(Kept {
+        Some(StoredRow {
             row: rest.get(..len)?,
             pairs: match u32::from_le_bytes(*pairs) {
                 GONE => GONE,
@@ -150,7 +150,7 @@ impl SideRows {
     }
 
     /// All rows, in the order of their arrival.
-    pub fn iter(&self) -> impl Iterator<Item = Kept<'_>> {
+    pub fn iter(&self) -> impl Iterator<Item = StoredRow<'_>> {
         std::iter::successors(self.at(0), |kept| self.at(kept.next))
     }
 
@@ -159,11 +159,11 @@ impl SideRows {
     pub fn scan(
         &self,
         times_ms: RangeInclusive<i64>,
-        cursor: Cursor,
-        mut visit: impl FnMut(&Kept<'_>) -> Result<bool, StateError>,
+        cursor: ScanCursor,
+        mut visit: impl FnMut(&StoredRow<'_>) -> Result<bool, StateError>,
     ) -> Result<(), StateError> {
         if let Some(by_time) = self.by_time() {
-            let earliest = Cursor {
+            let earliest = ScanCursor {
                 time_ms: *times_ms.start(),
                 offset: 0,
             };
@@ -187,7 +187,7 @@ impl SideRows {
     }
 
     #[inline]
-    fn by_time(&self) -> Option<&BTreeSet<Cursor>> {
+    fn by_time(&self) -> Option<&BTreeSet<ScanCursor>> {
         self.index.as_ref()?.by_time.as_ref()
     }
 
@@ -228,7 +228,7 @@ impl SideRows {
                 add_value(by_value, row, offset);
             }
             if let Some(by_time) = &mut index.by_time {
-                by_time.insert(Cursor { time_ms, offset });
+                by_time.insert(ScanCursor { time_ms, offset });
             }
         }
         let own = pairs.wrapping_sub(self.shared_pairs) & PAIRS_MASK;
@@ -304,7 +304,11 @@ impl SideRows {
     /// it returns nothing else. Returns the earliest time that is left.
     ///
     /// A long side has either its rows in the order of their times, or an index by time.
-    pub fn forget_until(&mut self, last_ms: i64, mut forget: impl FnMut(&Kept<'_>) -> bool) -> Option<i64> {
+    pub fn forget_until(
+        &mut self,
+        last_ms: i64,
+        mut forget: impl FnMut(&StoredRow<'_>) -> bool,
+    ) -> Option<i64> {
         let mut earliest_ms = None;
         if !self.is_long() {
             self.retain(|kept| {
@@ -327,7 +331,7 @@ impl SideRows {
         earliest_ms
     }
 
-    fn earliest(&self) -> Option<Kept<'_>> {
+    fn earliest(&self) -> Option<StoredRow<'_>> {
         match self.by_time() {
             Some(by_time) => self.read(by_time.first()?.offset),
             None => self.at(0),
@@ -343,7 +347,7 @@ impl SideRows {
     }
 
     /// Keeps the rows for which `keep` is true.
-    fn retain(&mut self, mut keep: impl FnMut(&Kept<'_>) -> bool) {
+    fn retain(&mut self, mut keep: impl FnMut(&StoredRow<'_>) -> bool) {
         (self.index, self.len) = (None, 0);
         let (mut offset, mut len) = (0, 0);
         while let Some(kept) = self.at(offset) {
@@ -365,7 +369,7 @@ impl SideRows {
             + by_value.map_or(0, HashTable::allocation_size)
             + self
                 .by_time()
-                .map_or(0, |by_time| 2 * by_time.len() * size_of::<Cursor>())
+                .map_or(0, |by_time| 2 * by_time.len() * size_of::<ScanCursor>())
     }
 
     fn convert(&mut self, conversion: &RowConversion) -> Result<(), StateError> {
@@ -376,7 +380,7 @@ impl SideRows {
     }
 
     /// The stored form has each row's whole count.
-    fn encode(&self, out: &mut Writer) {
+    fn encode(&self, out: &mut StateWriter) {
         out.bytes(&self.bytes);
         if self.shared_pairs != 0 {
             let first = out.out.len() - self.bytes.len();
@@ -385,7 +389,7 @@ impl SideRows {
         }
     }
 
-    fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+    fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError> {
         let mut side = Self {
             bytes: from.bytes()?.to_vec(),
             ..Self::default()
@@ -420,7 +424,7 @@ impl KeyRows {
     }
 }
 
-impl Stored for KeyRows {
+impl StateValue for KeyRows {
     fn is_empty(&self) -> bool {
         self.sides.iter().all(|side| side.len == 0)
     }
@@ -441,12 +445,12 @@ impl Stored for KeyRows {
         }
     }
 
-    fn encode(&self, out: &mut Writer) {
+    fn encode(&self, out: &mut StateWriter) {
         out.time(self.due_ms);
         self.sides.iter().for_each(|side| side.encode(out));
     }
 
-    fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+    fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError> {
         Ok(Self {
             due_ms: from.time()?,
             sides: [SideRows::decode(from)?, SideRows::decode(from)?],
@@ -475,7 +479,7 @@ pub(super) mod tests {
         plain.push(b"a", 3, 0);
         plain.push(b"b", 1, 0);
         let stored = |side: &SideRows| {
-            let mut out = Writer::default();
+            let mut out = StateWriter::default();
             side.encode(&mut out);
             out.out
         };

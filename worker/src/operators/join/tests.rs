@@ -1,7 +1,7 @@
 //! A join reads no more rows under a hot key than its input and its output explain. The tests count reads, not time.
 
 use super::rows::tests::READS;
-use crate::rehearsal::Example;
+use crate::testing::Example;
 
 const ROWS: usize = 3000;
 

@@ -1,7 +1,7 @@
 //! What checkpoints and recoveries write and read follows the change, also with panes, timers and a TTL.
 
 use super::inputs;
-use crate::rehearsal::{Backend, Outcome, Rehearsal};
+use crate::testing::{TestBackend, TestCheckpointOutcome, TestHarness};
 use holdfast_common::config::options::CHECKPOINT_INLINE;
 use std::sync::atomic::Ordering;
 
@@ -10,20 +10,20 @@ const KEYS: usize = 4000;
 const CHANGED: usize = KEYS / 100;
 /// Enough for every key group to be compacted.
 const ROUNDS: usize = 60;
-const BACKENDS: [Backend; 2] = [Backend::Named("hashmap"), Backend::Pretended(100_000)];
+const BACKENDS: [TestBackend; 2] = [TestBackend::Named("hashmap"), TestBackend::Spilling(100_000)];
 
 /// A job with [`KEYS`] keys of 100 bytes in its state, and a checkpoint of them.
 struct Filled {
-    job: Rehearsal,
+    job: TestHarness,
     table: &'static str,
-    backend: Backend,
+    backend: TestBackend,
     state_bytes: u64,
 }
 
 impl Filled {
-    fn new(sql: &str, table: &'static str, backend: Backend) -> Self {
+    fn new(sql: &str, table: &'static str, backend: TestBackend) -> Self {
         let tables = inputs::tables("STRING");
-        let mut job = Rehearsal::new(&format!("SET 'pipeline.max-parallelism' = '4'; {tables}{sql}"), 0);
+        let mut job = TestHarness::new(&format!("SET 'pipeline.max-parallelism' = '4'; {tables}{sql}"), 0);
         job.settings.set(CHECKPOINT_INLINE.info.key, "10 kb").unwrap();
         job.start(1, backend).unwrap();
         let mut filled = Self {
@@ -52,7 +52,9 @@ impl Filled {
     /// The answer is the bytes of the runs that it writes.
     fn checkpoint(&mut self) -> u64 {
         self.job.begin_checkpoint().unwrap();
-        self.job.end_checkpoint(Outcome::COMPLETE, |_| false).unwrap();
+        self.job
+            .end_checkpoint(TestCheckpointOutcome::COMPLETE, |_| false)
+            .unwrap();
         self.job.objects.bytes_written.swap(0, Ordering::Relaxed)
     }
 

@@ -2,24 +2,24 @@
 //! since the checkpoint are given again, one by one, so both runs must have the same result after each input.
 
 use super::inputs::{self, Input};
-use crate::rehearsal::tables::fold;
-use crate::rehearsal::{Backend, Failure, Outcome, Rehearsal};
+use crate::testing::tables::fold;
+use crate::testing::{HarnessError, TestBackend, TestCheckpointOutcome, TestHarness};
 use holdfast_common::config::options::CHECKPOINT_INLINE;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 const CASES: u64 = 4;
 const INPUTS: usize = 40;
-const MEMORY: Backend = Backend::Named("hashmap");
+const MEMORY: TestBackend = TestBackend::Named("hashmap");
 /// The second one writes to its disk after every batch, the last ones after some.
-const BACKENDS: &[Backend] = &[
+const BACKENDS: &[TestBackend] = &[
     MEMORY,
-    Backend::Pretended(0),
+    TestBackend::Spilling(0),
     MEMORY,
-    Backend::Pretended(6000),
-    Backend::Pretended(60_000),
+    TestBackend::Spilling(6000),
+    TestBackend::Spilling(60_000),
     #[cfg(feature = "rocksdb")]
-    Backend::Named("rocksdb"),
+    TestBackend::Named("rocksdb"),
 ];
 
 /// What is checked.
@@ -66,7 +66,7 @@ impl Counts {
     }
 }
 
-fn give(job: &Rehearsal, input: &Input) {
+fn give(job: &TestHarness, input: &Input) {
     match input {
         Input::Rows(table, rows) => job.tables.feed(table, &rows.join(",")),
         Input::Wait(millis) => job.wait(*millis),
@@ -74,8 +74,8 @@ fn give(job: &Rehearsal, input: &Input) {
 }
 
 /// The result after each input, and all changes.
-fn undisturbed(script: &str, inputs: &[Input]) -> Result<(Vec<Counts>, Vec<String>), Failure> {
-    let (mut job, mut result, mut results) = (Rehearsal::new(script, 0), Counts::default(), Vec::new());
+fn undisturbed(script: &str, inputs: &[Input]) -> Result<(Vec<Counts>, Vec<String>), HarnessError> {
+    let (mut job, mut result, mut results) = (TestHarness::new(script, 0), Counts::default(), Vec::new());
     job.start(1, MEMORY)?;
     job.rest()?;
     for input in inputs {
@@ -90,11 +90,11 @@ fn undisturbed(script: &str, inputs: &[Input]) -> Result<(Vec<Counts>, Vec<Strin
 
 /// The run with failures.
 struct Disturbed<'a> {
-    job: Rehearsal,
+    job: TestHarness,
     query: Query<'a>,
     inputs: &'a [Input],
     parallelism: usize,
-    backend: Backend,
+    backend: TestBackend,
     /// How many inputs were given: by now, at the barrier of the checkpoint that is under way, and at the last complete one.
     given: usize,
     captured: Option<usize>,
@@ -111,7 +111,7 @@ impl Disturbed<'_> {
         self.job.roll(count) == 0
     }
 
-    fn restart(&mut self) -> Result<(), Failure> {
+    fn restart(&mut self) -> Result<(), HarnessError> {
         if self.one_in(5) {
             self.parallelism = 1 + self.job.roll(3);
         }
@@ -149,17 +149,17 @@ impl Disturbed<'_> {
         Ok(())
     }
 
-    fn begin_checkpoint(&mut self) -> Result<(), Failure> {
+    fn begin_checkpoint(&mut self) -> Result<(), HarnessError> {
         self.trace.push(format!("barrier at {}", self.given));
         self.captured = Some(self.given);
         self.job.begin_checkpoint()
     }
 
-    fn end_checkpoint(&mut self) -> Result<(), Failure> {
+    fn end_checkpoint(&mut self) -> Result<(), HarnessError> {
         let Some(captured) = self.captured.take() else {
             return Ok(());
         };
-        let mut outcome = Outcome {
+        let mut outcome = TestCheckpointOutcome {
             completes: !self.one_in(5),
             is_heard: !self.one_in(5),
         };
@@ -175,7 +175,7 @@ impl Disturbed<'_> {
     }
 
     /// Lets the job come to rest, and compares its result.
-    fn rest(&mut self, results: &[Counts]) -> Result<(), Failure> {
+    fn rest(&mut self, results: &[Counts]) -> Result<(), HarnessError> {
         self.job.rest()?;
         self.result.apply(&self.job.tables.take_written());
         // An upsert sink holds deletions back until a barrier or for some time.
@@ -193,7 +193,7 @@ impl Disturbed<'_> {
         }
     }
 
-    fn run(&mut self, results: &[Counts]) -> Result<(), Failure> {
+    fn run(&mut self, results: &[Counts]) -> Result<(), HarnessError> {
         self.restart()?;
         self.rest(results)?;
         while let Some(input) = self.inputs.get(self.given) {
@@ -219,7 +219,7 @@ impl Disturbed<'_> {
 }
 
 /// The answer is the bytes that restores have read from runs.
-fn check_seed(query: Query<'_>, seed: u64) -> Result<u64, Failure> {
+fn check_seed(query: Query<'_>, seed: u64) -> Result<u64, HarnessError> {
     let script = format!(
         "SET 'pipeline.max-parallelism' = '{}'; SET 'table.exec.state.ttl' = '{} s'; {}{}",
         [4, 40, 16][seed as usize % 3],
@@ -227,7 +227,7 @@ fn check_seed(query: Query<'_>, seed: u64) -> Result<u64, Failure> {
         inputs::tables("INT"),
         query.sql
     );
-    let job = Rehearsal::new(&script, seed);
+    let job = TestHarness::new(&script, seed);
     let inputs = inputs::random(&job, query.tables, INPUTS);
     let (results, changes) = undisturbed(&script, &inputs)?;
     assert!(changes.len() >= 10, "only {} changes", changes.len());

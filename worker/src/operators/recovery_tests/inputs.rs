@@ -1,6 +1,6 @@
 //! The tables that the queries read, and random steps of input for them.
 
-use crate::rehearsal::Rehearsal;
+use crate::testing::TestHarness;
 use std::collections::BTreeMap;
 
 const KEYS: usize = 40;
@@ -35,7 +35,7 @@ pub enum Input {
 
 /// The first input of each table is large, so that later ones change a small part of the state. Some rows are late. The last
 /// inputs end all windows.
-pub fn random(dice: &Rehearsal, tables: &[&'static str], count: usize) -> Vec<Input> {
+pub fn random(dice: &TestHarness, tables: &[&'static str], count: usize) -> Vec<Input> {
     let mut present: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     let (mut inputs, mut now_s) = (Vec::new(), -20);
     for nth in 0..count {

@@ -9,13 +9,13 @@ use crate::flow::event::batch_bytes;
 use crate::flow::rounds::{ROUND_MS, Rounds};
 use crate::keys::canonical::KeyBatch;
 use crate::operators::OperatorError;
-use crate::state::table::Short;
+use crate::state::table::SmallBytes;
 use arrow::array::BooleanArray;
 use hashbrown::HashTable;
 use holdfast_common::features::ROUNDS;
-use holdfast_dataflow::notes::Notes;
 use holdfast_dataflow::retractions::RetractionRule;
-use holdfast_dataflow::rows::{RowKind, Rows};
+use holdfast_dataflow::rows::{RowBatch, RowKind};
+use holdfast_dataflow::warnings::Warnings;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub struct UpsertBuffer {
     key: Vec<usize>,
     /// `None` if the plan guarantees that every retraction is replaced.
     deletes: Option<Deletes>,
-    notes: Arc<Notes>,
+    notes: Arc<Warnings>,
     keys: KeyBatch,
     queue: VecDeque<HeldBatch>,
     /// The number of the first batch of the queue. Batches are numbered as they come.
@@ -55,7 +55,7 @@ struct Deletes {
 }
 
 struct HeldBatch {
-    rows: Rows,
+    rows: RowBatch,
     /// False for the retractions that were replaced.
     keep: Vec<bool>,
     /// The hashes of the keys that it has put into `waiting`.
@@ -68,7 +68,7 @@ struct HeldBatch {
 
 struct Retraction {
     hash: u64,
-    key: Short,
+    key: SmallBytes,
     batch: u64,
     row: usize,
 }
@@ -81,7 +81,7 @@ fn spread(hash: u64) -> u64 {
 impl UpsertBuffer {
     /// For a sink with this primary key.
     #[must_use]
-    pub fn new(key: &[usize], rule: &RetractionRule, feature_level: u32, notes: Arc<Notes>) -> Self {
+    pub fn new(key: &[usize], rule: &RetractionRule, feature_level: u32, notes: Arc<Warnings>) -> Self {
         let deletes = match rule {
             RetractionRule::SinkDeletes { deletes_are_final } => Some(Deletes {
                 are_final: *deletes_are_final,
@@ -108,8 +108,8 @@ impl UpsertBuffer {
     ///
     /// # Errors
     /// If a column cannot be a key.
-    pub fn push(&mut self, rows: Rows) -> Result<Option<Rows>, OperatorError> {
-        let retracts = rows.kinds.iter().flatten().any(|kind| !kind.adds());
+    pub fn push(&mut self, rows: RowBatch) -> Result<Option<RowBatch>, OperatorError> {
+        let retracts = rows.kinds.iter().flatten().any(|kind| !kind.is_accumulate());
         if !retracts && self.queue.is_empty() {
             return Ok(Some(rows));
         }
@@ -143,7 +143,7 @@ impl UpsertBuffer {
             let is_same_key = |retraction: &Retraction| *retraction.key == *key;
             let batch = &mut self.queue[last];
             let kind = batch.rows.kind(row);
-            if kind.adds() {
+            if kind.is_accumulate() {
                 if !self.waiting.is_empty()
                     && let Ok(entry) = self.waiting.find_entry(spread(hash), is_same_key)
                 {
@@ -158,14 +158,14 @@ impl UpsertBuffer {
                 continue;
             }
             let is_replaced_at_once =
-                row + 1 < len && batch.rows.kind(row + 1).adds() && self.keys.key(row + 1) == key;
+                row + 1 < len && batch.rows.kind(row + 1).is_accumulate() && self.keys.key(row + 1) == key;
             if is_replaced_at_once || self.waiting.find(spread(hash), is_same_key).is_some() {
                 batch.keep[row] = false;
                 continue;
             }
             let retraction = Retraction {
                 hash,
-                key: Short::from_slice(key),
+                key: SmallBytes::from_slice(key),
                 batch: self.first_batch + last as u64,
                 row,
             };
@@ -199,13 +199,13 @@ impl UpsertBuffer {
     ///
     /// # Errors
     /// If Arrow cannot filter the batch.
-    pub fn pop(&mut self) -> Result<Option<Rows>, OperatorError> {
+    pub fn pop(&mut self) -> Result<Option<RowBatch>, OperatorError> {
         let (has_more, is_complete) = (self.has_more(), self.is_first_complete());
         let Some(mut batch) = self.queue.pop_front_if(|_| has_more) else {
             return Ok(None);
         };
         if !is_complete {
-            self.notes.tell(WRITTEN_EARLY, batch.waiting as u64, || {
+            self.notes.report(WRITTEN_EARLY, batch.waiting as u64, || {
                 let mebibytes = HELD_BYTES_MAX >> 20;
                 format!(
                     "more than {mebibytes} MiB of changes waited in one subtask; raise the sink's parallelism"
@@ -222,7 +222,13 @@ impl UpsertBuffer {
         self.first_batch += 1;
         self.held_bytes -= batch.bytes;
         self.held_rows -= batch.rows.len();
-        for kind in batch.rows.kinds.iter_mut().flatten().filter(|kind| !kind.adds()) {
+        for kind in batch
+            .rows
+            .kinds
+            .iter_mut()
+            .flatten()
+            .filter(|kind| !kind.is_accumulate())
+        {
             *kind = RowKind::Delete;
         }
         Ok(Some(batch.rows.filter(&BooleanArray::from(batch.keep))?))
@@ -270,7 +276,7 @@ mod tests {
         let (kinds, keys): (Vec<RowKind>, Vec<i32>) = changes.iter().copied().unzip();
         let batch =
             RecordBatch::try_from_iter([("k", Arc::new(Int32Array::from(keys)) as ArrayRef)]).unwrap();
-        let first = buffer.push(Rows::new(batch, kinds)).unwrap();
+        let first = buffer.push(RowBatch::new(batch, kinds)).unwrap();
         let mut written = Vec::new();
         for rows in first
             .into_iter()

@@ -1,7 +1,7 @@
 //! The SinkMaterializer keeps the rows of each key of an upsert sink. It emits the newest, or a deletion when none is left.
 //!
 //! ```
-//! # use holdfast_worker::rehearsal::Example;
+//! # use holdfast_worker::testing::Example;
 //! let mut sink = Example::of("CREATE TABLE o (k INT, v INT, PRIMARY KEY (k) NOT ENFORCED) ROWS('');
 //!     INSERT INTO o SELECT * FROM a");
 //! assert_eq!(sink.rows("+I 1 5, +I 1 7"), "+I 1 7");
@@ -9,14 +9,14 @@
 //! ```
 
 use super::versions::Versions;
-use super::{KeyedRows, Rule, describe_key};
-use crate::keys::column::{Column, Lane};
+use super::{KeyedRows, UpsertRule, describe_key};
+use crate::keys::column::{PhysicalColumn, PhysicalSlice};
 use crate::keys::row::RowEncoder;
 use crate::state::StateError;
-use crate::state::table::Slot;
-use holdfast_dataflow::notes::Notes;
+use crate::state::table::EntryIndex;
 use holdfast_dataflow::retractions::RetractionRule;
-use holdfast_dataflow::rows::{RowKind, Rows};
+use holdfast_dataflow::rows::{RowBatch, RowKind};
+use holdfast_dataflow::warnings::Warnings;
 use std::sync::Arc;
 
 const UNMATCHED: &str =
@@ -29,11 +29,11 @@ pub struct Materialize {
     by_key: bool,
     /// See [`RetractionRule::MaterializeSourceRows`].
     has_source_rows: bool,
-    notes: Arc<Notes>,
+    notes: Arc<Warnings>,
 }
 
 impl Materialize {
-    pub fn new(rule: &RetractionRule, notes: Arc<Notes>) -> Self {
+    pub fn new(rule: &RetractionRule, notes: Arc<Warnings>) -> Self {
         Self {
             by_key: matches!(rule, RetractionRule::MaterializeByKey),
             has_source_rows: matches!(rule, RetractionRule::MaterializeSourceRows),
@@ -46,14 +46,14 @@ impl Materialize {
         &self,
         versions: &mut Versions,
         values: &[u8],
-        rows: &Rows,
+        rows: &RowBatch,
         row: usize,
         key: &[usize],
     ) -> Result<(), StateError> {
         let is_source_delete = self.has_source_rows && rows.kind(row) == RowKind::Delete;
         if versions.remove(values) {
             if is_source_delete && versions.newest() == Some(values) && key.len() < rows.batch.num_columns() {
-                self.notes.tell(DUPLICATES, 1, || {
+                self.notes.report(DUPLICATES, 1, || {
                     format!(
                         "{}; if the source repeats rows, declare its PRIMARY KEY and set table.exec.source.cdc-events-duplicate",
                         describe_key(&rows.batch, key, row)
@@ -63,7 +63,7 @@ impl Materialize {
         } else if is_source_delete && holds_only_key(rows, row, key)? {
             versions.clear();
         } else if versions.newest().is_some() {
-            self.notes.tell(UNMATCHED, 1, || {
+            self.notes.report(UNMATCHED, 1, || {
                 format!(
                     "{}; the row came before the job's first position, or its values have changed since, as a lookup's can",
                     describe_key(&rows.batch, key, row)
@@ -76,17 +76,17 @@ impl Materialize {
 
 /// Whether a row has NULL, zero or an empty text in every column outside the key, as the `before` image of a deletion has with
 /// PostgreSQL's default replica identity.
-fn holds_only_key(rows: &Rows, row: usize, key: &[usize]) -> Result<bool, StateError> {
+fn holds_only_key(rows: &RowBatch, row: usize, key: &[usize]) -> Result<bool, StateError> {
     let columns = rows.batch.columns().iter().enumerate();
     for (_, array) in columns.filter(|(index, _)| !key.contains(index)) {
-        let column = Column::new(&array.slice(row, 1))?;
+        let column = PhysicalColumn::new(&array.slice(row, 1))?;
         let is_blank = column.is_null(0)
             || match &column.lane {
-                Lane::I64(values) => values[0] == 0,
-                Lane::F64(values) => values[0] == 0.0,
-                Lane::I128(values) => values[0] == 0,
-                Lane::Bool(values) => !values.value(0),
-                Lane::Bytes(offsets, data) => Lane::slice(offsets, data, 0).is_empty(),
+                PhysicalSlice::I64(values) => values[0] == 0,
+                PhysicalSlice::F64(values) => values[0] == 0.0,
+                PhysicalSlice::I128(values) => values[0] == 0,
+                PhysicalSlice::Bool(values) => !values.value(0),
+                PhysicalSlice::Bytes(offsets, data) => PhysicalSlice::slice(offsets, data, 0).is_empty(),
             };
         if !is_blank {
             return Ok(false);
@@ -95,9 +95,9 @@ fn holds_only_key(rows: &Rows, row: usize, key: &[usize]) -> Result<bool, StateE
     Ok(true)
 }
 
-impl Rule for Materialize {
+impl UpsertRule for Materialize {
     /// Adjacent changes of one key are emitted as one. All others keep their order.
-    fn apply(&self, state: &mut KeyedRows, rows: &Rows, slots: &[Slot]) -> Result<(), StateError> {
+    fn apply(&self, state: &mut KeyedRows, rows: &RowBatch, slots: &[EntryIndex]) -> Result<(), StateError> {
         let encoder = RowEncoder::new(rows.batch.columns())?;
         // An empty `before` stands for no row.
         let (mut before, mut values) = (Vec::new(), Vec::new());
@@ -114,7 +114,7 @@ impl Rule for Materialize {
                 if self.by_key {
                     versions.clear();
                 }
-                if rows.kind(row).adds() {
+                if rows.kind(row).is_accumulate() {
                     versions.push(&values);
                 } else if !self.by_key {
                     self.retract(versions, &values, rows, row, &state.key)?;
@@ -141,7 +141,7 @@ impl Rule for Materialize {
 
 #[cfg(test)]
 mod tests {
-    use crate::rehearsal::Example;
+    use crate::testing::Example;
 
     #[test]
     fn a_key_that_changes_back_within_a_batch_is_written_again() {

@@ -1,5 +1,5 @@
 //! Between upserts and changelogs. ChangelogNormalize, Recall and the SinkMaterializer keep whole rows by a key, and differ only
-//! in their [`Rule`]. [`UpsertBuffer`] is the part of an upsert sink that tells updates from deletions.
+//! in their [`UpsertRule`]. [`UpsertBuffer`] is the part of an upsert sink that tells updates from deletions.
 
 mod buffer;
 mod materialize;
@@ -16,25 +16,25 @@ use super::conversions::RowConversion;
 use super::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::row::RowDecoder;
-use crate::state::table::{Slot, Table};
-use crate::state::{Home, Restored, StateError};
+use crate::state::table::{EntryIndex, StateTable};
+use crate::state::{RestoredState, StateBackend, StateError};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use arrow::util::display::array_value_to_string;
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::connector::Readiness;
-use holdfast_dataflow::rows::{RowKind, Rows};
+use holdfast_dataflow::rows::{RowBatch, RowKind};
 pub(super) use versions::Versions;
 
 /// What an operator does with a batch, given the slot of each row's key.
-pub(super) trait Rule: Send {
-    fn apply(&self, state: &mut KeyedRows, rows: &Rows, slots: &[Slot]) -> Result<(), StateError>;
+pub(super) trait UpsertRule: Send {
+    fn apply(&self, state: &mut KeyedRows, rows: &RowBatch, slots: &[EntryIndex]) -> Result<(), StateError>;
 }
 
 /// The rows that an operator keeps, and those that it is about to emit.
 pub(super) struct KeyedRows {
     key: Vec<usize>,
-    table: Table<Versions>,
+    table: StateTable<Versions>,
     decoder: RowDecoder,
     kinds: Vec<RowKind>,
 }
@@ -60,13 +60,13 @@ impl<R> ByKey<R> {
         key: &[usize],
         ttl_ms: Option<i64>,
         schema: SchemaRef,
-        home: &Home,
+        backend: &StateBackend,
     ) -> Result<Self, OperatorError> {
-        let conversions = RowConversion::all(&home.history, 0)?;
+        let conversions = RowConversion::all(&backend.history, 0)?;
         let convert = move |versions: &mut Versions, version: usize| versions.convert(&conversions[version]);
         let state = KeyedRows {
             key: key.to_vec(),
-            table: Table::new("versions", home, ttl_ms)?.converting(convert)?,
+            table: StateTable::new("versions", backend, ttl_ms)?.converting(convert)?,
             decoder: RowDecoder::new(schema.fields())?,
             kinds: Vec::new(),
         };
@@ -79,18 +79,23 @@ impl<R> ByKey<R> {
     }
 }
 
-impl<R: Rule> Operator for ByKey<R> {
-    fn on_rows(&mut self, _input: usize, rows: Rows, out: &mut dyn Collector) -> Result<(), OperatorError> {
+impl<R: UpsertRule> Operator for ByKey<R> {
+    fn on_rows(
+        &mut self,
+        _input: usize,
+        rows: RowBatch,
+        out: &mut dyn Collector,
+    ) -> Result<(), OperatorError> {
         self.keys.fill(&rows.batch, &self.state.key)?;
         let slots = self.state.table.load(&self.keys)?;
         self.rule.apply(&mut self.state, &rows, &slots)?;
-        self.state.table.settle()?;
+        self.state.table.end_batch()?;
         let kinds = std::mem::take(&mut self.state.kinds);
         let batch = batch_of(&self.schema, self.state.decoder.finish()?, kinds.len())?;
-        out.emit(Rows::new(batch, kinds))
+        out.emit(RowBatch::new(batch, kinds))
     }
 
-    fn turn(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
+    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         let again = self.state.table.tick(now_ms);
         self.state.table.tidy()?;
         Ok(Readiness::Ready(again))
@@ -100,7 +105,7 @@ impl<R: Rule> Operator for ByKey<R> {
         OperatorSnapshot::of(self.state.table.capture())
     }
 
-    fn restore(&mut self, state: Restored<'_>) -> Result<(), OperatorError> {
+    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
         Ok(self.state.table.restore(state)?)
     }
 }

@@ -1,19 +1,19 @@
 //! ChangelogNormalize keeps the last row of each key, so that every retraction has the values that were emitted.
 //!
 //! ```
-//! # use holdfast_worker::rehearsal::Example;
+//! # use holdfast_worker::testing::Example;
 //! let mut source = Example::of("SELECT * FROM upserts");
 //! assert_eq!(source.rows("+U 1 5, +U 1 7, -D 1 null"), "+I 1 5, -U 1 5, +U 1 7, -D 1 7");
 //! ```
 
-use super::{KeyedRows, Rule, describe_key};
+use super::{KeyedRows, UpsertRule, describe_key};
 use crate::keys::row::RowEncoder;
 use crate::state::StateError;
-use crate::state::table::Slot;
+use crate::state::table::EntryIndex;
 use holdfast_common::features::UPSERT_RETRACTIONS;
-use holdfast_dataflow::notes::Notes;
 use holdfast_dataflow::retractions::RetractionRule;
-use holdfast_dataflow::rows::{RowKind, Rows};
+use holdfast_dataflow::rows::{RowBatch, RowKind};
+use holdfast_dataflow::warnings::Warnings;
 use std::sync::Arc;
 
 const UNKNOWN_KEYS: &str =
@@ -34,11 +34,11 @@ pub struct Normalize {
     /// The kind in which the deletion of a known row goes on. A filter lets every `-D` pass, since it may hold only the key, and
     /// tests `-U`: this spares the sink deletions of rows that it never had.
     known_delete: RowKind,
-    notes: Arc<Notes>,
+    notes: Arc<Warnings>,
 }
 
 impl Normalize {
-    pub fn new(rule: &RetractionRule, feature_level: u32, notes: Arc<Notes>) -> Self {
+    pub fn new(rule: &RetractionRule, feature_level: u32, notes: Arc<Warnings>) -> Self {
         let is_filtered = matches!(rule, RetractionRule::NormalizeByKey { is_filtered: true });
         Self {
             by_key: matches!(rule, RetractionRule::NormalizeByKey { .. }),
@@ -54,15 +54,15 @@ impl Normalize {
     }
 }
 
-impl Rule for Normalize {
-    fn apply(&self, state: &mut KeyedRows, rows: &Rows, slots: &[Slot]) -> Result<(), StateError> {
+impl UpsertRule for Normalize {
+    fn apply(&self, state: &mut KeyedRows, rows: &RowBatch, slots: &[EntryIndex]) -> Result<(), StateError> {
         let encoder = RowEncoder::new(rows.batch.columns())?;
         let mut values = Vec::new();
         for (row, slot) in slots.iter().enumerate() {
             let kind = rows.kind(row);
             let is_replaced = kind == RowKind::UpdateBefore
                 && slots.get(row + 1) == Some(slot)
-                && rows.kind(row + 1).adds();
+                && rows.kind(row + 1).is_accumulate();
             let is_known = state.table.get(*slot).newest().is_some();
             if is_replaced && (is_known || self.by_key && !self.is_filtered) {
                 continue;
@@ -71,11 +71,11 @@ impl Rule for Normalize {
             values.clear();
             encoder.put(row, &mut values);
             let forwards_unknown = self.by_key || self.is_before_join && kind == RowKind::Delete;
-            match (old, kind.adds()) {
+            match (old, kind.is_accumulate()) {
                 (Some(old), false) => state.emit(&old, self.known_delete)?,
                 (None, _) if self.passes_unknown_keys => state.emit(&values, kind)?,
                 (None, false) if forwards_unknown => state.emit(&values, RowKind::Delete)?,
-                (None, false) => self.notes.tell(UNKNOWN_KEYS, 1, || {
+                (None, false) => self.notes.report(UNKNOWN_KEYS, 1, || {
                     let key = describe_key(&rows.batch, &state.key, row);
                     format!("{key}; {UNKNOWN_KEY_CAUSES}")
                 }),
@@ -92,7 +92,7 @@ impl Rule for Normalize {
                     state.emit(&values, RowKind::UpdateAfter)?;
                 }
             }
-            if kind.adds() {
+            if kind.is_accumulate() {
                 state.table.get_mut(*slot).push(&values);
             }
         }

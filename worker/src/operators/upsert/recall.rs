@@ -1,25 +1,25 @@
 //! Recall keeps rows with values that would be different if they were computed again, such as `NOW()` or the result of a lookup.
 //! A retraction gets the values with which its row was emitted.
 
-use super::{KeyedRows, Rule};
+use super::{KeyedRows, UpsertRule};
 use crate::keys::row::RowEncoder;
 use crate::state::StateError;
-use crate::state::table::Slot;
-use holdfast_dataflow::rows::Rows;
+use crate::state::table::EntryIndex;
+use holdfast_dataflow::rows::RowBatch;
 
 /// The rule of a [`holdfast_dataflow::operator::RecallSpec`].
 pub struct Recall;
 
-impl Rule for Recall {
+impl UpsertRule for Recall {
     /// A row that has expired, or came before the job began, is retracted as it is.
-    fn apply(&self, state: &mut KeyedRows, rows: &Rows, slots: &[Slot]) -> Result<(), StateError> {
+    fn apply(&self, state: &mut KeyedRows, rows: &RowBatch, slots: &[EntryIndex]) -> Result<(), StateError> {
         let encoder = RowEncoder::new(rows.batch.columns())?;
         let mut values = Vec::new();
         for (row, slot) in slots.iter().enumerate() {
             values.clear();
             encoder.put(row, &mut values);
             let (kind, versions) = (rows.kind(row), state.table.get_mut(*slot));
-            let earlier = if kind.adds() {
+            let earlier = if kind.is_accumulate() {
                 versions.push(&values);
                 None
             } else {

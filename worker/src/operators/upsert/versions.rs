@@ -2,8 +2,8 @@
 
 use crate::operators::conversions::RowConversion;
 use crate::state::StateError;
-use crate::state::bytes::{Reader, Writer};
-use crate::state::table::Stored;
+use crate::state::bytes::{StateReader, StateWriter};
+use crate::state::table::StateValue;
 use hashbrown::HashTable;
 use holdfast_common::keygroup::key_hash;
 use smallvec::SmallVec;
@@ -17,12 +17,12 @@ pub struct Versions {
     /// The newest is last. While there is an index, a removed row leaves an empty gap, but never at the end. A row has at least
     /// one byte for each column.
     rows: SmallVec<[Box<[u8]>; 1]>,
-    index: Option<Box<Index>>,
+    index: Option<Box<VersionIndex>>,
 }
 
 /// Finds the oldest row with given values. Equal rows form a linked list.
 #[derive(Clone, Default)]
-struct Index {
+struct VersionIndex {
     lists: HashTable<EqualRows>,
     /// For each position, the position of the next equal row. It has no meaning for the last row of a list.
     next: Vec<usize>,
@@ -36,7 +36,7 @@ struct EqualRows {
     newest: usize,
 }
 
-impl Index {
+impl VersionIndex {
     /// Adds the first row of `rows` that it does not have yet.
     fn add_next(&mut self, rows: &[Box<[u8]>]) {
         let position = self.next.len();
@@ -146,7 +146,7 @@ impl Versions {
     }
 }
 
-impl Stored for Versions {
+impl StateValue for Versions {
     fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
@@ -159,11 +159,11 @@ impl Stored for Versions {
         self.newest().map_or(0, |row| (row.len() + 16) * self.rows.len()) + index_bytes
     }
 
-    fn encode(&self, out: &mut Writer) {
+    fn encode(&self, out: &mut StateWriter) {
         self.rows().for_each(|row| out.bytes(row));
     }
 
-    fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
+    fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError> {
         let mut versions = Self::default();
         while from.remaining() > 0 {
             versions.push(from.bytes()?);
@@ -195,9 +195,9 @@ mod tests {
                 prop_assert_eq!(versions.newest().map(|row| row[0]), model.last().copied());
                 prop_assert!(versions.rows.len() <= 2 * model.len());
             }
-            let mut stored = Writer::default();
+            let mut stored = StateWriter::default();
             versions.encode(&mut stored);
-            let restored = Versions::decode(&mut Reader::new(&stored.out)).unwrap();
+            let restored = Versions::decode(&mut StateReader::new(&stored.out)).unwrap();
             prop_assert_eq!(restored.rows.concat(), model);
         }
     }

@@ -3,7 +3,7 @@
 //! between two windows.
 //!
 //! ```
-//! # use holdfast_worker::rehearsal::Example;
+//! # use holdfast_worker::testing::Example;
 //! let mut sums = Example::of(
 //!     "SELECT k, window_end, SUM(v) FROM TABLE(TUMBLE(TABLE timed, DESCRIPTOR(ts), INTERVAL '10' SECOND))
 //!      GROUP BY k, window_start, window_end",
@@ -13,16 +13,16 @@
 //! ```
 
 use super::assign::clock_times;
-use super::bounds::Windows;
-use super::firing::{Firing, FiringStep};
+use super::bounds::WindowBounds;
+use super::clock::WindowClock;
+use super::firing::{FiringStep, WindowFiring};
 use super::pane::Pane;
-use super::panes::{Gathered, Gathering, Panes};
-use super::progress::Progress;
+use super::panes::{GatherStep, Gathering, Panes};
 use crate::aggregates::AggregateCall;
 use crate::keys::canonical::{KeyBatch, KeyDecoder};
 use crate::operators::time::from_millis;
 use crate::operators::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
-use crate::state::{Home, Restored};
+use crate::state::{RestoredState, StateBackend};
 use arrow::array::ArrayRef;
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Schema, SchemaRef};
@@ -32,7 +32,7 @@ use holdfast_common::inject::{self, bugs};
 use holdfast_common::limits::{BATCH_ROWS, FIRING_KEYS_PER_STEP};
 use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{WindowAggregateSpec, WindowOutput};
-use holdfast_dataflow::rows::Rows;
+use holdfast_dataflow::rows::RowBatch;
 use holdfast_proto::snapshot::KeyGroupState;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -46,11 +46,11 @@ const PANES_SEARCHED: usize = 32;
 /// The operator of a [`WindowAggregateSpec`] that has panes.
 pub struct WindowAggregate {
     spec: WindowAggregateSpec,
-    windows: Windows,
+    windows: WindowBounds,
     plans: Arc<[AggregateCall]>,
     decoder: KeyDecoder,
     schema: SchemaRef,
-    time: Progress,
+    time: WindowClock,
     panes: Panes,
     /// Window ends up to here are done.
     closed: Option<i64>,
@@ -60,16 +60,16 @@ pub struct WindowAggregate {
     due: Option<i64>,
     /// That window, once it is begun, and the keys of it that are coming out.
     gathering: Option<Gathering>,
-    firing: Option<Firing>,
+    firing: Option<WindowFiring>,
     /// A batch that came between two windows and has a row of one that is due: too late for that, in time for a later one.
     held: Option<RecordBatch>,
     late_rows: u64,
-    scratch: Scratch,
+    scratch: BatchBuffers,
 }
 
 /// Reused from batch to batch.
 #[derive(Default)]
-struct Scratch {
+struct BatchBuffers {
     keys: KeyBatch,
     /// By pane of the batch: its start and its rows.
     panes: Vec<(i64, Vec<u32>)>,
@@ -77,7 +77,7 @@ struct Scratch {
 }
 
 /// One batch of results in the making.
-struct Piece {
+struct ResultChunk {
     batches: Vec<RecordBatch>,
     rows: usize,
     /// Keys that may still be merged or sorted for it.
@@ -98,16 +98,14 @@ impl WindowAggregate {
         let plans = spec.aggregates.iter().map(|a| AggregateCall::new(a, input));
         let plans: Arc<[AggregateCall]> = plans.collect::<Result<_, _>>()?;
         if schema.fields().len() != spec.output.len() {
-            return Err(OperatorError::permanent(format!(
+            return Err(OperatorError::invalid_plan(format!(
                 "a window aggregation emits {} columns, its schema has {}",
                 spec.output.len(),
                 schema.fields().len()
             )));
         }
-        let windows = Windows::new(spec.kind)
-            .map_err(OperatorError::permanent)?
-            .in_zone(spec.zone);
-        let time = Progress::new(spec.processing_time, max_parallelism);
+        let windows = WindowBounds::new(spec.kind)?.in_zone(spec.zone);
+        let time = WindowClock::new(spec.processing_time, max_parallelism);
         Ok(Self {
             panes: Panes::new(windows, plans.clone(), max_parallelism),
             windows,
@@ -122,7 +120,7 @@ impl WindowAggregate {
             firing: None,
             held: None,
             late_rows: 0,
-            scratch: Scratch::default(),
+            scratch: BatchBuffers::default(),
             spec: spec.clone(),
         })
     }
@@ -131,8 +129,8 @@ impl WindowAggregate {
     ///
     /// # Errors
     /// If the backend fails.
-    pub fn on(mut self, home: &Home, feature_level: u32) -> Result<Self, OperatorError> {
-        self.panes.use_backend(home, feature_level)?;
+    pub fn on(mut self, backend: &StateBackend, feature_level: u32) -> Result<Self, OperatorError> {
+        self.panes.use_backend(backend, feature_level)?;
         Ok(self)
     }
 
@@ -147,7 +145,7 @@ impl WindowAggregate {
         watermark_ms: i64,
         reached: &BTreeMap<u32, i64>,
     ) -> Result<(), OperatorError> {
-        self.restore(Restored {
+        self.restore(RestoredState {
             checkpoint: CheckpointId(0),
             stored: None,
             check_cancelled: &|| Ok(()),
@@ -196,7 +194,7 @@ impl WindowAggregate {
     }
 
     /// Goes on with the window that ends at `end_ms`, until it is done or the piece is full. The answer is whether it is done.
-    fn fire(&mut self, end_ms: i64, piece: &mut Piece) -> Result<bool, OperatorError> {
+    fn fire(&mut self, end_ms: i64, piece: &mut ResultChunk) -> Result<bool, OperatorError> {
         let mut window = self
             .gathering
             .take()
@@ -204,9 +202,9 @@ impl WindowAggregate {
         while piece.room > 0 && piece.rows < BATCH_ROWS {
             let Some(mut firing) = self.firing.take() else {
                 match self.panes.gather(&mut window, &mut piece.room)? {
-                    Gathered::Working => {}
-                    Gathered::Parts(parts) => self.firing = Some(Firing::of(parts)),
-                    Gathered::Done => return Ok(true),
+                    GatherStep::Working => {}
+                    GatherStep::Parts(parts) => self.firing = Some(WindowFiring::of(parts)),
+                    GatherStep::Done => return Ok(true),
                 }
                 continue;
             };
@@ -236,24 +234,23 @@ impl WindowAggregate {
         let repeated = |at_ms: i64, column: usize| -> Result<ArrayRef, OperatorError> {
             from_millis(&vec![at_ms; keys.len()], self.schema.field(column).data_type())
         };
-        let columns = self
-            .spec
-            .output
-            .iter()
-            .enumerate()
-            .map(|(i, output)| match *output {
-                WindowOutput::Key(k) => key_columns
-                    .get(k)
-                    .cloned()
-                    .ok_or_else(|| OperatorError::permanent(format!("there is no grouping column {k}"))),
-                WindowOutput::Start => repeated(self.windows.start_of(end_ms), i),
-                WindowOutput::End => repeated(end_ms, i),
-                WindowOutput::Time => repeated(self.windows.rowtime(end_ms), i),
-                WindowOutput::Aggregate(a) => match (self.plans.get(a), pane.accumulators().get(a)) {
-                    (Some(plan), Some(accumulator)) => Ok(plan.finish(accumulator, keys)?),
-                    _ => Err(OperatorError::permanent(format!("there is no aggregate {a}"))),
-                },
-            });
+        let columns =
+            self.spec
+                .output
+                .iter()
+                .enumerate()
+                .map(|(i, output)| match *output {
+                    WindowOutput::Key(k) => key_columns.get(k).cloned().ok_or_else(|| {
+                        OperatorError::invalid_plan(format!("there is no grouping column {k}"))
+                    }),
+                    WindowOutput::Start => repeated(self.windows.start_of(end_ms), i),
+                    WindowOutput::End => repeated(end_ms, i),
+                    WindowOutput::Time => repeated(self.windows.rowtime(end_ms), i),
+                    WindowOutput::Aggregate(a) => match (self.plans.get(a), pane.accumulators().get(a)) {
+                        (Some(plan), Some(accumulator)) => Ok(plan.finish(accumulator, keys)?),
+                        _ => Err(OperatorError::invalid_plan(format!("there is no aggregate {a}"))),
+                    },
+                });
         batch_of(&self.schema, columns.collect::<Result<_, _>>()?, keys.len())
     }
 
@@ -301,7 +298,7 @@ impl WindowAggregate {
         };
         self.scratch.keys.fill(&batch, &self.spec.keys)?;
         let late = self.split(&times);
-        let Scratch { keys, panes, numbers } = &mut self.scratch;
+        let BatchBuffers { keys, panes, numbers } = &mut self.scratch;
         let filled = || panes.iter().filter(|(_, rows)| !rows.is_empty());
         let closed = self.windows.closed_end(self.time.watermark_ms);
         if self.due.is_some() && filled().any(|(start, _)| Some(*start) < closed) {
@@ -318,7 +315,7 @@ impl WindowAggregate {
                 all.try_for_each(|((plan, column), argument)| plan.update(column, argument, rows, numbers))
             })?;
         }
-        Ok(self.panes.settle()?)
+        Ok(self.panes.end_batch()?)
     }
 
     /// Between two windows that are due: a watermark that closes the first and not the second. There is none where clocks
@@ -332,7 +329,12 @@ impl WindowAggregate {
 }
 
 impl Operator for WindowAggregate {
-    fn on_rows(&mut self, _input: usize, rows: Rows, _out: &mut dyn Collector) -> Result<(), OperatorError> {
+    fn on_rows(
+        &mut self,
+        _input: usize,
+        rows: RowBatch,
+        _out: &mut dyn Collector,
+    ) -> Result<(), OperatorError> {
         self.add(rows.batch)
     }
 
@@ -343,7 +345,7 @@ impl Operator for WindowAggregate {
         Ok(())
     }
 
-    fn turn(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
+    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         if self.time.on_clock(now_ms) {
             self.look_for_due();
         }
@@ -365,7 +367,7 @@ impl Operator for WindowAggregate {
             self.look_for_due();
             return Ok(());
         }
-        let mut piece = Piece {
+        let mut piece = ResultChunk {
             batches: Vec::new(),
             rows: 0,
             room: FIRING_KEYS_PER_STEP,
@@ -411,7 +413,7 @@ impl Operator for WindowAggregate {
         })
     }
 
-    fn restore(&mut self, state: Restored<'_>) -> Result<(), OperatorError> {
+    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
         self.time.restore(state.watermark_ms, &state.reached);
         self.settled_ms = state.watermark_ms;
         self.close(self.windows.closed_end(state.watermark_ms));

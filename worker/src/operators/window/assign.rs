@@ -1,7 +1,7 @@
 //! Appends the bounds of a row's windows to the row, once per window. Must not know state: nothing is kept.
 //!
 //! ```
-//! # use holdfast_worker::rehearsal::Example;
+//! # use holdfast_worker::testing::Example;
 //! let mut hops = Example::of(
 //!     "SELECT v, window_start, window_end
 //!      FROM TABLE(HOP(TABLE timed, DESCRIPTOR(ts), INTERVAL '5' SECOND, INTERVAL '10' SECOND))",
@@ -9,25 +9,25 @@
 //! assert_eq!(hops.rows("1 7 12"), "+I 7 5 15, +I 7 10 20");
 //! ```
 
-use super::bounds::Windows;
+use super::bounds::WindowBounds;
 use crate::operators::time::{from_millis, to_millis};
 use crate::operators::{Collector, Operator, OperatorError};
 use arrow::buffer::ScalarBuffer;
 use arrow::datatypes::{DataType, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::operator::WindowAssignSpec;
-use holdfast_dataflow::rows::Rows;
+use holdfast_dataflow::rows::RowBatch;
 use holdfast_dataflow::zone::Zone;
 
 /// The operator of a [`WindowAssignSpec`].
 pub struct WindowAssign {
-    windows: Windows,
+    windows: WindowBounds,
     time_column: usize,
     /// Input columns, then start, end and rowtime.
     schema: SchemaRef,
     /// A batch whose windows are still being emitted: rows, their panes, windows done. A hopping window may multiply
     /// rows a thousandfold, so one window's copy goes out at a time.
-    open: Option<(Rows, Vec<i64>, i64)>,
+    open: Option<(RowBatch, Vec<i64>, i64)>,
 }
 
 impl WindowAssign {
@@ -37,14 +37,12 @@ impl WindowAssign {
     /// If the windows are impossible or the schema lacks their columns.
     pub fn new(spec: &WindowAssignSpec, schema: SchemaRef) -> Result<Self, OperatorError> {
         if schema.fields().len() < 3 {
-            return Err(OperatorError::permanent(
+            return Err(OperatorError::invalid_plan(
                 "a window's output has no columns for its bounds".to_owned(),
             ));
         }
         Ok(Self {
-            windows: Windows::new(spec.kind)
-                .map_err(OperatorError::permanent)?
-                .in_zone(spec.zone),
+            windows: WindowBounds::new(spec.kind)?.in_zone(spec.zone),
             time_column: spec.time_column,
             schema,
             open: None,
@@ -53,7 +51,12 @@ impl WindowAssign {
 }
 
 impl Operator for WindowAssign {
-    fn on_rows(&mut self, _input: usize, rows: Rows, out: &mut dyn Collector) -> Result<(), OperatorError> {
+    fn on_rows(
+        &mut self,
+        _input: usize,
+        rows: RowBatch,
+        out: &mut dyn Collector,
+    ) -> Result<(), OperatorError> {
         let times = clock_times(&rows.batch, self.time_column, self.windows.zone)?;
         let panes = times.iter().map(|t| self.windows.pane_of(*t)).collect();
         self.open = Some((rows, panes, 0));
@@ -96,7 +99,7 @@ impl Operator for WindowAssign {
             let data_type = self.schema.field(input_columns + i).data_type();
             columns.push(from_millis(values, data_type)?);
         }
-        let assigned = Rows {
+        let assigned = RowBatch {
             batch: RecordBatch::try_new(self.schema.clone(), columns)?,
             kinds: copy.kinds,
         };
@@ -129,7 +132,7 @@ pub(super) fn clock_times(
 /// The failure of a row without event time.
 fn null_rowtime(batch: &RecordBatch, column: usize) -> OperatorError {
     let schema = batch.schema();
-    OperatorError::permanent(format!(
+    OperatorError::invalid_row(format!(
         "the event-time column '{}' is NULL in a row that reaches a window; filter such rows out before the window \
          (WHERE {} IS NOT NULL)",
         schema.field(column).name(),

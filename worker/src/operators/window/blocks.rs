@@ -4,8 +4,8 @@
 //! A block is kept if it has at most three quarters of the keys of its parts. So all blocks together have fewer keys than
 //! three times the panes, and what stands for a block has not many more keys than are distinct in it.
 
-use super::bounds::Windows;
-use super::firing::Merging;
+use super::bounds::WindowBounds;
+use super::firing::PaneMerge;
 use super::pane::Pane;
 use crate::aggregates::AggregateCall;
 use crate::state::StateError;
@@ -15,17 +15,17 @@ use std::collections::{BTreeMap, HashMap};
 type BlockId = (u32, i64);
 
 /// Blocks of panes that get no rows any more, or hardly any.
-pub struct Blocks {
+pub struct PaneBlocks {
     /// None if it is not worth its room.
     known: HashMap<BlockId, Option<Pane>>,
     /// One that takes more than a step.
-    growing: Option<(BlockId, Merging)>,
+    growing: Option<(BlockId, PaneMerge)>,
     slide_ms: i64,
     /// The power of the largest block that fits into a window.
     greatest: u32,
 }
 
-/// What [`Blocks::cover`] works with, and what it has found.
+/// What [`PaneBlocks::cover`] works with, and what it has found.
 struct Cover<'a> {
     panes: &'a BTreeMap<i64, Pane>,
     plans: &'a [AggregateCall],
@@ -33,10 +33,10 @@ struct Cover<'a> {
     parts: Vec<Pane>,
 }
 
-impl Blocks {
+impl PaneBlocks {
     /// For these windows.
     #[must_use]
-    pub fn new(windows: &Windows) -> Self {
+    pub fn new(windows: &WindowBounds) -> Self {
         Self {
             known: HashMap::new(),
             growing: None,
@@ -124,7 +124,7 @@ impl Blocks {
         let parts = &cover.parts[before..];
         let begun = self.growing.take().filter(|(growing, _)| *growing == id);
         let mut merging = begun.map_or_else(
-            || Merging::of(parts.iter().cloned().collect()),
+            || PaneMerge::of(parts.iter().cloned().collect()),
             |(_, begun)| begun,
         );
         if !merging.step(cover.plans, cover.room)? {
@@ -146,8 +146,8 @@ impl Blocks {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::fixtures::Input;
     use crate::keys::canonical::KeyBatch;
-    use crate::testing::Input;
     use holdfast_dataflow::operator::WindowKind;
     use proptest::prelude::*;
 
@@ -170,7 +170,7 @@ mod tests {
     }
 
     /// In steps of three keys.
-    fn cover(blocks: &mut Blocks, panes: &BTreeMap<i64, Pane>, window: (i64, i64)) -> Vec<Pane> {
+    fn cover(blocks: &mut PaneBlocks, panes: &BTreeMap<i64, Pane>, window: (i64, i64)) -> Vec<Pane> {
         loop {
             if let Some(parts) = blocks.cover(panes, window, &[], &mut 3).unwrap() {
                 return parts;
@@ -187,8 +187,8 @@ mod tests {
             offset_ms in 0i64..10, times in 1i64..40,
         ) {
             let (slide_ms, size_ms) = (10, 10 * times);
-            let windows = Windows::new(WindowKind::Hop { slide_ms, size_ms, offset_ms }).unwrap();
-            let (mut blocks, mut panes) = (Blocks::new(&windows), BTreeMap::new());
+            let windows = WindowBounds::new(WindowKind::Hop { slide_ms, size_ms, offset_ms }).unwrap();
+            let (mut blocks, mut panes) = (PaneBlocks::new(&windows), BTreeMap::new());
             rows.iter().for_each(|(at, key)| add(&mut panes, windows.pane_of(at * 10 - 1000), *key));
             let mut late = late.into_iter();
             for step in 0..250 {
@@ -217,8 +217,8 @@ mod tests {
             size_ms: 1 << 16,
             offset_ms: 0,
         };
-        let windows = Windows::new(kind).unwrap();
-        let (mut blocks, mut panes) = (Blocks::new(&windows), BTreeMap::new());
+        let windows = WindowBounds::new(kind).unwrap();
+        let (mut blocks, mut panes) = (PaneBlocks::new(&windows), BTreeMap::new());
         // Neighbours have no key in common.
         (0..2000).for_each(|at| add(&mut panes, at, (at % 20) as u8));
         for end_ms in [1000, 1001, 1999, 2000] {

@@ -3,6 +3,7 @@
 //!
 //! Panes and windows lie on the clocks of a zone, so that a day begins at its midnight. Watermarks are instants.
 
+use crate::operators::OperatorError;
 use holdfast_dataflow::operator::WindowKind;
 use holdfast_dataflow::zone::Zone;
 
@@ -11,7 +12,7 @@ const TURN_BACK_MS_MAX: i64 = 3 * 3_600_000;
 
 /// Windows that end at regular distance. A tumbling window slides by its length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Windows {
+pub struct WindowBounds {
     /// Length; of the longest, where they cumulate.
     pub size_ms: i64,
     /// Distance; the length is a multiple of it.
@@ -23,12 +24,12 @@ pub struct Windows {
     pub zone: Zone,
 }
 
-impl Windows {
+impl WindowBounds {
     /// From the plan's form.
     ///
     /// # Errors
     /// If the slide is not positive or does not divide the size.
-    pub fn new(kind: WindowKind) -> Result<Self, String> {
+    pub fn new(kind: WindowKind) -> Result<Self, OperatorError> {
         let (slide_ms, size_ms, offset_ms) = match kind {
             WindowKind::Tumble { size_ms, offset_ms } => (size_ms, size_ms, offset_ms),
             WindowKind::Hop {
@@ -41,12 +42,16 @@ impl Windows {
                 size_ms,
                 offset_ms,
             } => (step_ms, size_ms, offset_ms),
-            WindowKind::Session { .. } => return Err("sessions have no bounds before their rows".to_owned()),
+            WindowKind::Session { .. } => {
+                return Err(OperatorError::invalid_plan(
+                    "session windows have no fixed bounds",
+                ));
+            }
         };
         if slide_ms <= 0 || size_ms < slide_ms || size_ms % slide_ms != 0 {
-            return Err(format!(
+            return Err(OperatorError::invalid_plan(format!(
                 "windows of {size_ms} ms every {slide_ms} ms are not possible: the size must be a positive multiple of the slide"
-            ));
+            )));
         }
         Ok(Self {
             size_ms,
@@ -200,7 +205,7 @@ mod tests {
             at in -100_000i64..100_000, slide in 1i64..500, times in 1i64..6, offset in -1000i64..1000,
         ) {
             let size = slide * times;
-            let windows = Windows::new(WindowKind::Hop { slide_ms: slide, size_ms: size, offset_ms: offset }).unwrap();
+            let windows = WindowBounds::new(WindowKind::Hop { slide_ms: slide, size_ms: size, offset_ms: offset }).unwrap();
             let pane = windows.pane_of(at);
             let mut closed = None;
             let mut found = Vec::new();
@@ -216,7 +221,7 @@ mod tests {
             at in -100_000i64..100_000, step_ms in 1i64..500, times in 1i64..6, offset_ms in -3000i64..3000,
         ) {
             let size_ms = step_ms * times;
-            let windows = Windows::new(WindowKind::Cumulate { step_ms, size_ms, offset_ms }).unwrap();
+            let windows = WindowBounds::new(WindowKind::Cumulate { step_ms, size_ms, offset_ms }).unwrap();
             let next = |closed| windows.next_end(windows.pane_of(at), closed);
             let ends = std::iter::successors(next(None), |end| next(Some(*end)));
             let found: Vec<_> = ends.map(|end| (windows.start_of(end), end)).collect();
@@ -230,7 +235,7 @@ mod tests {
             at in -10_000i64..10_000, slide in 1i64..100, times in 1i64..5, offset in 0i64..50, watermark in -10_000i64..10_000,
         ) {
             let size = slide * times;
-            let windows = Windows::new(WindowKind::Hop { slide_ms: slide, size_ms: size, offset_ms: offset }).unwrap();
+            let windows = WindowBounds::new(WindowKind::Hop { slide_ms: slide, size_ms: size, offset_ms: offset }).unwrap();
             let open = naive(at, slide, size, offset).iter().any(|(_, e)| watermark < e - 1);
             prop_assert_eq!(windows.pane_closed(windows.pane_of(at), watermark), !open);
             let closed = windows.closed_end(watermark).unwrap();
@@ -243,7 +248,7 @@ mod tests {
     #[test]
     fn a_window_at_the_end_of_time_fires_once() {
         let (size_ms, offset_ms) = (3_600_000, 0);
-        let windows = Windows::new(WindowKind::Tumble { size_ms, offset_ms }).unwrap();
+        let windows = WindowBounds::new(WindowKind::Tumble { size_ms, offset_ms }).unwrap();
         let pane = windows.pane_of(i64::MAX);
         let end = windows.next_end(pane, None);
         assert_eq!(end, Some(i64::MAX));
@@ -259,7 +264,7 @@ mod tests {
             size_ms: HOUR / 2,
             offset_ms: 0,
         };
-        let windows = Windows::new(kind)
+        let windows = WindowBounds::new(kind)
             .unwrap()
             .in_zone(Zone::parse("Europe/Oslo").unwrap());
         let closed = |halves: i64| {
@@ -273,14 +278,14 @@ mod tests {
     #[test]
     fn bad_windows_are_refused() {
         assert!(
-            Windows::new(WindowKind::Tumble {
+            WindowBounds::new(WindowKind::Tumble {
                 size_ms: 0,
                 offset_ms: 0
             })
             .is_err()
         );
         assert!(
-            Windows::new(WindowKind::Hop {
+            WindowBounds::new(WindowKind::Hop {
                 slide_ms: 3,
                 size_ms: 10,
                 offset_ms: 0
@@ -291,7 +296,7 @@ mod tests {
 
     #[test]
     fn the_ends_of_time_do_not_overflow() {
-        let windows = Windows::new(WindowKind::Tumble {
+        let windows = WindowBounds::new(WindowKind::Tumble {
             size_ms: 1000,
             offset_ms: 7,
         })

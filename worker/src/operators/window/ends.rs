@@ -7,14 +7,14 @@
 //! in a job with sessions it happens before each row that is out of order and behind the watermark. For the first row of a
 //! key by event time every row behind the watermark is late, so there it happens before each of those.
 
-use super::bounds::Windows;
+use super::bounds::WindowBounds;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_dataflow::operator::{JoinTime, OperatorSpec, RankEmit, WindowKind};
 
 /// The moments at which windows of a job end.
 #[derive(Debug, Clone, Default)]
 pub struct WindowEnds {
-    regular: Vec<Windows>,
+    regular: Vec<WindowBounds>,
     /// Sessions end at any moment.
     has_sessions: bool,
     /// A deduplication by event time drops every row behind the watermark.
@@ -23,7 +23,7 @@ pub struct WindowEnds {
 
 /// A row before which the watermark must be announced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Cut {
+pub struct WatermarkCut {
     /// The row's place in its batch.
     pub row: usize,
     /// The watermark that the rows before it have made.
@@ -64,7 +64,7 @@ impl WindowEnds {
             };
             ends.has_sessions |= matches!(kind, WindowKind::Session { .. });
             // Windows that cannot be made are refused where their operator is built.
-            if let Ok(windows) = Windows::new(kind).map(|windows| windows.in_zone(zone))
+            if let Ok(windows) = WindowBounds::new(kind).map(|windows| windows.in_zone(zone))
                 && !ends.regular.iter().any(|known| known.same_ends(&windows))
             {
                 ends.regular.push(windows);
@@ -116,7 +116,7 @@ impl WindowEnds {
         before_ms: i64,
         mut announced_ms: i64,
         watermark: impl Fn(i64) -> i64,
-    ) -> Vec<Cut> {
+    ) -> Vec<WatermarkCut> {
         let mut cuts = Vec::new();
         let mut greatest_ms = before_ms;
         let mut watermark_ms = watermark(greatest_ms);
@@ -128,7 +128,7 @@ impl WindowEnds {
                     || self.is_late_first_row(time_ms, announced_ms, watermark_ms)
                     || time_ms <= watermark_ms && self.regular_between(time_ms, announced_ms, watermark_ms))
             {
-                cuts.push(Cut { row, watermark_ms });
+                cuts.push(WatermarkCut { row, watermark_ms });
                 announced_ms = watermark_ms;
             }
             if mark_ms > greatest_ms {
@@ -154,7 +154,7 @@ mod tests {
             offset_ms: 0,
         };
         WindowEnds {
-            regular: vec![Windows::new(kind).unwrap()],
+            regular: vec![WindowBounds::new(kind).unwrap()],
             has_sessions: false,
             has_first_rows: false,
         }

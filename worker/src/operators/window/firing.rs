@@ -9,7 +9,7 @@ use holdfast_common::limits::FIRING_KEYS_PER_STEP;
 use std::collections::VecDeque;
 
 /// Panes that become one.
-pub struct Merging {
+pub struct PaneMerge {
     /// Complete once [`Self::step`] says so.
     pub pane: Pane,
     /// Panes that are yet to be merged, and how many keys of the first one have been.
@@ -17,7 +17,7 @@ pub struct Merging {
     merged: u32,
 }
 
-impl Merging {
+impl PaneMerge {
     /// Of these, in the order of their times. The first one is copied if somebody else has it too.
     pub fn of(mut parts: VecDeque<Pane>) -> Self {
         Self {
@@ -50,9 +50,9 @@ impl Merging {
 }
 
 /// Keys of a window that are being emitted, in their order.
-pub struct Firing {
+pub struct WindowFiring {
     /// The keys; complete once some come out of [`Self::step`].
-    pub merging: Merging,
+    pub merging: PaneMerge,
     /// How many keys have been put into runs.
     listed: u32,
     /// Sorted runs of keys with the beginnings that decide nearly every comparison, and how far each is emitted.
@@ -72,11 +72,11 @@ pub enum FiringStep {
     Done,
 }
 
-impl Firing {
+impl WindowFiring {
     /// Of the keys of these panes.
     pub fn of(parts: VecDeque<Pane>) -> Self {
         Self {
-            merging: Merging::of(parts),
+            merging: PaneMerge::of(parts),
             listed: 0,
             runs: Vec::new(),
             heap: Vec::new(),
@@ -230,7 +230,7 @@ mod tests {
         let spread = |n: i64| (n * 7_919) % (2 * step + 5);
         let first = pane((0..step).map(spread));
         let parts = VecDeque::from([first, pane((step - 10..2 * step + 5).map(spread)), pane(0..3)]);
-        let mut firing = Firing::of(parts);
+        let mut firing = WindowFiring::of(parts);
         let (mut found, mut steps) = (Vec::new(), 0);
         loop {
             steps += 1;

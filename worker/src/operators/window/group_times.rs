@@ -4,7 +4,7 @@
 
 use crate::operators::NO_WATERMARK;
 use crate::state::StateError;
-use crate::state::bytes::{Reader, Writer};
+use crate::state::bytes::{StateReader, StateWriter};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -61,7 +61,7 @@ impl GroupTimes {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let ahead = || (0u32..).zip(&self.ahead).filter(|(_, at)| **at != NO_WATERMARK);
-        let mut out = Writer::default();
+        let mut out = StateWriter::default();
         if !self.is_empty() {
             out.u8(VERSION);
             out.u32(ahead().count() as u32);
@@ -85,10 +85,10 @@ impl GroupTimes {
         if bytes.is_empty() {
             return Ok(());
         }
-        let mut from = Reader::new(bytes);
+        let mut from = StateReader::new(bytes);
         let version = from.u8()?;
         if version != VERSION {
-            return Err(StateError(format!(
+            return Err(StateError::Incompatible(format!(
                 "event times of version {version}; this program reads {VERSION}"
             )));
         }

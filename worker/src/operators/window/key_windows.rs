@@ -3,9 +3,9 @@
 use crate::aggregates::{AggregateCall, RetractableAccumulator};
 use crate::operators::conversions::{AggregateConversions, RowConversion};
 use crate::state::StateError;
-use crate::state::bytes::{Reader, Writer};
-use crate::state::sorted::Sorted;
-use crate::state::table::Stored;
+use crate::state::bytes::{StateReader, StateWriter};
+use crate::state::sorted::CountedTree;
+use crate::state::table::StateValue;
 use std::ops::Range;
 
 /// Windows of a key whose memory is added up; that of more is extrapolated, since it is asked for after every batch.
@@ -15,7 +15,7 @@ const ORDERED_BYTES_MAX: usize = 4096;
 
 /// One window of one key.
 #[derive(Clone, Default)]
-pub struct Open {
+pub struct OpenWindow {
     pub start_ms: i64,
     pub end_ms: i64,
     /// How many rows it has.
@@ -30,7 +30,7 @@ pub struct Open {
 #[derive(Clone, Default)]
 pub struct KeyWindows {
     /// In the order of their ends.
-    pub open: Sorted<Open>,
+    pub open: CountedTree<OpenWindow>,
     /// Not after the first one is due. It stays when a session grows, or every batch would set a timer.
     pub due_ms: i64,
 }
@@ -47,7 +47,7 @@ impl KeyWindows {
     }
 
     /// The window with this end.
-    pub fn ending_at(&mut self, end_ms: i64) -> Option<&mut Open> {
+    pub fn ending_at(&mut self, end_ms: i64) -> Option<&mut OpenWindow> {
         let at = self.open.partition_point(|open| open.end_ms < end_ms);
         self.open.get_mut(at).filter(|open| open.end_ms == end_ms)
     }
@@ -77,7 +77,7 @@ impl KeyWindows {
 
     fn convert_each(
         &mut self,
-        mut convert: impl FnMut(&mut Open) -> Result<(), StateError>,
+        mut convert: impl FnMut(&mut OpenWindow) -> Result<(), StateError>,
     ) -> Result<(), StateError> {
         (0..self.open.len()).try_for_each(|at| self.open.get_mut(at).map_or(Ok(()), &mut convert))
     }
@@ -94,7 +94,7 @@ impl KeyWindows {
     /// Gives their rows its columns.
     pub fn convert_rows(&mut self, conversion: &RowConversion) -> Result<(), StateError> {
         self.convert_each(|open| {
-            let (mut from, mut converted) = (Reader::new(&open.rows), Writer::default());
+            let (mut from, mut converted) = (StateReader::new(&open.rows), StateWriter::default());
             while from.remaining() > 0 {
                 converted.bytes(&conversion.convert(from.bytes()?)?);
             }
@@ -104,7 +104,7 @@ impl KeyWindows {
     }
 
     /// Puts in a window that is due at `due_ms`.
-    pub fn insert(&mut self, at: usize, window: Open, due_ms: i64) {
+    pub fn insert(&mut self, at: usize, window: OpenWindow, due_ms: i64) {
         self.due_ms = if self.open.is_empty() {
             due_ms
         } else {
@@ -114,18 +114,18 @@ impl KeyWindows {
     }
 }
 
-impl Stored for KeyWindows {
+impl StateValue for KeyWindows {
     fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
 
     fn heap_bytes(&self) -> usize {
-        let bytes = |open: &Open| {
+        let bytes = |open: &OpenWindow| {
             let running = open
                 .running
                 .iter()
                 .map(|running| size_of::<RetractableAccumulator>() + running.heap_bytes());
-            size_of::<Open>() + open.rows.capacity() + running.sum::<usize>()
+            size_of::<OpenWindow>() + open.rows.capacity() + running.sum::<usize>()
         };
         let stride = self.open.len().div_ceil(WINDOWS_MEASURED).max(1);
         let measured = (0..self.open.len())
@@ -138,7 +138,7 @@ impl Stored for KeyWindows {
         (!self.open.is_empty()).then_some(self.due_ms)
     }
 
-    fn encode(&self, out: &mut Writer) {
+    fn encode(&self, out: &mut StateWriter) {
         out.i64(self.due_ms);
         for open in self.open.iter() {
             [open.start_ms, open.end_ms, open.count]
@@ -150,10 +150,10 @@ impl Stored for KeyWindows {
         }
     }
 
-    fn decode(from: &mut Reader<'_>) -> Result<Self, StateError> {
-        let (due_ms, mut open) = (from.i64()?, Sorted::default());
+    fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError> {
+        let (due_ms, mut open) = (from.i64()?, CountedTree::default());
         while from.remaining() > 0 {
-            open.push(Open {
+            open.push(OpenWindow {
                 start_ms: from.i64()?,
                 end_ms: from.i64()?,
                 count: from.i64()?,

@@ -5,7 +5,7 @@
 //! back leaves its session's bounds as they are.
 //!
 //! ```
-//! # use holdfast_worker::rehearsal::Example;
+//! # use holdfast_worker::testing::Example;
 //! let mut visits = Example::of(
 //!     "SELECT k, window_start, window_end, SUM(v)
 //!      FROM TABLE(SESSION(TABLE timed PARTITION BY k, DESCRIPTOR(ts), INTERVAL '10' SECOND))
@@ -16,9 +16,9 @@
 //! ```
 
 use super::assign::clock_times;
-use super::bounds::Windows;
-use super::key_windows::{KeyWindows, Open};
-use super::progress::Progress;
+use super::bounds::WindowBounds;
+use super::clock::WindowClock;
+use super::key_windows::{KeyWindows, OpenWindow};
 use crate::aggregates::{
     AggregateArgument, AggregateCall, Direction, ResultBuilder, RetractableAccumulator, can_retract,
 };
@@ -28,9 +28,9 @@ use crate::operators::conversions::{AggregateConversions, RowConversion};
 use crate::operators::time::from_millis;
 use crate::operators::unknown_retractions::UnknownRetractions;
 use crate::operators::{Collector, Operator, OperatorError, OperatorSnapshot, SnapshotError, batch_of};
-use crate::state::bytes::{Reader, Writer};
-use crate::state::table::{Short, Slot, Table};
-use crate::state::{Home, Restored, StateError};
+use crate::state::bytes::{StateReader, StateWriter};
+use crate::state::table::{EntryIndex, SmallBytes, StateTable};
+use crate::state::{RestoredState, StateBackend, StateError};
 use arrow::array::ArrayRef;
 use arrow::datatypes::{Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
@@ -39,38 +39,38 @@ use holdfast_common::features::FIRST_LEVEL;
 use holdfast_common::limits::BATCH_ROWS;
 use holdfast_dataflow::connector::Readiness;
 use holdfast_dataflow::operator::{SessionAssignSpec, WindowAggregateSpec, WindowKind, WindowOutput};
-use holdfast_dataflow::rows::Rows;
+use holdfast_dataflow::rows::RowBatch;
 use holdfast_dataflow::zone::Zone;
 use std::collections::VecDeque;
 
 /// The operator of a [`SessionAssignSpec`], and of a [`WindowAggregateSpec`] that has no panes.
 pub struct KeyedWindows {
     spec: WindowAggregateSpec,
-    shape: Shape,
+    shape: WindowShape,
     plans: Vec<AggregateCall>,
     key_decoder: KeyDecoder,
     /// Where windows come out as their rows, which stand before the spec's output.
     row_decoder: Option<RowDecoder>,
     schema: SchemaRef,
-    table: Table<KeyWindows>,
-    time: Progress,
+    table: StateTable<KeyWindows>,
+    time: WindowClock,
     keys: KeyBatch,
     /// Windows that have ended, with their keys, and how many bytes of the first one's rows have come out.
-    ended: VecDeque<(Short, Open)>,
+    ended: VecDeque<(SmallBytes, OpenWindow)>,
     emitted_bytes: usize,
     late_rows: u64,
     unknown: UnknownRetractions,
 }
 
 #[derive(Clone, Copy)]
-enum Shape {
+enum WindowShape {
     /// With this gap. Bounds are instants, so that a gap is as long where clocks are turned.
     Sessions(i64),
     /// Bounds are on the clocks of the zone.
-    Fixed(Windows),
+    Fixed(WindowBounds),
 }
 
-impl Shape {
+impl WindowShape {
     /// The watermark that closes a window, which is the time of its result.
     fn due_ms(self, end_ms: i64) -> i64 {
         match self {
@@ -81,16 +81,16 @@ impl Shape {
 }
 
 /// A batch on its way into windows.
-struct Arriving<'a> {
-    rows: &'a Rows,
+struct IncomingBatch<'a> {
+    rows: &'a RowBatch,
     arguments: Vec<AggregateArgument>,
     encoder: Option<RowEncoder>,
     scratch: Vec<u8>,
 }
 
-impl Arriving<'_> {
+impl IncomingBatch<'_> {
     /// Whether a retracted row may be in a window.
-    fn may_be_in(&mut self, row: usize, window: &mut Open) -> bool {
+    fn may_be_in(&mut self, row: usize, window: &mut OpenWindow) -> bool {
         can_retract(
             window.count,
             &mut window.running,
@@ -101,8 +101,13 @@ impl Arriving<'_> {
     }
 
     /// Adds a row to a window, or takes it back.
-    fn apply(&mut self, row: usize, window: &mut Open, plans: &[AggregateCall]) -> Result<(), StateError> {
-        let adds = self.rows.kind(row).adds();
+    fn apply(
+        &mut self,
+        row: usize,
+        window: &mut OpenWindow,
+        plans: &[AggregateCall],
+    ) -> Result<(), StateError> {
+        let adds = self.rows.kind(row).is_accumulate();
         window.count += if adds { 1 } else { -1 };
         for ((running, plan), argument) in window.running.iter_mut().zip(plans).zip(&self.arguments) {
             running.apply(plan, argument, row, Direction::of(adds), &mut self.scratch)?;
@@ -110,7 +115,7 @@ impl Arriving<'_> {
         if let Some(encoder) = &self.encoder {
             self.scratch.clear();
             encoder.put(row, &mut self.scratch);
-            let mut out = Writer {
+            let mut out = StateWriter {
                 out: std::mem::take(&mut window.rows),
             };
             out.bytes(&self.scratch);
@@ -126,30 +131,26 @@ impl KeyedWindows {
         spec: &WindowAggregateSpec,
         input: &Schema,
         schema: SchemaRef,
-        home: &Home,
+        backend: &StateBackend,
         feature_level: u32,
         unknown: UnknownRetractions,
     ) -> Result<Self, OperatorError> {
         let plan =
             |call| AggregateCall::new(call, input).map(|plan| plan.retracting(spec.retracts, feature_level));
         let plans: Vec<AggregateCall> = spec.aggregates.iter().map(plan).collect::<Result<_, _>>()?;
-        let conversions = AggregateConversions::new(&home.history, &plans, spec.retracts);
+        let conversions = AggregateConversions::new(&backend.history, &plans, spec.retracts);
         let convert = move |key: &mut KeyWindows, version| key.convert_aggregates(&conversions, version);
         Ok(Self {
             shape: match spec.kind {
-                WindowKind::Session { gap_ms } => Shape::Sessions(gap_ms),
-                kind => Shape::Fixed(
-                    Windows::new(kind)
-                        .map_err(OperatorError::permanent)?
-                        .in_zone(spec.zone),
-                ),
+                WindowKind::Session { gap_ms } => WindowShape::Sessions(gap_ms),
+                kind => WindowShape::Fixed(WindowBounds::new(kind)?.in_zone(spec.zone)),
             },
             plans,
             key_decoder: KeyDecoder::new(spec.keys.iter().map(|key| input.field(*key).data_type().clone()))?,
             row_decoder: None,
             schema,
-            table: Table::new("key windows", home, None)?.converting(convert)?,
-            time: Progress::new(spec.processing_time, home.groups),
+            table: StateTable::new("key windows", backend, None)?.converting(convert)?,
+            time: WindowClock::new(spec.processing_time, backend.groups),
             keys: KeyBatch::default(),
             ended: VecDeque::new(),
             emitted_bytes: 0,
@@ -164,7 +165,7 @@ impl KeyedWindows {
         spec: &SessionAssignSpec,
         input: &Schema,
         schema: SchemaRef,
-        home: &Home,
+        backend: &StateBackend,
         unknown: UnknownRetractions,
     ) -> Result<Self, OperatorError> {
         let bounds = WindowAggregateSpec {
@@ -177,8 +178,8 @@ impl KeyedWindows {
             aggregates: Vec::new(),
             output: vec![WindowOutput::Start, WindowOutput::End, WindowOutput::Time],
         };
-        let windows = Self::aggregating(&bounds, input, schema, home, FIRST_LEVEL, unknown)?;
-        let conversions = RowConversion::all(&home.history, 0)?;
+        let windows = Self::aggregating(&bounds, input, schema, backend, FIRST_LEVEL, unknown)?;
+        let conversions = RowConversion::all(&backend.history, 0)?;
         let convert = move |key: &mut KeyWindows, version: usize| key.convert_rows(&conversions[version]);
         Ok(Self {
             row_decoder: Some(RowDecoder::new(input.fields())?),
@@ -190,25 +191,25 @@ impl KeyedWindows {
     /// Puts a row into its windows that are open at `watermark_ms`. The answer is whether there are any.
     fn place(
         &mut self,
-        slot: Slot,
+        slot: EntryIndex,
         (row, time_ms): (usize, i64),
         watermark_ms: i64,
-        batch: &mut Arriving<'_>,
+        batch: &mut IncomingBatch<'_>,
     ) -> Result<bool, StateError> {
         let (plans, retracts) = (&self.plans, self.spec.retracts);
-        let new = |start_ms, end_ms| Open {
+        let new = |start_ms, end_ms| OpenWindow {
             start_ms,
             end_ms,
             running: plans
                 .iter()
                 .map(|plan| RetractableAccumulator::new(plan, retracts))
                 .collect(),
-            ..Open::default()
+            ..OpenWindow::default()
         };
         let key = self.table.get_mut(slot);
-        let adds = batch.rows.kind(row).adds();
+        let adds = batch.rows.kind(row).is_accumulate();
         match self.shape {
-            Shape::Sessions(gap_ms) => {
+            WindowShape::Sessions(gap_ms) => {
                 let end_ms = time_ms.saturating_add(gap_ms);
                 let (touched, due_ms) = (key.touched(time_ms, end_ms), self.shape.due_ms(end_ms));
                 if touched.is_empty() && due_ms <= watermark_ms {
@@ -235,7 +236,7 @@ impl KeyedWindows {
                 }
                 Ok(true)
             }
-            Shape::Fixed(windows) => {
+            WindowShape::Fixed(windows) => {
                 let next = |closed| windows.next_end(windows.pane_of(time_ms), closed);
                 let first = next(windows.closed_end(watermark_ms));
                 let ends = || std::iter::successors(first, |end_ms| next(Some(*end_ms)));
@@ -270,7 +271,7 @@ impl KeyedWindows {
     fn take_ended(&mut self) -> Result<(), StateError> {
         let (shape, watermark_ms) = (self.shape, self.time.watermark_ms);
         for slot in self.table.load_due(watermark_ms)? {
-            let name = Short::from_slice(self.table.key(slot));
+            let name = SmallBytes::from_slice(self.table.key(slot));
             let key = self.table.get_mut(slot);
             let count = key
                 .open
@@ -281,14 +282,14 @@ impl KeyedWindows {
             self.ended.extend(filled.map(|open| (name.clone(), open)));
             key.due_ms = key.open.get(0).map_or(0, |open| shape.due_ms(open.end_ms));
         }
-        self.table.settle()
+        self.table.end_batch()
     }
 
     /// A batch of the rows of ended windows.
     fn next_rows(&mut self, decoder: &mut RowDecoder) -> Result<RecordBatch, OperatorError> {
         let mut bounds = Vec::new();
         while let Some((_, window)) = self.ended.front().filter(|_| !decoder.is_full()) {
-            let mut from = Reader::new(&window.rows[self.emitted_bytes..]);
+            let mut from = StateReader::new(&window.rows[self.emitted_bytes..]);
             decoder.push(from.bytes()?)?;
             bounds.push((window.start_ms, window.end_ms));
             self.emitted_bytes = window.rows.len() - from.remaining();
@@ -306,7 +307,7 @@ impl KeyedWindows {
         let mut results: Vec<_> = self.plans.iter().map(ResultBuilder::new).collect();
         for (_, window) in &ended {
             if window.running.len() != results.len() {
-                return Err(OperatorError::permanent(
+                return Err(OperatorError::invalid_plan(
                     "a window has the state of other aggregates".to_owned(),
                 ));
             }
@@ -334,8 +335,8 @@ impl KeyedWindows {
         results: &[ArrayRef],
     ) -> Result<RecordBatch, OperatorError> {
         let shown = |bound_ms| match self.shape {
-            Shape::Sessions(_) => self.spec.zone.to_local_ms(bound_ms),
-            Shape::Fixed(_) => bound_ms,
+            WindowShape::Sessions(_) => self.spec.zone.to_local_ms(bound_ms),
+            WindowShape::Fixed(_) => bound_ms,
         };
         for (output, field) in self
             .spec
@@ -346,7 +347,8 @@ impl KeyedWindows {
             let times = |of: &dyn Fn(&(i64, i64)) -> i64| {
                 from_millis(&bounds.iter().map(of).collect::<Vec<_>>(), field.data_type())
             };
-            let missing = || OperatorError::permanent(format!("there is no column for '{}'", field.name()));
+            let missing =
+                || OperatorError::invalid_plan(format!("there is no column for '{}'", field.name()));
             columns.push(match *output {
                 WindowOutput::Key(key) => keys.get(key).cloned().ok_or_else(missing)?,
                 WindowOutput::Start => times(&|(start_ms, _)| shown(*start_ms))?,
@@ -360,10 +362,15 @@ impl KeyedWindows {
 }
 
 impl Operator for KeyedWindows {
-    fn on_rows(&mut self, _input: usize, rows: Rows, _out: &mut dyn Collector) -> Result<(), OperatorError> {
+    fn on_rows(
+        &mut self,
+        _input: usize,
+        rows: RowBatch,
+        _out: &mut dyn Collector,
+    ) -> Result<(), OperatorError> {
         let zone = match self.shape {
-            Shape::Sessions(_) => Zone::UTC,
-            Shape::Fixed(windows) => windows.zone,
+            WindowShape::Sessions(_) => Zone::UTC,
+            WindowShape::Fixed(windows) => windows.zone,
         };
         let times = match self.time.clock_ms {
             Some(clock_ms) => vec![zone.to_local_ms(clock_ms); rows.len()].into(),
@@ -374,7 +381,7 @@ impl Operator for KeyedWindows {
             .row_decoder
             .as_ref()
             .map(|_| RowEncoder::new(rows.batch.columns()));
-        let mut batch = Arriving {
+        let mut batch = IncomingBatch {
             rows: &rows,
             arguments: arguments.collect::<Result<_, _>>()?,
             encoder: encoder.transpose()?,
@@ -392,7 +399,7 @@ impl Operator for KeyedWindows {
             self.late_rows += u64::from(!is_placed);
         }
         self.unknown.report();
-        Ok(self.table.settle()?)
+        Ok(self.table.end_batch()?)
     }
 
     fn on_watermark(&mut self, watermark_ms: i64) -> Result<(), OperatorError> {
@@ -400,7 +407,7 @@ impl Operator for KeyedWindows {
         Ok(())
     }
 
-    fn turn(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
+    fn poll(&mut self, now_ms: u64) -> Result<Readiness, OperatorError> {
         self.time.on_clock(now_ms);
         let tick = self.table.tick(now_ms);
         self.table.tidy()?;
@@ -438,7 +445,7 @@ impl Operator for KeyedWindows {
         })
     }
 
-    fn restore(&mut self, state: Restored<'_>) -> Result<(), OperatorError> {
+    fn restore(&mut self, state: RestoredState<'_>) -> Result<(), OperatorError> {
         self.time.restore(state.watermark_ms, &state.reached);
         Ok(self.table.restore(state)?)
     }

@@ -12,6 +12,7 @@ mod aggregate;
 mod assign;
 mod blocks;
 mod bounds;
+mod clock;
 mod ends;
 mod firing;
 mod group_times;
@@ -20,7 +21,6 @@ mod keyed;
 mod pane;
 mod pane_layouts;
 mod panes;
-mod progress;
 mod stored;
 
 pub use aggregate::WindowAggregate;

@@ -8,7 +8,7 @@
 use crate::aggregates::{Accumulator, AggregateCall};
 use crate::keys::canonical::KeyBatch;
 use crate::keys::interner::Interner;
-use crate::state::bytes::{Reader, Writer};
+use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::{KeyedCapture, StateError};
 use holdfast_common::keygroup::{key_group, key_hash};
 use holdfast_proto::snapshot::KeyGroupState;
@@ -109,7 +109,7 @@ impl Pane {
     }
 
     /// Appends some keys as a run: how many they are, the keys, then accumulator by accumulator.
-    pub fn put(&self, numbers: impl ExactSizeIterator<Item = u32> + Clone, out: &mut Writer) {
+    pub fn put(&self, numbers: impl ExactSizeIterator<Item = u32> + Clone, out: &mut StateWriter) {
         out.u32(numbers.len() as u32);
         numbers.clone().for_each(|n| out.bytes(self.keys.get(n)));
         for accumulator in self.accumulators() {
@@ -118,17 +118,19 @@ impl Pane {
     }
 
     /// Adds a run of keys that it does not have yet, and whose hashes must `belong`.
-    fn read(&mut self, from: &mut Reader<'_>, belongs: impl Fn(u64) -> bool) -> Result<(), StateError> {
+    fn read(&mut self, from: &mut StateReader<'_>, belongs: impl Fn(u64) -> bool) -> Result<(), StateError> {
         let first = self.keys.len();
         let interner = Arc::make_mut(&mut self.keys);
         for _ in 0..from.u32()? {
             let key = from.bytes()?;
             let hash = key_hash(key);
             if !belongs(hash) {
-                return Err(StateError("a key belongs to another key group".to_owned()));
+                return Err(StateError::Corrupt(
+                    "a key belongs to another key group".to_owned(),
+                ));
             }
             if !interner.intern(hash, key).1 {
-                return Err(StateError("a key stands there twice".to_owned()));
+                return Err(StateError::Corrupt("a key stands there twice".to_owned()));
             }
         }
         let numbers = first..interner.len();
@@ -145,7 +147,7 @@ impl Pane {
     /// # Errors
     /// If the bytes are damaged.
     pub fn merge_run(&mut self, run: &[u8], plans: &[AggregateCall]) -> Result<(), StateError> {
-        let mut from = Reader::new(run);
+        let mut from = StateReader::new(run);
         let (interner, mut numbers) = (Arc::make_mut(&mut self.keys), Vec::new());
         for _ in 0..from.u32()? {
             let key = from.bytes()?;
@@ -217,7 +219,9 @@ pub fn codes(plans: &[AggregateCall]) -> Vec<u8> {
 pub fn check_codes(stored: &[u8], plans: &[AggregateCall]) -> Result<(), StateError> {
     match stored == codes(plans) {
         true => Ok(()),
-        false => Err(StateError("the state belongs to other aggregates".to_owned())),
+        false => Err(StateError::Incompatible(
+            "the state belongs to other aggregates".to_owned(),
+        )),
     }
 }
 
@@ -226,9 +230,9 @@ pub fn piece(
     group: u32,
     plans: &[AggregateCall],
     count: usize,
-    put: impl FnOnce(&mut Writer),
+    put: impl FnOnce(&mut StateWriter),
 ) -> KeyGroupState {
-    let mut out = Writer::default();
+    let mut out = StateWriter::default();
     out.u8(VERSION);
     out.bytes(&codes(plans));
     out.u32(count as u32);
@@ -246,7 +250,7 @@ fn encode(panes: &[(i64, ByGroup)], group: u32, plans: &[AggregateCall]) -> Opti
         .iter()
         .filter(|(_, pane)| !pane.group(group).is_empty())
         .collect();
-    let put = |out: &mut Writer| {
+    let put = |out: &mut StateWriter| {
         for (start, sorted) in &present {
             out.i64(*start);
             sorted.pane.put(sorted.group(group).iter().copied(), out);
@@ -281,8 +285,8 @@ pub fn decode(
     change: ChangePane<'_>,
 ) -> Result<(), StateError> {
     read_piece(state, plans, groups, change).map_err(|e| {
-        StateError(format!(
-            "key group {} of table '{}': {e}",
+        e.context(format!(
+            "key group {} of table '{}'",
             state.key_group, state.table
         ))
     })
@@ -297,12 +301,14 @@ pub fn open_piece<'a>(
     plans: &[AggregateCall],
 ) -> Result<(u32, &'a [u8]), StateError> {
     if state.table != TABLE {
-        return Err(StateError("this operator has no such table".to_owned()));
+        return Err(StateError::Incompatible(
+            "this operator has no such table".to_owned(),
+        ));
     }
-    let mut from = Reader::new(&state.data);
+    let mut from = StateReader::new(&state.data);
     let version = from.u8()?;
     if version != VERSION {
-        return Err(StateError(format!(
+        return Err(StateError::Incompatible(format!(
             "state version {version}; this program reads {VERSION}"
         )));
     }
@@ -317,10 +323,12 @@ fn read_piece(
     change: ChangePane<'_>,
 ) -> Result<(), StateError> {
     if state.key_group >= groups {
-        return Err(StateError(format!("the job has only {groups} key groups")));
+        return Err(StateError::Incompatible(format!(
+            "the job has only {groups} key groups"
+        )));
     }
     let (count, panes) = open_piece(state, plans)?;
-    let mut from = Reader::new(panes);
+    let mut from = StateReader::new(panes);
     for _ in 0..count {
         let start_ms = from.i64()?;
         change(start_ms, &mut |pane| {

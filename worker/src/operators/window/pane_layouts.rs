@@ -4,14 +4,14 @@
 use super::pane;
 use crate::aggregates::AggregateCall;
 use crate::operators::conversions::stored_plan;
-use crate::state::bytes::{Reader, Writer};
-use crate::state::{Home, StateError, layouts};
+use crate::state::bytes::{StateReader, StateWriter};
+use crate::state::{StateBackend, StateError, layouts};
 use holdfast_dataflow::compatibility::PartsMapping;
 use holdfast_proto::snapshot::KeyGroupState;
 use std::sync::Arc;
 
 /// An earlier layout.
-struct Former {
+struct FormerLayout {
     plans: Vec<AggregateCall>,
     from: Vec<Option<usize>>,
 }
@@ -22,29 +22,29 @@ pub struct PaneLayouts {
     pub version: u16,
     plans: Arc<[AggregateCall]>,
     /// By version.
-    former: Vec<Former>,
+    former: Vec<FormerLayout>,
     /// The restored checkpoint has the layout before the current one.
     is_new: bool,
 }
 
 impl PaneLayouts {
-    pub fn new(plans: Arc<[AggregateCall]>, home: &Home) -> Result<Self, StateError> {
+    pub fn new(plans: Arc<[AggregateCall]>, backend: &StateBackend) -> Result<Self, StateError> {
         let former = |parts: &PartsMapping| {
-            Ok(Former {
+            Ok(FormerLayout {
                 plans: parts.stored.iter().map(stored_plan).collect::<Result<_, _>>()?,
                 from: parts.from.clone(),
             })
         };
-        let first_inputs = home.history.layouts.iter().filter_map(|layout| layout.first());
+        let first_inputs = backend.history.layouts.iter().filter_map(|layout| layout.first());
         Ok(Self {
-            version: layouts::current_version(&home.history)?,
+            version: layouts::current_version(&backend.history)?,
             plans,
             former: first_inputs.map(former).collect::<Result<_, StateError>>()?,
-            is_new: !home.edit.layout.is_empty(),
+            is_new: !backend.edit.layout.is_empty(),
         })
     }
 
-    fn restored(&self) -> Option<&Former> {
+    fn restored(&self) -> Option<&FormerLayout> {
         self.former.last().filter(|_| self.is_new)
     }
 
@@ -64,8 +64,8 @@ impl PaneLayouts {
             .get(usize::from(version))
             .ok_or_else(|| layouts::unknown(version))?;
         let (label, run) = chunk.split_at(label_bytes.min(chunk.len()));
-        let mut out = Writer { out: label.to_vec() };
-        Reader::new(self.convert_run(former, run, &mut out)?).finish()?;
+        let mut out = StateWriter { out: label.to_vec() };
+        StateReader::new(self.convert_run(former, run, &mut out)?).finish()?;
         Ok(out.out)
     }
 
@@ -75,12 +75,12 @@ impl PaneLayouts {
             return Ok(piece);
         };
         let (count, mut rest) = pane::open_piece(&piece, &former.plans)?;
-        let mut panes = Writer::default();
+        let mut panes = StateWriter::default();
         for _ in 0..count {
-            panes.i64(Reader::new(rest).i64()?);
+            panes.i64(StateReader::new(rest).i64()?);
             rest = self.convert_run(former, &rest[size_of::<i64>()..], &mut panes)?;
         }
-        Reader::new(rest).finish()?;
+        StateReader::new(rest).finish()?;
         Ok(pane::piece(piece.key_group, &self.plans, count as usize, |out| {
             out.out.extend(panes.out)
         }))
@@ -89,12 +89,12 @@ impl PaneLayouts {
     /// Appends the run at the front of `bytes` in the current layout. The answer is what follows it.
     fn convert_run<'a>(
         &self,
-        former: &Former,
+        former: &FormerLayout,
         bytes: &'a [u8],
-        out: &mut Writer,
+        out: &mut StateWriter,
     ) -> Result<&'a [u8], StateError> {
-        let mut from = Reader::new(bytes);
-        let position = |from: &Reader<'_>| bytes.len() - from.remaining();
+        let mut from = StateReader::new(bytes);
+        let position = |from: &StateReader<'_>| bytes.len() - from.remaining();
         let keys = from.u32()? as usize;
         (0..keys).try_for_each(|_| from.bytes().map(drop))?;
         out.out.extend_from_slice(&bytes[..position(&from)]);

@@ -11,13 +11,13 @@
 //! directory   = version (u8)  codes of the aggregates  (first start (i64)  consecutive panes (u32))*
 //! ```
 
-use super::bounds::Windows;
+use super::bounds::WindowBounds;
 use super::pane::{self, ByGroup, Pane};
 use super::pane_layouts::PaneLayouts;
 use crate::aggregates::AggregateCall;
 use crate::state::blobs::{BlobChange, BlobId, BlobTable};
-use crate::state::bytes::{Reader, Writer};
-use crate::state::{Home, KeyedCapture, Restored, StateError, layouts};
+use crate::state::bytes::{StateReader, StateWriter};
+use crate::state::{KeyedCapture, RestoredState, StateBackend, StateError, layouts};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ const LABEL_BYTES: usize = 2 * size_of::<i64>();
 
 /// Where a chunk's rows belong. `FIRST_VALUE`, `LAST_VALUE` and lists need chunks merged in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Label {
+pub struct ChunkLabel {
     /// The pane's start, or for late rows of a cumulating window the end of the last step that had fired.
     order_ms: i64,
     /// The pane's start.
@@ -41,17 +41,17 @@ pub struct Label {
 }
 
 /// Some keys of a pane with their partial aggregates.
-pub struct Chunk {
-    /// See [`Label`].
-    pub label: Label,
+pub struct PaneChunk {
+    /// See [`ChunkLabel`].
+    pub label: ChunkLabel,
     blob: Vec<u8>,
 }
 
-impl Chunk {
+impl PaneChunk {
     fn decode(blob: Vec<u8>, layouts: &PaneLayouts) -> Result<Self, StateError> {
         let blob = layouts.chunk(blob, LABEL_BYTES)?;
-        let mut from = Reader::new(&blob);
-        let label = Label {
+        let mut from = StateReader::new(&blob);
+        let label = ChunkLabel {
             order_ms: from.i64()?,
             start_ms: from.i64()?,
         };
@@ -66,16 +66,16 @@ impl Chunk {
 
 /// What there is of one list in one key group.
 #[derive(Debug, Clone, Copy, Default)]
-struct Head {
+struct ChunkListHead {
     chunks: u32,
     /// One pane, with each key once.
     is_compact: bool,
     bytes: i64,
 }
 
-impl Head {
+impl ChunkListHead {
     fn decode(blob: &[u8]) -> Result<Self, StateError> {
-        let mut from = Reader::new(blob);
+        let mut from = StateReader::new(blob);
         Ok(Self {
             chunks: from.u32()?,
             is_compact: from.u8()? != 0,
@@ -84,7 +84,7 @@ impl Head {
     }
 
     fn change(self, expires_ms: i64) -> BlobChange {
-        let mut out = Writer::default();
+        let mut out = StateWriter::default();
         out.u32(self.chunks);
         out.u8(u8::from(self.is_compact));
         out.i64(self.bytes);
@@ -92,10 +92,10 @@ impl Head {
     }
 
     /// Adds some keys of a pane to the list.
-    fn append(&mut self, expires_ms: i64, keys: Keys<'_>, version: u16, changes: &mut Vec<BlobChange>) {
+    fn append(&mut self, expires_ms: i64, keys: GroupKeys<'_>, version: u16, changes: &mut Vec<BlobChange>) {
         self.is_compact = self.chunks == 0;
         for numbers in keys.numbers.chunks(CHUNK_KEYS) {
-            let mut out = Writer::default();
+            let mut out = StateWriter::default();
             layouts::put_version(version, &mut out);
             out.i64(keys.label.order_ms);
             out.i64(keys.label.start_ms);
@@ -113,27 +113,27 @@ fn blob_id(expires_ms: i64, number: u32) -> BlobId {
 
 /// Those keys of a pane that are in one key group.
 #[derive(Clone, Copy)]
-struct Keys<'a> {
-    label: Label,
+struct GroupKeys<'a> {
+    label: ChunkLabel,
     pane: &'a Pane,
     numbers: &'a [u32],
 }
 
 /// What chunks are merged by.
 #[derive(Clone)]
-struct Merger {
-    windows: Windows,
+struct ChunkMerger {
+    windows: WindowBounds,
     plans: Arc<[AggregateCall]>,
     layouts: Arc<PaneLayouts>,
     /// Windows up to this end have come out.
     fired_ms: i64,
 }
 
-impl Merger {
+impl ChunkMerger {
     /// Merges chunks by pane. The steps of a cumulating window that have fired become its first pane.
-    fn merge(&self, mut chunks: Vec<Chunk>) -> Result<Vec<(Label, Pane)>, StateError> {
+    fn merge(&self, mut chunks: Vec<PaneChunk>) -> Result<Vec<(ChunkLabel, Pane)>, StateError> {
         chunks.sort_by_key(|chunk| chunk.label);
-        let mut panes: BTreeMap<i64, (Label, Pane)> = BTreeMap::new();
+        let mut panes: BTreeMap<i64, (ChunkLabel, Pane)> = BTreeMap::new();
         for chunk in chunks {
             let mut label = chunk.label;
             if self.windows.cumulates && label.order_ms < self.fired_ms {
@@ -154,7 +154,7 @@ pub struct StoredPanes {
     pub table: BlobTable,
     /// The starts of the panes that have chunks.
     pub starts: BTreeSet<i64>,
-    merger: Merger,
+    merger: ChunkMerger,
     /// After a restore: the end of the last window that each key group had fired, which may be a later one than the
     /// subtask's. Parts of the lists up to it may be gone.
     group_fired_ms: BTreeMap<u32, i64>,
@@ -165,13 +165,17 @@ impl StoredPanes {
     ///
     /// # Errors
     /// If the state backend or snapshot storage fails, or what they hold is damaged; so for all others.
-    pub fn new(windows: Windows, plans: Arc<[AggregateCall]>, home: &Home) -> Result<Self, StateError> {
+    pub fn new(
+        windows: WindowBounds,
+        plans: Arc<[AggregateCall]>,
+        backend: &StateBackend,
+    ) -> Result<Self, StateError> {
         Ok(Self {
-            table: BlobTable::new(TABLE, home)?,
+            table: BlobTable::new(TABLE, backend)?,
             starts: BTreeSet::new(),
-            merger: Merger {
+            merger: ChunkMerger {
                 windows,
-                layouts: Arc::new(PaneLayouts::new(plans.clone(), home)?),
+                layouts: Arc::new(PaneLayouts::new(plans.clone(), backend)?),
                 plans,
                 fired_ms: i64::MIN,
             },
@@ -197,16 +201,16 @@ impl StoredPanes {
     }
 
     /// The label of a pane's rows that are stored now.
-    pub fn label(&self, start_ms: i64) -> Label {
+    pub fn label(&self, start_ms: i64) -> ChunkLabel {
         let order_ms = match self.merger.windows.cumulates {
             true => start_ms.max(self.merger.fired_ms),
             false => start_ms,
         };
-        Label { order_ms, start_ms }
+        ChunkLabel { order_ms, start_ms }
     }
 
     /// The heads of the lists that some panes, in their order, have in a key group.
-    fn heads(&mut self, group: u32, starts: &[i64]) -> Result<BTreeMap<i64, Head>, StateError> {
+    fn heads(&mut self, group: u32, starts: &[i64]) -> Result<BTreeMap<i64, ChunkListHead>, StateError> {
         let fired_ms = self.group_fired_ms.get(&group).copied().unwrap_or(i64::MIN);
         let ends = starts.iter().map(|start| self.merger.windows.last_end(*start));
         let ends = ends.filter(|end_ms| *end_ms > fired_ms);
@@ -214,7 +218,7 @@ impl StoredPanes {
         ids.dedup();
         let mut heads = BTreeMap::new();
         self.table.get(group, &ids, &mut |at, blob| {
-            heads.insert(ids[at].expires_ms, Head::decode(blob)?);
+            heads.insert(ids[at].expires_ms, ChunkListHead::decode(blob)?);
             Ok(())
         })?;
         Ok(heads)
@@ -224,29 +228,30 @@ impl StoredPanes {
     fn chunks<'a>(
         &mut self,
         group: u32,
-        heads: impl IntoIterator<Item = (&'a i64, &'a Head)>,
-    ) -> Result<Vec<Chunk>, StateError> {
-        let ids_of =
-            |(end_ms, head): (&'a i64, &'a Head)| (1..=head.chunks).map(move |at| blob_id(*end_ms, at));
+        heads: impl IntoIterator<Item = (&'a i64, &'a ChunkListHead)>,
+    ) -> Result<Vec<PaneChunk>, StateError> {
+        let ids_of = |(end_ms, head): (&'a i64, &'a ChunkListHead)| {
+            (1..=head.chunks).map(move |at| blob_id(*end_ms, at))
+        };
         let ids: Vec<BlobId> = heads.into_iter().flat_map(ids_of).collect();
         let mut blobs = vec![None; ids.len()];
         self.table.get(group, &ids, &mut |at, blob| {
             blobs[at] = Some(blob.to_vec());
             Ok(())
         })?;
-        let lost = || StateError(format!("the state of key group {group} lacks a part of a window"));
-        let decode = |blob: Option<Vec<u8>>| Chunk::decode(blob.ok_or_else(lost)?, &self.merger.layouts);
+        let lost = || StateError::Corrupt(format!("the state of key group {group} lacks a part of a window"));
+        let decode = |blob: Option<Vec<u8>>| PaneChunk::decode(blob.ok_or_else(lost)?, &self.merger.layouts);
         blobs.into_iter().map(decode).collect()
     }
 
     /// Adds one key group's keys of some panes, which come in their order. The answer is how many they are.
-    pub fn add(&mut self, group: u32, panes: &[(Label, ByGroup)]) -> Result<usize, StateError> {
-        let all = panes.iter().map(|(label, sorted)| Keys {
+    pub fn add(&mut self, group: u32, panes: &[(ChunkLabel, ByGroup)]) -> Result<usize, StateError> {
+        let all = panes.iter().map(|(label, sorted)| GroupKeys {
             label: *label,
             pane: sorted.pane(),
             numbers: sorted.group(group),
         });
-        let all: Vec<Keys<'_>> = all.filter(|keys| !keys.numbers.is_empty()).collect();
+        let all: Vec<GroupKeys<'_>> = all.filter(|keys| !keys.numbers.is_empty()).collect();
         let starts: Vec<i64> = all.iter().map(|keys| keys.label.start_ms).collect();
         let (mut heads, mut changes) = (self.heads(group, &starts)?, Vec::new());
         for keys in &all {
@@ -262,7 +267,7 @@ impl StoredPanes {
     }
 
     /// One key group's chunks of some panes of the window with this end, in the order in which they are merged.
-    pub fn read(&mut self, group: u32, starts: &[i64], end_ms: i64) -> Result<Vec<Chunk>, StateError> {
+    pub fn read(&mut self, group: u32, starts: &[i64], end_ms: i64) -> Result<Vec<PaneChunk>, StateError> {
         let heads = self.heads(group, starts)?;
         let mut chunks = self.chunks(group, &heads)?;
         // The list of a cumulating window has its later steps too.
@@ -286,10 +291,13 @@ impl StoredPanes {
                 continue;
             }
             replaced_bytes += before.bytes as usize;
-            let (chunks, mut head) = (self.chunks(group, [(&end_ms, &before)])?, Head::default());
+            let (chunks, mut head) = (
+                self.chunks(group, [(&end_ms, &before)])?,
+                ChunkListHead::default(),
+            );
             for (label, pane) in &self.merger.merge(chunks)? {
                 let numbers: Vec<u32> = (0..pane.keys().len() as u32).collect();
-                let all = Keys {
+                let all = GroupKeys {
                     label: *label,
                     pane,
                     numbers: &numbers,
@@ -306,8 +314,8 @@ impl StoredPanes {
 
     /// Captures them as runs.
     pub fn capture_runs(&mut self) -> Result<KeyedCapture, StateError> {
-        let Merger { windows, plans, .. } = &self.merger;
-        let mut out = Writer::default();
+        let ChunkMerger { windows, plans, .. } = &self.merger;
+        let mut out = StateWriter::default();
         out.u8(DIRECTORY_VERSION);
         out.bytes(&pane::codes(plans));
         let starts: Vec<i64> = self.starts.iter().copied().collect();
@@ -327,7 +335,7 @@ impl StoredPanes {
                 let blobs = capture.take_group(group)?.into_iter();
                 let chunks = blobs
                     .filter(|(id, _)| id.number > 0)
-                    .map(|(_, blob)| Chunk::decode(blob, &merger.layouts));
+                    .map(|(_, blob)| PaneChunk::decode(blob, &merger.layouts));
                 for (label, pane) in merger.merge(chunks.collect::<Result<_, _>>()?)? {
                     write(pane::piece(group, &merger.plans, 1, |out| {
                         out.i64(label.start_ms);
@@ -346,8 +354,8 @@ impl StoredPanes {
     }
 
     /// Takes over the runs of a checkpoint, and leaves its pieces.
-    pub fn restore(&mut self, state: &mut Restored<'_>) -> Result<(), StateError> {
-        let Merger { windows, layouts, .. } = &self.merger;
+    pub fn restore(&mut self, state: &mut RestoredState<'_>) -> Result<(), StateError> {
+        let ChunkMerger { windows, layouts, .. } = &self.merger;
         for directory in self.table.restore(state)? {
             self.starts.extend(read_directory(
                 &directory,
@@ -368,10 +376,10 @@ impl StoredPanes {
 
 /// The starts of the panes that a directory names.
 fn read_directory(directory: &[u8], plans: &[AggregateCall], pane_ms: i64) -> Result<Vec<i64>, StateError> {
-    let (mut from, mut starts) = (Reader::new(directory), Vec::new());
+    let (mut from, mut starts) = (StateReader::new(directory), Vec::new());
     let version = from.u8()?;
     if version != DIRECTORY_VERSION {
-        return Err(StateError(format!(
+        return Err(StateError::Incompatible(format!(
             "panes of version {version}; this program reads {DIRECTORY_VERSION}"
         )));
     }
@@ -388,12 +396,12 @@ fn read_directory(directory: &[u8], plans: &[AggregateCall], pane_ms: i64) -> Re
 pub fn read_panes(
     pane_ms: i64,
     plans: &Arc<[AggregateCall]>,
-    home: &Home,
-    mut state: Restored<'_>,
+    backend: &StateBackend,
+    mut state: RestoredState<'_>,
 ) -> Result<BTreeMap<i64, Pane>, StateError> {
     let (mut table, layouts) = (
-        BlobTable::new(TABLE, home)?,
-        PaneLayouts::new(plans.clone(), home)?,
+        BlobTable::new(TABLE, backend)?,
+        PaneLayouts::new(plans.clone(), backend)?,
     );
     let (mut starts, mut panes) = (BTreeSet::new(), BTreeMap::new());
     for directory in table.restore(&mut state)? {
@@ -405,8 +413,8 @@ pub fn read_panes(
             .take_group(group)?
             .into_iter()
             .filter(|(id, _)| id.number > 0);
-        let mut chunks: Vec<Chunk> = blobs
-            .map(|(_, blob)| Chunk::decode(blob, &layouts))
+        let mut chunks: Vec<PaneChunk> = blobs
+            .map(|(_, blob)| PaneChunk::decode(blob, &layouts))
             .collect::<Result<_, _>>()?;
         chunks.sort_by_key(|chunk| chunk.label);
         for chunk in chunks
@@ -420,7 +428,7 @@ pub fn read_panes(
         }
     }
     for piece in state.keyed {
-        pane::decode(&piece?, plans, home.groups, &mut |start_ms, read| {
+        pane::decode(&piece?, plans, backend.groups, &mut |start_ms, read| {
             read(panes.entry(start_ms).or_insert_with(|| Pane::new(plans)))
         })?;
     }

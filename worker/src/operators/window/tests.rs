@@ -1,14 +1,14 @@
 //! Windows in rehearsed jobs, against their definitions.
 #![allow(clippy::unwrap_used)]
 
-use super::progress::Progress;
-use crate::rehearsal::tables::fold;
-use crate::rehearsal::{Backend, Example, Rehearsal};
+use super::clock::WindowClock;
+use crate::testing::tables::fold;
+use crate::testing::{Example, TestBackend, TestHarness};
 use std::collections::{BTreeMap, BTreeSet};
 
-const MEMORY: Backend = Backend::Named("hashmap");
+const MEMORY: TestBackend = TestBackend::Named("hashmap");
 /// The second one writes after every batch, the third after some.
-const BACKENDS: [Backend; 3] = [MEMORY, Backend::Pretended(0), Backend::Pretended(4000)];
+const BACKENDS: [TestBackend; 3] = [MEMORY, TestBackend::Spilling(0), TestBackend::Spilling(4000)];
 const DELAY_S: i64 = 6;
 const GAP_S: i64 = 5;
 
@@ -18,7 +18,7 @@ type Row = (usize, usize, i64);
 type Contents = BTreeMap<(usize, i64, i64), Vec<usize>>;
 
 fn rows(seed: u64, disorder_s: usize) -> Vec<Row> {
-    let dice = Rehearsal::new("", seed);
+    let dice = TestHarness::new("", seed);
     (0..150)
         .map(|n| (dice.roll(6), dice.roll(9), n - 40 - dice.roll(disorder_s) as i64))
         .collect()
@@ -112,7 +112,7 @@ fn restores_on_other_backends_and_parallelisms_change_no_window() {
     for seed in 0..4 {
         let rows = rows(seed, DELAY_S as usize);
         for (windows, expected) in cases(&rows) {
-            let changes = Rehearsal::with_restores(&script(&rows, &windows), seed, &BACKENDS).unwrap();
+            let changes = TestHarness::with_restores(&script(&rows, &windows), seed, &BACKENDS).unwrap();
             assert_eq!(fold(&changes, None).unwrap(), expected, "seed {seed}: {windows}");
         }
     }
@@ -123,7 +123,7 @@ fn a_row_is_late_by_the_rows_before_it_alone() {
     for seed in 0..4 {
         let rows = rows(seed, 20);
         for (windows, expected) in cases(&rows) {
-            let mut job = Rehearsal::new(&script(&rows, &windows), seed);
+            let mut job = TestHarness::new(&script(&rows, &windows), seed);
             for attempt in 0..3 {
                 job.start(1, BACKENDS[(seed as usize + attempt) % 3]).unwrap();
                 for _ in 0..2 {
@@ -147,7 +147,7 @@ fn wide_hop(rows: &[Row]) -> Vec<String> {
 }
 
 /// Goes on from the last checkpoint, and takes one as soon as results come out.
-fn checkpoint_amid_results(job: &mut Rehearsal, parallelism: usize) {
+fn checkpoint_amid_results(job: &mut TestHarness, parallelism: usize) {
     job.start(parallelism, MEMORY).unwrap();
     job.tables.take_written();
     while job.tables.take_written().is_empty() {
@@ -160,7 +160,7 @@ fn checkpoint_amid_results(job: &mut Rehearsal, parallelism: usize) {
 fn checkpoints_complete_between_the_windows_that_the_end_of_the_input_closes() {
     let rows = [(1, 1, 0), (2, 2, 3)];
     let expected = wide_hop(&rows);
-    let mut job = Rehearsal::new(&script(&rows, WIDE_HOP), 1);
+    let mut job = TestHarness::new(&script(&rows, WIDE_HOP), 1);
     checkpoint_amid_results(&mut job, 1);
     checkpoint_amid_results(&mut job, 2);
     assert!((1..expected.len() / 2).contains(&job.committed().len()));
@@ -172,8 +172,8 @@ fn checkpoints_complete_between_the_windows_that_the_end_of_the_input_closes() {
 fn rows_before_a_barrier_do_not_slip_into_windows_that_wait() {
     let rows = [(1, 1, 0), (2, 2, 5000), (3, 3, 5001), (1, 4, 2), (2, 5, 20_000)];
     let endless = script(&[], WIDE_HOP).replace("ROWS('')", "WITH ('connector' = 'rows', 'fed' = 'append')");
-    let mut job = Rehearsal::new(&endless, 1);
-    let feed = |job: &Rehearsal, rows: &[Row]| {
+    let mut job = TestHarness::new(&endless, 1);
+    let feed = |job: &TestHarness, rows: &[Row]| {
         rows.iter()
             .for_each(|(k, v, ts)| job.tables.feed("t", &format!("{k} {v} {ts}")))
     };
@@ -236,7 +236,7 @@ fn windows_of_processing_time_end_by_the_clock_and_outlast_a_restore() {
 
 #[test]
 fn processing_time_does_not_go_back_with_a_clock() {
-    let mut time = Progress::new(true, 4);
+    let mut time = WindowClock::new(true, 4);
     time.restore(999, &BTreeMap::from([(0, 999), (1, 1999)]));
     assert!(time.on_clock(500));
     assert_eq!((time.watermark_ms, time.clock_ms), (1999, Some(2000)));

@@ -11,8 +11,8 @@
 //! block. The filter is a Bloom filter in words of 64 bits; a base may have none, since nothing is looked for beneath it. The
 //! checkpoint holds the index's offset and checksum, so every byte that is read is checked.
 
-use crate::state::record::{self, Record};
-use crate::state::table::Short;
+use crate::state::record::{self, StateRecord};
+use crate::state::table::SmallBytes;
 use crate::state::timers::Timer;
 use bytes::Bytes;
 use std::ops::Range;
@@ -37,7 +37,7 @@ fn filter_bits(hash: u64, words: usize) -> (usize, u64) {
 
 /// Where a block is, and its checksum.
 #[derive(Debug, Clone, Copy)]
-pub struct Block {
+pub struct BlockHandle {
     pub first: u64,
     pub start: u64,
     pub end: u64,
@@ -48,7 +48,7 @@ pub struct Block {
 #[derive(Default)]
 pub struct RunBuilder {
     body: Vec<u8>,
-    blocks: Vec<Block>,
+    blocks: Vec<BlockHandle>,
     /// `first` of the block that is being filled.
     open: Option<u64>,
     last_position: u64,
@@ -89,7 +89,7 @@ impl RunBuilder {
     fn end_block(&mut self) {
         if let Some(first) = self.open.take() {
             let start = self.block_start();
-            self.blocks.push(Block {
+            self.blocks.push(BlockHandle {
                 first,
                 start,
                 end: self.body.len() as u64,
@@ -98,7 +98,7 @@ impl RunBuilder {
         }
     }
 
-    pub fn push(&mut self, position: u64, record: &Record<'_>, due_ms: Option<i64>) {
+    pub fn push(&mut self, position: u64, record: &StateRecord<'_>, due_ms: Option<i64>) {
         if self.is_block_full() && self.may_end_before(position) {
             self.end_block();
         }
@@ -107,7 +107,7 @@ impl RunBuilder {
         record.append_to(&mut self.body);
         self.hashes.push(record.hash);
         self.timers
-            .extend(due_ms.map(|due_ms| (due_ms, Short::from_slice(record.key))));
+            .extend(due_ms.map(|due_ms| (due_ms, SmallBytes::from_slice(record.key))));
     }
 
     pub fn finish(mut self, has_filter: bool) -> BuiltRun {
@@ -157,13 +157,13 @@ impl RunBuilder {
 
 /// A run's index.
 #[derive(Debug)]
-pub struct Index {
-    pub records: Vec<Block>,
-    pub timers: Vec<Block>,
+pub struct RunIndex {
+    pub records: Vec<BlockHandle>,
+    pub timers: Vec<BlockHandle>,
     filter: Bytes,
 }
 
-impl Index {
+impl RunIndex {
     /// Of bytes whose checksum is right. `None` if a later version wrote them.
     pub fn parse(bytes: &Bytes) -> Option<Self> {
         let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
@@ -177,14 +177,14 @@ impl Index {
         let mut start = 0;
         let blocks = entries.chunks_exact(BLOCK_ENTRY_BYTES).map(|entry| {
             let end = u64::from_le_bytes(*entry[8..].first_chunk()?);
-            Some(Block {
+            Some(BlockHandle {
                 first: u64::from_le_bytes(*entry.first_chunk()?),
                 start: std::mem::replace(&mut start, end),
                 end,
                 crc32c: u32::from_le_bytes(*entry.last_chunk()?),
             })
         });
-        let mut records: Vec<Block> = blocks.collect::<Option<_>>()?;
+        let mut records: Vec<BlockHandle> = blocks.collect::<Option<_>>()?;
         (header[0] == VERSION).then(|| Self {
             timers: records.split_off(record_blocks),
             records,

@@ -34,7 +34,7 @@ fn path_of(keyed: &KeyedObject) -> &str {
 
 /// The runs of one table in one checkpoint.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Listing {
+pub struct RunListing {
     pub runs: Vec<KeyedObject>,
     /// Bytes that compaction may rewrite; negative after a key group that was larger than what was left.
     pub credit: i64,
@@ -65,7 +65,7 @@ impl Bases {
     }
 }
 
-impl Listing {
+impl RunListing {
     pub fn bases(&self) -> Bases {
         let mut generations: BTreeMap<u32, u64> = BTreeMap::new();
         for keyed in self.runs.iter().filter(|keyed| run_of(keyed).is_base) {
@@ -132,23 +132,23 @@ impl Listing {
 
 /// What a table knows of its checkpoints.
 #[derive(Debug, Clone, Default)]
-pub struct Listings {
+pub struct RunListings {
     /// Of the last checkpoint that is known to be complete.
-    pub confirmed: Listing,
+    pub confirmed: RunListing,
     /// Of later ones that were written and may be complete.
-    written: BTreeMap<CheckpointId, Listing>,
+    written: BTreeMap<CheckpointId, RunListing>,
 }
 
-impl Listings {
+impl RunListings {
     /// After a restore.
     pub fn restored(runs: Vec<KeyedObject>) -> Self {
         Self {
-            confirmed: Listing { runs, credit: 0 },
+            confirmed: RunListing { runs, credit: 0 },
             written: BTreeMap::new(),
         }
     }
 
-    pub fn written(&mut self, checkpoint: CheckpointId, listing: Listing) {
+    pub fn written(&mut self, checkpoint: CheckpointId, listing: RunListing) {
         self.written.insert(checkpoint, listing);
     }
 

@@ -3,9 +3,9 @@
 use super::read::{RunSet, StoredTimers};
 use super::{DueOf, Loading};
 use crate::state::StateError;
-use crate::state::record::Records;
+use crate::state::record::RecordIter;
 use crate::state::segment::Segment;
-use crate::state::table::Short;
+use crate::state::table::SmallBytes;
 use crate::state::timers::Timer;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,10 +24,10 @@ pub struct LoadedGroup {
     pub timers: Vec<Timer>,
 }
 
-type Loaded = Result<LoadedGroup, StateError>;
+type LoadedGroups = Result<LoadedGroup, StateError>;
 
 /// Reads the key groups one after the other.
-struct Groups {
+struct GroupReader {
     runs: Arc<RunSet>,
     unread: VecDeque<u32>,
     read: VecDeque<(u32, Segment)>,
@@ -38,7 +38,7 @@ struct Groups {
     wanted: Option<Arc<()>>,
 }
 
-impl Groups {
+impl GroupReader {
     fn read_span(&mut self) -> Result<(), StateError> {
         let span = self.runs.span(self.unread.make_contiguous());
         let expired_ms = self.expired_ms;
@@ -64,11 +64,12 @@ impl Groups {
         Ok(())
     }
 
-    fn with_timers(&self, group: u32, segment: Segment) -> Loaded {
+    fn with_timers(&self, group: u32, segment: Segment) -> LoadedGroups {
         let mut timers = Vec::new();
         if let Some(due_of) = self.due_of {
-            for record in Records(segment.data()) {
-                timers.extend(due_of(record.value)?.map(|due_ms| (due_ms, Short::from_slice(record.key))));
+            for record in RecordIter(segment.data()) {
+                timers
+                    .extend(due_of(record.value)?.map(|due_ms| (due_ms, SmallBytes::from_slice(record.key))));
             }
         }
         Ok(LoadedGroup {
@@ -79,10 +80,10 @@ impl Groups {
     }
 }
 
-impl Iterator for Groups {
-    type Item = Loaded;
+impl Iterator for GroupReader {
+    type Item = LoadedGroups;
 
-    fn next(&mut self) -> Option<Loaded> {
+    fn next(&mut self) -> Option<LoadedGroups> {
         if self.read.is_empty()
             && let Err(error) = self.read_span()
         {
@@ -93,20 +94,20 @@ impl Iterator for Groups {
     }
 }
 
-enum Source {
-    Here(Groups),
+enum LoadSource {
+    Here(GroupReader),
     /// The thread ends when this is dropped.
-    Thread(Receiver<Loaded>),
+    Thread(Receiver<LoadedGroups>),
 }
 
 /// See the module.
-pub struct Loader {
+pub struct StateLoader {
     /// Answers for the key groups that are not loaded yet.
     pub runs: Arc<RunSet>,
     /// Stand in for the timers of those.
     pub timers: StoredTimers,
     /// `None` until a thread is started.
-    source: Option<Source>,
+    source: Option<LoadSource>,
     loading: Loading,
     groups_ahead: usize,
     /// Tells the thread that the table is still there.
@@ -114,11 +115,11 @@ pub struct Loader {
     left: usize,
 }
 
-impl Loader {
+impl StateLoader {
     /// `timers` has the earliest time at which a key is due, if any is. Values that expired by `expired_ms` are left out.
     pub fn new(runs: RunSet, loading: Loading, expired_ms: i64, timers: Option<(i64, DueOf)>) -> Self {
         let runs = Arc::new(runs);
-        let groups = Groups {
+        let groups = GroupReader {
             unread: runs.groups().collect(),
             read: VecDeque::new(),
             runs: Arc::clone(&runs),
@@ -130,7 +131,7 @@ impl Loader {
             timers: StoredTimers::new(&runs, timers.map(|(from_ms, _)| from_ms)),
             runs,
             left: groups.unread.len(),
-            source: Some(Source::Here(groups)),
+            source: Some(LoadSource::Here(groups)),
             loading,
             groups_ahead: GROUPS_AHEAD,
             wanted: Arc::default(),
@@ -159,10 +160,10 @@ impl Loader {
         let wants_thread = matches!(self.loading, Loading::Background | Loading::Remote);
         let unstarted = self
             .source
-            .take_if(|source| wants_thread && matches!(source, Source::Here(_)));
-        if let Some(Source::Here(mut groups)) = unstarted {
+            .take_if(|source| wants_thread && matches!(source, LoadSource::Here(_)));
+        if let Some(LoadSource::Here(mut groups)) = unstarted {
             groups.wanted = Some(Arc::clone(&self.wanted));
-            self.source = Some(Source::Thread(spawn(groups, self.groups_ahead)?));
+            self.source = Some(LoadSource::Thread(spawn(groups, self.groups_ahead)?));
         }
         let most = match self.loading {
             Loading::Remote => self.groups_ahead.min(self.left),
@@ -173,21 +174,21 @@ impl Loader {
 
     fn next_ready(&mut self) -> Result<Option<LoadedGroup>, StateError> {
         let loaded = match &mut self.source {
-            Some(Source::Here(groups)) => groups.next(),
-            Some(Source::Thread(receiver)) => match receiver.try_recv() {
+            Some(LoadSource::Here(groups)) => groups.next(),
+            Some(LoadSource::Thread(receiver)) => match receiver.try_recv() {
                 Err(TryRecvError::Empty) => return Ok(None),
                 received => received.ok(),
             },
             None => None,
         };
-        let loaded =
-            loaded.ok_or_else(|| StateError("the thread that loads state has ended".to_owned()))??;
+        let loaded = loaded
+            .ok_or_else(|| StateError::Internal("the thread that loads state has ended".to_owned()))??;
         self.left -= 1;
         Ok(Some(loaded))
     }
 }
 
-fn spawn(groups: Groups, groups_ahead: usize) -> Result<Receiver<Loaded>, StateError> {
+fn spawn(groups: GroupReader, groups_ahead: usize) -> Result<Receiver<LoadedGroups>, StateError> {
     let (sender, receiver) = sync_channel(groups_ahead);
     let load = move || {
         // Tasks that catch up come first. Linux applies this to the calling thread.
@@ -202,6 +203,9 @@ fn spawn(groups: Groups, groups_ahead: usize) -> Result<Receiver<Loaded>, StateE
     let spawned = std::thread::Builder::new()
         .name("state-loader".to_owned())
         .spawn(load);
-    spawned.map_err(|error| StateError(format!("cannot start a thread to load state: {error}")))?;
+    spawned.map_err(|error| StateError::Thread(Arc::new(error)))?;
     Ok(receiver)
 }
+
+#[cfg(test)]
+mod tests;

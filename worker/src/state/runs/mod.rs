@@ -15,8 +15,6 @@
 mod format;
 pub(super) mod listing;
 pub(super) mod loader;
-#[cfg(test)]
-mod loader_tests;
 pub(super) mod read;
 pub mod write;
 

@@ -1,13 +1,13 @@
 //! Reads a checkpoint's runs: single keys, whole key groups, and timers in their order.
 
-use super::format::{self, Block, Index};
-use super::listing::{Listing, groups_of, run_of};
+use super::format::{self, BlockHandle, RunIndex};
+use super::listing::{RunListing, groups_of, run_of};
 use super::{Loading, ObjectReader, RangeRequest};
 use crate::state::StateError;
-use crate::state::disk::Found;
-use crate::state::record::{self, Merged, Records, first_position, group_at, position};
+use crate::state::record::{self, MergedRecords, RecordIter, first_position, group_at, position};
 use crate::state::segment::Segment;
-use crate::state::table::Short;
+use crate::state::spill::LookupVisitor;
+use crate::state::table::SmallBytes;
 use crate::state::timers::Timer;
 use bytes::Bytes;
 use holdfast_common::keygroup::key_group;
@@ -27,7 +27,7 @@ const REMOTE_TIMER_BLOCKS: usize = 128;
 struct OpenRun {
     object: ObjectRef,
     groups: Range<u32>,
-    index: Index,
+    index: RunIndex,
 }
 
 /// Some runs with their indexes.
@@ -43,18 +43,18 @@ pub struct RunSet {
 }
 
 /// Consecutive blocks of one object, to be read as one range.
-struct Stretch<'a> {
+struct BlockRange<'a> {
     object: &'a ObjectRef,
-    blocks: &'a [Block],
+    blocks: &'a [BlockHandle],
 }
 
-impl Stretch<'_> {
+impl BlockRange<'_> {
     fn range(&self) -> Range<u64> {
         self.blocks.first().map_or(0, |block| block.start)..self.blocks.last().map_or(0, |block| block.end)
     }
 
     /// The first block whose checksum is wrong.
-    fn damaged_block(&self, bytes: &[u8]) -> Option<&Block> {
+    fn damaged_block(&self, bytes: &[u8]) -> Option<&BlockHandle> {
         let offset = self.range().start;
         self.blocks.iter().find(|block| {
             let found = bytes.get((block.start - offset) as usize..(block.end - offset) as usize);
@@ -65,10 +65,10 @@ impl Stretch<'_> {
 
 /// Reads and checks some stretches, of which those of one object follow each other. A wrong checksum is read once more: a bit
 /// may have flipped on the way, or in a local copy.
-fn read_checked(reader: &dyn ObjectReader, stretches: &[Stretch<'_>]) -> Result<Vec<Bytes>, StateError> {
+fn read_checked(reader: &dyn ObjectReader, stretches: &[BlockRange<'_>]) -> Result<Vec<Bytes>, StateError> {
     let by_object = stretches.chunk_by(|a, b| std::ptr::eq(a.object, b.object));
     let requests: Vec<RangeRequest<'_>> = by_object
-        .map(|same| (same[0].object, same.iter().map(Stretch::range).collect()))
+        .map(|same| (same[0].object, same.iter().map(BlockRange::range).collect()))
         .collect();
     let mut answers: Vec<Bytes> = reader.read_ranges(&requests)?.into_iter().flatten().collect();
     let wrong: Vec<usize> = (0..stretches.len())
@@ -101,7 +101,7 @@ impl RunSet {
     pub fn open(
         reader: Arc<dyn ObjectReader>,
         groups: u32,
-        listing: &Listing,
+        listing: &RunListing,
         wanted: impl Fn(&KeyedObject) -> bool,
     ) -> Result<Self, StateError> {
         let mut listed: Vec<&KeyedObject> = listing.runs.iter().filter(|keyed| wanted(keyed)).collect();
@@ -111,26 +111,26 @@ impl RunSet {
             .map(|keyed| keyed.object.clone().unwrap_or_default())
             .collect();
         let index_block = |(keyed, object): (&&KeyedObject, &ObjectRef)| {
-            [Block {
+            [BlockHandle {
                 first: 0,
                 start: run_of(keyed).index_offset,
                 end: object.size,
                 crc32c: run_of(keyed).index_crc32c,
             }]
         };
-        let blocks: Vec<[Block; 1]> = listed.iter().zip(&objects).map(index_block).collect();
+        let blocks: Vec<[BlockHandle; 1]> = listed.iter().zip(&objects).map(index_block).collect();
         let stretches = objects
             .iter()
             .zip(&blocks)
-            .map(|(object, blocks)| Stretch { object, blocks });
+            .map(|(object, blocks)| BlockRange { object, blocks });
         let indexes = read_checked(reader.as_ref(), &stretches.collect::<Vec<_>>())?;
         let (bases, mut live, mut runs) = (listing.bases(), BTreeMap::<u32, Vec<usize>>::new(), Vec::new());
         for ((keyed, object), index) in listed.into_iter().zip(objects).zip(indexes) {
             for group in groups_of(keyed).filter(|group| bases.is_live(keyed, *group)) {
                 live.entry(group).or_default().push(runs.len());
             }
-            let index = Index::parse(&index).ok_or_else(|| {
-                StateError(format!(
+            let index = RunIndex::parse(&index).ok_or_else(|| {
+                StateError::Incompatible(format!(
                     "object '{}' has a later format; use the release that wrote it",
                     object.path
                 ))
@@ -165,7 +165,7 @@ impl RunSet {
     }
 
     /// Reports the values of those keys, each given with its hash, that have one.
-    pub fn get(&self, keys: &[(u64, &[u8])], found: Found<'_>) -> Result<(), StateError> {
+    pub fn get(&self, keys: &[(u64, &[u8])], found: LookupVisitor<'_>) -> Result<(), StateError> {
         // Each key with the runs that it has not been looked for in.
         let mut missing: Vec<(usize, &[usize])> = (0..)
             .zip(keys)
@@ -202,10 +202,10 @@ impl RunSet {
         Ok(())
     }
 
-    fn record_blocks(&self, run: usize, blocks: Range<usize>) -> Stretch<'_> {
+    fn record_blocks(&self, run: usize, blocks: Range<usize>) -> BlockRange<'_> {
         let OpenRun { object, index, .. } = &self.runs[run];
         let blocks = &index.records[blocks];
-        Stretch { object, blocks }
+        BlockRange { object, blocks }
     }
 
     fn blocks_of(&self, run: usize, group: u32) -> Range<usize> {
@@ -238,7 +238,7 @@ impl RunSet {
     pub fn read_groups(
         &self,
         groups: &[u32],
-        keep: impl Fn(&record::Record<'_>) -> bool,
+        keep: impl Fn(&record::StateRecord<'_>) -> bool,
     ) -> Result<Vec<Segment>, StateError> {
         self.merge_groups(groups, &self.fetch_groups(groups)?, keep)
     }
@@ -265,11 +265,11 @@ impl RunSet {
         &self,
         groups: &[u32],
         fetched: &BTreeMap<usize, Bytes>,
-        keep: impl Fn(&record::Record<'_>) -> bool,
+        keep: impl Fn(&record::StateRecord<'_>) -> bool,
     ) -> Result<Vec<Segment>, StateError> {
-        let mut unread: BTreeMap<usize, Records<'_>> = fetched
+        let mut unread: BTreeMap<usize, RecordIter<'_>> = fetched
             .iter()
-            .map(|(run, bytes)| (*run, Records(bytes)))
+            .map(|(run, bytes)| (*run, RecordIter(bytes)))
             .collect();
         let read_group = |group: &u32| {
             let (mut inputs, mut count) = (Vec::new(), 0);
@@ -282,13 +282,13 @@ impl RunSet {
                 }
             }
             let bytes = inputs.iter().map(|input| input.len()).sum();
-            Segment::build(Merged::new(inputs.into_iter()).filter(&keep), count, bytes)
+            Segment::build(MergedRecords::new(inputs.into_iter()).filter(&keep), count, bytes)
         };
         groups.iter().map(read_group).collect()
     }
 
     /// Takes the records of the key groups before `end` off the front. The answer is their bytes and their number.
-    fn take_groups_before<'a>(&self, records: &mut Records<'a>, end: u32) -> (&'a [u8], usize) {
+    fn take_groups_before<'a>(&self, records: &mut RecordIter<'a>, end: u32) -> (&'a [u8], usize) {
         let (all, mut count) = (records.0, 0);
         let mut ahead = records.clone();
         while ahead
@@ -353,7 +353,7 @@ impl StoredTimers {
         {
             due.extend(self.next.pop().map(|Reverse((_, run, block))| (run, block)));
         }
-        let stretches = due.iter().map(|(run, block)| Stretch {
+        let stretches = due.iter().map(|(run, block)| BlockRange {
             object: &set.runs[*run].object,
             blocks: &set.runs[*run].index.timers[*block..=*block],
         });
@@ -366,7 +366,7 @@ impl StoredTimers {
                     .groups
                     .contains(&key_group(holdfast_common::keygroup::key_hash(key), set.groups))
                 {
-                    take((due_ms, Short::from_slice(key)));
+                    take((due_ms, SmallBytes::from_slice(key)));
                 }
             }
             let next = open.index.timers.get(block + 1);

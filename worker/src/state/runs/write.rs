@@ -4,13 +4,13 @@
 //! writes three times its change, and the deltas that are still needed add up to half of the state.
 
 use super::format::RunBuilder;
-use super::listing::{Listing, run_of};
+use super::listing::{RunListing, run_of};
 use super::read::RunSet;
 use super::{DueOf, ObjectReader};
 use crate::state::StateError;
 use crate::state::capture::TableCapture;
-use crate::state::record::{Record, Records, position};
-use crate::state::steps;
+use crate::state::crash_points;
+use crate::state::record::{RecordIter, StateRecord, position};
 use bytes::Bytes;
 use holdfast_common::inject::{self, bugs, points};
 use holdfast_proto::snapshot::{KeyedObject, ObjectRef, Run};
@@ -53,7 +53,7 @@ pub trait RunSink {
 }
 
 /// Cuts records that come by key group into runs of one kind.
-struct Cutter<'a> {
+struct RunSplitter<'a> {
     sink: &'a mut dyn RunSink,
     run: Run,
     groups: u32,
@@ -69,7 +69,7 @@ struct Cutter<'a> {
     done_bytes: u64,
 }
 
-impl<'a> Cutter<'a> {
+impl<'a> RunSplitter<'a> {
     fn new(capture: &TableCapture, sink: &'a mut dyn RunSink, generation: u64, is_base: bool) -> Self {
         let changed_bytes = capture.store.changed_bytes;
         let state_bytes = capture.listings.confirmed.base_bytes() + changed_bytes;
@@ -112,7 +112,7 @@ impl<'a> Cutter<'a> {
         Ok(())
     }
 
-    fn push(&mut self, record: &Record<'_>) -> Result<(), StateError> {
+    fn push(&mut self, record: &StateRecord<'_>) -> Result<(), StateError> {
         let position = position(record.hash, self.groups);
         if self.builder.bytes() >= 2 * RUN_BYTES.1 && self.builder.may_end_before(position) {
             let group = self.open.map(|(_, last)| (last, last));
@@ -195,7 +195,7 @@ pub fn write_runs(mut capture: TableCapture, sink: &mut dyn RunSink) -> Result<V
 
     let unusable = listing.unusable(|path| kept.contains(path) && sink.may_reuse(path));
     let bases = write_bases(&mut capture, sink, &mut listing, &mut rewritten)?;
-    let mut delta = Cutter::new(&capture, sink, capture.checkpoint.0, false);
+    let mut delta = RunSplitter::new(&capture, sink, capture.checkpoint.0, false);
     for group in capture.key_groups().filter(|group| !rewritten.contains(group)) {
         if capture.has_changes(group) {
             delta.begin_group(group)?;
@@ -204,7 +204,7 @@ pub fn write_runs(mut capture: TableCapture, sink: &mut dyn RunSink) -> Result<V
         capture.release(group);
     }
     if delta.bytes() > 0 {
-        steps::pass(points::STATE_DELTA, capture.name)?;
+        crash_points::pass(points::STATE_DELTA, capture.name)?;
     }
     listing.runs.retain(|keyed| !unusable.contains(keyed));
     listing.runs.extend(bases.into_iter().chain(delta.finish()?));
@@ -222,10 +222,10 @@ pub fn write_runs(mut capture: TableCapture, sink: &mut dyn RunSink) -> Result<V
 fn write_bases(
     capture: &mut TableCapture,
     sink: &mut dyn RunSink,
-    listing: &mut Listing,
+    listing: &mut RunListing,
     rewritten: &mut BTreeSet<u32>,
 ) -> Result<Vec<KeyedObject>, StateError> {
-    let mut bases = Cutter::new(capture, sink, capture.checkpoint.0, true);
+    let mut bases = RunSplitter::new(capture, sink, capture.checkpoint.0, true);
     // Small credit is saved up, or there would be a run for each key group. A table that is loading still reads the old runs.
     let worth_a_run = (bases.run_bytes as u64).min(listing.base_bytes()).max(1);
     let compacts = listing.credit >= worth_a_run.cast_signed() && !capture.is_loading();
@@ -254,7 +254,7 @@ fn write_bases(
     for group in optional {
         if spent < listing.credit && rewritten.insert(group) {
             spent = rewrite(group)?;
-            steps::pass_often(points::STATE_COMPACT_BETWEEN)?;
+            crash_points::pass_often(points::STATE_COMPACT_BETWEEN)?;
         }
     }
     listing.credit = match rewritten.len() == capture.key_groups().len() {
@@ -263,7 +263,7 @@ fn write_bases(
     };
     let bases = bases.finish()?;
     if rewritten.len() > required.len() {
-        steps::pass(points::STATE_COMPACT_AFTER, capture.name)?;
+        crash_points::pass(points::STATE_COMPACT_AFTER, capture.name)?;
     }
     Ok(bases)
 }
@@ -272,7 +272,7 @@ fn write_bases(
 fn merge_deltas(
     capture: &TableCapture,
     sink: &mut dyn RunSink,
-    listing: &mut Listing,
+    listing: &mut RunListing,
 ) -> Result<(), StateError> {
     let Some((generations, reader)) = listing.deltas_to_merge().zip(sink.reader()) else {
         return Ok(());
@@ -280,7 +280,7 @@ fn merge_deltas(
     let is_merged =
         |keyed: &KeyedObject| !run_of(keyed).is_base && generations.contains(&run_of(keyed).generation);
     let deltas = RunSet::open(reader, capture.groups, listing, is_merged)?;
-    let mut merged = Cutter::new(capture, sink, generations.end - 1, false);
+    let mut merged = RunSplitter::new(capture, sink, generations.end - 1, false);
     let groups: Vec<u32> = deltas.groups().collect();
     let mut unread = groups.as_slice();
     while !unread.is_empty() {
@@ -289,7 +289,7 @@ fn merge_deltas(
         let segments = deltas.read_groups(span, |record| !record.is_expired(capture.expired_ms))?;
         for (group, segment) in span.iter().zip(segments) {
             merged.begin_group(*group)?;
-            Records(segment.data()).try_for_each(|record| merged.push(&record))?;
+            RecordIter(segment.data()).try_for_each(|record| merged.push(&record))?;
         }
     }
     let merged = merged.finish()?;

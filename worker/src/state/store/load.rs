@@ -1,10 +1,10 @@
-//! Takes the key groups that a [`Loader`] has read into the store: into memory, or in small steps onto the disk.
+//! Takes the key groups that a [`StateLoader`] has read into the store: into memory, or in small steps onto the disk.
 
-use super::Store;
+use super::RecordStore;
 use crate::state::StateError;
+use crate::state::crash_points;
 use crate::state::overflow::Overflow;
-use crate::state::runs::loader::{LoadedGroup, Loader};
-use crate::state::steps;
+use crate::state::runs::loader::{LoadedGroup, StateLoader};
 use crate::state::timers::Timer;
 use holdfast_common::inject::points;
 use holdfast_common::limits::BATCH_ROWS;
@@ -14,7 +14,7 @@ const ARRIVING_RECORDS: usize = if cfg!(test) { 2 } else { 2048 };
 /// So many more go for each lookup in the checkpoint, which costs about as much. A load so ends under a backlog too.
 const ARRIVING_RECORDS_PER_LOOKUP: usize = 4;
 
-impl Store {
+impl RecordStore {
     /// A loaded key group stays in memory if it fits, unless newer records are on the disk.
     pub(super) fn add_loaded(&mut self, loaded: LoadedGroup) -> Result<(), StateError> {
         let index = self.index_of(loaded.group)?;
@@ -32,7 +32,7 @@ impl Store {
     /// Writes the next few loaded records to the disk. Until their key group is there whole, lookups also ask the checkpoint.
     pub(super) fn write_arriving(&mut self) -> Result<(), StateError> {
         // A task that has started has better things to do than to wait for the disk.
-        let is_lazy = self.loader.as_ref().is_some_and(Loader::is_lazy);
+        let is_lazy = self.loader.as_ref().is_some_and(StateLoader::is_lazy);
         if is_lazy && self.disk.as_ref().is_some_and(Overflow::is_behind) {
             return Ok(());
         }
@@ -62,7 +62,7 @@ impl Store {
         self.groups_in_storage -= 1;
         self.loader.take_if(|_| self.groups_in_storage == 0);
         if self.is_loading() {
-            steps::pass_often(points::STATE_LOAD_BETWEEN)?;
+            crash_points::pass_often(points::STATE_LOAD_BETWEEN)?;
         } else {
             let (first_group, groups) = (self.first_group, self.layers.len());
             tracing::info!(first_group, groups, "restored state is loaded");

@@ -1,19 +1,19 @@
 //! A table's state as encoded records: what its working set loads from and writes back to.
 //!
 //! A key's newest record is in the first of these that has one: the key group's segments ([`Layers`]), the state backend's
-//! disk ([`Overflow`]), the restored checkpoint while it is being loaded ([`Loader`]). With `hashmap` there is no disk.
+//! disk ([`Overflow`]), the restored checkpoint while it is being loaded ([`StateLoader`]). With `hashmap` there is no disk.
 
 mod load;
 
 use super::StateError;
-use super::disk::Found;
+use super::crash_points;
 use super::layers::Layers;
 use super::overflow::{FrozenOverflow, Overflow};
-use super::runs::listing::Listings;
-use super::runs::loader::{LoadedGroup, Loader};
+use super::runs::listing::RunListings;
+use super::runs::loader::{LoadedGroup, StateLoader};
 use super::runs::read::RunSet;
 use super::segment::Segment;
-use super::steps;
+use super::spill::LookupVisitor;
 use super::timers::{Timer, Timers};
 use holdfast_common::CheckpointId;
 use holdfast_common::inject::{self, bugs, points};
@@ -34,7 +34,7 @@ const FREED_PART: usize = 64;
 
 /// A barrier that the store has seen.
 #[derive(Debug, Clone, Copy)]
-pub struct Mark {
+pub struct BarrierMark {
     pub checkpoint: CheckpointId,
     /// What had expired by then.
     pub expired_ms: i64,
@@ -54,7 +54,7 @@ pub struct FrozenStore {
 }
 
 /// See the module.
-pub struct Store {
+pub struct RecordStore {
     /// The job's number of key groups.
     groups: u32,
     first_group: u32,
@@ -64,7 +64,7 @@ pub struct Store {
     /// Key groups, counted from the first, whose segments may be due to be merged.
     unmerged: BTreeSet<usize>,
     disk: Option<Overflow>,
-    loader: Option<Loader>,
+    loader: Option<StateLoader>,
     /// Loaded key groups on their way to the disk, and how many bytes of the first are there.
     arriving: VecDeque<LoadedGroup>,
     arrived_bytes: usize,
@@ -74,19 +74,19 @@ pub struct Store {
     storage_lookups: usize,
     timers: Timers,
     /// The last complete checkpoint, which the confirmed segments show.
-    confirmed: Option<Mark>,
+    confirmed: Option<BarrierMark>,
     /// The last barrier, while its checkpoint is not known to be complete.
-    sealed: Option<Mark>,
+    sealed: Option<BarrierMark>,
     /// What has expired by now.
     expired_now_ms: i64,
     /// Shared with the captures that are being written.
-    pub listings: Arc<Mutex<Listings>>,
+    pub listings: Arc<Mutex<RunListings>>,
     pub freed_bytes: u64,
     /// A change failed or panicked halfway, so the store must not be used by another attempt.
     is_broken: bool,
 }
 
-impl Store {
+impl RecordStore {
     /// An empty one for some of a job's `groups` key groups.
     pub fn new(groups: u32, own: &Range<u32>, disk: Option<Overflow>) -> Self {
         Self {
@@ -157,7 +157,7 @@ impl Store {
     fn index_of(&self, group: u32) -> Result<usize, StateError> {
         let index = group.checked_sub(self.first_group).map(|index| index as usize);
         let index = index.filter(|index| *index < self.layers.len());
-        index.ok_or_else(|| StateError(format!("key group {group} belongs to another subtask")))
+        index.ok_or_else(|| StateError::Internal(format!("key group {group} belongs to another subtask")))
     }
 
     /// Runs a change, and notes if it does not come to its end.
@@ -184,7 +184,7 @@ impl Store {
     ///
     /// # Errors
     /// If the state backend or snapshot storage fails; so for all others.
-    pub fn get(&mut self, keys: &[(u64, &[u8])], found: Found<'_>) -> Result<(), StateError> {
+    pub fn get(&mut self, keys: &[(u64, &[u8])], found: LookupVisitor<'_>) -> Result<(), StateError> {
         self.get_where(keys, &|_| true, found)
     }
 
@@ -193,7 +193,7 @@ impl Store {
         &mut self,
         keys: &[(u64, &[u8])],
         may_be_restored: &dyn Fn(usize) -> bool,
-        found: Found<'_>,
+        found: LookupVisitor<'_>,
     ) -> Result<(), StateError> {
         let (mut on_disk, mut in_storage) = (Vec::new(), Vec::new());
         for (first, some) in (0..).step_by(PREFETCHED).zip(keys.chunks(PREFETCHED)) {
@@ -251,7 +251,7 @@ impl Store {
         if in_storage.is_empty() || inject::bug(bugs::LAZY_LOOKUP_MISSES) {
             return Ok(());
         }
-        steps::pass_often(points::STATE_LOAD_LOOKUP)?;
+        crash_points::pass_often(points::STATE_LOAD_LOOKUP)?;
         self.storage_lookups += in_storage.len();
         let wanted: Vec<_> = in_storage.iter().map(|at| keys[*at]).collect();
         self.guarded(|store| match &store.loader {
@@ -369,7 +369,7 @@ impl Store {
             if !store.arriving.is_empty() {
                 return store.write_arriving();
             }
-            let loaded = store.loader.as_mut().map(Loader::poll).transpose()?;
+            let loaded = store.loader.as_mut().map(StateLoader::poll).transpose()?;
             if let Some(loaded) = loaded.filter(|loaded| !loaded.is_empty()) {
                 return loaded.into_iter().try_for_each(|group| store.add_loaded(group));
             }
@@ -444,7 +444,7 @@ impl Store {
     }
 
     /// A barrier has come, and all changes before it are here.
-    pub fn freeze(&mut self, mark: Mark) -> Result<FrozenStore, StateError> {
+    pub fn freeze(&mut self, mark: BarrierMark) -> Result<FrozenStore, StateError> {
         self.layers.iter_mut().for_each(Layers::seal);
         self.timers.seal();
         self.sealed = Some(mark);
@@ -486,7 +486,7 @@ impl Store {
     }
 
     /// The store shows this restored checkpoint, of which `loader` has the runs if there are any.
-    pub fn restored(&mut self, mark: Mark, loader: Option<Loader>) -> Result<(), StateError> {
+    pub fn restored(&mut self, mark: BarrierMark, loader: Option<StateLoader>) -> Result<(), StateError> {
         self.confirmed = Some(mark);
         for group in loader.iter().flat_map(|loader| loader.runs.groups()) {
             let index = self.index_of(group)?;

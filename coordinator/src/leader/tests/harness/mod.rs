@@ -19,7 +19,7 @@ use crate::leader::shape::{Planned, Shape, VertexShape};
 use holdfast_common::{
     AttemptId, CheckpointId, ClusterId, Incarnation, JobId, LeaderEpoch, NodeId, VertexId,
 };
-use holdfast_dataflow::identity::Identity;
+use holdfast_dataflow::identity::OperatorIdentity;
 use holdfast_machine::command::{Command, Proposal, Response};
 use holdfast_machine::state::{Job, JobStatus, State};
 use holdfast_proto::control::coordinator_message::Body;
@@ -100,7 +100,7 @@ impl LeaderHarness {
                     id: VertexId(v),
                     name: format!("v{v}"),
                     parallelism: if v == 0 { parallelism } else { 1 },
-                    operators: vec![Identity::unknown(&format!("op{v}"))],
+                    operators: vec![OperatorIdentity::unknown(&format!("op{v}"))],
                 })
                 .collect(),
         };

@@ -1,7 +1,7 @@
 //! Puts the panes of a window together, in steps of bounded work: from memory, or from the store by key group.
 
 use super::{COLUMN_BYTES_FACTOR, Panes};
-use crate::operators::window::blocks::Blocks;
+use crate::operators::window::blocks::PaneBlocks;
 use crate::operators::window::pane::Pane;
 use crate::state::StateError;
 use std::collections::{BTreeMap, VecDeque};
@@ -15,10 +15,10 @@ pub struct Gathering {
     /// The window's end.
     pub end_ms: i64,
     start_ms: i64,
-    way: Way,
+    way: GatherMode,
 }
 
-enum Way {
+enum GatherMode {
     /// All keys at once.
     Memory,
     /// The same, once these key groups of the window's uncached panes are put together.
@@ -29,7 +29,7 @@ enum Way {
 }
 
 /// What a step of gathering came to.
-pub enum Gathered {
+pub enum GatherStep {
     /// Nothing yet.
     Working,
     /// These panes have all that there is of some keys. They are merged, emitted, and given to [`Panes::emitted`].
@@ -47,13 +47,13 @@ impl Panes {
             Some(groups) if has_uncached && self.has_cache => {
                 self.window_bytes = self.measure() / COLUMN_BYTES_FACTOR;
                 self.begin_flush(start_ms..end_ms, false)?;
-                Way::Caching(groups, Some(BTreeMap::new()))
+                GatherMode::Caching(groups, Some(BTreeMap::new()))
             }
             Some(groups) if has_uncached => {
                 let window_bytes = COLUMN_BYTES_FACTOR * std::mem::take(&mut self.window_bytes);
                 let caches = window_bytes < self.cached_bytes_max() / 2;
                 // What is stored now is cached with the rest, or not at all.
-                self.blocks.iter_mut().for_each(Blocks::clear);
+                self.blocks.iter_mut().for_each(PaneBlocks::clear);
                 self.uncached
                     .extend(self.memory.range(start_ms..end_ms).map(|(start, _)| start));
                 self.begin_flush(start_ms..end_ms, true)?;
@@ -61,11 +61,11 @@ impl Panes {
                 self.memory
                     .range_mut(start_ms..end_ms)
                     .for_each(|(_, pane)| *pane = empty.clone());
-                Way::Store(groups, caches.then(BTreeMap::new))
+                GatherMode::Store(groups, caches.then(BTreeMap::new))
             }
             _ => {
                 self.begin_flush(start_ms..end_ms, false)?;
-                Way::Memory
+                GatherMode::Memory
             }
         };
         Ok(Gathering {
@@ -76,21 +76,21 @@ impl Panes {
     }
 
     /// One step towards the window's next keys. What it merges or loads is taken off `room`.
-    pub fn gather(&mut self, window: &mut Gathering, room: &mut u32) -> Result<Gathered, StateError> {
+    pub fn gather(&mut self, window: &mut Gathering, room: &mut u32) -> Result<GatherStep, StateError> {
         if self.is_flushing() {
             *room = room.saturating_sub(u32::try_from(self.flush()?).unwrap_or(u32::MAX));
-            return Ok(Gathered::Working);
+            return Ok(GatherStep::Working);
         }
         let starts = window.start_ms..window.end_ms;
         match &mut window.way {
-            Way::Memory => {
+            GatherMode::Memory => {
                 let Some(parts) = self.take(starts, room)? else {
-                    return Ok(Gathered::Working);
+                    return Ok(GatherStep::Working);
                 };
-                window.way = Way::Done;
-                Ok(Gathered::Parts(parts))
+                window.way = GatherMode::Done;
+                Ok(GatherStep::Parts(parts))
             }
-            Way::Caching(groups, cached) => {
+            GatherMode::Caching(groups, cached) => {
                 match (groups.next(), cached.is_some()) {
                     (Some(group), true) => {
                         let bytes = self.load(group, starts, cached, None)?;
@@ -98,33 +98,33 @@ impl Panes {
                     }
                     (None, true) => {
                         self.cache(starts, cached.take().unwrap_or_default());
-                        window.way = Way::Memory;
+                        window.way = GatherMode::Memory;
                     }
                     (_, false) => {
                         self.has_cache = false;
                         *window = self.open(window.end_ms)?;
                     }
                 }
-                Ok(Gathered::Working)
+                Ok(GatherStep::Working)
             }
-            Way::Store(groups, cached) => {
+            GatherMode::Store(groups, cached) => {
                 let Some(group) = groups.next() else {
                     match cached.take() {
                         Some(cached) => self.cache(starts, cached),
                         None => self.join_steps(starts),
                     }
-                    return Ok(Gathered::Done);
+                    return Ok(GatherStep::Done);
                 };
                 let mut keys = Pane::new(&self.plans);
                 self.load(group, starts, cached, Some(&mut keys))?;
                 *room = room.saturating_sub(1 + keys.keys().len() as u32);
                 Ok(if keys.keys().is_empty() {
-                    Gathered::Working
+                    GatherStep::Working
                 } else {
-                    Gathered::Parts([keys].into())
+                    GatherStep::Parts([keys].into())
                 })
             }
-            Way::Done => Ok(Gathered::Done),
+            GatherMode::Done => Ok(GatherStep::Done),
         }
     }
 
@@ -218,7 +218,7 @@ impl Panes {
     /// The last parts have come out, merged into `keys`. A cumulating window in memory keeps them as its first pane, so that
     /// the next one adds a single step to it.
     pub fn emitted(&mut self, window: &Gathering, keys: Pane) {
-        if matches!(window.way, Way::Done) && self.goes_on(window.start_ms..window.end_ms) {
+        if matches!(window.way, GatherMode::Done) && self.goes_on(window.start_ms..window.end_ms) {
             self.memory.insert(window.start_ms, keys);
         }
     }

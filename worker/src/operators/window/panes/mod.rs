@@ -13,14 +13,14 @@
 
 mod gather;
 
-pub use gather::{Gathered, Gathering};
+pub use gather::{GatherStep, Gathering};
 
-use super::blocks::Blocks;
-use super::bounds::Windows;
+use super::blocks::PaneBlocks;
+use super::bounds::WindowBounds;
 use super::pane::{self, ByGroup, Pane};
-use super::stored::{Label, StoredPanes};
+use super::stored::{ChunkLabel, StoredPanes};
 use crate::aggregates::AggregateCall;
-use crate::state::{Home, KeyedCapture, Restored, StateError};
+use crate::state::{KeyedCapture, RestoredState, StateBackend, StateError};
 use holdfast_common::features::INCREMENTAL_RUNS;
 use holdfast_common::inject::{self, bugs};
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +44,7 @@ const MEASURE_EVERY: Duration = Duration::from_millis(500);
 
 /// See the module.
 pub struct Panes {
-    windows: Windows,
+    windows: WindowBounds,
     plans: Arc<[AggregateCall]>,
     groups: u32,
     /// All panes, by start.
@@ -56,7 +56,7 @@ pub struct Panes {
     /// Whether they are the exception, and so are cached when a window needs them.
     has_cache: bool,
     /// Of hopping windows with many panes.
-    blocks: Option<Blocks>,
+    blocks: Option<PaneBlocks>,
     /// `None` for an operator without a state backend.
     stored: Option<StoredPanes>,
     /// State beyond this size is checkpointed as runs; `None` if none is.
@@ -68,14 +68,14 @@ pub struct Panes {
     is_measured: bool,
     /// Bytes of the chunks of the last window that was merged from the store.
     window_bytes: usize,
-    flush: Option<Flush>,
+    flush: Option<PendingFlush>,
     /// Where the memory of columns and store is reported.
     memory_bytes: Arc<AtomicU64>,
 }
 
 /// Rows on their way to the store.
-struct Flush {
-    panes: Vec<(Label, ByGroup)>,
+struct PendingFlush {
+    panes: Vec<(ChunkLabel, ByGroup)>,
     groups: Range<u32>,
     /// Whether the compaction that they pay for follows.
     compacts: bool,
@@ -83,10 +83,10 @@ struct Flush {
 
 impl Panes {
     /// None yet, in a job of so many key groups.
-    pub fn new(windows: Windows, plans: Arc<[AggregateCall]>, groups: u32) -> Self {
+    pub fn new(windows: WindowBounds, plans: Arc<[AggregateCall]>, groups: u32) -> Self {
         let is_wide = !windows.cumulates && windows.per_row() >= PANES_FOR_BLOCKS;
         Self {
-            blocks: is_wide.then(|| Blocks::new(&windows)),
+            blocks: is_wide.then(|| PaneBlocks::new(&windows)),
             windows,
             plans,
             groups,
@@ -109,11 +109,11 @@ impl Panes {
     ///
     /// # Errors
     /// If the state backend or snapshot storage fails; so for all others.
-    pub fn use_backend(&mut self, home: &Home, feature_level: u32) -> Result<(), StateError> {
-        self.stored = Some(StoredPanes::new(self.windows, self.plans.clone(), home)?);
-        let has_runs = home.is_incremental && feature_level >= INCREMENTAL_RUNS;
-        self.inline_bytes_max = has_runs.then_some(home.inline_bytes_max);
-        self.memory_bytes = home.memory_bytes.clone();
+    pub fn use_backend(&mut self, backend: &StateBackend, feature_level: u32) -> Result<(), StateError> {
+        self.stored = Some(StoredPanes::new(self.windows, self.plans.clone(), backend)?);
+        let has_runs = backend.is_incremental && feature_level >= INCREMENTAL_RUNS;
+        self.inline_bytes_max = has_runs.then_some(backend.inline_bytes_max);
+        self.memory_bytes = backend.memory_bytes.clone();
         Ok(())
     }
 
@@ -145,7 +145,8 @@ impl Panes {
 
     fn measure(&mut self) -> usize {
         let panes = self.memory.values().chain(self.fresh.values());
-        self.bytes = self.blocks.as_ref().map_or(0, Blocks::bytes) + panes.map(Pane::bytes).sum::<usize>();
+        self.bytes =
+            self.blocks.as_ref().map_or(0, PaneBlocks::bytes) + panes.map(Pane::bytes).sum::<usize>();
         self.is_measured = true;
         self.bytes
     }
@@ -177,7 +178,7 @@ impl Panes {
     }
 
     /// After changes: sends all panes on their way to the store if memory runs short.
-    pub fn settle(&mut self) -> Result<(), StateError> {
+    pub fn end_batch(&mut self) -> Result<(), StateError> {
         // With some room to spare, or it would measure after every batch.
         match self.bytes_max() {
             Some(bytes_max) if self.bytes > bytes_max && self.measure() > bytes_max / 4 * 3 => {
@@ -191,7 +192,7 @@ impl Panes {
     fn flush_all(&mut self, keeps_cache: bool) -> Result<(), StateError> {
         self.finish_flush()?;
         if !keeps_cache {
-            self.blocks.iter_mut().for_each(Blocks::clear);
+            self.blocks.iter_mut().for_each(PaneBlocks::clear);
             self.uncached.extend(self.memory.keys());
             self.bytes = 0;
             self.has_cache = false;
@@ -231,7 +232,7 @@ impl Panes {
         }
         self.is_measured = false;
         let sort = |(start_ms, pane)| (stored.label(start_ms), ByGroup::new(pane, self.groups));
-        self.flush = (!leaving.is_empty()).then(|| Flush {
+        self.flush = (!leaving.is_empty()).then(|| PendingFlush {
             panes: leaving.into_iter().map(sort).collect(),
             groups: stored.table.key_groups(),
             compacts: false,
@@ -335,7 +336,7 @@ impl Panes {
     }
 
     /// Takes over a checkpoint. Runs are loaded lazily, and pieces at once.
-    pub fn restore(&mut self, mut state: Restored<'_>) -> Result<(), StateError> {
+    pub fn restore(&mut self, mut state: RestoredState<'_>) -> Result<(), StateError> {
         let lost = usize::from(inject::bug(bugs::STATE_LOST_ON_RESTORE));
         if let Some(stored) = &mut self.stored {
             stored.restore(&mut state)?;
@@ -348,7 +349,9 @@ impl Panes {
                 .map(|start| (*start, empty.clone()))
                 .collect();
         } else if state.stored.is_some() {
-            return Err(StateError("panes in runs need a state backend".to_owned()));
+            return Err(StateError::Internal(
+                "panes in runs need a state backend".to_owned(),
+            ));
         }
         let (plans, groups) = (self.plans.clone(), self.groups);
         for piece in state.keyed.skip(lost) {
@@ -359,7 +362,7 @@ impl Panes {
             pane::decode(&piece, &plans, groups, &mut |start_ms, read| {
                 self.change(start_ms, false, read)
             })?;
-            self.settle()?;
+            self.end_batch()?;
             self.finish_flush()?;
         }
         Ok(())

@@ -1,0 +1,69 @@
+//! What a task has to tell the people who run its job: rows that were left out, values that became NULL, a first line that
+//! was taken for a header. Each kind is counted, and its first case is kept as an example. The end of a run shows them.
+//!
+//! ```
+//! use holdfast_dataflow::warnings::Warnings;
+//!
+//! let warnings = Warnings::default();
+//! warnings.report("rows left out since they could not be read", 1, || "in/a.csv, line 3: 'x' is no INT".to_owned());
+//! warnings.report("rows left out since they could not be read", 2, || unreachable!("only the first case is an example"));
+//! let text = warnings.list()[0].to_string();
+//! assert_eq!(text, "rows left out since they could not be read: 3 (first: in/a.csv, line 3: 'x' is no INT)");
+//! ```
+
+use std::fmt;
+use std::sync::{Mutex, PoisonError};
+
+/// Kinds of notes that one task keeps; further ones are dropped. A connector has a handful.
+pub const WARNING_KINDS_MAX: usize = 16;
+/// Characters of an example: a path, a place and a reason fit.
+pub const WARNING_EXAMPLE_CHARS_MAX: usize = 600;
+
+/// One kind of event, how often it happened, and its first case.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TaskWarning {
+    /// What happened, as a plural that a number can follow. Notes of several subtasks are added up by this text.
+    pub what: String,
+    /// How often.
+    pub count: u64,
+    /// Where it happened first, with the option that avoids it; may be empty.
+    pub example: String,
+}
+
+impl fmt::Display for TaskWarning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.what, self.count)?;
+        match self.example.as_str() {
+            "" => Ok(()),
+            example => write!(f, " (first: {example})"),
+        }
+    }
+}
+
+/// The notes of one task. Shared with its connector, which may tell something from any thread.
+#[derive(Debug, Default)]
+pub struct Warnings {
+    kinds: Mutex<Vec<TaskWarning>>,
+}
+
+impl Warnings {
+    /// Counts `times` more cases of `what`. `example` is only asked for the first one.
+    pub fn report(&self, what: &str, times: u64, example: impl FnOnce() -> String) {
+        let mut kinds = self.kinds.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = kinds.iter_mut().find(|note| note.what == what) {
+            known.count += times;
+        } else if kinds.len() < WARNING_KINDS_MAX && times > 0 {
+            kinds.push(TaskWarning {
+                what: what.to_owned(),
+                count: times,
+                example: example().chars().take(WARNING_EXAMPLE_CHARS_MAX).collect(),
+            });
+        }
+    }
+
+    /// All of them, in the order in which they first came.
+    #[must_use]
+    pub fn list(&self) -> Vec<TaskWarning> {
+        self.kinds.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}

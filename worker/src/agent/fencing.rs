@@ -1,0 +1,264 @@
+//! What the agent remembers of leaders and attempts: which commands are stale, and which messages must be said again to
+//! the next leader because the last one may not have heard them. Pure; no IO, no clock.
+
+use holdfast_common::inject::{self, bugs};
+use holdfast_common::limits::{ACTIVE_JOBS_MAX, AGENT_LEDGER_MAX};
+use holdfast_common::{AttemptId, CheckpointId, JobId, LeaderEpoch, VertexId};
+use holdfast_proto::control::worker_message::Body;
+use std::collections::BTreeMap;
+
+/// Why a command is not obeyed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum StaleCommand {
+    /// Another leader was obeyed since.
+    #[error("leader epoch {given} is over, {seen} was obeyed since")]
+    Epoch {
+        /// The command's.
+        given: LeaderEpoch,
+        /// The newest obeyed.
+        seen: LeaderEpoch,
+    },
+    /// Another attempt of the job was deployed since, or this one was cancelled.
+    #[error("attempt {given} is over, the current one is {current:?}")]
+    Attempt {
+        /// The command's.
+        given: AttemptId,
+        /// The one that runs here.
+        current: Option<AttemptId>,
+    },
+}
+
+impl StaleCommand {
+    /// The refusal of a command.
+    fn refuse(self) -> Result<(), Self> {
+        if inject::bug(bugs::STALE_ATTEMPT_ACCEPTED) {
+            return Ok(());
+        }
+        Err(self)
+    }
+}
+
+/// What a message is about; one message is kept of each.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ResendKey {
+    Deployed,
+    Task(VertexId, u32),
+    Checkpoint(CheckpointId, VertexId, u32),
+    Commit(CheckpointId),
+}
+
+/// The attempts of one job, as this worker knows them.
+#[derive(Debug, Clone, Default)]
+struct KnownAttempts {
+    /// The newest one that was deployed here.
+    current: Option<AttemptId>,
+    /// Every attempt up to this one is over here.
+    over: AttemptId,
+}
+
+/// See the module.
+#[derive(Debug, Clone, Default)]
+pub struct FencingState {
+    epoch: LeaderEpoch,
+    /// Where coordinators are, by what the last leader has said.
+    members: Vec<(u64, String)>,
+    jobs: BTreeMap<JobId, KnownAttempts>,
+    kept: BTreeMap<(JobId, AttemptId, ResendKey), Body>,
+}
+
+impl FencingState {
+    /// The newest leader epoch that was obeyed.
+    #[must_use]
+    pub fn epoch(&self) -> LeaderEpoch {
+        self.epoch
+    }
+
+    /// The leader says where coordinators are.
+    pub fn note_members(&mut self, members: Vec<(u64, String)>) {
+        self.members = members;
+    }
+
+    /// Ids and RPC addresses of coordinators, as the last leader has said.
+    #[must_use]
+    pub fn members(&self) -> Vec<(u64, String)> {
+        self.members.clone()
+    }
+
+    /// A leader speaks.
+    ///
+    /// # Errors
+    /// If a newer one was obeyed before.
+    pub fn obey(&mut self, epoch: LeaderEpoch) -> Result<(), StaleCommand> {
+        if epoch < self.epoch {
+            let seen = self.epoch;
+            StaleCommand::Epoch { given: epoch, seen }.refuse()?;
+        }
+        self.epoch = self.epoch.max(epoch);
+        Ok(())
+    }
+
+    /// An attempt is to be deployed. Returns the older attempt that runs here, to be stopped first; `None` twice the
+    /// same attempt.
+    ///
+    /// # Errors
+    /// If it is over, or deployed already.
+    pub fn deploy(&mut self, job: JobId, attempt: AttemptId) -> Result<Option<AttemptId>, StaleCommand> {
+        let attempts = self.jobs.entry(job).or_default();
+        if attempt <= attempts.over || attempts.current.is_some_and(|current| attempt <= current) {
+            let current = attempts.current;
+            StaleCommand::Attempt {
+                given: attempt,
+                current,
+            }
+            .refuse()?;
+        }
+        let old = attempts.current.replace(attempt);
+        if let Some(old) = old {
+            attempts.over = attempts.over.max(old);
+            self.forget_up_to(job, old);
+        }
+        Ok(old)
+    }
+
+    /// A command for a running attempt.
+    ///
+    /// # Errors
+    /// If another one runs here.
+    pub fn require_current(&self, job: JobId, attempt: AttemptId) -> Result<(), StaleCommand> {
+        let current = self.jobs.get(&job).and_then(|a| a.current);
+        if current == Some(attempt) {
+            return Ok(());
+        }
+        let given = attempt;
+        StaleCommand::Attempt { given, current }.refuse()
+    }
+
+    /// A commit on behalf of an attempt, which need not run here.
+    ///
+    /// # Errors
+    /// If a newer attempt is known.
+    pub fn require_not_over(&self, job: JobId, attempt: AttemptId) -> Result<(), StaleCommand> {
+        let current = self.jobs.get(&job).and_then(|a| a.current);
+        if current.is_some_and(|current| attempt < current) {
+            let given = attempt;
+            return StaleCommand::Attempt { given, current }.refuse();
+        }
+        Ok(())
+    }
+
+    /// An attempt, and every older one, is over. Returns the older attempt that was the current one here, which has to be
+    /// stopped as well: the one that is named may never have been deployed here.
+    pub fn cancel(&mut self, job: JobId, attempt: AttemptId) -> Option<AttemptId> {
+        let attempts = self.jobs.entry(job).or_default();
+        attempts.over = attempts.over.max(attempt);
+        let ended = attempts.current.take_if(|current| *current <= attempt);
+        self.forget_up_to(job, attempt);
+        if self.jobs.len() > ACTIVE_JOBS_MAX {
+            // Of a job that is long over nobody sends commands any more.
+            let idle = self
+                .jobs
+                .iter()
+                .find(|(id, a)| **id != job && a.current.is_none());
+            if let Some(idle) = idle.map(|(id, _)| *id) {
+                self.jobs.remove(&idle);
+            }
+        }
+        ended.filter(|ended| *ended < attempt)
+    }
+
+    /// Attempts that run here.
+    #[must_use]
+    pub fn running(&self) -> Vec<(JobId, AttemptId)> {
+        self.jobs
+            .iter()
+            .filter_map(|(job, a)| Some((*job, a.current?)))
+            .collect()
+    }
+
+    /// The leader has started the attempt: it knows that it is deployed.
+    pub fn started(&mut self, job: JobId, attempt: AttemptId) {
+        self.kept.remove(&(job, attempt, ResendKey::Deployed));
+    }
+
+    /// A checkpoint is decided, or a later one was triggered: nobody asks for the older ones any more.
+    pub fn checkpoints_decided(&mut self, job: JobId, attempt: AttemptId, below: CheckpointId) {
+        self.kept.retain(|(j, a, topic), _| {
+            let decided = match topic {
+                ResendKey::Checkpoint(c, _, _) | ResendKey::Commit(c) => *c < below,
+                ResendKey::Deployed | ResendKey::Task(_, _) => false,
+            };
+            !(*j == job && *a == attempt && decided)
+        });
+    }
+
+    /// Keeps a message that the next leader must hear if this one does not. Messages of attempts that are over are not
+    /// kept.
+    pub fn keep(&mut self, body: &Body) {
+        let Some((job, attempt, topic)) = topic_of(body) else {
+            return;
+        };
+        let attempts = self.jobs.get(&job);
+        let over = attempts.is_some_and(|a| attempt <= a.over);
+        // The leader asks again for a commit; of a job that no longer runs here nobody would ever settle it.
+        let is_idle = attempts.is_none_or(|a| a.current.is_none());
+        if over || (is_idle && matches!(topic, ResendKey::Commit(_))) {
+            return;
+        }
+        if self.kept.len() >= AGENT_LEDGER_MAX {
+            self.kept.pop_first();
+        }
+        self.kept.insert((job, attempt, topic), body.clone());
+    }
+
+    /// What has to be said to a leader that is new, or was out of reach.
+    pub fn to_repeat(&self) -> impl Iterator<Item = &Body> {
+        self.kept.values()
+    }
+
+    fn forget_up_to(&mut self, job: JobId, attempt: AttemptId) {
+        let current = self.jobs.get(&job).and_then(|a| a.current);
+        self.kept.retain(|(j, a, topic), _| match topic {
+            _ if *j != job => true,
+            // A commit is on behalf of an attempt, not part of it.
+            ResendKey::Commit(_) => current.is_some_and(|current| *a >= current),
+            _ => *a > attempt,
+        });
+    }
+}
+
+fn topic_of(body: &Body) -> Option<(JobId, AttemptId, ResendKey)> {
+    let job = |bytes: &[u8]| JobId::from_bytes(bytes).ok();
+    Some(match body {
+        Body::Deployed(m) => (job(&m.job_id)?, AttemptId(m.attempt), ResendKey::Deployed),
+        Body::DeployFailed(m) => (job(&m.job_id)?, AttemptId(m.attempt), ResendKey::Deployed),
+        Body::TaskState(m) => (
+            job(&m.job_id)?,
+            AttemptId(m.attempt),
+            ResendKey::Task(VertexId(m.vertex), m.subtask),
+        ),
+        Body::Ack(m) => (
+            job(&m.job_id)?,
+            AttemptId(m.attempt),
+            ResendKey::Checkpoint(CheckpointId(m.checkpoint), VertexId(m.vertex), m.subtask),
+        ),
+        Body::Declined(m) => (
+            job(&m.job_id)?,
+            AttemptId(m.attempt),
+            ResendKey::Checkpoint(CheckpointId(m.checkpoint), VertexId(m.vertex), m.subtask),
+        ),
+        Body::CommitDone(m) => (
+            job(&m.job_id)?,
+            AttemptId(m.attempt),
+            ResendKey::Commit(CheckpointId(m.checkpoint)),
+        ),
+        Body::CommitFailed(m) => (
+            job(&m.job_id)?,
+            AttemptId(m.attempt),
+            ResendKey::Commit(CheckpointId(m.checkpoint)),
+        ),
+        Body::Register(_) | Body::Heartbeat(_) | Body::Cancelled(_) | Body::Leaving(_) => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests;

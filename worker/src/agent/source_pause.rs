@@ -1,0 +1,200 @@
+//! Holds a job's sources at the checkpoint that its attempt ends with. What they read after its barrier would be processed twice.
+//! If the attempt goes on after all, its next checkpoint releases them.
+//!
+//! A drain ends the sources as if their input had.
+
+// A method that a source gets must be passed on here.
+#![deny(clippy::missing_trait_methods)]
+
+use holdfast_common::{CheckpointId, JobId};
+use holdfast_dataflow::connector::{
+    Changelog, ConnectorError, Lookup, LookupContext, Replay, Source, SourceContext, SourcePoll,
+    SourceReader, SplitState, Wake,
+};
+use holdfast_dataflow::rejection::RowOrigins;
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// Without a time to wait it does not count as silence, which would move watermarks on.
+const HELD: SourcePoll = SourcePoll::Pending(Duration::ZERO);
+
+/// What a reader does in place of reading.
+#[derive(Default)]
+struct PauseFlags {
+    is_held: AtomicBool,
+    is_drained: AtomicBool,
+    wake: Wake,
+}
+
+impl PauseFlags {
+    fn answer(&self) -> Option<SourcePoll> {
+        if self.is_drained.load(Ordering::SeqCst) {
+            return Some(SourcePoll::End);
+        }
+        self.is_held.load(Ordering::SeqCst).then_some(HELD)
+    }
+}
+
+/// A reader's job and switches.
+type RegisteredReader = (JobId, Weak<PauseFlags>);
+
+/// The readers of a worker.
+#[derive(Clone, Default)]
+pub struct SourcePauses {
+    readers: Arc<Mutex<Vec<RegisteredReader>>>,
+}
+
+impl SourcePauses {
+    /// The same source, whose readers can be held.
+    pub(super) fn around(&self, source: Arc<dyn Source>) -> Arc<dyn Source> {
+        Arc::new(PausableSource {
+            source,
+            holds: self.clone(),
+        })
+    }
+
+    /// The readers that a job has now, and none of a later attempt.
+    fn of_job(&self, job: JobId) -> Vec<Arc<PauseFlags>> {
+        let readers = self.readers.lock();
+        let of_job = readers.iter().filter(|(of, _)| *of == job);
+        of_job.filter_map(|(_, held)| held.upgrade()).collect()
+    }
+
+    /// Holds a job's readers, or lets them go on.
+    pub(super) fn set_held(&self, job: JobId, is_held: bool) {
+        for reader in self.of_job(job) {
+            reader.is_held.store(is_held, Ordering::SeqCst);
+        }
+    }
+
+    /// Ends a job's readers.
+    pub(super) fn drain(&self, job: JobId) {
+        for reader in self.of_job(job) {
+            reader.is_drained.store(true, Ordering::SeqCst);
+            reader.wake.wake();
+        }
+    }
+
+    fn add(&self, job: JobId, wake: Wake) -> Arc<PauseFlags> {
+        let held = Arc::new(PauseFlags {
+            wake,
+            ..PauseFlags::default()
+        });
+        let mut readers = self.readers.lock();
+        readers.retain(|(_, held)| held.strong_count() > 0);
+        readers.push((job, Arc::downgrade(&held)));
+        held
+    }
+}
+
+struct PausableSource {
+    source: Arc<dyn Source>,
+    holds: SourcePauses,
+}
+
+impl Source for PausableSource {
+    fn bounded(&self) -> bool {
+        self.source.bounded()
+    }
+
+    fn changelog(&self) -> Changelog {
+        self.source.changelog()
+    }
+
+    fn idle_timeout(&self) -> Option<Duration> {
+        self.source.idle_timeout()
+    }
+
+    fn watermark_interval(&self) -> Option<Duration> {
+        self.source.watermark_interval()
+    }
+
+    fn reader(
+        &self,
+        context: SourceContext,
+        restored: Vec<SplitState>,
+    ) -> Result<Box<dyn SourceReader>, ConnectorError> {
+        let held = self.holds.add(context.job, context.wake.clone());
+        let reader = self.source.reader(context, restored)?;
+        Ok(Box::new(PausableReader { reader, held }))
+    }
+
+    fn commits_offsets(&self) -> bool {
+        self.source.commits_offsets()
+    }
+
+    fn commit_offsets(&self, splits: &[SplitState]) -> Result<(), ConnectorError> {
+        self.source.commit_offsets(splits)
+    }
+
+    fn check_replay(&self, replay: &Replay) -> Result<(), ConnectorError> {
+        self.source.check_replay(replay)
+    }
+
+    fn has_lookup(&self) -> Result<bool, ConnectorError> {
+        self.source.has_lookup()
+    }
+
+    fn lookup(&self, keys: &[usize], context: LookupContext) -> Result<Box<dyn Lookup>, ConnectorError> {
+        self.source.lookup(keys, context)
+    }
+}
+
+struct PausableReader {
+    reader: Box<dyn SourceReader>,
+    held: Arc<PauseFlags>,
+}
+
+impl SourceReader for PausableReader {
+    fn poll(&mut self, max_rows: usize) -> Result<SourcePoll, ConnectorError> {
+        if let Some(answer) = self.held.answer() {
+            return Ok(answer);
+        }
+        self.reader.poll(max_rows)
+    }
+
+    fn poll_by_event_time(
+        &mut self,
+        max_rows: usize,
+        event_time_ms: &dyn Fn(usize) -> i64,
+    ) -> Result<SourcePoll, ConnectorError> {
+        if let Some(answer) = self.held.answer() {
+            return Ok(answer);
+        }
+        self.reader.poll_by_event_time(max_rows, event_time_ms)
+    }
+
+    fn origins(&self) -> Option<RowOrigins> {
+        self.reader.origins()
+    }
+
+    fn splits(&self) -> Vec<String> {
+        self.reader.splits()
+    }
+
+    fn splits_from(&self, first: usize) -> Vec<String> {
+        self.reader.splits_from(first)
+    }
+
+    fn continued_from(&self) -> Option<String> {
+        self.reader.continued_from()
+    }
+
+    fn has_no_assigned_splits(&self) -> bool {
+        self.reader.has_no_assigned_splits()
+    }
+
+    fn idle_time(&self, split: usize) -> Option<Duration> {
+        self.reader.idle_time(split)
+    }
+
+    fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
+        self.reader.snapshot()
+    }
+
+    fn notify_checkpoint_complete(&mut self, checkpoint: CheckpointId) {
+        self.reader.notify_checkpoint_complete(checkpoint);
+    }
+}

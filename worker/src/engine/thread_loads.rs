@@ -1,0 +1,126 @@
+//! Which slot thread takes what: the least busy one, counted in slots of jobs from the moment that a deployment begins, so
+//! that jobs which are deployed at the same time do not all take the same one.
+
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// How many slots of jobs each thread has.
+#[derive(Debug, Clone)]
+pub struct ThreadLoads(Arc<Mutex<Vec<usize>>>);
+
+/// Threads for a job's slots, taken for as long as this is kept.
+#[derive(Debug)]
+pub struct ThreadAssignment {
+    threads: ThreadLoads,
+    by_slot: BTreeMap<u32, usize>,
+    /// How many slots each counts for.
+    weight: usize,
+}
+
+/// What a slot counts for whose job does not stop: its thread may hang, so that every other one goes before it.
+const HANGING: usize = 1 << 16;
+
+impl ThreadLoads {
+    /// So many, without work.
+    #[must_use]
+    pub fn new(count: usize) -> Self {
+        Self(Arc::new(Mutex::new(vec![0; count])))
+    }
+
+    /// A thread for every slot of a job.
+    #[must_use]
+    pub fn place(&self, slots: &[u32]) -> ThreadAssignment {
+        let mut load = self.0.lock();
+        let mut by_slot = BTreeMap::new();
+        for &slot in slots {
+            let least = (0..load.len()).min_by_key(|i| load[*i]).unwrap_or(0);
+            if let Some(count) = load.get_mut(least) {
+                *count += 1;
+            }
+            by_slot.insert(slot, least);
+        }
+        ThreadAssignment {
+            threads: self.clone(),
+            by_slot,
+            weight: 1,
+        }
+    }
+}
+
+impl ThreadAssignment {
+    /// Its job was told to stop and does not: its threads are taken last.
+    pub fn hangs(&mut self) {
+        let more = HANGING - std::mem::replace(&mut self.weight, HANGING);
+        let mut load = self.threads.0.lock();
+        for thread in self.by_slot.values() {
+            if let Some(count) = load.get_mut(*thread) {
+                *count += more;
+            }
+        }
+    }
+
+    /// Slots with their threads.
+    pub fn iter(&self) -> impl Iterator<Item = (u32, usize)> {
+        self.by_slot.iter().map(|(slot, thread)| (*slot, *thread))
+    }
+
+    /// A slot's thread.
+    #[must_use]
+    pub fn thread(&self, slot: u32) -> usize {
+        self.by_slot.get(&slot).copied().unwrap_or(0)
+    }
+}
+
+impl Drop for ThreadAssignment {
+    fn drop(&mut self) {
+        let mut load = self.threads.0.lock();
+        for thread in self.by_slot.values() {
+            if let Some(count) = load.get_mut(*thread) {
+                *count = count.saturating_sub(self.weight);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jobs_that_come_together_spread() {
+        let threads = ThreadLoads::new(4);
+        let jobs: Vec<ThreadAssignment> = (0..4).map(|_| threads.place(&[0])).collect();
+        let mut taken: Vec<usize> = jobs.iter().map(|job| job.thread(0)).collect();
+        taken.sort_unstable();
+        assert_eq!(taken, [0, 1, 2, 3]);
+        drop(jobs);
+        let wide = threads.place(&[1, 3, 5, 7]);
+        assert_eq!(
+            wide.iter().map(|(_, thread)| thread).collect::<Vec<_>>(),
+            [0, 1, 2, 3]
+        );
+    }
+
+    #[test]
+    fn a_thread_whose_job_does_not_stop_is_taken_last() {
+        let threads = ThreadLoads::new(2);
+        let (mut first, second) = (threads.place(&[0]), threads.place(&[0]));
+        first.hangs();
+        first.hangs();
+        let third = threads.place(&[0]);
+        assert_eq!(third.thread(0), second.thread(0));
+        drop(first);
+        assert_eq!(threads.place(&[0]).thread(0), 0);
+    }
+
+    #[test]
+    fn a_thread_is_free_again_when_its_job_is_gone() {
+        let threads = ThreadLoads::new(2);
+        let first = threads.place(&[0]);
+        let second = threads.place(&[0]);
+        assert_eq!((first.thread(0), second.thread(0)), (0, 1));
+        drop(first);
+        assert_eq!(threads.place(&[0]).thread(0), 0);
+    }
+}

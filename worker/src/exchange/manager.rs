@@ -1,0 +1,252 @@
+//! Makes connections: accepts those of peers whose attempt is deployed here, and dials peers during a deployment.
+//! Must not know what flows.
+
+use super::connection::PeerConnection;
+use super::error::ExchangeError;
+use super::frame::{Frame, Handshake};
+use super::socket;
+use holdfast_common::limits::{
+    CONNECT_DEADLINE, DEPLOY_DEADLINE, EXCHANGE_CONNECT_DEADLINE, EXCHANGE_CONNECT_RETRY, RPC_DEADLINE,
+};
+use holdfast_common::{AttemptId, Incarnation, JobId};
+use holdfast_runtime::security::Endpoint;
+use holdfast_runtime::{Listener, NetStream};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::io::AsyncWriteExt;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+/// A worker at the other end.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Peer {
+    /// Its process.
+    pub incarnation: Incarnation,
+    /// Where it takes data.
+    pub addr: String,
+}
+
+/// The links that peers will dial, by peer. A link is given away once.
+pub type InboundChannels = BTreeMap<Incarnation, Arc<PeerConnection>>;
+
+struct ExpectedPeer {
+    links: InboundChannels,
+    /// Peers that have connected.
+    connected: Vec<Incarnation>,
+}
+
+/// See the module.
+pub struct ConnectionManager {
+    me: Peer,
+    runtime: Handle,
+    attempts: Mutex<BTreeMap<(JobId, AttemptId), ExpectedPeer>>,
+}
+
+impl ConnectionManager {
+    /// Accepts connections on `listener` as long as the runtime lives.
+    #[must_use]
+    pub fn start(listener: impl Into<Listener>, me: Peer, runtime: Handle) -> Arc<Self> {
+        let listener = listener.into().with_tls(Endpoint::Internal);
+        let hub = Arc::new(Self {
+            me,
+            runtime: runtime.clone(),
+            attempts: Mutex::default(),
+        });
+        let weak = Arc::downgrade(&hub);
+        runtime.spawn(async move {
+            loop {
+                let refused =
+                    |error: &std::io::Error| tracing::warn!(%error, "cannot accept a data connection");
+                let stream = listener.next(refused).await;
+                let Some(hub) = weak.upgrade() else { return };
+                hub.runtime.clone().spawn(async move { hub.greet(stream).await });
+            }
+        });
+        hub
+    }
+
+    /// Expects the peers of an attempt.
+    pub fn expect(&self, job: JobId, attempt: AttemptId, links: InboundChannels) {
+        let expected = ExpectedPeer {
+            links,
+            connected: Vec::new(),
+        };
+        self.attempts.lock().insert((job, attempt), expected);
+    }
+
+    /// Expects them no longer.
+    pub fn forget(&self, job: JobId, attempt: AttemptId) {
+        self.attempts.lock().remove(&(job, attempt));
+    }
+
+    async fn greet(&self, mut stream: NetStream) {
+        let _ = stream.set_nodelay();
+        let hello = match timeout(RPC_DEADLINE, Frame::read(&mut stream)).await {
+            Ok(Ok(Frame::Hello(hello))) => hello,
+            Ok(Ok(_)) => return refuse(stream, "the first frame was no hello".to_owned(), false).await,
+            Ok(Err(error)) => return refuse(stream, error.to_string(), false).await,
+            Err(_) => return,
+        };
+        let link = match self.admit(&hello) {
+            Ok(link) => link,
+            Err(HandshakeRejection::NotDeployedYet(reason)) => return refuse(stream, reason, true).await,
+            Err(HandshakeRejection::Permanent(reason)) => return refuse(stream, reason, false).await,
+        };
+        let welcome = Frame::Welcome.encode();
+        // If this fails, so will the first read: the link reports it.
+        let _ = timeout(RPC_DEADLINE, stream.write_all(&welcome)).await;
+        run(link, stream).await;
+    }
+
+    /// The link of a peer that may connect; otherwise why not, and whether it may try again.
+    fn admit(&self, hello: &Handshake) -> Result<Arc<PeerConnection>, HandshakeRejection> {
+        if hello.to != self.me.incarnation {
+            return Err(HandshakeRejection::Permanent(format!(
+                "process {} is gone; this address belongs to process {}",
+                hello.to, self.me.incarnation
+            )));
+        }
+        let mut attempts = self.attempts.lock();
+        let Some(expected) = attempts.get_mut(&(hello.job, hello.attempt)) else {
+            let reason = format!(
+                "attempt {} of job {} is not deployed here",
+                hello.attempt, hello.job
+            );
+            return Err(HandshakeRejection::NotDeployedYet(reason));
+        };
+        if expected.connected.contains(&hello.from) {
+            return Err(HandshakeRejection::Permanent(format!(
+                "process {} is connected already",
+                hello.from
+            )));
+        }
+        let Some(link) = expected.links.get(&hello.from) else {
+            let reason = format!(
+                "process {} has no part in attempt {} of job {}",
+                hello.from, hello.attempt, hello.job
+            );
+            return Err(HandshakeRejection::Permanent(reason));
+        };
+        expected.connected.push(hello.from);
+        Ok(link.clone())
+    }
+
+    /// Dials a peer until it accepts, and runs the link.
+    ///
+    /// # Errors
+    /// If the peer refuses for good, or cannot be reached in time.
+    pub async fn dial(
+        &self,
+        job: JobId,
+        attempt: AttemptId,
+        peer: &Peer,
+        link: Arc<PeerConnection>,
+    ) -> Result<(), ExchangeError> {
+        let hello = Frame::Hello(Handshake {
+            job,
+            attempt,
+            from: self.me.incarnation,
+            to: peer.incarnation,
+            from_addr: self.me.addr.clone(),
+        })
+        .encode();
+        let began = Instant::now();
+        let mut deadline = began + EXCHANGE_CONNECT_DEADLINE;
+        let mut last = "no answer".to_owned();
+        while Instant::now() < deadline {
+            match timeout_at(deadline, shake_hands(&peer.addr, &hello)).await {
+                Ok(Ok(stream)) => {
+                    self.runtime.spawn(run(link, stream));
+                    return Ok(());
+                }
+                // It lives, and reads its state, for as long as a deployment may take.
+                Ok(Err(DialError::NotYet(reason))) => {
+                    last = reason;
+                    deadline = (Instant::now() + EXCHANGE_CONNECT_DEADLINE).min(began + DEPLOY_DEADLINE);
+                }
+                Ok(Err(DialError::Unreachable(reason))) => last = reason,
+                Ok(Err(DialError::Never(reason))) => {
+                    return Err(ExchangeError::Rejected {
+                        address: peer.addr.clone(),
+                        reason,
+                    });
+                }
+                Err(_) => break,
+            }
+            // The longer it takes, the less a moment more matters.
+            let pause = (began.elapsed() / 10).clamp(EXCHANGE_CONNECT_RETRY, RPC_DEADLINE / 10);
+            sleep(pause).await;
+        }
+        Err(ExchangeError::ConnectTimeout {
+            address: peer.addr.clone(),
+            waited: began.elapsed(),
+            last_error: last,
+        })
+    }
+}
+
+/// Moves a link's frames over a connection.
+async fn run(link: Arc<PeerConnection>, stream: NetStream) {
+    if let Err(error) = socket::prepare(&stream, link.silence()) {
+        // The link notices a silent peer by itself; the kernel would only notice it on its own side too.
+        tracing::warn!(%error, "the system refuses an option of a data connection");
+    }
+    match stream {
+        NetStream::Tcp(stream) => {
+            let (reader, writer) = stream.into_split();
+            link.run(reader, writer).await;
+        }
+        NetStream::Tls(_) | NetStream::Simulated(_) => {
+            let (reader, writer) = tokio::io::split(stream);
+            link.run(reader, writer).await;
+        }
+    }
+}
+
+async fn refuse(mut stream: NetStream, reason: String, later: bool) {
+    let frame = Frame::Refused { later, reason }.encode();
+    let _ = timeout(RPC_DEADLINE, stream.write_all(&frame)).await;
+    let _ = timeout(RPC_DEADLINE, stream.shutdown()).await;
+}
+
+/// Why this worker rejects an incoming connection.
+enum HandshakeRejection {
+    /// The attempt is not deployed here; the peer retries.
+    NotDeployedYet(String),
+    /// A retry would be rejected too.
+    Permanent(String),
+}
+
+/// Why a try has failed.
+enum DialError {
+    /// The peer answers that it does not have the attempt yet.
+    NotYet(String),
+    /// The peer does not answer.
+    Unreachable(String),
+    /// Another try would fail in the same way.
+    Never(String),
+}
+
+/// One try.
+async fn shake_hands(addr: &str, hello: &[u8]) -> Result<NetStream, DialError> {
+    let late = |what: &str| DialError::Unreachable(format!("{what} took too long"));
+    let broken = |error: std::io::Error| DialError::Unreachable(error.to_string());
+    let mut stream = timeout(CONNECT_DEADLINE, holdfast_runtime::connect_internal(addr))
+        .await
+        .map_err(|_| late("connecting"))?
+        .map_err(|e| DialError::Unreachable(format!("cannot connect: {e}")))?;
+    stream.set_nodelay().map_err(broken)?;
+    stream.write_all(hello).await.map_err(broken)?;
+    stream.flush().await.map_err(broken)?;
+    match timeout(RPC_DEADLINE, Frame::read(&mut stream)).await {
+        Ok(Ok(Frame::Welcome)) => Ok(stream),
+        Ok(Ok(Frame::Refused { later: true, reason })) => Err(DialError::NotYet(reason)),
+        Ok(Ok(Frame::Refused { later: false, reason })) => Err(DialError::Never(reason)),
+        Ok(Ok(_)) => Err(DialError::Never(
+            "the answer was neither welcome nor refusal".to_owned(),
+        )),
+        Ok(Err(error)) => Err(DialError::Unreachable(error.to_string())),
+        Err(_) => Err(late("the answer")),
+    }
+}

@@ -1,0 +1,102 @@
+//! What a backend gives that holds more than memory: sorted bytes on a local disk, used in batches. Nothing on it outlives its
+//! owner; checkpoints are in snapshot storage, in a form that does not depend on the backend.
+
+use super::StateError;
+use holdfast_common::config::options;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+/// Takes a key and its value; the answer is whether to go on.
+pub type EntryVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<bool, StateError>;
+
+/// Takes the place of a key that was asked for, and its value.
+pub type LookupVisitor<'a> = &'a mut dyn FnMut(usize, &[u8]) -> Result<(), StateError>;
+
+/// A disk's content at one moment, read on a thread for blocking work. A call visits the keys from its first argument on and
+/// before its second, in their order.
+pub type SpillSnapshot =
+    Box<dyn FnMut(&[u8], Option<&[u8]>, EntryVisitor<'_>) -> Result<(), StateError> + Send>;
+
+/// Makes disks.
+pub trait SpillStoreFactory: Send + Sync {
+    /// An empty one.
+    fn open(&self) -> Result<Box<dyn SpillStore>, StateError>;
+}
+
+/// Values by key. Every key begins with its key group, two bytes in big endian. An error fails the attempt.
+pub trait SpillStore: Send {
+    /// Bytes that the disk's owner may keep in memory beside it.
+    fn memory_bytes_max(&self) -> usize;
+
+    /// The first write may come soon. It does not block.
+    fn prepare(&mut self) -> Result<(), StateError> {
+        Ok(())
+    }
+
+    /// Whether further writes would soon have to wait.
+    fn is_behind(&self) -> bool {
+        false
+    }
+
+    /// The size of its files.
+    fn file_bytes(&self) -> u64 {
+        0
+    }
+
+    /// Tells the values of those `keys` that have one. The keys are sorted.
+    fn get(&mut self, keys: &[&[u8]], found: LookupVisitor<'_>) -> Result<(), StateError>;
+
+    /// Sets values, and deletes keys without one. The keys are sorted and distinct.
+    fn write(&mut self, changes: &[(&[u8], Option<&[u8]>)]) -> Result<(), StateError>;
+
+    /// Visits the keys from `first` on, in their order.
+    fn scan(&mut self, first: &[u8], visit: EntryVisitor<'_>) -> Result<(), StateError>;
+
+    /// Keeps the content as it is now, whatever is written afterwards.
+    fn freeze(&mut self) -> Result<SpillSnapshot, StateError>;
+
+    /// An empty file beside the values.
+    fn spill_file(&self) -> Result<Arc<dyn SpillFile>, StateError>;
+}
+
+/// Bytes that are written once and read once. The file ends with its last owner.
+pub trait SpillFile: Debug + Send + Sync {
+    /// The answer is the offset of the bytes.
+    fn append(&self, bytes: &[u8]) -> Result<u64, StateError>;
+
+    /// Reads bytes that were appended.
+    fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>, StateError>;
+}
+
+/// Some bytes in a [`SpillFile`].
+#[derive(Debug, Clone)]
+pub struct SpilledCopy {
+    file: Arc<dyn SpillFile>,
+    offset: u64,
+    len: usize,
+    crc32c: u32,
+}
+
+impl SpilledCopy {
+    /// Appends the bytes to the file.
+    pub fn write(file: &Arc<dyn SpillFile>, bytes: &[u8]) -> Result<Self, StateError> {
+        Ok(Self {
+            file: file.clone(),
+            offset: file.append(bytes)?,
+            len: bytes.len(),
+            crc32c: crc32c::crc32c(bytes),
+        })
+    }
+
+    /// The bytes as they were written, or an error.
+    pub fn read(&self) -> Result<Vec<u8>, StateError> {
+        let bytes = self.file.read(self.offset, self.len)?;
+        if crc32c::crc32c(&bytes) != self.crc32c {
+            return Err(StateError::Corrupt(format!(
+                "checksum mismatch in spilled state; check the disk of '{}'",
+                options::ROCKSDB_DIR.info.key
+            )));
+        }
+        Ok(bytes)
+    }
+}

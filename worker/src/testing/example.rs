@@ -1,0 +1,129 @@
+//! A query that is fed row by row, for the examples that open the operators' files. Whatever goes wrong panics.
+
+use super::{HarnessError, TestBackend, TestHarness};
+use holdfast_proto::snapshot::SubtaskState;
+use prost::Message;
+
+/// The tables that examples read. `a` and `b` may take rows back; the watermarks of `timed` and `other` are their times.
+const TABLES: &str = "
+CREATE TABLE a (k INT, v INT) WITH ('connector' = 'rows', 'fed' = 'retract');
+CREATE TABLE b (k INT, v INT) WITH ('connector' = 'rows', 'fed' = 'retract');
+CREATE TABLE upserts (k INT, v INT, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'rows', 'fed' = 'upsert');
+CREATE TABLE timed (k INT, v INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'rows', 'fed' = 'append');
+CREATE TABLE other (k INT, v INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'rows', 'fed' = 'append');
+";
+
+/// A running query. Rows are written as in [`super::tables`], and each call answers with the changes that came of it.
+pub struct Example {
+    job: TestHarness,
+    backend: TestBackend,
+}
+
+fn sure<T>(result: Result<T, HarnessError>) -> T {
+    result.unwrap_or_else(|failure| panic!("{failure}"))
+}
+
+impl Example {
+    /// Starts a query, which `SET` statements may precede.
+    #[must_use]
+    pub fn of(query: &str) -> Self {
+        Self::on(query, TestBackend::Named("hashmap"))
+    }
+
+    /// The same on some backend.
+    #[must_use]
+    pub fn on(query: &str, backend: TestBackend) -> Self {
+        let mut job = TestHarness::new(&format!("{TABLES}{query}"), 0);
+        sure(job.start(1, backend));
+        Self { job, backend }
+    }
+
+    /// Starts a query as a job that was submitted at an earlier feature level.
+    #[must_use]
+    pub fn planned_at(query: &str, level: u32) -> Self {
+        let (mut job, backend) = (
+            TestHarness::new(&format!("{TABLES}{query}"), 0),
+            TestBackend::Named("hashmap"),
+        );
+        sure(
+            job.settings
+                .set("pipeline.plan-level", &level.to_string())
+                .map_err(HarnessError::from),
+        );
+        sure(job.start(1, backend));
+        Self { job, backend }
+    }
+
+    /// Gives rows to `a`, `upserts` or `timed`.
+    pub fn rows(&mut self, rows: &str) -> String {
+        self.feed(&["a", "upserts", "timed"], rows)
+    }
+
+    /// Gives rows to `b` or `other`.
+    pub fn right(&mut self, rows: &str) -> String {
+        self.feed(&["b", "other"], rows)
+    }
+
+    /// Lets processing time pass.
+    pub fn wait(&mut self, seconds: u64) -> String {
+        sure(self.job.rest());
+        self.job.wait(seconds * 1000);
+        self.news()
+    }
+
+    /// Takes a checkpoint, and restores it after the job has stood still for a while.
+    pub fn restore_after(&mut self, seconds: u64) -> String {
+        sure(self.job.checkpoint());
+        self.job.wait(seconds * 1000);
+        sure(self.job.start(1, self.backend));
+        self.news()
+    }
+
+    /// The job's warnings, each as its text and its number.
+    #[must_use]
+    pub fn notes(&self) -> Vec<String> {
+        let notes = self.job.notes().into_iter();
+        notes
+            .map(|note| format!("{}: {}", note.what, note.count))
+            .collect()
+    }
+
+    /// The state of the last checkpoint, as bytes.
+    #[must_use]
+    pub fn stored(&self) -> Vec<u8> {
+        let vertices = self
+            .job
+            .completed
+            .iter()
+            .flat_map(|state| state.vertices.values());
+        let parts = vertices.flat_map(|vertex| &vertex.parts);
+        parts
+            .flat_map(|(_, part)| part.encode_length_delimited_to_vec())
+            .collect()
+    }
+
+    /// Goes on from [`Self::stored`] of the same query, which had been given the same rows.
+    pub fn restore(&mut self, mut stored: &[u8]) {
+        sure(self.job.checkpoint());
+        for vertex in self
+            .job
+            .completed
+            .iter_mut()
+            .flat_map(|state| state.vertices.values_mut())
+        {
+            vertex.parts[0].1 =
+                sure(SubtaskState::decode_length_delimited(&mut stored).map_err(HarnessError::from));
+        }
+        sure(self.job.start(1, self.backend));
+    }
+
+    fn feed(&mut self, tables: &[&str], rows: &str) -> String {
+        tables.iter().for_each(|table| self.job.tables.feed(table, rows));
+        self.news()
+    }
+
+    fn news(&mut self) -> String {
+        sure(self.job.rest());
+        self.job.tables.take_written().join(", ")
+    }
+}

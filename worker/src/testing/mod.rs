@@ -1,0 +1,302 @@
+//! Scripts run in one thread, for tests and for the examples that open the operators' files. Planner, tasks, channels and state
+//! are the real ones; tables are texts ([`tables`]), and a seed decides which task is next.
+
+mod checkpoints;
+mod example;
+pub mod objects;
+pub mod spill;
+pub mod tables;
+mod updates;
+
+pub use checkpoints::TestCheckpointOutcome;
+pub use example::Example;
+
+use crate::engine::stepped::SteppedAttempt;
+use crate::engine::{CapturedState, EngineEvent, RestoreState};
+use crate::flow::cell::Mail;
+use crate::state::retained::RetainedState;
+use crate::state::spill::SpillStoreFactory;
+use holdfast_common::clock::{Clock, Random};
+use holdfast_common::config::Configuration;
+use holdfast_common::config::options::CHECKPOINT_INLINE;
+use holdfast_common::keygroup::key_hash;
+use holdfast_common::{CheckpointId, VertexId};
+use holdfast_dataflow::connector::Committable;
+use holdfast_dataflow::expr::RuntimeContext;
+use holdfast_dataflow::warnings::TaskWarning;
+use holdfast_proto::control::TaskStatus;
+use objects::InMemoryObjects;
+use spill::InMemoryStoreFactory;
+use std::error::Error;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tables::{Registry, Tables};
+
+/// What went wrong in a rehearsal.
+pub type HarnessError = Box<dyn Error>;
+
+/// Where a rehearsal's state lies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TestBackend {
+    /// A value of `state.backend.type`.
+    Named(&'static str),
+    /// Disks in memory, beside which a table may keep this many bytes.
+    Spilling(usize),
+}
+
+/// A clock that is moved by hand, or numbers that follow from a seed.
+struct Counter(AtomicU64);
+
+impl Clock for Counter {
+    fn now_ms(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl Random for Counter {
+    fn next_u64(&self) -> u64 {
+        key_hash(&self.0.fetch_add(1, Ordering::Relaxed).to_le_bytes())
+    }
+}
+
+/// One job through its attempts.
+pub struct TestHarness {
+    script: String,
+    /// The script that took the last complete checkpoint.
+    checkpoint_script: String,
+    /// Settings of the cluster, as opposed to those of the script.
+    pub settings: Configuration,
+    /// What the job reads and writes.
+    pub tables: Arc<Tables>,
+    clock: Arc<Counter>,
+    dice: Arc<Counter>,
+    attempt: Option<SteppedAttempt>,
+    finished: usize,
+    last: CheckpointId,
+    /// What tasks have captured and prepared for the checkpoint that is under way.
+    captured: Vec<(VertexId, u32, CapturedState)>,
+    prepared: Vec<Committable>,
+    completed: Option<RestoreState>,
+    /// Its snapshot storage.
+    pub objects: Arc<InMemoryObjects>,
+    /// What earlier attempts have left on the worker.
+    retained: Arc<RetainedState>,
+    /// What sinks wrote before the barrier of the last complete checkpoint, a change a line.
+    committed: Vec<String>,
+}
+
+impl TestHarness {
+    /// A job that has not started.
+    #[must_use]
+    pub fn new(script: &str, seed: u64) -> Self {
+        crate::state::admit_backends();
+        Self {
+            script: tables::expand(script),
+            checkpoint_script: String::new(),
+            settings: Configuration::new(),
+            tables: Arc::default(),
+            clock: Arc::new(Counter(AtomicU64::new(0))),
+            dice: Arc::new(Counter(AtomicU64::new(seed << 32))),
+            attempt: None,
+            finished: 0,
+            last: CheckpointId(0),
+            captured: Vec::new(),
+            prepared: Vec::new(),
+            completed: None,
+            objects: Arc::default(),
+            retained: Arc::default(),
+            committed: Vec::new(),
+        }
+    }
+
+    /// A number below `end`.
+    pub fn roll(&self, end: usize) -> usize {
+        (self.dice.next_u64() % end as u64) as usize
+    }
+
+    /// Moves processing time on.
+    pub fn wait(&self, millis: u64) {
+        self.clock.0.fetch_add(millis, Ordering::Relaxed);
+    }
+
+    /// Kills the attempt that runs, and starts one from the last complete checkpoint: on the same worker or, as the seed
+    /// decides, on another one.
+    pub fn start(&mut self, parallelism: usize, backend: TestBackend) -> Result<(), HarnessError> {
+        self.start_on(parallelism, backend, self.roll(3) != 0)
+    }
+
+    /// The same on the worker of the last attempt, or on another one.
+    pub fn start_on(
+        &mut self,
+        parallelism: usize,
+        backend: TestBackend,
+        is_same_worker: bool,
+    ) -> Result<(), HarnessError> {
+        (self.attempt, self.finished) = (None, 0);
+        self.captured.clear();
+        self.prepared.clear();
+        if !is_same_worker {
+            self.retained = Arc::default();
+        }
+        let (name, disks) = match backend {
+            TestBackend::Named(name) => (name, None),
+            TestBackend::Spilling(bytes) => (
+                "hashmap",
+                Some(Arc::new(InMemoryStoreFactory(bytes)) as Arc<dyn SpillStoreFactory>),
+            ),
+        };
+        let mut base = Configuration::from_pairs([
+            ("parallelism.default", parallelism.to_string().as_str()),
+            ("state.backend.type", name),
+            ("pipeline.auto-watermark-interval", "0 ms"),
+            ("execution.buffer-timeout.interval", "0 ms"),
+        ])?;
+        base.merge(&self.settings);
+        let registry = Registry(self.tables.clone());
+        let mut graph = holdfast_sql::plan(&self.script, &base, &registry)?;
+        // A setting of the worker, which a plan leaves out.
+        let inline_bytes_max = base.get(&CHECKPOINT_INLINE)?.0.to_string();
+        graph
+            .settings
+            .insert(CHECKPOINT_INLINE.info.key.to_owned(), inline_bytes_max);
+        let restore = self
+            .completed
+            .as_ref()
+            .map(|state| tables::by_uid(state, &graph))
+            .transpose()?;
+        let world = RuntimeContext {
+            clock: self.clock.clone(),
+            random: self.dice.clone(),
+        };
+        self.attempt = Some(SteppedAttempt::start(
+            graph,
+            Arc::new(registry),
+            world,
+            disks,
+            restore,
+            self.retained.clone(),
+        )?);
+        Ok(())
+    }
+
+    /// The warnings of the attempt that runs.
+    #[must_use]
+    pub fn notes(&self) -> Vec<TaskWarning> {
+        self.attempt.iter().flat_map(SteppedAttempt::notes).collect()
+    }
+
+    fn attempt(&mut self) -> Result<&mut SteppedAttempt, HarnessError> {
+        Ok(self.attempt.as_mut().ok_or("the job has not started")?)
+    }
+
+    /// Steps one task, chosen by the seed.
+    pub fn step(&mut self) -> Result<(), HarnessError> {
+        let tasks = self.attempt()?.tasks();
+        self.step_task(self.roll(tasks), 1 + self.roll(3)).map(drop)
+    }
+
+    /// Steps all tasks until none has work.
+    pub fn rest(&mut self) -> Result<(), HarnessError> {
+        // A task that was idle may have flushed rows that another one has yet to see.
+        let mut idle_rounds = 0;
+        while idle_rounds < 3 {
+            idle_rounds += 1;
+            for task in 0..self.attempt()?.tasks() {
+                if self.step_task(task, 8)? {
+                    idle_rounds = 0;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn step_task(&mut self, task: usize, turns: usize) -> Result<bool, HarnessError> {
+        let worked = self.attempt()?.step(task, turns);
+        while let Some(event) = self.attempt()?.event() {
+            match event {
+                EngineEvent::TaskStatus {
+                    error: Some(error), ..
+                } => return Err(error.to_string().into()),
+                EngineEvent::TaskStatus { status, .. } => {
+                    self.finished += usize::from(status == TaskStatus::Finished)
+                }
+                EngineEvent::Snapshot {
+                    checkpoint,
+                    vertex,
+                    subtask,
+                    state,
+                    prepares,
+                    ..
+                } => {
+                    self.captured.push((vertex, subtask, state));
+                    for (sink_uid, prepare) in prepares {
+                        let committables = prepare()?;
+                        self.prepared.extend(committables.clone());
+                        let mail = Mail::Prepared {
+                            checkpoint,
+                            sink_uid,
+                            committables,
+                        };
+                        self.attempt()?.tell_one(vertex, subtask, mail);
+                    }
+                }
+                other => return Err(format!("{other:?}").into()),
+            }
+        }
+        Ok(worked)
+    }
+
+    /// What sinks wrote before the barrier of the last complete checkpoint.
+    #[must_use]
+    pub fn committed(&self) -> &[String] {
+        &self.committed
+    }
+
+    fn until(&mut self, what: &str, is_there: impl Fn(&Self) -> bool) -> Result<(), HarnessError> {
+        for _ in 0..5_000_000 {
+            if is_there(self) {
+                return Ok(());
+            }
+            self.step()?;
+        }
+        Err(format!("{what} does not come").into())
+    }
+
+    /// Runs the job to its end. The answer is all changes that were committed.
+    pub fn finish(mut self) -> Result<Vec<String>, HarnessError> {
+        let tasks = self.attempt()?.tasks();
+        self.until("the end", |job| job.finished == tasks)?;
+        self.checkpoint()?;
+        Ok(self.committed)
+    }
+
+    /// Runs a script to its end. It is killed again and again, some steps after a checkpoint, and goes on either as it was or
+    /// with another parallelism and another of these backends.
+    pub fn with_restores(
+        script: &str,
+        seed: u64,
+        backends: &[TestBackend],
+    ) -> Result<Vec<String>, HarnessError> {
+        let mut job = Self::new(script, seed);
+        for attempt in 0..4 {
+            let (parallelism, backend) = (
+                1 + (seed as usize + attempt) % 3,
+                backends[job.roll(backends.len())],
+            );
+            // Windows choose the form of their state themselves.
+            let threshold = if (seed as usize + attempt) % 4 == 3 {
+                "1 mb"
+            } else {
+                "0 b"
+            };
+            job.settings.set(CHECKPOINT_INLINE.info.key, threshold)?;
+            for _ in 0..1 + job.roll(2) {
+                job.start(parallelism, backend)?;
+                (0..job.roll(25)).try_for_each(|_| job.step())?;
+                job.checkpoint()?;
+                (0..job.roll(10)).try_for_each(|_| job.step())?;
+            }
+        }
+        job.finish()
+    }
+}

@@ -1,0 +1,445 @@
+//! Tables whose rows are text: `CREATE TABLE t (k INT, s STRING) ROWS('1 x, 2 null, -D 1 x')`.
+//!
+//! Commas or line ends part the rows, and spaces the values. A row may begin with its kind; a table with any takes rows back,
+//! as upserts if it has a primary key and lacks the option `'changelog' = 'retract'`.
+//! Timestamps are seconds since 1970. A sink, `ROWS('')`, takes upserts if it has a
+//! primary key, and else all changes.
+
+use crate::engine::{RestoreState, VertexRestore, remap};
+use arrow::array::{Array, ArrayRef, AsArray, StringArray};
+use arrow::compute::{CastOptions, cast, cast_with_options};
+use arrow::datatypes::{DataType, Float64Type, Int64Type, SchemaRef, TimeUnit};
+use arrow::error::ArrowError;
+use arrow::record_batch::RecordBatch;
+use arrow::util::display::{ArrayFormatter, FormatOptions};
+use holdfast_common::{AttemptId, CheckpointId, JobId};
+use holdfast_dataflow::connector::*;
+use holdfast_dataflow::descriptor::{ConnectorDescriptor, LocationOption, SinkKind};
+use holdfast_dataflow::graph::{JobGraph, TableSpec};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const KINDS: [RowKind; 4] = [
+    RowKind::Insert,
+    RowKind::UpdateBefore,
+    RowKind::UpdateAfter,
+    RowKind::Delete,
+];
+
+/// What the tables of one job share.
+#[derive(Default)]
+pub struct Tables {
+    /// Rows of the tables that have the option `fed`, and never end.
+    fed: Mutex<BTreeMap<String, Vec<String>>>,
+    written: Mutex<Vec<String>>,
+}
+
+impl Tables {
+    /// Appends rows to a table.
+    pub fn feed(&self, table: &str, rows: &str) {
+        self.fed
+            .lock()
+            .entry(table.to_owned())
+            .or_default()
+            .extend(split(rows));
+    }
+
+    /// Removes the rows that were fed after the first `len`.
+    pub fn truncate(&self, table: &str, len: usize) {
+        self.fed.lock().entry(table.to_owned()).or_default().truncate(len);
+    }
+
+    /// Replaces all rows of a table that is only looked up.
+    pub fn replace(&self, table: &str, rows: &str) {
+        self.fed.lock().insert(table.to_owned(), split(rows).collect());
+    }
+
+    /// What sinks were given since the last call, committed or not.
+    pub fn take_written(&self) -> Vec<String> {
+        std::mem::take(&mut self.written.lock())
+    }
+}
+
+/// Spells `ROWS('…')` out.
+pub(super) fn expand(script: &str) -> String {
+    script.replace(" ROWS('", " WITH ('connector' = 'rows', 'rows' = '")
+}
+
+/// The state of a checkpoint for a graph that is chained differently, as one of another parallelism may be.
+pub(super) fn by_uid(state: &RestoreState, graph: &JobGraph) -> Result<RestoreState, remap::RemapError> {
+    let stored: Vec<&VertexRestore> = state.vertices.values().collect();
+    let uids_of = |former: &&VertexRestore| {
+        former.parts[0]
+            .1
+            .operators
+            .iter()
+            .map(|operator| operator.uid.clone())
+            .collect()
+    };
+    let uids: Vec<Vec<String>> = stored.iter().map(uids_of).collect();
+    let uids: Vec<&[String]> = uids.iter().map(Vec::as_slice).collect();
+    let vertices = graph.vertices.iter().map(|vertex| {
+        let former = remap::former_vertex(&uids, vertex, state.mapping.as_deref())?;
+        let mut restore = former.map(|index| stored[index].clone()).unwrap_or_default();
+        remap::adapt(&mut restore, graph, vertex, state.mapping.as_deref());
+        Ok((vertex.id, restore))
+    });
+    Ok(RestoreState {
+        vertices: vertices.collect::<Result<_, remap::RemapError>>()?,
+        ..state.clone()
+    })
+}
+
+/// The rows that changes leave, sorted. With `key` they are upserts by that many first columns.
+///
+/// # Errors
+/// If a row is taken back that was never given.
+pub fn fold(changes: &[String], key: Option<usize>) -> Result<Vec<String>, String> {
+    let mut counts: BTreeMap<String, (&str, i64)> = BTreeMap::new();
+    for change in changes {
+        let (kind, row) = parse_kind(change);
+        let name = row
+            .split(' ')
+            .take(key.unwrap_or(usize::MAX))
+            .collect::<Vec<_>>()
+            .join(" ");
+        let (kept, count) = counts.entry(name).or_insert((row, 0));
+        *kept = row;
+        *count = match (key, kind.is_none_or(RowKind::is_accumulate)) {
+            (Some(_), adds) => i64::from(adds),
+            (None, adds) => *count + if adds { 1 } else { -1 },
+        };
+    }
+    let mut rows = Vec::new();
+    for (row, count) in counts.into_values() {
+        let count = usize::try_from(count).map_err(|_| format!("'{row}' is taken back too often"))?;
+        rows.extend(std::iter::repeat_n(row.to_owned(), count));
+    }
+    rows.sort();
+    Ok(rows)
+}
+
+fn split(rows: &str) -> impl Iterator<Item = String> {
+    rows.split([',', '\n'])
+        .map(str::trim)
+        .filter(|row| !row.is_empty())
+        .map(str::to_owned)
+}
+
+fn parse_kind(row: &str) -> (Option<RowKind>, &str) {
+    let kind = KINDS.into_iter().find(|kind| row.starts_with(kind.short()));
+    (
+        kind,
+        if kind.is_some() {
+            row[2..].trim_start()
+        } else {
+            row
+        },
+    )
+}
+
+fn parse(rows: &[String], schema: &SchemaRef) -> Result<RecordBatch, ArrowError> {
+    let strict = CastOptions {
+        safe: false,
+        ..CastOptions::default()
+    };
+    let column = |at: usize| {
+        let texts = rows
+            .iter()
+            .map(|row| parse_kind(row).1.split_whitespace().nth(at));
+        let texts: StringArray = texts.map(|text| text.filter(|text| *text != "null")).collect();
+        let ty = schema.field(at).data_type();
+        let DataType::Timestamp(_, zone) = ty else {
+            return cast_with_options(&texts, ty, &strict);
+        };
+        let seconds = cast_with_options(&texts, &DataType::Float64, &strict)?;
+        let millis = seconds
+            .as_primitive::<Float64Type>()
+            .unary::<_, Int64Type>(|s| (s * 1000.0).round() as i64);
+        cast(
+            &cast(&millis, &DataType::Timestamp(TimeUnit::Millisecond, zone.clone()))?,
+            ty,
+        )
+    };
+    let columns = (0..schema.fields().len()).map(column).collect::<Result<_, _>>()?;
+    RecordBatch::try_new(schema.clone(), columns)
+}
+
+fn texts(column: &ArrayRef) -> Result<Vec<String>, ArrowError> {
+    if let DataType::Timestamp(_, zone) = column.data_type() {
+        let millis = cast(
+            &cast(column, &DataType::Timestamp(TimeUnit::Millisecond, zone.clone()))?,
+            &DataType::Int64,
+        )?;
+        let text =
+            |ms: Option<i64>| ms.map_or_else(|| "null".to_owned(), |ms| (ms as f64 / 1000.0).to_string());
+        return Ok(millis.as_primitive::<Int64Type>().iter().map(text).collect());
+    }
+    let format = ArrayFormatter::try_new(column, &FormatOptions::default().with_null("null"))?;
+    Ok((0..column.len())
+        .map(|row| format.value(row).to_string())
+        .collect())
+}
+
+fn bad(error: ArrowError) -> ConnectorError {
+    ConnectorError::Data(error.to_string())
+}
+
+/// The connectors of a rehearsal.
+pub(super) struct Registry(pub Arc<Tables>);
+
+/// A table in each of its roles.
+#[derive(Clone)]
+struct Table {
+    spec: TableSpec,
+    shared: Arc<Tables>,
+    rows: Vec<String>,
+    subtask: u32,
+    /// The next row that is read.
+    next: usize,
+}
+
+impl Registry {
+    fn table(&self, spec: &TableSpec) -> Arc<Table> {
+        Arc::new(Table {
+            spec: spec.clone(),
+            shared: self.0.clone(),
+            rows: spec
+                .options
+                .get("rows")
+                .into_iter()
+                .flat_map(|rows| split(rows))
+                .collect(),
+            subtask: 0,
+            next: 0,
+        })
+    }
+}
+
+impl ConnectorRegistry for Registry {
+    fn descriptors(&self) -> Vec<&'static ConnectorDescriptor> {
+        const CONNECTORS: &[ConnectorDescriptor] = &[
+            ConnectorDescriptor {
+                sink: Some(SinkKind::Append),
+                location_options: &[LocationOption::List("topic")],
+                ..ConnectorDescriptor::new("kafka")
+            },
+            ConnectorDescriptor {
+                sink: Some(SinkKind::Append),
+                location_options: &[LocationOption::Path("path")],
+                ..ConnectorDescriptor::new("filesystem")
+            },
+            ConnectorDescriptor {
+                sink: Some(SinkKind::Append),
+                ..ConnectorDescriptor::new("print")
+            },
+            ConnectorDescriptor {
+                sink: Some(SinkKind::Discard),
+                ..ConnectorDescriptor::new("blackhole")
+            },
+            ConnectorDescriptor {
+                is_lookup: true,
+                sink: Some(SinkKind::Upsert),
+                ..ConnectorDescriptor::new("jdbc")
+            },
+        ];
+        CONNECTORS.iter().collect()
+    }
+
+    fn source(&self, table: &TableSpec) -> Result<Arc<dyn Source>, ConnectorError> {
+        Ok(self.table(table))
+    }
+
+    fn sink(&self, table: &TableSpec) -> Result<Arc<dyn Sink>, ConnectorError> {
+        Ok(self.table(table))
+    }
+}
+
+impl Source for Table {
+    fn bounded(&self) -> bool {
+        !self.spec.options.contains_key("fed")
+    }
+
+    fn changelog(&self) -> Changelog {
+        let changes = match self.spec.options.get("fed") {
+            Some(mode) => mode != "append",
+            None => self.rows.iter().any(|row| parse_kind(row).0.is_some()),
+        };
+        match (changes, self.spec.options.get("changelog").map(String::as_str)) {
+            (false, _) => Changelog::Append,
+            (true, Some("retract")) => Changelog::Retract,
+            (true, _) => Sink::changelog(self),
+        }
+    }
+
+    fn reader(
+        &self,
+        context: SourceContext,
+        restored: Vec<SplitState>,
+    ) -> Result<Box<dyn SourceReader>, ConnectorError> {
+        let position = restored.first().and_then(|split| split.position.first_chunk());
+        Ok(Box::new(Self {
+            subtask: context.subtask,
+            next: position.map_or(0, |bytes| usize::from_le_bytes(*bytes)),
+            ..self.clone()
+        }))
+    }
+
+    fn has_lookup(&self) -> Result<bool, ConnectorError> {
+        Ok(true)
+    }
+
+    fn lookup(&self, keys: &[usize], _: LookupContext) -> Result<Box<dyn Lookup>, ConnectorError> {
+        Ok(Box::new(Asked {
+            table: self.clone(),
+            keys: keys.to_vec(),
+            found: None,
+        }))
+    }
+}
+
+/// A table that is looked up. It has all its rows, whatever their kinds.
+struct Asked {
+    table: Table,
+    keys: Vec<usize>,
+    found: Option<LookupResult>,
+}
+
+impl Lookup for Asked {
+    fn request(&mut self, keys: &[ArrayRef]) -> Result<(), ConnectorError> {
+        let Table {
+            spec, shared, rows, ..
+        } = &self.table;
+        let all = shared.fed.lock().get(&spec.name).unwrap_or(rows).clone();
+        let table = parse(&all, &spec.schema).map_err(bad)?;
+        let (mut rows, mut ranges) = (Vec::new(), Vec::new());
+        for key in 0..keys[0].len() {
+            let has_key = |row: &usize| {
+                let mut columns = keys
+                    .iter()
+                    .zip(self.keys.iter().map(|place| table.column(*place)));
+                columns.all(|(asked, own)| asked.is_valid(key) && *asked.slice(key, 1) == *own.slice(*row, 1))
+            };
+            let first = rows.len();
+            rows.extend((0..all.len()).filter(has_key).map(|row| all[row].clone()));
+            ranges.push(first..rows.len());
+        }
+        let rows = parse(&rows, &spec.schema).map_err(bad)?;
+        self.found = Some(LookupResult { rows, ranges });
+        Ok(())
+    }
+
+    fn poll_result(&mut self) -> Result<Option<LookupResult>, ConnectorError> {
+        Ok(self.found.take())
+    }
+}
+
+/// The first subtask reads all rows, which keeps their order.
+impl SourceReader for Table {
+    fn poll(&mut self, _max_rows: usize) -> Result<SourcePoll, ConnectorError> {
+        let fed = self.shared.fed.lock();
+        let left = &fed.get(&self.spec.name).unwrap_or(&self.rows)[self.next..];
+        if self.subtask > 0 || left.is_empty() && self.bounded() {
+            return Ok(SourcePoll::End);
+        }
+        if left.is_empty() {
+            return Ok(SourcePoll::Pending(Duration::from_secs(1)));
+        }
+        // Short tables come in many batches, so that checkpoints fall between their rows.
+        let most = if self.bounded() {
+            1 + self.next % 3 + self.rows.len() / 16
+        } else {
+            usize::MAX
+        };
+        let rows = &left[..left.len().min(most)];
+        self.next += rows.len();
+        let kinds = rows
+            .iter()
+            .map(|row| parse_kind(row).0.unwrap_or(RowKind::Insert))
+            .collect();
+        let rows = parse(rows, &self.spec.schema).map_err(bad)?;
+        Ok(SourcePoll::Changes(SourceBatch { split: 0, rows }, kinds))
+    }
+
+    fn splits(&self) -> Vec<String> {
+        (self.subtask == 0)
+            .then(|| "all".to_owned())
+            .into_iter()
+            .collect()
+    }
+
+    fn snapshot(&mut self) -> Result<Vec<SplitState>, ConnectorError> {
+        let state = |split_id| SplitState {
+            split_id,
+            position: self.next.to_le_bytes().to_vec(),
+            finished: false,
+        };
+        Ok(self.splits().into_iter().map(state).collect())
+    }
+}
+
+impl Sink for Table {
+    fn changelog(&self) -> Changelog {
+        if self.spec.primary_key.is_empty() {
+            Changelog::Retract
+        } else {
+            Changelog::Upsert
+        }
+    }
+
+    fn writer(&self, context: SinkContext) -> Result<Box<dyn SinkWriter>, ConnectorError> {
+        let subtask = context.subtask;
+        Ok(Box::new(Self {
+            subtask,
+            ..self.clone()
+        }))
+    }
+
+    fn commits(&self) -> bool {
+        true
+    }
+
+    /// The rehearsal reads the committables itself.
+    fn commit(&self, _: CheckpointId, _: &[Committable]) -> Result<(), ConnectorError> {
+        Ok(())
+    }
+
+    fn recover(&self, _: JobId, _: AttemptId, _: Option<CheckpointId>) -> Result<(), ConnectorError> {
+        Ok(())
+    }
+}
+
+impl SinkWriter for Table {
+    fn write(&mut self, rows: &RecordBatch) -> Result<(), ConnectorError> {
+        self.write_changelog(rows, &vec![RowKind::Insert; rows.num_rows()])
+    }
+
+    fn write_changelog(&mut self, rows: &RecordBatch, kinds: &[RowKind]) -> Result<(), ConnectorError> {
+        let columns = rows
+            .columns()
+            .iter()
+            .map(texts)
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(bad)?;
+        for (row, kind) in kinds.iter().enumerate() {
+            let words: Vec<&str> = [kind.short()]
+                .into_iter()
+                .chain(columns.iter().map(|texts| &*texts[row]))
+                .collect();
+            self.rows.push(words.join(" "));
+            self.shared.written.lock().push(words.join(" "));
+        }
+        Ok(())
+    }
+
+    fn prepare(&mut self, checkpoint: CheckpointId) -> Result<PrepareJob, ConnectorError> {
+        let committable = Committable {
+            checkpoint,
+            subtask: self.subtask,
+            data: std::mem::take(&mut self.rows).join("\n").into_bytes(),
+        };
+        Ok(Box::new(move || Ok(vec![committable])))
+    }
+}

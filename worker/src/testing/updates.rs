@@ -1,0 +1,43 @@
+//! Updates of a rehearsal's script, as the leader makes them.
+
+use super::tables::{self, Registry};
+use super::{HarnessError, TestHarness};
+use holdfast_dataflow::compatibility::{JobDescription, StateReport, compare, on_return};
+use holdfast_dataflow::graph::JobGraph;
+use std::sync::Arc;
+
+impl TestHarness {
+    /// The plan of a script over the rehearsal's tables, whatever connectors they name.
+    pub fn plan(&self, script: &str) -> Result<JobGraph, HarnessError> {
+        Ok(holdfast_sql::plan(
+            &tables::expand(script),
+            &self.settings,
+            &Registry(self.tables.clone()),
+        )?)
+    }
+
+    /// The next attempts run another script from the last complete checkpoint, whatever state that loses. The script that took
+    /// the checkpoint is a return to it. `is_drained`: the job had ended.
+    pub fn update(&mut self, script: &str, is_drained: bool) -> Result<StateReport, HarnessError> {
+        let stored = JobDescription::of(&self.plan(&self.checkpoint_script)?).encode();
+        let comparison = compare(&JobDescription::decode(&stored)?, &self.plan(script)?, is_drained);
+        let checkpoint = self.completed.as_mut().ok_or("the job has no checkpoint")?;
+        checkpoint.mapping = (!comparison.is_identical).then(|| Arc::new(comparison.mapping));
+        self.script = tables::expand(script);
+        Ok(comparison.report)
+    }
+
+    /// The update has failed: the next attempt runs the script of the checkpoint again.
+    ///
+    /// # Errors
+    /// If there is no checkpoint.
+    pub fn revert(&mut self) -> Result<(), Box<dyn std::error::Error>> {
+        let mapping = on_return(&self.plan(&self.checkpoint_script)?, &self.plan(&self.script)?);
+        self.completed
+            .as_mut()
+            .ok_or("the job has no checkpoint")?
+            .mapping = mapping.map(Arc::new);
+        self.script.clone_from(&self.checkpoint_script);
+        Ok(())
+    }
+}
