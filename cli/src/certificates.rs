@@ -2,10 +2,10 @@
 
 use crate::args::CertificatesArgs;
 use crate::commands::print;
-use crate::config_file::yaml_lines;
 use crate::exit::{Exit, Failure};
 use anyhow::{Context, Result, anyhow, ensure};
 use holdfast_common::clock::{Clock, SystemClock};
+use holdfast_common::config::file::yaml_lines;
 use holdfast_common::config::{Configuration, options};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};

@@ -10,9 +10,9 @@ macro_rules! say {
 
 mod args;
 mod certificates;
-mod client;
 mod commands;
 mod config_file;
+mod connect;
 mod drill;
 mod example;
 mod exit;

@@ -5,7 +5,7 @@ use crate::commands::print;
 use crate::files::here;
 use crate::output::count;
 use holdfast_common::JobId;
-use holdfast_coordinator::api::view::plan::SinkInfo;
+use holdfast_rest::model::SinkInfo;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 

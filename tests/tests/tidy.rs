@@ -338,6 +338,11 @@ fn cargo_enforces_the_layers() {
             &["tokio", "holdfast-proto", "holdfast-storage"],
             "SQL is a function from text to graph",
         ),
+        (
+            "holdfast-rest",
+            &["holdfast-coordinator", "holdfast-machine", "holdfast-worker"],
+            "a client needs none of the servers' code",
+        ),
         ("holdfast-dataflow", &["tokio", "tonic"], "the graph is a value"),
         (
             "holdfast-formats",

@@ -3,22 +3,24 @@
 use super::resolve::resolve;
 use super::{print, print_json};
 use crate::args::{JobArgs, Output, Target};
-use crate::client::{Call, Client, Safety, encode, target};
+use crate::connect;
 use crate::exit::{Exit, Failure};
 use crate::output::{Table, bytes, colours, count};
-use holdfast_coordinator::api::view::damage::{FsckKind, FsckObject, FsckPage};
-use holdfast_coordinator::api::view::jobs::JobIds;
+use holdfast_rest::client::{Idempotency, RestClient, RestRequest, encode};
+use holdfast_rest::model::{FsckKind, FsckObject, FsckPage, JobIds};
 use hyper::Method;
 use serde_json::json;
 
 /// `checkpoints fsck`.
 pub(super) async fn fsck(id: Option<&str>, args: &Target) -> Result<Exit, Failure> {
-    let client = target::connect(args)?;
+    let client = connect::connect(args)?;
     let (jobs, mut found): (Vec<String>, FsckPage) = match id {
         Some(id) => (vec![resolve(&client, id).await?], FsckPage::default()),
         None => {
-            let all: JobIds = client.read(&Call::get("/v1/jobs")).await?;
-            let forgotten = client.read(&Call::get("/v1/checkpoints/fsck").slow()).await?;
+            let all: JobIds = client.read(&RestRequest::get("/v1/jobs")).await?;
+            let forgotten = client
+                .read(&RestRequest::get("/v1/checkpoints/fsck").slow())
+                .await?;
             (all.jobs.into_iter().map(|job| job.id).collect(), forgotten)
         }
     };
@@ -55,10 +57,10 @@ pub(super) async fn fsck(id: Option<&str>, args: &Target) -> Result<Exit, Failur
     })
 }
 
-async fn check_job(client: &Client, job: &str, found: &mut FsckPage) -> Result<(), Failure> {
+async fn check_job(client: &RestClient, job: &str, found: &mut FsckPage) -> Result<(), Failure> {
     let mut query = String::new();
     loop {
-        let call = Call::get(format!("/v1/jobs/{job}/checkpoints/fsck{query}")).slow();
+        let call = RestRequest::get(format!("/v1/jobs/{job}/checkpoints/fsck{query}")).slow();
         let page: FsckPage = client.read(&call).await?;
         found.checked_objects += page.checked_objects;
         found.checked_bytes += page.checked_bytes;
@@ -98,10 +100,12 @@ fn table(objects: &[FsckObject]) -> String {
 
 /// `checkpoints restore`.
 pub(super) async fn restore(args: &JobArgs, from: &str) -> Result<Exit, Failure> {
-    let client = target::connect(&args.target)?;
+    let client = connect::connect(&args.target)?;
     let id = resolve(&client, &args.id).await?;
     let path = format!("/v1/jobs/{id}/checkpoints/restore?from={}", encode(from));
-    client.call(&Call::new(Method::POST, path, Safety::Once)).await?;
+    client
+        .call(&RestRequest::new(Method::POST, path, Idempotency::NotIdempotent))
+        .await?;
     match args.target.output {
         Output::Json => print_json(&json!({ "jobid": id, "from": from }))?,
         Output::Table if from == "nothing" => print(&format!("job {id} starts from nothing\n")),

@@ -4,11 +4,12 @@ use super::lifecycle::report;
 use super::run::check_restore;
 use super::{print, print_json, script_name, settings_query};
 use crate::args::{ExplainArgs, Output, Target};
-use crate::client::{Call, Client, ClientError, Safety, target};
+use crate::connect;
 use crate::exit::{Exit, Failure};
 use crate::sql::Script;
 use holdfast_common::config::{Configuration, options};
-use holdfast_coordinator::api::view::plan::{Explanation, Explanations, explanation};
+use holdfast_rest::client::{Idempotency, RestClient, RestError, RestRequest};
+use holdfast_rest::model::{ExplainResponse, JobExplanation, explain_job};
 use hyper::Method;
 use std::fmt::Write;
 use std::path::Path;
@@ -24,7 +25,7 @@ pub async fn explain(args: &ExplainArgs) -> Result<Exit, Failure> {
         });
     }
     match args.target.output {
-        Output::Json => print_json(&serde_json::json!(Explanations::of(jobs)))?,
+        Output::Json => print_json(&serde_json::json!(ExplainResponse::of(jobs)))?,
         Output::Table => print(&jobs.iter().map(text).collect::<Vec<_>>().join("\n")),
     }
     Ok(Exit::Ok)
@@ -36,10 +37,10 @@ async fn planned_from(
     script: &Script,
     sql: &str,
     path: &str,
-) -> Result<Explanation, Failure> {
+) -> Result<JobExplanation, Failure> {
     check_restore(script, path)?;
     let query = settings_query(&[format!("{}={path}", options::RECOVERY_PATH.info.key)])?;
-    let planned = planned_there(&target::connect(cluster)?, sql, &query).await;
+    let planned = planned_there(&connect::connect(cluster)?, sql, &query).await;
     planned.map_err(|error| script.locate(error.into()))
 }
 
@@ -52,13 +53,13 @@ pub async fn planned(
     script: &Script,
     sql: &str,
     query: &str,
-) -> Result<Explanation, Failure> {
+) -> Result<JobExplanation, Failure> {
     let named =
-        cluster.rest.is_some() || cluster.dir.is_some() || std::env::var_os(target::REST_VARIABLE).is_some();
-    match target::connect(cluster) {
+        cluster.rest.is_some() || cluster.dir.is_some() || std::env::var_os(connect::REST_VARIABLE).is_some();
+    match connect::connect(cluster) {
         Ok(client) => match planned_there(&client, sql, query).await {
             // What lies in the default directory may be the trace of a dead cluster.
-            Err(ClientError::Unreachable { .. }) if !named => planned_here(script, sql),
+            Err(RestError::Unreachable { .. }) if !named => planned_here(script, sql),
             answer => answer.map_err(|error| script.locate(error.into())),
         },
         Err(_) if !named => planned_here(script, sql),
@@ -70,11 +71,11 @@ pub async fn planned(
 ///
 /// # Errors
 /// If the script is refused or nobody answers.
-pub async fn planned_there(client: &Client, sql: &str, query: &str) -> Result<Explanation, ClientError> {
-    let call = Call::new(
+pub async fn planned_there(client: &RestClient, sql: &str, query: &str) -> Result<JobExplanation, RestError> {
+    let call = RestRequest::new(
         Method::POST,
         format!("/v1/sql/explain{query}"),
-        Safety::Repeatable,
+        Idempotency::Idempotent,
     )
     .header("content-type", "application/sql")
     .body(sql.to_owned());
@@ -85,12 +86,12 @@ pub async fn planned_there(client: &Client, sql: &str, query: &str) -> Result<Ex
 ///
 /// # Errors
 /// With exit code 2, file, line and column if the script is wrong.
-pub fn planned_here(script: &Script, sql: &str) -> Result<Explanation, Failure> {
+pub fn planned_here(script: &Script, sql: &str) -> Result<JobExplanation, Failure> {
     let registry = crate::process::connectors(&Configuration::new());
     let graph = holdfast_sql::plan(sql, &Configuration::new(), registry.as_ref())
         .map_err(|error| script.locate(error.into()))?;
     let text = holdfast_sql::explain(&graph);
-    Ok(explanation(&graph, registry.as_ref(), text))
+    Ok(explain_job(&graph, registry.as_ref(), text))
 }
 
 impl Failure {
@@ -102,7 +103,7 @@ impl Failure {
     }
 }
 
-fn text(explained: &Explanation) -> String {
+fn text(explained: &JobExplanation) -> String {
     let mut text = format!(
         "job '{}', parallelism {}, {} key groups\n\n{}\n",
         explained.name,
@@ -120,7 +121,7 @@ fn text(explained: &Explanation) -> String {
     if let Some(state) = &explained.state {
         let _ = write!(text, "\n{}", report::text(state));
     }
-    if let Some(refusal) = &explained.refusal {
+    if let Some(refusal) = &explained.restore_error {
         let _ = writeln!(text, "a restore would be refused: {refusal}");
     }
     text

@@ -2,15 +2,20 @@
 
 use super::print;
 use crate::args::{FeaturesCommand, Output};
-use crate::client::{Call, Safety, target};
+use crate::connect;
 use crate::exit::{Exit, Failure};
+use holdfast_rest::client::{Idempotency, RestRequest};
 use hyper::Method;
 
 /// `features enable`.
 pub async fn features(command: &FeaturesCommand) -> Result<Exit, Failure> {
     let FeaturesCommand::Enable(args) = command;
-    let call = Call::new(Method::POST, "/v1/features/enable".to_owned(), Safety::Repeatable);
-    let answer = target::connect(args)?.call(&call).await?;
+    let call = RestRequest::new(
+        Method::POST,
+        "/v1/features/enable".to_owned(),
+        Idempotency::Idempotent,
+    );
+    let answer = connect::connect(args)?.call(&call).await?;
     print(&match args.output {
         Output::Json => format!("{answer}\n"),
         Output::Table => format!(

@@ -4,22 +4,23 @@ use super::lifecycle::operation;
 use super::resolve::resolve;
 use super::{print, show};
 use crate::args::{CheckpointsArgs, CheckpointsCommand, JobArgs, Output, ShowJobArgs, Target};
-use crate::client::{Call, Safety, target};
+use crate::connect;
 use crate::exit::{Exit, Failure};
 use crate::follow::notes;
 use crate::output::{
     Table, bytes, colours, count, for_terminal, moment, moment_or_dash, or_dash, painted, shortened, span,
     watermark,
 };
-use holdfast_coordinator::api::view::checkpoints::{CheckpointInfo, Checkpoints};
-use holdfast_coordinator::api::view::jobs::{Exceptions, JobDetails, JobsOverview};
-use holdfast_coordinator::api::view::standbys::Standby;
+use holdfast_rest::client::{Idempotency, RestRequest};
+use holdfast_rest::model::{
+    CheckpointInfo, CheckpointStatistics, JobDetails, JobExceptions, JobsOverview, StandbyInfo,
+};
 use hyper::Method;
 use std::fmt::Write;
 
 /// `jobs`.
 pub async fn jobs(args: &Target) -> Result<Exit, Failure> {
-    let client = target::connect(args)?;
+    let client = connect::connect(args)?;
     show(&client, args, "/v1/jobs/overview", |answer: &JobsOverview| {
         if answer.jobs.is_empty() {
             return "no jobs\n".to_owned();
@@ -45,7 +46,7 @@ pub async fn jobs(args: &Target) -> Result<Exit, Failure> {
 
 /// `job`.
 pub async fn job(ShowJobArgs { job: args, timeline }: &ShowJobArgs) -> Result<Exit, Failure> {
-    let client = target::connect(&args.target)?;
+    let client = connect::connect(&args.target)?;
     let id = resolve(&client, &args.id).await?;
     if *timeline {
         return show(
@@ -90,7 +91,7 @@ fn details(job: &JobDetails) -> String {
         count(job.records_out),
         watermark(job.current_watermark),
     );
-    if let Some(standstill) = &job.standstill {
+    if let Some(standstill) = &job.blocked {
         let since = moment_or_dash(i64::try_from(standstill.since).unwrap_or(-1));
         let error = for_terminal(&standstill.error);
         let _ = writeln!(
@@ -107,17 +108,17 @@ fn details(job: &JobDetails) -> String {
     for stall in &job.event_time_stalls {
         text.push_str(&for_terminal(&format!(
             "warning: {}; {}",
-            stall.what, stall.advice
+            stall.message, stall.advice
         )));
     }
     for warning in &job.warnings {
         text.push_str(&for_terminal(&format!(
             "warning: {}; {}",
-            warning.what, warning.advice
+            warning.message, warning.advice
         )));
     }
     text.extend(job.standbys.iter().map(standby_line));
-    text.push_str(&notes::lines(&job.notes, usize::MAX));
+    text.push_str(&notes::lines(&job.row_warnings, usize::MAX));
     text.push('\n');
     let mut table = Table::new(&[
         "VERTEX",
@@ -173,7 +174,7 @@ fn state_sizes(job: &JobDetails) -> String {
     }
 }
 
-fn standby_line(standby: &Standby) -> String {
+fn standby_line(standby: &StandbyInfo) -> String {
     let slot = standby.slot + 1;
     let Some(worker) = &standby.worker else {
         return format!("slot {slot} has no standby: no other worker has a free slot\n");
@@ -197,13 +198,13 @@ fn standby_line(standby: &Standby) -> String {
 
 /// `cancel`.
 pub async fn cancel(args: &JobArgs) -> Result<Exit, Failure> {
-    let client = target::connect(&args.target)?;
+    let client = connect::connect(&args.target)?;
     let id = resolve(&client, &args.id).await?;
     // Cancelling twice cancels once.
-    let call = Call::new(
+    let call = RestRequest::new(
         Method::PATCH,
         format!("/v1/jobs/{id}?mode=cancel"),
-        Safety::Repeatable,
+        Idempotency::Idempotent,
     );
     client.call(&call).await?;
     match args.target.output {
@@ -222,7 +223,7 @@ pub async fn checkpoints(args: &CheckpointsArgs) -> Result<Exit, Failure> {
         Some(CheckpointsCommand::Restore { from, job }) => return super::damage::restore(job, from).await,
         None => {}
     }
-    let client = target::connect(&args.target)?;
+    let client = connect::connect(&args.target)?;
     let id = resolve(&client, args.id.as_deref().unwrap_or_default()).await?;
     show(
         &client,
@@ -233,7 +234,7 @@ pub async fn checkpoints(args: &CheckpointsArgs) -> Result<Exit, Failure> {
     .await
 }
 
-fn checkpoint_table(answer: &Checkpoints) -> String {
+fn checkpoint_table(answer: &CheckpointStatistics) -> String {
     let counts = answer.counts;
     let mut text = format!(
         "{} completed, {} failed, {} in progress, {} restored{}\n",
@@ -306,7 +307,7 @@ fn note(checkpoint: &CheckpointInfo) -> String {
 
 /// `exceptions`.
 pub async fn exceptions(args: &JobArgs) -> Result<Exit, Failure> {
-    let client = target::connect(&args.target)?;
+    let client = connect::connect(&args.target)?;
     let id = resolve(&client, &args.id).await?;
     show(
         &client,
@@ -317,7 +318,7 @@ pub async fn exceptions(args: &JobArgs) -> Result<Exit, Failure> {
     .await
 }
 
-fn exception_text(answer: &Exceptions) -> String {
+fn exception_text(answer: &JobExceptions) -> String {
     if answer.exception_history.entries.is_empty() {
         return "nothing has gone wrong\n".to_owned();
     }

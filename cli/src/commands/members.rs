@@ -2,8 +2,9 @@
 
 use super::print;
 use crate::args::{MembersCommand, Output, Target};
-use crate::client::{Call, Safety, encode, target};
+use crate::connect;
 use crate::exit::{Exit, Failure};
+use holdfast_rest::client::{Idempotency, RestRequest, encode};
 use hyper::Method;
 use serde_json::Value;
 use std::time::Duration;
@@ -24,7 +25,12 @@ pub async fn members(command: &MembersCommand) -> Result<Exit, Failure> {
         } => {
             let path = format!("/v1/members/{id}{}", query(addr, rest_addr.as_deref()));
             let done = |_: &Value| format!("coordinator {id} is a voter now\n");
-            change(target, Call::new(Method::POST, path, Safety::Once), done).await
+            change(
+                target,
+                RestRequest::new(Method::POST, path, Idempotency::NotIdempotent),
+                done,
+            )
+            .await
         }
         MembersCommand::Replace {
             id,
@@ -41,19 +47,34 @@ pub async fn members(command: &MembersCommand) -> Result<Exit, Failure> {
                 ),
             };
             // The next leader goes on where a lost one has stopped.
-            change(target, Call::new(Method::POST, path, Safety::Repeatable), done).await
+            change(
+                target,
+                RestRequest::new(Method::POST, path, Idempotency::Idempotent),
+                done,
+            )
+            .await
         }
         MembersCommand::Remove { id, target } => {
             let done = |_: &Value| {
                 format!("coordinator {id} is no longer a member; its data directory cannot join again\n")
             };
             let path = format!("/v1/members/{id}");
-            change(target, Call::new(Method::DELETE, path, Safety::Once), done).await
+            change(
+                target,
+                RestRequest::new(Method::DELETE, path, Idempotency::NotIdempotent),
+                done,
+            )
+            .await
         }
         MembersCommand::Transfer { id, target } => {
             let done = |_: &Value| format!("coordinator {id} leads now\n");
             let path = format!("/v1/leader/transfer?to={id}");
-            change(target, Call::new(Method::POST, path, Safety::Once), done).await
+            change(
+                target,
+                RestRequest::new(Method::POST, path, Idempotency::NotIdempotent),
+                done,
+            )
+            .await
         }
     }
 }
@@ -63,8 +84,12 @@ fn query(rpc: &str, rest: Option<&str>) -> String {
     format!("?rpc={}{}", encode(rpc), rest.unwrap_or_default())
 }
 
-async fn change(args: &Target, call: Call, done: impl FnOnce(&Value) -> String) -> Result<Exit, Failure> {
-    let client = target::connect(args)?;
+async fn change(
+    args: &Target,
+    call: RestRequest,
+    done: impl FnOnce(&Value) -> String,
+) -> Result<Exit, Failure> {
+    let client = connect::connect(args)?;
     let value = client.call(&call.deadline(DEADLINE).retry_for(RETRY_FOR)).await?;
     match args.output {
         Output::Json => print(&format!("{value}\n")),

@@ -23,9 +23,9 @@ pub use state::state;
 pub use status::status;
 
 use crate::args::{Output, Target};
-use crate::client::{Call, Client, ClientError};
 use crate::exit::{Exit, Failure};
 use holdfast_common::limits::SQL_TEXT_BYTES_MAX;
+use holdfast_rest::client::{RestClient, RestError, RestRequest};
 use holdfast_sql::PlanError;
 use hyper::StatusCode;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -48,10 +48,10 @@ impl From<PlanError> for Failure {
     }
 }
 
-impl From<ClientError> for Failure {
-    fn from(error: ClientError) -> Self {
+impl From<RestError> for Failure {
+    fn from(error: RestError) -> Self {
         let exit = match &error {
-            ClientError::Refused { status, .. } if *status == StatusCode::BAD_REQUEST => Exit::Usage,
+            RestError::Rejected { status, .. } if *status == StatusCode::BAD_REQUEST => Exit::Usage,
             _ => Exit::Error,
         };
         Failure {
@@ -63,12 +63,12 @@ impl From<ClientError> for Failure {
 
 /// Asks; prints the JSON as it came, or what `table` makes of it.
 async fn show<T: DeserializeOwned>(
-    client: &Client,
+    client: &RestClient,
     target: &Target,
     path: &str,
     table: impl FnOnce(&T) -> String,
 ) -> Result<Exit, Failure> {
-    let value = client.call(&Call::get(path)).await?;
+    let value = client.call(&RestRequest::get(path)).await?;
     match target.output {
         Output::Json => print_json(&value)?,
         Output::Table => {

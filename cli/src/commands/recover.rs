@@ -2,15 +2,14 @@
 
 use super::{print, print_json, read_script};
 use crate::args::{Output, Target};
-use crate::client::{Call, Client, Safety, target};
+use crate::connect;
 use crate::exit::{Exit, Failure};
 use crate::output::{Table, colours, moment, or_dash, several, shortened};
 use crate::sql::Script;
 use holdfast_common::{ClusterId, JobId};
-use holdfast_coordinator::api::view::recovery::{
-    JobOutcome, LostCluster, RecoverJobRequest, RecoveredJob, TakeoverRequest,
-};
 use holdfast_coordinator::recovery::{Survivor, is_original};
+use holdfast_rest::client::{Idempotency, RestClient, RestRequest};
+use holdfast_rest::model::{LostCluster, RecoverJobRequest, RecoveredJob, RecoveryOutcome, TakeoverRequest};
 use hyper::Method;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -51,7 +50,7 @@ struct Inputs<'a> {
 /// `recover`.
 pub async fn recover(args: &RecoverArgs) -> Result<Exit, Failure> {
     let inputs = Inputs::read(args)?;
-    let client = target::connect(&args.target)?;
+    let client = connect::connect(&args.target)?;
     let request = TakeoverRequest {
         cluster: args
             .cluster
@@ -70,7 +69,7 @@ pub async fn recover(args: &RecoverArgs) -> Result<Exit, Failure> {
     }
     let masked = jobs
         .iter()
-        .filter(|job| job.outcome == JobOutcome::NeedsScript)
+        .filter(|job| job.outcome == RecoveryOutcome::NeedsScript)
         .count();
     if masked > 0 {
         errors.push(format!(
@@ -137,7 +136,7 @@ impl<'a> Inputs<'a> {
 
     async fn recover_job(
         &self,
-        client: &Client,
+        client: &RestClient,
         cluster: ClusterId,
         id: JobId,
     ) -> Result<RecoveredJob, Failure> {
@@ -145,7 +144,7 @@ impl<'a> Inputs<'a> {
         let mut request = RecoverJobRequest {
             dry_run: self.args.dry_run,
             scripts: Vec::new(),
-            survivor: self.survivor.as_ref().and_then(|survivor| survivor.record(id)),
+            surviving_record: self.survivor.as_ref().and_then(|survivor| survivor.record(id)),
             assume_committed: self.args.assume_committed.contains(&id),
         };
         let job: RecoveredJob = post(client, path.clone(), &request).await?;
@@ -166,25 +165,26 @@ impl<'a> Inputs<'a> {
 }
 
 async fn post<T: DeserializeOwned>(
-    client: &Client,
+    client: &RestClient,
     path: String,
     request: &impl Serialize,
 ) -> Result<T, Failure> {
     let body = serde_json::to_vec(request).map_err(|error| Failure::error(error.to_string()))?;
-    let call = Call::new(Method::POST, path, Safety::Repeatable).header("content-type", "application/json");
+    let call = RestRequest::new(Method::POST, path, Idempotency::Idempotent)
+        .header("content-type", "application/json");
     Ok(client.read(&call.body(body).slow()).await?)
 }
 
 fn report(cluster: ClusterId, jobs: &[RecoveredJob], is_dry_run: bool) -> String {
     let mut table = Table::new(&["JOB", "NAME", "CHECKPOINT", "TAKEN", "SLOTS", "OUTCOME"]);
     let (ended, live): (Vec<&RecoveredJob>, Vec<&RecoveredJob>) =
-        jobs.iter().partition(|job| job.outcome == JobOutcome::Ended);
+        jobs.iter().partition(|job| job.outcome == RecoveryOutcome::Ended);
     for job in &live {
         let outcome = match job.outcome {
-            JobOutcome::Resumes => "resumes",
-            JobOutcome::Stops | JobOutcome::Ended => "completes its stop",
-            JobOutcome::Present => "is here already",
-            JobOutcome::NeedsScript => "needs --script",
+            RecoveryOutcome::Resumes => "resumes",
+            RecoveryOutcome::Stops | RecoveryOutcome::Ended => "completes its stop",
+            RecoveryOutcome::Present => "is here already",
+            RecoveryOutcome::NeedsScript => "needs --script",
         };
         table.row([
             job.jid.to_string(),
@@ -205,7 +205,7 @@ fn report(cluster: ClusterId, jobs: &[RecoveredJob], is_dry_run: bool) -> String
     };
     let resumed = live
         .iter()
-        .filter(|job| job.outcome == JobOutcome::Resumes)
+        .filter(|job| job.outcome == RecoveryOutcome::Resumes)
         .count();
     let counts = format!("{} to resume, {} ended", several(resumed, "job"), ended.len());
     match is_dry_run {

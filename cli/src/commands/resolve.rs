@@ -1,15 +1,15 @@
 //! Which job a command means: by its name, its id, or the beginning of its id.
 
-use crate::client::{Call, Client};
 use crate::exit::Failure;
 use crate::follow::is_over;
-use holdfast_coordinator::api::view::jobs::{JobSummary, JobsOverview};
+use holdfast_rest::client::{RestClient, RestRequest};
+use holdfast_rest::model::{JobSummary, JobsOverview};
 
 /// The job's whole id.
 ///
 /// # Errors
 /// With exit code 2 if the text means no job, or several.
-pub async fn resolve(client: &Client, text: &str) -> Result<String, Failure> {
+pub async fn resolve(client: &RestClient, text: &str) -> Result<String, Failure> {
     let text = text.trim();
     if text.is_empty() {
         return Err(Failure::usage(
@@ -19,7 +19,7 @@ pub async fn resolve(client: &Client, text: &str) -> Result<String, Failure> {
     if text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(text.to_lowercase());
     }
-    let known: JobsOverview = client.read(&Call::get("/v1/jobs/overview")).await?;
+    let known: JobsOverview = client.read(&RestRequest::get("/v1/jobs/overview")).await?;
     choose(text, &known.jobs).map_err(Failure::usage)
 }
 

@@ -2,15 +2,15 @@
 
 use super::lifecycle::absolute;
 use crate::args::RunArgs;
-use crate::client::{Call, Client, ClientError, Safety, encode};
 use crate::exit::{Exit, Failure};
 use crate::random::SystemRandom;
 use crate::sql::{Afterwards, Runner, Script};
 use holdfast_common::clock::Random;
 use holdfast_common::config::load::from_flag;
 use holdfast_common::config::{Resolution, canonical_name, options, resolve_for_job};
-use holdfast_coordinator::api::key_of_job;
 use holdfast_dataflow::compatibility::StateReport;
+use holdfast_rest::client::{Idempotency, RestClient, RestError, RestRequest, encode};
+use holdfast_rest::model::job_idempotency_key;
 use hyper::Method;
 use serde::Deserialize;
 use std::time::Duration;
@@ -42,19 +42,24 @@ pub fn fresh_key() -> String {
 /// # Errors
 /// If it is refused, with line and column.
 pub async fn submit(
-    client: &Client,
+    client: &RestClient,
     sql: &str,
     query: &str,
     key: &str,
     number: usize,
 ) -> Result<Submitted, Failure> {
     let advice = format!("To be sure of one job, repeat `holdfast run` with --idempotency-key {key}");
-    send_submission(client, &submission(sql, query, &key_of_job(key, number)), &advice).await
+    send_submission(
+        client,
+        &submission(sql, query, &job_idempotency_key(key, number)),
+        &advice,
+    )
+    .await
 }
 
 /// The request that submits one job.
-pub(super) fn submission(sql: &str, query: &str, key: &str) -> Call {
-    Call::new(Method::POST, format!("/v1/jobs{query}"), Safety::Repeatable)
+pub(super) fn submission(sql: &str, query: &str, key: &str) -> RestRequest {
+    RestRequest::new(Method::POST, format!("/v1/jobs{query}"), Idempotency::Idempotent)
         .header("content-type", "application/sql")
         .header("idempotency-key", key)
         .body(sql.to_owned())
@@ -63,12 +68,14 @@ pub(super) fn submission(sql: &str, query: &str, key: &str) -> Call {
 
 /// Sends it. `advice` says what to do if the outcome is unknown.
 pub(super) async fn send_submission(
-    client: &Client,
-    call: &Call,
+    client: &RestClient,
+    call: &RestRequest,
     advice: &str,
 ) -> Result<Submitted, Failure> {
     client.read(call).await.map_err(|error| match error {
-        ClientError::Unknown(reason) => Failure::from(ClientError::Unknown(format!("{reason}. {advice}"))),
+        RestError::OutcomeUnknown(reason) => {
+            Failure::from(RestError::OutcomeUnknown(format!("{reason}. {advice}")))
+        }
         other => Failure::from(other),
     })
 }

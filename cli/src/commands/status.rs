@@ -2,15 +2,15 @@
 
 use super::show;
 use crate::args::Target;
-use crate::client::target;
+use crate::connect;
 use crate::exit::{Exit, Failure};
 use crate::output::{Table, colours, or_dash, several, span};
-use holdfast_coordinator::api::view::cluster::ClusterInfo;
+use holdfast_rest::model::ClusterInfo;
 use std::fmt::Write;
 
 /// `status`. Fails (code 1) if no coordinator answers; a missing leader is shown, not an error.
 pub async fn status(args: &Target) -> Result<Exit, Failure> {
-    let client = target::connect(args)?;
+    let client = connect::connect(args)?;
     show(&client, args, "/v1/cluster", text).await
 }
 
@@ -88,7 +88,7 @@ fn text(cluster: &ClusterInfo) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_coordinator::api::view::cluster::{CoordinatorInfo, WorkerInfo};
+    use holdfast_rest::model::{CoordinatorInfo, WorkerInfo};
 
     #[test]
     fn the_status_shows_members_and_workers() {

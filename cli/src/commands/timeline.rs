@@ -1,10 +1,10 @@
 //! `job --timeline`: a job's failovers, updates and rescales as text, oldest first.
 
 use crate::output::{count, moment, span};
-use holdfast_coordinator::api::view::timeline::{EventInfo, Timeline};
+use holdfast_rest::model::{TimelineEventInfo, TimelineInfo};
 use std::fmt::Write;
 
-pub(super) fn text(timeline: &Timeline) -> String {
+pub(super) fn text(timeline: &TimelineInfo) -> String {
     if timeline.events.is_empty() {
         return "no restart and no leader change\n".to_owned();
     }
@@ -12,7 +12,7 @@ pub(super) fn text(timeline: &Timeline) -> String {
     events.join("\n")
 }
 
-fn event(event: &EventInfo) -> String {
+fn event(event: &TimelineEventInfo) -> String {
     let at = moment(i64::try_from(event.start_time).unwrap_or(0));
     let length = if event.open {
         "under way".to_owned()
@@ -27,9 +27,9 @@ fn event(event: &EventInfo) -> String {
     let lines = [
         ("cause", Some(event.cause.replace('\n', " "))),
         ("phases", Some(phases.join(", "))),
-        ("output silent", event.output_silent.map(span)),
+        ("output silent", event.output_gap.map(span)),
         ("between checkpoints", event.checkpoint_gap.map(span)),
-        ("rows worked again", event.rows_repeated.map(count)),
+        ("rows worked again", event.rows_reprocessed.map(count)),
         (
             "tasks restarted",
             event.tasks_restarted.map(|tasks| count(tasks.into())),
@@ -49,12 +49,12 @@ mod tests {
 
     #[test]
     fn an_event_has_one_line_for_its_title_and_one_for_each_figure() {
-        let restart = EventInfo {
+        let restart = TimelineEventInfo {
             title: "restart".to_owned(),
             cause: "a task\nfailed".to_owned(),
             duration: 32,
-            output_silent: Some(71),
-            ..EventInfo::default()
+            output_gap: Some(71),
+            ..TimelineEventInfo::default()
         };
         let text = event(&restart);
         let lines: Vec<&str> = text.lines().collect();

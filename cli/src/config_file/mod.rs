@@ -1,13 +1,9 @@
 //! Reading a process's configuration: file, environment, flags. Everything that is wrong is told at once, each with its place.
 
-mod parse;
-mod write;
-
-pub use write::{to_yaml, yaml_lines};
-
 use crate::commands::print;
 use crate::exit::{Exit, Failure};
 use crate::process::log_filter;
+use holdfast_common::config::file::{ParsedFile, decode, parse};
 use holdfast_common::config::load::{
     Entry, LoadError, Loaded, assemble, from_environment, from_flag, in_order,
 };
@@ -21,7 +17,10 @@ use std::path::Path;
 /// # Errors
 /// With exit code 2 and the places of all that is refused.
 pub fn load(file: Option<&Path>, flags: &[String]) -> Result<Loaded, Failure> {
-    let (mut entries, mut refused) = file.map(read).transpose()?.unwrap_or_default();
+    let ParsedFile {
+        mut entries,
+        errors: mut refused,
+    } = file.map(read).transpose()?.unwrap_or_default();
     let (variables, unknown) = from_environment(variables());
     entries.extend(variables);
     refused.extend(unknown);
@@ -39,8 +38,8 @@ pub fn load(file: Option<&Path>, flags: &[String]) -> Result<Loaded, Failure> {
 /// # Errors
 /// As [`load`].
 pub fn load_file(path: &Path) -> Result<Loaded, Failure> {
-    let (entries, refused) = read(path)?;
-    checked(&entries, refused)
+    let parsed = read(path)?;
+    checked(&parsed.entries, parsed.errors)
 }
 
 /// `config check`: what a start would refuse, then what is set, and what is missing.
@@ -106,12 +105,12 @@ fn variables() -> impl Iterator<Item = (String, String)> {
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
 }
 
-fn read(path: &Path) -> Result<(Vec<Entry>, Vec<LoadError>), Failure> {
+fn read(path: &Path) -> Result<ParsedFile, Failure> {
     let shown = path.display().to_string();
     let unread = |reason: String| Failure::usage(format!("cannot read configuration file {shown}: {reason}"));
     let bytes = std::fs::read(path).map_err(|e| unread(e.to_string()))?;
-    let text = parse::decode(&bytes).map_err(unread)?;
-    parse::parse(&shown, &text).map_err(Failure::usage)
+    let text = decode(&bytes).map_err(|e| unread(e.to_string()))?;
+    parse(&shown, &text).map_err(|e| Failure::usage(e.to_string()))
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! Files as people have them.
 #![allow(clippy::unwrap_used)]
 use super::*;
+use holdfast_common::config::file::to_yaml;
 
 fn loaded(text: &str) -> Result<Configuration, String> {
-    let (entries, refused) = parse::parse("h.yaml", text)?;
-    let loaded = checked(&entries, refused);
+    let parsed = parse("h.yaml", text).map_err(|e| e.to_string())?;
+    let loaded = checked(&parsed.entries, parsed.errors);
     loaded.map(|loaded| loaded.config).map_err(|e| e.message)
 }
 
@@ -56,7 +57,7 @@ fn what_is_written_reads_back() {
         ),
     ])
     .unwrap();
-    let text = parse::decode(to_yaml(&config).as_bytes()).unwrap();
+    let text = decode(to_yaml(&config).as_bytes()).unwrap();
     assert_eq!(loaded(&text).unwrap(), config);
 }
 
@@ -78,16 +79,16 @@ fn files_of_flink_open_as_they_are_saved() {
         "rest.port: 9000\ntaskmanager.numberOfTaskSlots: 4\nmetrics.reporter.x.filter: *\nweb.timeout: 1\n",
         "rest.port: 9000\ntaskmanager.numberOfTaskSlots: 4\npipeline.classpaths:\n  - a\n  - b\n",
     ] {
-        let text = parse::decode(text.as_bytes()).unwrap();
+        let text = decode(text.as_bytes()).unwrap();
         assert_eq!(loaded(&text), Ok(expected.clone()), "{text}");
     }
     let wide: Vec<u8> = "\u{feff}rest.port: 9000"
         .encode_utf16()
         .flat_map(u16::to_le_bytes)
         .collect();
-    assert_eq!(parse::decode(&wide), Ok("rest.port: 9000".to_owned()));
-    let error = parse::decode(b"a: 1\nb: \xe9\n").unwrap_err();
-    assert!(error.starts_with("line 2 is no UTF-8 text"), "{error}");
+    assert_eq!(decode(&wide), Ok("rest.port: 9000".to_owned()));
+    let error = decode(b"a: 1\nb: \xe9\n").unwrap_err().to_string();
+    assert!(error.starts_with("line 2 is not valid UTF-8"), "{error}");
 }
 
 #[test]

@@ -3,9 +3,9 @@
 use super::cluster::Cluster;
 use super::job;
 use crate::args::DrillCase as Case;
-use crate::client::{Call, Safety};
 use crate::commands::fresh_key;
 use crate::exit::Failure;
+use holdfast_rest::client::{Idempotency, RestRequest};
 use hyper::Method;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -92,16 +92,16 @@ impl Change {
     /// # Errors
     /// If it is refused, fails, or is not over in time.
     pub async fn carry_out(&self, cluster: &Cluster, job: &str, timeout: Duration) -> Result<i64, Failure> {
-        let request = Call::new(
+        let request = RestRequest::new(
             Method::POST,
             format!("/v1/jobs/{job}/{}", self.route),
-            Safety::Repeatable,
+            Idempotency::Idempotent,
         )
         .header("content-type", self.content_type)
         .header("idempotency-key", &self.id)
         .body(self.body.clone());
         cluster.call(&request).await?;
-        let status = Call::get(format!("/v1/jobs/{job}/operations/{}", self.id));
+        let status = RestRequest::get(format!("/v1/jobs/{job}/operations/{}", self.id));
         let give_up = Instant::now() + timeout;
         loop {
             let operation: Value = cluster.call(&status).await?;

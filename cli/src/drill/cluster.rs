@@ -2,10 +2,10 @@
 
 use super::storage;
 use crate::args::{DrillArgs, UpArgs};
-use crate::client::credentials::{self, Credentials};
-use crate::client::{Call, Client, Outcome, Safety, target};
 use crate::commands::{fresh_key, submit};
 use crate::config_file;
+use crate::connect;
+use crate::connect::credentials;
 use crate::exit::Failure;
 use crate::files::{ClusterFile, PidStamp, ProcessEntry, cluster_path, read_json};
 use crate::links::{Links, Remote, place, through_relays};
@@ -15,9 +15,8 @@ use crate::random::SystemRandom;
 use crate::up::local::{self, Local};
 use holdfast_common::clock::Random;
 use holdfast_common::config::{ConfigError, Configuration, options};
-use holdfast_coordinator::api::view::checkpoints::Checkpoints;
-use holdfast_coordinator::api::view::cluster::ClusterInfo;
-use holdfast_coordinator::api::view::jobs::{Exceptions, JobDetails};
+use holdfast_rest::client::{AttemptOutcome, Idempotency, RestClient, RestRequest};
+use holdfast_rest::model::{CheckpointStatistics, ClusterInfo, JobDetails, JobExceptions};
 use holdfast_runtime::security::Endpoint;
 use holdfast_runtime::tls::TlsContext;
 use hyper::Method;
@@ -48,7 +47,7 @@ pub struct Cluster {
     /// The links, if they can be cut.
     pub links: Option<Links>,
     rest: Vec<String>,
-    client: Client,
+    client: RestClient,
     own: Option<(Local, PathBuf)>,
 }
 
@@ -109,7 +108,7 @@ impl Cluster {
         let Some(running) = prepared.start(stopping).await? else {
             return Ok(abandoned(&home));
         };
-        let credentials = match Credentials::of_directory(&dir) {
+        let credentials = match credentials::of_directory(&dir) {
             Ok(credentials) => credentials,
             Err(failure) => {
                 running.stop().await;
@@ -121,7 +120,7 @@ impl Cluster {
             settings,
             rpc,
             links,
-            client: Client::new(rest.clone(), credentials),
+            client: RestClient::new(rest.clone(), credentials),
             rest,
             own: Some((running, home)),
         }))
@@ -134,9 +133,9 @@ impl Cluster {
     pub async fn of_directory(dir: &Path) -> Result<Self, Failure> {
         let dir = std::fs::canonicalize(dir)
             .map_err(|e| Failure::usage(format!("cannot use {}: {e}", dir.display())))?;
-        let rest = target::of_directory(&dir)?;
+        let rest = connect::of_directory(&dir)?;
         let file: ClusterFile = read_json(&cluster_path(&dir))?.unwrap_or_default();
-        let client = target::client_of(&dir)?;
+        let client = connect::client_of(&dir)?;
         let settings = in_force(&client).await?;
         let links = Remote::of_directory(&dir)?.map(Links::There);
         Ok(Self {
@@ -201,8 +200,14 @@ impl Cluster {
     }
 
     async fn ask<T: DeserializeOwned>(&self, address: &str, path: &str) -> Option<T> {
-        match self.client.ask(address, &Call::get(path), ANSWER).await {
-            Outcome::Answer { status, body, .. } if status.is_success() => serde_json::from_slice(&body).ok(),
+        match self
+            .client
+            .send_once(address, &RestRequest::get(path), ANSWER)
+            .await
+        {
+            AttemptOutcome::Response { status, body, .. } if status.is_success() => {
+                serde_json::from_slice(&body).ok()
+            }
             _ => None,
         }
     }
@@ -225,8 +230,11 @@ impl Cluster {
                 if (info.leader, info.term) != (leader.leader, leader.term) {
                     return Err(format!("{name} does not follow the leader"));
                 }
-                let health = self.client.ask(rest, &Call::get("/health"), ANSWER).await;
-                if !matches!(health, Outcome::Answer { status, .. } if status.is_success()) {
+                let health = self
+                    .client
+                    .send_once(rest, &RestRequest::get("/health"), ANSWER)
+                    .await;
+                if !matches!(health, AttemptOutcome::Response { status, .. } if status.is_success()) {
                     return Err(format!("{name} is not well: {health}"));
                 }
             }
@@ -244,22 +252,25 @@ impl Cluster {
     /// # Errors
     /// If nobody answers.
     pub async fn job(&self, id: &str) -> Result<JobDetails, Failure> {
-        Ok(self.client.read(&Call::get(format!("/v1/jobs/{id}"))).await?)
+        Ok(self
+            .client
+            .read(&RestRequest::get(format!("/v1/jobs/{id}")))
+            .await?)
     }
 
     /// The job's checkpoints.
     ///
     /// # Errors
     /// If nobody answers.
-    pub async fn checkpoints(&self, id: &str) -> Result<Checkpoints, Failure> {
-        let call = Call::get(format!("/v1/jobs/{id}/checkpoints"));
+    pub async fn checkpoints(&self, id: &str) -> Result<CheckpointStatistics, Failure> {
+        let call = RestRequest::get(format!("/v1/jobs/{id}/checkpoints"));
         Ok(self.client.read(&call).await?)
     }
 
     /// The job's last failure, if it had one and somebody answers.
     pub async fn exception(&self, id: &str) -> Option<String> {
-        let call = Call::get(format!("/v1/jobs/{id}/exceptions"));
-        let exceptions: Exceptions = self.client.read(&call).await.ok()?;
+        let call = RestRequest::get(format!("/v1/jobs/{id}/exceptions"));
+        let exceptions: JobExceptions = self.client.read(&call).await.ok()?;
         exceptions.root_exception
     }
 
@@ -277,13 +288,13 @@ impl Cluster {
     ///
     /// # Errors
     /// If it is refused, or nobody answers.
-    pub async fn call(&self, call: &Call) -> Result<serde_json::Value, Failure> {
+    pub async fn call(&self, call: &RestRequest) -> Result<serde_json::Value, Failure> {
         Ok(self.client.call(call).await?)
     }
 
     /// Cancels the job, if the cluster can.
     pub async fn cancel(&self, id: &str) {
-        let call = Call::new(Method::PATCH, format!("/v1/jobs/{id}"), Safety::Repeatable);
+        let call = RestRequest::new(Method::PATCH, format!("/v1/jobs/{id}"), Idempotency::Idempotent);
         if let Err(error) = self.client.call(&call).await {
             say!("the drill's job {id} could not be cancelled: {error}");
         }
@@ -365,8 +376,8 @@ struct Setting {
 }
 
 /// The settings of a running coordinator: only itself knows what its environment has laid over its file.
-async fn in_force(client: &Client) -> Result<Configuration, Failure> {
-    let shown: Vec<Setting> = client.read(&Call::get("/v1/jobmanager/config")).await?;
+async fn in_force(client: &RestClient) -> Result<Configuration, Failure> {
+    let shown: Vec<Setting> = client.read(&RestRequest::get("/v1/jobmanager/config")).await?;
     Configuration::from_pairs(shown.iter().map(|s| (&s.key, &s.value)))
         .map_err(|e| Failure::error(format!("the cluster runs with settings of another version: {e}")))
 }

@@ -10,7 +10,7 @@ use crate::links::{Cut, Links, place};
 use crate::pids;
 use crate::random::SystemRandom;
 use holdfast_common::clock::Random;
-use holdfast_coordinator::api::view::cluster::ClusterInfo;
+use holdfast_rest::model::ClusterInfo;
 use nix::sys::signal::Signal;
 use std::collections::BTreeSet;
 use std::path::PathBuf;

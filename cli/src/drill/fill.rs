@@ -27,7 +27,7 @@ pub async fn wait(
     let mut filled_ms = None;
     loop {
         let job = cluster.job(id).await?;
-        if job.end_time > 0 || job.standstill.is_some() || grown_at.elapsed() > timeout {
+        if job.end_time > 0 || job.blocked.is_some() || grown_at.elapsed() > timeout {
             let reason = cluster.exception(id).await;
             return Err(Failure::error(format!(
                 "the job is {} and has no checkpoint of its {keys} keys, of which it has read about {}: {}; try a smaller \

@@ -19,8 +19,7 @@ use crate::args::DrillCase as Case;
 use crate::exit::Failure;
 use crate::random::SystemRandom;
 use holdfast_common::clock::Random;
-use holdfast_coordinator::api::view::cluster::ClusterInfo;
-use holdfast_coordinator::api::view::jobs::JobDetails;
+use holdfast_rest::model::{ClusterInfo, JobDetails, VertexInfo};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -526,7 +525,7 @@ fn running(job: &JobDetails) -> Result<(), String> {
 
 /// When each task started.
 fn starts(job: &JobDetails) -> Vec<(String, u32, i64)> {
-    let of = |v: &holdfast_coordinator::api::view::tasks::VertexInfo| {
+    let of = |v: &VertexInfo| {
         let tasks = v.subtasks.iter().map(|s| (v.id.clone(), s.subtask, s.start_time));
         tasks.collect::<Vec<_>>()
     };

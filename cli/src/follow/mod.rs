@@ -4,16 +4,15 @@ mod causes;
 pub mod notes;
 mod progress;
 
-use crate::client::{Call, Client, ClientError};
 use crate::commands::print;
 use crate::exit::{Exit, Failure};
 use crate::news::{self, News};
 use crate::output::{colours, count, for_terminal, several, span};
 use causes::Causes;
-use holdfast_coordinator::api::view::checkpoints::Checkpoints;
-use holdfast_coordinator::api::view::cluster::ClusterInfo;
-use holdfast_coordinator::api::view::jobs::{Exceptions, JobDetails, JobsOverview};
-use holdfast_coordinator::api::view::notes::NoteInfo;
+use holdfast_rest::client::{RestClient, RestError, RestRequest};
+use holdfast_rest::model::{
+    CheckpointStatistics, ClusterInfo, JobDetails, JobExceptions, JobsOverview, RowWarning,
+};
 use progress::{Progress, live, plain};
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -51,7 +50,7 @@ pub struct End {
     /// Attempts after the first.
     pub restarts: u32,
     /// What happened to its rows besides.
-    pub notes: Vec<NoteInfo>,
+    pub notes: Vec<RowWarning>,
 }
 
 impl End {
@@ -116,7 +115,7 @@ impl Show {
 /// # Errors
 /// If a job is not known (any more), or the whole cluster is silent for two minutes.
 pub async fn follow(
-    client: &Client,
+    client: &RestClient,
     jobs: &[String],
     show: Show,
     mut news: Option<News>,
@@ -190,28 +189,30 @@ fn end(id: String, progress: Progress) -> End {
 
 /// Looks at every job that has not ended. Empty if the cluster gives no answer now.
 async fn look(
-    client: &Client,
+    client: &RestClient,
     jobs: &[String],
     ends: &BTreeMap<String, End>,
     before: &mut BTreeMap<String, Before>,
 ) -> Result<Vec<(String, Progress)>, Failure> {
     let cluster = client
-        .read::<ClusterInfo>(&Call::get("/v1/cluster").deadline(QUICK))
+        .read::<ClusterInfo>(&RestRequest::get("/v1/cluster").deadline(QUICK))
         .await
         .ok();
     let mut looked = Vec::new();
     for id in jobs.iter().filter(|id| !ends.contains_key(*id)) {
         let details: JobDetails = match client
-            .read(&Call::get(format!("/v1/jobs/{id}")).deadline(QUICK))
+            .read(&RestRequest::get(format!("/v1/jobs/{id}")).deadline(QUICK))
             .await
         {
             Ok(details) => details,
-            Err(error @ (ClientError::Refused { .. } | ClientError::Strange(_))) => return Err(error.into()),
+            Err(error @ (RestError::Rejected { .. } | RestError::UnexpectedResponse(_))) => {
+                return Err(error.into());
+            }
             Err(_) => continue,
         };
         let path = format!("/v1/jobs/{id}/checkpoints");
         let checkpoints = client
-            .read::<Checkpoints>(&Call::get(path).deadline(QUICK))
+            .read::<CheckpointStatistics>(&RestRequest::get(path).deadline(QUICK))
             .await
             .ok();
         let now = Instant::now();
@@ -234,7 +235,7 @@ async fn look(
 
 /// A line for every new cause of a restart, or of not starting.
 async fn restarted(
-    client: &Client,
+    client: &RestClient,
     looked: &[(String, Progress)],
     causes: &mut BTreeMap<String, Causes>,
 ) -> Vec<String> {
@@ -249,7 +250,10 @@ async fn restarted(
         }
         let path = format!("/v1/jobs/{id}/exceptions?maxExceptions=1");
         // Without an answer the next look asks again.
-        if let Ok(answer) = client.read::<Exceptions>(&Call::get(path).deadline(QUICK)).await {
+        if let Ok(answer) = client
+            .read::<JobExceptions>(&RestRequest::get(path).deadline(QUICK))
+            .await
+        {
             let line = causes.take(progress, answer.root_exception.as_deref());
             lines.extend(line.map(|line| line + "\n"));
         }
@@ -305,7 +309,7 @@ fn print_news(looked: &[(String, Progress)], before: &mut BTreeMap<String, Befor
 }
 
 /// Prints how every job ended, and why if it failed.
-pub async fn report(client: &Client, ends: &[End]) {
+pub async fn report(client: &RestClient, ends: &[End]) {
     for end in ends {
         print(&format!(
             "{} {}: {} rows in, {} rows out, {}, {} (job {})\n",
@@ -323,7 +327,7 @@ pub async fn report(client: &Client, ends: &[End]) {
 }
 
 /// As [`report`] for programs: one object a line; why a job failed goes to standard error.
-pub async fn report_json(client: &Client, ends: &[End]) {
+pub async fn report_json(client: &RestClient, ends: &[End]) {
     for end in ends {
         print(&format!("{}\n", end.json()));
         tell_why(client, end).await;
@@ -331,8 +335,8 @@ pub async fn report_json(client: &Client, ends: &[End]) {
 }
 
 /// Says why jobs that are left behind do not run: what was said of it may be long ago. Of all jobs, if none is named.
-pub async fn tell_unfinished(client: &Client, job: Option<&str>) {
-    let overview = Call::get("/v1/jobs/overview").deadline(LEAVING);
+pub async fn tell_unfinished(client: &RestClient, job: Option<&str>) {
+    let overview = RestRequest::get("/v1/jobs/overview").deadline(LEAVING);
     let Ok(known) = client.read::<JobsOverview>(&overview).await else {
         return;
     };
@@ -341,7 +345,7 @@ pub async fn tell_unfinished(client: &Client, job: Option<&str>) {
     for job in restarting.filter(|job| is_meant(&job.jid)) {
         let path = format!("/v1/jobs/{}/exceptions?maxExceptions=1", job.jid);
         let answer = client
-            .read::<Exceptions>(&Call::get(path).deadline(LEAVING))
+            .read::<JobExceptions>(&RestRequest::get(path).deadline(LEAVING))
             .await;
         if let Some(reason) = answer.ok().and_then(|answer| answer.root_exception) {
             let restarts = several(job.restarts as usize, "restart");
@@ -351,12 +355,12 @@ pub async fn tell_unfinished(client: &Client, job: Option<&str>) {
     }
 }
 
-async fn tell_why(client: &Client, end: &End) {
+async fn tell_why(client: &RestClient, end: &End) {
     if end.state != "FAILED" {
         return;
     }
-    let call = Call::get(format!("/v1/jobs/{}/exceptions", end.id));
-    match client.read::<Exceptions>(&call).await {
+    let call = RestRequest::get(format!("/v1/jobs/{}/exceptions", end.id));
+    match client.read::<JobExceptions>(&call).await {
         Ok(answer) => {
             let reason = answer
                 .root_exception

@@ -1,14 +1,14 @@
 //! What happened to a job's rows besides being read and written, in lines that stand below the job's own.
 
 use crate::output::{count, for_terminal};
-use holdfast_coordinator::api::view::notes::NoteInfo;
+use holdfast_rest::model::RowWarning;
 
 /// Kinds that the end of a run shows.
 pub const KINDS_SHOWN: usize = 5;
 
 /// The lines for the first so many kinds, and for how many more there are.
 #[must_use]
-pub fn lines(notes: &[NoteInfo], limit: usize) -> String {
+pub fn lines(notes: &[RowWarning], limit: usize) -> String {
     let shown = notes.iter().take(limit).map(|note| for_terminal(&line(note)));
     let mut text: String = shown.collect();
     match notes.len().saturating_sub(limit) {
@@ -19,9 +19,9 @@ pub fn lines(notes: &[NoteInfo], limit: usize) -> String {
     text
 }
 
-fn line(note: &NoteInfo) -> String {
-    let mut text = format!("note: {}: {}", note.what, count(note.count));
-    match (note.first.as_str(), note.advice.as_str()) {
+fn line(note: &RowWarning) -> String {
+    let mut text = format!("note: {}: {}", note.message, count(note.count));
+    match (note.first_example.as_str(), note.advice.as_str()) {
         ("", "") => {}
         ("", advice) => text.push_str(&format!(" ({advice})")),
         // It names the option that avoids it.
@@ -34,11 +34,11 @@ fn line(note: &NoteInfo) -> String {
 mod tests {
     use super::*;
 
-    fn note(what: &str, first: &str, advice: &str) -> NoteInfo {
-        NoteInfo {
-            what: what.into(),
+    fn note(what: &str, first: &str, advice: &str) -> RowWarning {
+        RowWarning {
+            message: what.into(),
             count: 1_200,
-            first: first.into(),
+            first_example: first.into(),
             advice: advice.into(),
         }
     }

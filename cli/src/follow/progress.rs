@@ -1,12 +1,9 @@
 //! A job at one look, and the lines that tell of it. Pure.
 
 use crate::output::{LINE_CHARS, bytes, count, painted, several, span, watermark};
-use holdfast_coordinator::api::view::checkpoints::Checkpoints;
-use holdfast_coordinator::api::view::cluster::ClusterInfo;
-use holdfast_coordinator::api::view::damage::DamageInfo;
-use holdfast_coordinator::api::view::jobs::JobDetails;
-use holdfast_coordinator::api::view::notes::NoteInfo;
-use holdfast_coordinator::api::view::standstill::Standstill;
+use holdfast_rest::model::{
+    BlockedInfo, CheckpointStatistics, ClusterInfo, DamageInfo, JobDetails, RowWarning,
+};
 use std::fmt::Write;
 
 /// A job at one look.
@@ -39,9 +36,9 @@ pub struct Progress {
     /// Milliseconds since its submission, or that it took.
     pub duration: u64,
     /// What happened to its rows besides.
-    pub notes: Vec<NoteInfo>,
+    pub notes: Vec<RowWarning>,
     /// The permanent error at which it stands still.
-    pub standstill: Option<Standstill>,
+    pub standstill: Option<BlockedInfo>,
     /// The damaged checkpoints with which it waits.
     pub damage: Option<DamageInfo>,
 }
@@ -62,7 +59,7 @@ impl Progress {
     #[must_use]
     pub fn of(
         job: &JobDetails,
-        checkpoints: Option<&Checkpoints>,
+        checkpoints: Option<&CheckpointStatistics>,
         cluster: Option<&ClusterInfo>,
         rate: Option<u64>,
     ) -> Self {
@@ -72,7 +69,7 @@ impl Progress {
             state: job.state.clone(),
             attempt: job.attempt,
             restarts: job.restarts,
-            standstill: job.standstill.clone(),
+            standstill: job.blocked.clone(),
             damage: job.damage.clone(),
             records_in: job.records_in,
             records_out: job.records_out,
@@ -87,7 +84,7 @@ impl Progress {
             leader: cluster.and_then(|c| c.leader),
             lacks: cluster.and_then(|c| lacks(job, c)),
             duration: u64::try_from(job.duration).unwrap_or(0),
-            notes: job.notes.clone(),
+            notes: job.row_warnings.clone(),
         }
     }
 }

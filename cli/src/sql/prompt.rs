@@ -1,7 +1,7 @@
 //! The prompt: statements of several lines, completion and history.
 
 use super::{Runner, Script};
-use crate::client::target;
+use crate::connect;
 use crate::exit::{Exit, Failure};
 use holdfast_common::config::{Scope, options};
 use holdfast_common::secrets::hide_script;
@@ -43,7 +43,7 @@ pub async fn converse(mut script: Script, mut runner: Runner) -> Result<Exit, Fa
         say!("cannot read the history in {}: {error}", file.display());
     }
     say!("Statements end with a semicolon. HELP lists them, Tab completes, QUIT leaves.");
-    if let Err(failure) = target::connect(&runner.target) {
+    if let Err(failure) = connect::connect(&runner.target) {
         say!("note: {}", failure.message);
     }
     loop {

@@ -3,13 +3,12 @@
 use super::screen::{self, Screen};
 use super::tableau::{Tableau, printable};
 use crate::args::Output;
-use crate::client::{Call, Client, ClientError, Safety, encode};
 use crate::commands::print;
 use crate::exit::{Exit, Failure};
 use crate::follow::notes;
 use crate::output::several;
-use holdfast_coordinator::api::view::jobs::JobDetails;
-use holdfast_coordinator::api::view::results::ResultPage;
+use holdfast_rest::client::{Idempotency, RestClient, RestError, RestRequest, encode};
+use holdfast_rest::model::{JobDetails, ResultPage};
 use hyper::Method;
 use serde_json::json;
 use std::io::IsTerminal;
@@ -71,7 +70,7 @@ impl Queries {
     }
 
     /// Shows rows until all queries have ended. After an error or an interruption [`Self::cancel`] ends the others.
-    pub async fn show(&mut self, client: &Client, output: Output) -> Result<(), Failure> {
+    pub async fn show(&mut self, client: &RestClient, output: Output) -> Result<(), Failure> {
         let mut turn = 0;
         while !self.open.is_empty() {
             turn %= self.open.len();
@@ -107,19 +106,19 @@ impl Queries {
     }
 
     /// Prints, and keeps the queries alive while a pager holds the output up.
-    async fn write(&self, client: &Client, text: String) {
+    async fn write(&self, client: &RestClient, text: String) {
         let mut writing = tokio::task::spawn_blocking(move || print(&text));
         while tokio::time::timeout(KEEP_ALIVE, &mut writing).await.is_err() {
             for query in &self.open {
                 let path = format!("/v1/jobs/{}/result?limit=0&wait=0", query.job);
                 // The next fetch tells if anything is wrong.
-                let _ = client.call(&Call::get(path).deadline(QUICK)).await;
+                let _ = client.call(&RestRequest::get(path).deadline(QUICK)).await;
             }
         }
     }
 
     /// Ends all queries.
-    pub async fn cancel(self, client: &Client, output: Output) {
+    pub async fn cancel(self, client: &RestClient, output: Output) {
         for mut query in self.open {
             query.close(client, output, false).await;
         }
@@ -134,7 +133,7 @@ fn cause(page: &ResultPage) -> String {
 }
 
 impl Query {
-    async fn fetch(&mut self, client: &Client, mut wait_ms: usize) -> Result<ResultPage, Failure> {
+    async fn fetch(&mut self, client: &RestClient, mut wait_ms: usize) -> Result<ResultPage, Failure> {
         if self.screen.as_ref().is_some_and(Screen::is_behind) {
             wait_ms = screen::PAUSE.as_millis() as usize;
         }
@@ -142,10 +141,12 @@ impl Query {
         if let Some(cursor) = &self.cursor {
             path += &format!("&cursor={}", encode(cursor));
         }
-        let call = Call::get(path).deadline(SILENCE_MAX).retry_for(SILENCE_MAX);
+        let call = RestRequest::get(path)
+            .deadline(SILENCE_MAX)
+            .retry_for(SILENCE_MAX);
         let mut page: ResultPage = client.read(&call).await?;
         // A table counts its rows, and not the changes that lead to them.
-        if !(self.as_table && page.changes) {
+        if !(self.as_table && page.is_changelog) {
             page.rows.truncate(self.limit.saturating_sub(self.rows));
         }
         self.rows += page.rows.len();
@@ -182,7 +183,7 @@ impl Query {
 
     /// A page's rows, under a header unless the rows above are this query's.
     fn text(&mut self, page: &ResultPage, output: Output, on_screen: &mut Option<String>) -> String {
-        if self.as_table && page.changes {
+        if self.as_table && page.is_changelog {
             let new = || Screen::new(&page.columns, self.limit, self.text_width);
             return self.screen.get_or_insert_with(new).apply(&page.rows);
         }
@@ -207,17 +208,23 @@ impl Query {
     }
 
     /// Cancels the job unless it `has_ended`, and says how many rows were shown and which were left out.
-    async fn close(&mut self, client: &Client, output: Output, has_ended: bool) {
+    async fn close(&mut self, client: &RestClient, output: Output, has_ended: bool) {
         if let Some(screen) = self.screen.take() {
             screen.close();
         }
         let path = format!("/v1/jobs/{}", self.job);
-        let details = client.read::<JobDetails>(&Call::get(&path).deadline(QUICK)).await;
+        let details = client
+            .read::<JobDetails>(&RestRequest::get(&path).deadline(QUICK))
+            .await;
         if !has_ended {
-            let call = Call::new(Method::PATCH, format!("{path}?mode=cancel"), Safety::Repeatable);
+            let call = RestRequest::new(
+                Method::PATCH,
+                format!("{path}?mode=cancel"),
+                Idempotency::Idempotent,
+            );
             match client.call(&call.deadline(QUICK)).await {
                 // A job that has ended meanwhile is refused.
-                Ok(_) | Err(ClientError::Refused { .. }) => {}
+                Ok(_) | Err(RestError::Rejected { .. }) => {}
                 Err(error) => say!(
                     "job {} runs until the cluster misses its client: {error}",
                     self.job
@@ -235,8 +242,11 @@ impl Query {
                 several(self.rows, "row")
             ));
         }
-        if let Some(details) = details.ok().filter(|details| !details.notes.is_empty()) {
-            say!("{}", notes::lines(&details.notes, notes::KINDS_SHOWN).trim_end());
+        if let Some(details) = details.ok().filter(|details| !details.row_warnings.is_empty()) {
+            say!(
+                "{}",
+                notes::lines(&details.row_warnings, notes::KINDS_SHOWN).trim_end()
+            );
         }
     }
 }

@@ -4,16 +4,17 @@ use super::query::Queries;
 use super::script::Script;
 use super::tableau::{self, printable};
 use crate::args::{JobArgs, Output, Target};
-use crate::client::{Call, Client, target};
 use crate::commands::lifecycle::{self, operation, report};
 use crate::commands::{self, Submitted, explain, planned_there, print, reader_gone};
+use crate::connect;
 use crate::exit::{Exit, Failure};
 use crate::follow::{self, Show};
 use crate::news::News;
 use crate::output::moment_or_dash;
 use crate::results;
 use holdfast_common::config::options::{RECOVERY_PATH, SAVEPOINT_DIR};
-use holdfast_coordinator::api::view::jobs::JobsOverview;
+use holdfast_rest::client::{RestClient, RestRequest};
+use holdfast_rest::model::JobsOverview;
 use holdfast_sql::{JobKind, JobScript, ScriptStep, StopJob, StopMode};
 use serde_json::json;
 use std::io::IsTerminal;
@@ -92,8 +93,8 @@ impl Runner {
         Ok(self)
     }
 
-    fn client(&self) -> Result<Client, Failure> {
-        target::connect(&self.target)
+    fn client(&self) -> Result<RestClient, Failure> {
+        connect::connect(&self.target)
     }
 
     /// Runs a script until it ends, Ctrl-C comes, or nobody reads the output. No query outlives the call.
@@ -246,12 +247,12 @@ impl Runner {
     }
 
     /// Prints the whole report of a restore that is refused for what it would do to the state.
-    async fn with_report(&self, client: &Client, job: &JobScript, failure: Failure) -> Failure {
+    async fn with_report(&self, client: &RestClient, job: &JobScript, failure: Failure) -> Failure {
         if !self.restores && !job.settings.contains_key(RECOVERY_PATH.info.key) {
             return failure;
         }
         let explained = planned_there(client, &job.sql, &self.settings).await.ok();
-        let refused = explained.filter(|explained| explained.refusal.is_some());
+        let refused = explained.filter(|explained| explained.restore_error.is_some());
         let Some(state) = refused.and_then(|explained| explained.state) else {
             return failure;
         };
@@ -363,7 +364,10 @@ impl Runner {
                     .text,
             ),
             ScriptStep::ShowJobs => {
-                let mut known: JobsOverview = self.client()?.read(&Call::get("/v1/jobs/overview")).await?;
+                let mut known: JobsOverview = self
+                    .client()?
+                    .read(&RestRequest::get("/v1/jobs/overview"))
+                    .await?;
                 known.jobs.sort_by_key(|job| job.start_time);
                 let rows = known
                     .jobs

@@ -5,7 +5,7 @@ use super::table::Table;
 use super::tableau::{self, cut, type_width};
 use crate::commands::print;
 use crate::output::several;
-use holdfast_coordinator::api::view::results::{ResultColumn, ResultRow};
+use holdfast_rest::model::{ResultColumn, ResultRow};
 use std::time::{Duration, Instant};
 
 /// Between two drawings, and before the first: a query that ends at once needs none.

@@ -1,6 +1,6 @@
 //! The table that the changes of a query come to. Pure.
 
-use holdfast_coordinator::api::view::results::ResultRow;
+use holdfast_rest::model::ResultRow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 

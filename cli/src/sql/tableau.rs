@@ -1,7 +1,7 @@
 //! Rows between lines, as Flink's client lays them out in its tableau mode. Pure.
 
 use crate::output::several;
-use holdfast_coordinator::api::view::results::{ResultColumn, ResultRow};
+use holdfast_rest::model::{ResultColumn, ResultRow};
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 const NULL: &str = "<NULL>";

@@ -3,12 +3,12 @@
 
 use super::logs;
 use super::policy::can_lose;
-use crate::client::credentials::Credentials;
-use crate::client::{Call, Client, Outcome};
 use crate::commands::print;
+use crate::connect::credentials;
 use crate::exit::Failure;
 use crate::files::{ClusterFile, ProcessEntry, cluster_path, read_json};
-use holdfast_coordinator::api::view::cluster::ClusterInfo;
+use holdfast_rest::client::{AttemptOutcome, RestClient, RestRequest};
+use holdfast_rest::model::ClusterInfo;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
@@ -58,7 +58,7 @@ impl fmt::Display for Unwell<'_> {
 /// # Errors
 /// If a process was given up, or the wait is too long: what is missing, and where the logs are.
 pub async fn wait(dir: &Path, given_up: &mut watch::Receiver<Vec<String>>) -> Result<Healthy, Failure> {
-    let client = Client::new(Vec::new(), Credentials::of_directory(dir)?);
+    let client = RestClient::new(Vec::new(), credentials::of_directory(dir)?);
     let started = Instant::now();
     let mut said = Instant::now();
     let mut works: Option<Instant> = None;
@@ -109,7 +109,7 @@ fn warn(unwell: &Unwell<'_>) {
 
 /// One look: the cluster and the coordinators that it works without, or what is missing.
 async fn look<'a>(
-    client: &Client,
+    client: &RestClient,
     processes: &'a [ProcessEntry],
 ) -> Result<(ClusterInfo, Vec<Unwell<'a>>), String> {
     let mut answers = Vec::new();
@@ -123,9 +123,9 @@ async fn look<'a>(
 }
 
 /// The cluster as one coordinator sees it, if that one is well.
-async fn ask(client: &Client, rest: &str) -> Result<ClusterInfo, String> {
-    let answer = async |path: &str| match client.ask(rest, &Call::get(path), ANSWER).await {
-        Outcome::Answer { status, body, .. } if status.is_success() => Ok(body),
+async fn ask(client: &RestClient, rest: &str) -> Result<ClusterInfo, String> {
+    let answer = async |path: &str| match client.send_once(rest, &RestRequest::get(path), ANSWER).await {
+        AttemptOutcome::Response { status, body, .. } if status.is_success() => Ok(body),
         other => Err(other.to_string()),
     };
     answer("/health").await?;
@@ -196,7 +196,7 @@ fn missing_workers(processes: &[ProcessEntry], info: &ClusterInfo) -> Option<Str
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use holdfast_coordinator::api::view::cluster::{CoordinatorInfo, WorkerInfo};
+    use holdfast_rest::model::{CoordinatorInfo, WorkerInfo};
 
     fn coordinator(id: u64) -> ProcessEntry {
         ProcessEntry {

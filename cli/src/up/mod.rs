@@ -12,8 +12,9 @@ mod size;
 mod supervisor;
 
 use crate::args::{DirArgs, Output, SuperviseArgs, Target, UpArgs};
-use crate::client::{Call, Client, credentials, target};
 use crate::commands::{planned_here, print};
+use crate::connect;
+use crate::connect::credentials;
 use crate::exit::{Exit, Failure};
 use crate::files::{Layout, PidStamp, SupervisorFile, here, layout_path, read_json, supervisor_path};
 use crate::links::{self, Served};
@@ -26,7 +27,8 @@ use anyhow::Context;
 use claim::{Claim, Held};
 use health::Healthy;
 use holdfast_common::config::{Configuration, options};
-use holdfast_coordinator::api::view::jobs::JobsOverview;
+use holdfast_rest::client::{RestClient, RestRequest};
+use holdfast_rest::model::JobsOverview;
 use nix::sys::signal::Signal;
 use ports::PortLocks;
 use settings::{Replaced, base_settings, keep_settings, overridden};
@@ -95,7 +97,7 @@ pub async fn up(args: &UpArgs) -> Result<Exit, Failure> {
     };
     runner.cancel_queries().await;
     if outcome.as_ref().is_ok_and(|exit| *exit == Exit::Interrupted)
-        && let Ok(client) = target::client_of(&dir)
+        && let Ok(client) = connect::client_of(&dir)
     {
         follow::tell_unfinished(&client, None).await;
     }
@@ -211,7 +213,7 @@ async fn use_cluster(
         print("Ctrl-C stops it\n");
         return stay(given_up, Some(running.news())).await;
     }
-    let client = target::client_of(dir)?;
+    let client = connect::client_of(dir)?;
     tell_of_earlier_jobs(&client).await?;
     runner.news = Some(running.news());
     tokio::select! {
@@ -268,8 +270,8 @@ fn announce(dir: &Path, Healthy { info, unwell }: &Healthy) {
 }
 
 /// Jobs of an earlier start go on, and may be the very script that is about to be submitted.
-async fn tell_of_earlier_jobs(client: &Client) -> Result<(), Failure> {
-    let known: JobsOverview = client.read(&Call::get("/v1/jobs/overview")).await?;
+async fn tell_of_earlier_jobs(client: &RestClient) -> Result<(), Failure> {
+    let known: JobsOverview = client.read(&RestRequest::get("/v1/jobs/overview")).await?;
     let over = ["FINISHED", "CANCELED", "FAILED"];
     for job in known
         .jobs
@@ -374,7 +376,7 @@ async fn leave_running(
     let healthy = health::wait(dir, trouble).await?;
     replaced.settle();
     announce(dir, &healthy);
-    let client = target::client_of(dir)?;
+    let client = connect::client_of(dir)?;
     if !scripts.is_empty() {
         tell_of_earlier_jobs(&client).await?;
     }

@@ -2,10 +2,11 @@
 //! are because its processes share one machine.
 
 use super::layout::ChildSpec;
-use crate::config_file::{load_file, to_yaml};
+use crate::config_file::load_file;
 use crate::exit::Failure;
 use anyhow::Context;
 use holdfast_common::config::address::is_unspecified;
+use holdfast_common::config::file::to_yaml;
 use holdfast_common::config::{ConfigOption, ConfigValue, Configuration, options};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

@@ -5,15 +5,15 @@ use super::layout::{self, ChildSpec};
 use super::logs;
 use super::policy::{Death, Decision, History, can_lose, stop_order};
 use super::settings::decided;
-use crate::client::credentials::Credentials;
-use crate::client::{Call, Client};
+use crate::connect::credentials;
 use crate::exit::Failure;
 use crate::files::{ClusterFile, PidStamp, SupervisorFile, cluster_path, supervisor_path, write_json};
 use crate::news::News;
 use crate::pids;
 use anyhow::{Context, Result};
 use holdfast_common::config::load::env_name;
-use holdfast_coordinator::api::view::cluster::ClusterInfo;
+use holdfast_rest::client::{RestClient, RestRequest};
+use holdfast_rest::model::ClusterInfo;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -390,8 +390,8 @@ fn news_of_death(role: &str, id: u64, pid: u32, death: Death, decision: Decision
 
 /// The leader, if it says so quickly.
 async fn leader(dir: &Path, rest: Vec<String>) -> Option<u64> {
-    let call = Call::get("/v1/cluster?stale=true").deadline(Duration::from_millis(500));
-    Client::new(rest, Credentials::of_directory(dir).ok()?)
+    let call = RestRequest::get("/v1/cluster?stale=true").deadline(Duration::from_millis(500));
+    RestClient::new(rest, credentials::of_directory(dir).ok()?)
         .read::<ClusterInfo>(&call)
         .await
         .ok()?

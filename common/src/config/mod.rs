@@ -11,6 +11,7 @@ mod value;
 
 pub mod address;
 pub mod docs;
+pub mod file;
 pub mod kubernetes;
 pub mod load;
 pub mod options;

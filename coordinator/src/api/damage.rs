@@ -4,7 +4,6 @@
 //! afterwards still contradicts.
 
 use super::handlers::find_job;
-use super::view::damage::{FsckKind, FsckObject, FsckPage};
 use super::{Api, ApiError, Moment};
 use crate::leader::cleaner::stored;
 use crate::leader::input::{EVERYTHING, StoredCheckpoint};
@@ -18,6 +17,7 @@ use holdfast_common::{CheckpointId, ClusterId, JobId, layout};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Checkpoint, Job, JobStatus};
 use holdfast_proto::snapshot::ObjectRef;
+use holdfast_rest::model::{FsckKind, FsckObject, FsckPage};
 use holdfast_storage::StorageError;
 use serde::Deserialize;
 use serde_json::{Value, json};

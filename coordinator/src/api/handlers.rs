@@ -2,9 +2,7 @@
 
 use super::forward::FORWARDED;
 use super::gate::asks_for_stale;
-use super::view::{
-    checkpoints as checkpoint_views, cluster as cluster_views, jobs as job_views, plan as plan_views,
-};
+use super::view::{checkpoints as checkpoint_views, cluster as cluster_views, jobs as job_views};
 use super::view::{problems as problem_views, stalls, timeline as timeline_views, workers as worker_views};
 use super::{Api, ApiError, Moment, leaders_view};
 use axum::Json;
@@ -16,6 +14,11 @@ use holdfast_common::config::options;
 use holdfast_common::limits::EXCEPTIONS_PER_JOB;
 use holdfast_dataflow::graph::{JobGraph, Vertex};
 use holdfast_machine::state::Job;
+use holdfast_rest::model::{
+    CertificateInfo, CheckpointConfigInfo, CheckpointStatistics, ClusterInfo, JobConfigInfo, JobDetails,
+    JobExceptions, JobIds, JobPlanInfo, JobStatusInfo, JobsOverview, TaskManagerInfo, TaskManagersInfo,
+    TimelineInfo,
+};
 use holdfast_runtime::security::{self, Endpoint};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -47,7 +50,7 @@ pub(crate) async fn cluster(
     State(api): Shared,
     headers: HeaderMap,
     RawQuery(query): RawQuery,
-) -> Json<cluster_views::ClusterInfo> {
+) -> Json<ClusterInfo> {
     let own = own_cluster(&api, &api.moment());
     let only_own = headers.contains_key(FORWARDED) || asks_for_stale(query.as_deref());
     let leaders = match only_own {
@@ -57,13 +60,13 @@ pub(crate) async fn cluster(
     Json(leaders.unwrap_or(own))
 }
 
-fn own_cluster(api: &Api, moment: &Moment) -> cluster_views::ClusterInfo {
-    let certificate = |(endpoint, expires_ms): (Endpoint, u64)| cluster_views::CertificateInfo {
+fn own_cluster(api: &Api, moment: &Moment) -> ClusterInfo {
+    let certificate = |(endpoint, expires_ms): (Endpoint, u64)| CertificateInfo {
         name: endpoint.name().to_owned(),
         expires_ms,
         warning: security::expiry_warning(endpoint, expires_ms, moment.now_ms),
     };
-    cluster_views::ClusterInfo {
+    ClusterInfo {
         certificates: security::expiries().map(certificate).collect(),
         ..cluster_views::cluster(moment.scene(), api.raft_view(), api.deps.version)
     }
@@ -97,10 +100,7 @@ pub(crate) struct TimelineQuery {
     limit: Option<usize>,
 }
 
-pub(crate) async fn timeline(
-    State(api): Shared,
-    Query(query): Query<TimelineQuery>,
-) -> Json<timeline_views::Timeline> {
+pub(crate) async fn timeline(State(api): Shared, Query(query): Query<TimelineQuery>) -> Json<TimelineInfo> {
     // These first: an event that leaves them is in the state.
     let unwritten = api.unwritten.borrow().clone();
     let mut answer = timeline_views::timeline(api.moment().scene(), &unwritten, None);
@@ -108,10 +108,7 @@ pub(crate) async fn timeline(
     Json(answer)
 }
 
-pub(crate) async fn job_timeline(
-    State(api): Shared,
-    Path(id): Path<String>,
-) -> Answer<timeline_views::Timeline> {
+pub(crate) async fn job_timeline(State(api): Shared, Path(id): Path<String>) -> Answer<TimelineInfo> {
     let unwritten = api.unwritten.borrow().clone();
     let moment = api.moment();
     let job = find_job(&moment, &id)?;
@@ -179,18 +176,18 @@ pub(crate) async fn process_config(State(api): Shared) -> Json<Vec<super::config
     Json(super::config::shown(&api.deps.config))
 }
 
-pub(crate) async fn jobs(State(api): Shared) -> Json<job_views::JobIds> {
+pub(crate) async fn jobs(State(api): Shared) -> Json<JobIds> {
     Json(job_views::ids(api.moment().scene()))
 }
 
-pub(crate) async fn jobs_overview(State(api): Shared) -> Json<job_views::JobsOverview> {
+pub(crate) async fn jobs_overview(State(api): Shared) -> Json<JobsOverview> {
     let moment = api.moment();
     let mut jobs = Vec::new();
     for job in moment.state.jobs.values() {
         let graph = api.graph(job).await;
         jobs.push(job_views::summary(moment.scene(), job, graph.as_deref()));
     }
-    Json(job_views::JobsOverview { jobs })
+    Json(JobsOverview { jobs })
 }
 
 #[derive(Deserialize)]
@@ -202,7 +199,7 @@ pub(crate) async fn job(
     State(api): Shared,
     Path(id): Path<String>,
     Query(query): Query<JobQuery>,
-) -> Answer<job_views::JobDetails> {
+) -> Answer<JobDetails> {
     let moment = api.moment();
     let job = find_job(&moment, &id)?;
     let graph = api.graph(job).await;
@@ -216,13 +213,10 @@ pub(crate) async fn job(
     Ok(Json(details))
 }
 
-pub(crate) async fn job_status(
-    State(api): Shared,
-    Path(id): Path<String>,
-) -> Answer<job_views::StatusAnswer> {
+pub(crate) async fn job_status(State(api): Shared, Path(id): Path<String>) -> Answer<JobStatusInfo> {
     let moment = api.moment();
     let status = find_job(&moment, &id)?.status.as_str().to_owned();
-    Ok(Json(job_views::StatusAnswer { status }))
+    Ok(Json(JobStatusInfo { status }))
 }
 
 pub(super) async fn graph_of(api: &Api, job: &Job) -> Result<Arc<JobGraph>, ApiError> {
@@ -237,16 +231,16 @@ pub(super) async fn graph_of(api: &Api, job: &Job) -> Result<Arc<JobGraph>, ApiE
     })
 }
 
-pub(crate) async fn job_plan(State(api): Shared, Path(id): Path<String>) -> Answer<plan_views::PlanAnswer> {
+pub(crate) async fn job_plan(State(api): Shared, Path(id): Path<String>) -> Answer<JobPlanInfo> {
     let moment = api.moment();
     let job = find_job(&moment, &id)?;
     let graph = graph_of(&api, job).await?;
-    Ok(Json(plan_views::PlanAnswer {
-        plan: plan_views::plan(&job.id.to_string(), &job.name, &graph),
+    Ok(Json(JobPlanInfo {
+        plan: holdfast_rest::model::job_plan(&job.id.to_string(), &job.name, &graph),
     }))
 }
 
-pub(crate) async fn job_config(State(api): Shared, Path(id): Path<String>) -> Answer<job_views::JobConfig> {
+pub(crate) async fn job_config(State(api): Shared, Path(id): Path<String>) -> Answer<JobConfigInfo> {
     let moment = api.moment();
     Ok(Json(job_views::config(find_job(&moment, &id)?)))
 }
@@ -259,10 +253,7 @@ pub(super) fn find_vertex<'a>(job: &Job, graph: &'a JobGraph, id: &str) -> Resul
     found.ok_or_else(|| ApiError::not_found(format!("job {} has no vertex {id}", job.id)))
 }
 
-pub(crate) async fn checkpoints(
-    State(api): Shared,
-    Path(id): Path<String>,
-) -> Answer<checkpoint_views::Checkpoints> {
+pub(crate) async fn checkpoints(State(api): Shared, Path(id): Path<String>) -> Answer<CheckpointStatistics> {
     let moment = api.moment();
     let job = find_job(&moment, &id)?;
     let answer = checkpoint_views::checkpoints(moment.scene(), job).in_storage(&api.storage_url());
@@ -275,7 +266,7 @@ pub(crate) async fn checkpoints(
 pub(crate) async fn checkpoint_config(
     State(api): Shared,
     Path(id): Path<String>,
-) -> Answer<checkpoint_views::CheckpointConfig> {
+) -> Answer<CheckpointConfigInfo> {
     let moment = api.moment();
     Ok(Json(checkpoint_views::config(find_job(&moment, &id)?)))
 }
@@ -290,20 +281,17 @@ pub(crate) async fn exceptions(
     State(api): Shared,
     Path(id): Path<String>,
     Query(query): Query<ExceptionsQuery>,
-) -> Answer<job_views::Exceptions> {
+) -> Answer<JobExceptions> {
     let moment = api.moment();
     let limit = query.max_exceptions.unwrap_or(EXCEPTIONS_PER_JOB);
     Ok(Json(job_views::exceptions(find_job(&moment, &id)?, limit)))
 }
 
-pub(crate) async fn task_managers(State(api): Shared) -> Json<worker_views::TaskManagers> {
+pub(crate) async fn task_managers(State(api): Shared) -> Json<TaskManagersInfo> {
     Json(worker_views::task_managers(api.moment().scene()))
 }
 
-pub(crate) async fn task_manager(
-    State(api): Shared,
-    Path(id): Path<String>,
-) -> Answer<worker_views::TaskManager> {
+pub(crate) async fn task_manager(State(api): Shared, Path(id): Path<String>) -> Answer<TaskManagerInfo> {
     let moment = api.moment();
     let worker = moment.state.workers.get(&id);
     let worker = worker.ok_or_else(|| ApiError::not_found(format!("no worker '{id}' is registered")))?;

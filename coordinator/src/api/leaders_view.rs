@@ -2,10 +2,10 @@
 
 use super::Api;
 use super::forward::Buffered;
-use super::view::cluster::ClusterInfo;
 use axum::http::{Extensions, Method};
 use bytes::Bytes;
 use holdfast_common::NodeId;
+use holdfast_rest::model::ClusterInfo;
 use std::time::Duration;
 
 /// Who looks at the cluster while its leader hangs wants to be told what is known, not to wait.

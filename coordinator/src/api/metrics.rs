@@ -6,13 +6,13 @@
 use super::view::Scene;
 use super::view::checkpoints as checkpoint_views;
 use super::view::cluster::overview;
-use super::view::tasks::VertexInfo;
 use super::{Api, view};
 use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_raft::RaftMetrics;
+use holdfast_rest::model::VertexInfo;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;

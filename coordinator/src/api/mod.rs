@@ -28,7 +28,6 @@ pub mod view;
 
 pub use error::ApiError;
 pub use server::serve;
-pub use submit::key_of_job;
 
 use crate::live::{LiveReceiver, LiveView};
 use forward::Forwarder;
@@ -40,9 +39,10 @@ use holdfast_machine::command::{Command, Proposal, Response};
 use holdfast_machine::state::{Job, State};
 use holdfast_planner::Planner;
 use holdfast_raft::{MemberInfo, RaftHandle};
+use holdfast_rest::model::CoordinatorInfo;
 use std::sync::Arc;
 use view::Scene;
-use view::cluster::{CoordinatorInfo, RaftView};
+use view::cluster::RaftView;
 
 /// What the REST interface needs from its coordinator.
 #[derive(Clone)]

@@ -1,6 +1,5 @@
 //! `holdfast recover` on the leader of the new cluster: the takeover, then one request for each job. Both can be repeated.
 
-use super::view::recovery::{JobOutcome, LostCluster, RecoverJobRequest, RecoveredJob, TakeoverRequest};
 use super::{Api, ApiError};
 use crate::leader::ports::Snapshots;
 use crate::recovery::{rebuild, records, takeover};
@@ -14,6 +13,7 @@ use holdfast_common::{ClusterId, JobId, layout};
 use holdfast_machine::Command;
 use holdfast_machine::recovery::JobRecord;
 use holdfast_machine::state::{Cluster, Job, JobStatus};
+use holdfast_rest::model::{LostCluster, RecoverJobRequest, RecoveredJob, RecoveryOutcome, TakeoverRequest};
 use holdfast_storage::StorageError;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
@@ -183,9 +183,9 @@ pub(super) async fn recover_job(
         return Err(ApiError::new(StatusCode::CONFLICT, text));
     }
     if let Some(job) = state.jobs.get(&id) {
-        return Ok(Json(described(job, JobOutcome::Present, Vec::new())));
+        return Ok(Json(described(job, RecoveryOutcome::Present, Vec::new())));
     }
-    let mut record = newest_record(store, cluster, id, request.survivor.as_deref()).await?;
+    let mut record = newest_record(store, cluster, id, request.surviving_record.as_deref()).await?;
     record.job = rebuild::with_checkpoints(store, cluster, record.job)
         .await
         .map_err(storage_failed)?;
@@ -193,7 +193,7 @@ pub(super) async fn recover_job(
     let mut job = record.job;
     let has_ended = job.status.is_terminal();
     if !missing.is_empty() && !has_ended {
-        return Ok(Json(described(&job, JobOutcome::NeedsScript, missing)));
+        return Ok(Json(described(&job, RecoveryOutcome::NeedsScript, missing)));
     }
     // Without its secrets, an ended job could only try for ever.
     if request.assume_committed || !missing.is_empty() {
@@ -202,10 +202,10 @@ pub(super) async fn recover_job(
             .for_each(|checkpoint| checkpoint.committed = true);
     }
     let outcome = match job.status {
-        _ if has_ended => JobOutcome::Ended,
-        _ if job.stopping().is_some() => JobOutcome::Stops,
-        JobStatus::Cancelling => JobOutcome::Stops,
-        _ => JobOutcome::Resumes,
+        _ if has_ended => RecoveryOutcome::Ended,
+        _ if job.stopping().is_some() => RecoveryOutcome::Stops,
+        JobStatus::Cancelling => RecoveryOutcome::Stops,
+        _ => RecoveryOutcome::Resumes,
     };
     let answer = described(&job, outcome, Vec::new());
     if !request.dry_run {
@@ -248,7 +248,7 @@ async fn newest_record(
     }
 }
 
-fn described(job: &Job, outcome: JobOutcome, masked_scripts: Vec<String>) -> RecoveredJob {
+fn described(job: &Job, outcome: RecoveryOutcome, masked_scripts: Vec<String>) -> RecoveredJob {
     let newest = job.latest_restorable();
     RecoveredJob {
         jid: job.id,

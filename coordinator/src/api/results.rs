@@ -1,7 +1,6 @@
 //! The clients of queries: `GET /v1/jobs/:id/result` gives them rows, and a query without such requests is cancelled.
 
 use super::handlers::{find_job, graph_of};
-use super::view::results::{ResultColumn, ResultPage, ResultRow};
 use super::{Api, ApiError};
 use crate::results::{Cursor, Overtaken};
 use axum::Json;
@@ -15,6 +14,7 @@ use holdfast_dataflow::graph::{JobGraph, TableSpec};
 use holdfast_machine::command::Command;
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_proto::control::QueryRow;
+use holdfast_rest::model::{ResultColumn, ResultPage, ResultRow};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -142,7 +142,7 @@ pub(super) async fn page(
     };
     Ok(Json(ResultPage {
         columns: columns.collect(),
-        changes: result_changes(&graph),
+        is_changelog: result_changes(&graph),
         rows: rows.collect(),
         cursor: cursor.to_string(),
         status: job.status.as_str().to_owned(),

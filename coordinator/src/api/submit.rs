@@ -3,7 +3,6 @@
 use super::config::with_request;
 use super::handlers::{job_id, kv_json};
 use super::operations::restore::{Restore, with_restore};
-use super::view::plan::{Explanations, explanation};
 use super::{Api, ApiError};
 use axum::Json;
 use axum::extract::{Path, Query, State};
@@ -19,6 +18,7 @@ use holdfast_common::{JobId, NodeId, features};
 use holdfast_machine::command::{Command, Response as Answered, SubmitOptions};
 use holdfast_planner::PlannedJob;
 use holdfast_raft::{MemberAddr, ProposeError};
+use holdfast_rest::model::{ExplainResponse, explain_job, job_idempotency_key};
 use holdfast_sql::{AnalyzedScript, JobKind, ScriptStep, SqlSession};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -160,15 +160,6 @@ pub(super) async fn planned_with(
     Ok(planned)
 }
 
-/// The idempotency key of a script's job, counted from 1. The first has the submission's own.
-#[must_use]
-pub fn key_of_job(key: &str, number: usize) -> String {
-    match number {
-        1 => key.to_owned(),
-        _ => format!("{key}#{number}"),
-    }
-}
-
 /// Takes a script apart into its jobs.
 pub(super) async fn agenda(api: &Api, sql: String) -> Result<AnalyzedScript, ApiError> {
     let reading = api
@@ -197,7 +188,7 @@ fn check_submission(agenda: &AnalyzedScript, key: Option<&str>) -> Result<(), Ap
         .any(|job| job.kind == JobKind::Insert { waits: true })
     {
         "with 'table.dml-sync' a job waits for the one before it, which a request cannot: run the script with `holdfast run`"
-    } else if key.is_some_and(|key| key_of_job(key, jobs).len() > IDEMPOTENCY_KEY_BYTES_MAX) {
+    } else if key.is_some_and(|key| job_idempotency_key(key, jobs).len() > IDEMPOTENCY_KEY_BYTES_MAX) {
         "Idempotency-Key leaves no room for the numbers of the script's jobs: make it four characters shorter"
     } else {
         return Ok(());
@@ -258,7 +249,7 @@ pub(crate) async fn submit(
     };
     let mut prepared = Vec::new();
     for (script, number) in agenda.jobs().zip(1..).collect::<Vec<_>>() {
-        let key = key.map(|key| key_of_job(key, number));
+        let key = key.map(|key| job_idempotency_key(key, number));
         // A retry is answered from the log without planning: what the script reads may be gone by now.
         if let Some(job) = submitted_before(&api, key.as_deref(), script.sql.as_bytes())? {
             prepared.push((script, Prepared::InLog(job), None));
@@ -365,18 +356,18 @@ pub(crate) async fn explain(
     Query(settings): Settings,
     headers: HeaderMap,
     body: Bytes,
-) -> Result<Json<Explanations>, ApiError> {
+) -> Result<Json<ExplainResponse>, ApiError> {
     let agenda = agenda(&api, sql_text(&headers, &body)?).await?;
     let mut jobs = Vec::new();
     for sql in agenda.scripts().collect::<Vec<_>>() {
         let (PlannedJob { graph, .. }, restore) = planned(&api, sql, &settings).await?;
-        let mut job = explanation(&graph, api.deps.registry.as_ref(), holdfast_sql::explain(&graph));
+        let mut job = explain_job(&graph, api.deps.registry.as_ref(), holdfast_sql::explain(&graph));
         if let Some(restore) = restore {
-            (job.state, job.refusal) = (Some(restore.report), restore.refusal);
+            (job.state, job.restore_error) = (Some(restore.report), restore.refusal);
         }
         jobs.push(job);
     }
-    Ok(Json(Explanations::of(jobs)))
+    Ok(Json(ExplainResponse::of(jobs)))
 }
 
 /// `PATCH /v1/jobs/:id?mode=cancel`.

@@ -1,20 +1,16 @@
 //! Configuration files and the values in them.
 #![no_main]
 
+use holdfast_common::config::file::{ParsedFile, decode, parse, to_yaml};
 use holdfast_common::config::load::{assemble, in_order};
 use holdfast_common::config::peers::{format_peers, parse_peers};
 use holdfast_common::config::{ConfigValue, MemorySize, format_duration, validation};
 use std::time::Duration;
 
-#[path = "../../../cli/src/config_file/parse.rs"]
-mod parse;
-#[path = "../../../cli/src/config_file/write.rs"]
-mod write;
-
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
-    let Ok(text) = parse::decode(input) else { return };
+    let Ok(text) = decode(input) else { return };
     value(&text);
-    let Ok((entries, refused)) = parse::parse("x", &text) else {
+    let Ok(ParsedFile { entries, errors: refused }) = parse("x", &text) else {
         return;
     };
     let _ = in_order(refused).to_string();
@@ -22,8 +18,8 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let _ = in_order(refused).to_string();
     let _ = validation::errors(&loaded.config);
     // As `holdfast up` writes it.
-    let written = parse::decode(write::to_yaml(&loaded.config).as_bytes()).expect("a text");
-    let (entries, refused) = parse::parse("x", &written).expect("written settings");
+    let written = decode(to_yaml(&loaded.config).as_bytes()).expect("a text");
+    let ParsedFile { entries, errors: refused } = parse("x", &written).expect("written settings");
     assert!(refused.is_empty(), "{refused:?}");
     let (again, refused) = assemble(&entries);
     assert!(refused.is_empty(), "{refused:?}");

@@ -5,14 +5,15 @@ use super::args::{ApplyArgs, ChangeFlags};
 use super::update::{self, Action, Change, Preview};
 use super::{operation, report};
 use crate::args::Output;
-use crate::client::{Call, Client, target};
 use crate::commands::resolve::{has_ended, named};
 use crate::commands::run::{send_submission, submission};
 use crate::commands::{fresh_key, planned_there, print, print_json, setting_of, settings_query};
+use crate::connect;
 use crate::exit::{Exit, Failure};
 use crate::sql::Script;
 use holdfast_common::config::options::JOB_NAME;
-use holdfast_coordinator::api::view::jobs::{JobSummary, JobsOverview};
+use holdfast_rest::client::{RestClient, RestRequest};
+use holdfast_rest::model::{JobSummary, JobsOverview};
 use serde_json::json;
 
 /// One job of a script.
@@ -29,8 +30,8 @@ pub async fn apply(args: &ApplyArgs) -> Result<Exit, Failure> {
     let settings = args.flags.settings.settings();
     let declared = declared(&scripts, setting_of(&settings, JOB_NAME.info.key))?;
     let query = settings_query(&settings)?;
-    let client = target::connect(&args.target)?;
-    let known: JobsOverview = client.read(&Call::get("/v1/jobs/overview")).await?;
+    let client = connect::connect(&args.target)?;
+    let known: JobsOverview = client.read(&RestRequest::get("/v1/jobs/overview")).await?;
     let is_text = args.target.output == Output::Table;
 
     let mut changes = Vec::new();
@@ -110,7 +111,7 @@ fn declared(scripts: &[Script], default_name: Option<String>) -> Result<Vec<Decl
 }
 
 async fn plan(
-    client: &Client,
+    client: &RestClient,
     job: &Declared<'_>,
     known: &[JobSummary],
     query: &str,
@@ -135,7 +136,7 @@ async fn plan(
             let preview = Preview {
                 unchanged: false,
                 state: explained.state,
-                refusal: explained.refusal,
+                refusal: explained.restore_error,
             };
             Change::planned(None, preview, flags)
         }
@@ -145,7 +146,7 @@ async fn plan(
 }
 
 async fn carry_out(
-    client: &Client,
+    client: &RestClient,
     job: &Declared<'_>,
     change: &mut Change,
     query: &str,

@@ -1,15 +1,14 @@
 //! Asking for an operation on a job, waiting for its outcome, and listing a job's operations.
 
 use crate::args::Output;
-use crate::client::{Call, Client, ClientError, Safety, encode};
 use crate::commands::{print, print_json};
 use crate::exit::{Exit, Failure};
 use crate::follow::SILENCE_MAX;
 use crate::output::{Table, colours, moment, span};
 use crate::random::SystemRandom;
 use holdfast_common::clock::Random;
-use holdfast_coordinator::api::view::jobs::JobDetails;
-use holdfast_coordinator::api::view::operations::{OperationInfo, Operations};
+use holdfast_rest::client::{Idempotency, RestClient, RestError, RestRequest, encode};
+use holdfast_rest::model::{JobDetails, OperationInfo, OperationList};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -46,12 +45,17 @@ impl Request {
     }
 
     /// Posts `body` with the id to a route below the job. A repetition starts no second operation.
-    pub(super) async fn send(&self, client: &Client, route: &str, mut body: Value) -> Result<(), Failure> {
+    pub(super) async fn send(
+        &self,
+        client: &RestClient,
+        route: &str,
+        mut body: Value,
+    ) -> Result<(), Failure> {
         body["triggerId"] = self.id.as_str().into();
-        let call = Call::new(
+        let call = RestRequest::new(
             Method::POST,
             format!("/v1/jobs/{}/{route}", self.job),
-            Safety::Repeatable,
+            Idempotency::Idempotent,
         )
         .header("content-type", "application/json")
         .header("idempotency-key", &self.id)
@@ -65,12 +69,12 @@ impl Request {
     ///
     /// # Errors
     /// With its reason if it has failed.
-    pub async fn completed(&self, client: &Client) -> Result<OperationInfo, Failure> {
+    pub async fn completed(&self, client: &RestClient) -> Result<OperationInfo, Failure> {
         self.succeeded(self.ended(client).await?)
     }
 
     /// Waits until it has completed or failed.
-    pub(super) async fn ended(&self, client: &Client) -> Result<OperationInfo, Failure> {
+    pub(super) async fn ended(&self, client: &RestClient) -> Result<OperationInfo, Failure> {
         self.wait(client, |operation| operation.ended_ms.is_some()).await
     }
 
@@ -86,11 +90,11 @@ impl Request {
 
     async fn wait(
         &self,
-        client: &Client,
+        client: &RestClient,
         is_enough: impl Fn(&OperationInfo) -> bool,
     ) -> Result<OperationInfo, Failure> {
         let path = format!("/v1/jobs/{}/operations/{}", self.job, encode(&self.id));
-        let call = Call::get(path).deadline(SILENCE_MAX);
+        let call = RestRequest::get(path).deadline(SILENCE_MAX);
         let mut report_at = Some(Instant::now() + SLOW);
         loop {
             let operation: OperationInfo = client.read(&call).await.map_err(|error| {
@@ -109,10 +113,10 @@ impl Request {
         }
     }
 
-    async fn report_waiting(&self, client: &Client) {
+    async fn report_waiting(&self, client: &RestClient) {
         let Self { job, what, .. } = self;
         let details = client
-            .read::<JobDetails>(&Call::get(format!("/v1/jobs/{job}")))
+            .read::<JobDetails>(&RestRequest::get(format!("/v1/jobs/{job}")))
             .await;
         let state = details.map(|details| format!("; the job is {}", details.state));
         say!(
@@ -124,7 +128,7 @@ impl Request {
     /// Waits unless `detaches`, and prints the outcome: as JSON, or the line that `text` makes of it.
     pub(super) async fn finish(
         &self,
-        client: &Client,
+        client: &RestClient,
         detaches: bool,
         output: Output,
         text: impl FnOnce(&OperationInfo) -> String,
@@ -159,11 +163,11 @@ impl Request {
 ///
 /// # Errors
 /// If no coordinator answers.
-pub async fn list(client: &Client, job: &str) -> Result<Vec<OperationInfo>, Failure> {
-    let call = Call::get(format!("/v1/jobs/{job}/operations")).deadline(REQUEST_DEADLINE);
-    match client.read::<Operations>(&call).await {
+pub async fn list(client: &RestClient, job: &str) -> Result<Vec<OperationInfo>, Failure> {
+    let call = RestRequest::get(format!("/v1/jobs/{job}/operations")).deadline(REQUEST_DEADLINE);
+    match client.read::<OperationList>(&call).await {
         Ok(answer) => Ok(answer.operations),
-        Err(ClientError::Refused { status, .. }) if status == StatusCode::NOT_FOUND => Ok(Vec::new()),
+        Err(RestError::Rejected { status, .. }) if status == StatusCode::NOT_FOUND => Ok(Vec::new()),
         Err(error) => Err(error.into()),
     }
 }
@@ -172,7 +176,7 @@ pub async fn list(client: &Client, job: &str) -> Result<Vec<OperationInfo>, Fail
 ///
 /// # Errors
 /// With the reason if the restore has failed.
-pub async fn restored(client: &Client, job: &str) -> Result<Option<String>, Failure> {
+pub async fn restored(client: &RestClient, job: &str) -> Result<Option<String>, Failure> {
     let operations = list(client, job).await?;
     let Some(restore) = operations
         .into_iter()

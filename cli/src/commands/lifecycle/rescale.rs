@@ -2,15 +2,15 @@
 
 use super::args::RescaleArgs;
 use super::operation::{Request, took};
-use crate::client::target;
 use crate::commands::resolve::resolve;
+use crate::connect;
 use crate::exit::{Exit, Failure};
 use crate::output::or_dash;
 use serde_json::json;
 
 /// `rescale`.
 pub async fn rescale(args: &RescaleArgs) -> Result<Exit, Failure> {
-    let client = target::connect(&args.job.target)?;
+    let client = connect::connect(&args.job.target)?;
     let job = resolve(&client, &args.job.id).await?;
     let request = Request::new(&job, "rescale");
     let to = args.parallelism;

@@ -4,12 +4,13 @@ use super::absolute;
 use super::args::{CancelArgs, CheckpointArgs, SavepointArgs, StopArgs};
 use super::operation::{REQUEST_DEADLINE, Request, took};
 use crate::args::{JobArgs, Output, Target};
-use crate::client::{Call, Client, Safety, target};
 use crate::commands::resolve::resolve;
 use crate::commands::{jobs, print, print_json};
+use crate::connect;
 use crate::exit::{Exit, Failure};
 use crate::output::or_dash;
-use holdfast_coordinator::api::view::operations::OperationInfo;
+use holdfast_rest::client::{Idempotency, RestClient, RestRequest};
+use holdfast_rest::model::OperationInfo;
 use hyper::Method;
 use serde_json::json;
 
@@ -22,7 +23,7 @@ pub async fn savepoint(args: &SavepointArgs) -> Result<Exit, Failure> {
     if let Some(path) = &args.dispose {
         return dispose(&args.target, &absolute(path)).await;
     }
-    let client = target::connect(&args.target)?;
+    let client = connect::connect(&args.target)?;
     let job = resolve(&client, args.id.as_deref().unwrap_or_default()).await?;
     let request = Request::new(&job, "savepoint");
     let directory = args.directory.as_deref().map(absolute);
@@ -36,8 +37,8 @@ pub async fn savepoint(args: &SavepointArgs) -> Result<Exit, Failure> {
 }
 
 async fn dispose(target: &Target, path: &str) -> Result<Exit, Failure> {
-    let client = target::connect(target)?;
-    let call = Call::new(Method::POST, "/v1/savepoint-disposal", Safety::Repeatable)
+    let client = connect::connect(target)?;
+    let call = RestRequest::new(Method::POST, "/v1/savepoint-disposal", Idempotency::Idempotent)
         .header("content-type", "application/json")
         .body(json!({ "savepoint-path": path }).to_string())
         .deadline(REQUEST_DEADLINE);
@@ -52,7 +53,7 @@ async fn dispose(target: &Target, path: &str) -> Result<Exit, Failure> {
 
 /// `checkpoint`.
 pub async fn checkpoint(args: &CheckpointArgs) -> Result<Exit, Failure> {
-    let client = target::connect(&args.job.target)?;
+    let client = connect::connect(&args.job.target)?;
     let job = resolve(&client, &args.job.id).await?;
     let request = Request::new(&job, "checkpoint");
     let kind = if args.full { "FULL" } else { "CONFIGURED" };
@@ -70,7 +71,7 @@ pub async fn checkpoint(args: &CheckpointArgs) -> Result<Exit, Failure> {
 }
 
 async fn request_stop(
-    client: &Client,
+    client: &RestClient,
     job: &str,
     directory: Option<&str>,
     drains: bool,
@@ -83,7 +84,7 @@ async fn request_stop(
 
 /// `stop`.
 pub async fn stop(args: &StopArgs) -> Result<Exit, Failure> {
-    let client = target::connect(&args.job.target)?;
+    let client = connect::connect(&args.job.target)?;
     let request = request_stop(&client, &args.job.id, args.directory.as_deref(), args.drain).await?;
     let verb = if args.drain { "drained" } else { "stopped" };
     let text = |done: &OperationInfo| format!("job {} {verb} with savepoint {}", request.job, location(done));
@@ -97,7 +98,7 @@ pub async fn stop(args: &StopArgs) -> Result<Exit, Failure> {
 /// # Errors
 /// If the stop is refused or fails.
 pub async fn stop_with_savepoint(
-    client: &Client,
+    client: &RestClient,
     job: &str,
     directory: Option<&str>,
     drains: bool,
@@ -125,7 +126,7 @@ pub async fn cancel(args: &CancelArgs) -> Result<Exit, Failure> {
             ));
         }
     };
-    let client = target::connect(&args.target)?;
+    let client = connect::connect(&args.target)?;
     let job = resolve(&client, id).await?;
     let request = Request::new(&job, "savepoint");
     let body = json!({ "target-directory": directory.map(absolute), "cancel-job": true });

@@ -4,13 +4,14 @@ use super::args::{ChangeFlags, UpdateArgs};
 use super::operation::{REQUEST_DEADLINE, Request, took};
 use super::report;
 use crate::args::Output;
-use crate::client::{Call, Client, Safety, target};
 use crate::commands::resolve::resolve;
 use crate::commands::{print, print_json, settings_query};
+use crate::connect;
 use crate::exit::{Exit, Failure};
 use crate::sql::Script;
-use holdfast_coordinator::api::view::operations::OperationInfo;
 use holdfast_dataflow::compatibility::StateReport;
+use holdfast_rest::client::{Idempotency, RestClient, RestRequest};
+use holdfast_rest::model::OperationInfo;
 use holdfast_sql::{JobKind, JobScript, ScriptStep};
 use hyper::Method;
 use serde::{Deserialize, Serialize};
@@ -125,15 +126,20 @@ pub(super) fn inserts(script: &Script) -> Result<Vec<&JobScript>, Failure> {
     }
 }
 
-fn post(path: String, sql: &str) -> Call {
-    Call::new(Method::POST, path, Safety::Repeatable)
+fn post(path: String, sql: &str) -> RestRequest {
+    RestRequest::new(Method::POST, path, Idempotency::Idempotent)
         .header("content-type", "application/sql")
         .body(sql.to_owned())
         .deadline(REQUEST_DEADLINE)
 }
 
 /// Asks what an update would do. `query` holds its settings.
-pub(super) async fn preview(client: &Client, job: &str, sql: &str, query: &str) -> Result<Preview, Failure> {
+pub(super) async fn preview(
+    client: &RestClient,
+    job: &str,
+    sql: &str,
+    query: &str,
+) -> Result<Preview, Failure> {
     Ok(client
         .read(&post(format!("/v1/jobs/{job}/updates/explain{query}"), sql))
         .await?)
@@ -144,7 +150,7 @@ pub(super) async fn preview(client: &Client, job: &str, sql: &str, query: &str) 
 /// # Errors
 /// If the update is refused, or the job has returned to its old script.
 pub(super) async fn carry_out(
-    client: &Client,
+    client: &RestClient,
     change: &mut Change,
     sql: &str,
     query: &str,
@@ -182,7 +188,7 @@ pub async fn update(args: &UpdateArgs) -> Result<Exit, Failure> {
         )));
     };
     let query = settings_query(&args.flags.settings.settings())?;
-    let client = target::connect(&args.job.target)?;
+    let client = connect::connect(&args.job.target)?;
     let job = resolve(&client, &args.job.id).await?;
     let previewed = preview(&client, &job, &new.sql, &query).await;
     let previewed = previewed.map_err(|failure| script.locate(failure))?;

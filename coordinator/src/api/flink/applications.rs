@@ -1,13 +1,14 @@
 //! `/applications`: since Flink 2.3 jobs belong to applications. Here each job is one, under the same id.
 
 use super::super::handlers::{find_job, job_id};
-use super::super::view::jobs::{self, JobSummary};
+use super::super::view::jobs::{self};
 use super::{Answer, ApiError, Shared};
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use holdfast_machine::command::Command;
 use holdfast_machine::state::JobStatus;
+use holdfast_rest::model::JobSummary;
 use serde_json::{Value, json};
 
 fn application(job: &JobSummary, jobs: Value) -> Value {

@@ -2,7 +2,7 @@
 //! only the sums are known.
 
 use super::super::handlers::{find_job, find_vertex, graph_of};
-use super::super::view::checkpoints::{self, CheckpointInfo, spread};
+use super::super::view::checkpoints::{self, spread};
 use super::super::{Api, Moment};
 use super::{Answer, ApiError, Shared};
 use crate::timeline::Acked;
@@ -11,6 +11,7 @@ use axum::extract::{Path, State};
 use holdfast_common::CheckpointId;
 use holdfast_dataflow::graph::{JobGraph, Vertex};
 use holdfast_machine::state::Job;
+use holdfast_rest::model::CheckpointInfo;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

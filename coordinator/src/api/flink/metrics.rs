@@ -1,13 +1,12 @@
 //! Flink's routes of metrics, with Flink's names. Without `get` each lists the names; with `get=a,b` it gives the values.
 
 use super::super::handlers::find_job;
-use super::super::view::operators::OperatorInfo;
-use super::super::view::tasks::{SubtaskInfo, VertexInfo};
 use super::super::view::{Scene, checkpoints, cluster, jobs as job_views, precise, workers as worker_views};
 use super::{Answer, ApiError, Named, Shared};
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use holdfast_machine::state::{Job, JobStatus, Worker};
+use holdfast_rest::model::{OperatorInfo, SubtaskInfo, VertexInfo};
 use holdfast_runtime::host;
 use serde::Deserialize;
 use serde_json::{Value, json};

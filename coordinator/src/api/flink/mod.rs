@@ -8,12 +8,13 @@ mod processes;
 mod vertices;
 
 use super::handlers::{find_job, find_vertex, graph_of};
-use super::view::tasks::{self, VertexInfo};
+use super::view::tasks::{self};
 use super::{Api, ApiError};
 use axum::extract::{FromRequestParts, Path, State};
 use axum::http::request::Parts;
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use holdfast_rest::model::VertexInfo;
 use serde::Deserialize;
 use serde_json::Value;
 use std::sync::Arc;

@@ -1,12 +1,11 @@
 //! The routes below a vertex: its subtasks summed up, by worker, over time and under back pressure.
 
 use super::super::handlers::find_job;
-use super::super::view::tasks::{
-    IoMetrics, STATES, SubtaskInfo, VertexInfo, aggregate_status, count_states, entered,
-};
+use super::super::view::tasks::{STATES, aggregate_status, count_states, entered};
 use super::{Answer, Named, Shared};
 use axum::Json;
 use axum::extract::{Path, State};
+use holdfast_rest::model::{IoMetrics, SubtaskInfo, VertexInfo};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 

@@ -8,7 +8,7 @@ mod throwable;
 mod updates;
 
 use super::handlers::find_job;
-use super::view::operations::{self as views, OperationInfo, Operations};
+use super::view::operations::{self as views};
 use super::{Api, ApiError};
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
@@ -22,6 +22,7 @@ use holdfast_dataflow::compatibility::StateReport;
 use holdfast_machine::command::Command;
 use holdfast_machine::operations::{OperationKind, OperationRequest};
 use holdfast_machine::state::Job;
+use holdfast_rest::model::{OperationInfo, OperationList};
 use holdfast_storage::savepoint::SavepointError;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -140,7 +141,7 @@ async fn request(
     Ok(accepted(id))
 }
 
-async fn list(State(api): Shared, Path(id): Path<String>) -> Result<Json<Operations>, ApiError> {
+async fn list(State(api): Shared, Path(id): Path<String>) -> Result<Json<OperationList>, ApiError> {
     Ok(Json(views::operations(&*job_of(&api, &id)?)))
 }
 

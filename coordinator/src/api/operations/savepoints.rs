@@ -2,7 +2,6 @@
 
 use super::throwable::failure_cause;
 use super::{Shared, accepted, conflict, find, job_of, parse, request, request_id, require_level};
-use crate::api::view::operations::OperationInfo;
 use crate::api::{Api, ApiError};
 use axum::Json;
 use axum::extract::{Path, State};
@@ -11,6 +10,7 @@ use bytes::Bytes;
 use holdfast_common::config::options;
 use holdfast_common::{keygroup, layout};
 use holdfast_machine::operations::{AfterSavepoint, OperationKind};
+use holdfast_rest::model::OperationInfo;
 use holdfast_storage::savepoint::{self, Savepoint};
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -9,172 +9,15 @@ use holdfast_common::config::{ConfigValue, OptionInfo, options};
 use holdfast_common::layout;
 use holdfast_machine::operations::{Operation, OperationKind, OperationStatus};
 use holdfast_machine::state::{Checkpoint, CheckpointOutcome, Job};
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use holdfast_rest::model::{
+    CheckpointConfigInfo, CheckpointCounts, CheckpointInfo, CheckpointStatistics, CheckpointSummary,
+    Externalization, LatestCheckpoints, RestoredCheckpoint, StatsSummary,
+};
 use std::time::Duration;
-
-/// Answer of `/v1/jobs/:id/checkpoints`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Checkpoints {
-    /// Totals.
-    pub counts: Counts,
-    /// Over the history.
-    pub summary: Summary,
-    /// The newest of each kind.
-    pub latest: Latest,
-    /// Newest first.
-    pub history: Vec<CheckpointInfo>,
-}
-
-/// Totals over the job's life.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Counts {
-    /// Restores.
-    pub restored: u64,
-    /// Completed, failed and in flight.
-    pub total: u64,
-    /// In flight.
-    pub in_progress: u64,
-    /// Completed.
-    pub completed: u64,
-    /// Failed.
-    pub failed: u64,
-}
-
-/// Statistics over the completed checkpoints of the history.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Summary {
-    /// Bytes.
-    pub checkpointed_size: Spread,
-    /// Bytes.
-    pub state_size: Spread,
-    /// Milliseconds.
-    pub end_to_end_duration: Spread,
-    /// Flink's field. Only unaligned checkpoints hold data that were on their way, and there are none.
-    pub alignment_buffered: Spread,
-    /// The same.
-    pub processed_data: Spread,
-    /// The same.
-    pub persisted_data: Spread,
-}
-
-/// Minimum, maximum, mean and quantiles, in Flink's shape.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Spread {
-    /// Least.
-    pub min: u64,
-    /// Greatest.
-    pub max: u64,
-    /// Mean.
-    pub avg: u64,
-    /// Median.
-    pub p50: f64,
-    /// 90 %.
-    pub p90: f64,
-    /// 95 %.
-    pub p95: f64,
-    /// 99 %.
-    pub p99: f64,
-    /// 99.9 %.
-    pub p999: f64,
-}
-
-/// The newest of each kind; null if there is none.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Latest {
-    /// Completed.
-    pub completed: Option<CheckpointInfo>,
-    /// The newest savepoint that the job remembers.
-    pub savepoint: Option<CheckpointInfo>,
-    /// Failed.
-    pub failed: Option<CheckpointInfo>,
-    /// From which the current attempt was restored.
-    pub restored: Option<Restored>,
-    /// The retained one that shares no object with the newest.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub independent: Option<CheckpointInfo>,
-}
-
-/// The restored checkpoint.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Restored {
-    /// Number.
-    pub id: u64,
-    /// When the attempt that restored it was started.
-    pub restore_timestamp: u64,
-    /// The job was submitted with it as a savepoint.
-    pub is_savepoint: bool,
-    /// The URL of that savepoint, or of its manifest; null once it is collected.
-    pub external_path: Option<String>,
-}
-
-/// One checkpoint.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckpointInfo {
-    /// By which Flink's clients tell the kinds of this record apart: the status in lower case.
-    #[serde(rename = "className")]
-    pub class_name: String,
-    /// Number.
-    pub id: u64,
-    /// IN_PROGRESS, COMPLETED or FAILED.
-    pub status: String,
-    /// True for [`Latest::savepoint`].
-    pub is_savepoint: bool,
-    /// CHECKPOINT, SAVEPOINT, or SYNC_SAVEPOINT for that of a stop.
-    pub checkpoint_type: String,
-    /// When it was triggered.
-    pub trigger_timestamp: u64,
-    /// When it was decided; -1 while in flight.
-    pub latest_ack_timestamp: i64,
-    /// Bytes of state.
-    pub state_size: u64,
-    /// Bytes written for it.
-    pub checkpointed_size: u64,
-    /// Milliseconds from its trigger.
-    pub end_to_end_duration: u64,
-    /// Flink's field; see [`Summary`].
-    pub alignment_buffered: u64,
-    /// The same.
-    pub processed_data: u64,
-    /// The same.
-    pub persisted_data: u64,
-    /// Flink's field: parts by vertex, which only its route for one checkpoint fills.
-    pub tasks: BTreeMap<String, u64>,
-    /// Subtasks that take part; 0 where that is no longer known.
-    pub num_subtasks: u32,
-    /// Those that have acknowledged.
-    pub num_acknowledged_subtasks: u32,
-    /// Where a checkpoint in flight stands.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub phase: Option<String>,
-    /// Why it failed.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub failure_message: Option<String>,
-    /// When it failed.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub failure_timestamp: Option<u64>,
-    /// The URL of its manifest, or of the savepoint.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub external_path: Option<String>,
-    /// No longer retained.
-    pub discarded: bool,
-    /// Its sinks have committed.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub committed: Option<bool>,
-    /// Found unreadable.
-    #[serde(default)]
-    pub damaged: bool,
-    /// The job's last one.
-    #[serde(default)]
-    pub is_final: bool,
-    /// Fencing number of the attempt that made it.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub attempt_id: Option<u64>,
-}
 
 /// The answer for one job.
 #[must_use]
-pub fn checkpoints(scene: Scene<'_>, job: &Job) -> Checkpoints {
+pub fn checkpoints(scene: Scene<'_>, job: &Job) -> CheckpointStatistics {
     let stats = &job.checkpoint_stats;
     let pending = scene.live.jobs.get(&job.id).and_then(|l| l.pending.as_ref());
     let pending = pending.filter(|p| !job.checkpoints.contains_key(&p.id) && !job.status.is_terminal());
@@ -182,8 +25,8 @@ pub fn checkpoints(scene: Scene<'_>, job: &Job) -> Checkpoints {
     let mut history: Vec<CheckpointInfo> = pending.map(|p| in_flight(scene, p)).into_iter().collect();
     history.extend(stats.history.iter().rev().map(|outcome| info(job, outcome)));
     let newest = |status: &str| history.iter().find(|c| c.status == status).cloned();
-    Checkpoints {
-        counts: Counts {
+    CheckpointStatistics {
+        counts: CheckpointCounts {
             restored: stats.restored,
             total: stats.completed + stats.failed + in_progress,
             in_progress,
@@ -191,7 +34,7 @@ pub fn checkpoints(scene: Scene<'_>, job: &Job) -> Checkpoints {
             failed: stats.failed,
         },
         summary: summary(job),
-        latest: Latest {
+        latest: LatestCheckpoints {
             completed: newest("COMPLETED").or_else(|| newest_in_catalogue(job)),
             savepoint: job
                 .operations
@@ -203,44 +46,6 @@ pub fn checkpoints(scene: Scene<'_>, job: &Job) -> Checkpoints {
             independent: independent(job).map(|record| of_record(job, record)),
         },
         history,
-    }
-}
-
-impl Checkpoints {
-    /// Turns the paths within snapshot storage into URLs, from which a job can be restored.
-    #[must_use]
-    pub fn in_storage(mut self, storage_url: &str) -> Self {
-        let latest = &mut self.latest;
-        let infos = self
-            .history
-            .iter_mut()
-            .chain(&mut latest.completed)
-            .chain(&mut latest.independent);
-        let paths = infos
-            .map(|info| &mut info.external_path)
-            .chain(latest.restored.iter_mut().map(|r| &mut r.external_path));
-        for path in paths.flatten().filter(|path| !path.contains("://")) {
-            *path = format!("{}/{path}", storage_url.trim().trim_end_matches('/'));
-        }
-        self
-    }
-
-    /// Fills in how many subtasks the job has: all have acknowledged what is complete. The log keeps no such counts.
-    #[must_use]
-    pub fn of_subtasks(mut self, subtasks: u32) -> Self {
-        let latest = &mut self.latest;
-        let newest = [&mut latest.completed, &mut latest.failed].into_iter().flatten();
-        for ended in self.history.iter_mut().chain(newest) {
-            if ended.phase.is_none() {
-                ended.num_subtasks = subtasks;
-                ended.num_acknowledged_subtasks = if ended.failure_message.is_none() {
-                    subtasks
-                } else {
-                    0
-                };
-            }
-        }
-        self
     }
 }
 
@@ -285,7 +90,7 @@ fn savepoint(job: &Job, operation: &Operation) -> Option<CheckpointInfo> {
     })
 }
 
-fn restored(job: &Job) -> Option<Restored> {
+fn restored(job: &Job) -> Option<RestoredCheckpoint> {
     let attempt = job.attempt.as_ref()?;
     let id = attempt.restored?;
     let source = job
@@ -298,7 +103,7 @@ fn restored(job: &Job) -> Option<Restored> {
             _ => None,
         });
     let own = job.checkpoints.get(&id).map(|c| &c.manifest_path);
-    Some(Restored {
+    Some(RestoredCheckpoint {
         id: id.0,
         restore_timestamp: attempt.started_ms,
         is_savepoint: source.is_some_and(|url| layout::split_checkpoint_url(url).is_none()),
@@ -348,7 +153,7 @@ fn info(job: &Job, outcome: &CheckpointOutcome) -> CheckpointInfo {
     }
 }
 
-fn summary(job: &Job) -> Summary {
+fn summary(job: &Job) -> CheckpointSummary {
     let done = || {
         job.checkpoint_stats
             .history
@@ -356,7 +161,7 @@ fn summary(job: &Job) -> Summary {
             .filter(|c| c.failure.is_none())
     };
     let sizes = spread(done().map(|c| c.state_bytes).collect());
-    Summary {
+    CheckpointSummary {
         checkpointed_size: spread(done().map(|c| c.written_bytes.unwrap_or(c.state_bytes)).collect()),
         state_size: sizes,
         end_to_end_duration: spread(
@@ -364,23 +169,23 @@ fn summary(job: &Job) -> Summary {
                 .map(|c| c.ended_ms.saturating_sub(c.triggered_ms))
                 .collect(),
         ),
-        alignment_buffered: Spread::default(),
-        processed_data: Spread::default(),
-        persisted_data: Spread::default(),
+        alignment_buffered: StatsSummary::default(),
+        processed_data: StatsSummary::default(),
+        persisted_data: StatsSummary::default(),
     }
 }
 
 /// Nearest-rank quantiles.
-pub(crate) fn spread(mut values: Vec<u64>) -> Spread {
+pub(crate) fn spread(mut values: Vec<u64>) -> StatsSummary {
     values.sort_unstable();
     let (Some(min), Some(max)) = (values.first().copied(), values.last().copied()) else {
-        return Spread::default();
+        return StatsSummary::default();
     };
     let quantile = |per_mille: usize| {
         let rank = (values.len() * per_mille).div_ceil(1000).max(1);
         values.get(rank - 1).map_or(0.0, |v| precise(*v))
     };
-    Spread {
+    StatsSummary {
         min,
         max,
         avg: values.iter().sum::<u64>() / values.len() as u64,
@@ -390,50 +195,6 @@ pub(crate) fn spread(mut values: Vec<u64>) -> Spread {
         p99: quantile(990),
         p999: quantile(999),
     }
-}
-
-/// Answer of `/v1/jobs/:id/checkpoints/config`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckpointConfig {
-    /// `exactly_once`.
-    pub mode: String,
-    /// Milliseconds; 0 if periodic checkpoints are off (Flink writes 9223372036854775807).
-    pub interval: u64,
-    /// Milliseconds.
-    pub timeout: u64,
-    /// Milliseconds.
-    pub min_pause: u64,
-    /// Always 1.
-    pub max_concurrent: u32,
-    /// What happens to a cancelled job's checkpoints.
-    pub externalization: Externalization,
-    /// `hashmap`.
-    pub state_backend: String,
-    /// Flink's name for a directory, which may lie in an object store.
-    pub checkpoint_storage: String,
-    /// Consecutive failures that are borne.
-    pub tolerable_failed_checkpoints: u32,
-    /// Completed checkpoints that are kept.
-    pub num_retained: u32,
-    /// Always false.
-    pub unaligned_checkpoints: bool,
-    /// Flink's field: milliseconds after which a checkpoint becomes an unaligned one, which it never does.
-    pub aligned_checkpoint_timeout: u64,
-    /// Flink's field; there is no changelog.
-    pub state_changelog_enabled: bool,
-    /// The same.
-    pub changelog_periodic_materialization_interval: u64,
-    /// Always true.
-    pub checkpoints_after_tasks_finish: bool,
-}
-
-/// Flink's field.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Externalization {
-    /// Checkpoints always lie outside the processes.
-    pub enabled: bool,
-    /// Whether cancelling deletes them.
-    pub delete_on_cancellation: bool,
 }
 
 /// A job's setting, or the key's default, as text.
@@ -458,9 +219,9 @@ fn number(job: &Job, info: &OptionInfo) -> u32 {
 
 /// The settings that govern a job's checkpoints.
 #[must_use]
-pub fn config(job: &Job) -> CheckpointConfig {
+pub fn config(job: &Job) -> CheckpointConfigInfo {
     let retention = setting(job, &options::CHECKPOINT_RETENTION.info);
-    CheckpointConfig {
+    CheckpointConfigInfo {
         mode: setting(job, &options::CHECKPOINT_MODE.info).to_lowercase(),
         interval: millis(job, &options::CHECKPOINT_INTERVAL.info),
         timeout: millis(job, &options::CHECKPOINT_TIMEOUT.info),

@@ -6,92 +6,7 @@ use super::Scene;
 use super::workers::free_slots;
 use holdfast_common::features::FEATURE_LEVEL;
 use holdfast_machine::state::JobStatus;
-use serde::{Deserialize, Serialize};
-
-/// Answer of `/v1/cluster`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterInfo {
-    /// The leading coordinator; null while there is none.
-    pub leader: Option<u64>,
-    /// Raft's term.
-    pub term: u64,
-    /// The cluster's identity; null until the first leader has named it.
-    pub cluster_id: Option<String>,
-    /// The configured name.
-    pub cluster_name: String,
-    /// The newest leader epoch in the log.
-    pub leader_epoch: Option<u64>,
-    /// Which coordinator claimed it.
-    #[serde(default)]
-    pub leader_epoch_by: Option<u64>,
-    /// The features that are switched on.
-    pub feature_level: u32,
-    /// Those that the answering coordinator's build supports.
-    #[serde(default)]
-    pub supported_feature_level: u32,
-    /// Which coordinator gave this answer.
-    pub answered_by: u64,
-    /// Its build.
-    pub version: String,
-    /// Members of the Raft group.
-    pub coordinators: Vec<CoordinatorInfo>,
-    /// Registered workers.
-    pub workers: Vec<WorkerInfo>,
-    /// The answering coordinator's certificates; left out without TLS.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub certificates: Vec<CertificateInfo>,
-}
-
-/// A certificate in force.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CertificateInfo {
-    /// `internal` or `rest`.
-    pub name: String,
-    /// Its last moment, in milliseconds since the epoch.
-    pub expires_ms: u64,
-    /// What to do, once that is near.
-    pub warning: Option<String>,
-}
-
-/// A member of the Raft group.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CoordinatorInfo {
-    /// Its number.
-    pub id: u64,
-    /// Where peers and workers reach it.
-    pub rpc: String,
-    /// Where people reach it.
-    pub rest: String,
-    /// `leader`, `follower` or `learner`.
-    pub role: String,
-    /// Last entry of its log; null where the answering coordinator cannot know it.
-    pub last_log: Option<u64>,
-    /// Last entry that it has applied, or, seen from the leader, that it is known to hold.
-    pub applied: Option<u64>,
-}
-
-/// A worker, in short.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WorkerInfo {
-    /// Its stable name.
-    pub resource_id: String,
-    /// Where other workers reach it.
-    pub data_addr: String,
-    /// Slots.
-    pub slots: u32,
-    /// Slots without a task.
-    pub free_slots: u32,
-    /// Its operating-system process.
-    pub pid: u32,
-    /// One start of that process.
-    pub incarnation: String,
-    /// Its build.
-    pub version: String,
-    /// Whether the answering coordinator hears it; null on a follower.
-    pub attached: Option<bool>,
-    /// Milliseconds since its last heartbeat; null on a follower and for a worker that has not yet found this leader.
-    pub heartbeat_age_ms: Option<u64>,
-}
+use holdfast_rest::model::{ClusterInfo, ClusterOverview, CoordinatorInfo, WorkerInfo};
 
 /// What Raft says, as the caller translated it.
 #[derive(Debug, Clone, Default)]
@@ -145,38 +60,14 @@ pub fn cluster(scene: Scene<'_>, raft: RaftView, version: &str) -> ClusterInfo {
     }
 }
 
-/// Answer of `/v1/overview`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub struct Overview {
-    /// Registered workers.
-    pub taskmanagers: u32,
-    /// Their slots.
-    pub slots_total: u32,
-    /// Those without a task.
-    pub slots_available: u32,
-    /// Jobs that have not ended (Flink counts CREATED, RESTARTING and CANCELLING ones here too).
-    pub jobs_running: u32,
-    /// FINISHED ones that are still known.
-    pub jobs_finished: u32,
-    /// CANCELED ones.
-    pub jobs_cancelled: u32,
-    /// FAILED ones.
-    pub jobs_failed: u32,
-    /// Flink's field; says what this really is.
-    pub flink_version: String,
-    /// Flink's field.
-    pub flink_commit: String,
-}
-
 /// The counts.
 #[must_use]
-pub fn overview(scene: Scene<'_>, version: &str) -> Overview {
+pub fn overview(scene: Scene<'_>, version: &str) -> ClusterOverview {
     let count = |wanted: fn(JobStatus) -> bool| {
         u32::try_from(scene.state.jobs.values().filter(|j| wanted(j.status)).count()).unwrap_or(u32::MAX)
     };
     let workers = scene.state.workers.values();
-    Overview {
+    ClusterOverview {
         taskmanagers: u32::try_from(workers.clone().count()).unwrap_or(u32::MAX),
         slots_total: workers.clone().map(|w| w.slots).sum(),
         slots_available: workers.map(|w| free_slots(scene, w)).sum(),

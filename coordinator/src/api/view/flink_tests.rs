@@ -2,10 +2,11 @@
 //! their types. The classes stand in `flink_fields.txt`.
 #![allow(clippy::unwrap_used)]
 
-use super::{Scene, checkpoints, cluster, fixture, jobs, plan, tasks, workers};
+use super::{Scene, checkpoints, cluster, fixture, jobs, tasks, workers};
 use crate::live::{LiveView, PendingCheckpoint};
 use holdfast_common::CheckpointId;
 use holdfast_machine::state::{JobStatus, State};
+use holdfast_rest::model::{JobPlanInfo, job_plan};
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -121,8 +122,8 @@ fn answer(route: &str, state: &State, live: &LiveView) -> Value {
         "/jobs/:jobid/status" => json(jobs::StatusAnswer {
             status: job.status.as_str().to_owned(),
         }),
-        "/jobs/:jobid/plan" => json(plan::PlanAnswer {
-            plan: plan::plan("j", "n", &graph),
+        "/jobs/:jobid/plan" => json(JobPlanInfo {
+            plan: job_plan("j", "n", &graph),
         }),
         "/jobs/:jobid/config" => json(jobs::config(job)),
         "/jobs/:jobid/exceptions" => json(jobs::exceptions(job, 10)),

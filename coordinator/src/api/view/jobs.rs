@@ -1,162 +1,20 @@
 //! `/v1/jobs…`: lists, details, configuration and exceptions of jobs.
 
-use super::damage::{DamageInfo, damage};
-use super::memory::{self, Warning};
-use super::notes::{self, NoteInfo};
-use super::plan::Plan;
-use super::stalls::{self, EventTimeStall};
-use super::standbys::{Standby, standbys};
-use super::standstill::{Standstill, standstill};
-use super::tasks::{self, VertexInfo};
+use super::damage::damage;
+use super::memory::{self};
+use super::notes::{self};
+use super::stalls::{self};
+use super::standbys::standbys;
+use super::standstill::standstill;
+use super::tasks::{self};
 use super::{Scene, time_or_minus_one};
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::state::{Failure, Job, JobStatus};
-use serde::{Deserialize, Serialize};
+use holdfast_rest::model::{
+    ExceptionEntry, ExceptionHistory, ExecutionConfig, JobConfigInfo, JobDetails, JobExceptions, JobIdStatus,
+    JobIds, JobSummary, VertexInfo, job_plan,
+};
 use std::collections::BTreeMap;
-
-/// Answer of `/v1/jobs`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobIds {
-    /// Every known job.
-    pub jobs: Vec<JobIdStatus>,
-}
-
-/// A job and its status.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobIdStatus {
-    /// 32 hexadecimal digits.
-    pub id: String,
-    /// Flink's job status.
-    pub status: String,
-}
-
-/// Answer of `/v1/jobs/overview`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobsOverview {
-    /// Every known job.
-    pub jobs: Vec<JobSummary>,
-}
-
-/// A job in a list.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub struct JobSummary {
-    /// 32 hexadecimal digits.
-    pub jid: String,
-    /// For people.
-    pub name: String,
-    /// Always STREAMING.
-    #[serde(rename = "jobType")]
-    pub job_type: String,
-    /// Flink's job status.
-    pub state: String,
-    /// When it was submitted.
-    pub start_time: i64,
-    /// When it ended, or -1.
-    pub end_time: i64,
-    /// Milliseconds from submission to its end or now.
-    pub duration: i64,
-    /// When its status last changed.
-    pub last_modification: i64,
-    /// Subtasks per state, lower case, with `total`.
-    pub tasks: BTreeMap<String, u32>,
-    /// Flink's field: operators that wait for their input to be planned, which none does here.
-    pub pending_operators: u32,
-    /// The current attempt, from 1; 0 before the first.
-    pub attempt: u32,
-    /// Attempts after the first.
-    pub restarts: u32,
-}
-
-/// Answer of `/v1/jobs/:id`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub struct JobDetails {
-    /// 32 hexadecimal digits.
-    pub jid: String,
-    /// For people.
-    pub name: String,
-    /// Flink's field; each job is an application with its own id.
-    #[serde(default)]
-    pub application_id: String,
-    /// Flink's field; stop-with-savepoint is not there yet.
-    #[serde(rename = "isStoppable")]
-    pub is_stoppable: bool,
-    /// Flink's job status.
-    pub state: String,
-    /// Always STREAMING.
-    pub job_type: String,
-    /// When it was submitted.
-    pub start_time: i64,
-    /// When it ended, or -1.
-    pub end_time: i64,
-    /// Milliseconds.
-    pub duration: i64,
-    /// Key groups.
-    #[serde(rename = "maxParallelism")]
-    pub max_parallelism: u32,
-    /// The answering coordinator's clock.
-    pub now: i64,
-    /// When each status was reached, 0 for those that were not (or whose time is no longer known).
-    pub timestamps: BTreeMap<String, i64>,
-    /// Vertices with their subtasks.
-    pub vertices: Vec<VertexInfo>,
-    /// Vertices per state.
-    pub status_counts: BTreeMap<String, u32>,
-    /// The plan.
-    pub plan: Plan,
-    /// Flink's field; see [`JobSummary`].
-    pub pending_operators: u32,
-    /// The current attempt, from 1; 0 before the first.
-    pub attempt: u32,
-    /// The attempt's fencing number.
-    pub attempt_id: Option<u64>,
-    /// Attempts after the first.
-    pub restarts: u32,
-    /// The checkpoint from which the current attempt was restored.
-    pub restored_checkpoint: Option<u64>,
-    /// Slots that it takes.
-    pub parallelism: u32,
-    /// Rows that all sources have read.
-    pub records_in: u64,
-    /// Rows that all sinks have taken.
-    pub records_out: u64,
-    /// Rows that came after their window had closed.
-    pub late_records_dropped: u64,
-    /// Rows that did not parse and were skipped by option.
-    pub bad_records_skipped: u64,
-    /// What else people should know of its rows.
-    #[serde(default)]
-    pub notes: Vec<NoteInfo>,
-    /// The error at which it stands still, if it does.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub standstill: Option<Standstill>,
-    /// Its workers that run short of memory, and why it is isolated.
-    #[serde(default)]
-    pub warnings: Vec<Warning>,
-    /// One for each slot, if the job asks for standbys.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub standbys: Vec<Standby>,
-    /// The damaged checkpoints with which it waits, if it does.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub damage: Option<DamageInfo>,
-    /// The tables that hold its event time back.
-    #[serde(default)]
-    pub event_time_stalls: Vec<EventTimeStall>,
-    /// Least watermark of the vertices that feed sinks; null if one has none.
-    pub current_watermark: Option<i64>,
-    /// Digest of the plan.
-    pub fingerprint: String,
-    /// The script.
-    pub sql: String,
-}
-
-/// Answer of `/v1/jobs/:id/status`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StatusAnswer {
-    /// Flink's job status.
-    pub status: String,
-}
 
 /// Attempts after the first.
 #[must_use]
@@ -246,9 +104,7 @@ fn timestamps(job: &Job) -> BTreeMap<String, i64> {
 pub fn details(scene: Scene<'_>, job: &Job, graph: Option<&JobGraph>) -> JobDetails {
     let jid = job.id.to_string();
     let vertices = graph.map(|g| tasks::vertices(scene, job, g)).unwrap_or_default();
-    let plan = graph
-        .map(|g| super::plan::plan(&jid, &job.name, g))
-        .unwrap_or_default();
+    let plan = graph.map(|g| job_plan(&jid, &job.name, g)).unwrap_or_default();
     let totals = graph.map(|g| totals(g, &vertices)).unwrap_or_default();
     JobDetails {
         application_id: jid.clone(),
@@ -266,10 +122,10 @@ pub fn details(scene: Scene<'_>, job: &Job, graph: Option<&JobGraph>) -> JobDeta
         status_counts: tasks::count_states(vertices.iter().map(|v| v.status.as_str())),
         late_records_dropped: vertices.iter().map(|v| v.metrics.late_records_dropped).sum(),
         bad_records_skipped: vertices.iter().map(|v| v.metrics.bad_records_skipped).sum(),
-        notes: graph
+        row_warnings: graph
             .map(|g| notes::notes(scene, job, g, &vertices))
             .unwrap_or_default(),
-        standstill: standstill(scene, job),
+        blocked: standstill(scene, job),
         warnings: memory::of_job(scene, job),
         standbys: standbys(scene, job),
         damage: damage(job),
@@ -323,36 +179,10 @@ fn totals(graph: &JobGraph, vertices: &[VertexInfo]) -> Totals {
     sums
 }
 
-/// Answer of `/v1/jobs/:id/config`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobConfig {
-    /// 32 hexadecimal digits.
-    pub jid: String,
-    /// For people.
-    pub name: String,
-    /// Flink's field.
-    #[serde(rename = "execution-config")]
-    pub execution_config: ExecutionConfig,
-}
-
-/// The settings of a job.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub struct ExecutionConfig {
-    /// The restart strategy's type.
-    pub restart_strategy: String,
-    /// Slots.
-    pub job_parallelism: u32,
-    /// Flink's field.
-    pub object_reuse_mode: bool,
-    /// All explicit settings.
-    pub user_config: BTreeMap<String, String>,
-}
-
 /// The settings in force.
 #[must_use]
-pub fn config(job: &Job) -> JobConfig {
-    JobConfig {
+pub fn config(job: &Job) -> JobConfigInfo {
+    JobConfigInfo {
         jid: job.id.to_string(),
         name: job.name.clone(),
         execution_config: ExecutionConfig {
@@ -367,63 +197,14 @@ pub fn config(job: &Job) -> JobConfig {
     }
 }
 
-/// Answer of `/v1/jobs/:id/exceptions`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Exceptions {
-    /// The newest failure's text; null if there was none.
-    #[serde(rename = "root-exception")]
-    pub root_exception: Option<String>,
-    /// When it happened.
-    pub timestamp: Option<u64>,
-    /// Whether older ones were dropped.
-    pub truncated: bool,
-    /// Flink's field.
-    #[serde(rename = "exceptionHistory")]
-    pub exception_history: ExceptionHistory,
-}
-
-/// Failures, newest first as in Flink.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ExceptionHistory {
-    /// The failures.
-    pub entries: Vec<ExceptionEntry>,
-    /// Whether older ones were dropped.
-    pub truncated: bool,
-}
-
-/// One failure.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct ExceptionEntry {
-    /// First clause of the message: there are no exception classes here.
-    pub exception_name: String,
-    /// The whole message: there is no stack.
-    pub stacktrace: String,
-    /// When.
-    pub timestamp: u64,
-    /// The task, as people name it; null for a failure of the job itself.
-    pub task_name: Option<String>,
-    /// The worker; null if none was involved.
-    pub endpoint: Option<String>,
-    /// The worker once more, under Flink's newer name.
-    pub task_manager_id: Option<String>,
-    /// Of which attempt, from 1; 0 before the first.
-    pub attempt: u32,
-    /// Flink's field, filled by its failure enrichers; there are none here.
-    #[serde(default)]
-    pub failure_labels: BTreeMap<String, String>,
-    /// Flink's field; failures of one attempt are recorded once.
-    pub concurrent_exceptions: Vec<ExceptionEntry>,
-}
-
 /// What went wrong, newest first, at most `limit`.
 #[must_use]
-pub fn exceptions(job: &Job, limit: usize) -> Exceptions {
+pub fn exceptions(job: &Job, limit: usize) -> JobExceptions {
     let newest = job.exceptions.back();
     // The state keeps a bounded number; a full queue may have dropped some.
     let truncated =
         job.exceptions.len() > limit || job.exceptions.len() >= holdfast_common::limits::EXCEPTIONS_PER_JOB;
-    Exceptions {
+    JobExceptions {
         root_exception: newest.map(|f| f.message.clone()),
         timestamp: newest.map(|f| f.at_ms),
         truncated,

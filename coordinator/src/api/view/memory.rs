@@ -5,18 +5,7 @@ use crate::isolation::Isolation;
 use holdfast_common::JobId;
 use holdfast_common::memory::{REMEDY, format_bytes, format_usage, warning_bytes};
 use holdfast_machine::state::Job;
-use serde::{Deserialize, Serialize};
-
-/// Something that may soon stop a job, or that decides where it runs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Warning {
-    /// As in `/problems`.
-    pub kind: String,
-    /// What is the case.
-    pub what: String,
-    /// What happens next, and what a person can do.
-    pub advice: String,
-}
+use holdfast_rest::model::JobWarning;
 
 /// The kind of a warning about a worker's memory.
 pub const MEMORY_SHORT: &str = "worker-memory-short";
@@ -25,7 +14,7 @@ pub const ISOLATED: &str = "job-isolated";
 
 /// `None` unless the worker is above 80 % of its limit. With the warning comes the job that it would stop.
 #[must_use]
-pub fn of_worker(scene: Scene<'_>, name: &str) -> Option<(Warning, Option<JobId>)> {
+pub fn of_worker(scene: Scene<'_>, name: &str) -> Option<(JobWarning, Option<JobId>)> {
     let memory = scene.live.workers.get(name)?.memory.as_ref()?;
     if memory.used_bytes < warning_bytes(memory.limit_bytes) {
         return None;
@@ -50,9 +39,9 @@ pub fn of_worker(scene: Scene<'_>, name: &str) -> Option<(Warning, Option<JobId>
             "give the worker more memory, or fewer slots".to_owned(),
         ),
     };
-    let warning = Warning {
+    let warning = JobWarning {
         kind: MEMORY_SHORT.to_owned(),
-        what: format!("worker '{name}' runs short of memory: it uses {usage}, and {state}"),
+        message: format!("worker '{name}' runs short of memory: it uses {usage}, and {state}"),
         advice,
     };
     Some((warning, largest.map(|(_, job)| job.id)))
@@ -60,7 +49,7 @@ pub fn of_worker(scene: Scene<'_>, name: &str) -> Option<(Warning, Option<JobId>
 
 /// `None` unless the job is isolated and there is another one. `is_waiting` says that it has no attempt now.
 #[must_use]
-pub fn isolation(scene: Scene<'_>, job: &Job, is_waiting: bool) -> Option<Warning> {
+pub fn isolation(scene: Scene<'_>, job: &Job, is_waiting: bool) -> Option<JobWarning> {
     let isolation = Isolation::of(job, scene.now_ms).filter(|_| !job.status.is_terminal())?;
     let mut others = scene.state.jobs.values();
     others.find(|other| other.id != job.id && !other.status.is_terminal())?;
@@ -85,16 +74,16 @@ pub fn isolation(scene: Scene<'_>, job: &Job, is_waiting: bool) -> Option<Warnin
     } else {
         "is isolated"
     };
-    Some(Warning {
+    Some(JobWarning {
         kind: ISOLATED.to_owned(),
-        what: format!("job '{}' {state}: {why}", job.name),
+        message: format!("job '{}' {state}: {why}", job.name),
         advice: next,
     })
 }
 
 /// The warnings about a job and its workers.
 #[must_use]
-pub fn of_job(scene: Scene<'_>, job: &Job) -> Vec<Warning> {
+pub fn of_job(scene: Scene<'_>, job: &Job) -> Vec<JobWarning> {
     let live = scene.live.jobs.get(&job.id);
     let has_task_on =
         |name: &&String| live.is_some_and(|live| live.tasks.values().any(|task| task.worker == **name));

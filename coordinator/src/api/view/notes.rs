@@ -1,34 +1,18 @@
 //! What people should know of a job's rows: what its tasks told, and what follows from their counters.
 
 use super::Scene;
-use super::tasks::VertexInfo;
 use crate::live::{notes_from_log, notes_of};
 use holdfast_common::VertexId;
 use holdfast_dataflow::graph::{JobGraph, OperatorNode};
 use holdfast_dataflow::operator::{OperatorSpec, SourceSpec};
 use holdfast_machine::state::Job;
 use holdfast_proto::snapshot::TaskWarning;
-use serde::{Deserialize, Serialize};
+use holdfast_rest::model::{RowWarning, VertexInfo};
 use std::collections::BTreeSet;
-
-/// One kind of thing that happened to rows.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NoteInfo {
-    /// What, as a plural.
-    pub what: String,
-    /// How often.
-    pub count: u64,
-    /// The first case, with the option that avoids it; may be empty.
-    #[serde(default)]
-    pub first: String,
-    /// What to do about it, where no case is known; may be empty.
-    #[serde(default)]
-    pub advice: String,
-}
 
 /// All kinds, in the order of the job's vertices; rows that came too late are last.
 #[must_use]
-pub fn notes(scene: Scene<'_>, job: &Job, graph: &JobGraph, vertices: &[VertexInfo]) -> Vec<NoteInfo> {
+pub fn notes(scene: Scene<'_>, job: &Job, graph: &JobGraph, vertices: &[VertexInfo]) -> Vec<RowWarning> {
     let told = match scene.live.jobs.get(&job.id) {
         _ if job.status.is_terminal() => notes_from_log(&job.last_reports),
         Some(live) if Some(live.attempt) == job.attempt.as_ref().map(|a| a.id) => notes_of(&live.tasks),
@@ -37,29 +21,29 @@ pub fn notes(scene: Scene<'_>, job: &Job, graph: &JobGraph, vertices: &[VertexIn
     let bad = vertices.iter().map(|v| v.metrics.bad_records_skipped).sum();
     let late = vertices.iter().map(|v| v.metrics.late_records_dropped).sum();
     let untold = untold(&told, bad);
-    let told = told.into_iter().map(|note| NoteInfo {
-        what: note.message,
+    let told = told.into_iter().map(|note| RowWarning {
+        message: note.message,
         count: note.count,
-        first: note.example,
+        first_example: note.example,
         advice: String::new(),
     });
     told.chain(untold)
-        .chain((late > 0).then(|| NoteInfo {
-            what: "late rows, left out since their window had closed".to_owned(),
+        .chain((late > 0).then(|| RowWarning {
+            message: "late rows, left out since their window had closed".to_owned(),
             count: late,
-            first: String::new(),
+            first_example: String::new(),
             advice: delay_advice(graph, vertices),
         }))
         .collect()
 }
 
 /// Bad rows of a connector that counts them and tells nothing of them.
-fn untold(told: &[TaskWarning], bad: u64) -> Option<NoteInfo> {
+fn untold(told: &[TaskWarning], bad: u64) -> Option<RowWarning> {
     let told = told.iter().map(|note| note.count).sum();
-    (bad > told).then(|| NoteInfo {
-        what: "rows with errors, which were left out or have NULL for what could not be read".to_owned(),
+    (bad > told).then(|| RowWarning {
+        message: "rows with errors, which were left out or have NULL for what could not be read".to_owned(),
         count: bad,
-        first: String::new(),
+        first_example: String::new(),
         advice: "without 'ignore-parse-errors' a run stops at the first of them and says where it is"
             .to_owned(),
     })
@@ -123,7 +107,7 @@ mod tests {
         }
     }
 
-    fn shown(live: &LiveView) -> Vec<NoteInfo> {
+    fn shown(live: &LiveView) -> Vec<RowWarning> {
         let (state, _) = fixture::running();
         let mut graph = fixture::graph();
         let source = &mut graph.vertices[0].chain[0];
@@ -170,6 +154,10 @@ mod tests {
         }
         let shown = shown(&live);
         assert_eq!((shown.len(), shown[0].count), (1, 8));
-        assert!(shown[0].what.starts_with("rows with errors"), "{}", shown[0].what);
+        assert!(
+            shown[0].message.starts_with("rows with errors"),
+            "{}",
+            shown[0].message
+        );
     }
 }

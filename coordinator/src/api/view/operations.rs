@@ -1,60 +1,13 @@
 //! `/v1/jobs/:id/operations`: a job's checkpoints on request, savepoints, restore, updates and rescales.
 
-use holdfast_dataflow::compatibility::StateReport;
 use holdfast_machine::operations::{Operation, OperationKind, OperationStatus};
 use holdfast_machine::state::Job;
-use serde::{Deserialize, Serialize};
-
-/// Answer of `/v1/jobs/:id/operations`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Operations {
-    /// Newest first.
-    pub operations: Vec<OperationInfo>,
-}
-
-/// One operation. Times are milliseconds since the epoch, and null for a phase that it has not reached.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct OperationInfo {
-    /// The request's id.
-    pub id: String,
-    /// CHECKPOINT, SAVEPOINT, STOP, RESTORE, UPDATE or RESCALE.
-    #[serde(rename = "type")]
-    pub kind: String,
-    /// PENDING, IN_PROGRESS, COMPLETED or FAILED.
-    pub status: String,
-    /// Why it failed.
-    pub failure: Option<String>,
-    /// The URL of the savepoint that it writes or restores.
-    pub location: Option<String>,
-    /// The checkpoint that it has taken, or that the job went on from.
-    pub checkpoint: Option<u64>,
-    /// Of a rescale.
-    pub from_parallelism: Option<u32>,
-    /// Of a rescale.
-    pub to_parallelism: Option<u32>,
-    /// The leader has asked for this rescale.
-    pub automatic: bool,
-    /// When it was asked for.
-    pub requested_ms: u64,
-    /// When the checkpoint that was taken for it began. An update, a rescale and a stop hold the sources from here on.
-    pub checkpoint_triggered_ms: Option<u64>,
-    /// When that checkpoint was complete.
-    pub checkpoint_completed_ms: Option<u64>,
-    /// When the job got its new script or parallelism, a savepoint's copy could begin, or a restore's had ended.
-    pub started_ms: Option<u64>,
-    /// When the tasks of an update or a rescale ran.
-    pub running_ms: Option<u64>,
-    /// When it completed or failed.
-    pub ended_ms: Option<u64>,
-    /// What an update or a restore does to the state; only of the last few.
-    pub state: Option<StateReport>,
-}
+use holdfast_rest::model::{OperationInfo, OperationList};
 
 /// The answer for one job.
 #[must_use]
-pub fn operations(job: &Job) -> Operations {
-    Operations {
+pub fn operations(job: &Job) -> OperationList {
+    OperationList {
         operations: job.operations.iter().rev().map(info).collect(),
     }
 }

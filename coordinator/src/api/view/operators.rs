@@ -1,66 +1,10 @@
 //! How each operator of a vertex fares, in one subtask or in all of them.
 
 use super::precise;
-use super::tasks::{Rates, SubtaskInfo};
+use super::tasks::task_rates;
 use holdfast_dataflow::graph::Vertex;
 use holdfast_proto::control::{RecentMetrics, TaskReport};
-use serde::{Deserialize, Serialize};
-
-/// An operator of a subtask; of a vertex the sums of counters and the least watermarks.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub struct OperatorInfo {
-    /// What people see.
-    pub name: String,
-    /// Rows that it was given; of a source, rows read from the outside.
-    pub read_records: u64,
-    /// Rows that it has emitted; of a sink, rows written to the outside.
-    pub write_records: u64,
-    /// Milliseconds of its own work.
-    pub accumulated_busy_time: u64,
-    /// Milliseconds of waiting for room downstream, or for a database or broker.
-    pub accumulated_backpressured_time: u64,
-    /// Null unless it runs.
-    pub rates: Option<OperatorRates>,
-    /// The watermark that it was given; null if there is none.
-    pub input_watermark: Option<i64>,
-    /// The one that it has passed on.
-    pub current_watermark: Option<i64>,
-    /// Bytes of its state in memory; null if it has no state.
-    #[serde(default)]
-    pub state_memory_bytes: Option<u64>,
-    /// Bytes of its state in RocksDB's files; null if it has no state.
-    #[serde(default)]
-    pub state_disk_bytes: Option<u64>,
-}
-
-/// As [`Rates`]. Between operators there are no bytes to count.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub struct OperatorRates {
-    /// Rows that came in.
-    pub read_records: f64,
-    /// Rows that went out.
-    pub write_records: f64,
-    /// Milliseconds of its own work.
-    pub busy_time: f64,
-    /// Milliseconds of waiting for room.
-    pub backpressured_time: f64,
-    /// Milliseconds of waiting for input, or for the slot's thread.
-    pub idle_time: f64,
-}
-
-impl From<Rates> for OperatorRates {
-    fn from(rates: Rates) -> Self {
-        Self {
-            read_records: rates.read_records,
-            write_records: rates.write_records,
-            busy_time: rates.busy_time,
-            backpressured_time: rates.backpressured_time,
-            idle_time: rates.idle_time,
-        }
-    }
-}
+use holdfast_rest::model::{OperatorInfo, OperatorRates, SubtaskInfo};
 
 /// None if the report tells of other operators than the vertex has: workers of the first release tell of none.
 pub(super) fn of_subtask(vertex: &Vertex, report: &TaskReport, runs: bool) -> Vec<OperatorInfo> {
@@ -73,7 +17,7 @@ pub(super) fn of_subtask(vertex: &Vertex, report: &TaskReport, runs: bool) -> Ve
     let infos = operators.map(|(at, (node, own))| {
         let next = report.operators.get(at + 1);
         let rates = task_pace.and_then(|task| {
-            Rates::of(RecentMetrics {
+            task_rates(RecentMetrics {
                 span_ms: task.span_ms,
                 records_out: next.map_or(Some(task.records_out), |next| Some(next.recent?.records_in))?,
                 ..own.recent?

@@ -1,13 +1,12 @@
 //! `/v1/problems`: what is wrong now, and what to do about it.
 
 use super::Scene;
-use super::cluster::ClusterInfo;
 use super::memory;
-use super::stalls::{EventTimeStall, stalls};
+use super::stalls::stalls;
 use holdfast_dataflow::graph::JobGraph;
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_proto::control::TaskReport;
-use serde::Serialize;
+use holdfast_rest::model::{ClusterInfo, EventTimeStall, ProblemInfo};
 
 /// A job that has failed for good is a problem for this long; the list of jobs has it afterwards.
 const FAILED_MS: u64 = 15 * 60_000;
@@ -18,39 +17,20 @@ const OBJECTS_SHOWN: usize = 3;
 /// A worker reports several times a second.
 const WORKER_SILENT_MS: u64 = 1000;
 
-/// One thing that is wrong.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Problem {
-    /// For programs, like `coordinator-unreachable`.
-    pub kind: &'static str,
-    /// `error` if work stands still, else `warning`.
-    pub severity: &'static str,
-    /// What is wrong.
-    pub what: String,
-    /// What to do.
-    pub advice: String,
-    /// The job that it is of.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub jid: Option<String>,
-    /// The coordinator that it is of.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub coordinator: Option<u64>,
-}
-
-fn warning(kind: &'static str, what: String, advice: impl Into<String>) -> Problem {
-    Problem {
+fn warning(kind: &'static str, message: String, advice: impl Into<String>) -> ProblemInfo {
+    ProblemInfo {
         kind,
         severity: "warning",
-        what,
+        message,
         advice: advice.into(),
-        ..Problem::default()
+        ..ProblemInfo::default()
     }
 }
 
-fn error(kind: &'static str, what: String, advice: impl Into<String>) -> Problem {
-    Problem {
+fn error(kind: &'static str, message: String, advice: impl Into<String>) -> ProblemInfo {
+    ProblemInfo {
         severity: "error",
-        ..warning(kind, what, advice)
+        ..warning(kind, message, advice)
     }
 }
 
@@ -67,19 +47,19 @@ pub struct Consensus {
 
 /// All problems, errors first.
 #[must_use]
-pub fn problems(scene: Scene<'_>, cluster: &ClusterInfo, consensus: &Consensus) -> Vec<Problem> {
+pub fn problems(scene: Scene<'_>, cluster: &ClusterInfo, consensus: &Consensus) -> Vec<ProblemInfo> {
     let mut found = of_coordinators(cluster, consensus);
     let silent_ms = WORKER_SILENT_MS.max(4 * consensus.heartbeat_interval_ms);
     for worker in &cluster.workers {
         if worker.attached == Some(false) || worker.heartbeat_age_ms > Some(silent_ms) {
-            let what = format!("worker {} does not report", worker.resource_id);
+            let message = format!("worker {} does not report", worker.resource_id);
             let advice = "look at its process and its network; after heartbeat.timeout its jobs restart on other workers";
-            found.push(warning("worker-silent", what, advice));
+            found.push(warning("worker-silent", message, advice));
         }
         if let Some((short, job)) = memory::of_worker(scene, &worker.resource_id) {
-            found.push(Problem {
+            found.push(ProblemInfo {
                 jid: job.map(|job| job.to_string()),
-                ..warning(memory::MEMORY_SHORT, short.what, short.advice)
+                ..warning(memory::MEMORY_SHORT, short.message, short.advice)
             });
         }
     }
@@ -87,7 +67,7 @@ pub fn problems(scene: Scene<'_>, cluster: &ClusterInfo, consensus: &Consensus) 
         let of_job = of_job(scene, cluster, job)
             .into_iter()
             .chain(damaged_object(scene, job));
-        found.extend(of_job.map(|problem| Problem {
+        found.extend(of_job.map(|problem| ProblemInfo {
             jid: Some(job.id.to_string()),
             ..problem
         }));
@@ -98,12 +78,12 @@ pub fn problems(scene: Scene<'_>, cluster: &ClusterInfo, consensus: &Consensus) 
 
 /// A warning for each table that holds the event time of a job back.
 #[must_use]
-pub fn of_event_time(scene: Scene<'_>, job: &Job, graph: &JobGraph) -> Vec<Problem> {
-    let problem = |stall: EventTimeStall| Problem {
+pub fn of_event_time(scene: Scene<'_>, job: &Job, graph: &JobGraph) -> Vec<ProblemInfo> {
+    let problem = |stall: EventTimeStall| ProblemInfo {
         jid: Some(job.id.to_string()),
         ..warning(
             "event-time-stalled",
-            format!("job '{}': {}", job.name, stall.what),
+            format!("job '{}': {}", job.name, stall.message),
             stall.advice,
         )
     };
@@ -111,7 +91,7 @@ pub fn of_event_time(scene: Scene<'_>, job: &Job, graph: &JobGraph) -> Vec<Probl
 }
 
 /// A task or the leader has lately found an object of its checkpoints missing or damaged.
-fn damaged_object(scene: Scene<'_>, job: &Job) -> Option<Problem> {
+fn damaged_object(scene: Scene<'_>, job: &Job) -> Option<ProblemInfo> {
     let live = scene.live.jobs.get(&job.id)?;
     let repaired = live
         .tasks
@@ -119,15 +99,15 @@ fn damaged_object(scene: Scene<'_>, job: &Job) -> Option<Problem> {
         .filter_map(|task| task.report.repaired.as_ref())
         .chain(&live.missing_object)
         .max_by_key(|repaired| repaired.at_ms)?;
-    let what = format!(
+    let message = format!(
         "job '{}' replaces damaged checkpoints from its live state: {}",
         job.name, repaired.error
     );
     let advice = "newer checkpoints are whole, older ones may not be; find out what deletes or changes objects in snapshot storage";
-    (scene.now_ms < repaired.at_ms + FAILED_MS).then(|| warning("checkpoint-object-damaged", what, advice))
+    (scene.now_ms < repaired.at_ms + FAILED_MS).then(|| warning("checkpoint-object-damaged", message, advice))
 }
 
-fn of_coordinators(cluster: &ClusterInfo, consensus: &Consensus) -> Vec<Problem> {
+fn of_coordinators(cluster: &ClusterInfo, consensus: &Consensus) -> Vec<ProblemInfo> {
     let mut found = Vec::new();
     if cluster.leader.is_none() {
         let advice = "start coordinators until a majority is up and they reach each other; running jobs go on meanwhile, but \
@@ -152,23 +132,23 @@ fn of_coordinators(cluster: &ClusterInfo, consensus: &Consensus) -> Vec<Problem>
             .zip(member.last_log)
             .map_or(0, |(newest, its)| newest - its);
         let problem = if consensus.silent.contains(&member.id) {
-            let what = format!("coordinator {} does not answer", member.id);
+            let message = format!("coordinator {} does not answer", member.id);
             let advice = format!(
                 "start it again at {}; if its machine or disk is gone, replace it with 'holdfast members replace {}'",
                 member.rpc, member.id
             );
-            warning("coordinator-unreachable", what, advice)
+            warning("coordinator-unreachable", message, advice)
         } else if behind > BEHIND_ENTRIES {
-            let what = format!("coordinator {} is {behind} entries behind", member.id);
+            let message = format!("coordinator {} is {behind} entries behind", member.id);
             warning(
                 "coordinator-behind",
-                what,
+                message,
                 "wait if it has just started; otherwise look at its disk and its network",
             )
         } else {
             continue;
         };
-        found.push(Problem {
+        found.push(ProblemInfo {
             coordinator: Some(member.id),
             ..problem
         });
@@ -177,10 +157,10 @@ fn of_coordinators(cluster: &ClusterInfo, consensus: &Consensus) -> Vec<Problem>
         .certificates
         .iter()
         .filter_map(|certificate| certificate.warning.clone());
-    found.extend(expiring.map(|what| {
+    found.extend(expiring.map(|message| {
         warning(
             "certificate-expires",
-            what,
+            message,
             "processes read renewed files without a restart",
         )
     }));
@@ -197,14 +177,14 @@ fn is_switching(job: &Job) -> bool {
     switched.any(|operation| operation.is_started() && operation.started_ms > failed_ms)
 }
 
-fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<Problem> {
+fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<ProblemInfo> {
     let name = &job.name;
     if let Some(damage) = super::damage::damage(job) {
-        let what = format!("job '{name}' {}", damage.summary(OBJECTS_SHOWN));
-        return Some(error("checkpoints-damaged", what, damage.advice));
+        let message = format!("job '{name}' {}", damage.summary(OBJECTS_SHOWN));
+        return Some(error("checkpoints-damaged", message, damage.advice));
     }
     if let Some(standstill) = super::standstill::standstill(scene, job) {
-        let what = format!(
+        let message = format!(
             "job '{name}' stands still {}: {}",
             standstill.cause(),
             standstill.error
@@ -213,7 +193,7 @@ fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<Problem>
             true => "job-out-of-memory",
             false => "job-stands-still",
         };
-        return Some(error(kind, what, standstill.advice));
+        return Some(error(kind, message, standstill.advice));
     }
     let failure = job
         .exceptions
@@ -222,18 +202,18 @@ fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<Problem>
     let free: u32 = cluster.workers.iter().map(|worker| worker.free_slots).sum();
     let waits = waits(scene, job);
     if let Some(isolated) = memory::isolation(scene, job, true).filter(|_| waits && free >= job.parallelism) {
-        return Some(error(memory::ISOLATED, isolated.what, isolated.advice));
+        return Some(error(memory::ISOLATED, isolated.message, isolated.advice));
     }
     let failed = job.checkpoint_stats.failed_in_a_row;
     Some(match job.status {
         JobStatus::Created | JobStatus::Restarting if waits && free < job.parallelism => {
-            let what = format!(
+            let message = format!(
                 "job '{name}' waits for slots: it needs {}, and {free} are free",
                 job.parallelism
             );
             error(
                 "job-needs-slots",
-                what,
+                message,
                 "start more workers, or cancel another job",
             )
         }
@@ -261,12 +241,12 @@ fn of_job(scene: Scene<'_>, cluster: &ClusterInfo, job: &Job) -> Option<Problem>
                 .history
                 .back()
                 .and_then(|c| c.failure.as_deref());
-            let what = format!(
+            let message = format!(
                 "{failed} checkpoints of job '{name}' have failed in a row: {}",
                 first_line(last.unwrap_or_default())
             );
             let advice = "look at snapshot storage and at back pressure; exactly-once sinks show nothing new until one completes";
-            error("checkpoints-fail", what, advice)
+            error("checkpoints-fail", message, advice)
         }
         JobStatus::Running if is_held_back(scene, job) => {
             let advice = "the first vertex below the blocked ones is the slow one: give it more parallelism, or a faster sink";

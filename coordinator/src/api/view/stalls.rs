@@ -15,7 +15,7 @@ use holdfast_dataflow::operator::{JoinTime, OperatorSpec, RankEmit, WindowKind};
 use holdfast_dataflow::zone::Zone;
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_proto::control::{EventTimeReport, SlowestSplit, StallCause};
-use serde::{Deserialize, Serialize};
+use holdfast_rest::model::EventTimeStall;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -29,26 +29,6 @@ const BEHIND_MS: u64 = 15_000;
 /// However sparse the rows are, a holder is behind at a distance of this many windows, each counted as at least a minute.
 const BEHIND_WINDOWS: u64 = 5;
 const MINUTE_MS: u64 = 60_000;
-
-/// One table that holds event time back.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub struct EventTimeStall {
-    /// The table.
-    pub table: String,
-    /// The source subtask, from 0.
-    pub subtask: u32,
-    /// The partition or file; null if the subtask has none to read.
-    pub split: Option<String>,
-    /// Since when the watermark stands still, in milliseconds since 1970.
-    pub since: u64,
-    /// The watermark; null if there is none yet.
-    pub watermark: Option<i64>,
-    /// The cause as a sentence.
-    pub what: String,
-    /// What to do.
-    pub advice: String,
-}
 
 /// Whether a source of the job has a holder. Without one it has no stall, and its graph is not needed.
 #[must_use]
@@ -305,7 +285,7 @@ fn describe(subtasks: &BTreeMap<u32, Lagging<'_>>) -> Option<EventTimeStall> {
         split: Some(slowest_split.split.clone()).filter(|split| !split.is_empty()),
         since: slowest_split.since_ms,
         watermark: Some(slowest_split.watermark_ms).filter(|watermark_ms| *watermark_ms != NO_WATERMARK),
-        what,
+        message: what,
         advice: advice(table, slowest_split),
     })
 }

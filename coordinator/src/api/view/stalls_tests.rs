@@ -11,6 +11,7 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::descriptor::{ConnectorDescriptor, SplitKind};
 use holdfast_proto::control::TaskReport;
+use holdfast_rest::model::EventTimeStall;
 use std::sync::Arc;
 
 const HOUR_MS: i64 = 3_600_000;
@@ -142,7 +143,7 @@ fn an_empty_partition_is_named_with_the_option_that_helps() {
     );
     assert_eq!(stalls.len(), 1);
     assert_eq!(
-        stalls[0].what,
+        stalls[0].message,
         "event time is stalled since 1970-01-02 00:00:00 UTC: partition 1 of topic 'clicks' (table 'a') has delivered no rows, \
          so there is no watermark while other input has reached 1970-01-01 01:00:00"
     );

@@ -3,32 +3,7 @@
 use super::Scene;
 use holdfast_common::memory::format_bytes;
 use holdfast_machine::state::{Job, JobStatus};
-use serde::{Deserialize, Serialize};
-
-/// Why a job stands still.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standstill {
-    /// Since when, in milliseconds since the epoch.
-    pub since: u64,
-    /// The error, with its position and script line.
-    pub error: String,
-    /// What happens next, and what a person can do.
-    pub advice: String,
-    /// It waits for workers with more memory.
-    #[serde(default, rename = "out-of-memory")]
-    pub is_out_of_memory: bool,
-}
-
-impl Standstill {
-    /// The words after "stands still".
-    #[must_use]
-    pub fn cause(&self) -> &'static str {
-        match self.is_out_of_memory {
-            true => "for lack of memory",
-            false => "at a permanent error",
-        }
-    }
-}
+use holdfast_rest::model::BlockedInfo;
 
 const DRY_RUN_ADVICE: &str = "it keeps its checkpoint, writes nothing, and goes on by itself once the cause is gone: \
                               correct or remove the input record (delete Kafka records only if the table has \
@@ -40,7 +15,7 @@ const HELD_ROW_ADVICE: &str = "the sink retries every few seconds and repeats no
 
 /// `None` if the job does not stand still.
 #[must_use]
-pub fn standstill(scene: Scene<'_>, job: &Job) -> Option<Standstill> {
+pub fn standstill(scene: Scene<'_>, job: &Job) -> Option<BlockedInfo> {
     if !matches!(job.status, JobStatus::Running | JobStatus::Restarting) {
         return None;
     }
@@ -48,7 +23,7 @@ pub fn standstill(scene: Scene<'_>, job: &Job) -> Option<Standstill> {
     let is_dry_running =
         job.standstill.is_some() && job.attempt.as_ref().is_some_and(|a| a.running_ms.is_none());
     if let Some(stop) = job.out_of_memory.as_ref().filter(|_| !is_dry_running) {
-        return Some(Standstill {
+        return Some(BlockedInfo {
             since: stop.failure.at_ms,
             error: stop.failure.message.clone(),
             advice: format!(
@@ -60,7 +35,7 @@ pub fn standstill(scene: Scene<'_>, job: &Job) -> Option<Standstill> {
         });
     }
     if let Some(failure) = &job.standstill {
-        return Some(Standstill {
+        return Some(BlockedInfo {
             since: failure.at_ms,
             error: failure.message.clone(),
             advice: DRY_RUN_ADVICE.to_owned(),
@@ -77,7 +52,7 @@ pub fn standstill(scene: Scene<'_>, job: &Job) -> Option<Standstill> {
         .tasks
         .values()
         .filter_map(|task| task.report.blocked_row.as_ref());
-    held.min_by_key(|row| row.since_ms).map(|row| Standstill {
+    held.min_by_key(|row| row.since_ms).map(|row| BlockedInfo {
         since: row.since_ms,
         error: row.error.clone(),
         advice: HELD_ROW_ADVICE.to_owned(),

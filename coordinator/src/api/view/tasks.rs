@@ -1,12 +1,12 @@
 //! Vertices and subtasks of a job: the log says where they run, the workers' reports say how they fare.
 
-use super::operators::{self, OperatorInfo};
+use super::operators;
 use super::{Scene, precise};
 use crate::live::{LiveTask, LiveTasks, tasks_from_log};
 use holdfast_dataflow::graph::{JobGraph, Vertex};
 use holdfast_machine::state::{Job, JobStatus};
 use holdfast_proto::control::{RecentMetrics, TaskReport, TaskStatus};
-use serde::{Deserialize, Serialize};
+use holdfast_rest::model::{IoMetrics, SubtaskInfo, TaskRates, VertexInfo};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -24,217 +24,55 @@ pub const STATES: [&str; 10] = [
     "INITIALIZING",
 ];
 
-/// Counters of a subtask or the sums over a vertex.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub struct IoMetrics {
-    /// Bytes that came in.
-    pub read_bytes: u64,
-    /// Flink's field: whether every subtask has reported.
-    pub read_bytes_complete: bool,
-    /// Bytes that went out.
-    pub write_bytes: u64,
-    /// See above.
-    pub write_bytes_complete: bool,
-    /// Rows that came in; of a source, rows read from the outside.
-    pub read_records: u64,
-    /// See above.
-    pub read_records_complete: bool,
-    /// Rows that went out; of a sink, rows written to the outside.
-    pub write_records: u64,
-    /// See above.
-    pub write_records_complete: bool,
-    /// Milliseconds of waiting for room downstream.
-    pub accumulated_backpressured_time: u64,
-    /// Milliseconds of waiting for input.
-    pub accumulated_idle_time: u64,
-    /// Milliseconds of work.
-    pub accumulated_busy_time: u64,
-    /// Rows that came after their window had closed.
-    pub late_records_dropped: u64,
-    /// Rows that did not parse and were skipped by option.
-    pub bad_records_skipped: u64,
-}
-
-impl IoMetrics {
-    /// `duration_ms`: since the subtask started.
-    fn of(report: &TaskReport, duration_ms: u64) -> Self {
-        let at_work_ms = report.busy_ms.saturating_add(report.backpressured_ms);
-        Self {
-            read_bytes: report.bytes_in,
-            read_bytes_complete: true,
-            write_bytes: report.bytes_out,
-            write_bytes_complete: true,
-            read_records: report.records_in,
-            read_records_complete: true,
-            write_records: report.records_out,
-            write_records_complete: true,
-            accumulated_backpressured_time: report.backpressured_ms,
-            accumulated_idle_time: duration_ms.saturating_sub(at_work_ms),
-            accumulated_busy_time: report.busy_ms,
-            late_records_dropped: report.late_records_dropped,
-            bad_records_skipped: report.bad_records_skipped,
-        }
-    }
-
-    pub(crate) fn sum<'a>(parts: impl Iterator<Item = &'a Self>) -> Self {
-        let complete = Self {
-            read_bytes_complete: true,
-            write_bytes_complete: true,
-            read_records_complete: true,
-            write_records_complete: true,
-            ..Self::default()
-        };
-        parts.fold(complete, |a, b| Self {
-            read_bytes: a.read_bytes + b.read_bytes,
-            read_bytes_complete: a.read_bytes_complete && b.read_bytes_complete,
-            write_bytes: a.write_bytes + b.write_bytes,
-            write_bytes_complete: a.write_bytes_complete && b.write_bytes_complete,
-            read_records: a.read_records + b.read_records,
-            read_records_complete: a.read_records_complete && b.read_records_complete,
-            write_records: a.write_records + b.write_records,
-            write_records_complete: a.write_records_complete && b.write_records_complete,
-            accumulated_backpressured_time: a.accumulated_backpressured_time
-                + b.accumulated_backpressured_time,
-            accumulated_idle_time: a.accumulated_idle_time + b.accumulated_idle_time,
-            accumulated_busy_time: a.accumulated_busy_time + b.accumulated_busy_time,
-            late_records_dropped: a.late_records_dropped + b.late_records_dropped,
-            bad_records_skipped: a.bad_records_skipped + b.bad_records_skipped,
-        })
+/// `duration_ms`: since the subtask started.
+fn io_metrics(report: &TaskReport, duration_ms: u64) -> IoMetrics {
+    let at_work_ms = report.busy_ms.saturating_add(report.backpressured_ms);
+    IoMetrics {
+        read_bytes: report.bytes_in,
+        read_bytes_complete: true,
+        write_bytes: report.bytes_out,
+        write_bytes_complete: true,
+        read_records: report.records_in,
+        read_records_complete: true,
+        write_records: report.records_out,
+        write_records_complete: true,
+        accumulated_backpressured_time: report.backpressured_ms,
+        accumulated_idle_time: duration_ms.saturating_sub(at_work_ms),
+        accumulated_busy_time: report.busy_ms,
+        late_records_dropped: report.late_records_dropped,
+        bad_records_skipped: report.bad_records_skipped,
     }
 }
 
-/// What a subtask has done per second over the last five; of a vertex the sums of rows and bytes, and the means of times.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub struct Rates {
-    /// Rows that came in.
-    pub read_records: f64,
-    /// Rows that went out.
-    pub write_records: f64,
-    /// Bytes that came in.
-    pub read_bytes: f64,
-    /// Bytes that went out.
-    pub write_bytes: f64,
-    /// Milliseconds of work.
-    pub busy_time: f64,
-    /// Milliseconds of waiting for room downstream.
-    pub backpressured_time: f64,
-    /// Milliseconds of waiting for input, or for the slot's thread.
-    pub idle_time: f64,
+pub(super) fn task_rates(pace: RecentMetrics) -> Option<TaskRates> {
+    let per_second = |amount: u64| precise(amount) * 1000.0 / precise(pace.span_ms);
+    // A wait is counted when it ends, and may have begun before these seconds.
+    let busy_time = per_second(pace.busy_ms).min(1000.0);
+    let backpressured_time = per_second(pace.backpressured_ms).min(1000.0 - busy_time);
+    (pace.span_ms > 0).then(|| TaskRates {
+        read_records: per_second(pace.records_in),
+        write_records: per_second(pace.records_out),
+        read_bytes: per_second(pace.bytes_in),
+        write_bytes: per_second(pace.bytes_out),
+        busy_time,
+        backpressured_time,
+        idle_time: 1000.0 - busy_time - backpressured_time,
+    })
 }
 
-impl Rates {
-    pub(super) fn of(pace: RecentMetrics) -> Option<Self> {
-        let per_second = |amount: u64| precise(amount) * 1000.0 / precise(pace.span_ms);
-        // A wait is counted when it ends, and may have begun before these seconds.
-        let busy_time = per_second(pace.busy_ms).min(1000.0);
-        let backpressured_time = per_second(pace.backpressured_ms).min(1000.0 - busy_time);
-        (pace.span_ms > 0).then(|| Self {
-            read_records: per_second(pace.records_in),
-            write_records: per_second(pace.records_out),
-            read_bytes: per_second(pace.bytes_in),
-            write_bytes: per_second(pace.bytes_out),
-            busy_time,
-            backpressured_time,
-            idle_time: 1000.0 - busy_time - backpressured_time,
-        })
-    }
-
-    fn over(subtasks: &[SubtaskInfo]) -> Option<Self> {
-        let known: Vec<Self> = subtasks.iter().filter_map(|subtask| subtask.rates).collect();
-        let sum = |field: fn(&Self) -> f64| known.iter().map(field).sum::<f64>();
-        let count = precise(known.len() as u64);
-        (!known.is_empty()).then(|| Self {
-            read_records: sum(|r| r.read_records),
-            write_records: sum(|r| r.write_records),
-            read_bytes: sum(|r| r.read_bytes),
-            write_bytes: sum(|r| r.write_bytes),
-            busy_time: sum(|r| r.busy_time) / count,
-            backpressured_time: sum(|r| r.backpressured_time) / count,
-            idle_time: sum(|r| r.idle_time) / count,
-        })
-    }
-}
-
-/// A vertex in `/v1/jobs/:id` and `/v1/jobs/:id/vertices/:vid`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub struct VertexInfo {
-    /// 32 hexadecimal digits.
-    pub id: String,
-    /// Flink's field: subtasks of one group share slots. All of a job do.
-    #[serde(rename = "slotSharingGroupId")]
-    pub slot_sharing_group_id: String,
-    /// What people see.
-    pub name: String,
-    /// Key groups.
-    #[serde(rename = "maxParallelism")]
-    pub max_parallelism: u32,
-    /// Subtasks.
-    pub parallelism: u32,
-    /// Flink's execution state over all subtasks.
-    pub status: String,
-    /// Earliest start of a subtask, -1 if none has.
-    pub start_time: i64,
-    /// Latest end, -1 while one runs.
-    pub end_time: i64,
-    /// Milliseconds.
-    pub duration: i64,
-    /// The answering coordinator's clock.
-    pub now: i64,
-    /// Subtasks per state.
-    pub tasks: BTreeMap<String, u32>,
-    /// Sums.
-    pub metrics: IoMetrics,
-    /// Null unless it runs.
-    #[serde(default)]
-    pub rates: Option<Rates>,
-    /// Least watermark of the subtasks, milliseconds of event time; null if one has none.
-    pub current_watermark: Option<i64>,
-    /// Its operators, as in the plan; empty until every subtask has told of them.
-    #[serde(default)]
-    pub chain: Vec<OperatorInfo>,
-    /// Every subtask.
-    pub subtasks: Vec<SubtaskInfo>,
-}
-
-/// A subtask.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub struct SubtaskInfo {
-    /// Its index.
-    pub subtask: u32,
-    /// Flink's execution state.
-    pub status: String,
-    /// The job's attempt, counted from 0 as in Flink.
-    pub attempt: u32,
-    /// The worker's data address.
-    pub endpoint: String,
-    /// The worker's name.
-    pub taskmanager_id: String,
-    /// When it started, -1 if it has not. Stays the same through changes of the leader.
-    pub start_time: i64,
-    /// When it ended, -1 while it runs.
-    pub end_time: i64,
-    /// Milliseconds.
-    pub duration: i64,
-    /// The same by state: all of them are there, with -1 for those whose time is not known.
-    pub status_duration: BTreeMap<String, i64>,
-    /// Rows in.
-    pub read_records: u64,
-    /// Rows out.
-    pub write_records: u64,
-    /// Milliseconds of event time; null if there is none yet.
-    pub current_watermark: Option<i64>,
-    /// All counters.
-    pub metrics: IoMetrics,
-    /// Null unless it runs.
-    #[serde(default)]
-    pub rates: Option<Rates>,
-    /// Its operators; only in answers about one vertex.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub chain: Vec<OperatorInfo>,
+fn vertex_rates(subtasks: &[SubtaskInfo]) -> Option<TaskRates> {
+    let known: Vec<TaskRates> = subtasks.iter().filter_map(|subtask| subtask.rates).collect();
+    let sum = |field: fn(&TaskRates) -> f64| known.iter().map(field).sum::<f64>();
+    let count = precise(known.len() as u64);
+    (!known.is_empty()).then(|| TaskRates {
+        read_records: sum(|r| r.read_records),
+        write_records: sum(|r| r.write_records),
+        read_bytes: sum(|r| r.read_bytes),
+        write_bytes: sum(|r| r.write_bytes),
+        busy_time: sum(|r| r.busy_time) / count,
+        backpressured_time: sum(|r| r.backpressured_time) / count,
+        idle_time: sum(|r| r.idle_time) / count,
+    })
 }
 
 /// Flink's word for a task's status.
@@ -326,7 +164,7 @@ fn subtask(scene: Scene<'_>, job: &Job, vertex: &Vertex, live: Option<&LiveTask>
     let until = ended.unwrap_or(scene.now_ms);
     let duration = started.map(|s| until.saturating_sub(s));
     let metrics = report
-        .map(|r| IoMetrics::of(r, duration.unwrap_or(0)))
+        .map(|r| io_metrics(r, duration.unwrap_or(0)))
         .unwrap_or_default();
     let entered = entered(job, started, ended);
     SubtaskInfo {
@@ -356,7 +194,7 @@ fn subtask(scene: Scene<'_>, job: &Job, vertex: &Vertex, live: Option<&LiveTask>
         metrics,
         rates: report
             .filter(|_| status == "RUNNING")
-            .and_then(|r| Rates::of(r.recent?)),
+            .and_then(|r| task_rates(r.recent?)),
         chain: report.map_or_else(Vec::new, |r| {
             operators::of_subtask(vertex, r, status == "RUNNING")
         }),
@@ -428,7 +266,7 @@ fn summed(scene: Scene<'_>, job: &Job, vertex: &Vertex, reports: &LiveTasks) -> 
         now: super::time_or_minus_one(Some(scene.now_ms)),
         tasks: count_states(subtasks.iter().map(|s| s.status.as_str())),
         metrics: IoMetrics::sum(subtasks.iter().map(|s| &s.metrics)),
-        rates: Rates::over(&subtasks),
+        rates: vertex_rates(&subtasks),
         current_watermark: watermarks.and_then(|w| w.into_iter().min()),
         chain: operators::of_vertex(vertex, &subtasks),
         subtasks,

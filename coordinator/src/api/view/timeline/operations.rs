@@ -3,19 +3,20 @@
 //! The operation in the log has the phases up to the switch. The restart that the switch has caused has the later ones, and the
 //! costs. Both are shown as one event.
 
-use super::{EventInfo, chain};
+use super::chain;
 use crate::timeline::describe;
 use holdfast_machine::operations::{Operation, OperationKind, OperationStatus};
 use holdfast_machine::state::Job;
+use holdfast_rest::model::TimelineEventInfo;
 
 /// Adds the job's updates and rescales to `events`, each in place of its restart.
-pub(super) fn merge(events: &mut Vec<EventInfo>, job: &Job, now_ms: u64) {
+pub(super) fn merge(events: &mut Vec<TimelineEventInfo>, job: &Job, now_ms: u64) {
     let jid = job.id.to_string();
     for operation in &job.operations {
         let Some(title) = describe(operation) else {
             continue;
         };
-        let is_its_restart = |event: &EventInfo| {
+        let is_its_restart = |event: &TimelineEventInfo| {
             let noticed_ms = event.phases.first().map(|phase| phase.time);
             event.kind == "restart"
                 && event.jid.as_ref() == Some(&jid)
@@ -26,7 +27,7 @@ pub(super) fn merge(events: &mut Vec<EventInfo>, job: &Job, now_ms: u64) {
             .iter()
             .position(is_its_restart)
             .map(|index| events.remove(index));
-        events.push(EventInfo {
+        events.push(TimelineEventInfo {
             id: format!("operation-{jid}-{}", operation.request.id),
             jid: Some(jid.clone()),
             job_name: Some(job.name.clone()),
@@ -35,7 +36,7 @@ pub(super) fn merge(events: &mut Vec<EventInfo>, job: &Job, now_ms: u64) {
     }
 }
 
-fn event(operation: &Operation, title: String, restart: EventInfo, now_ms: u64) -> EventInfo {
+fn event(operation: &Operation, title: String, restart: TimelineEventInfo, now_ms: u64) -> TimelineEventInfo {
     // A job that cannot take a checkpoint goes on from an older one.
     let taken = operation.checkpoint.as_ref();
     let taken = taken.filter(|checkpoint| checkpoint.triggered_ms >= operation.requested_ms);
@@ -72,7 +73,7 @@ fn event(operation: &Operation, title: String, restart: EventInfo, now_ms: u64) 
         ) => "the slots for the job, or its bounds, have changed",
         (None, _) => "a client asked for it",
     };
-    EventInfo {
+    TimelineEventInfo {
         kind: if operation.is_update() {
             "update"
         } else {

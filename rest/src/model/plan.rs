@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 
 /// Answer of `/v1/jobs/:id/plan`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlanAnswer {
+pub struct JobPlanInfo {
     /// The plan.
-    pub plan: Plan,
+    pub plan: PlanInfo,
 }
 
 /// The plan.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Plan {
+pub struct PlanInfo {
     /// The job; empty in an explanation of a script that is no job yet.
     pub jid: String,
     /// The job's name.
@@ -81,8 +81,8 @@ pub struct PlanInput {
 
 /// The plan of a graph.
 #[must_use]
-pub fn plan(jid: &str, name: &str, graph: &JobGraph) -> Plan {
-    Plan {
+pub fn job_plan(jid: &str, name: &str, graph: &JobGraph) -> PlanInfo {
+    PlanInfo {
         jid: jid.to_owned(),
         name: name.to_owned(),
         kind: "STREAMING".to_owned(),
@@ -127,19 +127,19 @@ fn input(edge: &Edge) -> PlanInput {
 
 /// Answer of `/v1/sql/explain`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Explanations {
+pub struct ExplainResponse {
     /// The script's first job.
     #[serde(flatten)]
-    first: Option<Explanation>,
+    first: Option<JobExplanation>,
     /// All its jobs, if it has several.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    jobs: Vec<Explanation>,
+    jobs: Vec<JobExplanation>,
 }
 
-impl Explanations {
+impl ExplainResponse {
     /// The answer for a script with these jobs.
     #[must_use]
-    pub fn of(mut jobs: Vec<Explanation>) -> Self {
+    pub fn of(mut jobs: Vec<JobExplanation>) -> Self {
         let first = if jobs.len() > 1 {
             jobs.first().cloned()
         } else {
@@ -151,7 +151,7 @@ impl Explanations {
 
 /// What one job would be.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Explanation {
+pub struct JobExplanation {
     /// The job's name.
     pub name: String,
     /// Slots that it would take.
@@ -163,7 +163,7 @@ pub struct Explanation {
     /// The plan for people.
     pub text: String,
     /// The plan for programs.
-    pub plan: Plan,
+    pub plan: PlanInfo,
     /// Whether all its sources end.
     #[serde(default)]
     pub bounded: bool,
@@ -175,8 +175,8 @@ pub struct Explanation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<StateReport>,
     /// Why the job may not start from it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub refusal: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "refusal")]
+    pub restore_error: Option<String>,
 }
 
 /// A sink of a job.
@@ -194,16 +194,16 @@ pub struct SinkInfo {
 
 /// What a script would become.
 #[must_use]
-pub fn explanation(graph: &JobGraph, registry: &dyn ConnectorRegistry, text: String) -> Explanation {
+pub fn explain_job(graph: &JobGraph, registry: &dyn ConnectorRegistry, text: String) -> JobExplanation {
     let mut operators = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
-    Explanation {
+    JobExplanation {
         bounded: !operators.any(|o| matches!(&o.spec, OperatorSpec::Source(source) if !source.bounded)),
         name: graph.name.clone(),
         parallelism: graph.parallelism,
         max_parallelism: graph.max_parallelism,
         fingerprint: graph.fingerprint(),
         text,
-        plan: plan("", &graph.name, graph),
+        plan: job_plan("", &graph.name, graph),
         sinks: graph
             .sinks()
             .map(|(_, table)| SinkInfo {
@@ -219,6 +219,6 @@ pub fn explanation(graph: &JobGraph, registry: &dyn ConnectorRegistry, text: Str
             .collect(),
         settings: graph.settings.clone(),
         state: None,
-        refusal: None,
+        restore_error: None,
     }
 }

@@ -1,4 +1,4 @@
-//! Requests and answers of `holdfast recover`.
+//! `/v1/recovery`: requests and responses of disaster recovery.
 
 use holdfast_common::{ClusterId, JobId};
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,8 @@ pub struct RecoverJobRequest {
     /// The originals of the masked scripts.
     pub scripts: Vec<String>,
     /// The job's record from a surviving coordinator's disk, in Base64. It counts unless the stored one is newer.
-    pub survivor: Option<String>,
+    #[serde(rename = "survivor")]
+    pub surviving_record: Option<String>,
     /// The output of its newest checkpoint is visible, and is not committed again.
     pub assume_committed: bool,
 }
@@ -41,7 +42,7 @@ pub struct RecoverJobRequest {
 /// What becomes of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-pub enum JobOutcome {
+pub enum RecoveryOutcome {
     /// It goes on.
     Resumes,
     /// It was being stopped or cancelled, which is completed.
@@ -64,7 +65,7 @@ pub struct RecoveredJob {
     /// Its status in the record.
     pub state: String,
     /// What becomes of it.
-    pub outcome: JobOutcome,
+    pub outcome: RecoveryOutcome,
     /// The slots that it needs.
     pub parallelism: u32,
     /// Its newest checkpoint.

@@ -1,8 +1,8 @@
-//! A configuration as the text of a file that reads back. Pure.
+//! Writes a configuration as YAML that parses back to the same settings.
 
-use holdfast_common::config::Configuration;
+use crate::config::Configuration;
 
-/// A configuration as a YAML file that [`load`](super::load) reads back.
+/// A configuration as a YAML file that [`parse`](super::parse()) reads back.
 #[must_use]
 pub fn to_yaml(config: &Configuration) -> String {
     String::from("# Written by `holdfast up`; overwritten when it starts again.\n") + &yaml_lines(config)
@@ -18,7 +18,7 @@ pub fn yaml_lines(config: &Configuration) -> String {
     text
 }
 
-/// A text in double quotes. YAML has no control characters, and readers turn odd blanks into usual ones: such are escaped.
+/// A double-quoted string. Control characters are escaped, and so are unusual spaces, which the parser would normalise.
 fn quoted(value: &str) -> String {
     let mut text = String::from("\"");
     for character in value.chars() {

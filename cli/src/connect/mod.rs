@@ -1,10 +1,12 @@
 //! Which coordinators a command talks to: flag, directory, environment, or the default directory.
 
-use super::{Client, Credentials};
+pub mod credentials;
+
 use crate::args::{DEFAULT_DIR, Target};
 use crate::exit::Failure;
 use crate::files::{ClusterFile, SupervisorFile, cluster_path, read_json, supervisor_path};
 use crate::pids;
+use holdfast_rest::client::{RestClient, UnreachableWarning};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -38,26 +40,39 @@ fn source(target: &Target, variable: Option<String>) -> Source {
 ///
 /// # Errors
 /// If no address is found.
-pub fn connect(target: &Target) -> Result<Client, Failure> {
+pub fn connect(target: &Target) -> Result<RestClient, Failure> {
     match source(target, std::env::var(REST_VARIABLE).ok()) {
         Source::Addresses(text) => {
             let addresses = parse_addresses(&text).map_err(Failure::usage)?;
-            Ok(Client::new(
+            Ok(RestClient::new(
                 addresses,
-                Credentials::of_environment(text.contains("https://"))?,
+                credentials::of_environment(text.contains("https://"))?,
             ))
         }
         Source::Directory(dir) => client_of(&dir),
     }
-    .map(Client::telling)
+    .map(|client| client.on_unreachable(warn_unreachable))
+}
+
+fn warn_unreachable(warning: UnreachableWarning<'_>) {
+    say!(
+        "no coordinator listens at {} ({}); still trying, for {} s in all. --rest http://HOST:PORT, --dir DIR or {REST_VARIABLE} name \
+         another cluster",
+        warning.endpoints.join(", "),
+        warning.reason,
+        warning.retry_for.as_secs()
+    );
 }
 
 /// A client for the cluster of a directory.
 ///
 /// # Errors
 /// If none runs there, or its certificates or tokens cannot be read.
-pub fn client_of(dir: &Path) -> Result<Client, Failure> {
-    Ok(Client::new(of_directory(dir)?, Credentials::of_directory(dir)?))
+pub fn client_of(dir: &Path) -> Result<RestClient, Failure> {
+    Ok(RestClient::new(
+        of_directory(dir)?,
+        credentials::of_directory(dir)?,
+    ))
 }
 
 /// REST addresses of the coordinators of a directory.

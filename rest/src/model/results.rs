@@ -8,8 +8,8 @@ pub struct ResultPage {
     /// The query's columns, in every answer.
     pub columns: Vec<ResultColumn>,
     /// Whether rows are also taken back. Older builds do not say, and have no such queries.
-    #[serde(default)]
-    pub changes: bool,
+    #[serde(default, rename = "changes")]
+    pub is_changelog: bool,
     /// Rows behind the cursor of the request; none if none came in time.
     pub rows: Vec<ResultRow>,
     /// For the next request, which thereby confirms these rows.

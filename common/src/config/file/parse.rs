@@ -1,22 +1,61 @@
 //! A configuration file's text as settings with their lines: YAML, keys flat or nested, as in Flink's `config.yaml`, and the
 //! `key: value` lines of its older `flink-conf.yaml`, which need not be YAML.
 
-use holdfast_common::config::load::{Entry, LoadError, Origin, Problem};
+use crate::config::load::{Entry, LoadError, Origin, Problem};
 use serde_yaml_ng::Value;
 use std::collections::BTreeMap;
 
-/// Settings in the order of their lines, and what is refused.
-type Found = (Vec<Entry>, Vec<LoadError>);
+/// What a file contains.
+#[derive(Debug, Default)]
+pub struct ParsedFile {
+    /// The settings, in the order of their lines.
+    pub entries: Vec<Entry>,
+    /// The lines that are invalid.
+    pub errors: Vec<LoadError>,
+}
 
-/// The text of a file as editors and shells save it: UTF-8, or UTF-16 with its mark. Blanks that cannot be told from others
-/// become such.
+/// A file is not text.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum EncodingError {
+    /// The byte order mark is followed by something else.
+    #[error("invalid UTF-16 after a UTF-16 byte order mark; save the file as UTF-8")]
+    Utf16,
+    /// A byte sequence is not UTF-8.
+    #[error("line {line} is not valid UTF-8; save the file as UTF-8")]
+    Utf8 {
+        /// The first such line, from 1.
+        line: usize,
+    },
+}
+
+/// A text is neither a YAML mapping nor a list of `key: value` lines.
+#[derive(Debug, thiserror::Error)]
+pub enum SyntaxError {
+    /// It is YAML, but a list or a single value.
+    #[error("{path}: expected keys with values, like 'rest.port: 8081'")]
+    NotAMapping {
+        /// The file.
+        path: String,
+    },
+    /// It is not YAML.
+    #[error("{location}: not valid YAML: {source}")]
+    Yaml {
+        /// The file, with the line where that is known.
+        location: String,
+        /// The parser's error.
+        source: serde_yaml_ng::Error,
+    },
+}
+
+/// The text of a file as editors and shells save it: UTF-8, or UTF-16 with a byte order mark. Zero-width spaces are
+/// removed, and non-breaking spaces become plain ones.
 ///
 /// # Errors
-/// The line that is no text.
-pub fn decode(bytes: &[u8]) -> Result<String, String> {
+/// If the bytes are in neither encoding.
+pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
     let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16(&units).map_err(|_| "it is no UTF-16 text, though it begins as one".to_owned())
+        String::from_utf16(&units).map_err(|_| EncodingError::Utf16)
     };
     let text = match bytes {
         [0xFF, 0xFE, rest @ ..] => wide(rest, u16::from_le_bytes)?,
@@ -25,7 +64,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
             .map_err(|error| {
                 let before = bytes.get(..error.valid_up_to()).unwrap_or_default();
                 let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
-                format!("line {line} is no UTF-8 text; save the file as UTF-8")
+                EncodingError::Utf8 { line }
             })?
             .to_owned(),
     };
@@ -35,23 +74,30 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
 /// The settings of a text.
 ///
 /// # Errors
-/// If it is none of settings: a whole message.
-pub fn parse(path: &str, text: &str) -> Result<Found, String> {
-    let refused = match serde_yaml_ng::from_str(text) {
-        Ok(Value::Null) => return Ok(Found::default()),
+/// If the text as a whole cannot be parsed. Errors of single lines are in the result.
+pub fn parse(path: &str, text: &str) -> Result<ParsedFile, SyntaxError> {
+    let syntax_error = match serde_yaml_ng::from_str(text) {
+        Ok(Value::Null) => return Ok(ParsedFile::default()),
         Ok(value @ Value::Mapping(_)) => return Ok(nested(path, text, &value)),
-        Ok(_) => format!("{path}: expected keys with values, like 'rest.port: 8081'"),
-        Err(e) => match e.location() {
-            Some(place) => format!("{path}:{}: not valid YAML: {e}", place.line()),
-            None => format!("{path}: not valid YAML: {e}"),
+        Ok(_) => SyntaxError::NotAMapping {
+            path: path.to_owned(),
+        },
+        Err(source) => SyntaxError::Yaml {
+            location: source
+                .location()
+                .map_or_else(|| path.to_owned(), |at| format!("{path}:{}", at.line())),
+            source,
         },
     };
-    flat(path, text).ok_or(refused)
+    flat(path, text).ok_or(syntax_error)
 }
 
-/// Lines that stand each for themselves. `None` if some belong together.
-fn flat(path: &str, text: &str) -> Option<Found> {
-    let (mut entries, mut refused) = Found::default();
+/// Parses independent `key: value` lines. `None` if the text has nesting or lists.
+fn flat(path: &str, text: &str) -> Option<ParsedFile> {
+    let ParsedFile {
+        mut entries,
+        mut errors,
+    } = ParsedFile::default();
     let mut open = None;
     for (index, line) in text.lines().enumerate() {
         let content = line.trim_start();
@@ -63,11 +109,11 @@ fn flat(path: &str, text: &str) -> Option<Found> {
             return None;
         }
         let origin = at(path, index + 1);
-        let (key, value) = match of_line(content) {
+        let (key, value) = match split_line(content) {
             Some((key, value)) if !key.contains(char::is_whitespace) => (key, value),
             _ => {
-                let problem = Problem::Form("expected 'key: value', with a blank after the colon".to_owned());
-                refused.push(LoadError { origin, problem });
+                let problem = Problem::Form("expected 'key: value', with a space after the colon".to_owned());
+                errors.push(LoadError { origin, problem });
                 continue;
             }
         };
@@ -77,7 +123,7 @@ fn flat(path: &str, text: &str) -> Option<Found> {
             entries.push(Entry { key, value, origin });
         }
     }
-    Some(once(entries, refused))
+    Some(reject_duplicates(entries, errors))
 }
 
 fn at(path: &str, line: usize) -> Origin {
@@ -92,11 +138,14 @@ fn unquoted(value: &str) -> &str {
     inner('"').or_else(|| inner('\'')).unwrap_or(value)
 }
 
-fn nested(path: &str, text: &str, value: &Value) -> Found {
+fn nested(path: &str, text: &str, value: &Value) -> ParsedFile {
     let lines = lines_of_keys(text);
     let mut leaves = Vec::new();
     flatten("", value, &mut leaves);
-    let (mut entries, mut refused) = Found::default();
+    let ParsedFile {
+        mut entries,
+        mut errors,
+    } = ParsedFile::default();
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     for (key, leaf) in leaves {
         let nth = seen.entry(key.clone()).or_default();
@@ -112,7 +161,7 @@ fn nested(path: &str, text: &str, value: &Value) -> Found {
                     .and_then(|l| as_written(l, value));
                 match written.or_else(|| scalar(value)) {
                     Some(value) => entries.push(Entry { key, value, origin }),
-                    None => refused.push(LoadError {
+                    None => errors.push(LoadError {
                         origin,
                         problem: Problem::Form(format!(
                             "'{key}' must have one value, or a list of plain ones"
@@ -120,10 +169,7 @@ fn nested(path: &str, text: &str, value: &Value) -> Found {
                     }),
                 }
             }
-            Err(problem) => refused.push(LoadError {
-                origin,
-                problem: Problem::Form(problem),
-            }),
+            Err(problem) => errors.push(LoadError { origin, problem }),
         }
     }
     // An earlier line is reported first.
@@ -131,19 +177,19 @@ fn nested(path: &str, text: &str, value: &Value) -> Found {
         Origin::File { line, .. } => *line,
         _ => 0,
     });
-    once(entries, refused)
+    reject_duplicates(entries, errors)
 }
 
-/// A number or a word of YAML's as it was written: a key of a store may look like one.
+/// A number or boolean as it was written: an S3 access key may look like a number.
 fn as_written(line: &str, value: &Value) -> Option<String> {
-    let (_, written) = of_line(line.trim_start())?;
+    let (_, written) = split_line(line.trim_start())?;
     let is_same = matches!(value, Value::Number(_) | Value::Bool(_))
         && serde_yaml_ng::from_str::<Value>(written).is_ok_and(|read| read == *value);
     is_same.then(|| written.to_owned())
 }
 
-/// Refuses a key that is set twice to different values.
-fn once(entries: Vec<Entry>, mut refused: Vec<LoadError>) -> Found {
+/// Rejects a key that is set twice to different values.
+fn reject_duplicates(entries: Vec<Entry>, mut errors: Vec<LoadError>) -> ParsedFile {
     let mut kept: Vec<Entry> = Vec::new();
     let mut first: BTreeMap<String, usize> = BTreeMap::new();
     for entry in entries {
@@ -163,26 +209,32 @@ fn once(entries: Vec<Entry>, mut refused: Vec<LoadError>) -> Found {
                     key: entry.key,
                     first,
                 };
-                refused.push(LoadError {
+                errors.push(LoadError {
                     origin: entry.origin,
                     problem,
                 });
             }
         }
     }
-    (kept, refused)
+    ParsedFile {
+        entries: kept,
+        errors,
+    }
 }
 
-type Leaf<'v> = (String, Result<&'v Value, String>);
+type YamlLeaf<'v> = (String, Result<&'v Value, Problem>);
 
-fn flatten<'v>(prefix: &str, value: &'v Value, into: &mut Vec<Leaf<'v>>) {
+fn flatten<'v>(prefix: &str, value: &'v Value, into: &mut Vec<YamlLeaf<'v>>) {
     let Value::Mapping(map) = value else {
         into.push((prefix.to_owned(), Ok(value)));
         return;
     };
     for (key, inner) in map {
         let Some(name) = scalar(key) else {
-            into.push((prefix.to_owned(), Err("a key must be a plain word".to_owned())));
+            into.push((
+                prefix.to_owned(),
+                Err(Problem::Form("a key must be a plain word".to_owned())),
+            ));
             continue;
         };
         let whole = if prefix.is_empty() {
@@ -209,12 +261,12 @@ fn scalar(value: &Value) -> Option<String> {
 }
 
 /// Lines, from 1, on which each key is written.
-type Lines = BTreeMap<String, Vec<usize>>;
+type KeyLines = BTreeMap<String, Vec<usize>>;
 
 /// The line of every key in block style, by its flattened name. Flow style is not followed: its keys are found by the
 /// longest prefix.
-fn lines_of_keys(text: &str) -> Lines {
-    let mut lines = Lines::new();
+fn lines_of_keys(text: &str) -> KeyLines {
+    let mut lines = KeyLines::new();
     let mut open: Vec<(usize, String)> = Vec::new();
     for (index, line) in text.lines().enumerate() {
         let content = line.trim_start();
@@ -222,7 +274,7 @@ fn lines_of_keys(text: &str) -> Lines {
             continue;
         }
         let indent = line.len() - content.len();
-        let Some((key, _)) = of_line(content) else {
+        let Some((key, _)) = split_line(content) else {
             continue;
         };
         while open.last().is_some_and(|(depth, _)| *depth >= indent) {
@@ -238,8 +290,8 @@ fn lines_of_keys(text: &str) -> Lines {
     lines
 }
 
-/// Key and value of a line, a comment behind them left out.
-fn of_line(content: &str) -> Option<(String, &str)> {
+/// Key and value of a line, without a trailing comment.
+fn split_line(content: &str) -> Option<(String, &str)> {
     let is_gap = |text: &str| text.is_empty() || text.starts_with(char::is_whitespace);
     for quote in ['"', '\''] {
         if let Some(rest) = content.strip_prefix(quote) {
@@ -272,7 +324,7 @@ fn without_comment(value: &str) -> &str {
 }
 
 /// The line of the `nth` time (from 0) that a key, or the nearest key above it, is written.
-fn line_of(lines: &Lines, key: &str, nth: usize) -> usize {
+fn line_of(lines: &KeyLines, key: &str, nth: usize) -> usize {
     let mut key = key;
     loop {
         if let Some(found) = lines.get(key) {

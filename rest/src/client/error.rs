@@ -1,0 +1,33 @@
+//! Why a REST request failed.
+
+use hyper::StatusCode;
+use std::time::Duration;
+
+/// Why a request has no usable response.
+#[derive(Debug, thiserror::Error)]
+pub enum RestError {
+    /// No coordinator responded, or none had a leader, until the deadline. As far as is known, the request had no effect.
+    #[error("no coordinator of {endpoints} gave an answer within {} s: {last}", deadline.as_secs_f32())]
+    Unreachable {
+        /// The addresses that were tried.
+        endpoints: String,
+        /// For how long.
+        deadline: Duration,
+        /// The last error.
+        last: String,
+    },
+    /// The cluster rejected the request.
+    #[error("{message}")]
+    Rejected {
+        /// HTTP status.
+        status: StatusCode,
+        /// The cluster's reason.
+        message: String,
+    },
+    /// The request may or may not have taken effect.
+    #[error("the outcome is unknown: {0}; check whether it took effect before you retry")]
+    OutcomeUnknown(String),
+    /// The body is not the JSON that the API promises.
+    #[error("unexpected response: {0}")]
+    UnexpectedResponse(#[from] serde_json::Error),
+}

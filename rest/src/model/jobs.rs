@@ -1,0 +1,251 @@
+//! `/v1/jobs…`: lists, details, configuration and exceptions of jobs.
+
+use super::{BlockedInfo, DamageInfo, EventTimeStall, JobWarning, PlanInfo, RowWarning, VertexInfo};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Answer of `/v1/jobs`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobIds {
+    /// Every known job.
+    pub jobs: Vec<JobIdStatus>,
+}
+
+/// A job and its status.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobIdStatus {
+    /// 32 hexadecimal digits.
+    pub id: String,
+    /// Flink's job status.
+    pub status: String,
+}
+
+/// Answer of `/v1/jobs/overview`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobsOverview {
+    /// Every known job.
+    pub jobs: Vec<JobSummary>,
+}
+
+/// A job in a list.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct JobSummary {
+    /// 32 hexadecimal digits.
+    pub jid: String,
+    /// For people.
+    pub name: String,
+    /// Always STREAMING.
+    #[serde(rename = "jobType")]
+    pub job_type: String,
+    /// Flink's job status.
+    pub state: String,
+    /// When it was submitted.
+    pub start_time: i64,
+    /// When it ended, or -1.
+    pub end_time: i64,
+    /// Milliseconds from submission to its end or now.
+    pub duration: i64,
+    /// When its status last changed.
+    pub last_modification: i64,
+    /// Subtasks per state, lower case, with `total`.
+    pub tasks: BTreeMap<String, u32>,
+    /// Flink's field: operators that wait for their input to be planned, which none does here.
+    pub pending_operators: u32,
+    /// The current attempt, from 1; 0 before the first.
+    pub attempt: u32,
+    /// Attempts after the first.
+    pub restarts: u32,
+}
+
+/// Answer of `/v1/jobs/:id`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct JobDetails {
+    /// 32 hexadecimal digits.
+    pub jid: String,
+    /// For people.
+    pub name: String,
+    /// Flink's field; each job is an application with its own id.
+    #[serde(default)]
+    pub application_id: String,
+    /// Flink's field; stop-with-savepoint is not there yet.
+    #[serde(rename = "isStoppable")]
+    pub is_stoppable: bool,
+    /// Flink's job status.
+    pub state: String,
+    /// Always STREAMING.
+    pub job_type: String,
+    /// When it was submitted.
+    pub start_time: i64,
+    /// When it ended, or -1.
+    pub end_time: i64,
+    /// Milliseconds.
+    pub duration: i64,
+    /// Key groups.
+    #[serde(rename = "maxParallelism")]
+    pub max_parallelism: u32,
+    /// The answering coordinator's clock.
+    pub now: i64,
+    /// When each status was reached, 0 for those that were not (or whose time is no longer known).
+    pub timestamps: BTreeMap<String, i64>,
+    /// Vertices with their subtasks.
+    pub vertices: Vec<VertexInfo>,
+    /// Vertices per state.
+    pub status_counts: BTreeMap<String, u32>,
+    /// The plan.
+    pub plan: PlanInfo,
+    /// Flink's field; see [`JobSummary`].
+    pub pending_operators: u32,
+    /// The current attempt, from 1; 0 before the first.
+    pub attempt: u32,
+    /// The attempt's fencing number.
+    pub attempt_id: Option<u64>,
+    /// Attempts after the first.
+    pub restarts: u32,
+    /// The checkpoint from which the current attempt was restored.
+    pub restored_checkpoint: Option<u64>,
+    /// Slots that it takes.
+    pub parallelism: u32,
+    /// Rows that all sources have read.
+    pub records_in: u64,
+    /// Rows that all sinks have taken.
+    pub records_out: u64,
+    /// Rows that came after their window had closed.
+    pub late_records_dropped: u64,
+    /// Rows that did not parse and were skipped by option.
+    pub bad_records_skipped: u64,
+    /// What else people should know of its rows.
+    #[serde(default, rename = "notes")]
+    pub row_warnings: Vec<RowWarning>,
+    /// The error at which it stands still, if it does.
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "standstill")]
+    pub blocked: Option<BlockedInfo>,
+    /// Its workers that run short of memory, and why it is isolated.
+    #[serde(default)]
+    pub warnings: Vec<JobWarning>,
+    /// One for each slot, if the job asks for standbys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standbys: Vec<StandbyInfo>,
+    /// The damaged checkpoints with which it waits, if it does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<DamageInfo>,
+    /// The tables that hold its event time back.
+    #[serde(default)]
+    pub event_time_stalls: Vec<EventTimeStall>,
+    /// Least watermark of the vertices that feed sinks; null if one has none.
+    pub current_watermark: Option<i64>,
+    /// Digest of the plan.
+    pub fingerprint: String,
+    /// The script.
+    pub sql: String,
+}
+
+/// Answer of `/v1/jobs/:id/status`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobStatusInfo {
+    /// Flink's job status.
+    pub status: String,
+}
+
+/// Answer of `/v1/jobs/:id/config`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobConfigInfo {
+    /// 32 hexadecimal digits.
+    pub jid: String,
+    /// For people.
+    pub name: String,
+    /// Flink's field.
+    #[serde(rename = "execution-config")]
+    pub execution_config: ExecutionConfig,
+}
+
+/// The settings of a job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct ExecutionConfig {
+    /// The restart strategy's type.
+    pub restart_strategy: String,
+    /// Slots.
+    pub job_parallelism: u32,
+    /// Flink's field.
+    pub object_reuse_mode: bool,
+    /// All explicit settings.
+    pub user_config: BTreeMap<String, String>,
+}
+
+/// Answer of `/v1/jobs/:id/exceptions`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobExceptions {
+    /// The newest failure's text; null if there was none.
+    #[serde(rename = "root-exception")]
+    pub root_exception: Option<String>,
+    /// When it happened.
+    pub timestamp: Option<u64>,
+    /// Whether older ones were dropped.
+    pub truncated: bool,
+    /// Flink's field.
+    #[serde(rename = "exceptionHistory")]
+    pub exception_history: ExceptionHistory,
+}
+
+/// Failures, newest first as in Flink.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExceptionHistory {
+    /// The failures.
+    pub entries: Vec<ExceptionEntry>,
+    /// Whether older ones were dropped.
+    pub truncated: bool,
+}
+
+/// One failure.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ExceptionEntry {
+    /// First clause of the message: there are no exception classes here.
+    pub exception_name: String,
+    /// The whole message: there is no stack.
+    pub stacktrace: String,
+    /// When.
+    pub timestamp: u64,
+    /// The task, as people name it; null for a failure of the job itself.
+    pub task_name: Option<String>,
+    /// The worker; null if none was involved.
+    pub endpoint: Option<String>,
+    /// The worker once more, under Flink's newer name.
+    pub task_manager_id: Option<String>,
+    /// Of which attempt, from 1; 0 before the first.
+    pub attempt: u32,
+    /// Flink's field, filled by its failure enrichers; there are none here.
+    #[serde(default)]
+    pub failure_labels: BTreeMap<String, String>,
+    /// Flink's field; failures of one attempt are recorded once.
+    pub concurrent_exceptions: Vec<ExceptionEntry>,
+}
+
+/// The standby of one slot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct StandbyInfo {
+    /// From 0; it runs the subtasks of this number.
+    pub slot: u32,
+    /// Null if no other worker has a free slot.
+    pub worker: Option<String>,
+    /// The last checkpoint that it has copied whole; null before the first.
+    pub checkpoint: Option<u64>,
+    /// How much earlier than the newest checkpoint that one was triggered.
+    pub lag_ms: Option<u64>,
+    /// What the worker has yet to copy of a later one, for all its slots of the job.
+    pub missing_bytes: u64,
+    /// Why its last try did not copy all.
+    pub error: Option<String>,
+}
+
+/// The idempotency key of a script's job, counted from 1. The first has the submission's own.
+#[must_use]
+pub fn job_idempotency_key(key: &str, number: usize) -> String {
+    match number {
+        1 => key.to_owned(),
+        _ => format!("{key}#{number}"),
+    }
+}

@@ -1,0 +1,27 @@
+//! The JSON bodies of the REST API. Field names are Flink's where Flink has the route, and never change once released.
+
+mod checkpoints;
+mod cluster;
+mod damage;
+mod jobs;
+mod operations;
+mod plan;
+mod recovery;
+mod results;
+mod tasks;
+mod timeline;
+mod warnings;
+mod workers;
+
+pub use checkpoints::*;
+pub use cluster::*;
+pub use damage::*;
+pub use jobs::*;
+pub use operations::*;
+pub use plan::*;
+pub use recovery::*;
+pub use results::*;
+pub use tasks::*;
+pub use timeline::*;
+pub use warnings::*;
+pub use workers::*;

@@ -1,0 +1,138 @@
+//! `/v1/taskmanagers`: the workers, in the format of Flink's TaskManagers.
+
+use serde::{Deserialize, Serialize};
+
+/// Answer of `/v1/taskmanagers`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct TaskManagersInfo {
+    /// All registered workers.
+    pub taskmanagers: Vec<TaskManagerInfo>,
+}
+
+/// One worker.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TaskManagerInfo {
+    /// Its stable name.
+    pub id: String,
+    /// Where other workers reach it.
+    pub path: String,
+    /// Port of that address.
+    pub data_port: u16,
+    /// Flink's field for a JVM's own port; -1, since there is none.
+    pub jmx_port: i32,
+    /// When its last heartbeat came, in milliseconds since the epoch (a stamp in Flink too, despite the name); 0 if
+    /// none has come to this leader.
+    pub time_since_last_heartbeat: u64,
+    /// Slots.
+    pub slots_number: u32,
+    /// Slots without a task.
+    pub free_slots: u32,
+    /// Subtasks in its slots.
+    pub assigned_tasks: u32,
+    /// What all its slots have together.
+    pub total_resource: ResourceProfile,
+    /// What its free slots have.
+    pub free_resource: ResourceProfile,
+    /// Its machine.
+    pub hardware: HardwareDescription,
+    /// Flink's field for the parts of a JVM's memory, as far as they mean something here.
+    pub memory_configuration: MemoryConfiguration,
+    /// The memory of its process, where Flink has that of a JVM.
+    pub metrics: ProcessMetrics,
+    /// Flink's field; workers are never blocked.
+    pub blocked: bool,
+    /// Whether a stream to this leader is open.
+    pub attached: bool,
+    /// One start of its process.
+    pub incarnation: String,
+    /// Its operating-system process.
+    pub pid: u32,
+    /// Its build.
+    pub version: String,
+    /// When it registered.
+    pub registered: u64,
+    /// What runs in its slots.
+    #[serde(default)]
+    pub allocated_slots: Vec<AllocatedSlot>,
+}
+
+/// A slot that a job has taken.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct AllocatedSlot {
+    /// The job.
+    pub job_id: String,
+    /// Index of the subtasks that run there.
+    pub subtask: u32,
+    /// How many subtasks run there: one of each vertex that is wide enough.
+    pub assigned_tasks: u32,
+    /// Its share of the worker.
+    pub resource: ResourceProfile,
+}
+
+/// Resources in Flink's shape. A worker's processors and memory are shared by its slots; each is told its part.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ResourceProfile {
+    /// Processors.
+    pub cpu_cores: f64,
+    /// Megabytes.
+    pub task_heap_memory: u32,
+    /// Always 0: there is one kind of memory.
+    pub task_off_heap_memory: u32,
+    /// The same.
+    pub managed_memory: u32,
+    /// The same.
+    pub network_memory: u32,
+}
+
+/// A worker's machine in Flink's shape; 0 for what is not known, as on a follower.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HardwareDescription {
+    /// Processors that it may use.
+    pub cpu_cores: u32,
+    /// Bytes that it may use.
+    pub physical_memory: u64,
+    /// Bytes of them that its process does not take yet.
+    pub free_memory: u64,
+    /// Always 0.
+    pub managed_memory: u64,
+}
+
+/// Bytes that a worker's process may take.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct MemoryConfiguration {
+    /// Without what a JVM takes for itself: all.
+    pub total_flink_memory: u64,
+    /// All.
+    pub total_process_memory: u64,
+}
+
+/// Memory of a worker's process in Flink's shape: what stands for the heap is all of it, the rest is 0.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[expect(missing_docs, reason = "names of a JVM's parts, as Flink has them")]
+pub struct ProcessMetrics {
+    pub heap_used: u64,
+    pub heap_committed: u64,
+    pub heap_max: u64,
+    pub non_heap_used: u64,
+    pub non_heap_committed: u64,
+    pub non_heap_max: u64,
+    pub direct_count: u64,
+    pub direct_used: u64,
+    pub direct_max: u64,
+    pub mapped_count: u64,
+    pub mapped_used: u64,
+    pub mapped_max: u64,
+    pub netty_shuffle_memory_segments_available: u64,
+    pub netty_shuffle_memory_segments_used: u64,
+    pub netty_shuffle_memory_segments_total: u64,
+    pub netty_shuffle_memory_available: u64,
+    pub netty_shuffle_memory_used: u64,
+    pub netty_shuffle_memory_total: u64,
+    pub garbage_collectors: Vec<String>,
+}
