@@ -18,7 +18,7 @@ struct ActiveSplit {
 
 /// The unfinished split with the least watermark among those that are not idle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SlowestSplit {
+pub struct MinWatermarkSplit {
     /// Its index.
     pub split: usize,
     /// Its watermark.
@@ -150,12 +150,12 @@ impl SplitWatermarks {
 
     /// The split that the subtask's watermark waits for.
     #[must_use]
-    pub fn slowest(&self) -> Option<SlowestSplit> {
+    pub fn slowest(&self) -> Option<MinWatermarkSplit> {
         let active = || self.live.iter().filter(|(_, live)| !live.idle);
         let (split, live) = active().min_by_key(|(split, _)| self.of(**split))?;
         let watermark_ms = self.of(*split);
         let alike = active().filter(|(other, _)| self.of(**other) == watermark_ms);
-        Some(SlowestSplit {
+        Some(MinWatermarkSplit {
             split: *split,
             watermark_ms,
             last_active_ms: live.last_active_ms,

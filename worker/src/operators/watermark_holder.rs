@@ -3,7 +3,7 @@
 //! stalled.
 
 use super::NO_WATERMARK;
-use super::watermark::{SlowestSplit, SplitWatermarks};
+use super::watermark::{MinWatermarkSplit, SplitWatermarks};
 use holdfast_dataflow::connector::SourceReader;
 use holdfast_proto::control::{EventTimeReport, SlowestSplit, StallCause};
 use parking_lot::Mutex;
@@ -46,7 +46,7 @@ pub struct HolderTracker {
 #[derive(Debug, Clone, Copy)]
 struct StalledWatermark {
     watermark_ms: i64,
-    slowest: Option<SlowestSplit>,
+    slowest: Option<MinWatermarkSplit>,
     since: SourceClock,
 }
 

@@ -175,7 +175,7 @@ impl Visitor for Folder {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use crate::functions::pattern::compile;
+    use super::super::java::compile;
 
     #[test]
     fn case_is_ignored_as_in_java() {
