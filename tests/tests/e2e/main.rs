@@ -61,6 +61,7 @@ mod standby;
 mod standstill;
 mod storage_outage;
 mod timeline;
+mod tutorial;
 mod up_interrupted;
 mod upgrade;
 mod wire;
