@@ -158,7 +158,14 @@ mod tests {
     fn the_reference_names_every_option() {
         let page = concat!(
             include_str!("../../docs/reference/connectors/README.md"),
-            include_str!("../../docs/reference/formats/README.md")
+            include_str!("../../docs/reference/connectors/filesystem.md"),
+            include_str!("../../docs/reference/connectors/datagen.md"),
+            include_str!("../../docs/reference/connectors/nexmark.md"),
+            include_str!("../../docs/reference/connectors/print.md"),
+            include_str!("../../docs/reference/formats/csv.md"),
+            include_str!("../../docs/reference/formats/json.md"),
+            include_str!("../../docs/reference/formats/avro.md"),
+            include_str!("../../docs/reference/formats/parquet.md")
         );
         let registry = registry();
         let columns = [("COLUMN", arrow::datatypes::DataType::Int64)];
