@@ -1,5 +1,5 @@
-//! Columns by their names. Schemas look through all their columns for each name, so that whoever asks for every column of a
-//! wide table would take the square of its width.
+//! Resolves column names in constant time. Arrow's and DataFusion's schemas search linearly, which makes resolving every column
+//! of a wide table quadratic.
 
 use arrow::datatypes::Schema;
 use datafusion_common::{Column, DFSchema};
@@ -27,12 +27,12 @@ impl<'a> ColumnResolver<'a> {
         self.schema
     }
 
-    /// Places of all columns of a name, in their order.
+    /// Indexes of all columns of a name, in their order.
     pub(crate) fn named(&self, name: &str) -> &[usize] {
         self.by_name.get(name).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// The place of a column, as [`DFSchema::maybe_index_of_column`] has it.
+    /// The index of a column, as [`DFSchema::maybe_index_of_column`] has it.
     pub(crate) fn index_of(&self, column: &Column) -> Option<usize> {
         let is_it = |index: &&usize| match (&column.relation, self.schema.qualified_field(**index).0) {
             (Some(wanted), Some(table)) => wanted.resolved_eq(table),
@@ -43,7 +43,7 @@ impl<'a> ColumnResolver<'a> {
     }
 }
 
-/// The place of every column of a schema whose names are distinct.
+/// The index of every column of a schema whose names are distinct.
 pub(crate) fn indexes_by_name(schema: &Schema) -> HashMap<&str, usize> {
     let names = schema.fields().iter().map(|field| field.name().as_str());
     names.enumerate().map(|(index, name)| (name, index)).collect()
@@ -51,10 +51,10 @@ pub(crate) fn indexes_by_name(schema: &Schema) -> HashMap<&str, usize> {
 
 /// The indexes of the named columns that a schema has.
 pub(crate) fn indexes_of(schema: &Schema, names: &[&str]) -> Vec<usize> {
-    let places = indexes_by_name(schema);
+    let indexes = indexes_by_name(schema);
     names
         .iter()
-        .filter_map(|name| places.get(name).copied())
+        .filter_map(|name| indexes.get(name).copied())
         .collect()
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn distinct(
     again: impl Fn(&str, usize) -> String,
 ) -> Vec<String> {
     let mut taken = HashSet::new();
-    // What was tried for a name is taken for ever.
+    // What was tried for a name is taken forever.
     let mut next: HashMap<String, usize> = HashMap::new();
     let mut out = Vec::new();
     for name in names {

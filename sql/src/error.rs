@@ -1,4 +1,4 @@
-//! Positions in the script and the one error that planning returns. Knows nothing of SQL's meaning.
+//! Positions in a script, and the error that planning returns.
 
 use crate::invisible::hidden;
 use datafusion_common::DataFusionError;
@@ -12,7 +12,7 @@ use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 
-/// A place in the script, counted from 1; 0 if there is none.
+/// A position in the script, counted from 1; 0 if there is none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pos {
     /// Line, from 1.
@@ -24,17 +24,18 @@ pub struct Pos {
 impl Pos {
     /// As a column keeps it.
     pub(crate) fn spans(self) -> datafusion_common::Spans {
-        let (line, column) = (self.line.into(), self.column.into());
-        let place = datafusion_common::Location { line, column };
-        datafusion_common::Spans(vec![datafusion_common::Span::new(place, place)])
+        let line = self.line.into();
+        let column = self.column.into();
+        let position = datafusion_common::Location { line, column };
+        datafusion_common::Spans(vec![datafusion_common::Span::new(position, position)])
     }
 
-    /// The place of an AST node, or `self` if the parser kept none for it.
+    /// The position of an AST node, or `self` if the parser kept none for it.
     pub(crate) fn at(self, node: &impl Spanned) -> Pos {
         self.or_span(node.span())
     }
 
-    /// The place of an identifier, or `self`.
+    /// The position of an identifier, or `self`.
     pub(crate) fn ident(self, ident: &Ident) -> Pos {
         self.or_span(ident.span)
     }
@@ -194,7 +195,7 @@ impl PlanError {
         }
     }
 
-    /// A feature that is refused by its name. `advice` says what to write instead; it may be empty.
+    /// A feature that is rejected by its name. `advice` says what to write instead; it may be empty.
     pub(crate) fn unsupported(pos: Pos, feature: &str, advice: &str) -> Self {
         let advice = if advice.is_empty() {
             String::new()
@@ -208,7 +209,7 @@ impl PlanError {
         )
     }
 
-    /// The parser's error. Its place stands at the end of its text.
+    /// The parser's error. Its position is at the end of its text.
     pub(crate) fn parser(error: ParserError, fallback: Pos) -> Self {
         let text = match error {
             ParserError::TokenizerError(text) | ParserError::ParserError(text) => text,
@@ -216,13 +217,13 @@ impl PlanError {
                 format!("the statement is nested too deeply (the limit is {SQL_NESTING_MAX} levels)")
             }
         };
-        let (message, place) = split_place(&text);
-        PlanError::syntax(place.unwrap_or(fallback), format!("syntax error: {message}"))
+        let (message, position) = split_position(&text);
+        PlanError::syntax(position.unwrap_or(fallback), format!("syntax error: {message}"))
     }
 }
 
 /// Cuts ` at Line: 3, Column: 17` off a parser's message.
-fn split_place(text: &str) -> (&str, Option<Pos>) {
+fn split_position(text: &str) -> (&str, Option<Pos>) {
     let cut = || {
         let start = text.rfind(" at Line: ")?;
         let mut numbers = text[start..]
@@ -238,7 +239,7 @@ fn split_place(text: &str) -> (&str, Option<Pos>) {
     }
 }
 
-/// Gives an error of DataFusion a place.
+/// Gives an error of DataFusion a position.
 pub(crate) fn at(pos: Pos) -> impl Fn(DataFusionError) -> PlanError {
     move |error| PlanError::new(pos, error.strip_backtrace()).caused_by(error)
 }
@@ -275,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_parsers_place_is_taken_from_its_text() {
+    fn the_parsers_position_is_taken_from_its_text() {
         let error = PlanError::parser(
             ParserError::ParserError("Expected: ), found: EOF at Line: 3, Column: 17".into()),
             Pos::default(),

@@ -1,4 +1,4 @@
-//! A job graph as text for people.
+//! The text of `EXPLAIN`.
 
 use crate::{sqltext, types};
 use arrow::datatypes::Schema;
@@ -16,7 +16,7 @@ pub fn explain(graph: &JobGraph) -> String {
     );
     for (key, value) in &graph.settings {
         let _ = writeln!(out, "  set {key} = {value}");
-        // People set a zone to get days from local midnight, and do not get them over a plain TIMESTAMP.
+        // Users set a zone to get days from local midnight, and do not get them over a plain TIMESTAMP.
         if key == "table.local-time-zone" && Zone::parse(value).is_ok_and(|zone| !zone.is_utc()) {
             out += "    (windows over a TIMESTAMP are not shifted: if the input's times are UTC, declare them TIMESTAMP_LTZ)\n";
         }

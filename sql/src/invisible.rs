@@ -1,13 +1,15 @@
 //! Characters that a reader cannot see. The parser reports them, and error messages show them by their code points.
 
-/// The name of a character that takes no room.
+/// The name of a character that has no width.
 pub(crate) fn invisible(c: char) -> Option<&'static str> {
     Some(match c {
         '\u{200b}' => "a zero-width space",
         '\u{200c}' | '\u{200d}' => "a zero-width joiner",
         '\u{2060}' => "a word joiner",
         '\u{feff}' => "a byte order mark",
-        '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => "a mark of direction",
+        '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+            "a text direction mark"
+        }
         '\u{61c}' | '\u{180e}' | '\u{2061}'..='\u{2064}' | '\u{fe00}'..='\u{fe0f}' => {
             "an invisible character"
         }
@@ -17,7 +19,7 @@ pub(crate) fn invisible(c: char) -> Option<&'static str> {
     })
 }
 
-/// Whether nobody who reads a message would see this character, or tell it from a space.
+/// Whether this character is invisible in a message, or looks like a space.
 pub(crate) fn hidden(c: char) -> bool {
     match c {
         // Parts of emoji.

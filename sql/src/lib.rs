@@ -1,16 +1,15 @@
-//! SQL in Flink's dialect: from a script's text to a [`JobGraph`].
+//! Flink SQL: from a script's text to a [`JobGraph`].
 //!
-//! The road: `parse` (statements with positions) → `catalog` and `bind` (names and types resolved, DataFusion's logical
-//! plans) → `lower` (DataFusion's optimizer, operators, vertices) → a graph whose expressions `physical` evaluates.
-//! `session` leads a script along that road, and makes a script of its own of each job in it.
-//! Planning is a pure function of its arguments: the same script gives the same graph on every process.
+//! The stages are `parse` (statements with positions), `catalog` and `bind` (names and types resolved), `plan` (logical nodes
+//! and their streaming properties) and `lower` (optimizer, operators, vertices). `physical` evaluates the graph's expressions.
+//! `session` drives a script through these stages, and splits it into one script for each job.
+//! Planning is a pure function of its arguments: the same script gives the same graph in every process.
 //!
-//! Binding is our own rather than `datafusion-sql`'s: every error has a place, constants and decimals have Flink's types,
-//! functions have Flink's names and results, and the build is spared five crates. From the logical plan on it is
-//! DataFusion: its expressions, its optimizer rules, its evaluation.
+//! The binder is our own rather than `datafusion-sql`'s: every error has a position, constants and decimals have Flink's types,
+//! and functions have Flink's names and results. Logical plans use DataFusion's expressions, optimizer rules and evaluation.
 //!
-//! What is not supported is refused by its name and place; nothing is ignored silently. This crate knows no process,
-//! no network and no clock.
+//! An unsupported feature is rejected with its name and position; nothing is ignored silently. This crate uses no process,
+//! network or clock.
 
 mod bind;
 mod catalog;
@@ -46,12 +45,11 @@ pub use types::name as type_name;
 use error::Result;
 use holdfast_common::config::Configuration;
 use holdfast_common::limits::SQL_TEXT_BYTES_MAX;
-
 use holdfast_dataflow::connector::ConnectorRegistry;
 use holdfast_dataflow::graph::JobGraph;
 use session::script::ScriptAnalyzer;
 
-/// Plans the one job of a script. `SET` statements lie over `base`; the graph's settings are all explicit job settings
+/// Plans the one job of a script. `SET` statements override `base`; the graph's settings are all explicit job settings
 /// of both. A [`SqlSession`] takes a script with several jobs apart.
 ///
 /// # Errors

@@ -51,29 +51,32 @@ impl RowExpr for PlannedExpr {
     }
 }
 
-/// An expression with draws, which it reads as columns before those of the batch.
+/// An expression with non-deterministic calls, which it reads as columns before those of the batch.
 #[derive(Debug)]
-struct DrawingExpr {
+struct NonDeterministicExpr {
     text: String,
     terms: Vec<Term>,
     over_columns: ExprRef,
-    draws: Vec<NonDeterministic>,
-    /// One for each draw, once a subtask has the expression.
-    drawers: Vec<ValueGenerator>,
+    calls: Vec<NonDeterministic>,
+    /// One for each call, once a subtask has the expression.
+    generators: Vec<ValueGenerator>,
 }
 
-impl RowExpr for DrawingExpr {
+impl RowExpr for NonDeterministicExpr {
     fn evaluate(&self, batch: &RecordBatch) -> std::result::Result<ArrayRef, ExprError> {
         let failed = |reason| ExprError {
             expression: self.text.clone(),
             reason,
         };
-        if self.drawers.is_empty() {
+        if self.generators.is_empty() {
             return Err(failed(nondeterministic::NO_RUNTIME_CONTEXT.into()));
         }
-        let drawn = self.drawers.iter().map(|drawer| drawer.next(batch.num_rows()));
-        let columns = drawn.chain(batch.columns().iter().cloned()).collect();
-        let schema = Arc::new(with_draws(&self.draws, batch.schema_ref()));
+        let generated = self
+            .generators
+            .iter()
+            .map(|generator| generator.next(batch.num_rows()));
+        let columns = generated.chain(batch.columns().iter().cloned()).collect();
+        let schema = Arc::new(with_call_columns(&self.calls, batch.schema_ref()));
         let batch = RecordBatch::try_new(schema, columns).map_err(|e| failed(e.to_string()))?;
         self.over_columns.evaluate(&batch).map_err(|e| failed(e.reason))
     }
@@ -87,29 +90,33 @@ impl RowExpr for DrawingExpr {
     }
 
     fn with_runtime_context(&self, runtime: &RuntimeContext) -> Option<ExprRef> {
-        Some(Arc::new(DrawingExpr {
+        Some(Arc::new(NonDeterministicExpr {
             text: self.text.clone(),
             terms: self.terms.clone(),
             over_columns: Arc::clone(&self.over_columns),
-            draws: self.draws.clone(),
-            drawers: self
-                .draws
+            calls: self.calls.clone(),
+            generators: self
+                .calls
                 .iter()
-                .map(|draw| ValueGenerator::new(*draw, runtime))
+                .map(|call| ValueGenerator::new(*call, runtime))
                 .collect(),
         }))
     }
 }
 
-fn with_draws(draws: &[NonDeterministic], schema: &Schema) -> Schema {
-    let drawn = draws.iter().enumerate().map(|(n, draw)| {
+fn with_call_columns(calls: &[NonDeterministic], schema: &Schema) -> Schema {
+    let generated = calls.iter().enumerate().map(|(n, call)| {
         Arc::new(Field::new(
             nondeterministic::column_name(n),
-            draw.data_type(),
+            call.data_type(),
             true,
         ))
     });
-    Schema::new(drawn.chain(schema.fields().iter().cloned()).collect::<Vec<_>>())
+    Schema::new(
+        generated
+            .chain(schema.fields().iter().cloned())
+            .collect::<Vec<_>>(),
+    )
 }
 
 /// The cause, in words that do not name libraries.
@@ -124,7 +131,7 @@ fn reason(error: &DataFusionError) -> String {
 /// Makes expressions over the columns of one schema ready to run.
 pub(crate) struct Compiler<'a> {
     schema: &'a Schema,
-    places: HashMap<&'a str, usize>,
+    indexes: HashMap<&'a str, usize>,
 }
 
 impl<'a> Compiler<'a> {
@@ -132,7 +139,7 @@ impl<'a> Compiler<'a> {
     pub(crate) fn new(schema: &'a Schema) -> Self {
         Compiler {
             schema,
-            places: columns::indexes_by_name(schema),
+            indexes: columns::indexes_by_name(schema),
         }
     }
 
@@ -159,7 +166,7 @@ impl<'a> Compiler<'a> {
                 {
                     None
                 }
-                Expr::Column(column) if let Some(index) = self.places.get(column.name.as_str()) => {
+                Expr::Column(column) if let Some(index) = self.indexes.get(column.name.as_str()) => {
                     Some(Term::Column(*index))
                 }
                 Expr::Literal(value, _) => {
@@ -180,7 +187,7 @@ impl<'a> Compiler<'a> {
         let text = sqltext::text(expr);
         let terms = self.terms(expr).map_err(error::at(pos))?;
         if let Expr::Column(column) = expr
-            && let Some(index) = self.places.get(column.name.as_str())
+            && let Some(index) = self.indexes.get(column.name.as_str())
         {
             let physical = Arc::new(PhysicalColumn::new(&column.name, *index));
             return Ok(Arc::new(PlannedExpr {
@@ -189,24 +196,24 @@ impl<'a> Compiler<'a> {
                 physical,
             }));
         }
-        let mut draws = Vec::new();
-        let plain = nondeterministic::as_columns(expr.clone(), &mut draws).map_err(error::at(pos))?;
-        if !draws.is_empty() {
-            let draws: Vec<NonDeterministic> = draws.iter().filter_map(NonDeterministic::of).collect();
-            let over_columns = Compiler::new(&with_draws(&draws, self.schema)).compile(&plain, pos)?;
-            return Ok(Arc::new(DrawingExpr {
+        let mut calls = Vec::new();
+        let plain = nondeterministic::as_columns(expr.clone(), &mut calls).map_err(error::at(pos))?;
+        if !calls.is_empty() {
+            let calls: Vec<NonDeterministic> = calls.iter().filter_map(NonDeterministic::of).collect();
+            let over_columns = Compiler::new(&with_call_columns(&calls, self.schema)).compile(&plain, pos)?;
+            return Ok(Arc::new(NonDeterministicExpr {
                 text,
                 terms,
                 over_columns,
-                draws,
-                drawers: Vec::new(),
+                calls,
+                generators: Vec::new(),
             }));
         }
         // DataFusion looks through all columns for each name: it gets only those that the expression reads.
         let read: BTreeSet<usize> = expr
             .column_refs()
             .iter()
-            .filter_map(|column| self.places.get(column.name.as_str()).copied())
+            .filter_map(|column| self.indexes.get(column.name.as_str()).copied())
             .collect();
         let read: Vec<usize> = read.into_iter().collect();
         let narrow = self
@@ -237,15 +244,15 @@ impl<'a> Compiler<'a> {
     }
 }
 
-/// Gives columns their places in the whole schema.
+/// Gives columns their indexes in the whole schema.
 fn widen(
     expr: Arc<dyn PhysicalExpr>,
-    places: &[usize],
+    indexes: &[usize],
 ) -> std::result::Result<Arc<dyn PhysicalExpr>, DataFusionError> {
     expr.transform_up(|e| {
         Ok(match e.downcast_ref::<PhysicalColumn>() {
             Some(column) => {
-                let wide = PhysicalColumn::new(column.name(), places[column.index()]);
+                let wide = PhysicalColumn::new(column.name(), indexes[column.index()]);
                 Transformed::yes(Arc::new(wide) as Arc<dyn PhysicalExpr>)
             }
             None => Transformed::no(e),

@@ -39,26 +39,27 @@ pub(crate) struct SessionSettings {
     /// Everything, as the script has it.
     pub written: BTreeMap<String, String>,
     /// What a job takes along.
-    kept: BTreeMap<&'static str, String>,
+    applied: BTreeMap<&'static str, String>,
 }
 
 impl SessionSettings {
     /// Applies one SET. `false` if it has no effect.
     pub(crate) fn set(&mut self, key: &str, value: &str, pos: Pos) -> Result<bool> {
-        let (name, value) = (canonical_name(key), value.trim());
+        let name = canonical_name(key);
+        let value = value.trim();
         let is = |words: &[&str]| words.iter().any(|word| word.eq_ignore_ascii_case(value));
         let require = |fits: bool, wanted: &str| match fits {
             true => Ok(true),
             false => Err(PlanError::of_kind(
                 PlanErrorKind::Configuration,
                 pos,
-                format!("'{key}' is {wanted}, not '{value}'"),
+                format!("invalid value '{value}' for '{key}'; expected {wanted}"),
             )),
         };
-        let counts = match name {
+        let has_effect = match name {
             DML_SYNC => require(is(&["true", "false"]), "true or false")?,
             NOT_NULL => require(is(&["error", "drop"]), "ERROR or DROP")?,
-            // Builds of the level before refuse all but IGNORE.
+            // Builds of the level before reject all but IGNORE.
             TYPE_LENGTH if level::has_exact_expressions() => {
                 require(is(&["ignore", "trim_pad", "error"]), "IGNORE, TRIM_PAD or ERROR")?
             }
@@ -72,13 +73,14 @@ impl SessionSettings {
             }
             _ if COLUMN_WIDTHS.contains(&name) => value.parse::<u16>().is_ok(),
             RESULT_MODE => is(&["table", "changelog", "tableau"]),
-            // Results are the same wherever state lies, and scripts of the first release run with these.
+            // Results are the same with every state backend, and scripts of the first release run with these.
             "state.backend.type" if is(&["forst"]) || (is(&["rocksdb"]) && !backends::has_rocksdb()) => false,
             _ => match resolve_for_job(key, value) {
                 Ok(Resolution::Applied { key, value }) => {
-                    self.kept.insert(key, value);
+                    self.applied.insert(key, value);
                     Zone::of(&self.over(&Configuration::new())?).map_err(|reason| {
                         PlanError::of_kind(PlanErrorKind::Configuration, pos, reason.to_string())
+                            .caused_by(reason)
                     })?;
                     true
                 }
@@ -88,23 +90,23 @@ impl SessionSettings {
             },
         };
         self.written.insert(name.to_owned(), value.to_owned());
-        Ok(counts)
+        Ok(has_effect)
     }
 
-    /// Takes back the SET of a key.
+    /// Undoes the SET of a key.
     pub(crate) fn reset(&mut self, key: &str, pos: Pos) -> Result<()> {
         if let Err(error @ ConfigError::UnknownKey { .. }) = resolve_for_job(key, "") {
             return Err(PlanError::config_at(pos, error));
         }
         self.written.remove(canonical_name(key));
-        self.kept.remove(canonical_name(key));
+        self.applied.remove(canonical_name(key));
         Ok(())
     }
 
     /// The configuration of a job.
     pub(crate) fn over(&self, base: &Configuration) -> Result<Configuration> {
         let mut config = base.clone();
-        for (key, value) in &self.kept {
+        for (key, value) in &self.applied {
             config.set(key, value).map_err(PlanError::config)?;
         }
         Ok(config)
@@ -167,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_keeps_its_place() {
+    fn an_invalid_setting_keeps_its_position() {
         let pos = Pos { line: 4, column: 7 };
         for (key, value, text) in [
             (
@@ -191,9 +193,9 @@ mod tests {
     }
 
     #[test]
-    fn rocksdb_counts_where_the_build_has_it() {
-        let counts = SessionSettings::default().set("state.backend", "rocksdb", Pos::default());
-        assert_eq!(counts, Ok(false));
+    fn rocksdb_has_no_effect_in_a_build_without_it() {
+        let has_effect = SessionSettings::default().set("state.backend", "rocksdb", Pos::default());
+        assert_eq!(has_effect, Ok(false));
     }
 
     #[test]

@@ -56,7 +56,7 @@ pub(crate) fn text(expr: &Expr) -> String {
     }
 }
 
-/// What something is said of behind it: `NOT a IS TRUE` is `NOT (a IS TRUE)`. Operators with one text count as one, so no two
+/// What something is said of after it: `NOT a IS TRUE` is `NOT (a IS TRUE)`. Operators with one text count as one, so no two
 /// may share it.
 fn operand(expr: &Expr) -> String {
     match expr {

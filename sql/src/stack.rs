@@ -1,6 +1,5 @@
-//! A thread with room for deep scripts. Parser, binder and optimizer call themselves for every level of what they read,
-//! and so does whoever drops it; the caller may be a thread of a runtime, whose stack is small, and a stack that overflows
-//! ends the process.
+//! Runs planning on a thread with a large stack. The parser, the binder, the optimizer and the destructors of their trees recurse
+//! once for every level of a script. The caller may be a runtime thread with a small stack, and an overflow aborts the process.
 
 use crate::error::{PlanError, PlanErrorKind, Pos, Result};
 use holdfast_common::limits::PLAN_STACK_BYTES;
@@ -14,7 +13,7 @@ pub(crate) fn deep<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T> {
             .spawn_scoped(scope, work)
             .map_err(|error| {
                 let text = format!(
-                    "the system has no thread with a stack of {} MiB to plan the script on: {error}",
+                    "failed to start a planning thread with a stack of {} MiB: {error}",
                     PLAN_STACK_BYTES >> 20
                 );
                 PlanError::of_kind(PlanErrorKind::System, Pos::default(), text).caused_by(error)

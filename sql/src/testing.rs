@@ -1,5 +1,4 @@
-//! Another version's planner, for a simulator that upgrades a cluster. A process that does not ask for it pays one look at an
-//! empty place per plan.
+//! Imitates another version's planner, for the simulator's cluster upgrades.
 
 use holdfast_dataflow::graph::JobGraph;
 use std::sync::OnceLock;

@@ -11,10 +11,10 @@ use std::collections::HashSet;
 /// The largest precision of a decimal.
 pub(crate) const DECIMAL_MAX: u8 = 38;
 
-/// Levels of ROW, ARRAY and MAP inside of each other. Whatever handles a value calls itself for each, on a worker's stack.
+/// Levels of ROW, ARRAY and MAP inside each other. Whatever handles a value calls itself for each, on a worker's stack.
 pub(crate) const NESTING_MAX: usize = 32;
 
-/// Types inside of one type. `ROW(r, r)` doubles them with every view.
+/// Types inside one type. `ROW(r, r)` doubles them with every view.
 const INNER_TYPES_MAX: usize = 1 << 16;
 
 /// What marks a TIMESTAMP_LTZ in Arrow, whatever the job's time zone is.
@@ -72,7 +72,7 @@ pub(crate) fn timestamp(precision: u64, local: bool, pos: Pos) -> Result<SqlType
         _ => {
             return Err(PlanError::new(
                 pos,
-                format!("the precision of a timestamp is 0 to 9, not {precision}"),
+                format!("invalid timestamp precision {precision}; expected 0 to 9"),
             ));
         }
     };
@@ -111,7 +111,7 @@ pub(crate) fn from_ast(ty: &ast::DataType, pos: Pos) -> Result<SqlType> {
             if let Some(digits @ 10..) = precision {
                 return Err(PlanError::new(
                     pos,
-                    format!("the precision of a TIME is 0 to 9, not {digits}"),
+                    format!("invalid TIME precision {digits}; expected 0 to 9"),
                 ));
             }
             let digits = Length::Digits(precision.unwrap_or(0).min(3));
@@ -156,7 +156,8 @@ pub(crate) fn from_ast(ty: &ast::DataType, pos: Pos) -> Result<SqlType> {
 }
 
 fn row(fields: &[ast::StructField], pos: Pos) -> Result<DataType> {
-    let (mut seen, mut bound) = (HashSet::new(), Vec::new());
+    let mut seen = HashSet::new();
+    let mut bound = Vec::new();
     for field in fields {
         let name = field
             .field_name
@@ -178,9 +179,10 @@ fn sized(ty: DataType, pos: Pos) -> Result<SqlType> {
     check_size(&ty, pos).map(|()| SqlType::plain(ty))
 }
 
-/// Refuses a type that is nested too deeply or has too many fields.
+/// Rejects a type that is nested too deeply or has too many fields.
 pub(crate) fn check_size(ty: &DataType, pos: Pos) -> Result<()> {
-    let (mut open, mut count) = (vec![(ty, 0)], 0);
+    let mut open = vec![(ty, 0)];
+    let mut count = 0;
     while let Some((ty, depth)) = open.pop() {
         count += 1;
         if depth > NESTING_MAX || count > INNER_TYPES_MAX {
@@ -194,7 +196,7 @@ pub(crate) fn check_size(ty: &DataType, pos: Pos) -> Result<()> {
     Ok(())
 }
 
-/// The types directly inside of a ROW, ARRAY or MAP.
+/// The types directly inside a ROW, ARRAY or MAP.
 fn inner(ty: &DataType) -> Vec<&DataType> {
     match ty {
         DataType::Struct(fields) => fields.iter().map(|field| field.data_type()).collect(),
@@ -203,9 +205,10 @@ fn inner(ty: &DataType) -> Vec<&DataType> {
     }
 }
 
-/// The inner types place by place, if both are ARRAYs, MAPs, or ROWs of as many fields.
+/// The inner types pairwise, if both are ARRAYs, MAPs, or ROWs of as many fields.
 fn inner_pairs<'t>(a: &'t DataType, b: &'t DataType) -> Option<Vec<(&'t DataType, &'t DataType)>> {
-    let (left, right) = (inner(a), inner(b));
+    let left = inner(a);
+    let right = inner(b);
     let alike =
         a.is_nested() && std::mem::discriminant(a) == std::mem::discriminant(b) && left.len() == right.len();
     alike.then(|| left.into_iter().zip(right).collect())
@@ -238,7 +241,8 @@ fn decimal(info: ExactNumberInfo, pos: Pos) -> Result<DataType> {
         _ => Err(PlanError::new(
             pos,
             format!(
-                "DECIMAL({precision}, {scale}): the precision is 1 to 38 and the scale 0 to the precision"
+                "invalid type DECIMAL({precision}, {scale}); expected a precision of 1 to 38 and a scale of 0 to \
+                 the precision"
             ),
         )),
     }
@@ -258,12 +262,12 @@ fn text(length: Option<CharacterLength>, fixed: bool, pos: Pos) -> Result<SqlTyp
     if count == 0 {
         return Err(PlanError::new(
             pos,
-            "the length of a CHAR or VARCHAR is at least 1",
+            "the length of a CHAR or VARCHAR must be at least 1",
         ));
     }
     if fixed && count > CHAR_MAX {
         let reason = format!(
-            "a CHAR is filled up with blanks and has at most {CHAR_MAX} characters; use VARCHAR or STRING"
+            "a CHAR is padded with spaces and has at most {CHAR_MAX} characters; use VARCHAR or STRING"
         );
         return Err(PlanError::new(pos, reason));
     }
@@ -423,7 +427,7 @@ pub(crate) fn compared(a: &DataType, b: &DataType) -> Option<DataType> {
     common_keeping(a, b, OverflowPriority::Scale)
 }
 
-/// Whether an exact number of one type may have more digits before the point than a DECIMAL has room for, also inside of rows,
+/// Whether an exact number of one type may have more digits before the point than a DECIMAL can hold, also inside rows,
 /// arrays and maps.
 pub(crate) fn may_overflow(from: &DataType, to: &DataType) -> bool {
     match (as_decimal(from), to) {

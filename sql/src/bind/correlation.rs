@@ -1,8 +1,8 @@
-//! Frees a subquery from the row of the query around it, so that the two can be joined: conditions that read that row are
-//! pulled up and become those of the join. A group or a rank on their way gets the columns that they compare as further keys.
+//! Decorrelates a subquery, so that it can be joined with the outer query: conditions that read the outer row are pulled up and
+//! become join conditions. An aggregation or a rank on their way gets the compared columns as further keys.
 //!
-//! That works for equalities. For anything else the subquery is first joined with the *domain*: the distinct values that the
-//! outer columns have. It then computes its rows for each of them, and only equalities are left.
+//! That works for equalities. For anything else the subquery is first joined with the *domain*: the distinct values of the outer
+//! columns. It then computes its rows for each of them, and only equalities are left.
 
 use super::query::Binder;
 use super::{Typed, aggregate, from, operator};
@@ -28,7 +28,7 @@ pub(super) struct Decorrelated {
 }
 
 /// Frees `plan` from the rows of `outer`. An aggregate without GROUP BY has a row for each outer row, even over no rows. With
-/// `may_lack_empty` the caller does not tell that row from none.
+/// `may_lack_empty` the caller does not distinguish that row from none.
 pub(super) fn decorrelate(
     binder: &Binder<'_>,
     plan: LogicalPlan,
@@ -54,7 +54,7 @@ pub(super) fn decorrelate(
         .take(plan.schema().fields().len() - pulled.compared().len());
     let outputs =
         outputs.map(|(table, field)| Typed::new(Expr::from((table, field)), field.data_type().clone(), pos));
-    // Columns of queries that lie further out are left to their turn.
+    // Columns of queries further out are decorrelated with those queries.
     let inside = |condition| {
         replaced(condition, |column| {
             outer.schema().has_column(column).then(|| column.clone())
@@ -141,16 +141,15 @@ struct Decorrelator<'a> {
 impl Decorrelator<'_> {
     fn pull(&self, plan: &LogicalPlan, may_lack_empty: bool) -> Result<Pulled> {
         if !is_correlated(plan) {
-            let (plan, conditions) = (plan.clone(), Vec::new());
+            let plan = plan.clone();
+            let conditions = Vec::new();
             return Ok(Pulled { plan, conditions });
         }
         match plan {
             LogicalPlan::Filter(filter) => self.filter(self.pull(&filter.input, false)?, &filter.predicate),
             LogicalPlan::Projection(projection) => {
-                let (mut input, mut exprs) = (
-                    self.pull(&projection.input, may_lack_empty)?,
-                    projection.expr.clone(),
-                );
+                let mut input = self.pull(&projection.input, may_lack_empty)?;
+                let mut exprs = projection.expr.clone();
                 if reads_outer(plan) {
                     input = self.with_domain(input, &mut exprs, JoinKind::Inner)?;
                 }
@@ -167,9 +166,9 @@ impl Decorrelator<'_> {
     }
 
     fn extension(&self, plan: &LogicalPlan, may_lack_empty: bool) -> Result<Pulled> {
-        let node = plan::extension(plan).ok_or_else(|| self.refusal())?;
+        let node = plan::extension(plan).ok_or_else(|| self.rejection())?;
         let pulled = match node.decorrelation() {
-            Decorrelation::Unsupported => return Err(self.refusal()),
+            Decorrelation::Unsupported => return Err(self.rejection()),
             Decorrelation::PerRow => self.per_row(node)?,
             Decorrelation::PerKey(keyed) => self.per_key(keyed, node.inputs()[0])?,
             Decorrelation::Join(options) => self.join(node, options)?,
@@ -180,10 +179,11 @@ impl Decorrelator<'_> {
         }
     }
 
-    fn refusal(&self) -> PlanError {
+    fn rejection(&self) -> PlanError {
         PlanError::unsupported(
             self.pos,
-            "a subquery that reads the outer query below a window, a UNION or a FULL JOIN, or from two levels inside,",
+            "a correlated subquery that refers to the outer query below a window, a UNION or a FULL JOIN, or from \
+             two levels down,",
             "compare with the outer columns in the subquery's outermost WHERE",
         )
     }
@@ -236,7 +236,7 @@ impl Decorrelator<'_> {
             sides.push(pulled);
         }
         if on.iter().any(Expr::contains_outer) {
-            let side = emitted.ok_or_else(|| self.refusal())?;
+            let side = emitted.ok_or_else(|| self.rejection())?;
             let with_domain = self.with_domain(sides.remove(side), &mut on, JoinKind::Inner)?;
             sides.insert(side, with_domain);
         }
@@ -291,7 +291,7 @@ impl Decorrelator<'_> {
             .iter()
             .map(|column| replaced(column.clone(), |column| is_near(column).then(|| column.clone())));
         if is_correlated(self.outer) || values.clone().any(|value| value.contains_outer()) {
-            return Err(self.refusal());
+            return Err(self.rejection());
         }
         let values: Vec<(Expr, String)> = values.map(|value| (value, self.binder.fresh_name())).collect();
         let named = values.iter().map(|(value, name)| value.clone().alias(name));

@@ -71,13 +71,13 @@ fn disambiguated(plan: LogicalPlan, other: &LogicalPlan, pos: Pos) -> Result<Log
     plan::projection(columns.collect(), plan).map_err(error::at(pos))
 }
 
-/// Refuses a table whose name is there already.
+/// Rejects a table whose name is there already.
 fn check_names<'a>(left: &LogicalPlan, mut names: impl Iterator<Item = &'a str>, pos: Pos) -> Result<()> {
     let taken = tables(left);
     match names.find(|name| taken.contains(name)) {
         Some(name) => Err(PlanError::new(
             pos,
-            format!("two tables in FROM are called '{name}': give one of them another name with AS"),
+            format!("duplicate table name '{name}' in FROM: give one of the tables an alias with AS"),
         )),
         None => Ok(()),
     }
@@ -106,7 +106,7 @@ pub(super) fn join(
         .map_err(error::at(pos))
 }
 
-/// What stands between a table and those before it.
+/// How a table is joined with those before it.
 #[derive(Clone, Copy)]
 struct JoinClause<'a> {
     kind: JoinKind,
@@ -116,14 +116,14 @@ struct JoinClause<'a> {
 }
 
 impl JoinClause<'_> {
-    /// Refuses a join other than those in which each left row looks for its partners.
+    /// Rejects a join other than those in which each left row looks for its partners.
     fn check_from_left(&self, what: &str) -> Result<()> {
         match self.kind {
             JoinKind::Inner | JoinKind::Left => Ok(()),
             _ => Err(PlanError::new(
                 self.pos,
                 format!(
-                    "{what} stands behind JOIN, LEFT JOIN, CROSS JOIN or a comma, not behind RIGHT JOIN or FULL JOIN"
+                    "{what} must follow JOIN, LEFT JOIN, CROSS JOIN or a comma, not RIGHT JOIN or FULL JOIN"
                 ),
             )),
         }
@@ -180,8 +180,9 @@ impl Binder<'_> {
         factor: &TableFactor,
         clause: JoinClause<'_>,
     ) -> Result<LogicalPlan> {
-        let (pos, mut options) = (clause.pos, JoinOptions::of(clause.kind));
-        // A subquery may repeat all that stands to its left.
+        let pos = clause.pos;
+        let mut options = JoinOptions::of(clause.kind);
+        // A subquery may repeat everything to its left.
         size::check_query(&left, pos)?;
         if let Some(call) = unnest_call(factor) {
             return self.unnest(left, &call, clause);
@@ -261,8 +262,9 @@ impl Binder<'_> {
         }
         Err(PlanError::unsupported(
             time.pos,
-            "a temporal join by event time (FOR SYSTEM_TIME AS OF another column than PROCTIME())",
-            "give the left table a column `proc AS PROCTIME()` to look rows up as they are now, or join without this clause",
+            "an event-time temporal join (FOR SYSTEM_TIME AS OF a column other than PROCTIME())",
+            "give the left table a column `proc AS PROCTIME()` for a lookup join on the current rows, or join \
+             without this clause",
         ))
     }
 
@@ -300,11 +302,9 @@ impl Binder<'_> {
                 .filter(|(table, _)| table.is_some())
                 .map(Expr::from),
         );
-        let (options, inputs, mut conditions) = (
-            JoinOptions::of(clause.kind),
-            [left, right],
-            decorrelated.conditions,
-        );
+        let options = JoinOptions::of(clause.kind);
+        let inputs = [left, right];
+        let mut conditions = decorrelated.conditions;
         match clause.constraint {
             JoinConstraint::None => {}
             JoinConstraint::On(on) => {
@@ -348,7 +348,7 @@ impl Binder<'_> {
         }
         if !names.is_empty() && names.len() != columns.len() {
             let text = format!(
-                "{} column names are given, UNNEST has {} columns",
+                "the alias has {} column names, but UNNEST returns {} columns",
                 names.len(),
                 columns.len()
             );
@@ -390,7 +390,8 @@ impl Binder<'_> {
             }
             _ => Err(PlanError::new(
                 pos,
-                "UNNEST is joined by CROSS JOIN, JOIN ... ON or LEFT JOIN ... ON TRUE: move the condition to WHERE",
+                "UNNEST must be joined with CROSS JOIN, JOIN ... ON or LEFT JOIN ... ON TRUE: move the condition \
+                 to WHERE",
             )),
         }
     }
@@ -430,37 +431,40 @@ fn kind_of(operator: &JoinOperator, pos: Pos) -> Result<(JoinKind, &JoinConstrai
         JoinOperator::FullOuter(constraint) => (JoinKind::Full, constraint),
         JoinOperator::CrossJoin(constraint) => return Ok((JoinKind::Inner, constraint)),
         _ => {
-            let text = "syntax error: the joins are INNER, LEFT, RIGHT, FULL and CROSS; write IN or EXISTS for a semi join";
+            let text = "syntax error: invalid join type; expected INNER, LEFT, RIGHT, FULL or CROSS; write IN or EXISTS for \
+                 a semi join";
             return Err(PlanError::syntax(pos, text));
         }
     };
     if *constraint == JoinConstraint::None {
         return Err(PlanError::new(
             pos,
-            "the JOIN needs ON or USING; CROSS JOIN pairs all rows",
+            "the JOIN needs ON or USING; use CROSS JOIN to pair all rows",
         ));
     }
     Ok((kind, constraint))
 }
 
-/// The columns that `*` stands for, by their places and names.
+/// The columns that `*` expands to, with their indexes and names.
 fn visible(plan: &LogicalPlan) -> impl Iterator<Item = (usize, &str)> + Clone {
-    let all = (0..plan.schema().fields().len()).map(|place| (place, plan.schema().qualified_field(place)));
+    let all = (0..plan.schema().fields().len()).map(|index| (index, plan.schema().qualified_field(index)));
     all.filter(|(_, (table, _))| !is_merged(*table))
-        .map(|(place, (_, field))| (place, field.name().as_str()))
+        .map(|(index, (_, field))| (index, field.name().as_str()))
 }
 
-/// A join by columns of equal names. Each two become one, and these stand first.
+/// A join by columns of equal names. Each pair is merged into one column, and these come first.
 fn using(options: JoinOptions, inputs: [LogicalPlan; 2], names: &[Ident], pos: Pos) -> Result<LogicalPlan> {
     let table = unnamed(&[&inputs[0], &inputs[1]]);
-    let (mut conditions, mut columns, mut merged) = (Vec::new(), Vec::new(), Vec::new());
+    let mut conditions = Vec::new();
+    let mut columns = Vec::new();
+    let mut merged = Vec::new();
     for name in names {
         let pos = pos.ident(name);
         let [left, right] = [(&inputs[0], "left"), (&inputs[1], "right")].map(|(plan, side)| {
             let mut found = visible(plan).filter(|(_, column)| *column == name.value);
             let reason = match (found.next(), found.next()) {
-                (Some((place, _)), None) => {
-                    let (table, field) = plan.schema().qualified_field(place);
+                (Some((index, _)), None) => {
+                    let (table, field) = plan.schema().qualified_field(index);
                     return Ok(Typed::new(
                         Expr::from((table, field)),
                         field.data_type().clone(),
@@ -479,7 +483,8 @@ fn using(options: JoinOptions, inputs: [LogicalPlan; 2], names: &[Ident], pos: P
                 format!("the {side} side of the join has {reason}"),
             ))
         });
-        let (left, right) = (left?, right?);
+        let left = left?;
+        let right = right?;
         conditions.push(operator::compare(left.clone(), Operator::Eq, right.clone(), pos)?.expr);
         merged.extend([left.expr.clone(), right.expr.clone()]);
         let ty = types::common(&left.ty, &right.ty).unwrap_or_else(|| left.ty.clone());

@@ -8,7 +8,6 @@ use crate::error::{self, PlanError, Result};
 use crate::functions::internal;
 use crate::plan::nodes::window_tvf::LogicalWindowTvf;
 use crate::plan::{ExtensionNode, LogicalWindow, WindowLayout};
-
 use datafusion_common::Column;
 use datafusion_expr::logical_plan::Filter;
 use datafusion_expr::{Expr, LogicalPlan};
@@ -22,7 +21,7 @@ const BOUNDS: [&str; 3] = ["START", "END", "ROWTIME"];
 struct GroupWindow<'a> {
     kind: &'a str,
     time: &'a Ident,
-    /// The place of that column. Two tables of a join may have one of its name.
+    /// The index of that column. Two tables of a join may have one of its name.
     column: usize,
     slide_ms: i64,
     size_ms: i64,
@@ -42,7 +41,8 @@ impl<'a> GroupWindow<'a> {
             PlanError::new(
                 pos,
                 format!(
-                    "{name} is written {name}(ts, {slide}INTERVAL '1' HOUR), where ts is a time attribute"
+                    "invalid arguments of {name}; expected {name}(ts, {slide}INTERVAL '1' HOUR), where ts is a \
+                     time attribute"
                 ),
             )
         };
@@ -77,7 +77,10 @@ impl<'a> GroupWindow<'a> {
     }
 
     fn column_name(&self, bound: &str) -> String {
-        let (kind, time, slide_ms, size_ms) = (self.kind, &self.time.value, self.slide_ms, self.size_ms);
+        let kind = self.kind;
+        let time = &self.time.value;
+        let slide_ms = self.slide_ms;
+        let size_ms = self.size_ms;
         match kind {
             "HOP" => format!("HOP_{bound}({time}, {slide_ms}, {size_ms})"),
             _ => format!("{kind}_{bound}({time}, {size_ms})"),
@@ -180,7 +183,7 @@ pub(crate) fn bound(scope: &ExprScope<'_>, name: &str, call: &ast::Function) -> 
     match name.split_once('_') {
         None => Err(PlanError::new(
             pos,
-            format!("{name} stands in GROUP BY alone: select {name}_START or {name}_END"),
+            format!("{name} is only allowed in GROUP BY: select {name}_START or {name}_END"),
         )),
         // A result's processing time is the moment at which it comes out.
         Some((_, "PROCTIME")) if group.column(scope, "END").is_some() => {
@@ -190,7 +193,8 @@ pub(crate) fn bound(scope: &ExprScope<'_>, name: &str, call: &ast::Function) -> 
             PlanError::new(
                 pos,
                 format!(
-                    "{name} stands in SELECT or HAVING, and needs {kind} with the same arguments in GROUP BY"
+                    "{name} is only allowed in SELECT or HAVING, and needs {kind} with the same arguments in \
+                     GROUP BY"
                 ),
             )
         }),

@@ -8,7 +8,6 @@ use crate::functions::BoundFunction;
 use crate::functions::aggregate::grouping::{self, UNRESOLVED};
 use crate::plan::ExtensionNode;
 use crate::plan::nodes::unnest::LogicalUnnest;
-
 use arrow::datatypes::{DataType, Field};
 use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion_common::{Column, ScalarValue};
@@ -27,7 +26,7 @@ const SET: &str = "$set";
 /// What a query groups by.
 pub(super) struct Grouping {
     keys: Vec<Typed>,
-    /// Each by the places of its keys.
+    /// Each by the indexes of its keys.
     sets: Vec<BTreeSet<usize>>,
     /// Whether there is a GROUP BY, be it `()`.
     pub is_written: bool,
@@ -118,8 +117,8 @@ impl Grouping {
         let mut keys = self.keys.clone();
         if self.sets.len() > 1 {
             input = self.repeated(input, pos)?;
-            for (place, key) in keys.iter_mut().enumerate() {
-                let having = (0..).zip(&self.sets).filter(|(_, set)| set.contains(&place));
+            for (index, key) in keys.iter_mut().enumerate() {
+                let having = (0..).zip(&self.sets).filter(|(_, set)| set.contains(&index));
                 let having: Vec<Expr> = having.map(|(number, _): (i32, _)| lit(number)).collect();
                 if having.len() < self.sets.len() {
                     let is_key = Typed::new(set_number().in_list(having, false), DataType::Boolean, pos);
@@ -151,19 +150,19 @@ impl Grouping {
     /// An output as a set has it: over the keys that are `grouped` by, and with the values of GROUPING. Aggregates keep their
     /// arguments.
     fn of_set(&self, output: &Typed, grouped: &[Typed]) -> Result<Expr> {
-        let place = |expr: &Expr| self.keys.iter().position(|key| key.expr == *expr);
+        let index = |expr: &Expr| self.keys.iter().position(|key| key.expr == *expr);
         let mut has_stray = false;
         let rewritten = output.expr.clone().transform_down(|expr| {
             let done = |expr| Ok(Transformed::new(expr, true, TreeNodeRecursion::Jump));
-            match (&expr, place(&expr)) {
-                (_, Some(place)) => done(grouped[place].expr.clone()),
+            match (&expr, index(&expr)) {
+                (_, Some(index)) => done(grouped[index].expr.clone()),
                 (Expr::AggregateFunction(_), _) => done(expr),
                 (Expr::ScalarFunction(call), _)
                     if BoundFunction::of(&expr).is_some_and(|f| f.name == UNRESOLVED) =>
                 {
-                    let places: Option<Vec<usize>> = call.args.iter().map(place).collect();
-                    has_stray |= places.is_none();
-                    done(self.bits(&places.unwrap_or_default()))
+                    let indexes: Option<Vec<usize>> = call.args.iter().map(index).collect();
+                    has_stray |= indexes.is_none();
+                    done(self.bits(&indexes.unwrap_or_default()))
                 }
                 _ => Ok(Transformed::no(expr)),
             }
@@ -171,7 +170,7 @@ impl Grouping {
         if has_stray {
             return Err(PlanError::new(
                 output.pos,
-                "GROUPING takes expressions of GROUP BY",
+                "the arguments of GROUPING must be expressions of GROUP BY",
             ));
         }
         Ok(rewritten.map_err(error::at(output.pos))?.data)

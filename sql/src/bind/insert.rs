@@ -26,7 +26,7 @@ pub(crate) struct BoundInsert {
     pub table: Arc<CatalogTable>,
     /// The rows.
     pub plan: LogicalPlan,
-    /// The statement's place.
+    /// The statement's position.
     pub pos: Pos,
     /// `ON CONFLICT DO NOTHING`: of several rows with one primary key the first one counts.
     pub keeps_first: bool,
@@ -40,17 +40,17 @@ pub(crate) fn bind(catalog: &Catalog, insert: &Insert, settings: &SessionSetting
     let targets = targets(&table, insert, &constants)?;
     let mut plan = Binder::new(catalog).query(&insert.query, pos)?;
     let given = plan.schema().fields().len();
-    let places = places(insert);
+    let positions = column_positions(insert);
     let mut sources = vec![None; table.physical.fields().len()];
     for (source, target) in targets.iter().enumerate() {
         sources[*target] = Some(source);
     }
     if given != targets.len() {
-        let place = places.get(targets.len().min(places.len().saturating_sub(1)));
+        let position = positions.get(targets.len().min(positions.len().saturating_sub(1)));
         return Err(PlanError::new(
-            place.copied().unwrap_or(pos),
+            position.copied().unwrap_or(pos),
             format!(
-                "INSERT INTO {}: the query has {given} columns, the target has {} ({})",
+                "INSERT INTO {}: the query has {given} columns, but the target has {} ({})",
                 table.name,
                 targets.len(),
                 targets
@@ -68,12 +68,16 @@ pub(crate) fn bind(catalog: &Catalog, insert: &Insert, settings: &SessionSetting
             Some(source) => {
                 let (relation, input) = plan.schema().qualified_field(source);
                 let column = Expr::Column(Column::new(relation.cloned(), input.name()));
-                let place = places.get(source).copied().unwrap_or(pos);
+                let position = positions.get(source).copied().unwrap_or(pos);
                 let nullable = input.is_nullable();
                 if settings.drops_nulls() && nullable && !field.is_nullable() {
-                    required.push(Typed::new(column.clone().is_not_null(), DataType::Boolean, place));
+                    required.push(Typed::new(
+                        column.clone().is_not_null(),
+                        DataType::Boolean,
+                        position,
+                    ));
                 }
-                (Typed::new(column, input.data_type().clone(), place), nullable)
+                (Typed::new(column, input.data_type().clone(), position), nullable)
             }
             None => (
                 constants
@@ -109,10 +113,12 @@ pub(crate) fn bind(catalog: &Catalog, insert: &Insert, settings: &SessionSetting
 
 /// The values of `PARTITION (column = constant, …)` by their columns' indexes.
 fn partition(table: &CatalogTable, insert: &Insert) -> Result<BTreeMap<usize, Typed>> {
-    let (mut constants, no_columns) = (BTreeMap::new(), DFSchema::empty());
+    let mut constants = BTreeMap::new();
+    let no_columns = DFSchema::empty();
     for (column, value) in &insert.partition {
-        let (pos, name) = (insert.pos.ident(column), &column.value);
-        let refuse = |reason: String| {
+        let pos = insert.pos.ident(column);
+        let name = &column.value;
+        let reject = |reason: String| {
             Err(PlanError::new(
                 pos,
                 format!("PARTITION: the column '{name}' {reason}"),
@@ -120,7 +126,7 @@ fn partition(table: &CatalogTable, insert: &Insert) -> Result<BTreeMap<usize, Ty
         };
         let index = table.physical.index_of(name).ok();
         let Some(index) = index.filter(|index| table.spec.partitioned_by.contains(index)) else {
-            return refuse(format!(
+            return reject(format!(
                 "is not in the PARTITIONED BY of the table {}",
                 table.name
             ));
@@ -131,12 +137,17 @@ fn partition(table: &CatalogTable, insert: &Insert) -> Result<BTreeMap<usize, Ty
             pending: None,
             pos,
         };
-        let (value, ty) = (scope.bind(value)?, table.physical.field(index).data_type());
+        let value = scope.bind(value)?;
+        let ty = table.physical.field(index).data_type();
         if !types::castable(&value.ty, ty) {
-            return refuse(format!("is {}, not {}", types::name(ty), types::name(&value.ty)));
+            return reject(format!(
+                "has type {}, but its value has type {}",
+                types::name(ty),
+                types::name(&value.ty)
+            ));
         }
         if constants.insert(index, operator::coerce(value, ty)?).is_some() {
-            return refuse("is named twice".to_owned());
+            return reject("is named twice".to_owned());
         }
     }
     Ok(constants)
@@ -150,10 +161,11 @@ fn targets(table: &CatalogTable, insert: &Insert, constants: &BTreeMap<usize, Ty
             .collect());
     }
     let mut targets = Vec::with_capacity(insert.columns.len());
-    let (places, mut seen) = (columns::indexes_by_name(&table.physical), HashSet::new());
+    let indexes = columns::indexes_by_name(&table.physical);
+    let mut seen = HashSet::new();
     for column in &insert.columns {
         let pos = insert.pos.ident(column);
-        let Some(index) = places.get(column.value.as_str()).copied() else {
+        let Some(index) = indexes.get(column.value.as_str()).copied() else {
             let names = table.physical.fields().iter().map(|f| f.name().as_str());
             return Err(PlanError::new(
                 pos,
@@ -176,8 +188,8 @@ fn targets(table: &CatalogTable, insert: &Insert, constants: &BTreeMap<usize, Ty
     Ok(targets)
 }
 
-/// Places of the query's columns, as far as the first SELECT list names them one by one.
-fn places(insert: &Insert) -> Vec<Pos> {
+/// Positions of the query's columns, as far as the first SELECT list names them one by one.
+fn column_positions(insert: &Insert) -> Vec<Pos> {
     let mut body = insert.query.body.as_ref();
     let select = loop {
         match body {
@@ -215,7 +227,7 @@ fn assign(
         return Err(PlanError::new(
             pos,
             format!(
-                "the column {column} is {}, the query's column is {}: write CAST(... AS {})",
+                "the column {column} has type {}, but the query's column has type {}: write CAST(... AS {})",
                 types::name(field.data_type()),
                 types::name(&value.ty),
                 types::name(field.data_type())

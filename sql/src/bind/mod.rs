@@ -1,5 +1,5 @@
 //! Binding: from syntax to logical plans. Names are resolved, types checked and made equal, and everything that is
-//! not supported is refused by its name and place. Knows nothing of vertices.
+//! not supported is rejected with its name and position. Knows nothing of vertices.
 
 pub(crate) mod aggregate;
 pub(crate) mod call;
@@ -38,7 +38,7 @@ pub(crate) struct Typed {
     pub expr: Expr,
     /// Its type.
     pub ty: DataType,
-    /// Where it stands.
+    /// Its position in the script.
     pub pos: Pos,
 }
 

@@ -1,4 +1,4 @@
-//! Queries: WITH, UNION ALL, and the clauses of SELECT in the order in which they work. What is not there is refused by name.
+//! Queries: WITH, and the clauses of SELECT in their order of evaluation. An unsupported clause is rejected by name.
 
 use super::expr::{Clause, ExprScope};
 use super::grouping::{self, Grouping};
@@ -12,11 +12,9 @@ use crate::parse::hints::StateTtl;
 use crate::parse::name::{self, QualifiedName};
 use crate::plan;
 use crate::types;
-use arrow::datatypes::DataType;
 use datafusion_common::{Column, TableReference};
-use datafusion_expr::logical_plan::{Filter, SubqueryAlias, Union};
+use datafusion_expr::logical_plan::{Filter, SubqueryAlias};
 use datafusion_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
-use holdfast_common::limits::SQL_DEPTH_MAX;
 use sqlparser::ast::{
     self, GroupByExpr, Ident, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr,
     SetOperator, SetQuantifier, TableAlias, TableFactor,
@@ -37,7 +35,7 @@ pub(super) fn is_fresh(column: &Column) -> bool {
     column.relation.is_none() && column.name.starts_with(FRESH)
 }
 
-/// Binds queries against a catalogue and the WITH clauses around them.
+/// Binds queries against a catalog and the WITH clauses around them.
 #[derive(Clone)]
 pub(crate) struct Binder<'a> {
     catalog: &'a Catalog,
@@ -73,7 +71,7 @@ impl<'a> Binder<'a> {
     /// Binds a query.
     pub(crate) fn query(&self, query: &Query, pos: Pos) -> Result<LogicalPlan> {
         let pos = pos.at(query);
-        refuse_query_clauses(query, pos)?;
+        reject_query_clauses(query, pos)?;
         let mut inner = self.clone();
         if let Some(with) = &query.with {
             if with.recursive {
@@ -96,7 +94,7 @@ impl<'a> Binder<'a> {
         Ok(plan)
     }
 
-    /// Binds a query that stands for a table. A table has no order, so ORDER BY counts only beside a limit.
+    /// Binds a query that is used as a table. A table has no order, so ORDER BY counts only beside a limit.
     pub(crate) fn table(&self, query: &Query, pos: Pos) -> Result<LogicalPlan> {
         if query.order_by.is_none() || query.limit_clause.is_some() || query.fetch.is_some() {
             return self.query(query, pos);
@@ -110,7 +108,7 @@ impl<'a> Binder<'a> {
         )
     }
 
-    /// Binds a query that stands for a table and has no name.
+    /// Binds a query that is used as a table and has no name.
     pub(super) fn subquery(&self, query: &Query, pos: Pos) -> Result<LogicalPlan> {
         // Without a name the optimizer drops one of two equal projections, although each computes something.
         alias(self.table(query, pos)?, TableReference::bare(UNNAMED), pos)
@@ -129,27 +127,34 @@ impl<'a> Binder<'a> {
                 let at = pos.at(right.as_ref());
                 let is_all = match (op, set_quantifier) {
                     (SetOperator::Minus, _) => {
-                        return Err(PlanError::syntax(at, "syntax error: MINUS is written EXCEPT"));
+                        return Err(PlanError::syntax(at, "syntax error: use EXCEPT instead of MINUS"));
                     }
                     (_, SetQuantifier::All) => true,
                     (_, SetQuantifier::Distinct | SetQuantifier::None) => false,
-                    _ => return Err(PlanError::syntax(at, "syntax error: BY NAME is not Flink's SQL")),
+                    _ => {
+                        return Err(PlanError::syntax(
+                            at,
+                            "syntax error: BY NAME is not part of Flink SQL",
+                        ));
+                    }
                 };
                 let name = format!("{op}{}", if is_all { " ALL" } else { "" });
-                let (left, right) = (self.set_expr(left, pos)?, self.set_expr(right, at)?);
+                let left = self.set_expr(left, pos)?;
+                let right = self.set_expr(right, at)?;
                 if *op != SetOperator::Union || !is_all {
                     size::check_levels(&left, at)?;
                 }
                 if *op == SetOperator::Union {
-                    let all = union(left, right, &name, at)?;
+                    let all = sets::union(left, right, &name, at)?;
                     return if is_all {
                         Ok(all)
                     } else {
                         aggregate::distinct(all, at)
                     };
                 }
-                let (names, common) = common_columns(&left, &right, &name, at)?;
-                let [left, right] = [left, right].map(|side| cast_columns(side, &common, names.clone(), at));
+                let (names, common) = sets::common_columns(&left, &right, &name, at)?;
+                let [left, right] =
+                    [left, right].map(|side| sets::cast_columns(side, &common, names.clone(), at));
                 let combine = if is_all { sets::all } else { sets::distinct };
                 combine(left?, right?, *op == SetOperator::Intersect, at)
             }
@@ -165,7 +170,8 @@ impl<'a> Binder<'a> {
     /// A table, view or WITH query by name.
     pub(crate) fn named(&self, parts: &[Ident], pos: Pos) -> Result<LogicalPlan> {
         let name = QualifiedName::of(parts, pos)?;
-        let (pos, bare) = (name.pos, &name.last.value);
+        let pos = name.pos;
+        let bare = &name.last.value;
         let qualifier = TableReference::bare(bare.clone());
         // Stored scripts may name a WITH query as if it lay in the default database.
         let may_be_cte = name
@@ -188,7 +194,7 @@ impl<'a> Binder<'a> {
     }
 
     fn select(&self, select: &Select, limit: Option<Limit<'_>>, pos: Pos) -> Result<LogicalPlan> {
-        refuse_select_clauses(select, pos)?;
+        reject_select_clauses(select, pos)?;
         let ttl = self
             .catalog
             .hints
@@ -224,10 +230,8 @@ impl<'a> Binder<'a> {
                 .map(|clause| operator::boolean(scope.at(place).bind(clause)?, place.name()));
             bound.transpose()
         };
-        let (mut having, mut qualify) = (
-            condition(&select.having, Clause::Having)?,
-            condition(&select.qualify, Clause::Qualify)?,
-        );
+        let mut having = condition(&select.having, Clause::Having)?;
+        let mut qualify = condition(&select.qualify, Clause::Qualify)?;
         let mut order = limit.map_or(Ok(Vec::new()), |limit| limit.order(&scope, &outputs))?;
         let (early, mut late): (Vec<_>, Vec<_>) = pending
             .joins
@@ -306,7 +310,7 @@ impl<'a> Binder<'a> {
                 if version.is_some() {
                     return Err(PlanError::new(
                         pos,
-                        "FOR SYSTEM_TIME AS OF stands behind the right table of a JOIN",
+                        "FOR SYSTEM_TIME AS OF is only allowed after the right table of a JOIN",
                     ));
                 }
                 if sample.is_some() || *with_ordinality || !partitions.is_empty() {
@@ -341,12 +345,12 @@ impl<'a> Binder<'a> {
                 let joined = self.tables(std::slice::from_ref(table_with_joins), ttl, pos)?;
                 aliased(joined.unwrap_or_default(), alias.as_ref(), pos)
             }
-            other => Err(PlanError::unsupported(pos, refused_factor(other), "")),
+            other => Err(PlanError::unsupported(pos, unsupported_factor(other), "")),
         }
     }
 }
 
-fn refused_factor(factor: &TableFactor) -> &'static str {
+fn unsupported_factor(factor: &TableFactor) -> &'static str {
     match factor {
         TableFactor::MatchRecognize { .. } => "MATCH_RECOGNIZE",
         TableFactor::Pivot { .. } | TableFactor::Unpivot { .. } => "PIVOT",
@@ -354,7 +358,7 @@ fn refused_factor(factor: &TableFactor) -> &'static str {
     }
 }
 
-fn refuse_query_clauses(query: &Query, pos: Pos) -> Result<()> {
+fn reject_query_clauses(query: &Query, pos: Pos) -> Result<()> {
     if !query.locks.is_empty()
         || query.for_clause.is_some()
         || query.settings.is_some()
@@ -363,13 +367,13 @@ fn refuse_query_clauses(query: &Query, pos: Pos) -> Result<()> {
     {
         return Err(PlanError::syntax(
             pos,
-            "syntax error: FOR, SETTINGS, FORMAT and |> are not Flink's SQL",
+            "syntax error: FOR, SETTINGS, FORMAT and |> are not part of Flink SQL",
         ));
     }
     Ok(())
 }
 
-fn refuse_select_clauses(select: &Select, pos: Pos) -> Result<()> {
+fn reject_select_clauses(select: &Select, pos: Pos) -> Result<()> {
     let foreign = select.top.is_some()
         || matches!(select.distinct, Some(ast::Distinct::On(_)))
         || select.into.is_some()
@@ -385,13 +389,13 @@ fn refuse_select_clauses(select: &Select, pos: Pos) -> Result<()> {
     if foreign {
         return Err(PlanError::syntax(
             pos,
-            "syntax error: the SELECT has a clause that is not Flink's SQL",
+            "syntax error: the SELECT has a clause that is not part of Flink SQL",
         ));
     }
     if let GroupByExpr::All(_) = select.group_by {
         return Err(PlanError::syntax(
             pos,
-            "syntax error: GROUP BY ALL is not Flink's SQL",
+            "syntax error: GROUP BY ALL is not part of Flink SQL",
         ));
     }
     Ok(())
@@ -472,7 +476,7 @@ fn expand(
     }
 }
 
-/// ORDER BY and LIMIT behind a query that is no plain SELECT: they read its columns.
+/// ORDER BY and LIMIT after a query that is not a plain SELECT: they read its columns.
 fn limited(plan: LogicalPlan, limit: Limit<'_>, pos: Pos) -> Result<LogicalPlan> {
     let (columns, outputs) = (ColumnResolver::new(plan.schema()), Typed::columns(&plan, pos));
     let order = limit.order(
@@ -508,7 +512,12 @@ fn filter(plan: LogicalPlan, condition: Typed) -> Result<LogicalPlan> {
         .map_err(error::at(condition.pos))
 }
 
-fn project(plan: LogicalPlan, names: Vec<String>, outputs: Vec<Typed>, pos: Pos) -> Result<LogicalPlan> {
+pub(super) fn project(
+    plan: LogicalPlan,
+    names: Vec<String>,
+    outputs: Vec<Typed>,
+    pos: Pos,
+) -> Result<LogicalPlan> {
     let exprs = outputs
         .into_iter()
         .zip(names)
@@ -542,7 +551,7 @@ pub(crate) fn rename(plan: LogicalPlan, columns: &[Ident], pos: Pos) -> Result<L
         return Err(PlanError::new(
             pos,
             format!(
-                "{} column names are given, the query has {width} columns",
+                "{} column names are given, but the query has {width} columns",
                 columns.len()
             ),
         ));
@@ -570,83 +579,4 @@ pub(crate) fn rename(plan: LogicalPlan, columns: &[Ident], pos: Pos) -> Result<L
         outputs,
         pos,
     )
-}
-
-/// The first query's names, and the common types of both. `what` combines them.
-fn common_columns(
-    left: &LogicalPlan,
-    right: &LogicalPlan,
-    what: &str,
-    pos: Pos,
-) -> Result<(Vec<String>, Vec<DataType>)> {
-    let (width, other) = (left.schema().fields().len(), right.schema().fields().len());
-    if width != other {
-        return Err(PlanError::new(
-            pos,
-            format!("{what} of {width} and {other} columns: both sides need the same number"),
-        ));
-    }
-    let names: Vec<String> = left.schema().fields().iter().map(|f| f.name().clone()).collect();
-    let mut common = Vec::with_capacity(width);
-    for (n, (a, b)) in left
-        .schema()
-        .fields()
-        .iter()
-        .zip(right.schema().fields())
-        .enumerate()
-    {
-        let ty = types::common(a.data_type(), b.data_type()).ok_or_else(|| {
-            PlanError::new(
-                pos,
-                format!(
-                    "column {} of {what} is {} on one side and {} on the other: write a CAST",
-                    n + 1,
-                    types::name(a.data_type()),
-                    types::name(b.data_type())
-                ),
-            )
-        })?;
-        common.push(ty);
-    }
-    Ok((names, common))
-}
-
-/// Two queries under each other.
-pub(super) fn union(left: LogicalPlan, right: LogicalPlan, what: &str, pos: Pos) -> Result<LogicalPlan> {
-    let (names, common) = common_columns(&left, &right, what, pos)?;
-    let side = |plan: LogicalPlan| cast_columns(plan, &common, names.clone(), pos).map(Arc::new);
-    let fits = left
-        .schema()
-        .fields()
-        .iter()
-        .zip(&common)
-        .all(|(field, ty)| field.data_type() == ty);
-    // A chain is one union of many: each inside of the next would take the optimizer the square of the time.
-    let mut inputs = match left {
-        LogicalPlan::Union(union) if fits => union.inputs,
-        left => vec![side(left)?],
-    };
-    if inputs.len() >= SQL_DEPTH_MAX {
-        return Err(PlanError::new(
-            pos,
-            format!("UNION ALL takes at most {SQL_DEPTH_MAX} queries: put some of them into a view"),
-        ));
-    }
-    inputs.push(side(right)?);
-    Union::try_new(inputs)
-        .map(LogicalPlan::Union)
-        .map_err(error::at(pos))
-}
-
-fn cast_columns(plan: LogicalPlan, wanted: &[DataType], names: Vec<String>, pos: Pos) -> Result<LogicalPlan> {
-    let outputs = plan
-        .schema()
-        .iter()
-        .zip(wanted)
-        .map(|((relation, field), ty)| {
-            let column = Expr::Column(Column::new(relation.cloned(), field.name()));
-            operator::coerce(Typed::new(column, field.data_type().clone(), pos), ty)
-        })
-        .collect::<Result<Vec<_>>>()?;
-    project(plan, names, outputs, pos)
 }

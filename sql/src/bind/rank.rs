@@ -1,5 +1,5 @@
-//! `ROW_NUMBER() OVER (…)`, and `ORDER BY … LIMIT`. Both become a rank. That of ROW_NUMBER gets its bounds when a condition
-//! on the number comes down to it.
+//! `ROW_NUMBER() OVER (…)` and `ORDER BY … LIMIT`. Both become a rank node. That of ROW_NUMBER gets its rank bound when a
+//! condition on the number is pushed into it.
 
 use super::aggregate::InputProjection;
 use super::expr::{Clause, ExprScope};
@@ -21,7 +21,7 @@ use std::sync::Arc;
 struct RowNumberCall {
     keys: Vec<Typed>,
     order: Vec<OrderKey>,
-    /// The column that stands for it.
+    /// The column with its result.
     column: String,
     pos: Pos,
 }
@@ -41,7 +41,7 @@ fn row_number(scope: &ExprScope<'_>, call: &ast::Function, over: &WindowType) ->
     let is_selected = matches!(scope.clause, Clause::Select | Clause::Qualify | Clause::OrderBy);
     let Some(pending) = scope.pending.filter(|_| is_selected) else {
         let text = format!(
-            "ROW_NUMBER cannot stand in {}: select it in a subquery, or write QUALIFY",
+            "ROW_NUMBER is not allowed in {}: select it in a subquery, or write QUALIFY",
             scope.clause.name()
         );
         return Err(PlanError::new(pos, text));
@@ -53,7 +53,7 @@ fn row_number(scope: &ExprScope<'_>, call: &ast::Function, over: &WindowType) ->
     if order.is_empty() {
         return Err(PlanError::new(
             pos,
-            "ROW_NUMBER needs ORDER BY in its OVER; PROCTIME() is the order of arrival",
+            "ROW_NUMBER needs ORDER BY in its OVER clause; use ORDER BY PROCTIME() for the order of arrival",
         ));
     }
     let mut over_calls = pending.over_calls.borrow_mut();
@@ -103,7 +103,7 @@ impl OverCall for RowNumberCall {
 
 /// A rank without a bound and without a number.
 fn rank(plan: LogicalPlan, keys: &[Typed], mut order: Vec<OrderKey>, pos: Pos) -> Result<LogicalRank> {
-    // No two rows arrive at once, so nothing behind processing time counts.
+    // No two rows arrive at once, so nothing after processing time counts.
     let arrival = order
         .iter()
         .position(|sorted| from::is_processing_time(&plan, &sorted.value.expr));
@@ -145,7 +145,7 @@ impl<'a> Limit<'a> {
         let foreign = || {
             Err(PlanError::syntax(
                 pos,
-                "syntax error: the query ends with a clause that is not Flink's SQL",
+                "syntax error: the query ends with a clause that is not part of Flink SQL",
             ))
         };
         let order = match query.order_by.as_ref().map(|order| &order.kind) {
@@ -195,13 +195,14 @@ impl<'a> Limit<'a> {
         }))
     }
 
-    /// Binds ORDER BY. A number is a place among the `selected` columns.
+    /// Binds ORDER BY. A number is an ordinal of the `selected` columns.
     pub(super) fn order(&self, scope: &ExprScope<'_>, selected: &[Typed]) -> Result<Vec<OrderKey>> {
         let sorted = |order: &OrderByExpr| {
             let mut value = scope.at(Clause::OrderBy).bind(&order.expr)?;
-            if let (ast::Expr::Value(_), Ok(place)) = (&order.expr, order.expr.to_string().parse::<usize>()) {
-                let text = format!("ORDER BY {place}: the query has {} columns", selected.len());
-                let column = place.checked_sub(1).and_then(|place| selected.get(place));
+            if let (ast::Expr::Value(_), Ok(ordinal)) = (&order.expr, order.expr.to_string().parse::<usize>())
+            {
+                let text = format!("ORDER BY {ordinal}: the query has {} columns", selected.len());
+                let column = ordinal.checked_sub(1).and_then(|ordinal| selected.get(ordinal));
                 value = column.ok_or_else(|| PlanError::new(value.pos, text))?.clone();
             }
             OrderKey::new(value, order)
@@ -223,7 +224,7 @@ impl<'a> Limit<'a> {
                 } else {
                     "ORDER BY without LIMIT"
                 },
-                "a stream has no end at which it could be sorted: add LIMIT, or sort the output",
+                "an unbounded stream cannot be sorted: add LIMIT, or sort the output",
             )),
             Some(0) => pushdown::filter_above(plan, vec![lit(false)]).map_err(error::at(pos)),
             Some(rows) => {

@@ -2,7 +2,6 @@
 
 use crate::catalog::{CatalogTable, ScanSource};
 use crate::error::{self, PlanError, Pos, Result};
-
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_expr::{LogicalPlan, LogicalPlanBuilder};
 use holdfast_dataflow::connector::SAVEPOINT_METADATA;

@@ -1,23 +1,23 @@
-//! UNION, INTERSECT and EXCEPT beyond UNION ALL, made of groups and joins. Two NULLs are equal in them.
+//! Set operations. INTERSECT and EXCEPT are rewritten to aggregations and joins, and treat two NULLs as equal.
 
 use super::aggregate;
-use super::query::{alias, union};
+use super::query::{alias, project};
 use super::{Typed, correlation, from, operator};
-use crate::error::{self, Pos, Result};
+use crate::error::{self, PlanError, Pos, Result};
 use crate::functions::aggregate::AggregateInput;
 use crate::functions::internal;
 use crate::plan::nodes::join::JoinOptions;
 use crate::plan::nodes::unnest::LogicalUnnest;
 use crate::plan::{self, ExtensionNode};
-
+use crate::types;
 use arrow::datatypes::{DataType, Field};
-use datafusion_common::TableReference;
-use datafusion_expr::{Expr, LogicalPlan, Operator, lit};
-
+use datafusion_common::{Column, TableReference};
+use datafusion_expr::{Expr, LogicalPlan, Operator, Union, lit};
+use holdfast_common::limits::SQL_DEPTH_MAX;
 use holdfast_dataflow::operator::{AggregateFunction, JoinKind};
 use std::sync::Arc;
 
-/// The column that tells the two sides apart, and the one with an element for each copy of a row.
+/// The column that distinguishes the two sides, and the one with an element for each copy of a row.
 const IS_LEFT: &str = "$left";
 const COPIES: &str = "$copies";
 
@@ -78,4 +78,89 @@ pub(super) fn all(left: LogicalPlan, right: LogicalPlan, intersects: bool, pos: 
         .into_plan()
         .and_then(|plan| plan::projection(shown, plan))
         .map_err(error::at(pos))
+}
+
+/// The first query's names, and the common types of both. `what` combines them.
+pub(super) fn common_columns(
+    left: &LogicalPlan,
+    right: &LogicalPlan,
+    what: &str,
+    pos: Pos,
+) -> Result<(Vec<String>, Vec<DataType>)> {
+    let width = left.schema().fields().len();
+    let other = right.schema().fields().len();
+    if width != other {
+        return Err(PlanError::new(
+            pos,
+            format!("{what} of {width} and {other} columns: both sides need the same number"),
+        ));
+    }
+    let names: Vec<String> = left.schema().fields().iter().map(|f| f.name().clone()).collect();
+    let mut common = Vec::with_capacity(width);
+    for (n, (a, b)) in left
+        .schema()
+        .fields()
+        .iter()
+        .zip(right.schema().fields())
+        .enumerate()
+    {
+        let ty = types::common(a.data_type(), b.data_type()).ok_or_else(|| {
+            PlanError::new(
+                pos,
+                format!(
+                    "column {} of {what} is {} on one side and {} on the other: write a CAST",
+                    n + 1,
+                    types::name(a.data_type()),
+                    types::name(b.data_type())
+                ),
+            )
+        })?;
+        common.push(ty);
+    }
+    Ok((names, common))
+}
+
+/// Two queries under each other.
+pub(super) fn union(left: LogicalPlan, right: LogicalPlan, what: &str, pos: Pos) -> Result<LogicalPlan> {
+    let (names, common) = common_columns(&left, &right, what, pos)?;
+    let side = |plan: LogicalPlan| cast_columns(plan, &common, names.clone(), pos).map(Arc::new);
+    let fits = left
+        .schema()
+        .fields()
+        .iter()
+        .zip(&common)
+        .all(|(field, ty)| field.data_type() == ty);
+    // A chain is one union of many: each inside the next would take the optimizer the square of the time.
+    let mut inputs = match left {
+        LogicalPlan::Union(union) if fits => union.inputs,
+        left => vec![side(left)?],
+    };
+    if inputs.len() >= SQL_DEPTH_MAX {
+        return Err(PlanError::new(
+            pos,
+            format!("UNION ALL takes at most {SQL_DEPTH_MAX} queries: put some of them into a view"),
+        ));
+    }
+    inputs.push(side(right)?);
+    Union::try_new(inputs)
+        .map(LogicalPlan::Union)
+        .map_err(error::at(pos))
+}
+
+pub(super) fn cast_columns(
+    plan: LogicalPlan,
+    wanted: &[DataType],
+    names: Vec<String>,
+    pos: Pos,
+) -> Result<LogicalPlan> {
+    let outputs = plan
+        .schema()
+        .iter()
+        .zip(wanted)
+        .map(|((relation, field), ty)| {
+            let column = Expr::Column(Column::new(relation.cloned(), field.name()));
+            operator::coerce(Typed::new(column, field.data_type().clone(), pos), ty)
+        })
+        .collect::<Result<Vec<_>>>()?;
+    project(plan, names, outputs, pos)
 }

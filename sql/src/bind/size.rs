@@ -1,6 +1,5 @@
-//! How deep and how large expressions and queries are, so that the optimizer never sees one for which it would need more
-//! memory than there is, or take for ever. Depth adds up and size multiplies where views read views and functions repeat
-//! their arguments: a short script is enough.
+//! Limits the depth and size of expressions and queries, so that the optimizer cannot run out of memory or time. A short script
+//! is enough for that: depth adds up and size multiplies where views read views and functions repeat their arguments.
 
 use super::Typed;
 use crate::columns::ColumnResolver;
@@ -20,7 +19,7 @@ struct ExprSize {
     depth: usize,
     /// Columns, constants and operators, as often as the optimizer looks at them.
     parts: usize,
-    /// The same once every column is replaced by what it stands for.
+    /// The same once every column is replaced by its expression.
     inlined: usize,
 }
 
@@ -32,7 +31,7 @@ impl ExprSize {
     }
 }
 
-/// Measures an expression; `columns` tells how many parts a column stands for.
+/// Measures an expression; `columns` gives the number of parts that a column expands to.
 fn measure(expr: &Expr, columns: &dyn Fn(&Column) -> usize) -> ExprSize {
     let mut size = ExprSize {
         depth: 0,
@@ -90,9 +89,10 @@ fn too_deep(pos: Pos) -> PlanError {
     )
 }
 
-/// Refuses a chain of operators by its length, before anything goes down into it. ANDs and ORs may be as many as they like.
+/// Rejects a chain of operators by its length, before anything goes down into it. ANDs and ORs may be as many as they like.
 pub(crate) fn check_chain(expr: &ast::Expr, pos: Pos) -> Result<()> {
-    let (mut length, mut next) = (0, expr);
+    let mut length = 0;
+    let mut next = expr;
     let is_logic = |op: &BinaryOperator| matches!(op, BinaryOperator::And | BinaryOperator::Or);
     while let ast::Expr::BinaryOp { left, op, .. } = next
         && !is_logic(op)
@@ -106,7 +106,7 @@ pub(crate) fn check_chain(expr: &ast::Expr, pos: Pos) -> Result<()> {
     Ok(())
 }
 
-/// Refuses an expression that is too deep, or too large to be had so many times.
+/// Rejects an expression that is too deep, or too large to be had so many times.
 pub(crate) fn check(typed: &Typed, copies: usize) -> Result<()> {
     let size = measure(&typed.expr, &|_| 1);
     if size.depth > SQL_DEPTH_MAX {
@@ -116,8 +116,8 @@ pub(crate) fn check(typed: &Typed, copies: usize) -> Result<()> {
         return Err(PlanError::new(
             typed.pos,
             format!(
-                "the expression grows beyond {SQL_PARTS_MAX} parts: CASE, COALESCE, NULLIF and BETWEEN need their \
-                 arguments several times, so nest fewer of them"
+                "the expression grows beyond {SQL_PARTS_MAX} parts: CASE, COALESCE, NULLIF and BETWEEN repeat \
+                 their arguments, so nest fewer of them"
             ),
         ));
     }
@@ -133,7 +133,7 @@ struct QuerySize {
     parts: usize,
     /// Inputs that UNION ALL brings together; what is done to all is copied into each.
     branches: usize,
-    /// How many parts each column stands for.
+    /// How many parts each column expands to.
     columns: Vec<usize>,
 }
 
@@ -152,10 +152,10 @@ fn measure_query(plan: &LogicalPlan, known: &mut MeasuredQueries) -> Rc<QuerySiz
         let index = schema.as_ref()?.index_of(column)?;
         inputs.first()?.columns.get(index).copied()
     };
-    let stands_for = |column: &Column| parts_of(column).unwrap_or(1);
+    let expanded_parts = |column: &Column| parts_of(column).unwrap_or(1);
     let mut exprs: Vec<ExprSize> = Vec::new();
     let _ = plan.apply_expressions(|expr| {
-        exprs.push(measure(expr, &stands_for));
+        exprs.push(measure(expr, &expanded_parts));
         Ok(TreeNodeRecursion::Continue)
     });
     // A condition goes down through the queries below it and takes their expressions in. A projection does not where
@@ -201,15 +201,15 @@ fn measure_query(plan: &LogicalPlan, known: &mut MeasuredQueries) -> Rc<QuerySiz
     query
 }
 
-/// Refuses a query that is too deep or too large with everything that it reads. Returns its parts.
+/// Rejects a query that is too deep or too large with everything that it reads. Returns its parts.
 pub(crate) fn check_query(plan: &LogicalPlan, pos: Pos) -> Result<usize> {
     let query = measure_query(plan, &mut MeasuredQueries::new());
     if query.levels > SQL_LEVELS_MAX {
         return Err(PlanError::new(
             pos,
             format!(
-                "the query is more than {SQL_LEVELS_MAX} levels deep with the views and subqueries that it reads and their \
-                 expressions: let fewer views read one another"
+                "the query is more than {SQL_LEVELS_MAX} levels deep, including its views, subqueries and \
+                 expressions: nest fewer views"
             ),
         ));
     }
@@ -217,7 +217,7 @@ pub(crate) fn check_query(plan: &LogicalPlan, pos: Pos) -> Result<usize> {
     Ok(query.parts)
 }
 
-/// Refuses a plan that is still growing, one level at a time, as soon as it has too many. Asking is cheap until then.
+/// Rejects a plan that is still growing, one level at a time, as soon as it has too many. Asking is cheap until then.
 pub(crate) fn check_levels(plan: &LogicalPlan, pos: Pos) -> Result<()> {
     let mut levels = std::iter::successors(Some(plan), |plan| plan.inputs().first().copied());
     match levels.nth(SQL_LEVELS_MAX) {
@@ -226,14 +226,14 @@ pub(crate) fn check_levels(plan: &LogicalPlan, pos: Pos) -> Result<()> {
     }
 }
 
-/// Refuses queries that have too many parts together.
+/// Rejects queries that have too many parts together.
 pub(crate) fn check_parts(parts: usize, pos: Pos) -> Result<()> {
     if parts > SQL_PARTS_MAX {
         return Err(PlanError::new(
             pos,
             format!(
-                "with every view counted wherever it is read, the script has more than {SQL_PARTS_MAX} columns, constants \
-                 and operators: read views that read others less often"
+                "the script has more than {SQL_PARTS_MAX} columns, constants and operators once its views are \
+                 expanded: reference nested views less often"
             ),
         ));
     }
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_count_for_what_they_stand_for() {
+    fn columns_count_as_their_expressions() {
         assert_eq!(size(&col("a").alias("b")), (0, 1, 1));
         assert_eq!(size(&(col("a") + col("x") + lit(1))), (2, 5, 14));
     }

@@ -17,7 +17,6 @@ use crate::plan::nodes::group_aggregate::LogicalGroupAggregate;
 use crate::plan::nodes::join::JoinOptions;
 use crate::plan::predicates::{self, conjuncts};
 use crate::plan::{self, pushdown};
-
 use arrow::datatypes::DataType;
 use datafusion_common::ScalarValue;
 use datafusion_common::tree_node::TreeNode;
@@ -82,7 +81,7 @@ impl<'a> SelectContext<'a> {
         correlation::decorrelate(self.binder, plan, self.plan, may_lack_empty, pos)
     }
 
-    /// Notes the join with a subquery, and returns the columns that it selects.
+    /// Records the join with a subquery, and returns the columns that it selects.
     fn join(&self, scope: &ExprScope<'_>, decorrelated: Decorrelated) -> Result<Vec<Typed>> {
         let pos = scope.pos;
         let conditions = decorrelated.conditions.into_iter().map(|c| truth(c, pos));
@@ -179,7 +178,8 @@ impl<'a> SubqueryPredicate<'a> {
 
     /// The values that are compared, and the subquery with a column for each.
     fn bind(&self, scope: &ExprScope<'_>, pending: &SelectContext<'_>) -> Result<(Vec<Typed>, LogicalPlan)> {
-        let (pos, plan) = (scope.pos, pending.query(self.query, scope.pos)?);
+        let pos = scope.pos;
+        let plan = pending.query(self.query, scope.pos)?;
         let width = plan.schema().fields().len();
         let values = match self.comparison {
             None => {
@@ -200,7 +200,7 @@ impl<'a> SubqueryPredicate<'a> {
         };
         if values.len() != width {
             let text = format!(
-                "the subquery has {width} columns, and is compared with {}",
+                "the subquery has {width} columns, but is compared with {} values",
                 values.len()
             );
             return Err(PlanError::new(pos, text));
@@ -274,7 +274,7 @@ impl<'a> SubqueryPredicate<'a> {
         let pos = scope.pos;
         let (values, rows) = self.bind(scope, pending)?;
         let columns = Typed::columns(&rows, pos);
-        // The distinct values of some expressions over the rows, behind a mark that only a padded row lacks.
+        // The distinct values of some expressions over the rows, after a mark that only a padded row lacks.
         let distinct = |exprs: Vec<Expr>| {
             let named = std::iter::once(lit(true))
                 .chain(exprs)
@@ -293,7 +293,7 @@ impl<'a> SubqueryPredicate<'a> {
                 return Err(PlanError::unsupported(
                     pos,
                     feature,
-                    "let it be a condition of its own in WHERE",
+                    "make it a separate condition in WHERE",
                 ));
             }
         };
@@ -370,7 +370,7 @@ fn scalar(scope: &ExprScope<'_>, pending: &SelectContext<'_>, query: &ast::Query
     let columns = Typed::columns(&plan, pos);
     let [column] = columns.as_slice() else {
         let text = format!(
-            "a subquery that stands for a value has one column, this one has {}",
+            "a scalar subquery must return one column, but this one returns {}",
             columns.len()
         );
         return Err(PlanError::new(pos, text));
@@ -419,7 +419,8 @@ fn value_for_empty_input(plan: &LogicalPlan) -> Option<ScalarValue> {
 
 /// The conditions that AND joins, without recursion: there may be thousands.
 fn conditions_of(condition: &ast::Expr) -> Vec<&ast::Expr> {
-    let (mut open, mut found) = (vec![condition], Vec::new());
+    let mut open = vec![condition];
+    let mut found = Vec::new();
     while let Some(next) = open.pop() {
         match next {
             ast::Expr::BinaryOp {
@@ -444,10 +445,8 @@ impl Binder<'_> {
         pos: Pos,
     ) -> Result<LogicalPlan> {
         let pairs = from::join(options, inputs.clone(), Vec::new(), pos)?;
-        let (columns, pending) = (
-            ColumnResolver::new(pairs.schema()),
-            SelectContext::new(self, &pairs, &[]),
-        );
+        let columns = ColumnResolver::new(pairs.schema());
+        let pending = SelectContext::new(self, &pairs, &[]);
         let scope = ExprScope {
             columns: &columns,
             clause: Clause::On,
@@ -491,10 +490,8 @@ impl Binder<'_> {
         clause: Clause,
         pos: Pos,
     ) -> Result<LogicalPlan> {
-        let (columns, pending) = (
-            ColumnResolver::new(plan.schema()),
-            SelectContext::new(self, &plan, &[]),
-        );
+        let columns = ColumnResolver::new(plan.schema());
+        let pending = SelectContext::new(self, &plan, &[]);
         let scope = ExprScope {
             columns: &columns,
             clause,
@@ -515,13 +512,13 @@ impl Binder<'_> {
             return pushdown::filter_above(plan.clone(), vec![condition.expr]).map_err(at);
         }
         // Conditions go into a join at once: they say whether time bounds it, and so what its columns are to the query around.
-        let is_drawn = |c: &Expr| {
+        let is_non_deterministic = |c: &Expr| {
             c.exists(|part| Ok(NonDeterministic::of(part).is_some()))
                 .unwrap_or(true)
         };
         let (late, early) = conjuncts(condition.expr)
             .into_iter()
-            .partition(|c| c.contains_outer() || is_drawn(c));
+            .partition(|c| c.contains_outer() || is_non_deterministic(c));
         let mut rows = pushdown::filtered(attach(plan.clone(), joins)?, early).map_err(&at)?;
         for expr in tests {
             let scope = ExprScope {

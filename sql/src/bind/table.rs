@@ -26,7 +26,9 @@ pub(crate) fn bind(def: &CreateTable, name: String, pos: Pos) -> Result<CatalogT
     let key = def.primary_key.as_ref().map_or(&[][..], |(_, key)| key);
     let key = physical_names(def, "PRIMARY KEY", key, pos)?;
     let partitions = physical_names(def, "PARTITIONED BY", &def.partitioned_by, pos)?;
-    let (mut physical, mut metadata, mut read_only) = (Vec::new(), BTreeMap::new(), Vec::new());
+    let mut physical = Vec::new();
+    let mut metadata = BTreeMap::new();
+    let mut read_only = Vec::new();
     for column in &def.columns {
         if let ColumnKind::Metadata { key, is_virtual, .. } = &column.kind {
             metadata.insert(physical.len(), key.clone());
@@ -95,14 +97,15 @@ pub(crate) fn bind(def: &CreateTable, name: String, pos: Pos) -> Result<CatalogT
 /// it gets a TIMESTAMP_LTZ, and the table casts.
 fn cast_instants(table: &mut CatalogTable, pos: Pos) -> Result<()> {
     let column = |field: &Field| Expr::Column(Column::new_unqualified(field.name()));
-    let (mut fields, mut casts) = (table.physical.fields().to_vec(), BTreeMap::new());
-    for (place, key) in &table.spec.metadata {
-        let declared = table.physical.field(*place);
+    let mut fields = table.physical.fields().to_vec();
+    let mut casts = BTreeMap::new();
+    for (index, key) in &table.spec.metadata {
+        let declared = table.physical.field(*index);
         if let DataType::Timestamp(unit, None) = declared.data_type()
             && INSTANTS.contains(&key.as_str())
         {
             let instant = DataType::Timestamp(*unit, Some(types::UTC.into()));
-            fields[*place] = Arc::new(declared.clone().with_data_type(instant.clone()));
+            fields[*index] = Arc::new(declared.clone().with_data_type(instant.clone()));
             let cast = operator::coerce(Typed::new(column(declared), instant, pos), declared.data_type())?;
             casts.insert(declared.name().clone(), cast.expr);
         }
@@ -126,14 +129,15 @@ fn cast_instants(table: &mut CatalogTable, pos: Pos) -> Result<()> {
 }
 
 fn check_names(def: &CreateTable, pos: Pos) -> Result<()> {
-    let (mut seen, mut metadata) = (HashSet::new(), HashSet::new());
+    let mut seen = HashSet::new();
+    let mut metadata = HashSet::new();
     for column in &def.columns {
         if let ColumnKind::Metadata { key, .. } = &column.kind
             && !metadata.insert(key)
         {
             return Err(PlanError::new(
                 pos.ident(&column.name),
-                format!("two columns have the metadata '{key}': compute the second one from the first"),
+                format!("two columns read the metadata key '{key}': compute the second one from the first"),
             ));
         }
         if !seen.insert(&column.name.value) {
@@ -190,13 +194,13 @@ fn all_columns(
     }
     let over = scope_schema(name, physical)?;
     let over = ColumnResolver::new(&over);
-    let places = columns::indexes_by_name(physical);
+    let indexes = columns::indexes_by_name(physical);
     let mut fields = Vec::with_capacity(def.columns.len());
     let mut exprs = Vec::with_capacity(def.columns.len());
     for column in &def.columns {
         match &column.kind {
             ColumnKind::Physical(_) | ColumnKind::Metadata { .. } => {
-                let index = places.get(column.name.value.as_str());
+                let index = indexes.get(column.name.value.as_str());
                 let index = index.ok_or_else(|| PlanError::new(pos, "a physical column is missing"))?;
                 fields.push(physical.field(*index).clone());
                 exprs.push(Expr::Column(Column::new_unqualified(&column.name.value)));
@@ -256,7 +260,7 @@ fn bind_watermark(def: &WatermarkDef, table: &str, schema: &SchemaRef) -> Result
         return Err(PlanError::new(
             pos,
             format!(
-                "the column '{}' of a WATERMARK is TIMESTAMP(3) or TIMESTAMP_LTZ(3), not {}",
+                "the column '{}' of a WATERMARK must be TIMESTAMP(3) or TIMESTAMP_LTZ(3), not {}",
                 def.column.value,
                 types::name(ty)
             ),

@@ -1,4 +1,4 @@
-//! `VALUES`, and SELECT without FROM. A `datagen` table counts the rows, and each column picks its value by that number:
+//! `VALUES`, and SELECT without FROM. A sequence generator counts the rows, and each column picks its value by that number:
 //! so the rows have positions in checkpoints like those of any source.
 
 use super::expr::{Clause, ExprScope};
@@ -66,7 +66,7 @@ pub(super) fn bind(values: &ast::Values, pos: Pos) -> Result<LogicalPlan> {
             return Err(PlanError::new(
                 at,
                 format!(
-                    "this row of VALUES has {} values, the first one has {width}",
+                    "this row of VALUES has {} values, but the first row has {width}",
                     row.len()
                 ),
             ));
@@ -89,7 +89,7 @@ pub(super) fn bind(values: &ast::Values, pos: Pos) -> Result<LogicalPlan> {
     plan::projection(picks.collect::<Result<_>>()?, input).map_err(error::at(pos))
 }
 
-/// `VALUES(number, value 0, value 1, …)`. It is no `BoundFunction`, which would make a column of each of thousands of constants.
+/// `VALUES(number, value 0, value 1, …)`. It is not a `BoundFunction`, which would expand each constant to a column.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Pick {
     result: DataType,
@@ -114,16 +114,17 @@ impl ScalarUDFImpl for Pick {
         if numbers.is_empty() {
             return Ok(ColumnarValue::Array(new_empty_array(&self.result)));
         }
-        let (mut arrays, mut places) = (Vec::new(), Vec::new());
+        let mut arrays = Vec::new();
+        let mut indexes = Vec::new();
         for (row, number) in numbers.as_primitive::<Int64Type>().values().iter().enumerate() {
-            let (array, place) = match &call.args[1 + *number as usize] {
+            let (array, index) = match &call.args[1 + *number as usize] {
                 ColumnarValue::Scalar(value) => (value.to_array()?, 0),
                 ColumnarValue::Array(values) => (Arc::clone(values), row),
             };
             arrays.push(array);
-            places.push((row, place));
+            indexes.push((row, index));
         }
         let arrays: Vec<&dyn Array> = arrays.iter().map(AsRef::as_ref).collect();
-        Ok(ColumnarValue::Array(interleave(&arrays, &places)?))
+        Ok(ColumnarValue::Array(interleave(&arrays, &indexes)?))
     }
 }

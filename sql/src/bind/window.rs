@@ -32,7 +32,7 @@ const FUNCTIONS: [(&str, WindowLayout, &[&str]); 4] = [
     ("SESSION", WindowLayout::Sessions, &["DATA", "TIMECOL", "GAP"]),
 ];
 
-/// The expression inside of `TABLE(...)`.
+/// The expression inside `TABLE(...)`.
 pub(crate) fn table_expression(binder: &Binder<'_>, expr: &ast::Expr, pos: Pos) -> Result<LogicalPlan> {
     let ast::Expr::Function(function) = expr else {
         return Err(PlanError::new(
@@ -59,7 +59,7 @@ pub(crate) fn table_function(
     }
     let name = name.to_uppercase();
     match FUNCTIONS.iter().find(|(known, ..)| *known == name) {
-        Some((name, shape, names)) => bind(binder, (name, *shape), args, names, pos),
+        Some((name, layout, names)) => bind(binder, (name, *layout), args, names, pos),
         None => {
             let hint = did_you_mean(&name, FUNCTIONS.iter().map(|(known, ..)| *known));
             Err(PlanError::new(
@@ -70,7 +70,7 @@ pub(crate) fn table_function(
     }
 }
 
-/// Arguments by their place in `names`.
+/// Arguments by their index in `names`.
 fn assign<'a>(
     name: &str,
     args: &'a [FunctionArg],
@@ -102,7 +102,7 @@ fn assign<'a>(
             other => {
                 return Err(PlanError::new(
                     pos.at(other),
-                    format!("{name} does not take {other}"),
+                    format!("invalid argument {other} of {name}"),
                 ));
             }
         };
@@ -153,7 +153,7 @@ fn usage(names: &[&str]) -> String {
 
 fn bind(
     binder: &Binder<'_>,
-    (name, shape): (&str, WindowLayout),
+    (name, layout): (&str, WindowLayout),
     args: &[FunctionArg],
     names: &[&str],
     pos: Pos,
@@ -167,7 +167,7 @@ fn bind(
     };
     let missing = || PlanError::new(pos, format!("{name}({})", usage(names)));
     let (table, keys) = partitioned(argument("DATA").ok_or_else(missing)?);
-    if let Some(key) = keys.first().filter(|_| shape != WindowLayout::Sessions) {
+    if let Some(key) = keys.first().filter(|_| layout != WindowLayout::Sessions) {
         let text = format!(
             "{name} takes no PARTITION BY, since all rows have the same windows: GROUP BY the columns"
         );
@@ -178,11 +178,17 @@ fn bind(
         table => binder.named(&data(table, name, pos)?, pos)?,
     };
     let time = descriptor(argument("TIMECOL").ok_or_else(missing)?, name, pos)?;
-    let windows = windows((name, shape), &argument, pos)?;
-    let (column, windows) = over(windows, &input, place(&input, time, pos)?, name, pos.ident(time))?;
+    let windows = windows((name, layout), &argument, pos)?;
+    let (column, windows) = over(
+        windows,
+        &input,
+        column_index(&input, time, pos)?,
+        name,
+        pos.ident(time),
+    )?;
     let keys = keys.iter().map(|key| {
         Ok(Column::from(
-            input.schema().qualified_field(place(&input, key, pos)?),
+            input.schema().qualified_field(column_index(&input, key, pos)?),
         ))
     });
     let keys = keys.collect::<Result<_>>()?;
@@ -229,7 +235,7 @@ fn data(expr: &ast::Expr, name: &str, pos: Pos) -> Result<Vec<Ident>> {
         [_, ..] => Ok(parts.to_vec()),
         _ => Err(PlanError::new(
             pos.at(expr),
-            format!("the first argument of {name} is TABLE t, where t is a table or view"),
+            format!("the first argument of {name} must be TABLE t, where t is a table or view"),
         )),
     }
 }
@@ -245,20 +251,20 @@ fn descriptor<'a>(expr: &'a ast::Expr, name: &str, pos: Pos) -> Result<&'a Ident
     }
     Err(PlanError::new(
         pos.at(expr),
-        format!("the time column of {name} is written DESCRIPTOR(ts)"),
+        format!("the time column of {name} must be given as DESCRIPTOR(ts)"),
     ))
 }
 
 fn windows<'a>(
-    (name, shape): (&str, WindowLayout),
+    (name, layout): (&str, WindowLayout),
     argument: &dyn Fn(&str) -> Option<&'a ast::Expr>,
     pos: Pos,
 ) -> Result<LogicalWindow> {
     let length = |key: &str| argument(key).map(|e| length(e, name, key, pos)).transpose();
     if let Some((gap_ms, _)) = length("GAP")? {
-        return Ok(LogicalWindow::new(shape, 1, gap_ms, 0));
+        return Ok(LogicalWindow::new(layout, 1, gap_ms, 0));
     }
-    let slide = if shape == WindowLayout::Cumulating {
+    let slide = if layout == WindowLayout::Cumulating {
         "STEP"
     } else {
         "SLIDE"
@@ -276,10 +282,10 @@ fn windows<'a>(
             format!("the SIZE of {name} ({size_ms} ms) must be a multiple of its {slide} ({slide_ms} ms)"),
         ));
     }
-    Ok(LogicalWindow::new(shape, slide_ms, size_ms, offset_ms))
+    Ok(LogicalWindow::new(layout, slide_ms, size_ms, offset_ms))
 }
 
-/// A size or a slide in milliseconds, and its place.
+/// A size or a slide in milliseconds, and its position.
 pub(super) fn length(expr: &ast::Expr, name: &str, key: &str, pos: Pos) -> Result<(i64, Pos)> {
     match millis(expr, name, key, pos)? {
         (..=0, at) => Err(PlanError::new(
@@ -319,12 +325,12 @@ fn millis(expr: &ast::Expr, name: &str, key: &str, pos: Pos) -> Result<(i64, Pos
 fn not_an_interval(name: &str, key: &str, pos: Pos) -> PlanError {
     PlanError::new(
         pos,
-        format!("the {key} of {name} is an interval like INTERVAL '1' HOUR"),
+        format!("the {key} of {name} must be an interval like INTERVAL '1' HOUR"),
     )
 }
 
 /// Where the input has the column of this name.
-fn place(input: &LogicalPlan, column: &Ident, pos: Pos) -> Result<usize> {
+fn column_index(input: &LogicalPlan, column: &Ident, pos: Pos) -> Result<usize> {
     let names = || input.schema().fields().iter().map(|f| f.name().as_str());
     names().position(|name| name == column.value).ok_or_else(|| {
         let hint = hint(&column.value, "columns", names());
@@ -355,8 +361,8 @@ pub(super) fn over(
         return Err(PlanError::new(
             pos,
             format!(
-                "{name} needs a time attribute, and '{}' is a plain {}: only the column of a table's WATERMARK or PROCTIME(), \
-                 selected unchanged through views and subqueries, or window_time is one",
+                "{name} needs a time attribute, but '{}' is a plain {}: use a table's WATERMARK or PROCTIME() \
+                 column, selected unchanged through views and subqueries, or window_time",
                 field.name(),
                 types::name(field.data_type())
             ),

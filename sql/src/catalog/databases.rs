@@ -88,7 +88,7 @@ impl Databases {
         Ok(&self.members(catalog, pos)?.all)
     }
 
-    /// Refuses a database that is not there.
+    /// Rejects a database that is not there.
     pub(crate) fn check(&self, database: &DatabaseName, pos: Pos) -> Result<()> {
         let all = self.of_catalog(&database.catalog, pos)?;
         if all.contains(&database.name) {
@@ -149,7 +149,7 @@ impl Databases {
         }
         Err(PlanError::new(
             name.pos,
-            format!("the database '{name}' exists already"),
+            format!("the database '{name}' already exists"),
         ))
     }
 
@@ -198,13 +198,13 @@ impl Databases {
             let hint = hint(&other.key, "options", known.into_iter());
             return Err(PlanError::new(
                 other.pos,
-                format!("a catalog has no option '{}'{hint}", other.key),
+                format!("unknown catalog option '{}'{hint}", other.key),
             ));
         }
         if self.catalogs.contains_key(name) && !if_not_exists {
             return Err(PlanError::new(
                 pos,
-                format!("the catalog '{name}' exists already"),
+                format!("the catalog '{name}' already exists"),
             ));
         }
         let default = option("default-database").map_or("default", |option| &option.value);

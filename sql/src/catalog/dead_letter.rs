@@ -19,7 +19,7 @@ impl Catalog {
             .get(DEAD_LETTER_TABLE)
             .copied()
             .unwrap_or(table.with_pos);
-        let refuse = |reason: &str| {
+        let reject = |reason: &str| {
             let text = format!("table '{}': option '{DEAD_LETTER_TABLE}': {reason}", table.name);
             PlanError::new(pos, text)
         };
@@ -27,18 +27,18 @@ impl Catalog {
             .split('.')
             .map(|part| Ident::new(part.trim().trim_matches('`')));
         let name = QualifiedName::of(&parts.collect::<Vec<_>>(), pos)?;
-        let (target, _) = self.table(&name, "it").map_err(|error| refuse(&error.message))?;
+        let (target, _) = self.table(&name, "it").map_err(|error| reject(&error.message))?;
         target.check_connector()?;
         if target.spec.options.contains_key(DEAD_LETTER_TABLE) {
-            return Err(refuse(&format!(
+            return Err(reject(&format!(
                 "'{name}' has this option itself; a dead-letter table cannot have one of its own"
             )));
         }
         let target = target.written().spec;
         for field in target.schema.fields() {
             dead_letter::check_column(field).map_err(|error| match error {
-                ArrowError::SchemaError(reason) => refuse(&format!("'{name}': {reason}")),
-                other => refuse(&other.to_string()),
+                ArrowError::SchemaError(reason) => reject(&format!("'{name}': {reason}")),
+                other => reject(&other.to_string()),
             })?;
         }
         let mut table = CatalogTable::clone(&table);

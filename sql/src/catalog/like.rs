@@ -44,7 +44,7 @@ pub(super) fn merge(base: &CreateTable, own: &CreateTable, like: &LikeClause) ->
     Ok(merged)
 }
 
-/// Refuses what both tables define, unless the new one may overwrite it.
+/// Rejects what both tables define, unless the new one may overwrite it.
 fn overwrite(like: &LikeClause, part: &str, what: &str, pos: Pos) -> Result<()> {
     if like.merging(part) == MergingStrategy::Overwriting {
         return Ok(());
@@ -57,11 +57,11 @@ fn overwrite(like: &LikeClause, part: &str, what: &str, pos: Pos) -> Result<()> 
     let base = &like.base;
     Err(PlanError::new(
         pos,
-        format!("the table '{base}' has {what} already: write LIKE {base} ({how} {part})"),
+        format!("the table '{base}' already has {what}: write LIKE {base} ({how} {part})"),
     ))
 }
 
-/// The base's columns, then the new ones. One that overwrites another takes its place.
+/// The base's columns, then the new ones. One that overwrites another replaces it.
 fn columns(base: &CreateTable, own: &CreateTable, like: &LikeClause) -> Result<Vec<ColumnDef>> {
     let part = |column: &ColumnDef| match column.kind {
         ColumnKind::Physical(_) => None,
@@ -70,15 +70,15 @@ fn columns(base: &CreateTable, own: &CreateTable, like: &LikeClause) -> Result<V
     };
     let mut columns = base.columns.clone();
     columns.retain(|column| part(column).is_none_or(|part| like.merging(part) != MergingStrategy::Excluding));
-    let mut places: HashMap<String, usize> = columns.iter().map(|c| c.name.value.clone()).zip(0..).collect();
+    let mut indexes: HashMap<String, usize> = columns.iter().map(|c| c.name.value.clone()).zip(0..).collect();
     for column in &own.columns {
-        match (places.remove(&column.name.value), part(column)) {
-            (Some(place), Some(kind)) if part(&columns[place]) == Some(kind) => {
+        match (indexes.remove(&column.name.value), part(column)) {
+            (Some(index), Some(kind)) if part(&columns[index]) == Some(kind) => {
                 let what = format!("the column '{}'", column.name.value);
                 overwrite(like, kind, &what, own.name.pos.ident(&column.name))?;
-                columns[place] = column.clone();
+                columns[index] = column.clone();
             }
-            // Binding refuses a name that is there twice.
+            // Binding rejects a name that is there twice.
             _ => columns.push(column.clone()),
         }
     }

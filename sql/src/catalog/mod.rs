@@ -9,7 +9,6 @@ pub(crate) use databases::{DatabaseName, FullName};
 pub(crate) use table::{CatalogTable, ScanSource, scanned_table};
 
 use crate::error::{self, PlanError, Pos, Result, did_you_mean};
-
 use crate::parse::ddl::CreateTable;
 use crate::parse::hints::Hints;
 use crate::parse::name::QualifiedName;
@@ -123,7 +122,7 @@ impl Catalog {
             })
     }
 
-    /// A table as a query or an INSERT uses it: with the options of the hint behind its name.
+    /// A table as a query or an INSERT uses it: with the options of the hint after its name.
     pub(crate) fn used(&self, table: &Arc<CatalogTable>, name: &QualifiedName) -> Result<Arc<CatalogTable>> {
         let table = match self.hints.take(&name.last) {
             Some(options) => {
@@ -182,7 +181,8 @@ impl Catalog {
     /// Adds a view whose query is bound.
     pub(crate) fn add_view(&mut self, view: CreateView, plan: LogicalPlan) -> Result<()> {
         if let Some(key) = self.free(&view.name, view.temporary, view.if_not_exists)? {
-            let (plan, query_text) = (Arc::new(plan), view.query_text);
+            let plan = Arc::new(plan);
+            let query_text = view.query_text;
             self.relations.insert(key, Relation::View { plan, query_text });
         }
         Ok(())
@@ -226,7 +226,8 @@ impl Catalog {
         Err(PlanError::new(
             name.pos,
             format!(
-                "there is no table or view '{name}' to drop: a script begins with none; write IF EXISTS before the name"
+                "there is no table or view '{name}' to drop: a script starts with an empty catalog; write IF \
+                 EXISTS before the name"
             ),
         ))
     }
@@ -274,13 +275,16 @@ impl Catalog {
 
     fn rename(&mut self, name: &QualifiedName, to: &QualifiedName) -> Result<()> {
         let (old, relation) = self.relation(name)?;
-        let (old, mut relation) = (old.clone(), relation.clone());
+        let old = old.clone();
+        let mut relation = relation.clone();
         let mut new = old.clone();
         new.name.name.clone_from(&to.last.value);
         if !to.qualifiers.is_empty() && self.databases.full_name(to)? != new.name {
             return Err(PlanError::new(
                 to.pos,
-                format!("'{name}' stays in its database: write the new name alone"),
+                format!(
+                    "'{name}' cannot be renamed into another database: write the new name without a database"
+                ),
             ));
         }
         if self.relations.contains_key(&new) {
@@ -305,7 +309,8 @@ impl Catalog {
     ) -> Result<()> {
         let key = self.relation(name)?.0.clone();
         let (old, definition) = self.table(name, "ALTER TABLE")?;
-        let (declared, mut definition) = (old.declared, definition.clone());
+        let declared = old.declared;
+        let mut definition = definition.clone();
         change(&mut definition);
         self.count_copy(&definition, name.pos)?;
         let table = Arc::new(bind(&definition, key.name.short(), declared)?);
@@ -350,7 +355,7 @@ impl Catalog {
 }
 
 fn taken_already(name: &QualifiedName) -> PlanError {
-    PlanError::new(name.pos, format!("a table or view '{name}' exists already"))
+    PlanError::new(name.pos, format!("a table or view '{name}' already exists"))
 }
 
 /// A view's plan that reads `table` where it read the table's earlier definition.

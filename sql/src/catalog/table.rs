@@ -27,15 +27,15 @@ pub(crate) struct CatalogTable {
     pub lengths: BTreeMap<String, types::Length>,
     /// Connector and options.
     pub spec: TableSpec,
-    /// Place of the WITH clause.
+    /// Position of the WITH clause.
     pub with_pos: Pos,
-    /// Place of every option.
+    /// Position of every option.
     pub option_pos: BTreeMap<String, Pos>,
-    /// Place of its CREATE TABLE, which tells it from other tables that have had its name.
+    /// Position of its CREATE TABLE, which distinguishes it from other tables that have had its name.
     pub declared: Pos,
     /// The options that come from a hint.
     pub hint: Vec<TableOption>,
-    /// Places of the VIRTUAL columns among the connector's, in their order.
+    /// Indexes of the VIRTUAL columns among the connector's, in their order.
     pub read_only: Vec<usize>,
 }
 
@@ -82,7 +82,9 @@ impl CatalogTable {
     pub(super) fn check_connector(&self) -> Result<()> {
         let reason = match self.spec.connector.as_str() {
             "" => "needs WITH ('connector' = '...', ...)",
-            COLLECT => "cannot have the 'connector' 'collect': a SELECT without INSERT INTO shows its rows",
+            COLLECT => {
+                "cannot use the internal 'connector' 'collect': to see rows, run a SELECT without INSERT INTO"
+            }
             _ => return Ok(()),
         };
         Err(PlanError::new(
@@ -94,15 +96,15 @@ impl CatalogTable {
     /// The table as an INSERT sees it: without computed and VIRTUAL columns.
     pub(crate) fn written(&self) -> Self {
         // A column that stays moves up by the number of VIRTUAL ones before it.
-        let moved = |place: &usize| {
+        let moved = |index: &usize| {
             self.read_only
-                .binary_search(place)
+                .binary_search(index)
                 .err()
-                .map(|before| place - before)
+                .map(|before| index - before)
         };
         let fields = self.physical.fields().iter().enumerate();
         let fields: Fields = fields
-            .filter_map(|(place, field)| moved(&place).map(|_| Arc::clone(field)))
+            .filter_map(|(index, field)| moved(&index).map(|_| Arc::clone(field)))
             .collect();
         let metadata = self.spec.metadata.iter();
         let spec = TableSpec {
@@ -110,7 +112,7 @@ impl CatalogTable {
             primary_key: self.spec.primary_key.iter().filter_map(moved).collect(),
             partitioned_by: self.spec.partitioned_by.iter().filter_map(moved).collect(),
             metadata: metadata
-                .filter_map(|(place, key)| Some((moved(place)?, key.clone())))
+                .filter_map(|(index, key)| Some((moved(index)?, key.clone())))
                 .collect(),
             ..self.spec.clone()
         };
@@ -128,7 +130,7 @@ impl CatalogTable {
             .spec
             .primary_key
             .iter()
-            .map(|place| self.physical.field(*place).name().as_str());
+            .map(|index| self.physical.field(*index).name().as_str());
         columns::indexes_of(&self.schema, &names.collect::<Vec<_>>())
     }
 

@@ -17,7 +17,7 @@ use holdfast_dataflow::operator::{CalcSpec, OperatorSpec, WindowAssignSpec};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// Operators whose rows flow together, and the window that is still to be assigned to them.
+/// Operators whose outputs form one stream, and the window that is still to be assigned to them.
 #[derive(Debug, Clone)]
 pub(super) struct Upstream {
     pub inputs: Vec<usize>,
@@ -35,7 +35,7 @@ pub(super) struct PendingWindow {
     pub line: u32,
 }
 
-/// A base with what is still to be computed from it.
+/// Upstream operators, with the projection and filters that are still to be applied to their rows.
 #[derive(Debug, Clone)]
 pub(super) struct Branch {
     pub upstream: Upstream,
@@ -70,12 +70,12 @@ impl Upstream {
     }
 }
 
-/// A reference to a column of a base.
+/// A reference to an upstream column.
 pub(super) fn column(schema: &Schema, index: usize) -> Expr {
     Expr::Column(Column::new_unqualified(schema.field(index).name().clone()))
 }
 
-/// Replaces a plan's columns by the flow's expressions.
+/// Replaces a plan's columns by a branch's expressions.
 pub(super) fn substitute(
     expr: &Expr,
     input: &ColumnResolver<'_>,
@@ -151,7 +151,8 @@ impl<'a> Lowering<'a> {
         });
         let calcs = self.forward(&branch.upstream.inputs, &spec, wanted);
         for calc in &calcs {
-            let (columns, filters) = (branch.columns.clone(), branch.filters.clone());
+            let columns = branch.columns.clone();
+            let filters = branch.filters.clone();
             self.dag.set_lineage(
                 *calc,
                 OperatorLineage::Calc {
@@ -164,7 +165,7 @@ impl<'a> Lowering<'a> {
         Ok(calcs)
     }
 
-    /// One operator behind each of these.
+    /// One operator after each of these.
     fn forward(&mut self, inputs: &[usize], spec: &OperatorSpec, schema: &SchemaRef) -> Vec<usize> {
         let mut add = |input: &usize| {
             self.dag.add(DagNode {
@@ -241,7 +242,7 @@ fn project(schema: &Schema, indexes: impl IntoIterator<Item = usize>) -> Schema 
     Schema::new(fields)
 }
 
-/// The columns with the window's three behind them.
+/// The columns with the window's three after them.
 pub(super) fn with_window(schema: &Schema, time: usize) -> SchemaRef {
     let types = plan::window_types(schema.field(time).data_type());
     let mut fields: Vec<Arc<Field>> = schema.fields().iter().cloned().collect();
@@ -263,7 +264,7 @@ pub(super) fn plain_index(expr: &Expr, input: &ColumnResolver<'_>, pos: Pos) -> 
             index.map_err(error::at(pos))
         }
         Expr::Alias(alias) => plain_index(&alias.expr, input, pos),
-        other => Err(PlanError::new(pos, format!("{other} is no column"))),
+        other => Err(PlanError::new(pos, format!("{other} is not a column"))),
     }
 }
 
@@ -286,14 +287,12 @@ pub(super) fn typed_fields(
     schema: &SchemaRef,
     pos: Pos,
 ) -> Result<Vec<Field>> {
-    let (places, columns) = (
-        columns::indexes_by_name(schema),
-        DFSchema::try_from(Arc::clone(schema)),
-    );
+    let indexes = columns::indexes_by_name(schema);
+    let columns = DFSchema::try_from(Arc::clone(schema));
     let columns = columns.map_err(error::at(pos))?;
     let fields = exprs.iter().zip(names).map(|(expr, name)| {
         let known = match expr {
-            Expr::Column(c) => places
+            Expr::Column(c) => indexes
                 .get(c.name.as_str())
                 .map(|i| schema.field(*i).data_type().clone()),
             _ => None,

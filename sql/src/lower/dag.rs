@@ -1,4 +1,4 @@
-//! Operators before they are chained: a graph in which equal operators over equal inputs are one.
+//! Operators before chaining: a DAG in which equal operators over equal inputs are shared.
 
 use super::retractions::OperatorLineage;
 use arrow::datatypes::SchemaRef;
@@ -35,11 +35,11 @@ impl Exchange {
         }
     }
 
-    /// The input that the operator at this place before it feeds, and how its rows come.
-    pub(super) fn of(&self, place: usize) -> (u32, Exchange) {
+    /// The input that the upstream operator with this index feeds, and how its rows are partitioned.
+    pub(super) fn of(&self, index: usize) -> (u32, Exchange) {
         match self {
             Exchange::Sides { left_inputs, keys } => {
-                let is_right = place >= *left_inputs;
+                let is_right = index >= *left_inputs;
                 (u32::from(is_right), Exchange::by(&keys[usize::from(is_right)]))
             }
             other => (0, other.clone()),
@@ -60,7 +60,7 @@ pub(super) struct DagNode {
     pub exchange: Exchange,
 }
 
-/// Operators; inputs stand before their consumers.
+/// Operators; inputs come before their consumers.
 #[derive(Debug, Default)]
 pub(super) struct Dag {
     /// The operators.
@@ -80,19 +80,19 @@ struct DagNodeInfo {
     lines: BTreeSet<u32>,
     /// Where the first INSERT that needs it begins.
     statement_line: u32,
-    /// If it takes rows back: the part of the script that makes it do so, for people.
+    /// If it emits retractions: the part of the script that causes them, for error messages.
     changes: Option<String>,
     lineage: OperatorLineage,
     retractions: RetractionRule,
 }
 
 impl Dag {
-    /// Notes a line of the script for the next operator; 0 is none.
+    /// Records a line of the script for the next operator; 0 is none.
     pub(super) fn add_line(&mut self, line: u32) {
         self.lines.extend(Some(line).filter(|line| *line > 0));
     }
 
-    /// Notes the lines in which the columns of expressions are named.
+    /// Records the lines in which the columns of expressions are named.
     pub(super) fn add_lines_of<'a>(&mut self, exprs: impl IntoIterator<Item = &'a Expr>) {
         let spans = exprs
             .into_iter()
@@ -101,7 +101,7 @@ impl Dag {
         spans.for_each(|span| self.add_line(span.start.line.try_into().unwrap_or(0)));
     }
 
-    /// Gives the lines that were noted to operators that are there already.
+    /// Gives the lines that were recorded to operators that are there already.
     pub(super) fn assign_lines(&mut self, ids: &[usize]) {
         let lines = std::mem::take(&mut self.lines);
         ids.iter().for_each(|id| self.infos[*id].lines.extend(&lines));
@@ -120,19 +120,19 @@ impl Dag {
         }
     }
 
-    /// Why any of these operators takes rows back, if one does.
+    /// Why any of these operators emits retractions, if one does.
     pub(super) fn update_cause(&self, ids: &[usize]) -> Option<&str> {
         ids.iter().find_map(|id| self.infos[*id].changes.as_deref())
     }
 
-    /// Names the part of the script that an operator is, if it would take rows back whatever its input does.
+    /// Names the part of the script that an operator is, if it would emit retractions whatever its input does.
     pub(super) fn set_update_cause(&mut self, id: usize, what: String) {
         if self.nodes[id].spec.properties().changes(false) {
             self.infos[id].changes = Some(what);
         }
     }
 
-    /// Adds an operator that comes from the lines that were noted.
+    /// Adds an operator that comes from the lines that were recorded.
     pub(super) fn add(&mut self, node: DagNode) -> usize {
         let lines = std::mem::take(&mut self.lines);
         self.add_from(node, lines)
@@ -152,7 +152,8 @@ impl Dag {
             self.infos[*known].lines.extend(lines);
             return *known;
         }
-        let (properties, cause) = (node.spec.properties(), self.update_cause(&node.inputs));
+        let properties = node.spec.properties();
+        let cause = self.update_cause(&node.inputs);
         let changes = properties
             .changes(cause.is_some())
             .then(|| cause.map_or_else(|| properties.name(), str::to_owned));
@@ -202,7 +203,7 @@ impl Dag {
             .count()
     }
 
-    /// A projection that only picks and renames columns right after a window aggregation, and nobody else reads the
+    /// A projection that only picks and renames columns right after a window aggregation, and nothing else reads the
     /// aggregation: the aggregation emits those columns itself.
     pub(super) fn absorb_projections(&mut self) {
         for id in 0..self.nodes.len() {
@@ -237,14 +238,14 @@ impl Dag {
             return None;
         }
         let fields = below.schema.fields().iter().enumerate();
-        let places: HashMap<String, usize> = fields
+        let indexes: HashMap<String, usize> = fields
             .map(|(index, field)| (crate::sqltext::identifier(field.name()), index))
             .collect();
         let picked = calc
             .projection
             .as_ref()?
             .iter()
-            .map(|expr| places.get(&expr.describe()).copied());
+            .map(|expr| indexes.get(&expr.describe()).copied());
         picked.collect::<Option<Vec<_>>>().map(|picked| (*input, picked))
     }
 

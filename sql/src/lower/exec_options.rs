@@ -1,7 +1,6 @@
-//! The settings that shape operators with state.
+//! The `table.exec.*` options that configure stateful operators.
 
 use crate::error::{PlanError, Pos, Result};
-
 use holdfast_common::config::{Configuration, options};
 use holdfast_dataflow::operator::MiniBatch;
 
@@ -55,7 +54,7 @@ impl ExecOptions {
         })
     }
 
-    /// How long state lives, by a hint or else by the setting. 0 is for ever in both.
+    /// How long state lives, by a hint or else by the setting. 0 is forever in both.
     pub(super) fn ttl_ms(&self, hinted_ms: Option<i64>) -> Option<i64> {
         Some(hinted_ms.unwrap_or(self.ttl_ms)).filter(|ttl_ms| *ttl_ms > 0)
     }

@@ -40,8 +40,10 @@ pub(super) fn mark(dag: &mut Dag, takes_upserts: impl Fn(&TableSpec) -> bool) {
 
 /// Follows a sink's key upstream to an operator in whose rows it is unique; `None` if there is none.
 fn trace(dag: &Dag, sink: usize, mut key: Vec<usize>) -> Option<Vec<ForwardingSide>> {
-    let (mut sides, mut inputs) = (Vec::new(), &dag.nodes[sink].inputs[..]);
-    let (mut is_only_reader, mut pads) = (true, true);
+    let mut sides = Vec::new();
+    let mut inputs = &dag.nodes[sink].inputs[..];
+    let mut is_only_reader = true;
+    let mut pads = true;
     loop {
         let &[id] = inputs else {
             return None;

@@ -94,7 +94,8 @@ fn of_table(spec: &OperatorSpec, max_parallelism: u32) -> Result<Option<u32>> {
         _ => Err(PlanError::new(
             Pos::default(),
             format!(
-                "table '{}': '{key}' is '{text}': write a number from 1 to pipeline.max-parallelism, which is {max_parallelism}",
+                "table '{}': invalid '{key}' '{text}'; expected a number from 1 to pipeline.max-parallelism \
+                 ({max_parallelism})",
                 table.name
             ),
         )),
@@ -122,13 +123,14 @@ fn edges(dag: &Dag, parallelisms: &[u32], vertex_of: &[usize]) -> Vec<Edge> {
         if chained_to(dag, id, parallelisms).is_some() {
             continue;
         }
-        for (place, from) in node.inputs.iter().enumerate() {
-            let (input, exchange) = node.exchange.of(place);
-            let (schema, changes) = (&dag.nodes[*from].schema, dag.update_cause(&[*from]).is_some());
+        for (index, from) in node.inputs.iter().enumerate() {
+            let (input, exchange) = node.exchange.of(index);
+            let schema = &dag.nodes[*from].schema;
+            let changes = dag.update_cause(&[*from]).is_some();
             let partitioning = match exchange {
                 Exchange::Hash(columns) => Partitioning::Hash(columns),
                 Exchange::Forward if parallelisms[*from] == parallelisms[id] => Partitioning::Forward,
-                // A row that is taken back must go where it went when it came.
+                // A retraction must reach the same subtask as the row that it retracts.
                 _ if changes && parallelisms[id] > 1 => {
                     Partitioning::Hash((0..schema.fields().len()).collect())
                 }

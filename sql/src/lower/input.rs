@@ -1,4 +1,4 @@
-//! The rows that an operator takes: the columns that it keeps, and those that it needs computed.
+//! Prepares an operator's input: the columns that it keeps, and the keys and arguments that are computed for it.
 
 use super::Lowering;
 use super::branch::{Branch, Upstream, distinct_names, substitute};
@@ -13,8 +13,8 @@ use std::sync::Arc;
 /// Operators that emit what another one takes.
 pub(super) struct OperatorInput {
     pub upstream: Upstream,
-    /// Where the values that were asked for stand.
-    pub places: Vec<usize>,
+    /// The column of each requested value.
+    pub indexes: Vec<usize>,
 }
 
 impl Lowering<'_> {
@@ -27,9 +27,9 @@ impl Lowering<'_> {
         pos: Pos,
     ) -> Result<OperatorInput> {
         let mut exprs = kept;
-        let mut places = Vec::with_capacity(values.len());
+        let mut indexes = Vec::with_capacity(values.len());
         for value in values {
-            places.push(exprs.iter().position(|known| known == value).unwrap_or_else(|| {
+            indexes.push(exprs.iter().position(|known| known == value).unwrap_or_else(|| {
                 exprs.push(value.clone());
                 exprs.len() - 1
             }));
@@ -40,8 +40,8 @@ impl Lowering<'_> {
         }
         let columns = ColumnResolver::new(plan.schema());
         let field = |expr: &Expr| match expr.try_as_col().and_then(|column| columns.index_of(column)) {
-            Some(place) => {
-                let field = plan.schema().field(place);
+            Some(index) => {
+                let field = plan.schema().field(index);
                 Ok((field.name().clone(), field.data_type().clone()))
             }
             None => Ok((
@@ -58,10 +58,10 @@ impl Lowering<'_> {
             branch.columns = computed.collect::<Result<_>>()?;
         }
         let upstream = self.flush_as(branches, &wanted, pos)?;
-        Ok(OperatorInput { upstream, places })
+        Ok(OperatorInput { upstream, indexes })
     }
 
-    /// Adds an operator that the script has at `pos`, and returns its columns. If it takes rows back, `what` names it.
+    /// Adds an operator that the script has at `pos`, and returns its columns. If it emits retractions, `what` names it.
     pub(super) fn operator(&mut self, node: DagNode, what: &str, pos: Pos) -> Branch {
         let schema = Arc::clone(&node.schema);
         self.dag.add_line(pos.line);

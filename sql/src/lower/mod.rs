@@ -35,7 +35,7 @@ struct Lowering<'a> {
     /// `table.local-time-zone`.
     zone: Zone,
     exec_options: ExecOptions,
-    /// What lies between the rows that are being lowered and their sink.
+    /// What is between the rows that are being lowered and their sink.
     path: SinkPath,
     /// Whether the INSERT that is being lowered normalizes a source that earlier releases read as it is.
     has_added_normalize: bool,
@@ -65,7 +65,7 @@ pub(crate) fn lower(
         return Err(PlanError::new(
             Pos::default(),
             format!(
-                "parallelism.default is {parallelism}, above pipeline.max-parallelism, which is {max_parallelism}"
+                "parallelism.default ({parallelism}) exceeds pipeline.max-parallelism ({max_parallelism})"
             ),
         ));
     }
@@ -77,7 +77,9 @@ pub(crate) fn lower(
         Some(name) => name,
         None => generated_name(&sinks),
     };
-    let zone = Zone::of(config).map_err(|reason| PlanError::new(Pos::default(), reason.to_string()))?;
+    let zone = Zone::of(config).map_err(|reason| {
+        PlanError::of_kind(PlanErrorKind::Configuration, Pos::default(), reason.to_string()).caused_by(reason)
+    })?;
     let mut known_calls = Vec::new();
     let mut plans = Vec::new();
     let mut read = ReadColumns::new();

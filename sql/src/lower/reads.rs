@@ -1,16 +1,16 @@
-//! Which columns of a table anybody reads: connectors need not parse the others, and what stands there cannot fail a job.
+//! Projection pushdown into sources. A connector need not parse the columns that the job does not read, so an invalid value in
+//! one of them cannot fail the job.
 
 use crate::catalog::{CatalogTable, scanned_table};
 use crate::error::{self, Pos, Result};
-
 use datafusion_common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion_expr::{Expr, LogicalPlan};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Which columns of which tables anybody reads, computed ones included.
+/// The columns that the job reads of each table, computed ones included.
 pub(super) type ReadColumns = BTreeMap<String, BTreeSet<usize>>;
 
-/// Notes what a plan reads.
+/// Adds the columns that a plan reads.
 pub(super) fn collect_reads(reads: &mut ReadColumns, plan: &LogicalPlan, pos: Pos) -> Result<()> {
     let add_line = |plan: &LogicalPlan| {
         if let LogicalPlan::TableScan(scan) = plan
@@ -40,7 +40,7 @@ pub(super) fn unread(table: &CatalogTable, read: &BTreeSet<usize>) -> Vec<usize>
             Some(Expr::Column(column)) if is_read => drop(names.insert(&column.name)),
             None if is_read => drop(names.insert(field.name())),
             Some(Expr::Column(_)) | None => {}
-            // Whether anybody reads it or not, it is computed.
+            // It is computed whether or not it is read.
             Some(expr) => names.extend(expr.column_refs().iter().map(|column| column.name.as_str())),
         }
     }
@@ -62,7 +62,7 @@ mod tests {
 CREATE TABLE o (n BIGINT) WITH ('connector' = 'x');
 CREATE TABLE p (s STRING) WITH ('connector' = 'x');";
 
-    /// Places of the columns that the only source need not read.
+    /// Indexes of the columns that the only source need not read.
     fn unread(sql: &str) -> Vec<usize> {
         let graph = plan_after(TABLES, sql).unwrap();
         let chain = graph.vertices.iter().flat_map(|vertex| &vertex.chain);
@@ -76,7 +76,7 @@ CREATE TABLE p (s STRING) WITH ('connector' = 'x');";
     }
 
     #[test]
-    fn only_what_nobody_needs_is_left_out() {
+    fn only_unused_columns_are_skipped() {
         // Time and what computed columns need are read in any case; a column that is never NULL has to have a value.
         assert_eq!(unread("INSERT INTO o SELECT a FROM t"), [1, 4]);
         assert_eq!(unread("INSERT INTO o SELECT a FROM t WHERE b = 'x'"), [4]);

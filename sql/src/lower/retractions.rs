@@ -271,10 +271,10 @@ fn needs_of(
             ..RetractionNeeds::default()
         },
         (OperatorSpec::Join(spec), _) => {
-            let mut places = (0..node.inputs.len()).filter(|place| node.inputs[*place] == input);
-            let side = |place: usize| &spec.sides[node.exchange.of(place).0 as usize];
+            let mut indexes = (0..node.inputs.len()).filter(|index| node.inputs[*index] == input);
+            let side = |index: usize| &spec.sides[node.exchange.of(index).0 as usize];
             RetractionNeeds {
-                forwards_deletes: places.all(|place| side(place).forwards_deletes.is_some()),
+                forwards_deletes: indexes.all(|index| side(index).forwards_deletes.is_some()),
                 ..RetractionNeeds::default()
             }
         }

@@ -1,4 +1,4 @@
-//! Writing a table: whether it takes what the query does to its rows, and what makes upserts of changes.
+//! Writing a table: checks that the sink accepts the query's changelog, and adds the upsert materializer where it is needed.
 
 use super::Lowering;
 use super::dag::{DagNode, Exchange};
@@ -13,7 +13,7 @@ use holdfast_dataflow::graph::SINK_PARALLELISM;
 use holdfast_dataflow::operator::{MaterializeSpec, OperatorSpec, RankEmit, RankSpec};
 use std::sync::Arc;
 
-/// What lies between some rows and their sink. It decides which operators a retraction needs to find its row.
+/// What is between some rows and their sink. It decides which operators a retraction needs to find its row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SinkPath {
     /// The sink takes no upserts, and no operator keeps state before it.
@@ -69,9 +69,10 @@ impl Lowering<'_> {
         let mut upstream = self.flush_as(branches, &table.physical, *pos)?;
         let cause = self.dag.update_cause(&upstream.inputs);
         if let Some(cause) = cause.filter(|_| takes != Changelog::Retract && !upserts) {
-            return Err(refusal(self.registry, table, cause, *pos));
+            return Err(rejection(self.registry, table, cause, *pos));
         }
-        let (changes, ttl_ms) = (cause.is_some(), self.exec_options.ttl_ms(None));
+        let changes = cause.is_some();
+        let ttl_ms = self.exec_options.ttl_ms(None);
         let before = if keeps_first {
             Some(OperatorSpec::Rank(RankSpec {
                 keys: key.clone(),
@@ -121,7 +122,7 @@ impl Lowering<'_> {
     }
 }
 
-fn refusal(registry: &dyn ConnectorRegistry, table: &CatalogTable, cause: &str, pos: Pos) -> PlanError {
+fn rejection(registry: &dyn ConnectorRegistry, table: &CatalogTable, cause: &str, pos: Pos) -> PlanError {
     let advice = match descriptor_of(registry, &table.spec).append_only_advice {
         Some(advice) => advice.to_owned(),
         None => format!(
@@ -132,6 +133,6 @@ fn refusal(registry: &dyn ConnectorRegistry, table: &CatalogTable, cause: &str, 
     let name = &table.name;
     PlanError::new(
         pos,
-        format!("the table '{name}' takes new rows only, but {cause} also updates or deletes rows: {advice}"),
+        format!("the table '{name}' is append-only, but {cause} produces updates or deletes: {advice}"),
     )
 }

@@ -16,7 +16,7 @@ pub enum Boundary {
     After(usize),
 }
 
-/// Finds the end of the first statement: its semicolon, or for a statement set the one behind END.
+/// Finds the end of the first statement: its semicolon, or for a statement set the one after END.
 #[must_use]
 pub fn boundary(text: &str) -> Boundary {
     let Ok(plain) = characters::read(text) else {

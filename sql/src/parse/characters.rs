@@ -1,6 +1,6 @@
-//! Characters that look like others, or like nothing: scripts come out of chats, web pages, PDFs and word processors. Outside
-//! of quotes they are read where their meaning is sure, and named with their place where it is not. What stands within
-//! quotes, and in comments, stays as it is.
+//! Look-alike and invisible characters, which scripts pick up from chats, web pages, PDFs and word processors. Outside of quotes
+//! they are replaced where their meaning is certain, and reported with their position otherwise. Quoted text and comments are
+//! left unchanged.
 
 use crate::error::{PlanError, Pos, Result};
 use crate::invisible::{hidden, invisible};
@@ -20,20 +20,20 @@ enum Inside {
     Block(bool),
 }
 
-/// What a character outside of quotes stands for.
+/// How a character outside of quotes is read.
 enum Replacement {
-    /// This character, in any place.
-    Sure(char),
-    /// Nothing, at the border of a word. In the middle of one nobody knows whether it parts two.
+    /// This character, anywhere.
+    Certain(char),
+    /// Nothing, at the border of a word. In the middle of one it is ambiguous: it may separate two words.
     Nothing(&'static str),
     /// One of several things: the character's name, and what to do.
-    Unsure(&'static str, &'static str),
+    Ambiguous(&'static str, &'static str),
 }
 
 const QUOTES: &str = "strings are written 'text' and quoted names `name`";
 const DASHES: &str = "write - for a minus and -- for a comment";
 
-/// Ends a line for Unicode, and so for whoever wrote a comment before it. The tokenizer knows `\n` alone.
+/// Ends a line for Unicode, and so for the author of a comment before it. The tokenizer knows `\n` alone.
 fn ends_line(c: char) -> bool {
     matches!(
         c,
@@ -41,23 +41,23 @@ fn ends_line(c: char) -> bool {
     )
 }
 
-fn meaning(c: char) -> Replacement {
+fn replacement(c: char) -> Replacement {
     match c {
-        '\n' | '\t' | ' '..='~' => Replacement::Sure(c),
-        '\0' => Replacement::Unsure("a NUL character", "save the script as UTF-8, not as UTF-16"),
-        c if ends_line(c) => Replacement::Sure('\n'),
-        c if c.is_whitespace() => Replacement::Sure(' '),
-        '\u{2212}' => Replacement::Sure('-'),
+        '\n' | '\t' | ' '..='~' => Replacement::Certain(c),
+        '\0' => Replacement::Ambiguous("a NUL character", "save the script as UTF-8, not as UTF-16"),
+        c if ends_line(c) => Replacement::Certain('\n'),
+        c if c.is_whitespace() => Replacement::Certain(' '),
+        '\u{2212}' => Replacement::Certain('-'),
         // In a PDF it may be a hyphen that counts, or one that parts a word at the end of a line.
-        '\u{ad}' => Replacement::Unsure("an invisible soft hyphen", DASHES),
+        '\u{ad}' => Replacement::Ambiguous("an invisible soft hyphen", DASHES),
         '“' | '”' | '„' | '‟' | '«' | '»' | '´' | '′' | '‵' | '‚' | '‛' | '‹' | '›' => {
-            Replacement::Unsure("a typographic quotation mark", QUOTES)
+            Replacement::Ambiguous("a typographic quotation mark", QUOTES)
         }
-        '‐' | '‑' | '‒' | '–' | '—' | '―' => Replacement::Unsure("a typographic dash", DASHES),
+        '‐' | '‑' | '‒' | '–' | '—' | '―' => Replacement::Ambiguous("a typographic dash", DASHES),
         '\u{ff01}'..='\u{ff5e}' if !c.is_alphanumeric() => {
-            Replacement::Unsure("a full-width character", "write the narrow one")
+            Replacement::Ambiguous("a full-width character", "use its ASCII form")
         }
-        c => invisible(c).map_or(Replacement::Sure(c), Replacement::Nothing),
+        c => invisible(c).map_or(Replacement::Certain(c), Replacement::Nothing),
     }
 }
 
@@ -65,29 +65,29 @@ fn is_word(c: Option<char>) -> bool {
     c.is_some_and(|c| c.is_alphanumeric() || matches!(c, '_' | '$'))
 }
 
-fn unsure(c: char, name: &str, advice: &str, pos: Pos) -> PlanError {
+fn ambiguous(c: char, name: &str, advice: &str, pos: Pos) -> PlanError {
     let code = u32::from(c);
     let shown = if hidden(c) { String::new() } else { format!(" {c}") };
     PlanError::syntax(
         pos,
-        format!("syntax error: {name}{shown} (U+{code:04X}) stands here; {advice}"),
+        format!("syntax error: found {name}{shown} (U+{code:04X}); {advice}"),
     )
 }
 
 /// What a character outside of quotes becomes.
 fn outside(c: char, before: Option<char>, next: Option<char>, pos: Pos) -> Result<char> {
-    match meaning(c) {
+    match replacement(c) {
         // Windows ends a line with both.
-        Replacement::Sure(_) if c == '\r' && next == Some('\n') => Ok(' '),
-        Replacement::Sure(same) => Ok(same),
+        Replacement::Certain(_) if c == '\r' && next == Some('\n') => Ok(' '),
+        Replacement::Certain(same) => Ok(same),
         Replacement::Nothing(_) if !(is_word(before) && is_word(next)) => Ok(' '),
-        Replacement::Nothing(name) => Err(unsure(
+        Replacement::Nothing(name) => Err(ambiguous(
             c,
             name,
-            "write the word anew, with a space if it is two",
+            "retype the word, with a space if it is two words",
             pos,
         )),
-        Replacement::Unsure(name, advice) => Err(unsure(c, name, advice, pos)),
+        Replacement::Ambiguous(name, advice) => Err(ambiguous(c, name, advice, pos)),
     }
 }
 
@@ -98,7 +98,7 @@ struct CharacterScanner {
     pos: Pos,
 }
 
-/// The script with the tokenizer's own characters. Every character becomes one, so that places stay what they are.
+/// The script with the tokenizer's own characters. Every character becomes one, so that positions are preserved.
 pub(super) fn read(text: &str) -> Result<Cow<'_, str>> {
     if text
         .bytes()
@@ -166,7 +166,7 @@ impl CharacterScanner {
     fn open(&mut self, c: char, next: Option<char>) -> Result<char> {
         self.inside = match (c, next) {
             ('\'' | '`' | '"', _) => Inside::Quotes(c),
-            // Behind a letter or '=' a word processor makes the first one a closing one.
+            // After a letter or '=' a word processor makes the first one a closing one.
             ('‘' | '’', _) => {
                 self.inside = Inside::Typographic;
                 return Ok('\'');
@@ -185,7 +185,7 @@ impl CharacterScanner {
                 self.inside = Inside::Nothing;
                 Ok('\'')
             }
-            '’' | '‘' | '\'' => Err(unsure(
+            '’' | '‘' | '\'' => Err(ambiguous(
                 c,
                 "a quotation mark within typographic ones",
                 QUOTES,
@@ -194,7 +194,8 @@ impl CharacterScanner {
             c if ends_line(c) => Err(PlanError::syntax(
                 self.pos,
                 format!(
-                    "syntax error: a string between typographic quotation marks does not end in its line; {QUOTES}"
+                    "syntax error: a string in typographic quotation marks is not closed on the same line; \
+                     {QUOTES}"
                 ),
             )),
             c => Ok(c),
@@ -208,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sure_meanings_are_read() {
+    fn certain_lookalikes_are_replaced() {
         for (script, read_as) in [
             ("\u{feff}SELECT\u{a0}a,\u{3000}b", " SELECT a, b"),
             ("SELECT \u{200b}a \u{2212} 1\u{2060}", "SELECT  a - 1 "),
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn unsure_ones_are_named_with_their_place() {
+    fn ambiguous_lookalikes_are_reported_with_their_position() {
         for (script, column, name) in [
             ("SELECT \u{ad}x", 8, "an invisible soft hyphen (U+00AD)"),
             ("SELECT or\u{200b}ders", 10, "a zero-width space (U+200B)"),
@@ -246,7 +247,7 @@ mod tests {
             ("‘it’s’", 4, "a quotation mark within typographic ones ’ (U+2019)"),
             ("(a，b)", 3, "a full-width character ， (U+FF0C)"),
             ("S\0E\0", 2, "a NUL character (U+0000)"),
-            ("‘a\n’", 3, "does not end in its line"),
+            ("‘a\n’", 3, "is not closed on the same line"),
         ] {
             let error = read(&format!("\r\n{script}")).unwrap_err();
             assert!(error.message.contains(name), "{error}");

@@ -74,8 +74,8 @@ impl ScriptParser<'_> {
         })
     }
 
-    /// Refuses the next word by its name, behind the words that were understood.
-    fn refusal(&self, pos: Pos, understood: &str, expected: &str) -> PlanError {
+    /// Rejects the next word by its name, after the words that were understood.
+    fn rejection(&self, pos: Pos, understood: &str, expected: &str) -> PlanError {
         match self.peek_word(0) {
             Some(word) => PlanError::unsupported(
                 pos,
@@ -94,9 +94,10 @@ impl ScriptParser<'_> {
             (key, self.string("a value in single quotes")?)
         } else {
             // Without quotes the value is the text up to the semicolon, as in Flink's old client.
-            let (key, value) = self.rest().split_once('=').ok_or_else(|| {
-                PlanError::syntax(key_pos, "syntax error: SET is written SET 'key' = 'value'")
-            })?;
+            let (key, value) = self
+                .rest()
+                .split_once('=')
+                .ok_or_else(|| PlanError::syntax(key_pos, "syntax error: expected SET 'key' = 'value'"))?;
             (unquote(key), unquote(value))
         };
         Ok(Definition::Set { key, key_pos, value })
@@ -124,14 +125,16 @@ impl ScriptParser<'_> {
             ))));
         }
         if self.take_words(&["DATABASE"]) {
-            let (if_not_exists, name) = (self.if_not_exists(), self.name()?);
+            let if_not_exists = self.if_not_exists();
+            let name = self.name()?;
             // A database in memory has no use for its comment and its options.
             self.comment()?;
             ddl::with_options(self)?;
             return Ok(define(Definition::CreateDatabase { name, if_not_exists }));
         }
         if self.take_words(&["CATALOG"]) {
-            let (if_not_exists, name) = (self.if_not_exists(), self.ident()?);
+            let if_not_exists = self.if_not_exists();
+            let name = self.ident()?;
             self.comment()?;
             let options = ddl::with_options(self)?;
             return Ok(define(Definition::CreateCatalog {
@@ -141,7 +144,7 @@ impl ScriptParser<'_> {
             }));
         }
         self.take_words(&["SYSTEM"]);
-        Err(self.refusal(pos, "CREATE", "TABLE, VIEW, DATABASE or CATALOG"))
+        Err(self.rejection(pos, "CREATE", "TABLE, VIEW, DATABASE or CATALOG"))
     }
 
     pub(super) fn if_not_exists(&mut self) -> bool {
@@ -157,7 +160,8 @@ impl ScriptParser<'_> {
     }
 
     fn create_view(&mut self, temporary: bool) -> Result<CreateView> {
-        let (if_not_exists, name) = (self.if_not_exists(), self.name()?);
+        let if_not_exists = self.if_not_exists();
+        let name = self.name()?;
         let columns = self.column_list()?;
         self.comment()?;
         self.expect_words(&["AS"])?;
@@ -177,7 +181,8 @@ impl ScriptParser<'_> {
     fn drop(&mut self, pos: Pos) -> Result<StatementKind> {
         let temporary = self.take_words(&["TEMPORARY"]);
         if self.table_or_view() {
-            let (if_exists, name) = (self.if_exists(), self.name()?);
+            let if_exists = self.if_exists();
+            let name = self.name()?;
             return Ok(define(Definition::Drop {
                 name,
                 temporary,
@@ -185,7 +190,8 @@ impl ScriptParser<'_> {
             }));
         }
         if self.take_words(&["DATABASE"]) {
-            let (if_exists, name) = (self.if_exists(), self.name()?);
+            let if_exists = self.if_exists();
+            let name = self.name()?;
             let cascade = !self.take_words(&["RESTRICT"]) && self.take_words(&["CASCADE"]);
             return Ok(define(Definition::DropDatabase {
                 name,
@@ -194,7 +200,8 @@ impl ScriptParser<'_> {
             }));
         }
         if self.take_words(&["CATALOG"]) {
-            let (if_exists, name) = (self.if_exists(), self.ident()?);
+            let if_exists = self.if_exists();
+            let name = self.ident()?;
             return Ok(define(Definition::DropCatalog { name, if_exists }));
         }
         self.take_words(&["SYSTEM"]);
@@ -202,14 +209,15 @@ impl ScriptParser<'_> {
             self.name()?;
             return Ok(StatementKind::NoEffect("DROP FUNCTION"));
         }
-        Err(self.refusal(pos, "DROP", "TABLE, VIEW, DATABASE or CATALOG"))
+        Err(self.rejection(pos, "DROP", "TABLE, VIEW, DATABASE or CATALOG"))
     }
 
     fn alter(&mut self, pos: Pos) -> Result<Definition> {
         if !self.table_or_view() {
-            return Err(self.refusal(pos, "ALTER", "TABLE or VIEW"));
+            return Err(self.rejection(pos, "ALTER", "TABLE or VIEW"));
         }
-        let (if_exists, name) = (self.if_exists(), self.name()?);
+        let if_exists = self.if_exists();
+        let name = self.name()?;
         let change = if self.take_words(&["RENAME", "TO"]) {
             Alteration::Rename(self.name()?)
         } else if self.take_words(&["SET"]) {
@@ -217,7 +225,7 @@ impl ScriptParser<'_> {
         } else if self.take_words(&["RESET"]) {
             Alteration::Reset(self.list(|script| script.string("an option's name in single quotes"))?)
         } else {
-            return Err(self.refusal(self.pos(), "ALTER ...", "RENAME TO, SET or RESET"));
+            return Err(self.rejection(self.pos(), "ALTER ...", "RENAME TO, SET or RESET"));
         };
         Ok(Definition::Alter {
             name,
@@ -233,7 +241,7 @@ impl ScriptParser<'_> {
             return Ok(ShowStatement::CurrentDatabase);
         } else if self.take_words(&["CREATE"]) {
             if !self.table_or_view() {
-                return Err(self.refusal(pos, "SHOW CREATE", "TABLE or VIEW"));
+                return Err(self.rejection(pos, "SHOW CREATE", "TABLE or VIEW"));
             }
             return Ok(ShowStatement::Create(self.name()?));
         } else if self.take_words(&["CATALOGS"]) {
@@ -256,12 +264,13 @@ impl ScriptParser<'_> {
             ShowListing::Modules
         } else {
             let known = "TABLES, VIEWS, COLUMNS, CREATE TABLE, DATABASES, CATALOGS, CURRENT DATABASE, FUNCTIONS or JOBS";
-            return Err(self.refusal(pos, "SHOW", known));
+            return Err(self.rejection(pos, "SHOW", known));
         };
         if self.at_end() {
             return Ok(ShowStatement::List(listing, None));
         }
-        let (negated, ignores_case) = (self.take_words(&["NOT"]), self.take_words(&["ILIKE"]));
+        let negated = self.take_words(&["NOT"]);
+        let ignores_case = self.take_words(&["ILIKE"]);
         if !ignores_case && !self.take_words(&["LIKE"]) {
             return Err(self.unexpected("';' or LIKE"));
         }

@@ -10,7 +10,7 @@ use sqlparser::tokenizer::Token;
 
 type Parsed<T> = Result<T, ParserError>;
 
-/// Reads a type. A `NOT NULL` behind it is left to the caller.
+/// Reads a type. A `NOT NULL` after it is left to the caller.
 pub(crate) fn read(parser: &mut Parser) -> Parsed<DataType> {
     let mut reader = TypeParser {
         parser,

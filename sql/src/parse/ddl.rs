@@ -1,4 +1,4 @@
-//! The grammar of CREATE TABLE. Checks syntax only; names and types are checked by the catalogue.
+//! The grammar of CREATE TABLE. Checks syntax only; names and types are checked by the catalog.
 
 use super::name::QualifiedName;
 use super::script::ScriptParser;
@@ -21,7 +21,7 @@ pub(crate) struct CreateTable {
     pub partitioned_by: Vec<Ident>,
     /// In the order of the text. Of two with the same key the later one counts, as in Flink.
     pub options: Vec<TableOption>,
-    /// Place of WITH, or of the statement's end if there is none.
+    /// Position of WITH, or of the statement's end if there is none.
     pub with_pos: Pos,
     pub like: Option<LikeClause>,
 }
@@ -145,7 +145,8 @@ impl LikeClause {
 
 /// Everything after `CREATE [TEMPORARY] TABLE`, up to an AS.
 pub(super) fn create_table(script: &mut ScriptParser<'_>, temporary: bool) -> Result<CreateTable> {
-    let (if_not_exists, name) = (script.if_not_exists(), script.name()?);
+    let if_not_exists = script.if_not_exists();
+    let name = script.name()?;
     let mut table = CreateTable {
         name,
         temporary,
@@ -185,7 +186,8 @@ pub(super) fn create_table(script: &mut ScriptParser<'_>, temporary: bool) -> Re
 }
 
 fn like(script: &mut ScriptParser<'_>) -> Result<LikeClause> {
-    let (base, mut parts) = (script.name()?, BTreeMap::new());
+    let base = script.name()?;
+    let mut parts = BTreeMap::new();
     let has_parts = script.parser.consume_token(&Token::LParen);
     while has_parts && !script.parser.consume_token(&Token::RParen) {
         let pos = script.pos();
@@ -244,7 +246,7 @@ fn primary_key(
     if !script.take_words(&["NOT", "ENFORCED"]) {
         return Err(PlanError::syntax(
             script.pos(),
-            "a PRIMARY KEY is not enforced by a stream: write PRIMARY KEY (...) NOT ENFORCED",
+            "a PRIMARY KEY cannot be enforced on a stream: write PRIMARY KEY (...) NOT ENFORCED",
         ));
     }
     if table.primary_key.is_some() {

@@ -25,7 +25,7 @@ pub(crate) struct FlinkDialect {
 
 impl FlinkDialect {
     /// Lets the parser begin so many expressions: it reads one again wherever it has guessed wrong, and after a mistake
-    /// inside of nested ones it would do so for ever.
+    /// inside nested ones it would do so forever.
     pub(crate) fn allow(&self, expressions: usize) {
         self.left.set(expressions);
     }
@@ -81,7 +81,8 @@ impl Dialect for FlinkDialect {
         }
         let right = parser.parse_subexpr(self.prec_value(Precedence::Eq));
         Some(right.map(|right| {
-            let (left, right) = (Box::new(left.clone()), Box::new(right));
+            let left = Box::new(left.clone());
+            let right = Box::new(right);
             match negated {
                 true => Expr::IsNotDistinctFrom(left, right),
                 false => Expr::IsDistinctFrom(left, right),
@@ -102,7 +103,7 @@ impl Dialect for FlinkDialect {
         true
     }
 
-    // Parsed, so that it is refused by name.
+    // Parsed, so that it is rejected by name.
     fn supports_match_recognize(&self) -> bool {
         true
     }
@@ -111,7 +112,7 @@ impl Dialect for FlinkDialect {
         true
     }
 
-    /// `TABLE t` inside an expression stands only in the arguments of window table functions.
+    /// `TABLE t` inside an expression is only allowed in the arguments of window table functions.
     fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
         let Some(left) = self.left.get().checked_sub(1) else {
             // The one error after which the parser does not try something else.
@@ -136,7 +137,7 @@ impl Dialect for FlinkDialect {
     }
 }
 
-/// Makes a string with Unicode escapes an ordinary one, so that it may stand wherever a string does.
+/// Makes a string with Unicode escapes an ordinary one, so that it is allowed wherever a string is.
 pub(super) fn plain_string(token: &mut Token) {
     if let Token::UnicodeStringLiteral(text) = token {
         *token = Token::SingleQuotedString(std::mem::take(text));
@@ -163,7 +164,7 @@ pub(super) fn take_word(parser: &mut Parser, words: &str) -> bool {
     is_next
 }
 
-/// The call that a piece of syntax stands for.
+/// The call that a special syntax is rewritten to.
 pub(super) fn call(name: &str, span: Span, args: Vec<Expr>) -> Expr {
     let args = args
         .into_iter()
@@ -229,7 +230,7 @@ fn constructor(parser: &mut Parser, name: &str) -> Result<Expr, ParserError> {
     Ok(call(name, span, args))
 }
 
-/// `x [NOT] BETWEEN SYMMETRIC a AND b`: the bounds may stand in either order. ASYMMETRIC is what BETWEEN means anyway.
+/// `x [NOT] BETWEEN SYMMETRIC a AND b`: the bounds may come in either order. ASYMMETRIC is what BETWEEN means anyway.
 fn between_symmetric(
     dialect: &FlinkDialect,
     parser: &mut Parser,
@@ -277,7 +278,7 @@ fn between_symmetric(
     }))))
 }
 
-/// What follows `PARTITION BY` behind a table or a subquery: one column, or several in brackets.
+/// What follows `PARTITION BY` after a table or a subquery: one column, or several in brackets.
 fn partitioned(parser: &mut Parser, table: &Expr) -> Result<Expr, ParserError> {
     let span = parser.get_current_token().span;
     let keys = if parser.peek_token_ref().token == Token::LParen {

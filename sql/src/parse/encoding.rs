@@ -1,11 +1,11 @@
-//! A script's bytes as text. Editors and shells on Windows write UTF-16, which is told by its first two bytes.
+//! Decodes a script's bytes. Editors and shells on Windows write UTF-16, which its byte order mark identifies.
 
 use crate::error::{PlanError, Pos};
 
 /// The text of a script that was saved as UTF-8 or, with a byte order mark, as UTF-16.
 ///
 /// # Errors
-/// With the place of the first byte that is no character.
+/// With the position of the first invalid byte.
 pub fn decode(bytes: &[u8]) -> Result<String, PlanError> {
     let units = |bytes: &[u8], join: fn([u8; 2]) -> u16| -> Vec<u16> {
         let pairs = bytes.chunks_exact(2);
@@ -20,7 +20,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, PlanError> {
         return String::from_utf16(&units).map_err(|_| {
             PlanError::syntax(
                 Pos::default(),
-                "the script begins as UTF-16 and goes on otherwise: save it as UTF-8",
+                "the script has a UTF-16 byte order mark but is not valid UTF-16: save it as UTF-8",
             )
         });
     }
@@ -37,7 +37,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, PlanError> {
         let byte = rest.first().copied().unwrap_or_default();
         PlanError::syntax(
             pos,
-            format!("the byte {byte:#04x} is no character of UTF-8: save the script as UTF-8"),
+            format!("invalid UTF-8 byte {byte:#04x}: save the script as UTF-8"),
         )
     })
 }

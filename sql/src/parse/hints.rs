@@ -1,5 +1,5 @@
 //! Hints: `/*+ OPTIONS('key' = 'value'), … */`. The tokenizer takes them for comments, so they are kept beside the
-//! statement, by the place where the token before them ends.
+//! statement, by the position where the token before them ends.
 
 use super::ddl::TableOption;
 use super::dialect::FlinkDialect;
@@ -30,7 +30,8 @@ struct Hint {
 impl Hints {
     /// Finds the hints among a statement's tokens.
     pub(super) fn among<'a>(tokens: impl Iterator<Item = &'a TokenWithSpan>) -> Result<Self> {
-        let (mut hints, mut behind) = (Hints::default(), Pos::default());
+        let mut hints = Hints::default();
+        let mut behind = Pos::default();
         for token in tokens {
             match &token.token {
                 Token::Whitespace(Whitespace::MultiLineComment(text)) if text.starts_with('+') => {
@@ -38,7 +39,7 @@ impl Hints {
                     hints.read(&text[1..], behind, pos).ok_or_else(|| {
                         PlanError::syntax(
                             pos,
-                            "syntax error: a hint is written /*+ OPTIONS('key' = 'value', ...) */",
+                            "syntax error: invalid hint; expected /*+ OPTIONS('key' = 'value', ...) */",
                         )
                     })?;
                 }
@@ -86,24 +87,25 @@ impl Hints {
         rest.is_empty().then_some(())
     }
 
-    /// The options that stand behind a table's name.
+    /// The options that follow a table's name.
     pub(crate) fn take(&self, name: &Ident) -> Option<&[TableOption]> {
         let hint = self.options.get(&name.span.end.into())?;
         hint.taken.set(true);
         Some(&hint.options)
     }
 
-    /// The hint `STATE_TTL` behind the SELECT that ends at `behind`.
+    /// The hint `STATE_TTL` after the SELECT that ends at `behind`.
     pub(crate) fn state_ttl(&self, behind: Pos) -> StateTtl {
         StateTtl(self.state_ttl.get(&behind).cloned().unwrap_or_default())
     }
 
-    /// Refuses options that no table has taken.
+    /// Rejects options that no table has taken.
     pub(crate) fn check_taken(&self) -> Result<()> {
         match self.options.values().find(|hint| !hint.taken.get()) {
             Some(hint) => Err(PlanError::syntax(
                 hint.pos,
-                "the hint OPTIONS belongs directly behind the name of a table, before its alias; a view takes none",
+                "the hint OPTIONS must directly follow the name of a table, before its alias; it cannot be \
+                 applied to a view",
             )),
             None => Ok(()),
         }
@@ -124,13 +126,13 @@ impl StateTtl {
             Ok(time) => Ok(i64::try_from(time.as_millis()).unwrap_or(i64::MAX)),
             Err(_) => Err(PlanError::syntax(
                 *pos,
-                format!("STATE_TTL of '{key}' is a time like '1 d', not '{value}'"),
+                format!("invalid STATE_TTL '{value}' for '{key}'; expected a duration like '1 d'"),
             )),
         };
         given.map(millis).transpose()
     }
 
-    /// Refuses a name that is none of `tables`.
+    /// Rejects a name that is none of `tables`.
     pub(crate) fn check_names(&self, tables: &BTreeSet<&str>) -> Result<()> {
         let Some(TableOption { key, pos, .. }) =
             self.0.iter().find(|given| !tables.contains(given.key.as_str()))
@@ -140,7 +142,7 @@ impl StateTtl {
         let known = hint(key, "tables", tables.iter().copied());
         Err(PlanError::syntax(
             *pos,
-            format!("STATE_TTL names '{key}', and FROM has no table or alias of that name{known}"),
+            format!("STATE_TTL names '{key}', but FROM has no table or alias of that name{known}"),
         ))
     }
 }

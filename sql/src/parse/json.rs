@@ -1,7 +1,7 @@
 //! The syntax of the JSON functions. Each becomes a plain call in which all its clauses are arguments:
 //!
 //! - `JSON_VALUE`, `JSON_QUERY`, `JSON_EXISTS`: document, path, a NULL of the result's type, the wrapper's word, and what
-//!   stands for an empty result and for an error: each a word, and the value of DEFAULT.
+//!   is returned for an empty result and for an error: each a word, and the value of DEFAULT.
 //! - `JSON_OBJECT`, `JSON_ARRAY` and their aggregates: keys and values, then `'NULL'` or `'ABSENT'`.
 //! - `IS JSON`: the text, and the kind's word.
 
@@ -113,7 +113,7 @@ pub(super) fn constructor(parser: &mut Parser, name: &str) -> Result<Expr, Parse
     Ok(call(name, span, args))
 }
 
-/// `JSON_OBJECTAGG(…)` or `JSON_ARRAYAGG(…)`, and `FILTER (WHERE …)` behind it.
+/// `JSON_OBJECTAGG(…)` or `JSON_ARRAYAGG(…)`, and `FILTER (WHERE …)` after it.
 pub(super) fn aggregate(parser: &mut Parser, name: &str) -> Result<Expr, ParserError> {
     let mut aggregate = constructor(parser, name)?;
     if let Expr::Function(call) = &mut aggregate

@@ -1,4 +1,4 @@
-//! From script text to statements with positions. Knows the grammar, not the catalogue.
+//! From script text to statements with positions. Knows the grammar, not the catalog.
 
 pub(crate) mod boundary;
 pub(crate) mod characters;
@@ -9,9 +9,9 @@ pub(crate) mod dialect;
 pub(crate) mod encoding;
 pub(crate) mod hints;
 mod json;
-mod missing;
 pub(crate) mod name;
 mod nesting;
 pub(crate) mod script;
 pub(crate) mod statement;
-mod zones;
+mod timestamp_ltz;
+mod unsupported;

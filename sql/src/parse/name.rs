@@ -7,14 +7,14 @@ use std::fmt;
 /// A name as it is written.
 #[derive(Debug, Clone)]
 pub(crate) struct QualifiedName {
-    /// What stands before the last dot.
+    /// The parts before the last dot.
     pub qualifiers: Vec<String>,
     pub last: Ident,
     pub pos: Pos,
 }
 
 impl QualifiedName {
-    /// The name of these parts; `pos` stands in where the parser kept no place.
+    /// The name of these parts; `pos` is used where the parser kept no position.
     pub(crate) fn of(parts: &[Ident], pos: Pos) -> Result<Self> {
         let (last, qualifiers) = parts
             .split_last()

@@ -1,8 +1,6 @@
-//! Refuses what the parser could not follow, by the tokens alone. The parser calls itself for everything that stands
-//! inside of something else, and makes a tree of a chain of operators that is as deep as the chain is long; whoever reads
-//! or drops that tree calls himself for every level. Here nothing does, so that the whole of a script may be one chain.
-//!
-//! A mistake inside some forty nested subqueries of FROM still keeps the parser busy for seconds.
+//! Rejects scripts that are nested too deeply, by their tokens alone. The parser recurses for every nested construct, and turns a
+//! chain of operators into a tree as deep as the chain is long; walking or dropping that tree recurses too. This check does
+//! not, so it is safe even if the whole script is one chain.
 
 use crate::error::{PlanError, Pos, Result};
 use holdfast_common::limits::{SQL_CHAIN_MAX, SQL_NESTING_MAX};
@@ -10,16 +8,16 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::ParserError;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-/// Levels that the operators of a condition may take. Inside of a CASE they must be left over: the parser takes a CASE
+/// Levels that the operators of a condition may take. Inside a CASE they must be left over: the parser takes a CASE
 /// that it cannot follow for the name of a column, and then complains about what comes next.
 const CONDITION_LEVELS: usize = 8;
 
-/// What stands directly between two brackets, or outside of all.
+/// The tokens directly between two brackets, or outside of all.
 #[derive(Debug, Default)]
 struct NestingLevel {
     /// Operators and brackets since the last comma, AND or OR: each can be a level of the tree.
     chain: usize,
-    /// ANDs and ORs since the last comma: each is a level above all that stands between two of them.
+    /// ANDs and ORs since the last comma: each is a level above everything between two of them.
     logic: usize,
     /// Words like UNION: a comma does not end their chain.
     unions: usize,
@@ -95,7 +93,7 @@ impl Depth {
                     self.cases -= 1;
                     self.close();
                 }
-                // The branches of a CASE stand beside each other.
+                // The branches of a CASE are siblings.
                 Keyword::WHEN | Keyword::THEN | Keyword::ELSE => self.level.comma(),
                 // These make no level. Any other keyword might.
                 Keyword::NoKeyword | Keyword::END | Keyword::NULL | Keyword::TRUE | Keyword::FALSE => {}
@@ -136,13 +134,13 @@ fn is(token: &Token, keyword: Keyword) -> bool {
     matches!(token, Token::Word(word) if word.keyword == keyword)
 }
 
-/// Refuses a script in which something is nested too deeply for the parser, or for whoever reads its result.
+/// Rejects a script in which something is nested too deeply for the parser, or for the code that walks its result.
 pub(super) fn check(tokens: &[TokenWithSpan]) -> Result<()> {
     let tokens: Vec<&TokenWithSpan> = tokens
         .iter()
         .filter(|token| !matches!(token.token, Token::Whitespace(_)))
         .collect();
-    refuse_uncounted(&tokens)?;
+    reject_uncounted(&tokens)?;
     let mut depth = Depth::default();
     for token in tokens {
         let pos = Pos::from(token.span.start);
@@ -164,7 +162,7 @@ pub(super) fn check(tokens: &[TokenWithSpan]) -> Result<()> {
 }
 
 /// Two things that the parser follows without counting how deep it is.
-fn refuse_uncounted(tokens: &[&TokenWithSpan]) -> Result<()> {
+fn reject_uncounted(tokens: &[&TokenWithSpan]) -> Result<()> {
     let mut arrays = 0;
     for three in tokens.windows(3) {
         let [first, second, third] = three else {
@@ -203,7 +201,8 @@ mod tests {
     fn depth(sql: &str) -> (usize, usize) {
         let dialect = FlinkDialect::default();
         let mut depth = Depth::default();
-        let (mut nesting, mut tree) = (0, 0);
+        let mut nesting = 0;
+        let mut tree = 0;
         for token in Tokenizer::new(&dialect, sql).tokenize().unwrap() {
             if !matches!(token, Token::Whitespace(_)) {
                 depth.add(&token);
@@ -219,7 +218,7 @@ mod tests {
         assert_eq!(depth("a + b + c"), (2, 2));
         assert_eq!(depth("a, b, c"), (1, 0));
         assert_eq!(depth("a - - - b"), (4, 3));
-        // A chain goes on behind the brackets in it, and they hang from its first operator.
+        // A chain goes on after the brackets in it, and they hang from its first operator.
         assert_eq!(depth("(a + b) + c + d"), (3, 4));
         assert_eq!(depth("f(a + b, c + d, e) + g"), (3, 3));
         // Commas end expressions, but no chain of queries.
@@ -231,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn the_branches_of_a_case_are_no_levels() {
+    fn the_branches_of_a_case_do_not_add_levels() {
         let branches = "WHEN 1 THEN 'x' ".repeat(100);
         let (nesting, tree) = depth(&format!("CASE a {branches} END + CASE a {branches} END"));
         assert_eq!((nesting, tree), (2 + CONDITION_LEVELS, 3));

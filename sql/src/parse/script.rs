@@ -4,7 +4,7 @@ use super::dialect::FlinkDialect;
 use super::hints::Hints;
 use super::name::{self, QualifiedName};
 use super::statement::{Insert, OnConflict, Statement, StatementKind};
-use super::{characters, missing, nesting, zones};
+use super::{characters, nesting, timestamp_ltz, unsupported};
 use crate::error::{PlanError, Pos, Result};
 use holdfast_common::limits::SQL_RETRIES_MAX;
 use sqlparser::ast::{Expr, Ident, Query};
@@ -36,9 +36,9 @@ fn read(text: &str, statements: &mut Vec<Statement>) -> Result<()> {
     tokens
         .iter_mut()
         .for_each(|token| super::dialect::plain_string(&mut token.token));
-    refuse_strange_tokens(&tokens)?;
+    reject_foreign_tokens(&tokens)?;
     nesting::check(&tokens)?;
-    zones::rewrite(&mut tokens);
+    timestamp_ltz::rewrite(&mut tokens);
     dialect.allow(tokens.len() + SQL_RETRIES_MAX);
     let end = tokens
         .iter()
@@ -59,8 +59,8 @@ fn read(text: &str, statements: &mut Vec<Statement>) -> Result<()> {
             return Ok(());
         }
         let start = script.pos();
-        let missing = |error| missing::before(text, start, error);
-        let statement = script.statement().map_err(missing)?;
+        let unsupported = |error| unsupported::before(text, start, error);
+        let statement = script.statement().map_err(unsupported)?;
         let quits = matches!(statement.kind, StatementKind::Quit);
         statements.push(statement);
         if quits {
@@ -69,7 +69,7 @@ fn read(text: &str, statements: &mut Vec<Statement>) -> Result<()> {
     }
 }
 
-fn refuse_strange_tokens(tokens: &[TokenWithSpan]) -> Result<()> {
+fn reject_foreign_tokens(tokens: &[TokenWithSpan]) -> Result<()> {
     for token in tokens {
         let pos = token.span.start.into();
         match &token.token {
@@ -92,7 +92,7 @@ fn refuse_strange_tokens(tokens: &[TokenWithSpan]) -> Result<()> {
 }
 
 impl<'a> ScriptParser<'a> {
-    /// The place of the next token; behind the last one, its end.
+    /// The position of the next token; after the last one, its end.
     pub(crate) fn pos(&self) -> Pos {
         self.end.or_span(self.parser.peek_token_ref().span)
     }
@@ -102,7 +102,7 @@ impl<'a> ScriptParser<'a> {
         result.map_err(|e| match e {
             ParserError::RecursionLimitExceeded if self.dialect.is_exhausted() => PlanError::syntax(
                 self.pos(),
-                "syntax error: there is a mistake deep inside of the expression here; write it with fewer levels",
+                "syntax error: this expression has an error in a deeply nested part; rewrite it with less nesting",
             ),
             e => PlanError::parser(e, self.pos()),
         })
@@ -314,7 +314,7 @@ impl<'a> ScriptParser<'a> {
         }
         let is_table = self.peek_word(0).as_deref() == Some("TABLE");
         let query = if is_table && self.parser.peek_nth_token_ref(2).token != Token::Period {
-            // Behind `TABLE t` the parser would swallow two more tokens.
+            // After `TABLE t` the parser would swallow two more tokens.
             let tokens = vec![self.parser.next_token(), self.parser.next_token()];
             Parser::new(self.dialect)
                 .with_tokens_with_locations(tokens)
@@ -396,7 +396,7 @@ impl<'a> ScriptParser<'a> {
     }
 }
 
-/// Where places lie in a text.
+/// The offsets of positions in a text.
 pub(super) struct ByteOffsets {
     /// Characters before each line.
     lines: Vec<usize>,
@@ -419,7 +419,7 @@ impl ByteOffsets {
         }
     }
 
-    /// Characters before a place; all of them if it is not in the text.
+    /// Characters before a position; all of them if it is not in the text.
     pub(super) fn character(&self, pos: Pos) -> usize {
         let all = self.characters.len() - 1;
         let line = pos

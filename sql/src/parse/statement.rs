@@ -4,17 +4,16 @@ use super::ddl::{CreateTable, TableOption};
 use super::hints::Hints;
 use super::name::QualifiedName;
 use crate::error::Pos;
-
 use sqlparser::ast::{Expr, Ident, Query};
 
-/// A statement with its place.
+/// A statement with its position.
 #[derive(Debug)]
 pub(crate) struct Statement {
-    /// The first word's place; of an EXPLAIN, that of the statement which it explains.
+    /// The first word's position; of an EXPLAIN, that of the statement which it explains.
     pub pos: Pos,
     /// The text from there, with a semicolon at its end.
     pub text: String,
-    /// EXPLAIN stands before it.
+    /// EXPLAIN precedes it.
     pub explained: bool,
     pub hints: Hints,
     pub kind: StatementKind,

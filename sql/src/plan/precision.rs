@@ -1,5 +1,5 @@
 //! The declared precision of TIME and TIMESTAMP values, for their text. Arrow's timestamps have 0, 3, 6 or 9 digits, and
-//! `CAST(ts AS STRING)` of a `TIMESTAMP(4)` has four. So each such cast is told the precision of the column or cast that its
+//! `CAST(ts AS STRING)` of a `TIMESTAMP(4)` has four. So each such cast is given the precision of the column or cast that its
 //! value comes from.
 
 use super::ColumnLineage;
@@ -17,11 +17,11 @@ pub(crate) fn plan(plan: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
     if !level::has_exact_expressions() {
         return Ok(plan);
     }
-    let told = plan.transform_up(|node| {
+    let annotated = plan.transform_up(|node| {
         let inputs: Vec<LogicalPlan> = node.inputs().into_iter().cloned().collect();
-        node.map_expressions(|expr| tell_casts(expr, &|column| in_inputs(&inputs, column)))
+        node.map_expressions(|expr| annotate_casts(expr, &|column| in_inputs(&inputs, column)))
     });
-    told.map(|plan| plan.data).map_err(error::at(pos))
+    annotated.map(|plan| plan.data).map_err(error::at(pos))
 }
 
 /// A computed column of a table.
@@ -29,8 +29,8 @@ pub(crate) fn computed(expr: Expr, table: &CatalogTable, pos: Pos) -> Result<Exp
     if !level::has_exact_expressions() {
         return Ok(expr);
     }
-    let told = tell_casts(expr, &|column| declared(table, &column.name));
-    told.map(|expr| expr.data).map_err(error::at(pos))
+    let annotated = annotate_casts(expr, &|column| declared(table, &column.name));
+    annotated.map(|expr| expr.data).map_err(error::at(pos))
 }
 
 /// Whether a value over the columns of `input` may be declared with another precision than its Arrow type has. Without a
@@ -43,7 +43,7 @@ pub(crate) fn is_declared(value: &Expr, input: Option<&LogicalPlan>) -> bool {
 /// The precision of a column, where it is known.
 type OfColumn<'a> = &'a dyn Fn(&Column) -> Option<u64>;
 
-fn tell_casts(expr: Expr, of_column: OfColumn<'_>) -> datafusion_common::Result<Transformed<Expr>> {
+fn annotate_casts(expr: Expr, of_column: OfColumn<'_>) -> datafusion_common::Result<Transformed<Expr>> {
     expr.transform_up(|part| {
         Ok(
             match cast::written_value(&part).and_then(|value| digits(value, of_column)) {

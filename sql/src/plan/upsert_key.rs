@@ -45,11 +45,11 @@ pub(crate) struct UpsertKey {
 
 impl UpsertKey {
     /// The key of these columns, among `width` columns in all.
-    pub(crate) fn at(places: &[usize], width: usize) -> Self {
+    pub(crate) fn at(indexes: &[usize], width: usize) -> Self {
         let role = |column| {
-            places
+            indexes
                 .iter()
-                .position(|place| *place == column)
+                .position(|index| *index == column)
                 .map_or(KeyRole::Free, KeyRole::Part)
         };
         // A column may be named twice.
@@ -62,7 +62,7 @@ impl UpsertKey {
         UpsertKey { parts, roles }
     }
 
-    /// Whether these columns tell rows apart exactly as the key does.
+    /// Whether these columns distinguish rows exactly as the key does.
     pub(crate) fn is(&self, columns: &[usize]) -> bool {
         let has = |role| columns.iter().any(|column| self.roles[*column] == role);
         !has(KeyRole::Free) && (0..self.parts).all(|part| has(KeyRole::Part(part)))
@@ -87,7 +87,7 @@ impl UpsertKey {
         self.role(expr, input) != KeyRole::Free
     }
 
-    /// The key behind a projection.
+    /// The key after a projection.
     pub(crate) fn projected(&self, exprs: &[Expr], input: &ColumnResolver<'_>) -> Self {
         UpsertKey {
             parts: self.parts,
@@ -113,7 +113,7 @@ impl UpsertKey {
         let of = |column| {
             input
                 .index_of(column)
-                .map_or(KeyRole::Free, |place| self.roles[place])
+                .map_or(KeyRole::Free, |index| self.roles[index])
         };
         match expr {
             Expr::Column(column) => of(column),

@@ -18,7 +18,7 @@ pub(crate) enum WindowBound {
 /// The windows of a window table function or a group window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct LogicalWindow {
-    pub shape: WindowLayout,
+    pub layout: WindowLayout,
     /// Distance of two windows' ends: the size for tumbling windows, and 1 for sessions.
     pub slide_ms: i64,
     /// Length: of the longest where they cumulate, and of the shortest session, which is the gap.
@@ -45,9 +45,9 @@ pub(crate) enum WindowLayout {
 }
 
 impl LogicalWindow {
-    pub(crate) fn new(shape: WindowLayout, slide_ms: i64, size_ms: i64, offset_ms: i64) -> Self {
+    pub(crate) fn new(layout: WindowLayout, slide_ms: i64, size_ms: i64, offset_ms: i64) -> Self {
         LogicalWindow {
-            shape,
+            layout,
             slide_ms,
             size_ms,
             offset_ms,
@@ -57,7 +57,7 @@ impl LogicalWindow {
     }
 
     pub(crate) fn are_sessions(self) -> bool {
-        matches!(self.shape, WindowLayout::Sessions | WindowLayout::GroupSessions)
+        matches!(self.layout, WindowLayout::Sessions | WindowLayout::GroupSessions)
     }
 
     /// The time zone in which the windows are aligned, given that of the job.
@@ -73,7 +73,7 @@ impl LogicalWindow {
             offset_ms,
             ..
         } = self;
-        match self.shape {
+        match self.layout {
             WindowLayout::Sessions | WindowLayout::GroupSessions => WindowKind::Session { gap_ms: size_ms },
             _ if slide_ms == size_ms => WindowKind::Tumble { size_ms, offset_ms },
             WindowLayout::Sliding => WindowKind::Hop {

@@ -1,11 +1,11 @@
-//! Some statements of a script, each at its own line and column, with blanks where the others stood.
+//! A subset of the statements of a script. Each keeps its line and column; blanks replace the others.
 
 use crate::error::Pos;
 
 #[derive(Debug, Clone)]
 pub(super) struct Excerpt {
     text: String,
-    /// The place of the next character.
+    /// The position of the next character.
     end: Pos,
 }
 
@@ -38,7 +38,7 @@ impl Excerpt {
         }
     }
 
-    /// Adds a statement at `pos`, or at the end if that lies behind it.
+    /// Adds a statement at `pos`, or at the end if the text is already past it.
     pub(super) fn add(&mut self, pos: Pos, statement: &str) {
         while self.end < pos {
             self.push(if self.end.line < pos.line { '\n' } else { ' ' });

@@ -6,14 +6,12 @@ use crate::bind::query::Binder;
 use crate::bind::{Typed, operator, size};
 use crate::catalog::{Catalog, CatalogTable};
 use crate::error::{self, PlanError, Pos, Result};
-
 use crate::parse::ddl::{ColumnDef, ColumnKind, CreateTable};
 use crate::parse::statement::{Insert, OnConflict};
 use crate::settings::SessionSettings;
 use crate::types::SqlType;
 use crate::{lower, plan};
 use arrow::datatypes::{DataType, Field, Fields, Schema};
-
 use datafusion_expr::{Expr, LogicalPlan};
 use holdfast_common::config::{Configuration, options};
 use holdfast_dataflow::connector::{COLLECT, ConnectorRegistry};
@@ -35,7 +33,8 @@ impl BoundJob {
         settings: &SessionSettings,
         inserts: &[Insert],
     ) -> Result<Self> {
-        let (mut all, mut parts) = (Vec::new(), 0_usize);
+        let mut all = Vec::new();
+        let mut parts = 0_usize;
         for insert in inserts {
             let bound = insert::bind(catalog, insert, settings)?;
             parts = parts.saturating_add(size::check_query(&bound.plan, bound.pos)?);
@@ -122,9 +121,10 @@ fn in_local_time(plan: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
     plan::projection(outputs, plan).map_err(error::at(pos))
 }
 
-/// Flink's name of a query. As there, a failure ends a query unless somebody has asked for checkpoints or restarts.
+/// Flink's name of a query. As there, a failure ends a query unless checkpoints or restarts are configured.
 fn query_defaults(config: &mut Configuration) -> Result<()> {
-    let (name, restarts) = (options::JOB_NAME.info.key, options::RESTART_TYPE.info.key);
+    let name = options::JOB_NAME.info.key;
+    let restarts = options::RESTART_TYPE.info.key;
     if !config.is_set(name) {
         config.set(name, COLLECT).map_err(PlanError::config)?;
     }
@@ -151,7 +151,8 @@ fn apply_runtime_mode(graph: &mut JobGraph, mode: &str, pos: Pos) -> Result<()> 
             return Err(PlanError::new(
                 pos,
                 format!(
-                    "the table '{}' has no end, and 'execution.runtime-mode' is BATCH: give the table an end, or set STREAMING",
+                    "the table '{}' is unbounded, but 'execution.runtime-mode' is BATCH: make the table bounded, \
+                     or set STREAMING",
                     endless.table.name
                 ),
             ));

@@ -1,7 +1,7 @@
 //! A client's session: turns statements into the steps that they ask for, and runs nothing.
 //!
 //! Every job becomes a script of its own: the definitions before it, then its statement. That script is what the log holds
-//! and what [`crate::plan()`] takes. Its statements keep their lines and columns, so an error in it has its place in the
+//! and what [`crate::plan()`] takes. Its statements keep their lines and columns, so an error in it has its position in the
 //! user's text. A session's only state is the text of its definitions, which it reads again before new statements.
 
 mod excerpt;
@@ -121,7 +121,7 @@ impl AnalyzedScript {
         })
     }
 
-    /// Refuses a text without a job to run or to explain.
+    /// Rejects a text without a job to run or to explain.
     ///
     /// # Errors
     /// If it has none.
@@ -142,16 +142,16 @@ impl SqlSession {
     ) -> Result<AnalyzedScript, PlanError> {
         let sql = format!("{}{text}", self.definitions.text());
         let first_line = self.next_line();
-        let (agenda, session) = crate::with_script(&sql, registry, |script| {
+        let (analyzed, session) = crate::with_script(&sql, registry, |script| {
             script.first_line = first_line;
             script.read(&sql)?;
             let mut definitions = std::mem::take(&mut script.definitions);
             definitions.end_line();
             let names = show::names(&script.catalog);
-            Ok((script.agenda(&sql), SqlSession { definitions, names }))
+            Ok((script.analyzed(&sql), SqlSession { definitions, names }))
         })?;
         *self = session;
-        Ok(agenda)
+        Ok(analyzed)
     }
 
     /// The number that the first line of the next text has in errors. Lower ones belong to earlier texts.

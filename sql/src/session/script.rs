@@ -1,4 +1,4 @@
-//! Goes through a script's statements in their order: keeps the definitions, binds the jobs and notes the steps.
+//! Analyses a script's statements in order: applies the definitions, binds the jobs and records the client's steps.
 
 use super::excerpt::Excerpt;
 use super::job::{self, BoundJob};
@@ -10,7 +10,6 @@ use crate::error::{PlanError, PlanErrorKind, Pos, Result};
 use crate::parse::script::parse;
 use crate::parse::statement::{Definition, OnConflict, Statement, StatementKind};
 use crate::settings::SessionSettings;
-
 use holdfast_common::config::Configuration;
 use holdfast_common::config::options::SAVEPOINT_DIR;
 use holdfast_common::limits::{SCRIPT_JOBS_MAX, SCRIPT_STEPS_BYTES_MAX};
@@ -22,11 +21,11 @@ use std::collections::HashSet;
 #[derive(Default)]
 pub(crate) struct ScriptAnalyzer {
     pub catalog: Catalog,
-    /// Statements before this line have been read before, and their notes told.
+    /// Statements before this line have been read before, and their warnings reported.
     pub(super) first_line: u32,
     pub(super) definitions: Excerpt,
     settings: SessionSettings,
-    agenda: AnalyzedScript,
+    analyzed: AnalyzedScript,
     steps_bytes: usize,
     first_job: Option<BoundJob>,
 }
@@ -52,10 +51,10 @@ impl ScriptAnalyzer {
         base: &Configuration,
         registry: &dyn ConnectorRegistry,
     ) -> Result<JobGraph> {
-        if let Some(second) = self.agenda.jobs().nth(1) {
+        if let Some(second) = self.analyzed.jobs().nth(1) {
             return Err(PlanError::new(
                 second.pos,
-                "a second job begins here, in a script that is planned as one job",
+                "a second job begins here, but this script must contain only one job",
             ));
         }
         let job = self.first_job.take().ok_or_else(no_job)?;
@@ -66,32 +65,33 @@ impl ScriptAnalyzer {
     }
 
     /// The steps of `sql`, which has been read.
-    pub(super) fn agenda(&mut self, sql: &str) -> AnalyzedScript {
-        let mut agenda = std::mem::take(&mut self.agenda);
-        if let [ScriptStep::Run(only)] = agenda.steps.as_mut_slice() {
+    pub(super) fn analyzed(&mut self, sql: &str) -> AnalyzedScript {
+        let mut analyzed = std::mem::take(&mut self.analyzed);
+        if let [ScriptStep::Run(only)] = analyzed.steps.as_mut_slice() {
             sql.clone_into(&mut only.sql);
-            return agenda;
+            return analyzed;
         }
-        let (all, mut number) = (agenda.jobs().count(), 0);
-        for step in &mut agenda.steps {
+        let all = analyzed.jobs().count();
+        let mut number = 0;
+        for step in &mut analyzed.steps {
             if let ScriptStep::Run(job) = step {
                 number += 1;
-                // A repeated submission is compared job by job. This line tells it from one with more jobs.
+                // A repeated submission is compared job by job. This line distinguishes it from one with more jobs.
                 job.sql += &format!("\n-- job {number} of {all}\n");
             }
         }
-        agenda
+        analyzed
     }
 
-    /// Why a script is refused: `error`, unless a table before it is used that no connector can read or write. Whoever has
-    /// no such connector need not mend what comes behind it.
+    /// The error to report: `error`, unless an earlier table is used that no connector can read or write. Without that
+    /// connector there is no point in fixing later errors.
     pub(crate) fn earliest_error(
         &self,
         sql: &str,
         registry: &dyn ConnectorRegistry,
         error: PlanError,
     ) -> PlanError {
-        let place = |error: &PlanError| (error.line == 0, error.line, error.column);
+        let position = |error: &PlanError| (error.line == 0, error.line, error.column);
         let words = sql.split(|c: char| !(c.is_alphanumeric() || c == '_' || c == '$'));
         let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
         let is_used = |name: &str| words.iter().filter(|word| **word == name).nth(1).is_some();
@@ -100,7 +100,7 @@ impl ScriptAnalyzer {
                 .windows(2)
                 .any(|two| two[1] == name && two[0].eq_ignore_ascii_case("INTO"))
         };
-        let refused = self.catalog.tables().filter_map(|(name, table)| {
+        let rejected = self.catalog.tables().filter_map(|(name, table)| {
             if table.declared.line < self.first_line || self.catalog.may_be_incomplete(table) {
                 return None;
             }
@@ -113,9 +113,9 @@ impl ScriptAnalyzer {
                 false => table.invalid_source(as_source),
             })
         });
-        let first = refused.min_by_key(place);
+        let first = rejected.min_by_key(position);
         first
-            .filter(|first| place(first) < place(&error))
+            .filter(|first| position(first) < position(&error))
             .unwrap_or(error)
     }
 
@@ -142,7 +142,7 @@ impl ScriptAnalyzer {
                     .any(|insert| insert.on_conflict == OnConflict::Error)
                 {
                     self.no_effect(
-                        "ON CONFLICT DO ERROR (the last row of a key counts)".to_owned(),
+                        "ON CONFLICT DO ERROR (the last row of a key wins)".to_owned(),
                         pos,
                     );
                 }
@@ -163,7 +163,7 @@ impl ScriptAnalyzer {
                 self.definitions.add(pos, &declaration);
             }
             StatementKind::Show(what) => {
-                self.step(show::answer(&self.catalog, &self.settings, &what, pos)?, pos)?
+                self.step(show::result(&self.catalog, &self.settings, &what, pos)?, pos)?
             }
             StatementKind::ShowJobs => self.step(ScriptStep::ShowJobs, pos)?,
             StatementKind::StopJob(job, mode) => {
@@ -250,7 +250,7 @@ impl ScriptAnalyzer {
         if !self.settings.set(key, value, pos)? {
             self.no_effect(format!("'{key}'"), pos);
         }
-        // Logs hold scripts whose only job counts on a SET behind it. The script of one job among several ends with the job.
+        // Logs hold scripts whose only job counts on a SET after it. The script of one job among several ends with the job.
         if let Some(job) = &mut self.first_job {
             job.settings.set(key, value, pos)?;
         }
@@ -259,16 +259,17 @@ impl ScriptAnalyzer {
 
     fn no_effect(&mut self, what: String, pos: Pos) {
         if pos.line >= self.first_line {
-            self.agenda.without_effect.insert(what);
+            self.analyzed.without_effect.insert(what);
         }
     }
 
     fn job(&mut self, job: BoundJob, explained: bool, text: &str, pos: Pos) -> Result<()> {
-        let (sql, kind) = (self.definitions.with(pos, text), job.kind);
+        let sql = self.definitions.with(pos, text);
+        let kind = job.kind;
         if explained {
             return self.step(ScriptStep::Explain(sql), pos);
         }
-        if self.agenda.jobs().count() == SCRIPT_JOBS_MAX {
+        if self.analyzed.jobs().count() == SCRIPT_JOBS_MAX {
             return Err(PlanError::new(
                 pos,
                 format!(
@@ -305,12 +306,13 @@ impl ScriptAnalyzer {
             return Err(PlanError::new(
                 pos,
                 format!(
-                    "the script's answers and jobs, each with the definitions before it, exceed {} MiB: split the script",
+                    "the script's results and jobs, each job counted with the definitions before it, exceed {} \
+                     MiB: split the script",
                     SCRIPT_STEPS_BYTES_MAX >> 20
                 ),
             ));
         }
-        self.agenda.steps.push(step);
+        self.analyzed.steps.push(step);
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! The answers to SHOW and DESCRIBE, with the headers that Flink gives them.
+//! The results of SHOW and DESCRIBE, with Flink's column headers.
 
 use super::ScriptStep;
 use crate::catalog::{Catalog, CatalogTable, FullName, Relation};
@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A header and rows.
 type ResultTable = (Vec<&'static str>, Vec<Vec<String>>);
 
-pub(super) fn answer(
+pub(super) fn result(
     catalog: &Catalog,
     settings: &SessionSettings,
     what: &ShowStatement,
@@ -100,7 +100,7 @@ fn matching((columns, rows): ResultTable, pattern: &ShowPattern, pos: Pos) -> Re
     let names = StringArray::from_iter_values(rows.iter().map(|row| &row[0]));
     let compare = if pattern.ignores_case { ilike } else { like };
     let fits = compare(&names, &StringArray::new_scalar(&pattern.text))
-        .map_err(|error| PlanError::new(pos, format!("the pattern of LIKE cannot be used: {error}")))?;
+        .map_err(|error| PlanError::new(pos, format!("invalid LIKE pattern: {error}")))?;
     let rows = rows
         .into_iter()
         .zip(fits.values())
@@ -116,7 +116,8 @@ pub fn functions() -> Vec<&'static str> {
 
 /// Names that a statement can use without a qualifier.
 pub(super) fn names(catalog: &Catalog) -> BTreeSet<String> {
-    let (databases, mut names) = (&catalog.databases, BTreeSet::new());
+    let databases = &catalog.databases;
+    let mut names = BTreeSet::new();
     names.extend(databases.catalogs().map(str::to_owned));
     names.extend(
         databases
@@ -147,7 +148,7 @@ fn describe(relation: &Relation) -> ResultTable {
                 columns.push("comment");
             }
             (0..definition.columns.len())
-                .map(|place| describe_column(table, definition, place))
+                .map(|index| describe_column(table, definition, index))
                 .collect()
         }
         Relation::View { .. } => {
@@ -166,8 +167,9 @@ fn nullable(field: &Field) -> String {
     field.is_nullable().to_string().to_uppercase()
 }
 
-fn describe_column(table: &CatalogTable, definition: &CreateTable, place: usize) -> Vec<String> {
-    let (column, field) = (&definition.columns[place], table.schema.field(place));
+fn describe_column(table: &CatalogTable, definition: &CreateTable, index: usize) -> Vec<String> {
+    let column = &definition.columns[index];
+    let field = table.schema.field(index);
     let ty = column
         .kind
         .declared()
@@ -241,7 +243,8 @@ pub(super) fn declaration(name: &FullName, table: &CreateTable) -> String {
 }
 
 fn column_text(column: &ColumnDef) -> String {
-    let (ty, mut words) = (column.kind.declared(), vec![quoted(&column.name.value)]);
+    let ty = column.kind.declared();
+    let mut words = vec![quoted(&column.name.value)];
     words.extend(ty.map(|ty| type_text(ty) + if ty.nullable { "" } else { " NOT NULL" }));
     words.extend(extras(&column.kind));
     words.extend(

@@ -1,4 +1,4 @@
-//! Scripts that are deep, long, or grow while they are planned: they are planned or refused with their place, on a thread
+//! Scripts that are deep, long, or grow while they are planned: they are planned or rejected with their position, on a thread
 //! whose stack is as small as a runtime's.
 
 use super::{FakeRegistry, evaluate};
@@ -14,7 +14,7 @@ use holdfast_dataflow::graph::JobGraph;
 /// What a runtime's threads have.
 const SMALL_STACK_BYTES: usize = 2 << 20;
 
-/// Four lines of tables; the INSERT stands in the fifth.
+/// Four lines of tables; the INSERT is on the fifth.
 const TABLES: &str = "CREATE TABLE t (i INT, b BOOLEAN, s STRING) WITH ('connector' = 'datagen');
 CREATE TABLE ints (x INT) WITH ('connector' = 'print');
 CREATE TABLE truths (x BOOLEAN) WITH ('connector' = 'print');
@@ -32,7 +32,7 @@ fn planned(script: &str) -> Result<JobGraph, PlanError> {
     plan(&format!("{TABLES}{script}"), &Configuration::new(), &FakeRegistry)
 }
 
-/// Why a script is refused. A graph would be dropped on the small stack too.
+/// Why a script is rejected. A graph would be dropped on the small stack too.
 fn refusal(script: &str) -> PlanError {
     let answer = on_stack(SMALL_STACK_BYTES, || planned(script).map(|_| ()));
     let start: String = script.chars().take(60).collect();
@@ -50,7 +50,7 @@ struct Kind {
     script: fn(usize) -> String,
     /// Levels that must be planned.
     good: usize,
-    /// Levels that are refused, with this limit.
+    /// Levels that are rejected, with this limit.
     bad: usize,
     limit: usize,
 }
@@ -111,7 +111,8 @@ fn kinds() -> Vec<Kind> {
             )
         }),
         nested("CASE", |n| {
-            let (open, close) = ("CASE WHEN b THEN 1 ELSE ".repeat(n), " END".repeat(n));
+            let open = "CASE WHEN b THEN 1 ELSE ".repeat(n);
+            let close = " END".repeat(n);
             format!("INSERT INTO ints SELECT {open}i{close} FROM t")
         }),
         nested("signs", |n| {
@@ -138,7 +139,7 @@ fn what_is_as_deep_as_the_limit_is_planned() {
 }
 
 #[test]
-fn what_is_deeper_is_refused_with_its_place() {
+fn deeper_nesting_is_rejected_with_its_position() {
     for kind in kinds() {
         let error = refusal(&(kind.script)(kind.bad));
         assert_eq!(error.line, 5, "{}: {error}", kind.name);
@@ -152,7 +153,7 @@ fn what_is_deeper_is_refused_with_its_place() {
 }
 
 #[test]
-fn a_script_that_is_one_chain_is_refused_with_its_place() {
+fn a_script_that_is_one_chain_is_rejected_with_its_position() {
     for (head, piece) in [
         ("ints SELECT i", " + i"),
         ("texts SELECT s", "||s"),
@@ -226,7 +227,8 @@ fn a_slot_evaluates_what_is_as_deep_as_the_limit() {
         assert_eq!(rows.num_rows(), 2);
     }
 
-    let (open, close) = ("CASE WHEN i = 8 THEN 1 ELSE ".repeat(30), " END".repeat(30));
+    let open = "CASE WHEN i = 8 THEN 1 ELSE ".repeat(30);
+    let close = " END".repeat(30);
     let rows = run(&format!("INSERT INTO ints SELECT {open}i{close} FROM t"));
     assert_eq!(rows.column(0).as_primitive::<Int32Type>().value(0), 7);
 }
@@ -252,7 +254,7 @@ fn depth_and_size_count_over_views() {
         ("SELECT i + i AS i FROM v", "WHERE i > 1"),
     ] {
         let large = refusal(&views(40, query, condition));
-        assert!(large.message.contains("every view counted"), "{large}");
+        assert!(large.message.contains("once its views are expanded"), "{large}");
     }
 }
 
@@ -274,7 +276,7 @@ fn functions_that_repeat_their_arguments_do_not_grow_for_ever() {
     }
 }
 
-/// Where the parser fails inside of something that it can take for something else as well, it tries that too.
+/// Where the parser fails inside something that it can take for something else as well, it tries that too.
 #[test]
 fn a_mistake_inside_of_nested_expressions_is_found_in_time() {
     for script in [

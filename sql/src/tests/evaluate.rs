@@ -65,10 +65,10 @@ fn batch(schema: &Arc<Schema>) -> RecordBatch {
 pub(super) fn calc(
     spec: &CalcSpec,
     batch: RecordBatch,
-    world: &RuntimeContext,
+    runtime_context: &RuntimeContext,
 ) -> Result<RecordBatch, ExprError> {
     let ready = |expr: &ExprRef| {
-        expr.with_runtime_context(world)
+        expr.with_runtime_context(runtime_context)
             .unwrap_or_else(|| Arc::clone(expr))
     };
     let batch = match &spec.filter {
@@ -97,7 +97,11 @@ pub(super) fn run(graph: &JobGraph) -> Result<RecordBatch, ExprError> {
         match &node.spec {
             OperatorSpec::Source(source) => rows = Some(batch(&source.table.schema)),
             OperatorSpec::Calc(spec) => {
-                rows = Some(calc(spec, rows.take().unwrap(), &super::drawn::world())?)
+                rows = Some(calc(
+                    spec,
+                    rows.take().unwrap(),
+                    &super::non_deterministic::runtime_context(),
+                )?)
             }
             OperatorSpec::Sink(_) => {}
             other => panic!("unexpected {}", other.properties().text()),
@@ -192,7 +196,7 @@ fn a_not_null_column_refuses_null_when_it_runs() {
 }
 
 #[test]
-fn the_left_side_of_and_spares_the_right_one() {
+fn and_short_circuits() {
     let prelude = "CREATE TABLE t (i INT, j INT, s STRING) WITH ('connector' = 'datagen');
                    CREATE TABLE o (x INT) WITH ('connector' = 'print')";
     for filter in [
@@ -239,7 +243,7 @@ fn a_sink_checks_lengths_on_request_and_the_advice_helps() {
 }
 
 #[test]
-fn a_string_with_unicode_escapes_stands_wherever_a_string_does() {
+fn a_unicode_string_is_allowed_wherever_a_string_is() {
     let table = r"CREATE TABLE t (j INT) WITH ('connector' = U&'d\0061tagen', 'password' = U&'se,s\0061me')";
     assert_eq!(
         evaluate(table, r"U&'Gr\00FC\+0000DFe' WHERE j = 2"),

@@ -50,7 +50,8 @@ proptest! {
             if words.is_empty() {
                 break;
             }
-            let (a, b) = (a.index(words.len()), b.index(words.len()));
+let a = a.index(words.len());
+let b = b.index(words.len());
             match edit {
                 0 => { words.remove(a); }
                 1 => words.swap(a, b),
@@ -64,7 +65,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_answered(text in "\\PC{0,80}") {
+    fn arbitrary_text_never_panics(text in "\\PC{0,80}") {
         let _ = plan_after("", &text);
     }
 }

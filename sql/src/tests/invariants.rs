@@ -34,16 +34,16 @@ pub(super) fn check(graph: &JobGraph) {
             check_join(join, &vertex.chain[0], &graph.input_schemas(vertex.id));
         }
         let mut schema = inputs.first().map(|edge| edge.schema.as_ref().clone());
-        for (place, node) in vertex.chain.iter().enumerate() {
+        for (index, node) in vertex.chain.iter().enumerate() {
             assert!(uids.insert(node.uid.clone()), "{} twice: {text}", node.uid);
             let is_sink = matches!(node.spec, OperatorSpec::Sink(_));
             if is_sink {
-                assert_eq!(place + 1, vertex.chain.len(), "{text}");
+                assert_eq!(index + 1, vertex.chain.len(), "{text}");
                 assert_eq!(graph.outputs(vertex.id).count(), 0, "{text}");
-            } else if place + 1 == vertex.chain.len() {
+            } else if index + 1 == vertex.chain.len() {
                 assert!(graph.outputs(vertex.id).count() > 0, "{text}");
             }
-            check_node(node, schema.as_ref(), place);
+            check_node(node, schema.as_ref(), index);
             changes = check_changes(node, changes);
             schema = Some(node.schema.as_ref().clone());
         }
@@ -59,7 +59,8 @@ pub(super) fn check(graph: &JobGraph) {
 }
 
 fn check_edge(graph: &JobGraph, edge: &Edge) {
-    let (from, to) = (graph.vertex(edge.from).unwrap(), graph.vertex(edge.to).unwrap());
+    let from = graph.vertex(edge.from).unwrap();
+    let to = graph.vertex(edge.to).unwrap();
     assert_eq!(edge.schema, from.chain.last().unwrap().schema);
     match &edge.partitioning {
         Partitioning::Forward => assert_eq!(from.parallelism, to.parallelism),
@@ -130,12 +131,12 @@ fn types(schema: &Schema) -> Vec<(&str, &DataType)> {
         .collect()
 }
 
-fn check_node(node: &OperatorNode, input: Option<&Schema>, place: usize) {
+fn check_node(node: &OperatorNode, input: Option<&Schema>, index: usize) {
     let names: BTreeSet<&String> = node.schema.fields().iter().map(|f| f.name()).collect();
     assert_eq!(names.len(), node.schema.fields().len(), "{:?}", node.schema);
     match &node.spec {
         OperatorSpec::Source(source) => {
-            assert_eq!(place, 0);
+            assert_eq!(index, 0);
             if source.computed.is_none() {
                 assert_eq!(node.schema, source.table.schema);
             }

@@ -2,7 +2,6 @@
 #![allow(clippy::unwrap_used)]
 
 mod deep;
-mod drawn;
 mod evaluate;
 mod examples;
 mod fuzz;
@@ -10,6 +9,7 @@ mod golden;
 mod invariants;
 mod levels;
 mod lines;
+mod non_deterministic;
 mod reference;
 mod repeated_rows;
 mod sessions;

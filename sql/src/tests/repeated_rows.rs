@@ -1,4 +1,4 @@
-//! What a source is told about a snapshot that is sent twice.
+//! Whether a snapshot row that a source delivers twice is counted twice.
 
 use super::FakeRegistry;
 use holdfast_common::config::Configuration;

@@ -29,16 +29,16 @@ fn planned(sql: &str) -> Result<JobGraph, PlanError> {
 }
 
 fn columns(table: &TableSpec) -> String {
-    let columns = table.schema.fields().iter().enumerate().map(|(place, field)| {
+    let columns = table.schema.fields().iter().enumerate().map(|(index, field)| {
         let mut words = vec![field.name().clone()];
-        words.extend(table.primary_key.contains(&place).then(|| "KEY".to_owned()));
+        words.extend(table.primary_key.contains(&index).then(|| "KEY".to_owned()));
         words.extend(
             table
                 .partitioned_by
-                .contains(&place)
+                .contains(&index)
                 .then(|| "PARTITION".to_owned()),
         );
-        words.extend(table.metadata.get(&place).map(|key| format!("FROM {key}")));
+        words.extend(table.metadata.get(&index).map(|key| format!("FROM {key}")));
         words.join(" ")
     });
     format!(": {}", columns.collect::<Vec<_>>().join(", "))
@@ -114,8 +114,10 @@ proptest! {
     fn each_job_has_the_settings_and_tables_of_its_moment(
         moves in prop::collection::vec((0..4_u8, 1..9_u32, 0..4_usize), 0..12)
     ) {
-        let (mut sql, mut expected) = (TABLE.to_owned(), Vec::new());
-        let (mut parallelism, mut option) = (3, None);
+let mut sql = TABLE.to_owned();
+let mut expected = Vec::new();
+let mut parallelism = 3;
+let mut option = None;
         for (what, number, gap) in moves.into_iter().chain([(3, 1, 0)]) {
             sql += ["", "\r\n", " -- é;\n  ", "/* ; */\u{a0}"][gap];
             match what {

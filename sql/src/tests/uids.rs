@@ -1,4 +1,4 @@
-//! Operators' uids stand in checkpoints, and in the names of files that sinks have written: what the first release gave an
+//! Operators' uids are stored in checkpoints, and in the names of files that sinks have written: what the first release gave an
 //! operator is what every later one gives it. `golden/uids.txt` was written by that release (commit 01c8cf5).
 //!
 //! A case that fails shows a plan that has changed, or a text in `dataflow/src/identity.rs` or `sqltext.rs` that has. The
@@ -14,7 +14,7 @@ fn uids(graph: &JobGraph) -> String {
 }
 
 #[test]
-fn operators_are_who_they_were() {
+fn released_operators_keep_their_uids() {
     golden::check(&golden::folder().join("uids.txt"), |prelude, sql| {
         plan_after(prelude, sql).map_or_else(|error| error.to_string(), |graph| uids(&graph))
     });

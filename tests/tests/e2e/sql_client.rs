@@ -138,7 +138,7 @@ fn no_row_is_late_in_a_batch_job() {
         ensure!(rows(&said) == ["1", "1", "2", "1"], "{said}");
         piped(cluster, &["sql"], &format!("{batch} TABLE endless;"))?
             .expect_code(2)?
-            .expect_text("has no end")
+            .expect_text("is unbounded")
     });
 }
 

@@ -31,26 +31,26 @@ impl Lowering<'_> {
         let mut aggregates = Vec::new();
         for (call, (_, result)) in group.calls.iter().zip(&group.results) {
             let (Expr::AggregateFunction(called), Some(function)) = (call, function_of(call)) else {
-                return Err(PlanError::new(pos, format!("{call} is no aggregate")));
+                return Err(PlanError::new(pos, format!("{call} is not an aggregate call")));
             };
-            let mut ask = |value: &Expr| {
+            let mut request = |value: &Expr| {
                 values.push(value.clone());
                 values.len() - 1
             };
             aggregates.push(AggregateSpec {
                 function,
-                argument: called.params.args.first().map(&mut ask),
-                filter: called.params.filter.as_deref().map(&mut ask),
+                argument: called.params.args.first().map(&mut request),
+                filter: called.params.filter.as_deref().map(&mut request),
                 distinct: called.params.distinct,
                 result: result.data_type().clone(),
             });
         }
         let input = self.input(&group.input, Vec::new(), &values, pos)?;
         for aggregate in &mut aggregates {
-            aggregate.argument = aggregate.argument.map(|value| input.places[value]);
-            aggregate.filter = aggregate.filter.map(|value| input.places[value]);
+            aggregate.argument = aggregate.argument.map(|value| input.indexes[value]);
+            aggregate.filter = aggregate.filter.map(|value| input.indexes[value]);
         }
-        let keys = input.places[..keys.len()].to_vec();
+        let keys = input.indexes[..keys.len()].to_vec();
         let what = if keys.is_empty() {
             "the aggregate"
         } else {

@@ -44,12 +44,13 @@ impl Lowering<'_> {
                 pos,
             )
         };
-        let (left, right) = (side(0)?, side(1)?);
+        let left = side(0)?;
+        let right = side(1)?;
         let inputs = [&left.upstream.inputs[..], &right.upstream.inputs[..]].concat();
         if let (Some(bound), Some(cause)) = (bound, self.dag.update_cause(&inputs)) {
-            return Err(refusal(bound, cause, pos));
+            return Err(rejection(bound, cause, pos));
         }
-        // Each side has the plan's columns first, and behind them the keys that are computed.
+        // Each side has the plan's columns first, and after them the keys that are computed.
         let pair = concat_fields(
             left.upstream
                 .schema
@@ -58,10 +59,10 @@ impl Lowering<'_> {
                 .chain(right.upstream.schema.fields()),
         );
         let widths = [0, 1].map(|side| join.inputs[side].schema().fields().len());
-        let right_places = (left.upstream.schema.fields().len()..).take(widths[1]);
+        let right_indexes = (left.upstream.schema.fields().len()..).take(widths[1]);
         let mut columns: Vec<Expr> = (0..widths[0])
-            .chain(right_places)
-            .map(|place| column(&pair, place))
+            .chain(right_indexes)
+            .map(|index| column(&pair, index))
             .collect();
         let condition = compiled(over_pair(join, &rest, &columns)?, &pair, pos)?;
         let side = |keys: &[usize], inputs: &[usize], hinted_ms| JoinSide {
@@ -73,8 +74,8 @@ impl Lowering<'_> {
         let spec = JoinSpec {
             kind: join.options.kind,
             sides: [
-                side(&left.places, &left.upstream.inputs, join.options.ttl_ms[0]),
-                side(&right.places, &right.upstream.inputs, join.options.ttl_ms[1]),
+                side(&left.indexes, &left.upstream.inputs, join.options.ttl_ms[0]),
+                side(&right.indexes, &right.upstream.inputs, join.options.ttl_ms[1]),
             ],
             nulls_equal: keys.iter().map(|key| key.nulls_equal).collect(),
             condition,
@@ -110,7 +111,7 @@ impl Lowering<'_> {
             },
             exchange: Exchange::Sides {
                 left_inputs: left.upstream.inputs.len(),
-                keys: [left.places, right.places],
+                keys: [left.indexes, right.indexes],
             },
             inputs,
         };
@@ -141,7 +142,7 @@ pub(super) fn compiled(conditions: Vec<Expr>, pair: &Schema, pos: Pos) -> Result
         .transpose()
 }
 
-fn refusal(bound: JoinTimeBound, cause: &str, pos: Pos) -> PlanError {
+fn rejection(bound: JoinTimeBound, cause: &str, pos: Pos) -> PlanError {
     let (name, time) = match bound {
         JoinTimeBound::Interval { .. } => ("an interval join", "one of its times"),
         JoinTimeBound::Window { .. } => ("a window join", "window_end"),
@@ -149,8 +150,8 @@ fn refusal(bound: JoinTimeBound, cause: &str, pos: Pos) -> PlanError {
     PlanError::new(
         pos,
         format!(
-            "{name} takes new rows only, but {cause} also updates or deletes rows: CAST {time} to TIMESTAMP(6) for a regular \
-             join, which keeps its rows"
+            "{name} needs append-only input, but {cause} produces updates or deletes: CAST {time} to TIMESTAMP(6) \
+             for a regular join, which keeps all rows in state"
         ),
     )
 }

@@ -52,17 +52,18 @@ impl Lowering<'_> {
         {
             let supported =
                 holdfast_dataflow::descriptor::alternatives(self.registry, |known| known.is_lookup);
-            let (name, connector) = (&table.name, &table.spec.connector);
+            let name = &table.name;
+            let connector = &table.spec.connector;
             let text = format!(
-                "the table '{name}' cannot be looked up, since its connector '{connector}' only reads it whole: leave FOR \
-                 SYSTEM_TIME AS OF out, or use the connector {supported}"
+                "the table '{name}' cannot be looked up, because its connector '{connector}' does not support \
+                 lookup joins: remove FOR SYSTEM_TIME AS OF, or use the connector {supported}"
             );
             return Err(PlanError::new(pos, text));
         }
         let (values, table_keys): (Vec<Expr>, Vec<usize>) = keys(join, &lookup_side)?.into_iter().unzip();
         if values.is_empty() {
             let text = format!(
-                "a lookup needs a condition that a column of '{}' equals a value of the left row",
+                "a lookup join needs an equality condition between a column of '{}' and a value of the left row",
                 table.name
             );
             return Err(PlanError::new(pos, text));
@@ -135,7 +136,7 @@ impl Lowering<'_> {
         let node = DagNode {
             spec: OperatorSpec::LookupJoin(LookupJoinSpec {
                 table: spec,
-                keys: left.places,
+                keys: left.indexes,
                 table_keys,
                 condition: compiled(conditions, &pair, pos)?,
                 outer: outer || recalls,
@@ -173,15 +174,15 @@ impl Lowering<'_> {
         };
         match plan {
             LogicalPlan::TableScan(scan) if let Some(table) = scanned_table(&scan.source) => {
-                let of_table = |place: usize| match &table.computed {
-                    Some(exprs) => time_zone::expr(&exprs[place], self.zone, pos),
-                    None => Ok(column(&table.physical, place)),
+                let of_table = |index: usize| match &table.computed {
+                    Some(exprs) => time_zone::expr(&exprs[index], self.zone, pos),
+                    None => Ok(column(&table.physical, index)),
                 };
-                let places = scan
+                let indexes = scan
                     .projection
                     .clone()
                     .unwrap_or_else(|| (0..table.schema.fields().len()).collect());
-                let columns = places.into_iter().map(of_table).collect::<Result<_>>()?;
+                let columns = indexes.into_iter().map(of_table).collect::<Result<_>>()?;
                 Ok(LookupSide {
                     table,
                     columns,
@@ -209,7 +210,8 @@ impl Lowering<'_> {
             }
             _ => Err(PlanError::new(
                 pos,
-                "FOR SYSTEM_TIME AS OF processing time takes a table, or a view that only selects and filters one",
+                "a lookup join (FOR SYSTEM_TIME AS OF processing time) needs a table, or a view that only selects \
+                 and filters one",
             )),
         }
     }
@@ -217,7 +219,8 @@ impl Lowering<'_> {
 
 /// Values of a left row, each with the table's column that must equal it and in that column's type.
 fn keys(join: &LogicalJoin, lookup_side: &LookupSide<'_>) -> Result<Vec<(Expr, usize)>> {
-    let (pos, physical) = (join.pos, &lookup_side.table.physical);
+    let pos = join.pos;
+    let physical = &lookup_side.table.physical;
     let right = ColumnResolver::new(join.inputs[1].schema());
     let mut equal = Vec::new();
     for key in JoinInfo::keys_of(join).into_iter().filter(|key| !key.nulls_equal) {
@@ -248,15 +251,15 @@ fn keys(join: &LogicalJoin, lookup_side: &LookupSide<'_>) -> Result<Vec<(Expr, u
 }
 
 fn key(value: Expr, of_table: &Expr, physical: &Schema, pos: Pos) -> Option<(Expr, usize)> {
-    let place = |expr: &Expr| physical.index_of(&expr.try_as_col()?.name).ok();
+    let index = |expr: &Expr| physical.index_of(&expr.try_as_col()?.name).ok();
     let (Expr::ScalarFunction(call), Some(cast)) =
         (of_table, BoundFunction::of(of_table).filter(|f| f.name == "CAST"))
     else {
-        return Some((value, place(of_table)?));
+        return Some((value, index(of_table)?));
     };
     // The column was cast up for the comparison. The value is cast down instead.
-    let place = place(call.args.first()?)?;
-    let (ty, is_exact) = (physical.field(place).data_type(), |ty: &DataType| {
+    let index = index(call.args.first()?)?;
+    let (ty, is_exact) = (physical.field(index).data_type(), |ty: &DataType| {
         types::as_decimal(ty).is_some()
     });
     let is_widened = is_exact(ty)
@@ -266,7 +269,7 @@ fn key(value: Expr, of_table: &Expr, physical: &Schema, pos: Pos) -> Option<(Exp
     is_widened.then(|| {
         (
             operator::cast_to(value, &SqlType::plain(ty.clone()), true).expr,
-            place,
+            index,
         )
     })
 }

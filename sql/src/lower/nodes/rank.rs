@@ -30,8 +30,9 @@ impl Lowering<'_> {
         let Some(last) = rank.last else {
             return Err(PlanError::unsupported(
                 pos,
-                "ROW_NUMBER() without a greatest number",
-                "keep the first rows with a condition like rn <= 10, in QUALIFY or in the WHERE of a query around this one",
+                "ROW_NUMBER() without a rank bound",
+                "for Top-N or deduplication, add a condition like rn <= 10 in QUALIFY or in the WHERE of an outer \
+                 query",
             ));
         };
         let attributes = plan::time_attributes(plan);
@@ -39,7 +40,7 @@ impl Lowering<'_> {
         let values = exprs.iter().map(|value| key(value, plan, floats::as_nested_key));
         let input = self.input(plan, plan::columns(plan), &values.collect::<Vec<_>>(), pos)?;
         let retracts = self.dag.update_cause(&input.upstream.inputs).is_some();
-        let (keys, sorted) = input.places.split_at(rank.keys.len());
+        let (keys, sorted) = input.indexes.split_at(rank.keys.len());
         let order = sorted.iter().zip(&rank.order);
         let order: Vec<SortKey> = order
             .map(|(column, order)| SortKey {
@@ -73,7 +74,7 @@ impl Lowering<'_> {
         };
         let keeps_last =
             only.is_some_and(|key| key.descending && is_time(key)) && (by_event_time || window.is_some());
-        // Where there is one place, its number is a constant.
+        // If only one rank is kept, its number is a constant.
         let number = rank.number.as_ref().map(|(_, field)| field);
         let (number, constant) = if rank.first < last {
             (number, None)

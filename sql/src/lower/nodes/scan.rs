@@ -40,7 +40,7 @@ impl Lowering<'_> {
 
     fn scan(&mut self, scan: &TableScan, pos: Pos) -> Result<Branch> {
         let table = scanned_table(&scan.source)
-            .ok_or_else(|| PlanError::new(pos, format!("{} is no table", scan.table_name)))?;
+            .ok_or_else(|| PlanError::new(pos, format!("{} is not a table", scan.table_name)))?;
         let source = self.connector_of(table)?;
         let mut upstream = Upstream {
             inputs: vec![self.source(table, source.as_ref())?],
@@ -51,7 +51,8 @@ impl Lowering<'_> {
             .projection
             .clone()
             .unwrap_or_else(|| (0..table.schema.fields().len()).collect());
-        let (key, ttl_ms) = (table.key(), self.exec_options.ttl_ms(None));
+        let key = table.key();
+        let ttl_ms = self.exec_options.ttl_ms(None);
         let normalizes = match source.changelog() {
             Changelog::Append => false,
             Changelog::Upsert => true,
@@ -65,8 +66,8 @@ impl Lowering<'_> {
         };
         if normalizes && key.is_empty() {
             let text = format!(
-                "the table '{}' needs a PRIMARY KEY, by which its upserts or repeated changes ('table.exec.source.cdc-events-duplicate') \
-                 find their rows",
+                "the table '{}' needs a PRIMARY KEY to normalize its upserts or duplicate change events \
+                 ('table.exec.source.cdc-events-duplicate')",
                 table.name
             );
             return Err(PlanError::new(table.declared, text));
@@ -91,9 +92,9 @@ impl Lowering<'_> {
                     key.contains(column)
                 }
             };
-            let keys: Vec<usize> = (0..kept.len()).filter(|place| is_key(&kept[*place])).collect();
-            let columns = kept.iter().map(|place| column(&table.schema, *place)).collect();
-            let schema = concat_fields(kept.iter().map(|place| &table.schema.fields()[*place]));
+            let keys: Vec<usize> = (0..kept.len()).filter(|index| is_key(&kept[*index])).collect();
+            let columns = kept.iter().map(|index| column(&table.schema, *index)).collect();
+            let schema = concat_fields(kept.iter().map(|index| &table.schema.fields()[*index]));
             upstream = self.flush_as(
                 vec![Branch {
                     columns,
@@ -129,7 +130,7 @@ impl Lowering<'_> {
         }
         let columns = read
             .into_iter()
-            .map(|place| column(&table.schema, place))
+            .map(|index| column(&table.schema, index))
             .collect();
         Ok(Branch {
             upstream,
@@ -177,7 +178,8 @@ impl Lowering<'_> {
             exchange: Exchange::Forward,
         };
         let id = self.dag.add_from(node, [table.declared.line].into());
-        let (key, changelog) = (table.key(), source.changelog());
+        let key = table.key();
+        let changelog = source.changelog();
         self.dag
             .set_lineage(id, OperatorLineage::Source { key, changelog });
         self.dag
@@ -186,8 +188,8 @@ impl Lowering<'_> {
     }
 }
 
-/// Whether a column has another value when its row is taken back than when it came: it is drawn, or it is the message's metadata.
-fn differs_on_retraction(table: &CatalogTable, place: usize) -> bool {
+/// Whether a column has another value in a retraction than in the original row: it is non-deterministic or message metadata.
+fn differs_on_retraction(table: &CatalogTable, index: usize) -> bool {
     let is_metadata = |name: &str| {
         table
             .physical
@@ -199,7 +201,7 @@ fn differs_on_retraction(table: &CatalogTable, place: usize) -> bool {
             || part.try_as_col().is_some_and(|column| is_metadata(&column.name)))
     };
     match &table.computed {
-        Some(exprs) => exprs[place].exists(passes).unwrap_or(true),
-        None => table.spec.metadata.contains_key(&place),
+        Some(exprs) => exprs[index].exists(passes).unwrap_or(true),
+        None => table.spec.metadata.contains_key(&index),
     }
 }

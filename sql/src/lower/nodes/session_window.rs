@@ -20,10 +20,10 @@ impl Lowering<'_> {
         let branches = self.lower_plan(&tvf.input, pos)?;
         let input = self.flush(branches, tvf.input.schema(), pos)?;
         let width = input.columns.len();
-        let place = |column| tvf.input.schema().index_of_column(column).map_err(error::at(pos));
-        let partitioned_by = tvf.keys.iter().map(place).collect::<Result<Vec<_>>>()?;
+        let index = |column| tvf.input.schema().index_of_column(column).map_err(error::at(pos));
+        let partitioned_by = tvf.keys.iter().map(index).collect::<Result<Vec<_>>>()?;
         let (input, keys) = self.with_canonical_keys(input, &partitioned_by, pos)?;
-        let time_column = place(&tvf.time)?;
+        let time_column = index(&tvf.time)?;
         let schema = with_window(&input.schema, time_column);
         self.dag.add_line(tvf.line());
         let id = self.dag.add(DagNode {
@@ -97,7 +97,7 @@ impl Lowering<'_> {
             .iter()
             .map(|key| column(&node.schema, *key))
             .collect();
-        (windows.shape == WindowLayout::GroupSessions || grouped == partitioned).then(|| Branch {
+        (windows.layout == WindowLayout::GroupSessions || grouped == partitioned).then(|| Branch {
             upstream: Upstream {
                 inputs: node.inputs.clone(),
                 schema: Arc::clone(&node.schema),
@@ -112,7 +112,7 @@ impl Lowering<'_> {
     }
 }
 
-/// Refuses sessions of rows that change, where no aggregation has taken their place.
+/// Rejects session windows over updating input, unless an aggregation has replaced their operator.
 pub(crate) fn check_append_only(dag: &Dag) -> Result<()> {
     for (id, node) in dag.nodes.iter().enumerate() {
         if let (OperatorSpec::SessionAssign(_), Some(cause)) = (&node.spec, dag.update_cause(&node.inputs)) {
@@ -120,8 +120,8 @@ pub(crate) fn check_append_only(dag: &Dag) -> Result<()> {
             return Err(PlanError::new(
                 Pos { line, column: 1 },
                 format!(
-                    "SESSION takes new rows only, but {cause} also updates or deletes rows: aggregate them, with GROUP BY \
-                     window_start, window_end and the columns of PARTITION BY"
+                    "SESSION needs append-only input, but {cause} produces updates or deletes: aggregate them, \
+                     with GROUP BY window_start, window_end and the columns of PARTITION BY"
                 ),
             ));
         }

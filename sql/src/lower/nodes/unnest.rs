@@ -26,7 +26,7 @@ impl Lowering<'_> {
             std::slice::from_ref(&unnest.array),
             unnest.pos,
         )?;
-        let column = input.places[0];
+        let column = input.indexes[0];
         let kept = (0..input.upstream.schema.fields().len())
             .filter(|kept| *kept != column)
             .collect();

@@ -54,7 +54,7 @@ impl Lowering<'_> {
         let window = attributes
             .window
             .as_ref()
-            .ok_or_else(|| PlanError::new(pos, "an aggregation without a window"))?;
+            .ok_or_else(|| PlanError::new(pos, "the input of a window aggregation has no window"))?;
         let input_schema = aggregate.input.schema();
         let input = ColumnResolver::new(input_schema);
 
@@ -69,41 +69,43 @@ impl Lowering<'_> {
         }
         let call = WindowAggregateCalls::new(aggregate, &input, pos)?;
         let keys: Vec<usize> = ordinary_keys(&group_keys).collect();
-        let mut only = match &branches[..] {
+        let mut unassigned = match &branches[..] {
             [branch] if window.windows.are_sessions() => self.before_sessions(branch, window.windows, &keys),
             [branch] => Some(branch.clone()),
             _ => None,
         };
-        let post = only
+        let window_filters = unassigned
             .as_mut()
             .and_then(|branch| take_window_filters(branch, &call, &group_keys));
-        let only = only.filter(|_| post.is_some());
-        let grouped: Vec<Expr> = only
+        let unassigned = unassigned.filter(|_| window_filters.is_some());
+        let grouped: Vec<Expr> = unassigned
             .iter()
             .flat_map(|branch| group_keys.iter().map(|key| branch.columns[key.column].clone()))
             .collect();
-        let slides = window.windows.shape == WindowLayout::Sliding;
-        let knows_last_slide = only.is_none() && slides && window.windows.slide_ms != window.windows.size_ms;
-        let (branch, kind, time) = if let Some(branch) = only {
+        let slides = window.windows.layout == WindowLayout::Sliding;
+        let knows_last_slide =
+            unassigned.is_none() && slides && window.windows.slide_ms != window.windows.size_ms;
+        let (branch, kind, time) = if let Some(branch) = unassigned {
             (branch, window.windows, None)
-        } else if window.windows.shape == WindowLayout::GroupSessions && !has_aggregation(&aggregate.input) {
+        } else if window.windows.layout == WindowLayout::GroupSessions && !has_aggregation(&aggregate.input) {
             return Err(PlanError::unsupported(
                 pos,
-                "GROUP BY SESSION with grouping sets, the clock, random values or its own bounds in an aggregate",
+                "GROUP BY SESSION with grouping sets, non-deterministic functions, or its own bounds in an \
+                 aggregate",
                 "read FROM TABLE(SESSION(TABLE t PARTITION BY k, DESCRIPTOR(ts), INTERVAL '5' MINUTE))",
             ));
         } else if window.windows.processing_time {
-            return self.updating(aggregate, output, pos);
+            return self.updating_window_aggregate(aggregate, output, pos);
         } else {
             let branch = self.flush(branches, input_schema, pos)?;
             // Rows carry their window: a tumbling window of one slide around window_time holds exactly the rows of
-            // one window, because the ends of two windows lie one slide apart.
+            // one window, because the ends of two windows are one slide apart.
             let attached = LogicalWindow {
-                shape: WindowLayout::Sliding,
+                layout: WindowLayout::Sliding,
                 size_ms: window.windows.slide_ms,
                 ..window.windows
             };
-            // Where clocks skip an hour, the instant window_time does not tell the window's end.
+            // Where clocks skip an hour, the instant window_time does not determine the window's end.
             let carried = if attached.zone(self.zone).is_utc() {
                 &window.bounds[..]
             } else {
@@ -111,7 +113,7 @@ impl Lowering<'_> {
             };
             let time = attached_time(&branch, carried, &group_keys)?;
             if !slides {
-                // The end does not tell the start, so that is one more key.
+                // The end does not determine the start, so that is one more key.
                 group_keys
                     .iter_mut()
                     .for_each(|key| key.bound = key.bound.filter(|bound| *bound != WindowBound::Start));
@@ -132,7 +134,7 @@ impl Lowering<'_> {
         if knows_last_slide {
             restore_starts(&mut columns, &group_keys, window.windows);
         }
-        let filters = post
+        let filters = window_filters
             .iter()
             .flatten()
             .map(|filter| over_output(filter, &grouped, &columns, pos))
@@ -146,7 +148,12 @@ impl Lowering<'_> {
 
     /// Nothing says when all rows have come that carry a window of processing time. Their results are updated, as those of any
     /// other keys are.
-    fn updating(&mut self, aggregate: &Aggregate, output: &DFSchema, pos: Pos) -> Result<Branch> {
+    fn updating_window_aggregate(
+        &mut self,
+        aggregate: &Aggregate,
+        output: &DFSchema,
+        pos: Pos,
+    ) -> Result<Branch> {
         let unaliased = |exprs: &[Expr]| exprs.iter().cloned().map(Expr::unalias).collect();
         let results = output.fields()[aggregate.group_expr.len()..].iter();
         let group = LogicalGroupAggregate {
@@ -171,10 +178,10 @@ impl Lowering<'_> {
     ) -> Result<Upstream> {
         // Before the exchange: keys, arguments and the time, each once.
         let mut sent: Vec<Expr> = Vec::new();
-        let mut places: HashMap<Expr, usize> = HashMap::new();
+        let mut indexes: HashMap<Expr, usize> = HashMap::new();
         let mut names: Vec<String> = Vec::new();
         let mut send = |expr: &Expr, fallback: &str| {
-            *places.entry(expr.clone()).or_insert_with(|| {
+            *indexes.entry(expr.clone()).or_insert_with(|| {
                 names.push(match expr {
                     Expr::Column(c) => c.name.clone(),
                     _ => fallback.to_owned(),
@@ -216,12 +223,13 @@ impl Lowering<'_> {
             return Err(PlanError::new(
                 pos,
                 format!(
-                    "windows over processing time take new rows only, but {cause} also updates or deletes rows, whose windows \
-                     may have ended by then: use a column with a WATERMARK"
+                    "processing-time windows need append-only input, but {cause} produces updates or deletes, \
+                     which may arrive after their window has closed: use a column with a WATERMARK"
                 ),
             ));
         }
-        let (retracts, exchange) = (cause.is_some(), Exchange::by(&keys));
+        let retracts = cause.is_some();
+        let exchange = Exchange::by(&keys);
         let schema = plain_schema(output);
         self.dag.add_line(window_line);
         let id = self.dag.add(DagNode {
@@ -330,7 +338,7 @@ impl WindowAggregateCalls {
         for expr in &aggregate.aggr_expr {
             let bare = expr.clone().unalias();
             let Expr::AggregateFunction(call) = &bare else {
-                return Err(PlanError::new(pos, format!("{expr} is no aggregate")));
+                return Err(PlanError::new(pos, format!("{expr} is not an aggregate call")));
             };
             let Some(function) = call.func.inner().downcast_ref::<FlinkAggregate>() else {
                 return Err(PlanError::new(

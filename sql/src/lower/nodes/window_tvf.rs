@@ -39,7 +39,7 @@ impl Lowering<'_> {
             .index_of_column(&tvf.time)
             .map_err(error::at(pos))?;
         let time = column_index(&branch.columns[index], &branch.upstream.schema)
-            .ok_or_else(|| PlanError::new(pos, "the time attribute is no column"))?;
+            .ok_or_else(|| PlanError::new(pos, "the time attribute is not a column"))?;
         let schema = with_window(&branch.upstream.schema, time);
         let width = schema.fields().len();
         let mut columns = branch.columns;
@@ -60,7 +60,7 @@ impl Lowering<'_> {
     }
 }
 
-/// The index of a base column, if the expression is one.
+/// The index of an upstream column, if the expression is one.
 fn column_index(expr: &Expr, schema: &Schema) -> Option<usize> {
     match expr {
         Expr::Column(c) => schema.index_of(&c.name).ok(),

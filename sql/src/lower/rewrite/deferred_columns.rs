@@ -98,8 +98,8 @@ fn is_deferred(table: &CatalogTable, exprs: &[Expr], index: usize) -> bool {
     });
     // The source emits metadata that is an instant as local time, and the expression reads the instant.
     let is_emitted = |column: &&Column| {
-        let place = table.schema.index_of(&column.name);
-        place.is_ok_and(|place| matches!(exprs[place], Expr::Column(_)))
+        let index = table.schema.index_of(&column.name);
+        index.is_ok_and(|index| matches!(exprs[index], Expr::Column(_)))
     };
     !makes_watermark && expr.column_refs().iter().all(is_emitted)
 }
@@ -130,7 +130,8 @@ pub(crate) fn guards_a_column(exprs: &[Expr], input: &ColumnResolver<'_>, branch
     exprs
         .iter()
         .for_each(|expr| unguarded_columns(expr, input, &mut unguarded));
-    let (mut is_guarded, mut parts) = (false, 0);
+    let mut is_guarded = false;
+    let mut parts = 0;
     for expr in exprs {
         let _ = expr.apply(|part| {
             if let Some(index) = part.try_as_col().and_then(|column| input.index_of(column)) {

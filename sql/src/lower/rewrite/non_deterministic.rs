@@ -40,7 +40,8 @@ pub(super) fn separate(plan: LogicalPlan, known: &mut Vec<Expr>, pos: Pos) -> Re
             }
             LogicalPlan::Filter(filter) if has_call(&filter.predicate) => {
                 let schema = Arc::clone(filter.input.schema());
-                let (mut predicate, mut input) = (filter.predicate, Arc::unwrap_or_clone(filter.input));
+                let mut predicate = filter.predicate;
+                let mut input = Arc::unwrap_or_clone(filter.input);
                 // The other conditions may be the keys of a join or the bounds of a rank, and have to reach it.
                 if input.exists(|node| Ok(pushdown::is_eager(node)))? {
                     let (non_deterministic, others): (Vec<Expr>, _) =

@@ -17,7 +17,7 @@ use datafusion_optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerCont
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Folds constants, pushes filters towards the sources, and drops columns that nobody reads.
+/// Folds constants, pushes filters towards the sources, and drops unused columns.
 pub(super) fn optimize(plan: LogicalPlan, pos: Pos) -> Result<LogicalPlan> {
     if let Some((scan, picked)) = picked(&plan) {
         return pick(&plan, scan, &picked).map_err(error::at(pos));
@@ -131,11 +131,11 @@ fn picked(plan: &LogicalPlan) -> Option<(&TableScan, Vec<usize>)> {
         LogicalPlan::Projection(projection) => {
             let (scan, below) = picked(&projection.input)?;
             let input = ColumnResolver::new(projection.input.schema());
-            let places = projection.expr.iter().map(|expr| {
+            let indexes = projection.expr.iter().map(|expr| {
                 let index = input.index_of(plan::plain_column(expr)?)?;
                 below.get(index).copied()
             });
-            Some((scan, places.collect::<Option<_>>()?))
+            Some((scan, indexes.collect::<Option<_>>()?))
         }
         _ => None,
     }

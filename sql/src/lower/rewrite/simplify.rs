@@ -20,12 +20,12 @@ use datafusion_optimizer::simplify_expressions::{ExprSimplifier, SimplifyExpress
 use datafusion_optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use std::sync::Arc;
 
-/// The identity function behind which the simplifier does not see a list.
+/// The identity function after which the simplifier does not see a list.
 const OPAQUE: &str = "OPAQUE";
 /// Each try simplifies the whole expression three times. With more values than this, no list is merged.
 const TRIES_MAX: usize = 16;
 
-/// See the module.
+/// DataFusion's `SimplifyExpressions`, restricted to the merges of IN lists that preserve NULL.
 #[derive(Debug)]
 pub(super) struct Simplify;
 

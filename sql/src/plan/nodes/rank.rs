@@ -238,10 +238,8 @@ impl RankRange {
                 Some(between(*numbers.iter().min()?, *numbers.iter().max()?, false))
             }
             Expr::BinaryExpr(either) if either.op == Operator::Or => {
-                let (a, b) = (
-                    RankRange::of(&either.left, number_column)?,
-                    RankRange::of(&either.right, number_column)?,
-                );
+                let a = RankRange::of(&either.left, number_column)?;
+                let b = RankRange::of(&either.right, number_column)?;
                 Some(between(
                     a.first.min(b.first).into(),
                     a.last.max(b.last).into(),

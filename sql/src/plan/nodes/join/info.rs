@@ -60,13 +60,13 @@ pub(crate) struct EquiJoinKey {
 /// The condition on time that lets a join drop old rows from its state.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum JoinTimeBound {
-    /// The left time minus the right one lies between two numbers. Processing time has no columns.
+    /// The left time minus the right one is between two numbers. Processing time has no columns.
     Interval {
         times: Option<[usize; 2]>,
         lower_ms: i64,
         upper_ms: i64,
     },
-    /// Both rows lie in one window.
+    /// Both rows are in the same window.
     Window {
         ends: [usize; 2],
         windows: LogicalWindow,
@@ -106,7 +106,8 @@ impl JoinInfo {
     }
 
     fn unbounded(conditions: &[Expr], sides: &JoinColumns<'_>) -> JoinInfo {
-        let (mut keys, mut rest) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut rest = Vec::new();
         for condition in conditions {
             let key = Equality::of(condition).and_then(
                 |Equality {
@@ -155,13 +156,13 @@ fn window(
     let windows = attributes[0].window.as_ref()?.windows;
     let bounds = |bound: WindowBound| {
         keys.iter().find_map(|key| {
-            let places = [
+            let indexes = [
                 sides.column(&key.values[0])?.index,
                 sides.column(&key.values[1])?.index,
             ];
             (0..2)
-                .all(|side| attributes[side].bound(places[side]) == Some(bound))
-                .then_some(places)
+                .all(|side| attributes[side].bound(indexes[side]) == Some(bound))
+                .then_some(indexes)
         })
     };
     let ends = bounds(WindowBound::Start)
@@ -209,7 +210,8 @@ impl Difference {
         let Expr::BinaryExpr(BinaryExpr { left, op, right }) = condition else {
             return None;
         };
-        let (a, b) = (shifted(left, sides)?, shifted(right, sides)?);
+        let a = shifted(left, sides)?;
+        let b = shifted(right, sides)?;
         let (left, op, right) = match (a.side, b.side) {
             (0, 1) => (a, *op, b),
             (1, 0) => (b, op.swap()?, a),

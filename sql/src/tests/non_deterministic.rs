@@ -27,7 +27,7 @@ impl Random for Restless {
     }
 }
 
-pub(super) fn world() -> RuntimeContext {
+pub(super) fn runtime_context() -> RuntimeContext {
     RuntimeContext {
         clock: Arc::new(Restless::default()),
         random: Arc::new(Restless::default()),
@@ -49,8 +49,9 @@ fn numbers(schema: &SchemaRef) -> RecordBatch {
 
 /// What a script writes into each table.
 fn written(sql: &str) -> BTreeMap<String, Vec<String>> {
-    let (graph, world) = (plan_after(TABLES, sql).unwrap(), world());
-    let calc = |spec, rows| super::evaluate::calc(spec, rows, &world).unwrap();
+    let graph = plan_after(TABLES, sql).unwrap();
+    let runtime_context = runtime_context();
+    let calc = |spec, rows| super::evaluate::calc(spec, rows, &runtime_context).unwrap();
     let (mut emitted, mut tables) = (BTreeMap::<_, Vec<RecordBatch>>::new(), BTreeMap::new());
     for vertex in &graph.vertices {
         let edges = graph.edges.iter().filter(|edge| edge.to == vertex.id);
@@ -140,7 +141,7 @@ fn a_select_reads_the_clock_once_and_in_the_zone_of_the_job() {
 }
 
 #[test]
-fn a_plan_does_not_depend_on_where_its_calls_stand() {
+fn a_plan_does_not_depend_on_the_position_of_its_calls() {
     let plan = |gap| {
         plan_after(TABLES, &format!("INSERT INTO a SELECT{gap}UUID() FROM c"))
             .unwrap()

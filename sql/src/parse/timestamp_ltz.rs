@@ -1,24 +1,24 @@
-//! The long name of TIMESTAMP_LTZ.
+//! Rewrites `TIMESTAMP WITH LOCAL TIME ZONE`, the long name of TIMESTAMP_LTZ.
 
 use sqlparser::tokenizer::{Token, TokenWithSpan, Whitespace};
 
 /// Writes `TIMESTAMP(p) WITH LOCAL TIME ZONE`, which the parser does not know in an expression, as `TIMESTAMP_LTZ(p)`.
 pub(super) fn rewrite(tokens: &mut [TokenWithSpan]) {
-    let solid: Vec<usize> = (0..tokens.len())
+    let significant: Vec<usize> = (0..tokens.len())
         .filter(|at| !matches!(tokens[*at].token, Token::Whitespace(_)))
         .collect();
-    let is = |tokens: &[TokenWithSpan], place: usize, word: &str| {
-        let token = solid.get(place).map(|at| &tokens[*at].token);
+    let is = |tokens: &[TokenWithSpan], index: usize, word: &str| {
+        let token = significant.get(index).map(|at| &tokens[*at].token);
         matches!(token, Some(Token::Word(w)) if w.quote_style.is_none() && w.value.eq_ignore_ascii_case(word))
     };
-    for place in 0..solid.len() {
-        if !is(tokens, place, "TIMESTAMP") {
+    for index in 0..significant.len() {
+        if !is(tokens, index, "TIMESTAMP") {
             continue;
         }
-        let has_precision = solid
-            .get(place + 1)
+        let has_precision = significant
+            .get(index + 1)
             .is_some_and(|at| tokens[*at].token == Token::LParen);
-        let zone = place + if has_precision { 4 } else { 1 };
+        let zone = index + if has_precision { 4 } else { 1 };
         let words = ["WITH", "LOCAL", "TIME", "ZONE"];
         if !words
             .iter()
@@ -27,8 +27,8 @@ pub(super) fn rewrite(tokens: &mut [TokenWithSpan]) {
         {
             continue;
         }
-        tokens[solid[place]].token = Token::make_word("TIMESTAMP_LTZ", None);
-        for at in &solid[zone..zone + words.len()] {
+        tokens[significant[index]].token = Token::make_word("TIMESTAMP_LTZ", None);
+        for at in &significant[zone..zone + words.len()] {
             tokens[*at].token = Token::Whitespace(Whitespace::Space);
         }
     }

@@ -1,4 +1,4 @@
-//! Flink's syntax that the parser does not know. It complains of some word behind it; the true reason is the feature.
+//! Recognises Flink syntax that the parser lacks, so that the error names the unsupported feature instead of a later token.
 
 use super::dialect::FlinkDialect;
 use crate::error::{PlanError, Pos};
@@ -17,7 +17,7 @@ fn is(token: &Token, word: &str) -> bool {
     }
 }
 
-/// The refusal of the first such feature between the start of a statement and the place where the parser gave up on it.
+/// The error for the first such feature between the start of a statement and the position where the parser gave up on it.
 pub(super) fn before(text: &str, start: Pos, error: PlanError) -> PlanError {
     let dialect = FlinkDialect::default();
     let Ok(tokens) = Tokenizer::new(&dialect, text).tokenize_with_location() else {
