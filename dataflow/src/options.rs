@@ -1,4 +1,4 @@
-//! The WITH clause of a table, checked: unknown options are refused with the nearest known one. Pure.
+//! Validated access to the WITH clause of a table. An unknown option is rejected with the most similar known one. Pure.
 
 use crate::connector::ConnectorError;
 use crate::dead_letter::DEAD_LETTER_TABLE;
@@ -6,14 +6,14 @@ use crate::graph::{SCAN_PARALLELISM, SINK_PARALLELISM, TableSpec};
 use holdfast_common::config::ConfigValue;
 
 /// Options that the planner reads.
-const OF_ALL_TABLES: [&str; 4] = ["connector", DEAD_LETTER_TABLE, SCAN_PARALLELISM, SINK_PARALLELISM];
+const COMMON_KEYS: [&str; 4] = ["connector", DEAD_LETTER_TABLE, SCAN_PARALLELISM, SINK_PARALLELISM];
 
 /// A table's options.
 pub struct Options<'a> {
     table: &'a TableSpec,
-    /// What stands before every key that is asked for.
+    /// The prefix of every key that is looked up.
     prefix: &'a str,
-    /// A format whose options are asked for, and the one that has them in its place.
+    /// The name of a format whose options are looked up, and the name that replaces it in the keys.
     alias: Option<(&'static str, &'static str)>,
 }
 
@@ -23,7 +23,7 @@ impl<'a> Options<'a> {
         for key in table
             .options
             .keys()
-            .filter(|key| !OF_ALL_TABLES.contains(&key.as_str()))
+            .filter(|key| !COMMON_KEYS.contains(&key.as_str()))
         {
             if known.iter().any(|k| k.as_ref() == key) {
                 continue;
@@ -53,9 +53,9 @@ impl<'a> Options<'a> {
     }
 
     /// For a format that has the options of another under its own name: `json.x` then means `debezium-json.x`.
-    pub fn with_alias(&self, asked: &'static str, own: &'static str) -> Self {
+    pub fn with_alias(&self, requested: &'static str, own: &'static str) -> Self {
         Self {
-            alias: Some((asked, own)),
+            alias: Some((requested, own)),
             ..*self
         }
     }
@@ -64,7 +64,7 @@ impl<'a> Options<'a> {
     pub fn key(&self, key: &str) -> String {
         match self
             .alias
-            .and_then(|(asked, own)| Some((own, key.strip_prefix(asked)?)))
+            .and_then(|(requested, own)| Some((own, key.strip_prefix(requested)?)))
         {
             Some((own, rest)) => format!("{}{own}{rest}", self.prefix),
             None => format!("{}{key}", self.prefix),
@@ -95,12 +95,12 @@ impl<'a> Options<'a> {
         self.table.options.get(&self.key(key)).map(String::as_str)
     }
 
-    /// An option that must be there.
-    pub fn required(&self, key: &str, meaning: &str) -> Result<&'a str, ConnectorError> {
+    /// A required option. `description` tells the user what to set.
+    pub fn required(&self, key: &str, description: &str) -> Result<&'a str, ConnectorError> {
         match self.text(key).map(str::trim) {
             Some(text) if !text.is_empty() => Ok(text),
             _ => Err(ConnectorError::Definition(format!(
-                "table '{}': connector '{}' needs the option '{}': {meaning}",
+                "table '{}': connector '{}' needs the option '{}': {description}",
                 self.table.name,
                 self.table.connector,
                 self.key(key)
@@ -134,7 +134,7 @@ impl<'a> Options<'a> {
             .ok_or_else(|| self.invalid(key, &format!("is not one of {}", values.join(", "))))
     }
 
-    /// The error for an option whose value does not do.
+    /// The error for an option whose value is invalid.
     pub fn invalid(&self, key: &str, reason: &str) -> ConnectorError {
         ConnectorError::Definition(format!(
             "table '{}': option '{}' = '{}' {reason}",
@@ -144,17 +144,17 @@ impl<'a> Options<'a> {
         ))
     }
 
-    /// The error for a column that the connector cannot do.
+    /// The error for a column that the connector does not support.
     pub fn invalid_column(&self, column: &str, reason: &str) -> ConnectorError {
         ConnectorError::Definition(format!("table '{}': column '{column}' {reason}", self.table.name))
     }
 }
 
-/// The name most like `key`, if any is at all like it.
+/// The name that is most similar to `key`, if any is similar enough.
 pub fn nearest<'n>(key: &str, names: impl Iterator<Item = &'n str>) -> Option<&'n str> {
     names
         .map(|name| (strsim::normalized_damerau_levenshtein(key, name), name))
-        .filter(|(likeness, _)| *likeness > 0.5)
+        .filter(|(similarity, _)| *similarity > 0.5)
         .max_by(|a, b| a.0.total_cmp(&b.0))
         .map(|(_, name)| name)
 }

@@ -1,8 +1,7 @@
-//! What holds of any text that a decoder is shown. A module of the connectors, whose decoders are private, with their feature
-//! `fuzz`.
+//! Fuzz targets for the CSV and JSON decoders: properties that hold for any input. `fuzz/` runs them.
 //!
-//! The first two characters choose the table: its options, its columns, and the places where the text is cut.
-#![allow(missing_docs, clippy::unwrap_used)]
+//! The first two bytes choose the table's options, its columns, and the window size.
+#![allow(clippy::unwrap_used)]
 
 use crate::{DecodeWarning, FileCodec, LineBatch, ParseFailure, TextCodec, TextColumn, TextStyle};
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
@@ -79,11 +78,11 @@ fn table(format: &str, options: &[&[(&str, &str)]], flags: u8, choice: u8) -> Ta
     }
 }
 
-/// What a file holds, and what people are told of it.
+/// A file's rows and warnings.
 #[derive(Debug, PartialEq)]
 struct Read {
     rows: Vec<Vec<Option<String>>>,
-    told: Vec<DecodeWarning>,
+    reported: Vec<DecodeWarning>,
     bad: u64,
 }
 
@@ -100,9 +99,9 @@ fn read(table: &TableSpec, text: &[u8], step: usize, singly: bool) -> Result<Rea
     };
     decoder.set_layout(&begins.layout);
     if singly {
-        decoder.read_singly();
+        decoder.disable_bulk_decoding();
     }
-    let (mut start, mut line, mut told) = (begins.before.bytes, 1 + begins.before.lines, begins.warnings);
+    let (mut start, mut line, mut reported) = (begins.before.bytes, 1 + begins.before.lines, begins.warnings);
     end = end.max(start);
     loop {
         let decoded = decoder.decode(&text[start..end], end == text.len(), line, usize::MAX)?;
@@ -115,11 +114,11 @@ fn read(table: &TableSpec, text: &[u8], step: usize, singly: bool) -> Result<Rea
     }
     let lines = text.iter().filter(|byte| **byte == b'\n').count() as u64;
     assert!(line == 1 + lines || line == 2 + lines, "line {line} of {lines}");
-    told.extend(decoder.take_warnings());
+    reported.extend(decoder.take_warnings());
     let (batch, bad) = decoder.flush().unwrap();
     Ok(Read {
         rows: texts(&batch),
-        told,
+        reported,
         bad,
     })
 }
@@ -152,8 +151,8 @@ fn texts(batch: &RecordBatch) -> Vec<Vec<Option<String>>> {
     (0..batch.num_rows()).map(row).collect()
 }
 
-/// Several readers share a file: each reads from the first record behind its cut, which is one of the whole file's, too.
-fn check_pieces(table: &TableSpec, text: &[u8], at: usize) {
+/// Two readers share a file: the boundary that the second finds is a record boundary of the whole file too.
+fn check_splits(table: &TableSpec, text: &[u8], at: usize) {
     let format = format(table);
     let decoder = format.decoder(&table.schema, &[]);
     let Ok(Some(begins)) = decoder.parse_header(text, true) else {
@@ -167,34 +166,34 @@ fn check_pieces(table: &TableSpec, text: &[u8], at: usize) {
     let Some(length) = cut.feed(&text[at..]).or_else(|| cut.finish(true)) else {
         return;
     };
-    let behind = at + usize::try_from(length).unwrap();
-    let rows = |piece: &[u8], at_end| {
+    let following = at + usize::try_from(length).unwrap();
+    let rows = |split: &[u8], at_end| {
         let mut decoder = format.decoder(&table.schema, &[]);
         decoder.set_layout(&begins.layout);
-        let decoded = decoder.decode(piece, at_end, 1, usize::MAX).ok()?;
+        let decoded = decoder.decode(split, at_end, 1, usize::MAX).ok()?;
         Some((decoded.bytes, texts(&decoder.flush().unwrap().0)))
     };
     let Some((_, whole)) = rows(&text[begins.before.bytes..], true) else {
         return;
     };
-    let (first, mut both) = rows(&text[begins.before.bytes..behind], true).unwrap();
+    let (first, mut both) = rows(&text[begins.before.bytes..following], true).unwrap();
     assert_eq!(
         begins.before.bytes + first,
-        behind,
-        "the first piece ends with a record"
+        following,
+        "the first split ends with a record"
     );
-    both.extend(rows(&text[behind..], true).unwrap().1);
-    assert_eq!(whole, both, "cut at {at}, where a record begins at {behind}");
+    both.extend(rows(&text[following..], true).unwrap().1);
+    assert_eq!(whole, both, "cut at {at}, where a record begins at {following}");
 }
 
-/// Reads the same rows wherever the text is cut, and a few at a time; what is written of them reads back.
+/// Any window size gives the same rows, and the rows survive a round trip through the encoder.
 fn check(table: &TableSpec, text: &[u8], step: usize) {
-    // An error shows no more of the text than there was.
+    // An error's text depends on the window, so only its line is compared.
     let read_by = |step, singly| read(table, text, step, singly).map_err(|e| e.line);
     let whole = read_by(text.len().max(1), false);
     assert_eq!(whole, read_by(step, false), "cut every {step} bytes");
     assert_eq!(whole, read_by(text.len().max(1), true), "record by record");
-    check_pieces(table, text, step * 5);
+    check_splits(table, text, step * 5);
     // As a message, which has no head. What follows the first record is read as in a file.
     let mut decoder = format(table).decoder(&table.schema, &[]);
     if decoder.decode(text, true, 1, usize::MAX).is_err() {
@@ -224,6 +223,7 @@ fn check(table: &TableSpec, text: &[u8], step: usize) {
     assert_eq!(plain(texts(&batch)), plain(again.rows), "written as {shown:?}");
 }
 
+/// Checks the CSV decoder and encoder.
 pub fn csv(input: &[u8]) {
     if let [flags, choice, text @ ..] = input {
         // Flink's option drops a row that is written without it.
@@ -232,6 +232,7 @@ pub fn csv(input: &[u8]) {
     }
 }
 
+/// Checks the JSON decoder and encoder.
 pub fn json(input: &[u8]) {
     if let [flags, choice, text @ ..] = input {
         let table = table("json", &JSON, *flags, *choice);

@@ -29,11 +29,10 @@ pub use builder::batch::check_schema;
 pub use builder::column::sql_name;
 pub use builder::warning::DecodeWarning;
 pub use conform::{MissingField, missing_fields};
-pub use error::MetadataError;
+pub use error::{AvroInputError, ConversionError, DecodeError, FileError, MetadataError, SchemaError};
 pub use file::FileCodec;
 pub use file::binary::{
-    BinaryCodec, BinaryEncoder, EncoderFactory, FileError, OpenedFile, RowChunk, Selection, corrupt_file,
-    identify, preview_file,
+    BinaryCodec, BinaryEncoder, EncoderFactory, OpenedFile, RowChunk, Selection, identify, preview_file,
 };
 pub use file::boundary::BoundaryFinder;
 pub use file::detect::{FileEncoding, HEAD_BYTES, UnsupportedContent, detect_encoding};

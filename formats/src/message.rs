@@ -3,7 +3,8 @@
 //! No call blocks. While a schema is fetched from a registry or registered there, `ready` returns `false`, and the [`Wake`]
 //! is called when the request has finished.
 
-use crate::builder::batch::{Columns, check_schema};
+use crate::builder::batch::{RowBatchBuilder, check_schema};
+use crate::error::DecodeError;
 use crate::format::Medium;
 use crate::registry::{AnyDecoder, AnyWriter, select};
 use crate::{DecodeWarning, MetadataError};
@@ -50,14 +51,14 @@ pub(crate) trait DecodeMessage {
     }
 
     /// Appends a message's rows. After an error, the caller truncates the builder.
-    fn decode_message(&mut self, message: &[u8]) -> Result<(), String>;
+    fn decode_message(&mut self, message: &[u8]) -> Result<(), DecodeError>;
 
     /// Appends the rows of a null message.
-    fn decode_null(&mut self) -> Result<(), String> {
+    fn decode_null(&mut self) -> Result<(), DecodeError> {
         Ok(())
     }
 
-    fn builder(&mut self) -> &mut Columns;
+    fn builder(&mut self) -> &mut RowBatchBuilder;
 
     /// The number of rows that [`Self::flush`] would return.
     fn rows(&self) -> usize;
@@ -197,16 +198,17 @@ impl MessageDecoder {
     /// Decodes a message and returns its number of rows. A null message has none, except in `raw`. A message that fails adds
     /// no row.
     #[inline]
-    pub fn decode(&mut self, message: Option<&[u8]>) -> Result<usize, String> {
+    pub fn decode(&mut self, message: Option<&[u8]>) -> Result<usize, DecodeError> {
         let rows_before = self.rows();
         let records_before = self.decoder.builder().rows();
         let result = match message {
             Some(message) => self.decoder.decode_message(message),
             None => self.decoder.decode_null(),
         };
-        if let Err(reason) = result {
+        if let Err(error) = result {
             self.decoder.builder().truncate(records_before);
-            return Err(self.option_names.qualify(&reason));
+            let message = self.option_names.qualify(&error.to_string());
+            return Err(error.explained(message));
         }
         Ok(self.rows() - rows_before)
     }

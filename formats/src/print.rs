@@ -12,11 +12,13 @@ use arrow::datatypes::{
 use arrow::record_batch::RecordBatch;
 use base64::Engine as _;
 use holdfast_dataflow::connector::ConnectorError;
+use holdfast_dataflow::text::decimal::write_decimal;
+use holdfast_dataflow::text::float::{TieRounding, write_float};
 use holdfast_dataflow::text::time;
 use std::io::Write as _;
 use std::ops::Range;
 
-/// Where texts differ.
+/// The variant of the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TextStyle {
     /// Timestamps with a space, bytes in base64.
@@ -30,18 +32,18 @@ pub enum TextStyle {
 
 /// One column of a batch, ready to be written.
 pub struct TextColumn<'a> {
-    pub(crate) values: Values<'a>,
+    pub(crate) values: ArrayValues<'a>,
     nulls: Option<&'a NullBuffer>,
 }
 
 /// The columns within a nested one. Arrays and maps have the offsets of their rows' members.
-pub(crate) enum Inner<'a> {
+pub(crate) enum NestedColumns<'a> {
     Row(&'a Fields, Vec<TextColumn<'a>>),
     Array(&'a [i32], TextColumn<'a>),
     Map(&'a [i32], TextColumn<'a>, TextColumn<'a>),
 }
 
-impl<'a> Inner<'a> {
+impl<'a> NestedColumns<'a> {
     fn new(array: &'a ArrayRef) -> Result<Self, ConnectorError> {
         if let Some(list) = array.as_list_opt::<i32>() {
             return Ok(Self::Array(list.value_offsets(), TextColumn::new(list.values())?));
@@ -55,8 +57,8 @@ impl<'a> Inner<'a> {
         Ok(Self::Row(row.fields(), columns.collect::<Result<_, _>>()?))
     }
 
-    /// The places of a row's fields, elements or entries.
-    pub(crate) fn places(&self, row: usize) -> Range<usize> {
+    /// The indexes of a row's fields, elements or entries.
+    pub(crate) fn positions(&self, row: usize) -> Range<usize> {
         match self {
             Self::Row(fields, _) => 0..fields.len(),
             Self::Array(offsets, _) | Self::Map(offsets, ..) => {
@@ -71,17 +73,17 @@ impl<'a> Inner<'a> {
             true => out.extend_from_slice(null),
             false => column.write(out, row, style),
         };
-        for (count, place) in self.places(row).enumerate() {
+        for (count, position) in self.positions(row).enumerate() {
             if count > 0 {
                 out.extend_from_slice(between);
             }
             match self {
-                Self::Row(_, columns) => member(out, &columns[place], row),
-                Self::Array(_, elements) => member(out, elements, place),
+                Self::Row(_, columns) => member(out, &columns[position], row),
+                Self::Array(_, elements) => member(out, elements, position),
                 Self::Map(_, keys, values) => {
-                    member(out, keys, place);
+                    member(out, keys, position);
                     out.push(b'=');
-                    member(out, values, place);
+                    member(out, values, position);
                 }
             }
         }
@@ -107,7 +109,7 @@ impl<'a> Inner<'a> {
     }
 }
 
-pub(crate) enum Values<'a> {
+pub(crate) enum ArrayValues<'a> {
     Bool(&'a BooleanArray),
     I8(&'a PrimitiveArray<Int8Type>),
     I16(&'a PrimitiveArray<Int16Type>),
@@ -122,13 +124,13 @@ pub(crate) enum Values<'a> {
     Time32(&'a [i32], TimeUnit),
     Time64(&'a [i64], TimeUnit),
     Timestamp(&'a [i64], TimeUnit, bool),
-    Nested(Box<Inner<'a>>),
+    Nested(Box<NestedColumns<'a>>),
 }
 
 /// How a value is quoted in JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// Numbers and booleans stand bare.
+pub(crate) enum JsonQuoting {
+    /// Numbers and booleans are not quoted.
     Bare,
     /// Text that may need escapes.
     Text,
@@ -141,31 +143,39 @@ impl<'a> TextColumn<'a> {
     pub fn new(array: &'a ArrayRef) -> Result<Self, ConnectorError> {
         use DataType as D;
         let values = match array.data_type() {
-            D::Boolean => Values::Bool(array.as_boolean()),
-            D::Int8 => Values::I8(array.as_primitive()),
-            D::Int16 => Values::I16(array.as_primitive()),
-            D::Int32 => Values::I32(array.as_primitive()),
-            D::Int64 => Values::I64(array.as_primitive()),
-            D::Float32 => Values::F32(array.as_primitive()),
-            D::Float64 => Values::F64(array.as_primitive()),
+            D::Boolean => ArrayValues::Bool(array.as_boolean()),
+            D::Int8 => ArrayValues::I8(array.as_primitive()),
+            D::Int16 => ArrayValues::I16(array.as_primitive()),
+            D::Int32 => ArrayValues::I32(array.as_primitive()),
+            D::Int64 => ArrayValues::I64(array.as_primitive()),
+            D::Float32 => ArrayValues::F32(array.as_primitive()),
+            D::Float64 => ArrayValues::F64(array.as_primitive()),
             D::Decimal128(_, scale) => {
-                Values::Decimal(array.as_primitive(), u32::try_from(*scale).unwrap_or(0))
+                ArrayValues::Decimal(array.as_primitive(), u32::try_from(*scale).unwrap_or(0))
             }
-            D::Utf8 => Values::Text(array.as_string()),
-            D::Binary => Values::Bytes(array.as_binary()),
-            D::Date32 => Values::Date(array.as_primitive()),
-            D::Time32(TimeUnit::Second) => Values::Time32(
+            D::Utf8 => ArrayValues::Text(array.as_string()),
+            D::Binary => ArrayValues::Bytes(array.as_binary()),
+            D::Date32 => ArrayValues::Date(array.as_primitive()),
+            D::Time32(TimeUnit::Second) => ArrayValues::Time32(
                 array.as_primitive::<Time32SecondType>().values(),
                 TimeUnit::Second,
             ),
-            D::Time32(unit) => Values::Time32(array.as_primitive::<Time32MillisecondType>().values(), *unit),
-            D::Time64(TimeUnit::Microsecond) => Values::Time64(
+            D::Time32(unit) => {
+                ArrayValues::Time32(array.as_primitive::<Time32MillisecondType>().values(), *unit)
+            }
+            D::Time64(TimeUnit::Microsecond) => ArrayValues::Time64(
                 array.as_primitive::<Time64MicrosecondType>().values(),
                 TimeUnit::Microsecond,
             ),
-            D::Time64(unit) => Values::Time64(array.as_primitive::<Time64NanosecondType>().values(), *unit),
-            D::Timestamp(unit, zone) => Values::Timestamp(timestamps(array, *unit), *unit, zone.is_some()),
-            D::Struct(_) | D::List(_) | D::Map(..) => Values::Nested(Box::new(Inner::new(array)?)),
+            D::Time64(unit) => {
+                ArrayValues::Time64(array.as_primitive::<Time64NanosecondType>().values(), *unit)
+            }
+            D::Timestamp(unit, zone) => {
+                ArrayValues::Timestamp(timestamps(array, *unit), *unit, zone.is_some())
+            }
+            D::Struct(_) | D::List(_) | D::Map(..) => {
+                ArrayValues::Nested(Box::new(NestedColumns::new(array)?))
+            }
             other => {
                 return Err(ConnectorError::Definition(format!(
                     "columns of type {other} cannot be written as text"
@@ -188,35 +198,35 @@ impl<'a> TextColumn<'a> {
         rows.columns().iter().map(Self::new).collect()
     }
 
-    pub(crate) fn inner(&self) -> Option<&Inner<'a>> {
+    pub(crate) fn inner(&self) -> Option<&NestedColumns<'a>> {
         match &self.values {
-            Values::Nested(inner) => Some(inner),
+            ArrayValues::Nested(inner) => Some(inner),
             _ => None,
         }
     }
 
     /// How JSON quotes the value.
-    pub(crate) fn kind(&self, row: usize) -> Kind {
+    pub(crate) fn kind(&self, row: usize) -> JsonQuoting {
         match &self.values {
-            Values::Text(_) | Values::Nested(_) => Kind::Text,
-            Values::F32(a) if !a.value(row).is_finite() => Kind::PlainText,
-            Values::F64(a) if !a.value(row).is_finite() => Kind::PlainText,
-            Values::Bool(_)
-            | Values::I8(_)
-            | Values::I16(_)
-            | Values::I32(_)
-            | Values::I64(_)
-            | Values::F32(_)
-            | Values::F64(_)
-            | Values::Decimal(..) => Kind::Bare,
-            _ => Kind::PlainText,
+            ArrayValues::Text(_) | ArrayValues::Nested(_) => JsonQuoting::Text,
+            ArrayValues::F32(a) if !a.value(row).is_finite() => JsonQuoting::PlainText,
+            ArrayValues::F64(a) if !a.value(row).is_finite() => JsonQuoting::PlainText,
+            ArrayValues::Bool(_)
+            | ArrayValues::I8(_)
+            | ArrayValues::I16(_)
+            | ArrayValues::I32(_)
+            | ArrayValues::I64(_)
+            | ArrayValues::F32(_)
+            | ArrayValues::F64(_)
+            | ArrayValues::Decimal(..) => JsonQuoting::Bare,
+            _ => JsonQuoting::PlainText,
         }
     }
 
     /// The text itself, for string columns.
     pub fn str(&self, row: usize) -> Option<&'a str> {
         match &self.values {
-            Values::Text(array) => Some(array.value(row)),
+            ArrayValues::Text(array) => Some(array.value(row)),
             _ => None,
         }
     }
@@ -224,21 +234,21 @@ impl<'a> TextColumn<'a> {
     /// Appends a value that is not NULL.
     pub fn write(&self, out: &mut Vec<u8>, row: usize, style: TextStyle) {
         match &self.values {
-            Values::Bool(a) => out.extend_from_slice(if a.value(row) { b"true" } else { b"false" }),
-            Values::I8(a) => write_integer(out, i64::from(a.value(row))),
-            Values::I16(a) => write_integer(out, i64::from(a.value(row))),
-            Values::I32(a) => write_integer(out, i64::from(a.value(row))),
-            Values::I64(a) => write_integer(out, a.value(row)),
-            Values::F32(a) => write_float(out, a.value(row)),
-            Values::F64(a) => write_float(out, a.value(row)),
-            Values::Decimal(a, scale) => write_decimal(out, a.value(row), *scale),
-            Values::Text(a) => out.extend_from_slice(a.value(row).as_bytes()),
-            Values::Bytes(a) => write_bytes(out, a.value(row), style),
-            Values::Date(a) => time::write_date(out, i64::from(a.value(row))),
-            Values::Time32(v, unit) => write_time(out, i64::from(v[row]), *unit, style),
-            Values::Time64(v, unit) => write_time(out, v[row], *unit, style),
-            Values::Timestamp(v, unit, zoned) => write_timestamp(out, v[row], *unit, *zoned, style),
-            Values::Nested(inner) => inner.write(out, row, style),
+            ArrayValues::Bool(a) => out.extend_from_slice(if a.value(row) { b"true" } else { b"false" }),
+            ArrayValues::I8(a) => write_integer(out, i64::from(a.value(row))),
+            ArrayValues::I16(a) => write_integer(out, i64::from(a.value(row))),
+            ArrayValues::I32(a) => write_integer(out, i64::from(a.value(row))),
+            ArrayValues::I64(a) => write_integer(out, a.value(row)),
+            ArrayValues::F32(a) => write_float(out, a.value(row), TieRounding::Dragonbox),
+            ArrayValues::F64(a) => write_float(out, a.value(row), TieRounding::Dragonbox),
+            ArrayValues::Decimal(a, scale) => write_decimal(out, a.value(row), *scale),
+            ArrayValues::Text(a) => out.extend_from_slice(a.value(row).as_bytes()),
+            ArrayValues::Bytes(a) => write_bytes(out, a.value(row), style),
+            ArrayValues::Date(a) => time::write_date(out, i64::from(a.value(row))),
+            ArrayValues::Time32(v, unit) => write_time(out, i64::from(v[row]), *unit, style),
+            ArrayValues::Time64(v, unit) => write_time(out, v[row], *unit, style),
+            ArrayValues::Timestamp(v, unit, zoned) => write_timestamp(out, v[row], *unit, *zoned, style),
+            ArrayValues::Nested(inner) => inner.write(out, row, style),
         }
     }
 }
@@ -255,47 +265,6 @@ fn timestamps(array: &ArrayRef, unit: TimeUnit) -> &[i64] {
 fn write_integer(out: &mut Vec<u8>, value: i64) {
     let mut buffer = [0u8; lexical_core::BUFFER_SIZE];
     out.extend_from_slice(lexical_core::write(value, &mut buffer));
-}
-
-/// Java writes plain digits from 1e-3 up to 1e7, and `1.0E7` beyond.
-pub(crate) fn write_float<F: lexical_core::ToLexical + std::fmt::LowerExp + Into<f64>>(
-    out: &mut Vec<u8>,
-    value: F,
-) {
-    let wide: f64 = value.into();
-    if (1e-3..1e7).contains(&wide.abs()) {
-        let mut buffer = [0u8; lexical_core::BUFFER_SIZE];
-        return out.extend_from_slice(lexical_core::write(value, &mut buffer));
-    }
-    if wide.is_nan() {
-        return out.extend_from_slice(b"NaN");
-    }
-    if wide == 0.0 || wide.is_infinite() {
-        if wide.is_sign_negative() {
-            out.push(b'-');
-        }
-        return out.extend_from_slice(if wide == 0.0 { b"0.0" } else { b"Infinity" });
-    }
-    let scientific = format!("{value:e}");
-    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
-    let fraction = if mantissa.contains('.') { "" } else { ".0" };
-    let _ = write!(out, "{mantissa}{fraction}E{exponent}");
-}
-
-fn write_decimal(out: &mut Vec<u8>, value: i128, scale: u32) {
-    let mut buffer = [0u8; lexical_core::BUFFER_SIZE];
-    let digits = lexical_core::write(value.unsigned_abs(), &mut buffer);
-    let scale = scale as usize;
-    let (whole, fraction) = digits.split_at(digits.len().saturating_sub(scale));
-    if value < 0 {
-        out.push(b'-');
-    }
-    out.extend_from_slice(if whole.is_empty() { b"0" } else { whole });
-    if scale > 0 {
-        out.push(b'.');
-        out.resize(out.len() + scale - fraction.len(), b'0');
-        out.extend_from_slice(fraction);
-    }
 }
 
 fn write_bytes(out: &mut Vec<u8>, value: &[u8], style: TextStyle) {
@@ -350,7 +319,7 @@ mod tests {
 
     fn float(value: f64) -> String {
         let mut out = Vec::new();
-        write_float(&mut out, value);
+        write_float(&mut out, value, TieRounding::Dragonbox);
         String::from_utf8(out).unwrap()
     }
 

@@ -3,7 +3,8 @@
 //! Files are decoded and encoded in blocks, through trait objects. Messages are handled one at a time, so the registry
 //! generates an enum of all message decoders and one of all message writers: no row costs a dynamic call.
 
-use crate::builder::batch::Columns;
+use crate::builder::batch::RowBatchBuilder;
+use crate::error::DecodeError;
 use crate::format::{Format, Medium};
 use crate::message::{DecodeMessage, WriteMessage};
 use crate::{avro, cdc, csv, json, parquet, raw};
@@ -29,17 +30,17 @@ macro_rules! registry {
             }
 
             #[inline]
-            fn decode_message(&mut self, message: &[u8]) -> Result<(), String> {
+            fn decode_message(&mut self, message: &[u8]) -> Result<(), DecodeError> {
                 match self { $($(Self::$variant(decoder) => decoder.decode_message(message),)?)* }
             }
 
             #[inline]
-            fn decode_null(&mut self) -> Result<(), String> {
+            fn decode_null(&mut self) -> Result<(), DecodeError> {
                 match self { $($(Self::$variant(decoder) => decoder.decode_null(),)?)* }
             }
 
             #[inline]
-            fn builder(&mut self) -> &mut Columns {
+            fn builder(&mut self) -> &mut RowBatchBuilder {
                 match self { $($(Self::$variant(decoder) => DecodeMessage::builder(decoder),)?)* }
             }
 

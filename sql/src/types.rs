@@ -29,7 +29,7 @@ pub(crate) struct SqlType {
 }
 
 /// What CHAR(n), VARCHAR(n), their binary forms, TIME(p) and TIMESTAMP(p) ask of a CAST.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Length {
     /// Cut, and filled with blanks or zero bytes.
     Fixed(u64),

@@ -346,7 +346,7 @@ fn cargo_enforces_the_layers() {
         ("holdfast-dataflow", &["tokio", "tonic"], "the graph is a value"),
         (
             "holdfast-formats",
-            &["holdfast-connectors", "holdfast-jdbc"],
+            &["holdfast-connectors", "holdfast-jdbc", "holdfast-kafka"],
             "formats are independent of the connectors that use them",
         ),
         (

@@ -56,7 +56,7 @@ fn what_is_no_text_says_what_it_is_and_what_to_do() {
             b"SQLite format 3\0",
             "x.csv is an SQLite database: export its tables as CSV",
         ),
-        (&[0; 100], "x.csv is no text but binary data"),
+        (&[0; 100], "x.csv is binary data, not text"),
     ] {
         let dir = TempDir::new().unwrap();
         std::fs::write(dir.path().join("x.csv"), bytes).unwrap();

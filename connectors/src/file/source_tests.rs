@@ -71,7 +71,7 @@ fn bad_rows_fail_with_their_place_or_are_counted() {
     let error = drain(&mut *world.open(&source(&path, &[]), (0, 1), &[]).unwrap(), 1).unwrap_err();
     let text = error.to_string();
     assert!(
-        text.contains("x.csv, line 4: column 'id': 'three' is no BIGINT"),
+        text.contains("x.csv, line 4: column 'id': 'three' is not a valid BIGINT"),
         "{text}"
     );
     let lenient = source(&path, &[("csv.ignore-parse-errors", "true")]);
@@ -96,7 +96,7 @@ fn missing_files_and_what_is_no_text_are_named() {
     let mut reader = world.open(&source(dir.path(), &[]), (0, 1), &[]).unwrap();
     let error = drain(&mut *reader, 10).unwrap_err().to_string();
     assert!(
-        error.contains("x.csv is compressed with xz: unpack it with"),
+        error.contains("x.csv is compressed with xz: decompress it with"),
         "{error}"
     );
 }

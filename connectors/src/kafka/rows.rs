@@ -103,7 +103,10 @@ impl Rows {
         let deletes = self.layout.changelog == Changelog::Upsert && record.value.is_none();
         let values = match deletes {
             true => 1,
-            false => self.value.decode(record.value).map_err(ConnectorError::Data)?,
+            false => self
+                .value
+                .decode(record.value)
+                .map_err(|error| ConnectorError::Data(error.to_string()))?,
         };
         if self.has_values_only() || values == 0 {
             self.offsets.extend(std::iter::repeat_n(record.offset, values));

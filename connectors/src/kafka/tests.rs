@@ -117,7 +117,7 @@ fn wrong_tables_are_refused_with_the_reason() {
         ),
         (
             spec("value.format=debezium-json|value.debezium-json.schema-include=true"),
-            "'value.debezium-json.schema-include' = 'true' is for reading",
+            "'value.debezium-json.schema-include' = 'true' is not supported for sinks",
         ),
         (
             of_debezium("value.source.tabel"),

@@ -1,4 +1,5 @@
-//! Dates, times and timestamps as text, in the proleptic Gregorian calendar without zones. Pure.
+//! The canonical, fixed-width forms of dates, times and timestamps, in the
+//! proleptic Gregorian calendar without zones. Pure.
 
 use arrow::datatypes::TimeUnit;
 
@@ -6,7 +7,7 @@ use arrow::datatypes::TimeUnit;
 pub const SECONDS_PER_DAY: i64 = 86_400;
 const NANOS_PER_SECOND: u32 = 1_000_000_000;
 
-/// What stands between date and time.
+/// The character between date and time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Separator {
     /// `2013-01-01 05:15:00`
@@ -60,7 +61,7 @@ pub fn digits(text: &[u8]) -> Option<u32> {
     })
 }
 
-fn days_in_month(year: u32, month: u32) -> u32 {
+pub(super) fn days_in_month(year: u32, month: u32) -> u32 {
     match month {
         2 if year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400)) => 29,
         2 => 28,
@@ -81,7 +82,12 @@ pub fn parse_date(text: &[u8]) -> Option<i64> {
 /// Days since the epoch of year, month and day in digits.
 #[inline]
 pub fn date_of(year: &[u8], month: &[u8], day: &[u8]) -> Option<i64> {
-    let (year, month, day) = (digits(year)?, digits(month)?, digits(day)?);
+    checked_days(digits(year)?, digits(month)?, digits(day)?)
+}
+
+/// Days since the epoch, if the calendar has such a day.
+#[inline]
+pub(super) fn checked_days(year: u32, month: u32, day: u32) -> Option<i64> {
     let valid = (1..=12).contains(&month) && day >= 1 && day <= days_in_month(year, month);
     valid.then(|| days_from_civil(i64::from(year), month, day))
 }
@@ -107,7 +113,7 @@ pub fn parse_time(text: &[u8]) -> Option<(u32, u32)> {
     Some((hour * 3600 + minute * 60 + second, nanos))
 }
 
-/// As [`parse_time`], also without seconds: what Java writes of a time that has none.
+/// As [`parse_time`], also without seconds: Java omits them when they are zero.
 pub fn parse_short_time(text: &[u8]) -> Option<(u32, u32)> {
     let &[_, _, b':', _, _] = text else {
         return parse_time(text);
@@ -153,7 +159,7 @@ pub fn per_second(unit: TimeUnit) -> i64 {
     }
 }
 
-/// A point in time in a unit; finer digits are cut off. `None` if it does not fit 64 bits.
+/// A point in time in a unit; finer digits are truncated. `None` if it does not fit 64 bits.
 #[inline]
 pub fn to_unit(seconds: i64, nanos: u32, unit: TimeUnit) -> Option<i64> {
     let per_second = per_second(unit);
@@ -205,14 +211,38 @@ pub fn write_date(out: &mut Vec<u8>, days: i64) {
     push_digits::<2>(out, day);
 }
 
-/// Writes `HH:mm:ss[.f]` without trailing zeros.
+/// Writes `yyyy-MM-dd` as `CAST` does: a year outside 0000 to 9999 has a sign and at least four digits.
+pub fn write_iso_date(out: &mut Vec<u8>, days: i64) {
+    match civil_from_days(days) {
+        (0..=9999, ..) => write_date(out, days),
+        (year, month, day) => out.extend_from_slice(format!("{year:+05}-{month:02}-{day:02}").as_bytes()),
+    }
+}
+
 #[inline]
-pub fn write_time(out: &mut Vec<u8>, seconds_of_day: u32, nanos: u32) {
+fn write_clock(out: &mut Vec<u8>, seconds_of_day: u32) {
     push_digits::<2>(out, seconds_of_day / 3600);
     out.push(b':');
     push_digits::<2>(out, seconds_of_day / 60 % 60);
     out.push(b':');
     push_digits::<2>(out, seconds_of_day % 60);
+}
+
+/// Writes `HH:mm:ss[.f]` with exactly `precision` digits after the point.
+pub fn write_time_with_precision(out: &mut Vec<u8>, seconds_of_day: u32, nanos: u32, precision: usize) {
+    write_clock(out, seconds_of_day);
+    if precision > 0 {
+        out.push(b'.');
+        let end = out.len() + precision;
+        push_digits::<9>(out, nanos);
+        out.resize(end, b'0');
+    }
+}
+
+/// Writes `HH:mm:ss[.f]` without trailing zeros.
+#[inline]
+pub fn write_time(out: &mut Vec<u8>, seconds_of_day: u32, nanos: u32) {
+    write_clock(out, seconds_of_day);
     if nanos > 0 {
         out.push(b'.');
         match nanos % 1_000_000 {

@@ -1,5 +1,5 @@
-//! Advice for a text that is no value of its column's type: how to declare the column, and the expression that converts it.
-//! Pure.
+//! Advice for a text that is not a valid value of its column's type: how to declare the column, and which expression converts
+//! it. Pure.
 //!
 //! Advice never hides or changes a value. Where a spelling may mean two things, each gets its own clause that starts with
 //! "if", and where its meaning is unknown there is no expression.
@@ -15,7 +15,7 @@ pub(crate) use number::base64_number;
 
 use arrow::datatypes::DataType;
 
-/// What reads `text`, which is no value of `column`'s type.
+/// Advice for `text`, which is not a valid value of `column`'s type.
 pub(crate) fn of_value(column: &str, data_type: &DataType, text: &[u8]) -> Option<String> {
     let text = std::str::from_utf8(text).ok()?.trim();
     let column = identifier(column);

@@ -1,4 +1,4 @@
-//! Advice for a text that is no number of its column's type. Pure.
+//! Advice for a text that is not a valid number of its column's type. Pure.
 
 use super::{convert, declare, literal};
 use crate::builder::column::sql_name;
@@ -6,7 +6,7 @@ use arrow::datatypes::DataType;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-/// What may stand before or after a number without changing it. A factor, as in `1.5k` or `3m`, is not among them.
+/// Units that can be removed without changing a number. Factors, as in `1.5k` or `3m`, are not included.
 const UNITS: [&str; 40] = [
     "$", "€", "£", "¥", "₹", "₽", "₩", "R$", "US$", "zł", "kr", "Fr.", "EUR", "USD", "GBP", "CHF", "JPY",
     "CNY", "INR", "CAD", "AUD", "BRL", "SEK", "NOK", "DKK", "PLN", "kg", "g", "km", "cm", "mm", "ms", "s",
@@ -36,11 +36,11 @@ pub(super) fn of_number(column: &str, data_type: &DataType, text: &str) -> Strin
     let may_mark_thousands = data_type.is_integer() && groups_thousands(unsigned, '.');
     if has_digits && is_digits(whole) && is_digits(fraction) && !may_mark_thousands {
         let fitting = fitting_type(data_type, whole.trim_start_matches('0').len(), fraction.len());
-        return format!("it has more digits than the type: {}", declare(&fitting));
+        return format!("it has more digits than the type allows: {}", declare(&fitting));
     }
     if data_type.is_integer() && has_digits && text.contains(['e', 'E']) && text.parse::<f64>().is_ok() {
         return format!(
-            "a spreadsheet may have cut digits off: write the file with whole numbers, or {}",
+            "a spreadsheet may have dropped digits: export the file with plain integers, or {}",
             declare("DOUBLE")
         );
     }
@@ -54,11 +54,11 @@ pub(super) fn of_number(column: &str, data_type: &DataType, text: &str) -> Strin
             declare("STRING")
         ),
         None if has_digits => format!(
-            "REGEXP_EXTRACT cuts a number out of a text: {}",
+            "REGEXP_EXTRACT can extract the number from a string: {}",
             declare("STRING")
         ),
         None => format!(
-            "take the line out of the file if it is no row, or {}",
+            "remove the line from the file if it is not a data row, or {}",
             declare("STRING")
         ),
     }
@@ -106,11 +106,11 @@ fn replace(expression: &str, from: &str, to: &str) -> String {
     format!("REPLACE({expression}, {}, {})", literal(from), literal(to))
 }
 
-/// A number as people write it, with a sign, a unit and marks between its digits.
+/// A formatted number, with a sign, a unit and separators.
 struct Spelling<'t> {
     /// From the first digit or mark to the last digit, without an exponent.
     digits: &'t str,
-    /// The column's text without what stands around the digits, and with an ordinary sign.
+    /// An expression for the column's text without its unit, and with an ASCII sign.
     bare: String,
     is_percent: bool,
     has_exponent: bool,
@@ -172,7 +172,7 @@ impl<'t> Spelling<'t> {
                     false => (',', comma, point),
                 };
                 Some(format!(
-                    "if the '{mark}' begins a fraction, {}; if it marks thousands, {}",
+                    "if the '{mark}' is the decimal separator, {}; if it separates thousands, {}",
                     convert(fraction),
                     convert(thousands)
                 ))

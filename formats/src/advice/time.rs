@@ -1,30 +1,33 @@
-//! Advice for a text that is no date or time. Pure.
+//! Advice for a text that is not a valid date or time. Pure.
 
 use super::{convert, declare};
-use crate::builder::lenient;
 use crate::cdc::connect::units::{self, SQL_DAYS};
 use arrow::datatypes::{DataType, TimeUnit};
 use holdfast_dataflow::text::time::{self, SECONDS_PER_DAY};
+use holdfast_dataflow::text::{Leniency, lenient, parse_date, parse_timestamp};
 
 /// For a `DATE` or `TIMESTAMP` column.
 pub(super) fn of_date(column: &str, data_type: &DataType, text: &str) -> String {
     if let Ok(count) = text.parse() {
         return of_count(column, text, count);
     }
-    let local = lenient::timestamp(text.as_bytes(), false);
-    if let Some((_, nanos)) = lenient::timestamp(text.as_bytes(), true) {
+    let local = parse_timestamp(text.as_bytes(), Leniency::Csv, false);
+    if let Some((_, nanos)) = parse_timestamp(text.as_bytes(), Leniency::Csv, true) {
         let precision = [3, 6]
             .into_iter()
             .find(|digits| nanos % 10u32.pow(9 - digits) == 0);
         let precision = precision.unwrap_or(9);
         if local.is_none() {
             return format!(
-                "it names a time zone: {}",
+                "it has a time zone: {}",
                 declare(&format!("TIMESTAMP_LTZ({precision})"))
             );
         }
         if *data_type == DataType::Date32 && text.contains(':') {
-            return format!("it has a time: {}", declare(&format!("TIMESTAMP({precision})")));
+            return format!(
+                "it includes a time of day: {}",
+                declare(&format!("TIMESTAMP({precision})"))
+            );
         }
     }
     let function = match *data_type == DataType::Date32 && !text.contains(':') {
@@ -35,18 +38,24 @@ pub(super) fn of_date(column: &str, data_type: &DataType, text: &str) -> String 
     match &patterns(text).unwrap_or_default()[..] {
         [pattern] => parse(pattern),
         [day_first, month_first] => format!(
-            "if the day stands first, {}; if the month does, {}",
+            "if the day comes first, {}; if the month comes first, {}",
             parse(day_first),
             parse(month_first)
         ),
-        _ => format!("{function} reads a text by a pattern: {}", declare("STRING")),
+        _ => format!(
+            "{function} can parse a string with a pattern: {}",
+            declare("STRING")
+        ),
     }
 }
 
 fn of_count(column: &str, text: &str, count: i64) -> String {
     let digits = text.as_bytes();
-    let starts_with_date =
-        matches!(digits.get(..2), Some(b"19" | b"20")) && digits.get(..8).and_then(lenient::date).is_some();
+    let starts_with_date = matches!(digits.get(..2), Some(b"19" | b"20"))
+        && digits
+            .get(..8)
+            .and_then(|date| parse_date(date, Leniency::Csv))
+            .is_some();
     let parse =
         |function: &str, pattern: &str| convert("STRING", &format!("{function}({column}, '{pattern}')"));
     match digits.len() {
@@ -57,7 +66,8 @@ fn of_count(column: &str, text: &str, count: i64) -> String {
     if SQL_DAYS.contains(&count) {
         let days_since = |day: &str| convert("INT", &format!("TIMESTAMPADD(DAY, {column}, DATE '{day}')"));
         return format!(
-            "if it counts days since 1970, as Debezium and Kafka Connect do, {}; if it is a spreadsheet's number of a day, {}",
+            "if it counts days since 1970, as Debezium and Kafka Connect do, {}; if it is a spreadsheet's serial \
+             date, {}",
             days_since("1970-01-01"),
             days_since("1899-12-30")
         );
@@ -103,7 +113,7 @@ pub(super) fn of_time(column: &str, text: &str) -> String {
     }
 }
 
-/// The patterns of a date whose year has four digits and stands first or last. They take days, months and hours of one digit
+/// The patterns of a date whose year has four digits and comes first or last. They take days, months and hours of one digit
 /// or two, since the functions give NULL for a text that does not match.
 fn patterns(text: &str) -> Option<Vec<String>> {
     let (day, clock) = match text.split_once(' ') {
@@ -121,7 +131,7 @@ fn patterns(text: &str) -> Option<Vec<String>> {
     let orders = [
         (is_date(first, second, third), ["yyyy", "M", "d"]),
         (is_date(third, second, first), ["d", "M", "yyyy"]),
-        // Nobody writes the month first with dots.
+        // Dates with dots never start with the month.
         (is_date(third, first, second) && mark != '.', ["M", "d", "yyyy"]),
     ];
     let fitting = orders.into_iter().filter(|(fits, _)| *fits);
@@ -136,7 +146,7 @@ fn patterns(text: &str) -> Option<Vec<String>> {
 fn clock_pattern(clock: &str) -> Option<String> {
     let twelve_hours = clock.strip_suffix(" AM").or_else(|| clock.strip_suffix(" PM"));
     let digits = twelve_hours.unwrap_or(clock);
-    lenient::time_of_day(digits.as_bytes())?;
+    lenient::csv_clock(digits.as_bytes())?;
     let fraction = digits.split_once('.').map_or(0, |(_, fraction)| fraction.len());
     let rest = match (digits.matches(':').count(), fraction) {
         (1, _) => "mm",

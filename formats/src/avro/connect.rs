@@ -1,15 +1,16 @@
-//! Reads Avro values whose meaning stands in `connect.name`, where Kafka Connect's converters put Debezium's types. Pure.
+//! Reads Avro values whose logical type is in `connect.name`, where Kafka Connect's converters put Debezium's types. Pure.
 
-use super::input::Input;
-use super::schema::{Logical, Type, TypeId, Types};
-use crate::builder::column::Column;
-use crate::cdc::connect::{Encoding, put_bits, put_count, put_decimal, put_iso};
+use super::input::AvroInput;
+use super::schema::{AvroSchema, Logical, Type, TypeId};
+use crate::builder::column::ColumnBuilder;
+use crate::cdc::connect::{ValueEncoding, put_bits, put_count, put_decimal, put_iso};
+use crate::error::{AvroInputError, DecodeError};
 use arrow::datatypes::DataType;
-use holdfast_dataflow::text::time::Separator;
+use holdfast_dataflow::text::Leniency;
 
 /// How one such value gets into its column.
 pub(super) enum ConnectStep {
-    Count(Encoding),
+    Count(ValueEncoding),
     Decimal {
         scale: i32,
     },
@@ -21,19 +22,19 @@ pub(super) enum ConnectStep {
 
 impl ConnectStep {
     /// `None` if Avro's own rules apply to this type and column.
-    pub(super) fn new(types: &Types, id: TypeId, column: &DataType) -> Option<Self> {
+    pub(super) fn new(types: &AvroSchema, id: TypeId, column: &DataType) -> Option<Self> {
         let is_decimal = matches!(column, DataType::Decimal128(..));
         Some(match (types.encoding(id), &types[id]) {
             (
-                Some(encoding @ (Encoding::Date | Encoding::Time(_) | Encoding::Timestamp(_))),
+                Some(encoding @ (ValueEncoding::Date | ValueEncoding::Time(_) | ValueEncoding::Timestamp(_))),
                 Type::Int(Logical::Plain) | Type::Long(Logical::Plain),
             ) if column.is_temporal() => Self::Count(encoding),
-            (Some(Encoding::Decimal { scale }), Type::Bytes(None, logical))
+            (Some(ValueEncoding::Decimal { scale }), Type::Bytes(None, logical))
                 if column.is_numeric() && (!is_decimal || *logical == Logical::Plain) =>
             {
                 Self::Decimal { scale }
             }
-            (Some(Encoding::VariableScaleDecimal), Type::Record(fields)) if column.is_numeric() => {
+            (Some(ValueEncoding::VariableScaleDecimal), Type::Record(fields)) if column.is_numeric() => {
                 let [scale, value] = &fields[..] else {
                     return None;
                 };
@@ -42,8 +43,8 @@ impl ConnectStep {
                     _ => return None,
                 }
             }
-            (Some(Encoding::Bits), Type::Bytes(None, _)) if column.is_numeric() => Self::Bits,
-            (Some(Encoding::Text), Type::String) if column.is_temporal() => Self::Text,
+            (Some(ValueEncoding::Bits), Type::Bytes(None, _)) if column.is_numeric() => Self::Bits,
+            (Some(ValueEncoding::Text), Type::String) if column.is_temporal() => Self::Text,
             // With `decimal.handling.mode=string` the type has no name.
             (None, Type::String) if is_decimal => Self::Text,
             _ => return None,
@@ -56,19 +57,23 @@ impl ConnectStep {
     }
 
     #[inline(never)]
-    pub(super) fn read(&self, input: &mut Input<'_>, column: &mut Column) -> Result<(), String> {
+    pub(super) fn read(
+        &self,
+        input: &mut AvroInput<'_>,
+        column: &mut ColumnBuilder,
+    ) -> Result<(), DecodeError> {
         match self.try_read(input, column) {
             Ok(appended) => appended,
-            Err(why) => Err(format!("column '{}': {why}", column.name)),
+            Err(error) => Err(error.in_column(&column.name)),
         }
     }
 
     /// The outer error is a broken message, and the inner one a value that does not fit.
     fn try_read(
         &self,
-        input: &mut Input<'_>,
-        column: &mut Column,
-    ) -> Result<Result<(), String>, &'static str> {
+        input: &mut AvroInput<'_>,
+        column: &mut ColumnBuilder,
+    ) -> Result<Result<(), DecodeError>, AvroInputError> {
         Ok(match self {
             Self::Count(encoding) => put_count(column, input.long()?, *encoding),
             Self::Decimal { scale } => put_decimal(column, input.bytes(None)?, *scale),
@@ -79,7 +84,7 @@ impl ConnectStep {
             Self::Bits => put_bits(column, input.bytes(None)?),
             Self::Text => {
                 let text = input.bytes(None)?;
-                put_iso(column, text).map_or_else(|| column.text(text, Separator::T), Ok)
+                put_iso(column, text).map_or_else(|| column.text(text, Leniency::Iso8601), Ok)
             }
         })
     }

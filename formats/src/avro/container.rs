@@ -4,13 +4,14 @@
 //! the table does not name are skipped, whatever their type.
 
 use super::connect::ConnectStep;
-use super::input::Input;
+use super::input::AvroInput;
 use super::read::RecordReader;
-use super::schema::{Logical, RecordField, Type, TypeId, Types};
-use super::shape::arrow_type;
-use crate::builder::batch::Columns;
+use super::schema::{AvroSchema, Logical, RecordField, Type, TypeId};
+use super::writer_schema::arrow_type;
+use crate::builder::batch::RowBatchBuilder;
 use crate::builder::nested::inner_fields;
 use crate::conform::{conform, find_name};
+use crate::error::{DecodeError, FileError};
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Field, Fields, Schema, SchemaRef};
 use arrow::record_batch::RecordBatch;
 use holdfast_dataflow::nested;
@@ -25,43 +26,42 @@ const TYPES_MAX: usize = 1_000_000;
 /// Why the record at the start of some bytes was not decoded.
 pub(crate) enum RecordError {
     /// It has `length` bytes, and a value that its column cannot hold.
-    Unreadable { length: usize, reason: String },
-    /// The bytes end within it, or are no record.
+    Unreadable { length: usize, reason: DecodeError },
+    /// The record is truncated or malformed.
     Incomplete,
 }
 
 /// Decodes the records of one file.
 pub(crate) struct ContainerDecoder {
-    types: Arc<Types>,
+    types: Arc<AvroSchema>,
     reader: RecordReader,
-    columns: Columns,
+    columns: RowBatchBuilder,
     /// The file's fields. Those that are not decoded have the type `Null`.
     fields: Fields,
-    /// The schema of the batches, if [`Columns`] holds some of its types as bytes.
+    /// The schema of the batches, if [`RowBatchBuilder`] holds some of its types as bytes.
     retyped: Option<SchemaRef>,
 }
 
 impl ContainerDecoder {
     /// For the `columns` of a table; without them for all fields.
-    pub(crate) fn new(schema: &str, columns: Option<&Schema>) -> Result<Self, String> {
-        let invalid = |reason| format!("its Avro schema is invalid ({reason}): write the file again");
-        let types = Types::parse(&[schema]).map_err(invalid)?;
+    pub(crate) fn new(schema: &str, columns: Option<&Schema>) -> Result<Self, FileError> {
+        let types = AvroSchema::parse(&[schema]).map_err(FileError::InvalidSchema)?;
         let mut mapper = TypeMapper {
             types: &types,
             mapped: 0,
         };
         let roots = mapper.branches(&[types.root]);
         let records = records_among(&types, &roots).filter(|_| roots.len() == branch_count(&types));
-        let records = records.ok_or(
-            "its values are not of Avro's type record, and only a record has fields for columns: write each value as a \
-             field of a record",
+        let records = records.ok_or_else(||
+            FileError::Unsupported("its values are not Avro records, so they have no fields to map to columns: write each value as a \
+                 field of a record".to_owned()),
         )?;
         let fields = mapper.fields(&records, columns.map(Schema::fields), "", 0)?;
         let decoded = Arc::new(Schema::new(selected(&fields, &as_decoded)));
         let typed = Arc::new(Schema::new(selected(&fields, &DataType::clone)));
         Ok(Self {
-            reader: RecordReader::new(&types, None, &decoded, &[]).map_err(invalid)?,
-            columns: Columns::new(&decoded, &[], false),
+            reader: RecordReader::new(&types, None, &decoded, &[]).map_err(FileError::InvalidSchema)?,
+            columns: RowBatchBuilder::new(&decoded, &[], false),
             retyped: (typed != decoded).then_some(typed),
             fields,
             types,
@@ -76,7 +76,7 @@ impl ContainerDecoder {
     /// Appends the record that `bytes` start with, and returns its length.
     #[inline]
     pub(crate) fn decode(&mut self, bytes: &[u8]) -> Result<usize, RecordError> {
-        let mut input = Input::new(bytes);
+        let mut input = AvroInput::new(bytes);
         let rows = self.columns.rows();
         match self.reader.read_next(&mut input, &mut self.columns) {
             Ok(()) => Ok(bytes.len() - input.rest.len()),
@@ -90,7 +90,7 @@ impl ContainerDecoder {
 
     /// The length of the record that `bytes` start with.
     pub(crate) fn skip(&self, bytes: &[u8]) -> Result<usize, RecordError> {
-        let mut input = Input::new(bytes);
+        let mut input = AvroInput::new(bytes);
         let skipped = input.skip(&self.types, self.types.root, 0);
         skipped.map_err(|_| RecordError::Incomplete)?;
         Ok(bytes.len() - input.rest.len())
@@ -102,16 +102,16 @@ impl ContainerDecoder {
     }
 
     /// Takes the decoded records.
-    pub(crate) fn flush(&mut self) -> Result<RecordBatch, String> {
-        let (rows, _) = self.columns.finish().map_err(|e| e.to_string())?;
+    pub(crate) fn flush(&mut self) -> Result<RecordBatch, FileError> {
+        let (rows, _) = self.columns.try_finish()?;
         match &self.retyped {
-            Some(schema) => conform(&rows, schema),
+            Some(schema) => Ok(conform(&rows, schema)?),
             None => Ok(rows),
         }
     }
 }
 
-fn branch_count(types: &Types) -> usize {
+fn branch_count(types: &AvroSchema) -> usize {
     match &types[types.root] {
         Type::Union(branches) => branches.len(),
         _ => 1,
@@ -119,7 +119,7 @@ fn branch_count(types: &Types) -> usize {
 }
 
 /// The fields of each type, if all are records.
-fn records_among<'t>(types: &'t Types, ids: &[TypeId]) -> Option<Vec<&'t [RecordField]>> {
+fn records_among<'t>(types: &'t AvroSchema, ids: &[TypeId]) -> Option<Vec<&'t [RecordField]>> {
     let fields = |id: &TypeId| match &types[*id] {
         Type::Record(fields) => Some(&fields[..]),
         _ => None,
@@ -129,7 +129,7 @@ fn records_among<'t>(types: &'t Types, ids: &[TypeId]) -> Option<Vec<&'t [Record
 
 /// Maps Avro types to Arrow types. The branches of a union become one type that holds them all.
 struct TypeMapper<'t> {
-    types: &'t Types,
+    types: &'t AvroSchema,
     mapped: usize,
 }
 
@@ -150,7 +150,7 @@ impl TypeMapper<'_> {
         declared: Option<&Fields>,
         prefix: &str,
         depth: usize,
-    ) -> Result<Fields, String> {
+    ) -> Result<Fields, FileError> {
         let all = || records.iter().copied().flatten();
         let mut seen = BTreeSet::new();
         let names = all().map(|field| field.name.as_str());
@@ -181,14 +181,14 @@ impl TypeMapper<'_> {
         declared: Option<&DataType>,
         path: &str,
         depth: usize,
-    ) -> Result<DataType, String> {
+    ) -> Result<DataType, FileError> {
         self.mapped += 1;
         if declared.is_none() && (depth > DEPTH_MAX || self.mapped > TYPES_MAX) {
             let column = path.split(['.', '[']).next().unwrap_or(path);
-            return Err(format!(
-                "column '{column}' has a record that contains itself: declare it as a ROW with as many levels as you need, \
-                 or leave the column out of the table"
-            ));
+            return Err(FileError::Unsupported(format!(
+                "column '{column}' has a recursive record type: declare it as a ROW with as many levels as you \
+                 need, or leave the column out of the table"
+            )));
         }
         let (types, branches) = (self.types, self.branches(ids));
         if branches.is_empty() {
@@ -238,10 +238,10 @@ impl TypeMapper<'_> {
             .and_then(|simple| common_type(&simple, declared))
             .ok_or_else(|| {
                 let names: Vec<&str> = branches.iter().map(|id| types.name(*id)).collect();
-                format!(
+                FileError::Unsupported(format!(
                     "column '{path}' is a union of {}, and no SQL type holds all of them: leave the column out of the table",
                     names.join(" and ")
-                )
+                ))
             })
     }
 }
@@ -291,7 +291,7 @@ fn common_type(branches: &[DataType], declared: Option<&DataType>) -> Option<Dat
     }
 }
 
-/// The type in which [`Columns`] holds the values of a type that is not nested.
+/// The type in which [`RowBatchBuilder`] holds the values of a type that is not nested.
 fn as_decoded(data_type: &DataType) -> DataType {
     match data_type {
         DataType::FixedSizeBinary(_) | DataType::Decimal256(..) => DataType::Binary,

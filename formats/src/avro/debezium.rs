@@ -1,10 +1,11 @@
-//! `debezium-avro-confluent`: records of `avro-confluent` with the row before, the row after, and what happened. Pure.
+//! `debezium-avro-confluent`: `avro-confluent` records with the fields `before`, `after` and `op`. Pure.
 
 use super::message::{AvroCodec, AvroDecoder, AvroEncoder};
-use crate::builder::batch::Columns;
-use crate::builder::column::Values;
-use crate::cdc::envelope::{Action, DEBEZIUM};
+use crate::builder::batch::RowBatchBuilder;
+use crate::builder::column::ColumnValues;
+use crate::cdc::envelope::{ChangeAction, DEBEZIUM};
 use crate::cdc::images::{self, Image, ImageOptions, ImageRules};
+use crate::error::DecodeError;
 use crate::format::{Format, Medium};
 use crate::message::{DecodeMessage, EncodeMessages, MessageFactory, MessageSpec};
 use crate::registry::{AnyDecoder, AnyWriter};
@@ -70,7 +71,7 @@ impl MessageFactory for DebeziumAvroFactory {
     fn decoder(&self, unread: &[usize], wake: Wake) -> AnyDecoder {
         AnyDecoder::DebeziumAvro(DebeziumAvroDecoder {
             envelopes: AvroDecoder::new(self.codec.clone(), &[], wake),
-            changes: Unwrapping::new(self.schema.clone(), self.images.clone(), unread),
+            changes: ChangeExtractor::new(self.schema.clone(), self.images.clone(), unread),
         })
     }
 
@@ -85,7 +86,7 @@ impl MessageFactory for DebeziumAvroFactory {
 /// Decodes envelopes, and extracts the table's rows from them when it is flushed.
 pub struct DebeziumAvroDecoder {
     envelopes: AvroDecoder,
-    changes: Unwrapping,
+    changes: ChangeExtractor,
 }
 
 impl DecodeMessage for DebeziumAvroDecoder {
@@ -93,16 +94,16 @@ impl DecodeMessage for DebeziumAvroDecoder {
         self.envelopes.ready(message)
     }
 
-    fn decode_message(&mut self, message: &[u8]) -> Result<(), String> {
+    fn decode_message(&mut self, message: &[u8]) -> Result<(), DecodeError> {
         let envelopes_before = self.envelopes.rows();
         self.envelopes.decode_message(message)?;
         if self.envelopes.rows() > envelopes_before {
-            self.changes.follow(self.envelopes.builder())?;
+            self.changes.extract(self.envelopes.builder())?;
         }
         Ok(())
     }
 
-    fn builder(&mut self) -> &mut Columns {
+    fn builder(&mut self) -> &mut RowBatchBuilder {
         self.envelopes.builder()
     }
 
@@ -157,35 +158,39 @@ fn envelope(table: &Schema) -> SchemaRef {
 /// Rows in their envelopes. Without kinds all are new.
 fn wrap(rows: &RecordBatch, kinds: &[RowKind]) -> Result<RecordBatch, ArrowError> {
     let schema = envelope(rows.schema_ref());
-    let adds = || (0..rows.num_rows()).map(|row| kinds.get(row).is_none_or(|kind| kind.is_accumulate()));
+    let accumulate_flags =
+        || (0..rows.num_rows()).map(|row| kinds.get(row).is_none_or(|kind| kind.is_accumulate()));
     let half = |is_after: bool| -> Result<ArrayRef, ArrowError> {
         let fields = crate::builder::nested::inner_fields(schema.field(AFTER).data_type());
-        let valid: NullBuffer = adds().map(|adds| adds == is_after).collect();
+        let valid: NullBuffer = accumulate_flags()
+            .map(|accumulates| accumulates == is_after)
+            .collect();
         Ok(Arc::new(StructArray::try_new(
             fields.into(),
             rows.columns().to_vec(),
             Some(valid),
         )?))
     };
-    let words = StringArray::from_iter_values(adds().map(|adds| DEBEZIUM.word(adds)));
+    let words =
+        StringArray::from_iter_values(accumulate_flags().map(|accumulates| DEBEZIUM.op_code(accumulates)));
     let columns = vec![half(false)?, half(true)?, Arc::new(words)];
     RecordBatch::try_new(schema, columns)
 }
 
 /// The rows in the envelopes that were decoded so far.
-struct Unwrapping {
+struct ChangeExtractor {
     table: SchemaRef,
     rules: ImageRules,
     /// The columns that are `NOT NULL`; within an envelope none is.
     required: Vec<usize>,
     /// Of each row its column and its envelope.
-    places: Vec<(usize, usize)>,
+    positions: Vec<(usize, usize)>,
     /// Values that come from `before` in place of a placeholder: the row, and the table's column.
     restored: Vec<(usize, usize)>,
     kinds: Vec<RowKind>,
 }
 
-impl Unwrapping {
+impl ChangeExtractor {
     fn new(table: SchemaRef, images: ImageOptions, unread: &[usize]) -> Self {
         let columns = 0..table.fields().len();
         Self {
@@ -194,46 +199,50 @@ impl Unwrapping {
                 .filter(|index| !table.field(*index).is_nullable())
                 .collect(),
             table,
-            places: Vec::new(),
+            positions: Vec::new(),
             restored: Vec::new(),
             kinds: Vec::new(),
         }
     }
 
     fn rows(&self) -> usize {
-        self.places.len()
+        self.positions.len()
     }
 
     /// Notes the rows of the newest envelope.
-    fn follow(&mut self, envelopes: &mut Columns) -> Result<(), String> {
+    fn extract(&mut self, envelopes: &mut RowBatchBuilder) -> Result<(), DecodeError> {
         let newest = envelopes.rows() - 1;
         let word = match &envelopes.columns[OP].values {
-            Values::Text(words) => words.get(newest),
+            ColumnValues::Text(words) => words.get(newest),
             _ => &[],
         };
         let action = DEBEZIUM.action(word)?;
-        let is_snapshot = word == DEBEZIUM.snapshot_word.as_bytes();
+        let is_snapshot = word == DEBEZIUM.snapshot_op.as_bytes();
         let image = |half: usize| match &envelopes.columns[half].values {
-            Values::Nested(row) if !images::is_null(&envelopes.columns[half], newest) => Some(Image {
+            ColumnValues::Nested(row) if !images::is_null(&envelopes.columns[half], newest) => Some(Image {
                 columns: &row.columns,
                 row: newest,
             }),
             _ => None,
         };
-        let before = image(BEFORE).filter(|_| action != Action::Insert);
-        let after = image(AFTER).filter(|_| action != Action::Delete);
+        let before = image(BEFORE).filter(|_| action != ChangeAction::Insert);
+        let after = image(AFTER).filter(|_| action != ChangeAction::Delete);
         let halves: &[_] = match (action, before, after) {
-            (Action::Nothing, ..) => return Ok(()),
-            (Action::Insert | Action::Update, _, None) => {
-                return Err("the message has no row in 'after'".to_owned());
+            (ChangeAction::Nothing, ..) => return Ok(()),
+            (ChangeAction::Insert | ChangeAction::Update, _, None) => {
+                return Err(DecodeError::InvalidChange(
+                    "the message has no row in 'after'".to_owned(),
+                ));
             }
-            (Action::Insert, ..) => &[(AFTER, RowKind::Insert)],
-            (Action::Delete, Some(_), _) => &[(BEFORE, RowKind::Delete)],
-            (Action::Update, Some(before), Some(after)) if self.rules.changes_key(before, after) => {
+            (ChangeAction::Insert, ..) => &[(AFTER, RowKind::Insert)],
+            (ChangeAction::Delete, Some(_), _) => &[(BEFORE, RowKind::Delete)],
+            (ChangeAction::Update, Some(before), Some(after)) if self.rules.changes_key(before, after) => {
                 &[(BEFORE, RowKind::Delete), (AFTER, RowKind::Insert)]
             }
-            (Action::Update, Some(_), _) => &[(BEFORE, RowKind::UpdateBefore), (AFTER, RowKind::UpdateAfter)],
-            (Action::Update, None, _) if self.rules.retracts_by_key() => {
+            (ChangeAction::Update, Some(_), _) => {
+                &[(BEFORE, RowKind::UpdateBefore), (AFTER, RowKind::UpdateAfter)]
+            }
+            (ChangeAction::Update, None, _) if self.rules.retracts_by_key() => {
                 &[(AFTER, RowKind::UpdateBefore), (AFTER, RowKind::UpdateAfter)]
             }
             (_, None, _) => return Err(images::incomplete_before("is missing")),
@@ -241,7 +250,7 @@ impl Unwrapping {
         let looks_partial = before.map_or(Ok(false), |before| self.check_before(before))?;
         if let Some(after) = after {
             self.check_not_null(after, |_| true)?;
-            let row = self.places.len() + halves.len() - 1;
+            let row = self.positions.len() + halves.len() - 1;
             let unchanged = self.rules.columns_to_restore(before, after)?;
             self.restored
                 .extend(unchanged.into_iter().map(|column| (row, column)));
@@ -250,13 +259,14 @@ impl Unwrapping {
             envelopes.warning(images::PARTIAL_BEFORE, images::partial_before);
         }
         envelopes.snapshot_rows += u64::from(is_snapshot);
-        self.places.extend(halves.iter().map(|(half, _)| (*half, newest)));
+        self.positions
+            .extend(halves.iter().map(|(half, _)| (*half, newest)));
         self.kinds.extend(halves.iter().map(|(_, kind)| kind));
         Ok(())
     }
 
-    /// Refuses a `before` that the query cannot use, and says whether one that it takes looks incomplete.
-    fn check_before(&self, before: Image<'_>) -> Result<bool, String> {
+    /// Rejects a `before` that the query cannot use. Returns whether an accepted one looks incomplete.
+    fn check_before(&self, before: Image<'_>) -> Result<bool, DecodeError> {
         self.check_not_null(before, |column| self.rules.key.contains(&column))?;
         if self.rules.needs_whole_before() {
             self.check_not_null(before, |_| true)
@@ -273,28 +283,28 @@ impl Unwrapping {
         Ok(self.rules.looks_partial(blanks.count(), others().count(), true))
     }
 
-    fn check_not_null(&self, image: Image<'_>, counts: impl Fn(usize) -> bool) -> Result<(), String> {
+    fn check_not_null(&self, image: Image<'_>, counts: impl Fn(usize) -> bool) -> Result<(), DecodeError> {
         let mut required = self.required.iter().copied();
         match required.find(|index| counts(*index) && images::is_null(&image.columns[*index], image.row)) {
-            Some(index) => Err(format!(
-                "column '{}' is NOT NULL and the field is empty or NULL",
+            Some(index) => Err(DecodeError::MissingValue(format!(
+                "column '{}' is NOT NULL, but the field is empty or NULL",
                 self.table.field(index).name()
-            )),
+            ))),
             None => Ok(()),
         }
     }
 
     /// The table's rows, out of all envelopes that were followed.
     fn finish(&mut self, envelopes: &RecordBatch) -> Result<RecordBatch, ArrowError> {
-        let places = std::mem::take(&mut self.places);
+        let positions = std::mem::take(&mut self.positions);
         let restored = std::mem::take(&mut self.restored);
         let column = |index: usize| -> Result<ArrayRef, ArrowError> {
-            let mut places = Cow::from(&places);
+            let mut positions = Cow::from(&positions);
             for (row, _) in restored.iter().filter(|(_, column)| *column == index) {
-                places.to_mut()[*row].0 = BEFORE;
+                positions.to_mut()[*row].0 = BEFORE;
             }
             let half = |half: usize| -> &dyn Array { envelopes.column(half).as_struct().column(index) };
-            let values = interleave(&[half(BEFORE), half(AFTER)], &places)?;
+            let values = interleave(&[half(BEFORE), half(AFTER)], &positions)?;
             match self.table.field(index).is_nullable() || values.null_count() == 0 {
                 true => Ok(values),
                 // Only retractions by key get here. Their NULLs become the type's zero.

@@ -1,23 +1,22 @@
-//! The pieces of Avro's binary encoding, taken from a message that may hold anything. Pure.
+//! Reads the primitives of Avro's binary encoding from untrusted bytes. Pure.
 
-use super::schema::{Type, TypeId, Types};
+use super::schema::{AvroSchema, Type, TypeId};
+use crate::error::AvroInputError;
 
-/// Nesting of a value that is passed over. Only a type that contains itself gets there.
+/// Limits the nesting of a skipped value. Only a recursive type reaches it.
 const DEPTH_MAX: usize = 500;
 /// Values that a message may have, and how many more for each of its bytes. `null` and empty records take no bytes, so a
 /// few bytes could ask for billions.
 const VALUES_MAX: usize = 1 << 16;
 const VALUES_PER_BYTE_MAX: usize = 16;
 
-const ENDED: &str = "the message ends within a value";
-
 /// What is left of a message.
-pub(super) struct Input<'m> {
+pub(super) struct AvroInput<'m> {
     pub rest: &'m [u8],
     values_left: usize,
 }
 
-impl<'m> Input<'m> {
+impl<'m> AvroInput<'m> {
     pub(super) fn new(message: &'m [u8]) -> Self {
         Self {
             rest: message,
@@ -26,7 +25,7 @@ impl<'m> Input<'m> {
     }
 
     #[inline]
-    pub(super) fn long(&mut self) -> Result<i64, &'static str> {
+    pub(super) fn long(&mut self) -> Result<i64, AvroInputError> {
         let mut zigzag = 0u64;
         for shift in (0..64).step_by(7) {
             let [byte] = self.fixed()?;
@@ -35,44 +34,47 @@ impl<'m> Input<'m> {
                 return Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed());
             }
         }
-        Err("a number has more than ten bytes")
+        Err(AvroInputError::IntegerTooLong)
     }
 
     #[inline]
-    pub(super) fn fixed<const N: usize>(&mut self) -> Result<[u8; N], &'static str> {
-        let (bytes, rest) = self.rest.split_first_chunk().ok_or(ENDED)?;
+    pub(super) fn fixed<const N: usize>(&mut self) -> Result<[u8; N], AvroInputError> {
+        let (bytes, rest) = self
+            .rest
+            .split_first_chunk()
+            .ok_or(AvroInputError::UnexpectedEnd)?;
         self.rest = rest;
         Ok(*bytes)
     }
 
-    pub(super) fn boolean(&mut self) -> Result<bool, &'static str> {
+    pub(super) fn boolean(&mut self) -> Result<bool, AvroInputError> {
         match self.fixed()? {
             [byte @ (0 | 1)] => Ok(byte == 1),
-            _ => Err("a boolean is neither 0 nor 1"),
+            _ => Err(AvroInputError::InvalidBoolean),
         }
     }
 
-    /// `size` bytes, or as many as a number before them says.
+    /// `size` bytes, or a length-prefixed byte array.
     #[inline]
-    pub(super) fn bytes(&mut self, size: Option<usize>) -> Result<&'m [u8], &'static str> {
+    pub(super) fn bytes(&mut self, size: Option<usize>) -> Result<&'m [u8], AvroInputError> {
         let size = match size {
             Some(size) => size,
-            None => usize::try_from(self.long()?).map_err(|_| "a length is negative")?,
+            None => usize::try_from(self.long()?).map_err(|_| AvroInputError::NegativeLength)?,
         };
-        self.rest.split_off(..size).ok_or(ENDED)
+        self.rest.split_off(..size).ok_or(AvroInputError::UnexpectedEnd)
     }
 
     /// A union's branch or an enum's symbol.
     #[inline]
-    pub(super) fn choice<'c, T>(&mut self, choices: &'c [T]) -> Result<&'c T, &'static str> {
+    pub(super) fn choice<'c, T>(&mut self, choices: &'c [T]) -> Result<&'c T, AvroInputError> {
         let chosen = usize::try_from(self.long()?)
             .ok()
             .and_then(|index| choices.get(index));
-        chosen.ok_or("the message names a branch or symbol that the schema lacks")
+        chosen.ok_or(AvroInputError::InvalidIndex)
     }
 
     /// How many members the next block of an array or map has; 0 is the end.
-    pub(super) fn block(&mut self) -> Result<usize, &'static str> {
+    pub(super) fn block(&mut self) -> Result<usize, AvroInputError> {
         let count = self.long()?;
         if count < 0 {
             // The block's size in bytes.
@@ -83,16 +85,21 @@ impl<'m> Input<'m> {
         Ok(count)
     }
 
-    fn spend(&mut self, values: usize) -> Result<(), &'static str> {
+    fn spend(&mut self, values: usize) -> Result<(), AvroInputError> {
         let left = self.values_left.checked_sub(values);
-        self.values_left = left.ok_or("the message claims more values than it has room for")?;
+        self.values_left = left.ok_or(AvroInputError::TooManyValues)?;
         Ok(())
     }
 
-    /// Passes over a value that lies within `depth` others.
-    pub(super) fn skip(&mut self, types: &Types, id: TypeId, depth: usize) -> Result<(), &'static str> {
+    /// Skips a value at nesting level `depth`.
+    pub(super) fn skip(
+        &mut self,
+        types: &AvroSchema,
+        id: TypeId,
+        depth: usize,
+    ) -> Result<(), AvroInputError> {
         if depth > DEPTH_MAX {
-            return Err("a value is nested too deeply");
+            return Err(AvroInputError::TooDeep);
         }
         match &types[id] {
             Type::Null => Ok(()),

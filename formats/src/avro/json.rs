@@ -1,27 +1,36 @@
 //! Avro's JSON encoding, to the binary one and back: for `'avro.encoding' = 'json'`, and for the defaults of fields. Pure.
 
-use super::input::Input;
-use super::schema::{Type, TypeId, Types};
+use super::input::AvroInput;
+use super::schema::{AvroSchema, Type, TypeId};
+use crate::error::{AvroInputError, DecodeError};
 use crate::json::encoder::{close, write_string};
-use crate::json::object::{Value, members, plain, value_at};
-use crate::print::write_float;
+use crate::json::object::{JsonValue, members, plain, value_at};
+use holdfast_dataflow::text::float::{Float, TieRounding, write_float};
 
-/// How JSON says which branch of a union a value is of.
+/// How JSON identifies the branch of a union.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unions {
     /// `{"string": "a"}`, in messages.
     Named,
-    /// It does not, in defaults: the first branch beside `null` is meant.
+    /// Defaults name no branch: the first one other than `null` applies.
     FirstBranch,
 }
 
-pub(super) fn to_binary(types: &Types, id: TypeId, json: &[u8], unions: Unions) -> Result<Vec<u8>, String> {
-    let (value, end) =
-        value_at(json, 0).map_err(|fault| format!("no JSON at byte {}: {}", fault.at, fault.why))?;
+pub(super) fn to_binary(
+    types: &AvroSchema,
+    id: TypeId,
+    json: &[u8],
+    unions: Unions,
+) -> Result<Vec<u8>, DecodeError> {
+    let (value, end) = value_at(json, 0).map_err(|fault| {
+        DecodeError::Malformed(format!("invalid JSON at byte {}: {}", fault.at, fault.why))
+    })?;
     if !json[end..].trim_ascii().is_empty() {
-        return Err(format!("text follows the record at byte {end}"));
+        return Err(DecodeError::Malformed(format!(
+            "unexpected text after the record at byte {end}"
+        )));
     }
-    let mut output = Output {
+    let mut output = BinaryWriter {
         types,
         unions,
         bytes: Vec::new(),
@@ -30,13 +39,13 @@ pub(super) fn to_binary(types: &Types, id: TypeId, json: &[u8], unions: Unions) 
     Ok(output.bytes)
 }
 
-struct Output<'t> {
-    types: &'t Types,
+struct BinaryWriter<'t> {
+    types: &'t AvroSchema,
     unions: Unions,
     bytes: Vec<u8>,
 }
 
-impl Output<'_> {
+impl BinaryWriter<'_> {
     fn long(&mut self, number: i64) {
         let mut zigzag = ((number << 1) ^ (number >> 63)).cast_unsigned();
         while zigzag >= 0x80 {
@@ -51,26 +60,29 @@ impl Output<'_> {
         self.bytes.extend_from_slice(bytes);
     }
 
-    fn value(&mut self, id: TypeId, value: Value<'_>) -> Result<(), String> {
+    fn value(&mut self, id: TypeId, value: JsonValue<'_>) -> Result<(), DecodeError> {
         let types = self.types;
         match (&types[id], value) {
             (Type::Union(branches), _) => {
                 let found = self.branch(branches, value);
-                let (place, inner) =
-                    found.ok_or(r#"a value that may be NULL must name its type, as in {"string": "a"}"#)?;
-                self.long(place as i64);
-                self.value(branches[place], inner)?;
+                let (position, inner) = found.ok_or_else(|| {
+                    DecodeError::Malformed(
+                        r#"a nullable value must name its type, as in {"string": "a"}"#.to_owned(),
+                    )
+                })?;
+                self.long(position as i64);
+                self.value(branches[position], inner)?;
             }
-            (Type::Record(fields), Value::Nested(json @ [b'{', ..])) => {
+            (Type::Record(fields), JsonValue::Nested(json @ [b'{', ..])) => {
                 let given: Vec<_> = members(json).collect();
                 for field in fields.iter() {
                     let found = given.iter().find(|(name, _)| **name == *field.name.as_bytes());
-                    let written = self.value(field.ty, found.map_or(Value::Null, |(_, value)| *value));
-                    written.map_err(|reason| format!("field '{}': {reason}", field.name))?;
+                    let written = self.value(field.ty, found.map_or(JsonValue::Null, |(_, value)| *value));
+                    written.map_err(|error| error.in_context(format_args!("field '{}'", field.name)))?;
                 }
             }
-            (Type::Array(member), Value::Nested(json @ [b'[', ..]))
-            | (Type::Map(member), Value::Nested(json @ [b'{', ..])) => {
+            (Type::Array(member), JsonValue::Nested(json @ [b'[', ..]))
+            | (Type::Map(member), JsonValue::Nested(json @ [b'{', ..])) => {
                 // A block for each member needs no count beforehand.
                 for (key, value) in members(json) {
                     self.long(1);
@@ -81,19 +93,19 @@ impl Output<'_> {
                 }
                 self.long(0);
             }
-            (ty, _) => self
-                .simple(ty, value)
-                .ok_or_else(|| format!("the value is no {}", types.name(id)))?,
+            (ty, _) => self.simple(ty, value).ok_or_else(|| {
+                DecodeError::InvalidValue(format!("the value is not a valid {}", types.name(id)))
+            })?,
         }
         Ok(())
     }
 
-    fn branch<'j>(&self, branches: &[TypeId], value: Value<'j>) -> Option<(usize, Value<'j>)> {
+    fn branch<'j>(&self, branches: &[TypeId], value: JsonValue<'j>) -> Option<(usize, JsonValue<'j>)> {
         let mut names = branches.iter().map(|branch| self.types.name(*branch));
         match (value, self.unions) {
-            (Value::Null, _) => Some((names.position(|name| name == "null")?, value)),
+            (JsonValue::Null, _) => Some((names.position(|name| name == "null")?, value)),
             (_, Unions::FirstBranch) => Some((names.position(|name| name != "null")?, value)),
-            (Value::Nested(json), Unions::Named) => {
+            (JsonValue::Nested(json), Unions::Named) => {
                 let (given, inner) = members(json).next()?;
                 Some((names.position(|name| *name.as_bytes() == *given)?, inner))
             }
@@ -101,11 +113,11 @@ impl Output<'_> {
         }
     }
 
-    fn simple(&mut self, ty: &Type, value: Value<'_>) -> Option<()> {
-        use Value::{Escaped, Number, Text};
+    fn simple(&mut self, ty: &Type, value: JsonValue<'_>) -> Option<()> {
+        use JsonValue::{Escaped, Number, Text};
         match (ty, value) {
-            (Type::Null, Value::Null) => {}
-            (Type::Boolean, Value::Boolean(text)) => self.bytes.push((text == b"true").into()),
+            (Type::Null, JsonValue::Null) => {}
+            (Type::Boolean, JsonValue::Boolean(text)) => self.bytes.push((text == b"true").into()),
             (Type::Int(_) | Type::Long(_), Number(text, _)) => self.long(lexical_core::parse(text).ok()?),
             (Type::Float, Number(text, _) | Text(text)) => {
                 self.bytes.extend(plain(text).parse::<f32>().ok()?.to_le_bytes())
@@ -136,12 +148,12 @@ impl Output<'_> {
 
 /// Appends a value that this program has encoded.
 pub(super) fn from_binary(
-    types: &Types,
+    types: &AvroSchema,
     id: TypeId,
-    input: &mut Input<'_>,
+    input: &mut AvroInput<'_>,
     out: &mut Vec<u8>,
-) -> Result<(), &'static str> {
-    let member = |name: Option<&str>, id, input: &mut Input<'_>, out: &mut Vec<u8>| {
+) -> Result<(), AvroInputError> {
+    let member = |name: Option<&str>, id, input: &mut AvroInput<'_>, out: &mut Vec<u8>| {
         if let Some(name) = name {
             write_string(out, name);
             out.push(b':');
@@ -198,10 +210,10 @@ pub(super) fn from_binary(
     Ok(())
 }
 
-/// JSON has NaN and the infinities only as texts.
-fn float<F: lexical_core::ToLexical + std::fmt::LowerExp + Into<f64>>(out: &mut Vec<u8>, number: F) {
+/// JSON has NaN and the infinities only as strings.
+fn float(out: &mut Vec<u8>, number: impl Float) {
     let quote = (!f64::is_finite(number.into())).then_some(b'"');
     out.extend(quote);
-    write_float(out, number);
+    write_float(out, number, TieRounding::Dragonbox);
     out.extend(quote);
 }

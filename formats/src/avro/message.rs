@@ -1,14 +1,15 @@
-//! Messages in the formats `avro`, where both sides derive the schema from the table, and `avro-confluent`, where a zero
-//! byte and the id of a schema in a registry stand before each record.
+//! Avro messages. In `avro` both sides derive the schema from the table. In `avro-confluent` each record follows a zero byte
+//! and the ID of a schema in a registry.
 
-use super::input::Input;
+use super::input::AvroInput;
 use super::json;
 use super::read::RecordReader;
-use super::registry::{Call, Fetched, Registry};
-use super::schema::Types;
-use super::shape::Shape;
-use crate::builder::batch::Columns;
+use super::registry::{FetchedSchemas, RegistryCall, SchemaRegistry};
+use super::schema::AvroSchema;
+use super::writer_schema::WriterSchema;
+use crate::builder::batch::RowBatchBuilder;
 use crate::builder::nested::check_text_keys;
+use crate::error::{DecodeError, SchemaError};
 use crate::format::invalid_table;
 use crate::message::{DecodeMessage, EncodeMessages, WriteMessage};
 use crate::registry::AnyWriter;
@@ -26,7 +27,7 @@ use std::sync::Arc;
 const SCHEMAS_MAX: usize = 1000;
 
 /// The key of an option that Flink has renamed: the old one if the table has only that.
-pub(super) fn spelling(options: &Options<'_>, name: &str) -> String {
+pub(super) fn renamed_key(options: &Options<'_>, name: &str) -> String {
     let (new, old) = (
         format!("avro-confluent.{name}"),
         format!("avro-confluent.schema-registry.{name}"),
@@ -42,21 +43,21 @@ pub(crate) struct AvroCodec {
     table: String,
     schema: SchemaRef,
     /// What is written. A table that is only read by a registry's schemas need not have one.
-    shape: Result<Shape, ConnectorError>,
+    writer_schema: Result<WriterSchema, ConnectorError>,
     framing: Framing,
 }
 
 enum Framing {
     Plain {
-        types: Arc<Types>,
+        types: Arc<AvroSchema>,
         is_json: bool,
     },
     Confluent {
-        registry: Arc<Registry>,
+        registry: Arc<SchemaRegistry>,
         /// Only a sink needs one.
         subject: Result<String, ConnectorError>,
         /// The option `schema`.
-        declared: Option<Arc<Types>>,
+        declared: Option<Arc<AvroSchema>>,
     },
 }
 
@@ -67,15 +68,16 @@ impl AvroCodec {
         schema: &SchemaRef,
     ) -> Result<Arc<Self>, ConnectorError> {
         let legacy = options.value("avro.timestamp_mapping.legacy")?.unwrap_or(true);
-        let shape = Shape::of_table(schema, legacy).map_err(|reason| invalid_table(table, reason))?;
+        let writer_schema =
+            WriterSchema::of_table(schema, legacy).map_err(|reason| invalid_table(table, reason))?;
         Ok(Arc::new(Self {
             table: table.to_owned(),
             schema: schema.clone(),
             framing: Framing::Plain {
-                types: shape.types.clone(),
+                types: writer_schema.types.clone(),
                 is_json: options.choice("avro.encoding", &["binary", "json"])? == "json",
             },
-            shape: Ok(shape),
+            writer_schema: Ok(writer_schema),
         }))
     }
 
@@ -90,28 +92,29 @@ impl AvroCodec {
             .iter()
             .try_for_each(|field| check_text_keys(field, "Avro"));
         checked.map_err(|reason| invalid_table(table, reason))?;
-        let key = spelling(options, "schema");
-        let wrong = |reason| invalid_table(table, format!("option '{}': {reason}", options.key(&key)));
-        let (declared, shape) = match options.text(&key) {
+        let key = renamed_key(options, "schema");
+        let invalid =
+            |reason: SchemaError| invalid_table(table, format!("option '{}': {reason}", options.key(&key)));
+        let (declared, writer_schema) = match options.text(&key) {
             Some(json) => (
-                Some(Types::parse(&[json]).map_err(wrong)?),
-                Shape::given(schema, json).map_err(wrong),
+                Some(AvroSchema::parse(&[json]).map_err(invalid)?),
+                WriterSchema::given(schema, json).map_err(invalid),
             ),
             None => (
                 None,
-                Shape::of_table(schema, true).map_err(|reason| invalid_table(table, reason)),
+                WriterSchema::of_table(schema, true).map_err(|reason| invalid_table(table, reason)),
             ),
         };
         let named = options.required(
-            &spelling(options, "subject"),
+            &renamed_key(options, "subject"),
             "the name under which the schema is registered",
         );
         Ok(Arc::new(Self {
             table: table.to_owned(),
             schema: schema.clone(),
-            shape,
+            writer_schema,
             framing: Framing::Confluent {
-                registry: Arc::new(Registry::new(options)?),
+                registry: Arc::new(SchemaRegistry::new(options)?),
                 subject: named.map(str::to_owned).or_else(|missing| subject.ok_or(missing)),
                 declared,
             },
@@ -120,14 +123,16 @@ impl AvroCodec {
 }
 
 /// The id of a message's schema, and its record.
-fn unframe(message: &[u8]) -> Result<(u32, &[u8]), &'static str> {
+fn unframe(message: &[u8]) -> Result<(u32, &[u8]), DecodeError> {
     match message.split_first_chunk::<5>() {
         Some(([0, id @ ..], record)) => Ok((u32::from_be_bytes(*id), record)),
         Some(([1, ..], _)) => Err(
-            "the message names its schema by a GUID, which is not supported; let its writer use the schema's id",
+            DecodeError::Malformed("the message identifies its schema by a GUID, which is not supported; configure the producer to use \
+                 the schema ID".to_owned()),
         ),
         _ => Err(
-            "the message does not begin with a zero byte and a schema's id, as those of avro-confluent do; check the table's format",
+            DecodeError::Malformed("the message does not begin with a zero byte and a schema ID, which avro-confluent requires; check \
+                 the table's format".to_owned()),
         ),
     }
 }
@@ -135,11 +140,11 @@ fn unframe(message: &[u8]) -> Result<(u32, &[u8]), &'static str> {
 /// Decodes Avro messages.
 pub struct AvroDecoder {
     format: Arc<AvroCodec>,
-    pub(crate) columns: Columns,
+    pub(crate) columns: RowBatchBuilder,
     unread: Vec<usize>,
-    /// By the ids of schemas; without a registry there is one. An error waits here for its message, whose place it names.
-    readers: BTreeMap<u32, Result<RecordReader, String>>,
-    fetching: Option<(u32, Call<Fetched>)>,
+    /// By schema ID; without a registry there is one. A schema's error is kept, and reported for each message that uses it.
+    readers: BTreeMap<u32, Result<RecordReader, Arc<SchemaError>>>,
+    fetching: Option<(u32, RegistryCall<FetchedSchemas>)>,
     wake: Wake,
 }
 
@@ -147,10 +152,13 @@ impl AvroDecoder {
     pub(crate) fn new(format: Arc<AvroCodec>, unread: &[usize], wake: Wake) -> Self {
         let mut readers = BTreeMap::new();
         if let Framing::Plain { types, .. } = &format.framing {
-            readers.insert(0, RecordReader::new(types, None, &format.schema, unread));
+            readers.insert(
+                0,
+                RecordReader::new(types, None, &format.schema, unread).map_err(Arc::new),
+            );
         }
         Self {
-            columns: Columns::new(&format.schema, unread, false),
+            columns: RowBatchBuilder::new(&format.schema, unread, false),
             format,
             unread: unread.to_vec(),
             readers,
@@ -162,7 +170,7 @@ impl AvroDecoder {
 
 impl DecodeMessage for AvroDecoder {
     #[inline]
-    fn builder(&mut self) -> &mut Columns {
+    fn builder(&mut self) -> &mut RowBatchBuilder {
         &mut self.columns
     }
 
@@ -172,13 +180,13 @@ impl DecodeMessage for AvroDecoder {
     }
 
     fn ready(&mut self, message: &[u8]) -> Result<bool, ConnectorError> {
-        let (
-            Framing::Confluent {
-                registry, declared, ..
-            },
-            Ok((wanted, _)),
-        ) = (&self.format.framing, unframe(message))
+        let Framing::Confluent {
+            registry, declared, ..
+        } = &self.format.framing
         else {
+            return Ok(true);
+        };
+        let Ok((wanted, _)) = unframe(message) else {
             return Ok(true);
         };
         // The call under way may be for another partition's message.
@@ -189,39 +197,45 @@ impl DecodeMessage for AvroDecoder {
             let Some(texts) = call.poll()? else {
                 return Ok(false);
             };
-            let writer = texts.and_then(|texts| Types::parse(&texts));
+            let writer = texts.and_then(|texts| AvroSchema::parse(&texts));
             let reader = writer.and_then(|writer| {
                 RecordReader::new(&writer, declared.as_ref(), &self.format.schema, &self.unread)
             });
             if self.readers.len() == SCHEMAS_MAX {
                 self.readers.pop_first();
             }
-            self.readers.insert(*id, reader);
+            self.readers.insert(*id, reader.map_err(Arc::new));
             self.fetching = None;
         }
         Ok(true)
     }
 
-    fn decode_message(&mut self, message: &[u8]) -> Result<(), String> {
+    fn decode_message(&mut self, message: &[u8]) -> Result<(), DecodeError> {
         let mut read = |id, record: &[u8]| {
-            let reader = self.readers.get(&id).ok_or("it is not fetched yet")?;
-            let reader = reader.as_ref().map_err(String::clone)?;
+            let reader = self
+                .readers
+                .get(&id)
+                .ok_or_else(|| DecodeError::Malformed("the schema has not been fetched yet".to_owned()))?;
+            let reader = reader
+                .as_ref()
+                .map_err(|error| DecodeError::Schema(error.clone()))?;
             reader.read(record, &mut self.columns)?;
             if reader.may_assume {
                 self.columns.report_assumptions();
             }
-            Ok::<(), String>(())
+            Ok::<(), DecodeError>(())
         };
         match &self.format.framing {
             Framing::Confluent { .. } => {
                 let (id, record) = unframe(message)?;
-                read(id, record).map_err(|reason| format!("schema {id}: {reason}"))
+                read(id, record).map_err(|error| error.in_context(format_args!("schema {id}")))
             }
             Framing::Plain { types, is_json: true } => {
                 read(0, &json::to_binary(types, types.root, message, json::Unions::Named)?)
             }
-            Framing::Plain { .. } => read(0, message).map_err(|reason| {
-                format!("{reason}; the format avro needs the writer's columns with their order, types and NOT NULL, and avro-confluent reads what a registry's clients write")
+            Framing::Plain { .. } => read(0, message).map_err(|error| {
+                error.with_advice("format 'avro' needs the same column order, types and nullability as the writer; for messages \
+                     written with a schema registry, use avro-confluent")
             }),
         }
     }
@@ -229,28 +243,33 @@ impl DecodeMessage for AvroDecoder {
 
 pub(crate) struct AvroEncoder {
     format: Arc<AvroCodec>,
-    shape: Shape,
-    /// It keeps nothing from one batch to the next but room.
+    writer_schema: WriterSchema,
+    /// It keeps only its buffer's capacity between batches.
     records: RefCell<arrow_avro::writer::Encoder>,
-    /// What stands before each record, once that is known.
+    /// The prefix of each record, once the schema's ID is known.
     frame: Option<Vec<u8>>,
-    registering: Option<Call<u32>>,
+    registering: Option<RegistryCall<u32>>,
     wake: Wake,
 }
 
 impl AvroEncoder {
     pub(crate) fn new(format: Arc<AvroCodec>, wake: Wake) -> Result<Self, ConnectorError> {
-        let shape = format.shape.clone()?;
+        let writer_schema = format.writer_schema.clone()?;
         let frame = match &format.framing {
             Framing::Plain { .. } => Some(Vec::new()),
             Framing::Confluent { subject, .. } => subject.clone().map(|_| None)?,
         };
-        let records = WriterBuilder::new(Schema::clone(&shape.arrow())).build_encoder::<AvroBinaryFormat>();
-        let records = records
-            .map_err(|e| invalid_table(&format.table, format!("cannot write with its Avro schema: {e}")))?;
+        let records =
+            WriterBuilder::new(Schema::clone(&writer_schema.arrow())).build_encoder::<AvroBinaryFormat>();
+        let records = records.map_err(|e| {
+            invalid_table(
+                &format.table,
+                format!("failed to create a writer for its Avro schema: {e}"),
+            )
+        })?;
         Ok(Self {
             format,
-            shape,
+            writer_schema,
             records: RefCell::new(records),
             frame,
             registering: None,
@@ -263,7 +282,10 @@ impl AvroEncoder {
             .frame
             .as_deref()
             .ok_or_else(|| self.failed("its schema is not registered yet"))?;
-        let rows = self.shape.cast(rows).map_err(|reason| self.failed(reason))?;
+        let rows = self
+            .writer_schema
+            .cast(rows)
+            .map_err(|reason| self.failed(reason))?;
         let mut encoder = self.records.borrow_mut();
         let encoded = encoder.encode(&rows);
         let records = encoder.flush();
@@ -293,7 +315,7 @@ impl EncodeMessages for AvroEncoder {
         {
             let call = self
                 .registering
-                .get_or_insert_with(|| registry.register(subject, self.shape.json(), &self.wake));
+                .get_or_insert_with(|| registry.register(subject, self.writer_schema.json(), &self.wake));
             self.frame = call.poll()?.map(|id| [&[0][..], &id.to_be_bytes()].concat());
         }
         Ok(self.frame.is_some())
@@ -316,7 +338,7 @@ impl WriteMessage for AvroMessages<'_> {
         let offsets = self.records.offsets();
         let record = &self.records.bytes()[offsets[row]..offsets[row + 1]];
         if let Framing::Plain { types, is_json: true } = &self.encoder.format.framing {
-            return json::from_binary(types, types.root, &mut Input::new(record), out)
+            return json::from_binary(types, types.root, &mut AvroInput::new(record), out)
                 .map(|()| true)
                 .map_err(|why| self.encoder.failed(why));
         }

@@ -10,9 +10,9 @@ mod message;
 mod read;
 mod registry;
 mod schema;
-mod shape;
 #[cfg(test)]
 pub(crate) mod tests;
+mod writer_schema;
 
 pub(crate) use debezium::{DebeziumAvroDecoder, DebeziumAvroFormat};
 pub(crate) use message::{AvroDecoder, AvroMessages};
@@ -64,7 +64,7 @@ impl Format for AvroFormat {
     }
 
     fn binary_codec(&self) -> Option<Arc<dyn BinaryCodec>> {
-        Some(Arc::new(file::Avro))
+        Some(Arc::new(file::AvroFileCodec))
     }
 
     fn message_factory(&self, spec: MessageSpec<'_>) -> Result<Arc<dyn MessageFactory>, ConnectorError> {

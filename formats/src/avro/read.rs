@@ -1,20 +1,21 @@
 //! Avro records into a table's columns. A writer's schema is resolved once, by names, into steps that each message follows.
 //! Pure.
 //!
-//! arrow-avro's decoder does not serve for messages: it keeps half of a record that fails, it tells of a value that does not
-//! fit only for a whole batch, and it ends a batch whenever the schema changes.
+//! arrow-avro's decoder is not suitable for messages: it keeps part of a failed record, it reports an invalid value only for
+//! a whole batch, and it ends a batch whenever the schema changes.
 
 use super::connect::ConnectStep;
-use super::input::Input;
+use super::input::AvroInput;
 use super::json::{Unions, to_binary};
-use super::schema::{Logical, RecordField, Type, TypeId, Types};
-use crate::builder::batch::Columns;
-use crate::builder::column::{Column, Values, sql_name};
+use super::schema::{AvroSchema, Logical, RecordField, Type, TypeId};
+use crate::builder::batch::RowBatchBuilder;
+use crate::builder::column::{ColumnBuilder, ColumnValues, sql_name};
 use crate::builder::nested::inner_fields;
 use crate::cdc::connect::put_tiny_boolean;
-use crate::json::object::like;
+use crate::error::{AvroInputError, DecodeError, SchemaError};
+use crate::json::object::are_similar;
 use arrow::datatypes::{DataType, FieldRef, Schema, TimeUnit};
-use holdfast_dataflow::text::time::{self, Separator};
+use holdfast_dataflow::text::{Leniency, time};
 use std::sync::Arc;
 
 /// Steps for one schema. Unions of records that contain themselves multiply with each level of the table.
@@ -24,28 +25,28 @@ const STEPS_MAX: usize = 1_000_000;
 pub(crate) const SQL_MILLIS: std::ops::Range<i64> = -62_135_856_000_000..253_402_387_200_000;
 
 /// How one value gets into its column.
-enum Step {
+enum ReadStep {
     /// The type and its name. Avro fails on a type that does not fit only when a value has it.
     Simple(Type, String),
     Connect(ConnectStep),
-    Union(Vec<Step>),
+    Union(Vec<ReadStep>),
     Record(Vec<FieldStep>),
     /// An array's element, or a map's key and value.
-    Members(Vec<Step>),
+    Members(Vec<ReadStep>),
 }
 
-/// Columns go by their places.
+/// Columns are identified by their indexes.
 enum FieldStep {
-    Read(usize, Step),
-    Skip(Arc<Types>, TypeId),
+    Read(usize, ReadStep),
+    Skip(Arc<AvroSchema>, TypeId),
     Missing(usize),
     /// The value is read from these bytes.
-    Default(usize, Step, Vec<u8>),
+    Default(usize, ReadStep, Vec<u8>),
 }
 
 /// Reads the records of one writer's schema.
 pub(super) struct RecordReader {
-    root: Step,
+    root: ReadStep,
     /// A column that is NULL for what looks like a mistake in its name.
     misnamed: Option<String>,
     /// Some value is read by an assumption, which the caller reports.
@@ -55,11 +56,11 @@ pub(super) struct RecordReader {
 impl RecordReader {
     /// `declared` is the table's own Avro schema, if it has one. It gives aliases and defaults.
     pub(super) fn new(
-        writer: &Arc<Types>,
-        declared: Option<&Arc<Types>>,
+        writer: &Arc<AvroSchema>,
+        declared: Option<&Arc<AvroSchema>>,
         table: &Schema,
         unread: &[usize],
-    ) -> Result<Self, String> {
+    ) -> Result<Self, SchemaError> {
         let mut resolver = Resolver {
             declared,
             steps: 0,
@@ -83,33 +84,37 @@ impl RecordReader {
 
     /// Appends the record that `input` starts with, in a file. The caller rolls back what an error leaves.
     #[inline]
-    pub(super) fn read_next(&self, input: &mut Input<'_>, columns: &mut Columns) -> Result<(), String> {
+    pub(super) fn read_next(
+        &self,
+        input: &mut AvroInput<'_>,
+        columns: &mut RowBatchBuilder,
+    ) -> Result<(), DecodeError> {
         let root = match &self.root {
-            Step::Union(branches) => input.choice(branches)?,
+            ReadStep::Union(branches) => input.choice(branches)?,
             root => root,
         };
-        let Step::Record(fields) = root else {
-            return Err("the value is no record".to_owned());
+        let ReadStep::Record(fields) = root else {
+            return Err(DecodeError::InvalidValue("the value is not a record".to_owned()));
         };
         record(fields, input, &mut columns.columns)?;
         columns.end_row();
         Ok(())
     }
 
-    /// Appends a record. The caller takes back what an error leaves.
-    pub(super) fn read(&self, message: &[u8], columns: &mut Columns) -> Result<(), String> {
-        let mut input = Input::new(message);
+    /// Appends a record. The caller rolls back what an error leaves.
+    pub(super) fn read(&self, message: &[u8], columns: &mut RowBatchBuilder) -> Result<(), DecodeError> {
+        let mut input = AvroInput::new(message);
         let root = match &self.root {
-            Step::Union(branches) => input.choice(branches)?,
+            ReadStep::Union(branches) => input.choice(branches)?,
             root => root,
         };
         match root {
-            Step::Record(fields) => record(fields, &mut input, &mut columns.columns)?,
-            Step::Simple(Type::Null, _) => return Ok(()),
+            ReadStep::Record(fields) => record(fields, &mut input, &mut columns.columns)?,
+            ReadStep::Simple(Type::Null, _) => return Ok(()),
             _ => {
-                return Err(
-                    "the message holds no record, and only a record has fields for columns".to_owned(),
-                );
+                return Err(DecodeError::InvalidValue(
+                    "the message is not an Avro record, so it has no fields to map to columns".to_owned(),
+                ));
             }
         }
         columns.end_row();
@@ -120,10 +125,10 @@ impl RecordReader {
                     input.rest.len()
                 )
             };
-            columns.warning("messages with bytes behind their Avro record", example);
+            columns.warning("messages with trailing bytes after the Avro record", example);
         }
         if let Some(misnamed) = &self.misnamed {
-            columns.warning("rows whose Avro fields have other names than the columns", || {
+            columns.warning("rows whose Avro field names do not match the columns", || {
                 misnamed.clone()
             });
         }
@@ -132,7 +137,7 @@ impl RecordReader {
 }
 
 struct Resolver<'d> {
-    declared: Option<&'d Arc<Types>>,
+    declared: Option<&'d Arc<AvroSchema>>,
     steps: usize,
     misnamed: Option<String>,
     may_assume: bool,
@@ -141,15 +146,17 @@ struct Resolver<'d> {
 impl Resolver<'_> {
     fn step(
         &mut self,
-        writer: &Arc<Types>,
+        writer: &Arc<AvroSchema>,
         id: TypeId,
         declared: Option<TypeId>,
         column: &DataType,
         unread: &[usize],
-    ) -> Result<Step, String> {
+    ) -> Result<ReadStep, SchemaError> {
         self.steps += 1;
         if self.steps > STEPS_MAX {
-            return Err("its unions fit the columns in too many ways".to_owned());
+            return Err(SchemaError::Unsupported(
+                "the schema is too complex: its unions match the columns in too many ways".to_owned(),
+            ));
         }
         let (declared_fields, declared_member) = match self
             .declared
@@ -162,47 +169,47 @@ impl Resolver<'_> {
         };
         if let Some(step) = ConnectStep::new(writer, id, column) {
             self.may_assume |= step.may_assume(column);
-            return Ok(Step::Connect(step));
+            return Ok(ReadStep::Connect(step));
         }
         Ok(match (&writer[id], column, inner_fields(column)) {
             (Type::Union(branches), ..) => {
                 let steps = branches
                     .iter()
                     .map(|branch| self.step(writer, *branch, declared, column, unread));
-                Step::Union(steps.collect::<Result<_, _>>()?)
+                ReadStep::Union(steps.collect::<Result<_, _>>()?)
             }
             (Type::Record(fields), DataType::Struct(_), columns) => {
-                Step::Record(self.fields(writer, fields, declared_fields, columns, unread)?)
+                ReadStep::Record(self.fields(writer, fields, declared_fields, columns, unread)?)
             }
-            (Type::Array(member), DataType::List(_), [element]) => Step::Members(vec![self.step(
+            (Type::Array(member), DataType::List(_), [element]) => ReadStep::Members(vec![self.step(
                 writer,
                 *member,
                 declared_member,
                 element.data_type(),
                 &[],
             )?]),
-            (Type::Map(member), DataType::Map(..), [_, value]) => Step::Members(vec![
-                Step::Simple(Type::String, "string".to_owned()),
+            (Type::Map(member), DataType::Map(..), [_, value]) => ReadStep::Members(vec![
+                ReadStep::Simple(Type::String, "string".to_owned()),
                 self.step(writer, *member, declared_member, value.data_type(), &[])?,
             ]),
-            (other, ..) => Step::Simple(other.clone(), writer.name(id).to_owned()),
+            (other, ..) => ReadStep::Simple(other.clone(), writer.name(id).to_owned()),
         })
     }
 
     fn fields(
         &mut self,
-        writer: &Arc<Types>,
+        writer: &Arc<AvroSchema>,
         written: &[RecordField],
         declared: &[RecordField],
         columns: &[FieldRef],
         unread: &[usize],
-    ) -> Result<Vec<FieldStep>, String> {
+    ) -> Result<Vec<FieldStep>, SchemaError> {
         let mut steps: Vec<_> = written
             .iter()
             .map(|field| FieldStep::Skip(writer.clone(), field.ty))
             .collect();
         self.steps += steps.len();
-        let place_of = |name: &String| written.iter().position(|field| field.name == *name);
+        let position_of = |name: &String| written.iter().position(|field| field.name == *name);
         let is_column = |name: &String| columns.iter().any(|column| column.name() == name);
         let none_fits = !written.iter().any(|field| is_column(&field.name));
         for (index, column) in columns
@@ -216,25 +223,29 @@ impl Resolver<'_> {
                 .iter()
                 .flat_map(|own| &own.aliases)
                 .filter(|alias| !is_column(alias));
-            let mut places = [name].into_iter().chain(aliases).filter_map(place_of);
-            if let Some(place) = places.find(|place| matches!(steps[*place], FieldStep::Skip(..))) {
-                let step = self.step(writer, written[place].ty, own.map(|own| own.ty), ty, &[])?;
-                steps[place] = FieldStep::Read(index, step);
+            let mut positions = [name].into_iter().chain(aliases).filter_map(position_of);
+            if let Some(position) = positions.find(|position| matches!(steps[*position], FieldStep::Skip(..)))
+            {
+                let step = self.step(writer, written[position].ty, own.map(|own| own.ty), ty, &[])?;
+                steps[position] = FieldStep::Read(index, step);
             } else if let (Some(types), Some(own)) = (self.declared, own)
                 && let Some(default) = own.default.as_ref().filter(|default| !default.is_null())
             {
                 let bytes = to_binary(types, own.ty, default.to_string().as_bytes(), Unions::FirstBranch);
-                let bytes = bytes.map_err(|reason| format!("the default of '{name}': {reason}"))?;
+                let bytes = bytes.map_err(|source| SchemaError::InvalidDefault {
+                    field: name.clone(),
+                    source,
+                })?;
                 steps.push(FieldStep::Default(
                     index,
                     self.step(types, own.ty, None, ty, &[])?,
                     bytes,
                 ));
             } else {
-                let similar = written.iter().find(|field| like(&field.name, name));
+                let similar = written.iter().find(|field| are_similar(&field.name, name));
                 if let Some(other) = similar.or(written.first().filter(|_| none_fits)) {
                     self.misnamed.get_or_insert(format!(
-                        "'{name}' is NULL; the record has '{}'. Names count to the letter",
+                        "'{name}' is NULL; the record has '{}'. Names must match exactly",
                         other.name
                     ));
                 }
@@ -245,21 +256,25 @@ impl Resolver<'_> {
     }
 }
 
-fn record(steps: &[FieldStep], input: &mut Input<'_>, columns: &mut [Column]) -> Result<(), String> {
+fn record(
+    steps: &[FieldStep],
+    input: &mut AvroInput<'_>,
+    columns: &mut [ColumnBuilder],
+) -> Result<(), DecodeError> {
     for step in steps {
         match step {
             FieldStep::Read(index, step) => value(step, input, &mut columns[*index])?,
             FieldStep::Skip(types, id) => input.skip(types, *id, 0)?,
             FieldStep::Default(index, step, bytes) => {
-                value(step, &mut Input::new(bytes), &mut columns[*index])?
+                value(step, &mut AvroInput::new(bytes), &mut columns[*index])?
             }
             FieldStep::Missing(index) => {
                 let column = &mut columns[*index];
                 column.null().map_err(|_| {
-                    format!(
-                        "column '{}' is NOT NULL, and the record has no such field",
+                    DecodeError::MissingValue(format!(
+                        "column '{}' is NOT NULL, but the record has no such field",
                         column.name
-                    )
+                    ))
                 })?;
             }
         }
@@ -267,18 +282,18 @@ fn record(steps: &[FieldStep], input: &mut Input<'_>, columns: &mut [Column]) ->
     Ok(())
 }
 
-fn value(step: &Step, input: &mut Input<'_>, column: &mut Column) -> Result<(), String> {
-    let broken = |why| format!("column '{}': {why}", column.name);
+fn value(step: &ReadStep, input: &mut AvroInput<'_>, column: &mut ColumnBuilder) -> Result<(), DecodeError> {
+    let broken = |error: AvroInputError| error.in_column(&column.name);
     let step = match step {
-        Step::Union(branches) => input.choice(branches).map_err(broken)?,
+        ReadStep::Union(branches) => input.choice(branches).map_err(broken)?,
         step => step,
     };
     match (step, &mut column.values) {
-        (Step::Record(fields), Values::Nested(nested)) => {
+        (ReadStep::Record(fields), ColumnValues::Nested(nested)) => {
             record(fields, input, &mut nested.columns)?;
             nested.end_value();
         }
-        (Step::Members(steps), Values::Nested(nested)) => {
+        (ReadStep::Members(steps), ColumnValues::Nested(nested)) => {
             while let count @ 1.. = input.block().map_err(broken)? {
                 for _ in 0..count {
                     for (step, inner) in steps.iter().zip(&mut nested.columns) {
@@ -288,37 +303,46 @@ fn value(step: &Step, input: &mut Input<'_>, column: &mut Column) -> Result<(), 
             }
             nested.end_value();
         }
-        (Step::Simple(Type::Null, _), _) => column.null()?,
-        (Step::Connect(step), _) => step.read(input, column)?,
-        (Step::Simple(Type::String | Type::Bytes(None, Logical::Plain), _), Values::Text(_)) => {
+        (ReadStep::Simple(Type::Null, _), _) => column.null()?,
+        (ReadStep::Connect(step), _) => step.read(input, column)?,
+        (ReadStep::Simple(Type::String | Type::Bytes(None, Logical::Plain), _), ColumnValues::Text(_)) => {
             let text = input.bytes(None).map_err(broken)?;
-            column.text(text, Separator::Any)?;
+            column.text(text, Leniency::Csv)?;
         }
-        (Step::Simple(ty, name), values) => {
+        (ReadStep::Simple(ty, name), values) => {
             if simple(ty, input, values).map_err(broken)?.is_none() {
-                return Err(misfit(column, ty, name));
+                return Err(incompatible(column, ty, name));
             }
         }
-        _ => return Err(broken("the schema was resolved for another table")),
+        _ => {
+            return Err(DecodeError::InvalidValue(format!(
+                "column '{}': the schema was resolved for another table",
+                column.name
+            )));
+        }
     }
     Ok(())
 }
 
 /// Appends a value; `None` if it does not fit the column.
 #[inline]
-fn simple(ty: &Type, input: &mut Input<'_>, values: &mut Values) -> Result<Option<()>, &'static str> {
+fn simple(
+    ty: &Type,
+    input: &mut AvroInput<'_>,
+    values: &mut ColumnValues,
+) -> Result<Option<()>, AvroInputError> {
     match (ty, values) {
         (Type::Int(logical) | Type::Long(logical), values) => {
             return Ok(whole(input.long()?, *logical, values));
         }
-        (Type::Boolean, Values::Bool(values)) => values.push(input.boolean()?),
-        (Type::Float, Values::F32(values)) => values.push(f32::from_le_bytes(input.fixed()?)),
-        (Type::Float, Values::F64(values)) => values.push(f32::from_le_bytes(input.fixed()?).into()),
-        (Type::Double, Values::F64(values)) => values.push(f64::from_le_bytes(input.fixed()?)),
-        (Type::Enum(symbols), Values::Text(texts)) => texts.push(input.choice(symbols)?.as_bytes()),
-        (Type::String, Values::Bytes(values)) => values.push(input.bytes(None)?),
-        (Type::Bytes(size, _), Values::Bytes(values)) => values.push(input.bytes(*size)?),
-        (Type::Bytes(size, logical), Values::Decimal(values, precision, scale)) => {
+        (Type::Boolean, ColumnValues::Bool(values)) => values.push(input.boolean()?),
+        (Type::Float, ColumnValues::F32(values)) => values.push(f32::from_le_bytes(input.fixed()?)),
+        (Type::Float, ColumnValues::F64(values)) => values.push(f32::from_le_bytes(input.fixed()?).into()),
+        (Type::Double, ColumnValues::F64(values)) => values.push(f64::from_le_bytes(input.fixed()?)),
+        (Type::Enum(symbols), ColumnValues::Text(texts)) => texts.push(input.choice(symbols)?.as_bytes()),
+        (Type::String, ColumnValues::Bytes(values)) => values.push(input.bytes(None)?),
+        (Type::Bytes(size, _), ColumnValues::Bytes(values)) => values.push(input.bytes(*size)?),
+        (Type::Bytes(size, logical), ColumnValues::Decimal(values, precision, scale)) => {
             let number = decimal(input.bytes(*size)?, *logical, *precision, *scale);
             return Ok(number.map(|number| values.push(number)));
         }
@@ -329,7 +353,7 @@ fn simple(ty: &Type, input: &mut Input<'_>, values: &mut Values) -> Result<Optio
 
 /// As in Flink, a plain number counts days or milliseconds where the column is a date or a time.
 #[inline]
-fn whole(number: i64, logical: Logical, values: &mut Values) -> Option<()> {
+fn whole(number: i64, logical: Logical, values: &mut ColumnValues) -> Option<()> {
     let from = match logical {
         Logical::Time(unit) | Logical::Timestamp(unit) => unit,
         _ => TimeUnit::Millisecond,
@@ -338,22 +362,24 @@ fn whole(number: i64, logical: Logical, values: &mut Values) -> Option<()> {
         time::convert(number, from, unit).filter(|_| (0..86_400).contains(&time::from_unit(number, from).0))
     };
     match (values, logical) {
-        (Values::I64(values), _) => values.push(number),
-        (Values::I32(values), _) | (Values::Date(values), Logical::Plain | Logical::Date) => {
+        (ColumnValues::I64(values), _) => values.push(number),
+        (ColumnValues::I32(values), _) | (ColumnValues::Date(values), Logical::Plain | Logical::Date) => {
             values.push(number.try_into().ok()?)
         }
-        (Values::I16(values), _) => values.push(number.try_into().ok()?),
-        (Values::I8(values), _) => values.push(number.try_into().ok()?),
-        (Values::F32(values), _) => values.push(number as f32),
-        (Values::F64(values), _) => values.push(number as f64),
-        (Values::Time32(values, unit), Logical::Plain | Logical::Time(_)) => {
+        (ColumnValues::I16(values), _) => values.push(number.try_into().ok()?),
+        (ColumnValues::I8(values), _) => values.push(number.try_into().ok()?),
+        (ColumnValues::F32(values), _) => values.push(number as f32),
+        (ColumnValues::F64(values), _) => values.push(number as f64),
+        (ColumnValues::Time32(values, unit), Logical::Plain | Logical::Time(_)) => {
             values.push(of_day(*unit)?.try_into().ok()?)
         }
-        (Values::Time64(values, unit), Logical::Plain | Logical::Time(_)) => values.push(of_day(*unit)?),
-        (Values::Timestamp(values, unit, _), Logical::Timestamp(_)) => {
+        (ColumnValues::Time64(values, unit), Logical::Plain | Logical::Time(_)) => {
+            values.push(of_day(*unit)?)
+        }
+        (ColumnValues::Timestamp(values, unit, _), Logical::Timestamp(_)) => {
             values.push(time::convert(number, from, *unit)?)
         }
-        (Values::Timestamp(values, unit, _), Logical::Plain) if SQL_MILLIS.contains(&number) => {
+        (ColumnValues::Timestamp(values, unit, _), Logical::Plain) if SQL_MILLIS.contains(&number) => {
             values.push(time::convert(number, from, *unit)?)
         }
         (values, Logical::Plain) => return put_tiny_boolean(values, number),
@@ -381,7 +407,7 @@ fn decimal(bytes: &[u8], logical: Logical, precision: u8, scale: u32) -> Option<
 }
 
 #[cold]
-fn misfit(column: &Column, ty: &Type, name: &str) -> String {
+fn incompatible(column: &ColumnBuilder, ty: &Type, name: &str) -> DecodeError {
     let fitting = match ty {
         Type::Record(_) => "ROW".to_owned(),
         Type::Array(_) => "ARRAY".to_owned(),
@@ -390,13 +416,13 @@ fn misfit(column: &Column, ty: &Type, name: &str) -> String {
         Type::Bytes(_, Logical::Decimal { precision, scale }) => {
             format!("DECIMAL({}, {})", precision.min(&38), scale.min(&38))
         }
-        simple => sql_name(&super::shape::arrow_type(simple).unwrap_or(DataType::Utf8)),
+        simple => sql_name(&super::writer_schema::arrow_type(simple).unwrap_or(DataType::Utf8)),
     };
     let (column, declared) = (&column.name, sql_name(column.data_type()));
-    match declared == fitting {
-        true => format!("column '{column}': the value is beyond the range of {declared}"),
+    DecodeError::InvalidValue(match declared == fitting {
+        true => format!("column '{column}': the value is out of range for {declared}"),
         false => format!(
             "column '{column}': a value of Avro's type {name} does not fit {declared}; declare the column {fitting}"
         ),
-    }
+    })
 }

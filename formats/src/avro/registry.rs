@@ -1,29 +1,32 @@
-//! The client of Confluent's schema registry. Calls run on a thread of their own, and go on through an outage until a
-//! deadline. No error shows a password.
+//! The client of Confluent's schema registry. Requests run on the IO pool, and are retried until a timeout. No error contains
+//! a password.
 
+use crate::error::SchemaError;
+use holdfast_common::backoff::Backoff;
 use holdfast_dataflow::connector::{ConnectorError, Wake};
 use holdfast_dataflow::options::Options;
-use holdfast_kafka::{Store, Tls};
+use holdfast_runtime::io_pool;
+use holdfast_runtime::tls::{ClientTls, ClientTlsError, StoreSource};
 use reqwest::header::{HeaderMap, HeaderValue};
 use reqwest::{Client, StatusCode, Url};
 use serde_json::{Value, json};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::Instant;
-use tokio_util::task::{AbortOnDropHandle, LocalPoolHandle};
+use tokio_util::task::AbortOnDropHandle;
 
 /// How long a registry may be away before the attempt fails: enough for its restart.
-const DEADLINE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const RETRY_BACKOFF: Backoff = Backoff::from_millis(50, 2_000);
 /// A registry keeps each schema in a Kafka record, which has a megabyte by default.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Other schemas that one schema may use.
 const REFERENCES_MAX: usize = 256;
 const CONTENT_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 
-enum Credentials {
+enum RegistryCredentials {
     /// None, or those in the URL, which reqwest sends by itself.
     OfUrl,
     Basic {
@@ -33,7 +36,7 @@ enum Credentials {
     Bearer(String),
 }
 
-impl Credentials {
+impl RegistryCredentials {
     fn new(options: &Options<'_>) -> Result<Self, ConnectorError> {
         let source = options.choice(
             "avro-confluent.basic-auth.credentials-source",
@@ -54,7 +57,7 @@ impl Credentials {
     }
 }
 
-/// One of Flink's options, or the setting of Confluent's client that it stands for among `properties`.
+/// One of Flink's options, or the equivalent setting of Confluent's client in `properties`.
 fn setting<'t>(options: &Options<'t>, name: &str) -> Option<&'t str> {
     let property = |name: &str| {
         options
@@ -80,24 +83,23 @@ fn bearer_headers(options: &Options<'_>) -> Result<HeaderMap, ConnectorError> {
     ] {
         if let Some(value) = setting(options, name) {
             let key = options.key(&format!("avro-confluent.properties.{name}"));
-            let invalid = |_| {
-                ConnectorError::Definition(format!("option '{key}' is not a valid value of an HTTP header"))
-            };
+            let invalid =
+                |_| ConnectorError::Definition(format!("option '{key}' is not a valid HTTP header value"));
             headers.insert(header, HeaderValue::from_str(value.trim()).map_err(invalid)?);
         }
     }
     Ok(headers)
 }
 
-fn tls(options: &Options<'_>) -> Tls {
+fn tls(options: &Options<'_>) -> ClientTls {
     let text = |name: &str| setting(options, &format!("ssl.{name}")).map(str::to_owned);
     let store = |role: &str| {
-        Some(Store::File {
+        Some(StoreSource::File {
             path: text(&format!("{role}.location"))?,
             password: text(&format!("{role}.password")).unwrap_or_default(),
         })
     };
-    Tls {
+    ClientTls {
         truststore: store("truststore"),
         keystore: store("keystore"),
         key_password: text("key.password")
@@ -108,24 +110,24 @@ fn tls(options: &Options<'_>) -> Tls {
 }
 
 /// Where a registry is, and who asks it.
-pub(super) struct Registry {
+pub(super) struct SchemaRegistry {
     /// They are tried in turn.
     urls: Vec<Url>,
-    credentials: Credentials,
-    /// What Confluent Cloud needs beside a bearer token.
+    credentials: RegistryCredentials,
+    /// What Confluent Cloud needs next to a bearer token.
     headers: HeaderMap,
-    tls: Tls,
+    tls: ClientTls,
     /// What the names of its options begin with in the table, such as `value.avro-confluent`.
     options: String,
     pub deadline: Duration,
 }
 
-/// A schema's text behind those that it refers to, or why the registry has none.
-pub(super) type Fetched = Result<Vec<String>, String>;
+/// The strings of a schema's references and then its own, or why the registry has no usable schema.
+pub(super) type FetchedSchemas = Result<Vec<String>, SchemaError>;
 
-impl Registry {
+impl SchemaRegistry {
     pub(super) fn new(options: &Options<'_>) -> Result<Self, ConnectorError> {
-        let key = super::message::spelling(options, "url");
+        let key = super::message::renamed_key(options, "url");
         let url = |text: &str| {
             Url::parse(text.trim())
                 .ok()
@@ -133,66 +135,70 @@ impl Registry {
         };
         let urls = options.required(&key, "the schema registry, such as http://localhost:8081")?;
         let urls: Option<Vec<Url>> = urls.split(',').map(url).collect();
-        let wrong = || {
+        let invalid = || {
             format!(
                 "option '{}' must be URLs with http:// or https://, separated by commas",
                 options.key(&key)
             )
         };
         Ok(Self {
-            urls: urls.ok_or_else(|| ConnectorError::Definition(wrong()))?,
-            credentials: Credentials::new(options)?,
+            urls: urls.ok_or_else(|| ConnectorError::Definition(invalid()))?,
+            credentials: RegistryCredentials::new(options)?,
             headers: bearer_headers(options)?,
             tls: tls(options),
             options: options.key("avro-confluent"),
-            deadline: DEADLINE,
+            deadline: RETRY_TIMEOUT,
         })
     }
 
-    pub(super) fn fetch(self: &Arc<Self>, id: u32, wake: &Wake) -> Call<Fetched> {
+    pub(super) fn fetch(self: &Arc<Self>, id: u32, wake: &Wake) -> RegistryCall<FetchedSchemas> {
         self.call(wake, async move |session| {
-            let (status, answer) = session.ask(&["schemas", "ids", &id.to_string()], None).await?;
+            let response = session
+                .request(&["schemas", "ids", &id.to_string()], None)
+                .await?;
             // Any other server answers 404 too. That is a wrong URL, and no fault of the message.
-            if status == StatusCode::NOT_FOUND && !matches!(answer["error_code"].as_u64(), None | Some(404)) {
-                return Ok(Err(format!(
-                    "{} does not have it; the writer may use another registry",
-                    session.registry
-                )));
+            if response.status == StatusCode::NOT_FOUND
+                && !matches!(response.body["error_code"].as_u64(), None | Some(404))
+            {
+                return Ok(Err(SchemaError::NotFound {
+                    registry: session.registry.to_string(),
+                }));
             }
-            let schema = session.accepted(&format!("to give schema {id}"), (status, answer))?;
+            let schema = session.accepted(&format!("the request for schema {id}"), response)?;
             match schema["schemaType"].as_str() {
                 None | Some("AVRO") => session.with_references(schema).await,
-                Some(other) => Ok(Err(format!("it is a schema of {other:.20}, not of Avro"))),
+                Some(other) => Ok(Err(SchemaError::Unsupported(format!(
+                    "it is a {other:.20} schema, not an Avro schema"
+                )))),
             }
         })
     }
 
     /// The id of a schema, which the subject may have already.
-    pub(super) fn register(self: &Arc<Self>, subject: &str, schema: &str, wake: &Wake) -> Call<u32> {
+    pub(super) fn register(self: &Arc<Self>, subject: &str, schema: &str, wake: &Wake) -> RegistryCall<u32> {
         let (subject, body) = (subject.to_owned(), json!({ "schema": schema }).to_string());
         self.call(wake, async move |session| {
-            let answer = session
-                .ask(&["subjects", &subject, "versions"], Some(&body))
+            let reply = session
+                .request(&["subjects", &subject, "versions"], Some(&body))
                 .await?;
-            let answer = session.accepted(&format!("the table's schema for subject '{subject}'"), answer)?;
-            let id = answer["id"].as_u64().and_then(|id| id.try_into().ok());
-            id.ok_or_else(|| session.strange())
+            let reply = session.accepted(&format!("the table's schema for subject '{subject}'"), reply)?;
+            let id = reply["id"].as_u64().and_then(|id| id.try_into().ok());
+            id.ok_or_else(|| session.unexpected_response())
         })
     }
 
     fn call<T: Send + 'static>(
         self: &Arc<Self>,
         wake: &Wake,
-        work: impl AsyncFnOnce(Session) -> Result<T, ConnectorError> + Send + 'static,
-    ) -> Call<T> {
-        static POOL: LazyLock<LocalPoolHandle> = LazyLock::new(|| LocalPoolHandle::new(1));
+        work: impl AsyncFnOnce(RegistrySession) -> Result<T, ConnectorError> + Send + 'static,
+    ) -> RegistryCall<T> {
         let (registry, wake) = (self.clone(), wake.clone());
-        let (sender, answer) = oneshot::channel();
-        let task = POOL.spawn_pinned(move || async move {
+        let (sender, reply) = oneshot::channel();
+        let task = io_pool::spawn_owned(move || async move {
             let until = Instant::now() + registry.deadline;
-            let result = match registry.client() {
+            let result = match registry.client().await {
                 Ok(client) => {
-                    work(Session {
+                    work(RegistrySession {
                         registry,
                         client,
                         until,
@@ -200,21 +206,18 @@ impl Registry {
                     .await
                 }
                 Err(reason) => Err(ConnectorError::Definition(format!(
-                    "no TLS with {registry}: {reason}"
+                    "failed to set up TLS for {registry}: {reason}"
                 ))),
             };
             // The caller may be gone.
             let _ = sender.send(result);
             wake.wake();
         });
-        Call {
-            answer,
-            _task: AbortOnDropHandle::new(task),
-        }
+        RegistryCall { reply, _task: task }
     }
 
-    fn client(&self) -> Result<Client, String> {
-        // An error says that it is installed already.
+    async fn client(&self) -> Result<Client, RequestError> {
+        // It fails only if a provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         // Credentials go to the named hosts alone.
         let builder = Client::builder()
@@ -223,15 +226,18 @@ impl Registry {
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none());
         let builder = match self.urls.iter().any(|url| url.scheme() == "https") {
-            true => builder.tls_backend_preconfigured(self.tls.load().map_err(|e| e.to_string())?),
+            true => {
+                let tls = self.tls.clone();
+                builder.tls_backend_preconfigured(holdfast_runtime::blocking(move || tls.load()).await??)
+            }
             // The machine need not have any certificates then.
             false => builder.tls_certs_only([]),
         };
-        builder.build().map_err(cause)
+        Ok(builder.build()?)
     }
 }
 
-impl std::fmt::Display for Registry {
+impl std::fmt::Display for SchemaRegistry {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let origins: Vec<_> = self
             .urls
@@ -242,72 +248,105 @@ impl std::fmt::Display for Registry {
     }
 }
 
-/// The innermost reason, which says the most.
-fn cause(error: reqwest::Error) -> String {
-    let error = error.without_url();
-    let chain = std::iter::successors(Some(&error as &dyn std::error::Error), |error| (*error).source());
+/// Why a request got no usable response.
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error("{}", root_cause(.0))]
+    Http(#[source] reqwest::Error),
+    #[error(transparent)]
+    Tls(#[from] ClientTlsError),
+    #[error(transparent)]
+    Blocking(#[from] holdfast_runtime::BlockingError),
+    #[error("HTTP status {0}")]
+    Status(StatusCode),
+    #[error("the response exceeds {} bytes", RESPONSE_BYTES_MAX)]
+    ResponseTooLarge,
+    #[error("no URL is configured")]
+    NoUrl,
+}
+
+impl From<reqwest::Error> for RequestError {
+    /// The URL may contain a password.
+    fn from(error: reqwest::Error) -> Self {
+        Self::Http(error.without_url())
+    }
+}
+
+/// The text of the innermost error, which is the most specific.
+fn root_cause(error: &reqwest::Error) -> String {
+    let chain = std::iter::successors(Some(error as &dyn std::error::Error), |error| (*error).source());
     chain.last().map(ToString::to_string).unwrap_or_default()
 }
 
 /// A call under way. Dropping it ends the call.
-pub(super) struct Call<T> {
-    answer: oneshot::Receiver<Result<T, ConnectorError>>,
+pub(super) struct RegistryCall<T> {
+    reply: oneshot::Receiver<Result<T, ConnectorError>>,
     _task: AbortOnDropHandle<()>,
 }
 
-impl<T> Call<T> {
+impl<T> RegistryCall<T> {
     pub(super) fn poll(&mut self) -> Result<Option<T>, ConnectorError> {
-        match self.answer.try_recv() {
+        match self.reply.try_recv() {
             Ok(result) => result.map(Some),
             Err(TryRecvError::Empty) => Ok(None),
             Err(TryRecvError::Closed) => Err(ConnectorError::Io(
-                "the task that asks the schema registry has ended".to_owned(),
+                "the request to the schema registry was cancelled".to_owned(),
             )),
         }
     }
 }
 
 /// The requests of one call.
-struct Session {
-    registry: Arc<Registry>,
+struct RegistrySession {
+    registry: Arc<SchemaRegistry>,
     client: Client,
     until: Instant,
 }
 
-type Answer = (StatusCode, Value);
+struct RegistryResponse {
+    status: StatusCode,
+    /// `Null` if it is not JSON.
+    body: Value,
+}
 
-impl Session {
+impl RegistrySession {
     /// Posts `body`, or gets. Repeats the request while the registry is away or overloaded.
-    async fn ask(&self, path: &[&str], body: Option<&str>) -> Result<Answer, ConnectorError> {
+    async fn request(&self, path: &[&str], body: Option<&str>) -> Result<RegistryResponse, ConnectorError> {
         let registry = &self.registry;
-        let (mut pause, mut warned) = (Duration::from_millis(50), false);
+        let mut retries = 0;
         loop {
-            let mut trouble = String::new();
+            let mut last_error = RequestError::NoUrl;
             for url in &registry.urls {
-                trouble = match self.ask_once(url.clone(), path, body).await {
-                    Ok((status, _)) if matches!(status.as_u16(), 408 | 429 | 500..) => {
-                        format!("it answers {status}")
+                last_error = match self.request_once(url.clone(), path, body).await {
+                    Ok(response) if matches!(response.status.as_u16(), 408 | 429 | 500..) => {
+                        RequestError::Status(response.status)
                     }
-                    Ok(answer) => return Ok(answer),
-                    Err(reason) => reason,
+                    Ok(response) => return Ok(response),
+                    Err(error) => error,
                 };
             }
             if Instant::now() >= self.until {
                 let seconds = registry.deadline.as_secs();
                 return Err(ConnectorError::Io(format!(
-                    "{registry} was not available for {seconds} s: {trouble}; see that it runs and that '{}.url' names it",
+                    "{registry} was not available for {seconds} s: {last_error}; check that it is running and that \
+                     '{}.url' is correct",
                     registry.options
                 )));
             }
-            if !std::mem::replace(&mut warned, true) {
-                tracing::warn!("{registry} is not available, and is asked again: {trouble}");
+            if retries == 0 {
+                tracing::warn!("{registry} is not available; retrying: {last_error}");
             }
-            tokio::time::sleep(pause).await;
-            pause = PAUSE_MAX.min(pause * 2);
+            tokio::time::sleep(RETRY_BACKOFF.delay(retries)).await;
+            retries += 1;
         }
     }
 
-    async fn ask_once(&self, mut url: Url, path: &[&str], body: Option<&str>) -> Result<Answer, String> {
+    async fn request_once(
+        &self,
+        mut url: Url,
+        path: &[&str],
+        body: Option<&str>,
+    ) -> Result<RegistryResponse, RequestError> {
         if let Ok(mut segments) = url.path_segments_mut() {
             segments.pop_if_empty().extend(path);
         }
@@ -320,53 +359,54 @@ impl Session {
             None => self.client.get(url),
         };
         let request = match &self.registry.credentials {
-            Credentials::OfUrl => request,
-            Credentials::Basic { user, password } => request.basic_auth(user, Some(password)),
-            Credentials::Bearer(token) => request.bearer_auth(token),
+            RegistryCredentials::OfUrl => request,
+            RegistryCredentials::Basic { user, password } => request.basic_auth(user, Some(password)),
+            RegistryCredentials::Bearer(token) => request.bearer_auth(token),
         };
-        let mut response = request.send().await.map_err(cause)?;
+        let mut response = request.send().await?;
         let mut bytes = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(cause)? {
+        while let Some(chunk) = response.chunk().await? {
             bytes.extend_from_slice(&chunk);
-            if bytes.len() > ANSWER_BYTES_MAX {
-                return Err(format!("its answer has more than {ANSWER_BYTES_MAX} bytes"));
+            if bytes.len() > RESPONSE_BYTES_MAX {
+                return Err(RequestError::ResponseTooLarge);
             }
         }
-        Ok((
-            response.status(),
-            serde_json::from_slice(&bytes).unwrap_or_default(),
-        ))
+        Ok(RegistryResponse {
+            status: response.status(),
+            body: serde_json::from_slice(&bytes).unwrap_or_default(),
+        })
     }
 
-    fn accepted(&self, what: &str, (status, answer): Answer) -> Result<Value, ConnectorError> {
+    fn accepted(&self, what: &str, response: RegistryResponse) -> Result<Value, ConnectorError> {
+        let RegistryResponse { status, body } = response;
         let advice = match status.as_u16() {
-            200..300 => return Ok(answer),
+            200..300 => return Ok(body),
             401 | 403 => "check 'avro-confluent.basic-auth.user-info' or 'avro-confluent.bearer-auth.token'",
             409 | 422 => {
-                "give a schema that it takes as 'avro-confluent.schema', or another 'avro-confluent.subject'"
+                "set a compatible schema in 'avro-confluent.schema', or use another 'avro-confluent.subject'"
             }
             _ => "check 'avro-confluent.url'",
         };
         let advice = advice.replace("avro-confluent", &self.registry.options);
-        let said = answer["message"]
+        let detail = body["message"]
             .as_str()
             .unwrap_or("no reason given")
             .replace(char::is_control, " ");
         Err(ConnectorError::Definition(format!(
-            "{} refuses {what} with {status}: {said:.1000}; {advice}",
+            "{} rejected {what} with {status}: {detail:.1000}; {advice}",
             self.registry
         )))
     }
 
-    fn strange(&self) -> ConnectorError {
+    fn unexpected_response(&self) -> ConnectorError {
         ConnectorError::Definition(format!(
-            "{} does not answer as a registry does; check '{}.url'",
+            "{} returned a response that is not from a schema registry; check '{}.url'",
             self.registry, self.registry.options
         ))
     }
 
-    /// Follows references depth first, so that each text stands behind those that it needs.
-    async fn with_references(&self, schema: Value) -> Result<Fetched, ConnectorError> {
+    /// Follows references depth first, so that each schema follows its dependencies.
+    async fn with_references(&self, schema: Value) -> Result<FetchedSchemas, ConnectorError> {
         let (mut open, mut seen, mut texts) = (vec![schema], Vec::new(), Vec::new());
         while let Some(schema) = open.last() {
             let mut references = schema["references"].as_array().into_iter().flatten();
@@ -374,23 +414,27 @@ impl Session {
                 texts.push(
                     schema["schema"]
                         .as_str()
-                        .ok_or_else(|| self.strange())?
+                        .ok_or_else(|| self.unexpected_response())?
                         .to_owned(),
                 );
                 open.pop();
                 continue;
             };
             if seen.len() == REFERENCES_MAX {
-                return Ok(Err(format!("it refers to more than {REFERENCES_MAX} others")));
+                return Ok(Err(SchemaError::Unsupported(format!(
+                    "it references more than {REFERENCES_MAX} other schemas"
+                ))));
             }
-            let subject = reference["subject"].as_str().ok_or_else(|| self.strange())?;
+            let subject = reference["subject"]
+                .as_str()
+                .ok_or_else(|| self.unexpected_response())?;
             let version = reference["version"].to_string();
-            let answer = self
-                .ask(&["subjects", subject, "versions", &version], None)
+            let reply = self
+                .request(&["subjects", subject, "versions", &version], None)
                 .await?;
             open.push(self.accepted(
-                &format!("to give version {version} of subject '{subject}'"),
-                answer,
+                &format!("the request for version {version} of subject '{subject}'"),
+                reply,
             )?);
             seen.push(reference);
         }

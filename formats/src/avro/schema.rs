@@ -1,12 +1,13 @@
-//! An Avro schema as a table of types, which may refer to each other in circles. Pure.
+//! An Avro schema as a table of types, which may be recursive. Pure.
 
-use crate::cdc::connect::Encoding;
+use crate::cdc::connect::ValueEncoding;
+use crate::error::SchemaError;
 use arrow::datatypes::TimeUnit;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// A type's place in [`Types`].
+/// A type's index in [`AvroSchema`].
 pub(super) type TypeId = usize;
 
 #[derive(Debug, Clone)]
@@ -27,7 +28,7 @@ pub(super) enum Type {
     Union(Vec<TypeId>),
 }
 
-/// What a number or bytes stand for. The specification has unknown logical types passed over.
+/// The logical type of a number or of bytes. Unknown logical types are ignored, as the specification requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Logical {
     Plain,
@@ -46,16 +47,16 @@ pub(super) struct RecordField {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Types {
+pub(super) struct AvroSchema {
     /// Each with the name that it has as a branch of a union.
     types: Vec<(String, Type)>,
     named: HashMap<String, TypeId>,
     /// What `connect.name` says. Only readers use it.
-    encodings: HashMap<TypeId, Encoding>,
+    encodings: HashMap<TypeId, ValueEncoding>,
     pub root: TypeId,
 }
 
-impl std::ops::Index<TypeId> for Types {
+impl std::ops::Index<TypeId> for AvroSchema {
     type Output = Type;
 
     fn index(&self, id: TypeId) -> &Type {
@@ -63,13 +64,13 @@ impl std::ops::Index<TypeId> for Types {
     }
 }
 
-impl Types {
+impl AvroSchema {
     /// The last text is the schema. Those before it define names that it uses.
-    pub(super) fn parse(texts: &[impl AsRef<str>]) -> Result<Arc<Self>, String> {
+    pub(super) fn parse(texts: &[impl AsRef<str>]) -> Result<Arc<Self>, SchemaError> {
         let mut types = Self::default();
         for text in texts {
             // The parser of JSON limits the depth.
-            let json = serde_json::from_str(text.as_ref()).map_err(|e| format!("it is no JSON: {e}"))?;
+            let json = serde_json::from_str(text.as_ref())?;
             types.root = types.add(&json, "")?;
         }
         Ok(Arc::new(types))
@@ -79,7 +80,7 @@ impl Types {
         &self.types[id].0
     }
 
-    pub(super) fn encoding(&self, id: TypeId) -> Option<Encoding> {
+    pub(super) fn encoding(&self, id: TypeId) -> Option<ValueEncoding> {
         self.encodings.get(&id).copied()
     }
 
@@ -99,21 +100,21 @@ impl Types {
         self.types.len() - 1
     }
 
-    fn add(&mut self, json: &Value, namespace: &str) -> Result<TypeId, String> {
+    fn add(&mut self, json: &Value, namespace: &str) -> Result<TypeId, SchemaError> {
         let id = self.add_type(json, namespace)?;
         let name = json["connect.name"].as_str().unwrap_or(self.name(id));
-        if let Some(encoding) = Encoding::named(name, json["connect.parameters"]["scale"].as_str()) {
+        if let Some(encoding) = ValueEncoding::named(name, json["connect.parameters"]["scale"].as_str()) {
             self.encodings.insert(id, encoding);
         }
         Ok(id)
     }
 
-    fn add_type(&mut self, json: &Value, namespace: &str) -> Result<TypeId, String> {
+    fn add_type(&mut self, json: &Value, namespace: &str) -> Result<TypeId, SchemaError> {
         let kind = match (json, &json["type"]) {
             (Value::String(kind), _) | (_, Value::String(kind)) => kind.as_str(),
             (Value::Array(branches), _) => return self.add_union(branches, namespace),
             (Value::Object(_), inner) => return self.add(inner, namespace),
-            _ => return Err(format!("{json} stands where a type should")),
+            _ => return Err(SchemaError::Invalid(format!("expected a type, found {json}"))),
         };
         let ty = match kind {
             "null" => Type::Null,
@@ -136,31 +137,33 @@ impl Types {
                     .or_else(|| self.named.get(name));
                 return found
                     .copied()
-                    .ok_or_else(|| format!("the type '{name}' is not defined"));
+                    .ok_or_else(|| SchemaError::Invalid(format!("the type '{name}' is not defined")));
             }
         };
         Ok(self.push(kind, ty))
     }
 
-    fn add_union(&mut self, branches: &[Value], namespace: &str) -> Result<TypeId, String> {
+    fn add_union(&mut self, branches: &[Value], namespace: &str) -> Result<TypeId, SchemaError> {
         let branches = branches.iter().map(|branch| self.add(branch, namespace));
         let branches: Vec<TypeId> = branches.collect::<Result<_, _>>()?;
         if branches
             .iter()
             .any(|branch| matches!(self[*branch], Type::Union(_)))
         {
-            return Err("a union stands within a union".to_owned());
+            return Err(SchemaError::Invalid(
+                "a union must not directly contain another union".to_owned(),
+            ));
         }
         Ok(self.push("union", Type::Union(branches)))
     }
 
-    fn add_named(&mut self, kind: &str, json: &Value, namespace: &str) -> Result<TypeId, String> {
+    fn add_named(&mut self, kind: &str, json: &Value, namespace: &str) -> Result<TypeId, SchemaError> {
         let name = json["name"]
             .as_str()
-            .ok_or_else(|| format!("a {kind} has no name"))?;
+            .ok_or_else(|| SchemaError::Invalid(format!("a {kind} has no name")))?;
         let name = full_name(name, json["namespace"].as_str().unwrap_or(namespace));
         let namespace = name.rsplit_once('.').map_or("", |(namespace, _)| namespace);
-        let lacks = |what: &str| format!("the {kind} '{name}' has no {what}");
+        let lacks = |what: &str| SchemaError::Invalid(format!("the {kind} '{name}' has no {what}"));
         // The name comes first, since a record's fields may use it.
         let id = self.push(&name, Type::Null);
         self.named.insert(name.clone(), id);
@@ -183,7 +186,7 @@ impl Types {
                         default: field.get("default").cloned(),
                     })
                 });
-                Type::Record(fields.collect::<Result<_, String>>()?)
+                Type::Record(fields.collect::<Result<_, SchemaError>>()?)
             }
         };
         Ok(id)

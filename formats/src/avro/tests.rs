@@ -2,11 +2,11 @@
 #![allow(clippy::unwrap_used)]
 
 use super::read::RecordReader;
-use super::registry::Registry;
-use super::schema::Types;
-use super::shape::Shape;
+use super::registry::SchemaRegistry;
+use super::schema::AvroSchema;
+use super::writer_schema::WriterSchema;
 use super::*;
-use crate::builder::batch::Columns;
+use crate::builder::batch::RowBatchBuilder;
 use crate::tests::messages::{format, printed, rows};
 use crate::tests::test_table;
 use arrow::datatypes::Schema;
@@ -33,10 +33,14 @@ fn read(
     message: &[u8],
 ) -> Result<String, String> {
     let schema = test_table("kafka", &[], columns).schema;
-    let declared = declared.map(|json| Types::parse(&[json]).unwrap());
-    let mut columns = Columns::new(&schema, &[], false);
-    RecordReader::new(&Types::parse(&[writer])?, declared.as_ref(), &schema, &[])?
-        .read(message, &mut columns)?;
+    let declared = declared.map(|json| AvroSchema::parse(&[json]).unwrap());
+    let mut columns = RowBatchBuilder::new(&schema, &[], false);
+    let reader = AvroSchema::parse(&[writer])
+        .and_then(|writer| RecordReader::new(&writer, declared.as_ref(), &schema, &[]));
+    reader
+        .map_err(|error| error.to_string())?
+        .read(message, &mut columns)
+        .map_err(|error| error.to_string())?;
     Ok(printed(&columns.finish().unwrap().0))
 }
 
@@ -49,15 +53,15 @@ fn the_derived_schema_has_flinks_names() {
         r#"{"type":"array","items":["null",{"type":"record","name":"record_a","fields":[{"name":"t","type":"#,
         r#"["null",{"type":"long","logicalType":"timestamp-millis"}],"default":null}]}]}}]}"#
     );
-    assert_eq!(Shape::of_table(&table, true).unwrap().json(), wanted);
+    assert_eq!(WriterSchema::of_table(&table, true).unwrap().json(), wanted);
     assert_eq!(
-        Shape::of_table(&table, false).unwrap().json(),
+        WriterSchema::of_table(&table, false).unwrap().json(),
         wanted.replace("timestamp", "local-timestamp")
     );
 }
 
 #[test]
-fn values_fit_their_columns_or_say_why_not() {
+fn values_are_converted_or_rejected_with_a_reason() {
     let decimal = json!({"type": "fixed", "name": "F", "size": 2, "logicalType": "decimal", "precision": 4, "scale": 2});
     let list = |items| json!({"type": "array", "items": items});
     let endless = b"\xfe\xff\xff\xff\x0f";
@@ -75,7 +79,7 @@ fn values_fit_their_columns_or_say_why_not() {
             "does not fit INT; declare the column STRING",
         ),
         (json!("long"), D::Int8, b"\x80\x04", "declare the column BIGINT"),
-        (json!("string"), D::Utf8, b"\x02\xff", "no valid UTF-8"),
+        (json!("string"), D::Utf8, b"\x02\xff", "not valid UTF-8"),
         (json!("string"), D::Utf8, endless, "column 'v': the message ends"),
         (decimal.clone(), D::Decimal128(6, 3), b"\xff\x83", "+I[-1.250]"),
         (
@@ -94,7 +98,7 @@ fn values_fit_their_columns_or_say_why_not() {
             list("null"),
             array(D::Int32),
             endless,
-            "more values than it has room for",
+            "more values than its size allows",
         ),
         (
             json!(["null", "R"]),
@@ -111,7 +115,7 @@ fn values_fit_their_columns_or_say_why_not() {
 }
 
 #[test]
-fn the_type_that_a_misfit_advises_reads_the_value() {
+fn the_type_that_a_mismatch_advises_reads_the_value() {
     let logical = |ty: &str, name: &str| json!({"type": ty, "logicalType": name});
     let money = json!({"type": "bytes", "logicalType": "decimal", "precision": 64, "scale": 2});
     let micros = D::Timestamp(TimeUnit::Microsecond, None);
@@ -218,7 +222,7 @@ pub(crate) fn scripted(answers: Vec<(u16, Value)>) -> (String, mpsc::Receiver<St
 }
 
 /// A [`Wake`], and a function that waits for its ring.
-pub(crate) fn bell() -> (Wake, impl Fn()) {
+pub(crate) fn waker() -> (Wake, impl Fn()) {
     let (ring, rung) = mpsc::channel();
     (Wake::new(move || ring.send(()).unwrap_or_default()), move || {
         rung.recv_timeout(Duration::from_secs(120)).unwrap()
@@ -239,19 +243,19 @@ fn a_schema_is_fetched_once_through_an_outage() {
         ("properties.bearer.auth.logical.cluster", "lsrc-1"),
         ("properties", "bearer.auth.identity.pool.id:pool-2"),
     ];
-    let (wake, wait) = bell();
+    let (wake, wait) = waker();
     let mut decoder = format("avro-confluent", &options, &[("v", D::Int32)]).decoder(&[], wake);
     let mut decode = |message: &[u8]| {
         while !decoder.ready(Some(message)).unwrap() {
             wait();
         }
-        decoder.decode(Some(message))
+        decoder.decode(Some(message)).map_err(|error| error.to_string())
     };
     assert_eq!(decode(b"\0\0\0\x01\0\x02"), Ok(1));
     assert!(
         decode(b"\0\0\0\0\x09\x02")
             .unwrap_err()
-            .contains("does not have it")
+            .contains("not found in the schema registry")
     );
     assert!(
         decode(b"{\"v\":1}")
@@ -271,12 +275,12 @@ fn a_schema_is_fetched_once_through_an_outage() {
 }
 
 #[test]
-fn refusals_and_long_outages_are_told_without_the_password() {
+fn registry_errors_omit_the_password() {
     for (status, wanted) in [
         (503, "was not available"),
         (401, "user-info"),
-        (409, "because; give a schema"),
-        (200, "as a registry does"),
+        (409, "because; set a compatible schema"),
+        (200, "not from a schema registry"),
     ] {
         let (url, requests) = scripted(vec![(status, json!({"message": "because"}))]);
         let table = test_table(
@@ -284,9 +288,9 @@ fn refusals_and_long_outages_are_told_without_the_password() {
             &[("avro-confluent.url", &url.replace("//", "//ada:sesame@"))],
             &[],
         );
-        let mut registry = Registry::new(&Options::with_prefix(&table, "")).unwrap();
+        let mut registry = SchemaRegistry::new(&Options::with_prefix(&table, "")).unwrap();
         registry.deadline = Duration::ZERO;
-        let (wake, wait) = bell();
+        let (wake, wait) = waker();
         let mut call = Arc::new(registry).register("s", "{}", &wake);
         wait();
         let error = call.poll().unwrap_err().to_string();
@@ -308,7 +312,7 @@ fn a_given_schema_is_registered_and_written() {
     ]);
     let (url, requests) = scripted(vec![(200, json!({"id": 7}))]);
     let columns = [("u", D::Utf8), ("r", row([("e", D::Utf8)]))];
-    let (wake, wait) = bell();
+    let (wake, wait) = waker();
     let options = [("url", &*url), ("subject", "a/b?"), ("schema", &schema)];
     let mut encoder = format("avro-confluent", &options, &columns)
         .encoder(wake)
@@ -340,7 +344,7 @@ fn a_given_schema_is_registered_and_written() {
     assert!(
         write(r#"{"u":"x","r":{"e":"C"}}"#)
             .unwrap_err()
-            .contains("'C' is no symbol")
+            .contains("'C' is not a symbol")
     );
     assert_eq!(
         write(r#"{"u":"x","r":{"e":"B"}}"#).unwrap(),
@@ -365,7 +369,7 @@ fn debeziums_envelopes_are_written_and_read() {
         &[("url", &url), ("subject", "s"), ("schema", &schema)],
         &columns,
     );
-    let (wake, wait) = bell();
+    let (wake, wait) = waker();
     let mut encoder = format.encoder(wake.clone()).unwrap();
     while !encoder.ready().unwrap() {
         wait();
@@ -386,11 +390,21 @@ fn debeziums_envelopes_are_written_and_read() {
     while !decoder.ready(Some(&written[0])).unwrap() {
         wait();
     }
-    assert_eq!(decoder.decode(Some(&written[0])), Ok(1));
+    assert_eq!(decoder.decode(Some(&written[0])).unwrap(), 1);
     let without_before = decoder.decode(Some(b"\0\0\0\0\x07\0\x02\x04\x02u"));
-    assert!(without_before.unwrap_err().contains("REPLICA IDENTITY"));
-    assert_eq!(decoder.decode(Some(&written[1])), Ok(1));
-    assert_eq!(decoder.decode(Some(b"\0\0\0\0\x07\x02\x04\x02\x06\x02u")), Ok(2));
+    assert!(
+        without_before
+            .unwrap_err()
+            .to_string()
+            .contains("REPLICA IDENTITY")
+    );
+    assert_eq!(decoder.decode(Some(&written[1])).unwrap(), 1);
+    assert_eq!(
+        decoder
+            .decode(Some(b"\0\0\0\0\x07\x02\x04\x02\x06\x02u"))
+            .unwrap(),
+        2
+    );
     assert_eq!(decoder.take_kinds(), [Delete, Insert, UpdateBefore, UpdateAfter]);
     assert_eq!(printed(&decoder.flush().unwrap().0), "+I[1]+I[2]+I[2]+I[3]");
 }

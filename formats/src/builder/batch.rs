@@ -1,16 +1,18 @@
-//! The columns of a batch that is filled from text, record by record, and what went wrong with its records. Where errors
-//! are ignored, as in Flink, a field that does not parse is NULL. Pure.
+//! Builds a batch record by record, and collects the errors and warnings of its records. If errors are ignored, a field that
+//! does not parse is NULL, as in Flink. Pure.
 
-use super::column::Column;
-use super::nested::{self, Damage};
+use super::column::ColumnBuilder;
+use super::nested::{self, IgnoredErrors};
 use crate::cdc::connect;
+use crate::error::DecodeError;
 use crate::{DecodeWarning, RowLines};
 use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit};
+use arrow::error::ArrowError;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use holdfast_dataflow::connector::{ConnectorError, RowKind};
 
-/// Refuses columns of types that the text formats do not have.
+/// Rejects columns of types that the text formats do not have.
 pub fn check_schema(table: &str, schema: &Schema) -> Result<(), ConnectorError> {
     if schema.fields().is_empty() {
         return Err(ConnectorError::Definition(format!(
@@ -55,31 +57,35 @@ fn supported(data_type: &DataType) -> bool {
 }
 
 /// The columns being filled.
-pub struct Columns {
+pub struct RowBatchBuilder {
     schema: SchemaRef,
-    pub(crate) columns: Vec<Column>,
+    pub(crate) columns: Vec<ColumnBuilder>,
     ignore_errors: bool,
     rows: usize,
     /// One for each row, in a format that carries changes.
     pub(crate) kinds: Vec<RowKind>,
     /// Rows that may belong to a database's snapshot, since the reader last asked.
     pub(crate) snapshot_rows: u64,
-    /// Line of the current record, for remarks.
+    /// Line of the current record, for warnings.
     pub(crate) line: u64,
     /// Of a file's rows.
     pub(crate) row_lines: RowLines,
     /// The current record has a field that did not parse.
-    damaged: bool,
+    has_ignored_error: bool,
     /// Records with errors, dropped or not.
-    bad: u64,
+    bad_records: u64,
     warnings: Vec<DecodeWarning>,
     /// The rows may be Debezium's without their envelope.
     pub(crate) reports_placeholders: bool,
 }
 
-impl Columns {
+impl RowBatchBuilder {
     pub(crate) fn new(schema: &SchemaRef, unread: &[usize], ignore_errors: bool) -> Self {
-        let mut columns: Vec<Column> = schema.fields().iter().map(|field| Column::new(field)).collect();
+        let mut columns: Vec<ColumnBuilder> = schema
+            .fields()
+            .iter()
+            .map(|field| ColumnBuilder::new(field))
+            .collect();
         for (index, column) in columns.iter_mut().enumerate() {
             column.unread = unread.contains(&index);
         }
@@ -92,8 +98,8 @@ impl Columns {
             snapshot_rows: 0,
             line: 1,
             row_lines: RowLines::default(),
-            damaged: false,
-            bad: 0,
+            has_ignored_error: false,
+            bad_records: 0,
             warnings: Vec::new(),
             reports_placeholders: false,
         }
@@ -110,28 +116,34 @@ impl Columns {
         self.row_lines.record(self.rows, line);
     }
 
-    /// What filling a column of the current record comes to.
+    /// Passes on the result of filling a column. If errors are ignored, a failed value becomes NULL.
     #[inline]
-    pub(crate) fn settle(&mut self, column: usize, result: Result<(), String>) -> Result<(), String> {
+    pub(crate) fn handle_error(
+        &mut self,
+        column: usize,
+        result: Result<(), DecodeError>,
+    ) -> Result<(), DecodeError> {
         match result {
-            Err(reason) if self.ignore_errors => self.settle_bad(column, reason),
+            Err(reason) if self.ignore_errors => self.replace_with_null(column, reason),
             result => result,
         }
     }
 
     #[cold]
-    fn settle_bad(&mut self, column: usize, reason: String) -> Result<(), String> {
+    fn replace_with_null(&mut self, column: usize, reason: DecodeError) -> Result<(), DecodeError> {
         // A column that is NOT NULL cannot take it: the record is dropped for the reason itself.
         if self.columns[column].null().is_err() {
             return Err(reason);
         }
-        self.damage(reason);
+        self.record_ignored_error(reason);
         Ok(())
     }
 
-    fn damage(&mut self, reason: String) {
-        self.damaged = true;
-        self.warning("fields that could not be read and are NULL now", || reason);
+    fn record_ignored_error(&mut self, reason: DecodeError) {
+        self.has_ignored_error = true;
+        self.warning("fields that could not be read and were set to NULL", || {
+            reason.to_string()
+        });
     }
 
     /// Fills a nested column of the current record. Where errors are ignored, only the innermost bad value is NULL.
@@ -139,21 +151,21 @@ impl Columns {
     pub(crate) fn fill_nested(
         &mut self,
         column: usize,
-        fill: impl FnOnce(&mut Column, &mut Damage) -> Result<(), String>,
-    ) -> Result<(), String> {
-        let mut damage = Damage::new(self.ignore_errors);
-        let result = fill(&mut self.columns[column], &mut damage);
-        if let Some(reason) = damage.first {
-            self.damage(reason);
+        fill: impl FnOnce(&mut ColumnBuilder, &mut IgnoredErrors) -> Result<(), DecodeError>,
+    ) -> Result<(), DecodeError> {
+        let mut ignored = IgnoredErrors::new(self.ignore_errors);
+        let result = fill(&mut self.columns[column], &mut ignored);
+        if let Some(reason) = ignored.first {
+            self.record_ignored_error(reason);
         }
-        self.settle(column, result)
+        self.handle_error(column, result)
     }
 
     /// A record is complete.
     #[inline]
     pub(crate) fn end_row(&mut self) {
         self.rows += 1;
-        self.bad += u64::from(std::mem::take(&mut self.damaged));
+        self.bad_records += u64::from(std::mem::take(&mut self.has_ignored_error));
     }
 
     /// A row of a format that carries changes is complete.
@@ -167,37 +179,39 @@ impl Columns {
         self.rows += rows;
     }
 
-    /// A record failed: whatever part of it was appended is taken back.
+    /// A record failed: whatever part of it was appended is rolled back.
     #[cold]
-    pub(crate) fn drop_row(&mut self, reason: String) {
-        self.bad += 1;
-        self.damaged = false;
-        self.take_back();
-        self.warning("rows left out since they could not be read", || reason);
+    pub(crate) fn drop_row(&mut self, reason: DecodeError) {
+        self.bad_records += 1;
+        self.has_ignored_error = false;
+        self.roll_back();
+        self.warning("rows skipped because they could not be read", || {
+            reason.to_string()
+        });
     }
 
-    /// A record is none that people want to have; nothing of it was appended.
-    pub(crate) fn leave_out(&mut self, what: &'static str, example: impl FnOnce() -> String) {
-        self.bad += 1;
+    /// Counts a record that is skipped on purpose. Nothing of it was appended.
+    pub(crate) fn skip_record(&mut self, what: &'static str, example: impl FnOnce() -> String) {
+        self.bad_records += 1;
         self.warning(what, example);
     }
 
-    /// Takes back what was appended since the last complete record.
-    pub(crate) fn take_back(&mut self) {
+    /// Rolls back what was appended since the last complete record.
+    pub(crate) fn roll_back(&mut self) {
         for column in self.columns.iter_mut().filter(|column| !column.unread) {
             column.truncate(self.rows);
         }
     }
 
-    /// Takes back all that came after the first `rows` records.
+    /// Rolls back to the first `rows` records.
     #[cold]
     pub(crate) fn truncate(&mut self, rows: usize) {
         self.rows = rows;
         self.kinds.truncate(rows);
-        self.take_back();
+        self.roll_back();
     }
 
-    /// Counts something that people should know of the current record.
+    /// Counts a warning about the current record.
     pub(crate) fn warning(&mut self, what: &'static str, example: impl FnOnce() -> String) {
         match self.warnings.iter_mut().find(|warning| warning.what == what) {
             Some(warning) => warning.count += 1,
@@ -221,23 +235,26 @@ impl Columns {
         self.columns = columns;
     }
 
-    /// The remarks since the last call.
+    /// The warnings since the last call.
     pub(crate) fn take_warnings(&mut self) -> Vec<DecodeWarning> {
         std::mem::take(&mut self.warnings)
     }
 
-    /// The rows, and how many records had errors.
+    /// The buffered rows, and the number of records whose errors were ignored.
     pub(crate) fn finish(&mut self) -> Result<(RecordBatch, u64), ConnectorError> {
-        let internal =
-            |e: arrow::error::ArrowError| ConnectorError::Data(format!("cannot build a batch: {e}"));
+        self.try_finish()
+            .map_err(|error| ConnectorError::Data(format!("failed to build a batch: {error}")))
+    }
+
+    /// [`Self::finish`] with Arrow's error.
+    pub(crate) fn try_finish(&mut self) -> Result<(RecordBatch, u64), ArrowError> {
         if self.reports_placeholders {
             crate::cdc::images::report_placeholders(self);
         }
         let rows = std::mem::take(&mut self.rows);
         let arrays: Result<Vec<ArrayRef>, _> = self.columns.iter_mut().map(|c| c.finish(rows)).collect();
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
-        let batch =
-            RecordBatch::try_new_with_options(self.schema.clone(), arrays.map_err(internal)?, &options);
-        Ok((batch.map_err(internal)?, std::mem::take(&mut self.bad)))
+        let batch = RecordBatch::try_new_with_options(self.schema.clone(), arrays?, &options)?;
+        Ok((batch, std::mem::take(&mut self.bad_records)))
     }
 }

@@ -1,11 +1,12 @@
-//! One Arrow column that is filled from text. Pure.
+//! Builds one Arrow column from decoded values. Pure.
 //!
-//! Values lie in plain vectors, so that a format may fill a column in a loop of its own and take back what belongs to a
-//! record that fails half-way.
+//! Values are stored in plain vectors, so that a format can fill a column in its own loop, and roll back a record that fails
+//! halfway.
 
 use super::lenient;
 use super::nested::Nested;
 use crate::cdc::connect::ColumnEncoding;
+use crate::error::DecodeError;
 use arrow::array::{
     ArrayRef, ArrowPrimitiveType, BinaryArray, BooleanArray, PrimitiveArray, StringArray, new_null_array,
 };
@@ -20,7 +21,7 @@ use arrow::error::ArrowError;
 use base64::Engine as _;
 use holdfast_common::text::may_be_float;
 use holdfast_dataflow::text::decimal::parse_decimal;
-use holdfast_dataflow::text::time::{self, Separator};
+use holdfast_dataflow::text::{Leniency, parse_date, parse_time, parse_timestamp, time};
 use std::sync::Arc;
 
 /// The type's name in SQL.
@@ -48,15 +49,15 @@ pub fn sql_name(data_type: &DataType) -> String {
     }
 }
 
-/// Texts or bytes one behind the other.
+/// Strings or byte arrays in one buffer.
 #[derive(Debug)]
-pub(crate) struct Texts {
+pub(crate) struct ByteValues {
     /// Where each begins; the last number is the end of all.
     pub(crate) offsets: Vec<i32>,
     pub(crate) bytes: Vec<u8>,
 }
 
-impl Texts {
+impl ByteValues {
     fn with_capacity(values: usize, bytes: usize) -> Self {
         let mut offsets = Vec::with_capacity(values + 1);
         offsets.push(0);
@@ -104,7 +105,7 @@ impl Texts {
 }
 
 /// A column's values so far. Times are kept in the column's unit.
-pub(crate) enum Values {
+pub(crate) enum ColumnValues {
     Bool(Vec<bool>),
     I8(Vec<i8>),
     I16(Vec<i16>),
@@ -113,8 +114,8 @@ pub(crate) enum Values {
     F32(Vec<f32>),
     F64(Vec<f64>),
     Decimal(Vec<i128>, u8, u32),
-    Text(Texts),
-    Bytes(Texts),
+    Text(ByteValues),
+    Bytes(ByteValues),
     Date(Vec<i32>),
     Time32(Vec<i32>, TimeUnit),
     Time64(Vec<i64>, TimeUnit),
@@ -124,15 +125,15 @@ pub(crate) enum Values {
 }
 
 /// One column being filled.
-pub(crate) struct Column {
-    pub(crate) values: Values,
-    /// Places of the NULLs, ascending.
+pub(crate) struct ColumnBuilder {
+    pub(crate) values: ColumnValues,
+    /// Indexes of the NULLs, ascending.
     pub(crate) nulls: Vec<usize>,
     data_type: DataType,
     nullable: bool,
     /// Within a nested column this is a path: `order.lines[].price`.
     pub(crate) name: String,
-    /// Nobody looks at it: it is NULL throughout, and nothing is kept of it.
+    /// The query does not read it: it is NULL in every row, and no value is stored.
     pub(crate) unread: bool,
     /// A `NOT NULL` column takes NULL as its type's zero, in a retraction of which only the key counts.
     pub(crate) null_is_zero: bool,
@@ -143,44 +144,44 @@ pub(crate) struct Column {
 macro_rules! each {
     ($values:expr, $vec:ident => $body:expr, $texts:ident => $text_body:expr) => {
         match $values {
-            Values::Bool($vec) => $body,
-            Values::I8($vec) => $body,
-            Values::I16($vec) => $body,
-            Values::I32($vec) => $body,
-            Values::I64($vec) => $body,
-            Values::F32($vec) => $body,
-            Values::F64($vec) => $body,
-            Values::Decimal($vec, ..) => $body,
-            Values::Date($vec) => $body,
-            Values::Time32($vec, _) => $body,
-            Values::Time64($vec, _) => $body,
-            Values::Timestamp($vec, ..) => $body,
-            Values::Text($texts) | Values::Bytes($texts) => $text_body,
-            Values::Nested($texts) => $text_body,
+            ColumnValues::Bool($vec) => $body,
+            ColumnValues::I8($vec) => $body,
+            ColumnValues::I16($vec) => $body,
+            ColumnValues::I32($vec) => $body,
+            ColumnValues::I64($vec) => $body,
+            ColumnValues::F32($vec) => $body,
+            ColumnValues::F64($vec) => $body,
+            ColumnValues::Decimal($vec, ..) => $body,
+            ColumnValues::Date($vec) => $body,
+            ColumnValues::Time32($vec, _) => $body,
+            ColumnValues::Time64($vec, _) => $body,
+            ColumnValues::Timestamp($vec, ..) => $body,
+            ColumnValues::Text($texts) | ColumnValues::Bytes($texts) => $text_body,
+            ColumnValues::Nested($texts) => $text_body,
         }
     };
 }
 
-impl Column {
+impl ColumnBuilder {
     pub(crate) fn new(field: &Field) -> Self {
         use DataType as D;
         let values = match field.data_type() {
-            D::Boolean => Values::Bool(Vec::new()),
-            D::Int8 => Values::I8(Vec::new()),
-            D::Int16 => Values::I16(Vec::new()),
-            D::Int32 => Values::I32(Vec::new()),
-            D::Int64 => Values::I64(Vec::new()),
-            D::Float32 => Values::F32(Vec::new()),
-            D::Float64 => Values::F64(Vec::new()),
-            D::Decimal128(p, s) => Values::Decimal(Vec::new(), *p, u32::try_from(*s).unwrap_or(0)),
-            D::Binary => Values::Bytes(Texts::with_capacity(0, 0)),
-            D::Date32 => Values::Date(Vec::new()),
-            D::Time32(unit) => Values::Time32(Vec::new(), *unit),
-            D::Time64(unit) => Values::Time64(Vec::new(), *unit),
-            D::Timestamp(unit, zone) => Values::Timestamp(Vec::new(), *unit, zone.is_some()),
-            D::Struct(_) | D::List(_) | D::Map(..) => Values::Nested(Box::new(Nested::new(field))),
-            // Other types were refused by `check_schema`.
-            _ => Values::Text(Texts::with_capacity(0, 0)),
+            D::Boolean => ColumnValues::Bool(Vec::new()),
+            D::Int8 => ColumnValues::I8(Vec::new()),
+            D::Int16 => ColumnValues::I16(Vec::new()),
+            D::Int32 => ColumnValues::I32(Vec::new()),
+            D::Int64 => ColumnValues::I64(Vec::new()),
+            D::Float32 => ColumnValues::F32(Vec::new()),
+            D::Float64 => ColumnValues::F64(Vec::new()),
+            D::Decimal128(p, s) => ColumnValues::Decimal(Vec::new(), *p, u32::try_from(*s).unwrap_or(0)),
+            D::Binary => ColumnValues::Bytes(ByteValues::with_capacity(0, 0)),
+            D::Date32 => ColumnValues::Date(Vec::new()),
+            D::Time32(unit) => ColumnValues::Time32(Vec::new(), *unit),
+            D::Time64(unit) => ColumnValues::Time64(Vec::new(), *unit),
+            D::Timestamp(unit, zone) => ColumnValues::Timestamp(Vec::new(), *unit, zone.is_some()),
+            D::Struct(_) | D::List(_) | D::Map(..) => ColumnValues::Nested(Box::new(Nested::new(field))),
+            // Other types were rejected by `check_schema`.
+            _ => ColumnValues::Text(ByteValues::with_capacity(0, 0)),
         };
         Self {
             values,
@@ -195,7 +196,7 @@ impl Column {
     }
 
     pub(crate) fn is_text(&self) -> bool {
-        matches!(self.values, Values::Text(_))
+        matches!(self.values, ColumnValues::Text(_))
     }
 
     pub(crate) fn data_type(&self) -> &DataType {
@@ -207,105 +208,109 @@ impl Column {
         each!(&self.values, vec => vec.len(), texts => texts.len())
     }
 
-    /// Takes back what came after the first `len` values.
+    /// Rolls back to the first `len` values.
     pub(crate) fn truncate(&mut self, len: usize) {
         each!(&mut self.values, vec => vec.truncate(len), texts => texts.truncate(len));
-        while self.nulls.last().is_some_and(|place| *place >= len) {
+        while self.nulls.last().is_some_and(|position| *position >= len) {
             self.nulls.pop();
         }
     }
 
     /// Appends NULL.
     #[inline]
-    pub(crate) fn null(&mut self) -> Result<(), String> {
+    pub(crate) fn null(&mut self) -> Result<(), DecodeError> {
         if self.unread {
             return Ok(());
         }
         if self.nullable {
             self.nulls.push(self.len());
         } else if !self.null_is_zero {
-            return Err(format!(
-                "column '{}' is NOT NULL and the field is empty or NULL",
+            return Err(DecodeError::MissingValue(format!(
+                "column '{}' is NOT NULL, but the field is empty or NULL",
                 self.name
-            ));
+            )));
         }
-        if let Values::Nested(nested) = &mut self.values {
+        if let ColumnValues::Nested(nested) = &mut self.values {
             return nested.end_null();
         }
         each!(&mut self.values, vec => vec.push(Default::default()), texts => texts.end_value());
         Ok(())
     }
 
-    /// Appends the value that `text` spells; `separator` is what timestamps must have.
+    /// Appends the value that `text` spells.
     #[inline]
-    pub(crate) fn text(&mut self, text: &[u8], separator: Separator) -> Result<(), String> {
-        match self.append(text, separator) {
+    pub(crate) fn text(&mut self, text: &[u8], leniency: Leniency) -> Result<(), DecodeError> {
+        match self.append(text, leniency) {
             Some(()) => Ok(()),
-            None => Err(self.refuse(text)),
+            None => Err(self.invalid_value(text)),
         }
     }
 
     /// Whether a text is a value of this column.
-    pub(crate) fn reads(&self, text: &[u8], separator: Separator) -> bool {
+    pub(crate) fn reads(&self, text: &[u8], leniency: Leniency) -> bool {
         let mut scratch = Self::new(&Field::new("", self.data_type.clone(), true));
-        scratch.append(text, separator).is_some()
+        scratch.append(text, leniency).is_some()
     }
 
-    /// INT and BIGINT take a number's whole part where the format says so; smaller integers are strict.
-    pub(crate) fn takes_whole_part(&self) -> bool {
-        matches!(self.values, Values::I32(_) | Values::I64(_))
+    /// Whether a format may truncate a fraction for this column: INT and BIGINT allow it, smaller integers do not.
+    pub(crate) fn truncates_fractions(&self) -> bool {
+        matches!(self.values, ColumnValues::I32(_) | ColumnValues::I64(_))
     }
 
-    /// The error for a text that is no value of this column.
-    pub(crate) fn refuse(&self, text: &[u8]) -> String {
+    /// The error for a text that is not a valid value of this column.
+    pub(crate) fn invalid_value(&self, text: &[u8]) -> DecodeError {
         let shown: String = String::from_utf8_lossy(text).chars().take(80).collect();
         if self.is_text() {
-            return format!("column '{}': '{shown}' is no valid UTF-8", self.name);
+            return DecodeError::InvalidValue(format!(
+                "column '{}': '{shown}' is not valid UTF-8",
+                self.name
+            ));
         }
-        format!(
-            "column '{}': '{shown}' is no {}",
+        DecodeError::InvalidValue(format!(
+            "column '{}': '{shown}' is not a valid {}",
             self.name,
             sql_name(&self.data_type)
-        )
+        ))
     }
 
-    fn append(&mut self, text: &[u8], separator: Separator) -> Option<()> {
-        if let Values::Text(texts) = &mut self.values {
+    fn append(&mut self, text: &[u8], leniency: Leniency) -> Option<()> {
+        if let ColumnValues::Text(texts) = &mut self.values {
             std::str::from_utf8(text).ok()?;
             texts.push(text);
             return Some(());
         }
         let text = text.trim_ascii();
-        // CSV spells nothing itself: values stand there as other programs write them.
-        let any = separator == Separator::Any;
+        // CSV has no standard spellings, so it accepts those of other programs.
+        let any = leniency == Leniency::Csv;
         match &mut self.values {
-            Values::Text(_) => {}
-            Values::Nested(_) => return None,
-            Values::Bool(v) => v.push(parse_bool(text).or_else(|| any.then(|| lenient::boolean(text))?)?),
-            Values::I8(v) => v.push(integer(text, any)?),
-            Values::I16(v) => v.push(integer(text, any)?),
-            Values::I32(v) => v.push(integer(text, any)?),
-            Values::I64(v) => v.push(integer(text, any)?),
-            Values::F32(_) | Values::F64(_) if !may_be_float(text) => return None,
-            Values::F32(v) => v.push(lexical_core::parse(text).ok()?),
-            Values::F64(v) => v.push(lexical_core::parse(text).ok()?),
-            Values::Decimal(v, precision, scale) => v.push(parse_decimal(text, *precision, *scale)?),
-            Values::Bytes(v) => v.push(&base64::engine::general_purpose::STANDARD.decode(text).ok()?),
-            Values::Date(v) => {
-                let days = time::parse_date(text).or_else(|| any.then(|| lenient::date(text))?)?;
+            ColumnValues::Text(_) => {}
+            ColumnValues::Nested(_) => return None,
+            ColumnValues::Bool(v) => {
+                v.push(parse_bool(text).or_else(|| any.then(|| lenient::boolean(text))?)?)
+            }
+            ColumnValues::I8(v) => v.push(integer(text, any)?),
+            ColumnValues::I16(v) => v.push(integer(text, any)?),
+            ColumnValues::I32(v) => v.push(integer(text, any)?),
+            ColumnValues::I64(v) => v.push(integer(text, any)?),
+            ColumnValues::F32(_) | ColumnValues::F64(_) if !may_be_float(text) => return None,
+            ColumnValues::F32(v) => v.push(lexical_core::parse(text).ok()?),
+            ColumnValues::F64(v) => v.push(lexical_core::parse(text).ok()?),
+            ColumnValues::Decimal(v, precision, scale) => v.push(parse_decimal(text, *precision, *scale)?),
+            ColumnValues::Bytes(v) => v.push(&base64::engine::general_purpose::STANDARD.decode(text).ok()?),
+            ColumnValues::Date(v) => {
+                let days = parse_date(text, leniency)?;
                 v.push(i32::try_from(days).ok()?);
             }
-            Values::Time32(v, unit) => {
-                let (seconds, nanos) = time_of_day(text, separator)?;
+            ColumnValues::Time32(v, unit) => {
+                let (seconds, nanos) = parse_time(text, leniency)?;
                 v.push(i32::try_from(time::to_unit(i64::from(seconds), nanos, *unit)?).ok()?);
             }
-            Values::Time64(v, unit) => {
-                let (seconds, nanos) = time_of_day(text, separator)?;
+            ColumnValues::Time64(v, unit) => {
+                let (seconds, nanos) = parse_time(text, leniency)?;
                 v.push(time::to_unit(i64::from(seconds), nanos, *unit)?);
             }
-            Values::Timestamp(v, unit, zone) => {
-                let (seconds, nanos) = time::parse_timestamp(text, separator, *zone)
-                    .or_else(|| any.then(|| lenient::timestamp(text, *zone))?)?;
+            ColumnValues::Timestamp(v, unit, zone) => {
+                let (seconds, nanos) = parse_timestamp(text, leniency, *zone)?;
                 v.push(time::to_unit(seconds, nanos, *unit)?);
             }
         }
@@ -320,62 +325,62 @@ impl Column {
         let nulls = nulls(&mut self.nulls, rows);
         let timestamp_type = &self.data_type;
         Ok(match &mut self.values {
-            Values::Bool(v) => Arc::new(BooleanArray::new(BooleanBuffer::from(take(v)), nulls)),
-            Values::I8(v) => primitive::<Int8Type>(v, nulls)?,
-            Values::I16(v) => primitive::<Int16Type>(v, nulls)?,
-            Values::I32(v) => primitive::<Int32Type>(v, nulls)?,
-            Values::I64(v) => primitive::<Int64Type>(v, nulls)?,
-            Values::F32(v) => primitive::<Float32Type>(v, nulls)?,
-            Values::F64(v) => primitive::<Float64Type>(v, nulls)?,
-            Values::Decimal(v, ..) => {
+            ColumnValues::Bool(v) => Arc::new(BooleanArray::new(BooleanBuffer::from(take(v)), nulls)),
+            ColumnValues::I8(v) => primitive::<Int8Type>(v, nulls)?,
+            ColumnValues::I16(v) => primitive::<Int16Type>(v, nulls)?,
+            ColumnValues::I32(v) => primitive::<Int32Type>(v, nulls)?,
+            ColumnValues::I64(v) => primitive::<Int64Type>(v, nulls)?,
+            ColumnValues::F32(v) => primitive::<Float32Type>(v, nulls)?,
+            ColumnValues::F64(v) => primitive::<Float64Type>(v, nulls)?,
+            ColumnValues::Decimal(v, ..) => {
                 let array = PrimitiveArray::<Decimal128Type>::try_new(take(v).into(), nulls)?;
                 // Every value was checked against the precision when it was parsed.
                 Arc::new(array.with_data_type(self.data_type.clone()))
             }
-            Values::Text(texts) => {
+            ColumnValues::Text(texts) => {
                 let (offsets, bytes) = texts.take();
                 Arc::new(StringArray::try_new(offsets, bytes, nulls)?)
             }
-            Values::Bytes(texts) => {
+            ColumnValues::Bytes(texts) => {
                 let (offsets, bytes) = texts.take();
                 Arc::new(BinaryArray::try_new(offsets, bytes, nulls)?)
             }
-            Values::Nested(nested) => nested.finish(nulls)?,
-            Values::Date(v) => primitive::<Date32Type>(v, nulls)?,
-            Values::Time32(v, TimeUnit::Second) => primitive::<Time32SecondType>(v, nulls)?,
-            Values::Time32(v, _) => primitive::<Time32MillisecondType>(v, nulls)?,
-            Values::Time64(v, TimeUnit::Microsecond) => primitive::<Time64MicrosecondType>(v, nulls)?,
-            Values::Time64(v, _) => primitive::<Time64NanosecondType>(v, nulls)?,
-            Values::Timestamp(v, TimeUnit::Second, _) => {
+            ColumnValues::Nested(nested) => nested.finish(nulls)?,
+            ColumnValues::Date(v) => primitive::<Date32Type>(v, nulls)?,
+            ColumnValues::Time32(v, TimeUnit::Second) => primitive::<Time32SecondType>(v, nulls)?,
+            ColumnValues::Time32(v, _) => primitive::<Time32MillisecondType>(v, nulls)?,
+            ColumnValues::Time64(v, TimeUnit::Microsecond) => primitive::<Time64MicrosecondType>(v, nulls)?,
+            ColumnValues::Time64(v, _) => primitive::<Time64NanosecondType>(v, nulls)?,
+            ColumnValues::Timestamp(v, TimeUnit::Second, _) => {
                 timestamps::<TimestampSecondType>(v, nulls, timestamp_type)?
             }
-            Values::Timestamp(v, TimeUnit::Millisecond, _) => {
+            ColumnValues::Timestamp(v, TimeUnit::Millisecond, _) => {
                 timestamps::<TimestampMillisecondType>(v, nulls, timestamp_type)?
             }
-            Values::Timestamp(v, TimeUnit::Microsecond, _) => {
+            ColumnValues::Timestamp(v, TimeUnit::Microsecond, _) => {
                 timestamps::<TimestampMicrosecondType>(v, nulls, timestamp_type)?
             }
-            Values::Timestamp(v, TimeUnit::Nanosecond, _) => {
+            ColumnValues::Timestamp(v, TimeUnit::Nanosecond, _) => {
                 timestamps::<TimestampNanosecondType>(v, nulls, timestamp_type)?
             }
         })
     }
 }
 
-/// The values; room for as many is left behind.
+/// Takes the values, and leaves a vector with the same capacity.
 fn take<T>(values: &mut Vec<T>) -> Vec<T> {
-    let room = Vec::with_capacity(values.len());
-    std::mem::replace(values, room)
+    let spare = Vec::with_capacity(values.len());
+    std::mem::replace(values, spare)
 }
 
-fn nulls(places: &mut Vec<usize>, rows: usize) -> Option<NullBuffer> {
-    if places.is_empty() {
+fn nulls(positions: &mut Vec<usize>, rows: usize) -> Option<NullBuffer> {
+    if positions.is_empty() {
         return None;
     }
     let mut valid = arrow::array::BooleanBufferBuilder::new(rows);
     valid.append_n(rows, true);
-    for place in places.drain(..) {
-        valid.set_bit(place, false);
+    for position in positions.drain(..) {
+        valid.set_bit(position, false);
     }
     Some(NullBuffer::new(valid.finish()))
 }
@@ -407,14 +412,6 @@ fn integer<T: lexical_core::FromLexical>(text: &[u8], any: bool) -> Option<T> {
     lexical_core::parse(text)
         .ok()
         .or_else(|| any.then(|| lexical_core::parse(lenient::whole(text)?).ok())?)
-}
-
-/// In CSV the seconds may be missing.
-fn time_of_day(text: &[u8], separator: Separator) -> Option<(u32, u32)> {
-    match separator {
-        Separator::Any => time::parse_short_time(text),
-        Separator::Space | Separator::T => time::parse_time(text),
-    }
 }
 
 fn parse_bool(text: &[u8]) -> Option<bool> {

@@ -1,16 +1,16 @@
-//! Numbers and times from fixed places of a text, eight digits at a time. They take the usual spellings only, and leave all
-//! others to the readers that know every spelling. Pure.
+//! Fast paths that parse numbers and timestamps eight digits at a time. They accept only the common spellings, and leave all
+//! others to the general parsers. Pure.
 
 use holdfast_dataflow::text::time;
 
-/// Eight bytes of the text from `at` on, the first one lowest, and zeros behind its end. None in a shorter text.
+/// Eight bytes of the text from `at` on, the first one lowest, and zeros past its end. None in a shorter text.
 #[inline(always)]
 pub(crate) fn word(text: &[u8], at: usize) -> Option<u64> {
     let rest = text.get(at..)?;
     if let Some(bytes) = rest.first_chunk::<8>() {
         return Some(u64::from_le_bytes(*bytes));
     }
-    // The last eight bytes, moved down: a copy into a padded buffer would stall the load behind it.
+    // The last eight bytes, moved down: a copy into a padded buffer would stall the load after it.
     let last = u64::from_le_bytes(*text.last_chunk::<8>()?);
     Some(last.unbounded_shr(8 * (8 - rest.len()) as u32))
 }
@@ -24,9 +24,9 @@ fn are_digits(values: u64) -> bool {
 /// Up to eight digits at the beginning of a word, 1 ≤ `length` ≤ 8.
 #[inline(always)]
 fn short(word: u64, length: usize) -> Option<u64> {
-    // Moved to the end of the word, so that zeros stand before them.
-    let room = 64 - 8 * length;
-    let values = (word << room) ^ (0x3030_3030_3030_3030 << room);
+    // Moved to the end of the word, so that zeros precede them.
+    let spare = 64 - 8 * length;
+    let values = (word << spare) ^ (0x3030_3030_3030_3030 << spare);
     if !are_digits(values) {
         return None;
     }
@@ -58,7 +58,7 @@ pub(crate) fn signed(text: &[u8], begin: usize, end: usize) -> Option<i64> {
     Some(unsigned(text, begin, end)?.cast_signed())
 }
 
-/// `-123.45` in units of the last of `scale` digits behind the point, if it has no more than those and sixteen in all.
+/// `-123.45` in units of the last of `scale` digits after the point, if it has no more than those and sixteen in all.
 #[inline]
 pub(crate) fn decimal(text: &[u8], begin: usize, end: usize, scale: usize) -> Option<i64> {
     const POWERS: [i64; 17] = {
@@ -92,12 +92,12 @@ pub(crate) fn decimal(text: &[u8], begin: usize, end: usize, scale: usize) -> Op
 
 /// Dates and times of one column. Neighbours often have the same day, which is worked out once.
 #[derive(Debug)]
-pub(crate) struct Days {
+pub(crate) struct DateCache {
     text: [u8; 10],
     days: i64,
 }
 
-impl Default for Days {
+impl Default for DateCache {
     fn default() -> Self {
         Self {
             text: *b"1970-01-01",
@@ -106,7 +106,7 @@ impl Default for Days {
     }
 }
 
-impl Days {
+impl DateCache {
     /// `yyyy-MM-dd` at `begin` as days since 1970-01-01.
     #[inline]
     pub(crate) fn date(&mut self, text: &[u8], begin: usize) -> Option<i64> {
@@ -118,7 +118,7 @@ impl Days {
         Some(self.days)
     }
 
-    /// `yyyy-MM-dd HH:mm:ss[.f]` in units of the last of `digits` digits behind the point, if it has no more.
+    /// `yyyy-MM-dd HH:mm:ss[.f]` in units of the last of `digits` digits after the point, if it has no more.
     #[inline(always)]
     pub(crate) fn timestamp(&mut self, text: &[u8], begin: usize, end: usize, digits: usize) -> Option<i64> {
         const UNITS: [i64; 10] = [
@@ -178,7 +178,7 @@ mod tests {
     proptest! {
         /// What they take they read as the readers of every spelling do.
         #[test]
-        fn what_is_taken_is_right(
+        fn the_fast_path_agrees_with_the_general_parser(
             text in "-?[0-9]{0,18}(\\.[0-9]{0,5})?|[0-9/.: x-]{0,12}", junk in "[0-9]{0,3},",
             time in "(2024-02-29|2023-12-01|2023-02-29|19[0-9]{2}-0[0-9]-[0-3]1)[ T][0-2][0-9]:[0-6][0-9]:[0-6][0-9:](\\.[0-9]{0,9}|x)?"
         ) {
@@ -196,7 +196,7 @@ mod tests {
             let (begin, end) = (end + 1, end + 1 + time.len());
             let read = parse_timestamp(time.as_bytes(), Separator::Any, false);
             for (unit, digits) in [(TimeUnit::Second, 0), (TimeUnit::Millisecond, 3), (TimeUnit::Nanosecond, 9)] {
-                if let Some(value) = Days::default().timestamp(all, begin, end, digits) {
+                if let Some(value) = DateCache::default().timestamp(all, begin, end, digits) {
                     let (seconds, nanos) = read.unwrap();
                     prop_assert_eq!(Some(value), to_unit(seconds, nanos, unit));
                 } else {

@@ -1,6 +1,7 @@
-//! A `ROW`, `ARRAY` or `MAP` column that is being filled, and which nested types a format can hold. Pure.
+//! Builds a `ROW`, `ARRAY` or `MAP` column, and checks which nested types a format supports. Pure.
 
-use super::column::Column;
+use super::column::ColumnBuilder;
+use crate::error::{DecodeError, SchemaError};
 use arrow::array::{ArrayRef, ListArray, MapArray, StructArray};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::datatypes::{DataType, Field, FieldRef};
@@ -29,38 +30,39 @@ pub(crate) fn inner_paths(outer: &Field) -> impl Iterator<Item = Field> {
     })
 }
 
-/// Refuses maps whose keys are no texts.
-pub(crate) fn check_text_keys(field: &Field, format: &str) -> Result<(), String> {
+/// Rejects maps whose keys are not strings.
+pub(crate) fn check_text_keys(field: &Field, format: &str) -> Result<(), SchemaError> {
     if map_types(field.data_type()).is_some_and(|(key, _)| *key != DataType::Utf8) {
         let name = field.name();
-        return Err(format!(
-            "column '{name}': the keys of a MAP are texts in {format}; declare it MAP<STRING, …>"
-        ));
+        return Err(SchemaError::Unsupported(format!(
+            "column '{name}': {format} supports only STRING keys in a MAP; declare it MAP<STRING, …>"
+        )));
     }
     inner_paths(field).try_for_each(|inner| check_text_keys(&inner, format))
 }
 
-/// The same for JSON, which also holds a MULTISET of integers: each stands as a text before its number.
-pub(crate) fn check_for_json(field: &Field) -> Result<(), String> {
+/// The same for JSON, which also supports a MULTISET of integers: each is the string key of its count.
+pub(crate) fn check_for_json(field: &Field) -> Result<(), SchemaError> {
     match map_types(field.data_type()) {
         Some((key, DataType::Int32)) if key.is_integer() => Ok(()),
         _ => check_text_keys(field, "JSON"),
     }
 }
 
-/// Refuses maps, and more than one level of nesting.
-pub(crate) fn check_for_csv(field: &Field) -> Result<(), String> {
+/// Rejects maps, and more than one level of nesting.
+pub(crate) fn check_for_csv(field: &Field) -> Result<(), SchemaError> {
     let is_deep = inner_paths(field).any(|inner| inner.data_type().is_nested());
     if is_deep || map_types(field.data_type()).is_some() {
         let name = field.name();
-        return Err(format!(
-            "column '{name}': CSV holds no MAP, and ARRAY and ROW only of simple types; the format json holds all"
-        ));
+        return Err(SchemaError::Unsupported(format!(
+            "column '{name}': CSV does not support MAP, and supports ARRAY and ROW only of simple types; format \
+             'json' supports all of them"
+        )));
     }
     Ok(())
 }
 
-/// The pieces of `text` between its delimiters.
+/// Splits `text` at a delimiter.
 pub(crate) fn split<'t>(text: &'t [u8], delimiter: &[u8]) -> impl Iterator<Item = &'t [u8]> {
     let mut rest = Some(text);
     std::iter::from_fn(move || {
@@ -75,7 +77,7 @@ pub(crate) fn split<'t>(text: &'t [u8], delimiter: &[u8]) -> impl Iterator<Item 
 pub(crate) struct Nested {
     pub(crate) data_type: DataType,
     /// As [`inner_fields`] lists them. All have the same length at the end of a value.
-    pub(crate) columns: Vec<Column>,
+    pub(crate) columns: Vec<ColumnBuilder>,
     /// Where each value begins in them; the last number is the end of all.
     offsets: Vec<i32>,
 }
@@ -84,7 +86,9 @@ impl Nested {
     pub(crate) fn new(field: &Field) -> Self {
         Self {
             data_type: field.data_type().clone(),
-            columns: inner_paths(field).map(|inner| Column::new(&inner)).collect(),
+            columns: inner_paths(field)
+                .map(|inner| ColumnBuilder::new(&inner))
+                .collect(),
             offsets: vec![0],
         }
     }
@@ -107,21 +111,21 @@ impl Nested {
     }
 
     pub(crate) fn end_value(&mut self) {
-        let end = self.columns.first().map_or(0, Column::len);
+        let end = self.columns.first().map_or(0, ColumnBuilder::len);
         self.offsets.push(i32::try_from(end).unwrap_or(i32::MAX));
     }
 
-    /// Appends what stands in the place of a NULL.
+    /// Appends the placeholder values of a NULL.
     #[inline(never)]
-    pub(crate) fn end_null(&mut self) -> Result<(), String> {
+    pub(crate) fn end_null(&mut self) -> Result<(), DecodeError> {
         if self.is_row() {
-            self.columns.iter_mut().try_for_each(Column::null)?;
+            self.columns.iter_mut().try_for_each(ColumnBuilder::null)?;
         }
         self.end_value();
         Ok(())
     }
 
-    /// Takes back what came after the first `len` values, an unfinished one included.
+    /// Rolls back to the first `len` values, an unfinished one included.
     pub(crate) fn truncate(&mut self, len: usize) {
         self.offsets.truncate(len + 1);
         let inner_len = self.inner_len();
@@ -172,14 +176,14 @@ pub(crate) fn assemble(
     })
 }
 
-/// What is wrong within one nested value.
-pub(crate) struct Damage {
+/// Collects the errors that are ignored within one nested value.
+pub(crate) struct IgnoredErrors {
     ignore_errors: bool,
     /// The first error that was ignored.
-    pub(crate) first: Option<String>,
+    pub(crate) first: Option<DecodeError>,
 }
 
-impl Damage {
+impl IgnoredErrors {
     pub(crate) fn new(ignore_errors: bool) -> Self {
         Self {
             ignore_errors,
@@ -188,7 +192,7 @@ impl Damage {
     }
 
     /// Returns an error, unless errors are ignored.
-    pub(crate) fn bear(&mut self, reason: String) -> Result<(), String> {
+    pub(crate) fn tolerate(&mut self, reason: DecodeError) -> Result<(), DecodeError> {
         if !self.ignore_errors {
             return Err(reason);
         }
@@ -196,8 +200,12 @@ impl Damage {
         Ok(())
     }
 
-    /// Appends NULL in the place of a value that failed, if errors are ignored.
-    pub(crate) fn settle(&mut self, column: &mut Column, result: Result<(), String>) -> Result<(), String> {
-        result.or_else(|reason| self.bear(reason).and_then(|()| column.null()))
+    /// Appends NULL instead of a value that failed, if errors are ignored.
+    pub(crate) fn handle_error(
+        &mut self,
+        column: &mut ColumnBuilder,
+        result: Result<(), DecodeError>,
+    ) -> Result<(), DecodeError> {
+        result.or_else(|reason| self.tolerate(reason).and_then(|()| column.null()))
     }
 }

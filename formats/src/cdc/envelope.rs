@@ -5,8 +5,9 @@
 //! canal-json      {"data":[{"id":1,"n":3}],"old":[{"n":2}],"type":"UPDATE"}
 //! ```
 
-use super::connect::{Database, Encoding};
+use super::connect::{SourceDatabase, ValueEncoding};
 use super::images::ImageOptions;
+use crate::error::DecodeError;
 use crate::{MetadataError, json};
 use arrow::datatypes::{DataType, Field};
 use holdfast_dataflow::connector::ConnectorError;
@@ -15,7 +16,7 @@ use regex::bytes::Regex;
 
 /// What a message does to its table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Action {
+pub(crate) enum ChangeAction {
     Insert,
     Update,
     Delete,
@@ -24,7 +25,7 @@ pub(crate) enum Action {
 
 /// Where an envelope has its rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Body {
+pub(crate) enum EnvelopeBody {
     /// `before` and `after` are whole rows.
     BeforeAndAfter,
     /// `data` is the row, also one that is deleted. `old` has the fields that an update has changed.
@@ -35,27 +36,27 @@ pub(crate) enum Body {
 
 /// The program whose messages a format reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Dialect {
+pub(crate) enum CdcDialect {
     Debezium,
     Canal,
     Maxwell,
     GoldenGate,
 }
 
-impl Dialect {
-    /// How it writes values where the message does not say.
-    pub(crate) fn encoding(self) -> Encoding {
+impl CdcDialect {
+    /// The encoding of values in a message without a schema.
+    pub(crate) fn encoding(self) -> ValueEncoding {
         match self {
-            Self::Debezium => Encoding::Inferred(Database::Other),
-            Self::Canal | Self::Maxwell => Encoding::MySql,
-            Self::GoldenGate => Encoding::Plain,
+            Self::Debezium => ValueEncoding::Inferred(SourceDatabase::Other),
+            Self::Canal | Self::Maxwell => ValueEncoding::MySql,
+            Self::GoldenGate => ValueEncoding::Plain,
         }
     }
 }
 
 /// The type of metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum MetadataType {
     Text,
     Texts,
     TextMap,
@@ -64,119 +65,147 @@ pub(crate) enum Form {
     Time(i64),
 }
 
-/// Flink's name for metadata, the envelope's field, the field within that one or `""`, and the type.
-pub(crate) type Metadata = (&'static str, &'static str, &'static str, Form);
+/// A metadata key of a format, and where an envelope has its value.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MetadataField {
+    /// Flink's name for it.
+    pub key: &'static str,
+    /// The envelope's field.
+    pub field: &'static str,
+    /// The field within that one, or `""`.
+    pub inner_field: &'static str,
+    pub form: MetadataType,
+}
+
+const fn metadata(
+    key: &'static str,
+    field: &'static str,
+    inner_field: &'static str,
+    form: MetadataType,
+) -> MetadataField {
+    MetadataField {
+        key,
+        field,
+        inner_field,
+        form,
+    }
+}
 
 /// One format.
 #[derive(Debug)]
 pub(crate) struct Envelope {
     pub name: &'static str,
-    pub dialect: Dialect,
-    pub body: Body,
+    pub dialect: CdcDialect,
+    pub body: EnvelopeBody,
     /// The field that names the action, and its words. The first word of an action is the one that is written.
     pub action_field: &'static str,
-    pub actions: &'static [(&'static str, Action)],
+    pub actions: &'static [(&'static str, ChangeAction)],
     /// The word with which the rows of a snapshot come. Canal and GoldenGate have none apart from that of any insert.
-    pub snapshot_word: &'static str,
-    pub metadata: &'static [Metadata],
-    /// Options beside those of `json`.
+    pub snapshot_op: &'static str,
+    pub metadata: &'static [MetadataField],
+    /// Options in addition to those of `json`.
     own_keys: &'static [&'static str],
 }
 
 pub(crate) const DEBEZIUM: &Envelope = &Envelope {
     name: "debezium-json",
-    dialect: Dialect::Debezium,
-    body: Body::BeforeAndAfter,
+    dialect: CdcDialect::Debezium,
+    body: EnvelopeBody::BeforeAndAfter,
     action_field: "op",
     actions: &[
-        ("c", Action::Insert),
-        ("r", Action::Insert),
-        ("u", Action::Update),
-        ("d", Action::Delete),
+        ("c", ChangeAction::Insert),
+        ("r", ChangeAction::Insert),
+        ("u", ChangeAction::Update),
+        ("d", ChangeAction::Delete),
     ],
-    snapshot_word: "r",
+    snapshot_op: "r",
     metadata: &[
-        ("schema", "schema", "", Form::Text),
-        ("ingestion-timestamp", "ts_ms", "", Form::Time(1)),
-        ("source.timestamp", "source", "ts_ms", Form::Time(1)),
-        ("source.database", "source", "db", Form::Text),
-        ("source.schema", "source", "schema", Form::Text),
-        ("source.table", "source", "table", Form::Text),
-        ("source.properties", "source", "", Form::TextMap),
+        metadata("schema", "schema", "", MetadataType::Text),
+        metadata("ingestion-timestamp", "ts_ms", "", MetadataType::Time(1)),
+        metadata("source.timestamp", "source", "ts_ms", MetadataType::Time(1)),
+        metadata("source.database", "source", "db", MetadataType::Text),
+        metadata("source.schema", "source", "schema", MetadataType::Text),
+        metadata("source.table", "source", "table", MetadataType::Text),
+        metadata("source.properties", "source", "", MetadataType::TextMap),
     ],
     own_keys: &["json.schema-include", "json.unavailable-value.mode"],
 };
 
 pub(crate) const CANAL: &Envelope = &Envelope {
     name: "canal-json",
-    dialect: Dialect::Canal,
-    body: Body::DataArrays,
+    dialect: CdcDialect::Canal,
+    body: EnvelopeBody::DataArrays,
     action_field: "type",
     actions: &[
-        ("INSERT", Action::Insert),
-        ("UPDATE", Action::Update),
-        ("DELETE", Action::Delete),
-        ("CREATE", Action::Nothing),
-        ("ALTER", Action::Nothing),
-        ("CINDEX", Action::Nothing),
-        ("DINDEX", Action::Nothing),
-        ("QUERY", Action::Nothing),
+        ("INSERT", ChangeAction::Insert),
+        ("UPDATE", ChangeAction::Update),
+        ("DELETE", ChangeAction::Delete),
+        ("CREATE", ChangeAction::Nothing),
+        ("ALTER", ChangeAction::Nothing),
+        ("CINDEX", ChangeAction::Nothing),
+        ("DINDEX", ChangeAction::Nothing),
+        ("QUERY", ChangeAction::Nothing),
     ],
-    snapshot_word: "INSERT",
+    snapshot_op: "INSERT",
     metadata: &[
-        ("database", "database", "", Form::Text),
-        ("table", "table", "", Form::Text),
-        ("sql-type", "sqlType", "", Form::NumberMap),
-        ("pk-names", "pkNames", "", Form::Texts),
-        ("ingestion-timestamp", "ts", "", Form::Time(1)),
-        ("event-timestamp", "es", "", Form::Time(1)),
+        metadata("database", "database", "", MetadataType::Text),
+        metadata("table", "table", "", MetadataType::Text),
+        metadata("sql-type", "sqlType", "", MetadataType::NumberMap),
+        metadata("pk-names", "pkNames", "", MetadataType::Texts),
+        metadata("ingestion-timestamp", "ts", "", MetadataType::Time(1)),
+        metadata("event-timestamp", "es", "", MetadataType::Time(1)),
     ],
     own_keys: &["json.database.include", "json.table.include"],
 };
 
 pub(crate) const MAXWELL: &Envelope = &Envelope {
     name: "maxwell-json",
-    dialect: Dialect::Maxwell,
-    body: Body::Data,
+    dialect: CdcDialect::Maxwell,
+    body: EnvelopeBody::Data,
     action_field: "type",
     actions: &[
-        ("insert", Action::Insert),
-        ("update", Action::Update),
-        ("delete", Action::Delete),
-        ("bootstrap-insert", Action::Insert),
-        ("bootstrap-start", Action::Nothing),
-        ("bootstrap-complete", Action::Nothing),
-        ("database-create", Action::Nothing),
-        ("database-alter", Action::Nothing),
-        ("table-create", Action::Nothing),
-        ("table-alter", Action::Nothing),
+        ("insert", ChangeAction::Insert),
+        ("update", ChangeAction::Update),
+        ("delete", ChangeAction::Delete),
+        ("bootstrap-insert", ChangeAction::Insert),
+        ("bootstrap-start", ChangeAction::Nothing),
+        ("bootstrap-complete", ChangeAction::Nothing),
+        ("database-create", ChangeAction::Nothing),
+        ("database-alter", ChangeAction::Nothing),
+        ("table-create", ChangeAction::Nothing),
+        ("table-alter", ChangeAction::Nothing),
     ],
-    snapshot_word: "bootstrap-insert",
+    snapshot_op: "bootstrap-insert",
     metadata: &[
-        ("database", "database", "", Form::Text),
-        ("table", "table", "", Form::Text),
-        ("primary-key-columns", "primary_key_columns", "", Form::Texts),
-        ("ingestion-timestamp", "ts", "", Form::Time(1000)),
+        metadata("database", "database", "", MetadataType::Text),
+        metadata("table", "table", "", MetadataType::Text),
+        metadata(
+            "primary-key-columns",
+            "primary_key_columns",
+            "",
+            MetadataType::Texts,
+        ),
+        metadata("ingestion-timestamp", "ts", "", MetadataType::Time(1000)),
     ],
     own_keys: &[],
 };
 
 pub(crate) const OGG: &Envelope = &Envelope {
     name: "ogg-json",
-    dialect: Dialect::GoldenGate,
-    body: Body::BeforeAndAfter,
+    dialect: CdcDialect::GoldenGate,
+    body: EnvelopeBody::BeforeAndAfter,
     action_field: "op_type",
     actions: &[
-        ("I", Action::Insert),
-        ("U", Action::Update),
-        ("D", Action::Delete),
+        ("I", ChangeAction::Insert),
+        ("U", ChangeAction::Update),
+        ("D", ChangeAction::Delete),
     ],
-    snapshot_word: "I",
+    snapshot_op: "I",
     metadata: &[
-        ("table", "table", "", Form::Text),
-        ("primary-keys", "primary_keys", "", Form::Texts),
-        ("ingestion-timestamp", "current_ts", "", Form::Time(1)),
-        ("event-timestamp", "op_ts", "", Form::Time(1)),
+        metadata("table", "table", "", MetadataType::Text),
+        metadata("primary-keys", "primary_keys", "", MetadataType::Texts),
+        metadata("ingestion-timestamp", "current_ts", "", MetadataType::Time(1)),
+        metadata("event-timestamp", "op_ts", "", MetadataType::Time(1)),
     ],
     own_keys: &[],
 };
@@ -189,30 +218,34 @@ impl Envelope {
         keys.map(|key| key.replacen("json", self.name, 1)).collect()
     }
 
-    /// The action of a word, or why there is none.
-    pub(crate) fn action(&self, word: &[u8]) -> Result<Action, String> {
-        let known = self.actions.iter().find(|(known, _)| known.as_bytes() == word);
+    /// The action of an operation code.
+    pub(crate) fn action(&self, op_code: &[u8]) -> Result<ChangeAction, DecodeError> {
+        let known = self.actions.iter().find(|(known, _)| known.as_bytes() == op_code);
         known.map(|(_, action)| *action).ok_or_else(|| {
-            let words: Vec<&str> = self.actions.iter().map(|(word, _)| *word).collect();
-            let (field, word) = (self.action_field, String::from_utf8_lossy(word));
-            if matches!(&*word, "t" | "T" | "TRUNCATE") {
-                return format!(
-                    "the message's '{field}' is '{word}': the table was truncated, and the message does not name the rows to retract; \
+            let op_codes: Vec<&str> = self.actions.iter().map(|(op_code, _)| *op_code).collect();
+            let (field, op_code) = (self.action_field, String::from_utf8_lossy(op_code));
+            if matches!(&*op_code, "t" | "T" | "TRUNCATE") {
+                return DecodeError::InvalidChange(format!(
+                    "the message's '{field}' is '{op_code}': the table was truncated, and the message does not name the rows to retract; \
                      empty the results, and start the job from a position after this message"
-                );
+                ));
             }
-            format!(
-                "the message's '{field}' is '{word:.60}', and only {} can be followed",
-                words.join(", ")
-            )
+            DecodeError::InvalidChange(format!(
+                "the message's '{field}' is '{op_code:.60}', but only {} are supported",
+                op_codes.join(", ")
+            ))
         })
     }
 
-    /// The word for a row that comes or goes. As in Flink an update is written as a deletion and an insertion.
-    pub(crate) fn word(&self, adds: bool) -> &'static str {
-        let wanted = if adds { Action::Insert } else { Action::Delete };
+    /// The operation code for an accumulated or a retracted row. As in Flink, an update is written as a delete and an insert.
+    pub(crate) fn op_code(&self, accumulates: bool) -> &'static str {
+        let wanted = if accumulates {
+            ChangeAction::Insert
+        } else {
+            ChangeAction::Delete
+        };
         let found = self.actions.iter().find(|(_, action)| *action == wanted);
-        found.map_or("", |(word, _)| word)
+        found.map_or("", |(op_code, _)| op_code)
     }
 }
 
@@ -220,12 +253,12 @@ impl Envelope {
 #[derive(Debug, Clone)]
 pub(crate) struct EnvelopeOptions {
     pub envelope: &'static Envelope,
-    /// A reader sees by itself whether a schema stands beside the payload.
+    /// Only sinks check it: a decoder detects a schema next to the payload by itself.
     pub includes_schema: bool,
     /// Fields of the envelope, and what they must match for the message to count.
     pub includes: Vec<(&'static str, Regex)>,
-    /// Columns that hold metadata, by their places.
-    pub metadata: Vec<(usize, Metadata)>,
+    /// Metadata columns, with their indexes.
+    pub metadata: Vec<(usize, MetadataField)>,
     pub images: ImageOptions,
 }
 
@@ -236,8 +269,8 @@ impl EnvelopeOptions {
         for field in ["database", "table"] {
             let key = format!("json.{field}.include");
             if let Some(pattern) = options.text(&key) {
-                let wrong = |e| options.invalid(&key, &format!("is no regular expression: {e}"));
-                includes.push((field, Regex::new(&format!("^(?:{pattern})$")).map_err(wrong)?));
+                let invalid = |e| options.invalid(&key, &format!("is not a valid regular expression: {e}"));
+                includes.push((field, Regex::new(&format!("^(?:{pattern})$")).map_err(invalid)?));
             }
         }
         Ok(Self {
@@ -245,14 +278,17 @@ impl EnvelopeOptions {
             includes_schema: options.flag("json.schema-include")?,
             includes,
             metadata: Vec::new(),
-            images: ImageOptions::new(options, (envelope.dialect == Dialect::Debezium).then_some("json"))?,
+            images: ImageOptions::new(
+                options,
+                (envelope.dialect == CdcDialect::Debezium).then_some("json"),
+            )?,
         })
     }
 
-    /// Has the column at `place` filled with metadata, or says why it cannot be.
+    /// Makes the decoder fill the column at `position` with metadata.
     pub(crate) fn read_metadata(
         &mut self,
-        place: usize,
+        position: usize,
         column: &Field,
         name: &str,
     ) -> Result<(), MetadataError> {
@@ -261,20 +297,20 @@ impl EnvelopeOptions {
             name: format,
             ..
         } = self.envelope;
-        let Some(found @ (.., form)) = metadata.iter().find(|known| known.0 == name) else {
+        let Some(found) = metadata.iter().find(|known| known.key == name) else {
             return Err(MetadataError::UnknownKey {
                 key: name.to_owned(),
                 format,
-                known: metadata.iter().map(|known| known.0).collect(),
+                known: metadata.iter().map(|known| known.key).collect(),
             });
         };
         let declared = column.data_type();
-        let (fits, own) = match form {
-            Form::Text => (*declared == DataType::Utf8, "STRING"),
-            Form::Texts => (matches!(declared, DataType::List(_)), "ARRAY<STRING>"),
-            Form::TextMap => (matches!(declared, DataType::Map(..)), "MAP<STRING, STRING>"),
-            Form::NumberMap => (matches!(declared, DataType::Map(..)), "MAP<STRING, INT>"),
-            Form::Time(_) => (matches!(declared, DataType::Timestamp(..)), "TIMESTAMP_LTZ(3)"),
+        let (fits, own) = match found.form {
+            MetadataType::Text => (*declared == DataType::Utf8, "STRING"),
+            MetadataType::Texts => (matches!(declared, DataType::List(_)), "ARRAY<STRING>"),
+            MetadataType::TextMap => (matches!(declared, DataType::Map(..)), "MAP<STRING, STRING>"),
+            MetadataType::NumberMap => (matches!(declared, DataType::Map(..)), "MAP<STRING, INT>"),
+            MetadataType::Time(_) => (matches!(declared, DataType::Timestamp(..)), "TIMESTAMP_LTZ(3)"),
         };
         if !fits {
             return Err(MetadataError::TypeMismatch {
@@ -282,7 +318,7 @@ impl EnvelopeOptions {
                 expected: own,
             });
         }
-        self.metadata.push((place, *found));
+        self.metadata.push((position, *found));
         Ok(())
     }
 }

@@ -4,15 +4,16 @@
 //! the key and NULL, zero or the column's default elsewhere. A long value that an update leaves alone (TOAST) is sent as a
 //! placeholder.
 
-use crate::builder::batch::Columns;
-use crate::builder::column::{Column, Values};
+use crate::builder::batch::RowBatchBuilder;
+use crate::builder::column::{ColumnBuilder, ColumnValues};
+use crate::error::DecodeError;
 use arrow::datatypes::Schema;
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::options::Options;
 
 /// Debezium's default `unavailable.value.placeholder`.
 const PLACEHOLDER: &[u8] = b"__debezium_unavailable_value";
-/// What stands for it in a `uuid[]`, in an `hstore`, and in a `text[]` that is read as `STRING`.
+/// Its forms in a `uuid[]`, in an `hstore`, and in a `text[]` that is read as `STRING`.
 const TEXT_PLACEHOLDERS: [&[u8]; 4] = [
     PLACEHOLDER,
     b"b68a35a7-17ad-35b3-af2a-ae46edb4545a",
@@ -25,23 +26,25 @@ pub(crate) const PLACEHOLDER_OPTION: &str = "unavailable-value.mode";
 
 /// The warning for a `before` that looks incomplete, in a query that needs all of it.
 pub(crate) const PARTIAL_BEFORE: &str =
-    "deletes and updates whose 'before' seems to hold only the key, so that results may keep the old row";
+    "deletes and updates whose 'before' seems to contain only the key, so results may keep the old row";
 
 /// How a table gets complete retractions.
 const REMEDY: &str = "with PostgreSQL run ALTER TABLE … REPLICA IDENTITY FULL, or give the table its PRIMARY KEY \
     and SET 'table.exec.source.cdc-events-duplicate' = 'true'";
 
 /// Why a change cannot be retracted. `what` its 'before' is or lacks.
-pub(crate) fn incomplete_before(what: &str) -> String {
-    format!("the message changes a row, and its 'before' {what}; {REMEDY}")
+pub(crate) fn incomplete_before(what: &str) -> DecodeError {
+    DecodeError::InvalidChange(format!(
+        "the message updates or deletes a row, but its 'before' {what}; {REMEDY}"
+    ))
 }
 
 /// The example of [`PARTIAL_BEFORE`].
 pub(crate) fn partial_before() -> String {
-    incomplete_before("has NULL, zero or nothing in other columns")
+    incomplete_before("has NULL, zero or empty values in the other columns").to_string()
 }
 
-/// What a table says of its changes.
+/// The parts of a table's definition that affect row images.
 #[derive(Debug, Clone)]
 pub(crate) struct ImageOptions {
     key: Vec<String>,
@@ -72,7 +75,7 @@ impl ImageOptions {
 /// One decoded row.
 #[derive(Clone, Copy)]
 pub(crate) struct Image<'c> {
-    pub columns: &'c [Column],
+    pub columns: &'c [ColumnBuilder],
     pub row: usize,
 }
 
@@ -147,8 +150,8 @@ impl ImageRules {
             .collect()
     }
 
-    /// Refuses a `before` with a placeholder, unless its key is enough.
-    pub(crate) fn check_before(&self, before: Image<'_>) -> Result<(), String> {
+    /// Rejects a `before` with a placeholder, unless its key is enough.
+    pub(crate) fn check_before(&self, before: Image<'_>) -> Result<(), DecodeError> {
         match self.retracts_by_key() || self.placeholders(before).is_empty() {
             true => Ok(()),
             false => Err(incomplete_before("has Debezium's placeholder for a TOAST value")),
@@ -160,7 +163,7 @@ impl ImageRules {
         &self,
         before: Option<Image<'_>>,
         after: Image<'_>,
-    ) -> Result<Vec<usize>, String> {
+    ) -> Result<Vec<usize>, DecodeError> {
         let placeholders = self.placeholders(after);
         // A value that is too long for its row is not empty.
         let is_known = |index: usize| {
@@ -170,12 +173,12 @@ impl ImageRules {
         };
         match placeholders.iter().find(|index| !is_known(**index)) {
             None => Ok(placeholders),
-            Some(index) => Err(format!(
+            Some(index) => Err(DecodeError::InvalidChange(format!(
                 "column '{}' has the placeholder __debezium_unavailable_value for an unchanged TOAST value, and 'before' lacks the value; \
                  run ALTER TABLE … REPLICA IDENTITY FULL, or pass the placeholder on with '{}' = 'KEEP'",
                 after.columns[*index].name.trim_start_matches("after."),
                 self.options.placeholder_option.as_deref().unwrap_or_default(),
-            )),
+            ))),
         }
     }
 
@@ -193,12 +196,12 @@ impl ImageRules {
     }
 }
 
-/// Reports placeholders in plain rows, such as Debezium's after its `ExtractNewRecordState`. There is no `before` to take
+/// Reports placeholders in plain rows, such as Debezium's after its `ExtractNewRecordState`. There is not `before` to take
 /// the value from. One search of each text column covers a whole batch.
-pub(crate) fn report_placeholders(columns: &mut Columns) {
+pub(crate) fn report_placeholders(columns: &mut RowBatchBuilder) {
     for index in 0..columns.columns.len() {
         let column = &columns.columns[index];
-        let (Values::Text(texts) | Values::Bytes(texts)) = &column.values else {
+        let (ColumnValues::Text(texts) | ColumnValues::Bytes(texts)) = &column.values else {
             continue;
         };
         if memchr::memmem::find(&texts.bytes, PLACEHOLDER).is_none() {
@@ -220,37 +223,41 @@ pub(crate) fn report_placeholders(columns: &mut Columns) {
     }
 }
 
-pub(crate) fn is_null(column: &Column, row: usize) -> bool {
+pub(crate) fn is_null(column: &ColumnBuilder, row: usize) -> bool {
     column.nulls.binary_search(&row).is_ok()
 }
 
 /// Whether a value is NULL, zero or empty. A NULL is stored as the type's zero.
-pub(crate) fn is_blank(column: &Column, row: usize) -> bool {
+pub(crate) fn is_blank(column: &ColumnBuilder, row: usize) -> bool {
     match &column.values {
-        Values::Bool(values) => !values[row],
-        Values::I8(values) => values[row] == 0,
-        Values::I16(values) => values[row] == 0,
-        Values::I32(values) | Values::Date(values) | Values::Time32(values, _) => values[row] == 0,
-        Values::I64(values) | Values::Time64(values, _) | Values::Timestamp(values, ..) => values[row] == 0,
-        Values::F32(values) => values[row] == 0.0,
-        Values::F64(values) => values[row] == 0.0,
-        Values::Decimal(values, ..) => values[row] == 0,
-        Values::Text(texts) | Values::Bytes(texts) => texts.get(row).is_empty(),
-        Values::Nested(nested) => is_null(column, row) || nested.range(row).is_empty(),
+        ColumnValues::Bool(values) => !values[row],
+        ColumnValues::I8(values) => values[row] == 0,
+        ColumnValues::I16(values) => values[row] == 0,
+        ColumnValues::I32(values) | ColumnValues::Date(values) | ColumnValues::Time32(values, _) => {
+            values[row] == 0
+        }
+        ColumnValues::I64(values) | ColumnValues::Time64(values, _) | ColumnValues::Timestamp(values, ..) => {
+            values[row] == 0
+        }
+        ColumnValues::F32(values) => values[row] == 0.0,
+        ColumnValues::F64(values) => values[row] == 0.0,
+        ColumnValues::Decimal(values, ..) => values[row] == 0,
+        ColumnValues::Text(texts) | ColumnValues::Bytes(texts) => texts.get(row).is_empty(),
+        ColumnValues::Nested(nested) => is_null(column, row) || nested.range(row).is_empty(),
     }
 }
 
-fn is_placeholder(column: &Column, row: usize) -> bool {
+fn is_placeholder(column: &ColumnBuilder, row: usize) -> bool {
     match &column.values {
-        Values::Text(texts) => TEXT_PLACEHOLDERS.contains(&texts.get(row)),
-        Values::Bytes(texts) => texts.get(row) == PLACEHOLDER,
-        Values::Nested(nested) if !nested.is_row() => {
+        ColumnValues::Text(texts) => TEXT_PLACEHOLDERS.contains(&texts.get(row)),
+        ColumnValues::Bytes(texts) => texts.get(row) == PLACEHOLDER,
+        ColumnValues::Nested(nested) if !nested.is_row() => {
             let (members, range) = (&nested.columns[0], nested.range(row));
             let numbers = PLACEHOLDER.iter().map(|byte| i64::from(*byte));
             match &members.values {
-                Values::I16(values) => values[range].iter().map(|value| i64::from(*value)).eq(numbers),
-                Values::I32(values) => values[range].iter().map(|value| i64::from(*value)).eq(numbers),
-                Values::I64(values) => values[range].iter().copied().eq(numbers),
+                ColumnValues::I16(values) => values[range].iter().map(|value| i64::from(*value)).eq(numbers),
+                ColumnValues::I32(values) => values[range].iter().map(|value| i64::from(*value)).eq(numbers),
+                ColumnValues::I64(values) => values[range].iter().copied().eq(numbers),
                 _ => range.len() == 1 && is_placeholder(members, range.start),
             }
         }
@@ -259,8 +266,8 @@ fn is_placeholder(column: &Column, row: usize) -> bool {
 }
 
 /// Compares values of two columns of one type.
-fn is_equal(left: &Column, i: usize, right: &Column, j: usize) -> bool {
-    use Values as V;
+fn is_equal(left: &ColumnBuilder, i: usize, right: &ColumnBuilder, j: usize) -> bool {
+    use ColumnValues as V;
     let has_same_value = match (&left.values, &right.values) {
         (V::Bool(a), V::Bool(b)) => a[i] == b[j],
         (V::I8(a), V::I8(b)) => a[i] == b[j],

@@ -1,17 +1,18 @@
-//! Opens the envelope of a change, and hands the rows in it to the JSON decoder with their kinds. Pure.
+//! Reads the envelope of a change event, and passes its rows to the JSON decoder with their row kinds. Pure.
 
-use super::connect::{self, Database, Encoding, Schemas};
-use super::envelope::{Action, Body, Dialect, EnvelopeOptions, Form};
+use super::connect::{self, ConnectSchemas, SourceDatabase, ValueEncoding};
+use super::envelope::{CdcDialect, ChangeAction, EnvelopeBody, EnvelopeOptions, MetadataType};
 use super::images::{self, Image, ImageRules};
-use crate::builder::column::Values;
+use crate::builder::column::ColumnValues;
 use crate::builder::nested::inner_fields;
+use crate::error::DecodeError;
 use crate::json::decoder::JsonDecoder;
-use crate::json::object::{Fields, Trouble, Value, members};
+use crate::json::object::{JsonObjectReader, JsonValue, ObjectError, members};
 use arrow::datatypes::{DataType, FieldRef, Schema, TimeUnit};
 use holdfast_dataflow::connector::RowKind;
-use holdfast_dataflow::text::time::{self, Separator};
+use holdfast_dataflow::text::{Leniency, time};
 
-/// Indexes among the fields that are looked at. Those of `*.include` and of metadata follow.
+/// Indexes among the fields that are read. Those of `*.include` and of metadata follow.
 const ACTION: usize = 0;
 const NEW: usize = 1;
 const OLD: usize = 2;
@@ -26,9 +27,9 @@ const FIELDS_MAX: usize = 12;
 pub(crate) struct EnvelopeReader {
     options: EnvelopeOptions,
     names: Vec<&'static str>,
-    fields: Fields,
+    fields: JsonObjectReader,
     rules: ImageRules,
-    schemas: Schemas,
+    schemas: ConnectSchemas,
     /// The table has a column whose encoding depends on the message's writer: `TIME` for Debezium, `BYTES` for Canal.
     depends_on_writer: bool,
     /// Buffer for a row that is put together.
@@ -36,13 +37,13 @@ pub(crate) struct EnvelopeReader {
 }
 
 /// The fields of one envelope, by their indexes in [`EnvelopeReader::names`].
-type OpenedEnvelope<'j> = [Option<Value<'j>>; FIELDS_MAX];
+type EnvelopeParts<'j> = [Option<JsonValue<'j>>; FIELDS_MAX];
 
 impl EnvelopeReader {
     pub(crate) fn new(options: EnvelopeOptions, schema: &Schema, unread: &[usize]) -> Self {
         let envelope = options.envelope;
         let mut names = match envelope.body {
-            Body::BeforeAndAfter => vec![
+            EnvelopeBody::BeforeAndAfter => vec![
                 envelope.action_field,
                 "after",
                 "before",
@@ -50,7 +51,7 @@ impl EnvelopeReader {
                 "schema",
                 "source",
             ],
-            Body::Data | Body::DataArrays => vec![
+            EnvelopeBody::Data | EnvelopeBody::DataArrays => vec![
                 envelope.action_field,
                 "data",
                 "old",
@@ -60,7 +61,7 @@ impl EnvelopeReader {
             ],
         };
         let included = options.includes.iter().map(|(field, _)| *field);
-        for name in included.chain(options.metadata.iter().map(|(_, metadata)| metadata.1)) {
+        for name in included.chain(options.metadata.iter().map(|(_, metadata)| metadata.field)) {
             if !names.contains(&name) {
                 names.push(name);
             }
@@ -68,15 +69,15 @@ impl EnvelopeReader {
         let metadata = options.metadata.iter().map(|(index, _)| *index);
         let ignored: Vec<usize> = metadata.chain(unread.iter().copied()).collect();
         Self {
-            fields: Fields::new(names.iter().map(|name| (*name).to_owned()).zip(0..).collect()),
+            fields: JsonObjectReader::new(names.iter().map(|name| (*name).to_owned()).zip(0..).collect()),
             rules: ImageRules::new(options.images.clone(), schema, &ignored),
-            schemas: Schemas::new(schema.fields().clone(), true),
+            schemas: ConnectSchemas::new(schema.fields().clone(), true),
             depends_on_writer: match envelope.dialect {
-                Dialect::Debezium => has_type(schema.fields(), |ty| {
+                CdcDialect::Debezium => has_type(schema.fields(), |ty| {
                     matches!(ty, DataType::Time32(_) | DataType::Time64(_))
                 }),
-                Dialect::Canal => has_type(schema.fields(), |ty| *ty == DataType::Binary),
-                Dialect::Maxwell | Dialect::GoldenGate => false,
+                CdcDialect::Canal => has_type(schema.fields(), |ty| *ty == DataType::Binary),
+                CdcDialect::Maxwell | CdcDialect::GoldenGate => false,
             },
             options,
             names,
@@ -84,30 +85,35 @@ impl EnvelopeReader {
         }
     }
 
-    /// Takes the rows of the envelope at `at`, and returns the place behind it. The caller takes back what an error leaves.
-    pub(crate) fn read(&mut self, json: &[u8], at: usize, rows: &mut JsonDecoder) -> Result<usize, Trouble> {
-        let mut opened: OpenedEnvelope<'_> = [None; FIELDS_MAX];
-        let end = self.open(json, at, &mut opened)?;
-        match (opened[ACTION], opened[PAYLOAD]) {
+    /// Takes the rows of the envelope at `at`, and returns the offset after it. The caller rolls back what an error leaves.
+    pub(crate) fn read(
+        &mut self,
+        json: &[u8],
+        at: usize,
+        rows: &mut JsonDecoder,
+    ) -> Result<usize, ObjectError> {
+        let mut parts: EnvelopeParts<'_> = [None; FIELDS_MAX];
+        let end = self.open(json, at, &mut parts)?;
+        match (parts[ACTION], parts[PAYLOAD]) {
             // Kafka Connect wraps a message with its schema, and a tombstone too.
-            (None, Some(Value::Nested(payload @ [b'{', ..]))) => drop(self.open(payload, 0, &mut opened)?),
-            (None, Some(Value::Null)) => return Ok(end),
+            (None, Some(JsonValue::Nested(payload @ [b'{', ..]))) => drop(self.open(payload, 0, &mut parts)?),
+            (None, Some(JsonValue::Null)) => return Ok(end),
             _ => {}
         }
-        let is_included = |(name, pattern): &(&str, regex::bytes::Regex)| match self.field(&opened, name) {
-            Value::Text(text) => pattern.is_match(text),
-            Value::Escaped(text) => pattern.is_match(crate::json::object::plain(text).as_bytes()),
+        let is_included = |(name, pattern): &(&str, regex::bytes::Regex)| match self.field(&parts, name) {
+            JsonValue::Text(text) => pattern.is_match(text),
+            JsonValue::Escaped(text) => pattern.is_match(crate::json::object::plain(text).as_bytes()),
             _ => false,
         };
         if !self.options.includes.iter().all(is_included) {
             return Ok(end);
         }
-        if !self.depends_on_writer && opened[TYPES].is_none() {
-            return self.follow(&opened, rows).map(|()| end);
+        if !self.depends_on_writer && parts[TYPES].is_none() {
+            return self.read_changes(&parts, rows).map(|()| end);
         }
         let followed = self
-            .set_encodings(&opened, rows)
-            .and_then(|()| self.follow(&opened, rows));
+            .set_encodings(&parts, rows)
+            .and_then(|()| self.read_changes(&parts, rows));
         connect::reset(&mut rows.columns.columns);
         followed.map(|()| end)
     }
@@ -116,35 +122,41 @@ impl EnvelopeReader {
         &mut self,
         json: &'j [u8],
         at: usize,
-        opened: &mut OpenedEnvelope<'j>,
-    ) -> Result<usize, Trouble> {
-        self.fields.object(json, at, |place, value| {
-            opened[place].get_or_insert(value);
+        parts: &mut EnvelopeParts<'j>,
+    ) -> Result<usize, ObjectError> {
+        self.fields.object(json, at, |position, value| {
+            parts[position].get_or_insert(value);
             Ok(())
         })
     }
 
-    fn field<'j>(&self, opened: &OpenedEnvelope<'j>, name: &str) -> Value<'j> {
-        let place = self.names.iter().position(|known| *known == name);
-        place.and_then(|place| opened[place]).unwrap_or(Value::Null)
+    fn field<'j>(&self, parts: &EnvelopeParts<'j>, name: &str) -> JsonValue<'j> {
+        let position = self.names.iter().position(|known| *known == name);
+        position
+            .and_then(|position| parts[position])
+            .unwrap_or(JsonValue::Null)
     }
 
-    /// Tells the columns what the message says of its values.
-    fn set_encodings(&mut self, opened: &OpenedEnvelope<'_>, rows: &mut JsonDecoder) -> Result<(), Trouble> {
+    /// Sets the columns' encodings from the message's schema or source.
+    fn set_encodings(
+        &mut self,
+        parts: &EnvelopeParts<'_>,
+        rows: &mut JsonDecoder,
+    ) -> Result<(), ObjectError> {
         let columns = &mut rows.columns.columns;
-        let encoding = match (self.options.envelope.dialect, object(opened[TYPES])) {
-            (Dialect::Debezium, Some(schema)) => {
-                return self.schemas.apply(schema, columns).map_err(Trouble::Refused);
+        let encoding = match (self.options.envelope.dialect, object(parts[TYPES])) {
+            (CdcDialect::Debezium, Some(schema)) => {
+                return self.schemas.apply(schema, columns).map_err(ObjectError::Rejected);
             }
-            (Dialect::Debezium, None) => Encoding::Inferred(database(opened)),
+            (CdcDialect::Debezium, None) => ValueEncoding::Inferred(database(parts)),
             // Flink's and Holdfast's own canal-json has no `mysqlType`, and bytes in base64.
-            (Dialect::Canal, Some(_)) => Encoding::Latin1,
+            (CdcDialect::Canal, Some(_)) => ValueEncoding::Latin1,
             _ => return Ok(()),
         };
         connect::for_each_column(columns, &mut |column| {
             if matches!(
                 column.values,
-                Values::Time32(..) | Values::Time64(..) | Values::Bytes(_)
+                ColumnValues::Time32(..) | ColumnValues::Time64(..) | ColumnValues::Bytes(_)
             ) {
                 column.encoding.current = encoding;
             }
@@ -152,74 +164,84 @@ impl EnvelopeReader {
         Ok(())
     }
 
-    fn follow(&mut self, opened: &OpenedEnvelope<'_>, rows: &mut JsonDecoder) -> Result<(), Trouble> {
+    fn read_changes(&mut self, parts: &EnvelopeParts<'_>, rows: &mut JsonDecoder) -> Result<(), ObjectError> {
         let envelope = self.options.envelope;
-        let Some(Value::Text(word)) = opened[ACTION] else {
+        let Some(JsonValue::Text(op_code)) = parts[ACTION] else {
             let (field, name) = (envelope.action_field, envelope.name);
-            let reason = format!(
-                "the message has no '{field}', as those of {name} do; 'format' = 'json' reads plain rows"
-            );
-            return Err(Trouble::Refused(reason));
+            let reason = DecodeError::InvalidChange(format!(
+                "the message has no '{field}', which {name} requires; 'format' = 'json' reads plain rows"
+            ));
+            return Err(ObjectError::Rejected(reason));
         };
-        let action = envelope.action(word).map_err(Trouble::Refused)?;
-        if action == Action::Nothing {
+        let action = envelope.action(op_code).map_err(ObjectError::Rejected)?;
+        if action == ChangeAction::Nothing {
             return Ok(());
         }
-        if envelope.body != Body::DataArrays {
-            return self.change(action, opened[NEW], opened[OLD], opened, rows);
+        if envelope.body != EnvelopeBody::DataArrays {
+            return self.change(action, parts[NEW], parts[OLD], parts, rows);
         }
-        let Some(Value::Nested(new @ [b'[', ..])) = opened[NEW] else {
-            return Err(Trouble::Refused("the message's 'data' is no array".to_owned()));
+        let Some(JsonValue::Nested(new @ [b'[', ..])) = parts[NEW] else {
+            return Err(ObjectError::Rejected(DecodeError::InvalidChange(
+                "the message's 'data' is not an array".to_owned(),
+            )));
         };
-        let mut old = members(match opened[OLD] {
-            Some(Value::Nested(old @ [b'[', ..])) => old,
+        let mut old = members(match parts[OLD] {
+            Some(JsonValue::Nested(old @ [b'[', ..])) => old,
             _ => b"[]",
         });
         members(new).try_for_each(|(_, new)| {
             let old = old.next().map(|(_, old)| old);
-            self.change(action, Some(new), old, opened, rows)
+            self.change(action, Some(new), old, parts, rows)
         })
     }
 
     /// What happens to one row.
     fn change(
         &mut self,
-        action: Action,
-        new: Option<Value<'_>>,
-        old: Option<Value<'_>>,
-        opened: &OpenedEnvelope<'_>,
+        action: ChangeAction,
+        new: Option<JsonValue<'_>>,
+        old: Option<JsonValue<'_>>,
+        parts: &EnvelopeParts<'_>,
         rows: &mut JsonDecoder,
-    ) -> Result<(), Trouble> {
-        let lacking = || Trouble::Refused(format!("the message has no row in '{}'", self.names[NEW]));
-        let no_before = || Trouble::Refused(images::incomplete_before("is missing"));
+    ) -> Result<(), ObjectError> {
+        let lacking = || {
+            ObjectError::Rejected(DecodeError::InvalidChange(format!(
+                "the message has no row in '{}'",
+                self.names[NEW]
+            )))
+        };
+        let no_before = || ObjectError::Rejected(images::incomplete_before("is missing"));
         let new = object(new).ok_or_else(lacking);
-        let has_images = self.options.envelope.body == Body::BeforeAndAfter;
+        let has_images = self.options.envelope.body == EnvelopeBody::BeforeAndAfter;
         // GoldenGate writes an empty `before` where the old values are not logged.
         let old = object(old).filter(|old| !inner(old).is_empty());
         match (action, old) {
-            (Action::Nothing, _) => Ok(()),
-            (Action::Insert, _) => {
-                self.after(new?, None, opened, rows)?;
-                let snapshot_word = self.options.envelope.snapshot_word.as_bytes();
-                let is_snapshot = matches!(opened[ACTION], Some(Value::Text(word)) if word == snapshot_word);
+            (ChangeAction::Nothing, _) => Ok(()),
+            (ChangeAction::Insert, _) => {
+                self.after(new?, None, parts, rows)?;
+                let snapshot_op = self.options.envelope.snapshot_op.as_bytes();
+                let is_snapshot =
+                    matches!(parts[ACTION], Some(JsonValue::Text(op_code)) if op_code == snapshot_op);
                 rows.columns.snapshot_rows += u64::from(is_snapshot);
                 Ok(())
             }
-            (Action::Delete, _) if !has_images => self.before(new?, RowKind::Delete, opened, rows),
-            (Action::Delete, old) => self.before(old.ok_or_else(no_before)?, RowKind::Delete, opened, rows),
+            (ChangeAction::Delete, _) if !has_images => self.before(new?, RowKind::Delete, parts, rows),
+            (ChangeAction::Delete, old) => {
+                self.before(old.ok_or_else(no_before)?, RowKind::Delete, parts, rows)
+            }
             // Without `before` the key has not changed: Debezium sends that as a delete and an insert.
-            (Action::Update, None) if has_images && !self.rules.retracts_by_key() => Err(no_before()),
-            (Action::Update, None) => {
+            (ChangeAction::Update, None) if has_images && !self.rules.retracts_by_key() => Err(no_before()),
+            (ChangeAction::Update, None) => {
                 let new = new?;
-                self.update(new, new, opened, rows)
+                self.update(new, new, parts, rows)
             }
-            (Action::Update, Some(old)) if self.options.envelope.dialect == Dialect::Debezium => {
-                self.update(old, new?, opened, rows)
+            (ChangeAction::Update, Some(old)) if self.options.envelope.dialect == CdcDialect::Debezium => {
+                self.update(old, new?, parts, rows)
             }
-            (Action::Update, Some(old)) => {
+            (ChangeAction::Update, Some(old)) => {
                 let new = new?;
                 let mut merged = std::mem::take(&mut self.merged);
-                let result = self.partial_update(old, new, &mut merged, opened, rows);
+                let result = self.partial_update(old, new, &mut merged, parts, rows);
                 self.merged = merged;
                 result
             }
@@ -232,18 +254,18 @@ impl EnvelopeReader {
         old: &[u8],
         new: &[u8],
         merged: &mut Vec<u8>,
-        opened: &OpenedEnvelope<'_>,
+        parts: &EnvelopeParts<'_>,
         rows: &mut JsonDecoder,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), ObjectError> {
         merged.clear();
-        if self.options.envelope.dialect != Dialect::GoldenGate {
+        if self.options.envelope.dialect != CdcDialect::GoldenGate {
             merge(merged, old, new);
-            return self.update(merged, new, opened, rows);
+            return self.update(merged, new, parts, rows);
         }
         // Either of GoldenGate's images may be the shorter one. Mostly both are complete.
         let first = rows.columns.rows();
         let missing = rows.missing_fields;
-        let as_written = self.update(old, new, opened, rows);
+        let as_written = self.update(old, new, parts, rows);
         if as_written.is_ok() && rows.missing_fields == missing {
             return Ok(());
         }
@@ -257,10 +279,10 @@ impl EnvelopeReader {
         merge(merged, new, old);
         let (before, after) = merged.split_at(before_length);
         let missing = rows.missing_fields;
-        self.update(before, after, opened, rows)?;
+        self.update(before, after, parts, rows)?;
         if rows.missing_fields > missing {
             rows.columns.warning(
-                "updates that lack a column in both images, which is NULL now",
+                "updates that lack a column in both images, which was set to NULL",
                 || "GoldenGate sends unchanged columns only if the database logs all columns".to_owned(),
             );
         }
@@ -271,12 +293,12 @@ impl EnvelopeReader {
         &self,
         before: &[u8],
         after: &[u8],
-        opened: &OpenedEnvelope<'_>,
+        parts: &EnvelopeParts<'_>,
         rows: &mut JsonDecoder,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), ObjectError> {
         let row = rows.columns.rows();
-        self.before(before, RowKind::UpdateBefore, opened, rows)?;
-        self.after(after, Some(before), opened, rows)?;
+        self.before(before, RowKind::UpdateBefore, parts, rows)?;
+        self.after(after, Some(before), parts, rows)?;
         if self.rules.changes_key(image(rows, row), image(rows, row + 1)) {
             rows.columns.kinds[row..].copy_from_slice(&[RowKind::Delete, RowKind::Insert]);
         }
@@ -288,33 +310,33 @@ impl EnvelopeReader {
         &self,
         object: &[u8],
         kind: RowKind,
-        opened: &OpenedEnvelope<'_>,
+        parts: &EnvelopeParts<'_>,
         rows: &mut JsonDecoder,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), ObjectError> {
         let row = rows.columns.rows();
         let missing = rows.missing_fields;
-        if let Err(error) = self.fill(object, opened, rows) {
-            self.fill_key_only(object, opened, rows).map_err(|_| error)?;
+        if let Err(error) = self.fill(object, parts, rows) {
+            self.fill_key_only(object, parts, rows).map_err(|_| error)?;
             if !self.rules.retracts_by_key() {
-                return Err(Trouble::Refused(images::incomplete_before(
+                return Err(ObjectError::Rejected(images::incomplete_before(
                     "lacks a NOT NULL column",
                 )));
             }
         }
         self.rules
             .check_before(image(rows, row))
-            .map_err(Trouble::Refused)?;
+            .map_err(ObjectError::Rejected)?;
         let may_be_wrong = self.rules.needs_whole_before()
             || (kind == RowKind::Delete && self.rules.has_blank_key(image(rows, row)));
-        if may_be_wrong && self.options.envelope.body == Body::BeforeAndAfter {
+        if may_be_wrong && self.options.envelope.body == EnvelopeBody::BeforeAndAfter {
             // An update's `before` is mostly complete or absent, and its decoded columns are quicker to look at.
             let is_blank = |index: &usize| images::is_blank(&rows.columns.columns[*index], row);
             let missing = usize::try_from(rows.missing_fields - missing).unwrap_or(usize::MAX);
             let may_be_partial =
                 kind == RowKind::Delete || missing > 0 || self.rules.others.iter().all(is_blank);
             let names_fewer = |after: &[u8]| members(object).count() < members(after).count();
-            let lacks_columns = missing > 0 && self::object(opened[NEW]).is_some_and(names_fewer);
-            if lacks_columns || (may_be_partial && self.looks_partial(object, missing, opened)) {
+            let lacks_columns = missing > 0 && self::object(parts[NEW]).is_some_and(names_fewer);
+            if lacks_columns || (may_be_partial && self.looks_partial(object, missing, parts)) {
                 rows.columns
                     .warning(images::PARTIAL_BEFORE, images::partial_before);
             }
@@ -328,30 +350,30 @@ impl EnvelopeReader {
     fn fill_key_only(
         &self,
         object: &[u8],
-        opened: &OpenedEnvelope<'_>,
+        parts: &EnvelopeParts<'_>,
         rows: &mut JsonDecoder,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), ObjectError> {
         let allow_nulls = |rows: &mut JsonDecoder, allowed: bool| {
             for index in &self.rules.others {
                 rows.columns.columns[*index].null_is_zero = allowed;
             }
         };
-        rows.columns.take_back();
+        rows.columns.roll_back();
         allow_nulls(rows, true);
-        let result = self.fill(object, opened, rows);
+        let result = self.fill(object, parts, rows);
         allow_nulls(rows, false);
         result
     }
 
     /// Looks at all of the message's fields, also those that the query does not read.
-    fn looks_partial(&self, before: &[u8], missing: usize, opened: &OpenedEnvelope<'_>) -> bool {
+    fn looks_partial(&self, before: &[u8], missing: usize, parts: &EnvelopeParts<'_>) -> bool {
         let (mut blanks, mut fields) = (missing, missing);
         for (_, value) in members(before).filter(|(name, _)| !self.rules.is_key(name)) {
             fields += 1;
             blanks += usize::from(is_blank(value));
         }
         self.rules.looks_partial(blanks, fields, false)
-            || (self.rules.looks_partial(blanks, fields, true) && database(opened) == Database::Postgres)
+            || (self.rules.looks_partial(blanks, fields, true) && database(parts) == SourceDatabase::Postgres)
     }
 
     /// Appends an inserted row, or the new row of an update whose `before` is the last row.
@@ -359,24 +381,24 @@ impl EnvelopeReader {
         &self,
         object: &[u8],
         before: Option<&[u8]>,
-        opened: &OpenedEnvelope<'_>,
+        parts: &EnvelopeParts<'_>,
         rows: &mut JsonDecoder,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), ObjectError> {
         let row = rows.columns.rows();
-        self.fill(object, opened, rows)?;
+        self.fill(object, parts, rows)?;
         let old = before.map(|_| image(rows, row - 1));
         let unchanged = self
             .rules
             .columns_to_restore(old, image(rows, row))
-            .map_err(Trouble::Refused)?;
+            .map_err(ObjectError::Rejected)?;
         if let Some(before) = before.filter(|_| !unchanged.is_empty()) {
             let names = unchanged
                 .iter()
                 .map(|index| rows.columns.columns[*index].name.as_str());
             let mut restored = Vec::new();
             merge(&mut restored, &select(before, &names.collect::<Vec<_>>()), object);
-            rows.columns.take_back();
-            self.fill(&restored, opened, rows)?;
+            rows.columns.roll_back();
+            self.fill(&restored, parts, rows)?;
         }
         rows.columns
             .end_change(before.map_or(RowKind::Insert, |_| RowKind::UpdateAfter));
@@ -387,16 +409,16 @@ impl EnvelopeReader {
     fn fill(
         &self,
         object: &[u8],
-        opened: &OpenedEnvelope<'_>,
+        parts: &EnvelopeParts<'_>,
         rows: &mut JsonDecoder,
-    ) -> Result<(), Trouble> {
-        for (place, (_, field, inner, form)) in &self.options.metadata {
-            let value = match (self.field(opened, field), inner.as_bytes()) {
+    ) -> Result<(), ObjectError> {
+        for (position, metadata) in &self.options.metadata {
+            let value = match (self.field(parts, metadata.field), metadata.inner_field.as_bytes()) {
                 (value, b"") => value,
-                (Value::Nested(outer), inner) => member(outer, inner),
-                _ => Value::Null,
+                (JsonValue::Nested(outer), inner) => member(outer, inner),
+                _ => JsonValue::Null,
             };
-            put_metadata(rows, *place, value, *form).map_err(Trouble::Refused)?;
+            put_metadata(rows, *position, value, metadata.form).map_err(ObjectError::Rejected)?;
         }
         rows.fill(object, 0)?;
         rows.columns.report_assumptions();
@@ -416,41 +438,41 @@ fn image(rows: &JsonDecoder, row: usize) -> Image<'_> {
     }
 }
 
-fn database(opened: &OpenedEnvelope<'_>) -> Database {
-    match object(opened[SOURCE]).map(|source| member(source, b"connector")) {
-        Some(Value::Text(name)) => Database::of_connector(name),
-        _ => Database::Other,
+fn database(parts: &EnvelopeParts<'_>) -> SourceDatabase {
+    match object(parts[SOURCE]).map(|source| member(source, b"connector")) {
+        Some(JsonValue::Text(name)) => SourceDatabase::of_connector(name),
+        _ => SourceDatabase::Other,
     }
 }
 
 /// Whether a value is NULL, or what Debezium writes for a `NOT NULL` column that the database has not logged.
-fn is_blank(value: Value<'_>) -> bool {
+fn is_blank(value: JsonValue<'_>) -> bool {
     match value {
-        Value::Null | Value::Boolean(b"false") | Value::Number(b"0" | b"0.0", _) => true,
-        Value::Text(text) => matches!(text, b"" | b"AA==" | b"0" | b"1970-01-01T00:00:00Z"),
-        Value::Nested(nested) => inner(nested).is_empty(),
+        JsonValue::Null | JsonValue::Boolean(b"false") | JsonValue::Number(b"0" | b"0.0", _) => true,
+        JsonValue::Text(text) => matches!(text, b"" | b"AA==" | b"0" | b"1970-01-01T00:00:00Z"),
+        JsonValue::Nested(nested) => inner(nested).is_empty(),
         _ => false,
     }
 }
 
-fn object(value: Option<Value<'_>>) -> Option<&[u8]> {
+fn object(value: Option<JsonValue<'_>>) -> Option<&[u8]> {
     match value {
-        Some(Value::Nested(object @ [b'{', ..])) => Some(object),
+        Some(JsonValue::Nested(object @ [b'{', ..])) => Some(object),
         _ => None,
     }
 }
 
-fn member<'j>(object: &'j [u8], name: &[u8]) -> Value<'j> {
+fn member<'j>(object: &'j [u8], name: &[u8]) -> JsonValue<'j> {
     let found = members(object).find(|(own, _)| **own == *name);
-    found.map_or(Value::Null, |(_, value)| value)
+    found.map_or(JsonValue::Null, |(_, value)| value)
 }
 
-/// What stands between the braces or brackets.
+/// The bytes between the braces or brackets.
 fn inner(nested: &[u8]) -> &[u8] {
     nested[1..nested.len() - 1].trim_ascii()
 }
 
-/// An object with those texts and nested values of `object` that have one of these names.
+/// An object with those strings and nested values of `object` that have one of these names.
 #[cold]
 fn select(object: &[u8], names: &[&str]) -> Vec<u8> {
     let mut out = vec![b'{'];
@@ -458,9 +480,11 @@ fn select(object: &[u8], names: &[&str]) -> Vec<u8> {
         // Writing to memory does not fail.
         let _ = serde_json::to_writer(&mut out, name);
         out.extend(match member(object, name.as_bytes()) {
-            Value::Text(text) | Value::Escaped(text) => [b":\"", text, b"\","].concat(),
-            Value::Nested(raw) | Value::Number(raw, _) | Value::Boolean(raw) => [b":", raw, b","].concat(),
-            Value::Null => b":null,".to_vec(),
+            JsonValue::Text(text) | JsonValue::Escaped(text) => [b":\"", text, b"\","].concat(),
+            JsonValue::Nested(raw) | JsonValue::Number(raw, _) | JsonValue::Boolean(raw) => {
+                [b":", raw, b","].concat()
+            }
+            JsonValue::Null => b":null,".to_vec(),
         });
     }
     crate::json::encoder::close(&mut out, b'}');
@@ -479,22 +503,31 @@ fn merge(out: &mut Vec<u8>, first: &[u8], second: &[u8]) {
     crate::json::encoder::close(out, b'}');
 }
 
-fn put_metadata(rows: &mut JsonDecoder, place: usize, value: Value<'_>, form: Form) -> Result<(), String> {
-    let column = &mut rows.columns.columns[place];
+fn put_metadata(
+    rows: &mut JsonDecoder,
+    position: usize,
+    value: JsonValue<'_>,
+    form: MetadataType,
+) -> Result<(), DecodeError> {
+    let column = &mut rows.columns.columns[position];
     if column.unread {
         return Ok(());
     }
     let result = match (form, value, &mut column.values) {
-        (Form::Time(step_ms), Value::Number(text, number), Values::Timestamp(times, unit, _)) => {
+        (
+            MetadataType::Time(step_ms),
+            JsonValue::Number(text, number),
+            ColumnValues::Timestamp(times, unit, _),
+        ) => {
             let ms = number.and_then(|number| number.checked_mul(step_ms));
             let time = ms.and_then(|ms| time::convert(ms, TimeUnit::Millisecond, *unit));
             time.map(|time| times.push(time))
-                .ok_or_else(|| column.refuse(text))
+                .ok_or_else(|| column.invalid_value(text))
         }
         // GoldenGate writes one of its times with a `T`, and the other without.
-        (Form::Time(_), Value::Text(text), _) => column.text(text, Separator::Any),
-        _ => return rows.put_beside(place, value),
+        (MetadataType::Time(_), JsonValue::Text(text), _) => column.text(text, Leniency::Csv),
+        _ => return rows.put_from_envelope(position, value),
     };
-    rows.has_beside(place);
-    rows.columns.settle(place, result)
+    rows.mark_filled(position);
+    rows.columns.handle_error(position, result)
 }

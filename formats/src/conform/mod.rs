@@ -7,6 +7,7 @@ mod values;
 
 use crate::builder::column::sql_name;
 use crate::builder::nested::{assemble, inner_fields, inner_paths};
+use crate::error::ConversionError;
 use arrow::array::{Array, ArrayRef, AsArray, StructArray, new_null_array};
 use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, Field, Fields, SchemaRef};
@@ -15,23 +16,26 @@ use types::{declaration, stored_name};
 
 /// `rows` in the schema `table`. A column that they lack is NULL. The error names the column and a declaration that reads
 /// it. It depends on the values only if an empty slice of `rows` has none.
-pub(crate) fn conform(rows: &RecordBatch, table: &SchemaRef) -> Result<RecordBatch, String> {
+pub(crate) fn conform(rows: &RecordBatch, table: &SchemaRef) -> Result<RecordBatch, ConversionError> {
     let given = StructArray::from(rows.clone());
     let columns = table
         .fields()
         .iter()
         .map(|field| member(&given, field.name(), field));
     let columns = columns.collect::<Result<_, _>>();
-    let columns = columns.map_err(|misfit| format!("{}; {}", misfit.what, misfit.remedy))?;
+    let columns = columns.map_err(|incompatible: Incompatibility| ConversionError::Incompatible {
+        problem: incompatible.problem,
+        remedy: incompatible.remedy,
+    })?;
     let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
-    RecordBatch::try_new_with_options(table.clone(), columns, &options).map_err(|e| e.to_string())
+    RecordBatch::try_new_with_options(table.clone(), columns, &options).map_err(ConversionError::Arrow)
 }
 
 /// A table's column in the type `wanted` of a schema that is written.
-pub(crate) fn values(array: &ArrayRef, wanted: &Field) -> Result<ArrayRef, String> {
-    convert(array, wanted).map_err(|misfit| {
-        let remedy = "declare the column with the schema's type, and CAST in the query";
-        format!("{}; {remedy}", misfit.what)
+pub(crate) fn values(array: &ArrayRef, wanted: &Field) -> Result<ArrayRef, ConversionError> {
+    convert(array, wanted).map_err(|incompatible| ConversionError::Incompatible {
+        problem: incompatible.problem,
+        remedy: "declare the column with the schema's type, and CAST in the query".to_owned(),
     })
 }
 
@@ -96,28 +100,28 @@ fn collect_nested(found: &DataType, wanted: &Field, missing: &mut Vec<MissingFie
 }
 
 /// Why data does not fit a column.
-struct Misfit {
-    what: String,
+struct Incompatibility {
+    problem: String,
     /// For the reader of the data.
     remedy: String,
 }
 
-impl Misfit {
-    /// `problem` is found between the two types' names.
-    fn new(from: &DataType, wanted: &Field, subject: &str, problem: &str) -> Self {
+impl Incompatibility {
+    /// `verb` goes between the two types' names.
+    fn new(from: &DataType, wanted: &Field, subject: &str, verb: &str) -> Self {
         let (name, to) = (wanted.name(), sql_name(wanted.data_type()));
         let remedy = match declaration(from) {
             Some(declaration) => format!("declare it {declaration}, and CAST in the query"),
             None => "no SQL type holds its values: leave the column out of the table".to_owned(),
         };
         Self {
-            what: format!("column '{name}': {subject}{} {problem} {to}", stored_name(from)),
+            problem: format!("column '{name}': {subject}{} {verb} {to}", stored_name(from)),
             remedy,
         }
     }
 
     fn of_type(from: &DataType, wanted: &Field) -> Self {
-        Self::new(from, wanted, "", "cannot be taken as")
+        Self::new(from, wanted, "", "cannot be converted to")
     }
 
     fn of_value(from: &DataType, wanted: &Field) -> Self {
@@ -130,9 +134,12 @@ impl Misfit {
 }
 
 /// The field `name` of `row`. `wanted` is named by its path.
-fn member(row: &StructArray, name: &str, wanted: &Field) -> Result<ArrayRef, Misfit> {
-    let not_null = |what: &str| Misfit {
-        what: format!("column '{}' is NOT NULL, and the data has {what}", wanted.name()),
+fn member(row: &StructArray, name: &str, wanted: &Field) -> Result<ArrayRef, Incompatibility> {
+    let not_null = |problem: &str| Incompatibility {
+        problem: format!(
+            "column '{}' is NOT NULL, but the data has {problem}",
+            wanted.name()
+        ),
         remedy: "declare it without NOT NULL".to_owned(),
     };
     let Some(index) = find_field(row.fields(), name) else {
@@ -149,25 +156,25 @@ fn member(row: &StructArray, name: &str, wanted: &Field) -> Result<ArrayRef, Mis
 }
 
 /// `array` in the type of `wanted`.
-fn convert(array: &ArrayRef, wanted: &Field) -> Result<ArrayRef, Misfit> {
+fn convert(array: &ArrayRef, wanted: &Field) -> Result<ArrayRef, Incompatibility> {
     use DataType as D;
     let (from, to) = (array.data_type(), wanted.data_type());
-    let by_way_of = |step: &DataType| {
-        let plain = values::cast(array, step).map_err(|_| Misfit::of_value(from, wanted))?;
+    let convert_via = |step: &DataType| {
+        let plain = values::cast(array, step).map_err(|_| Incompatibility::of_value(from, wanted))?;
         convert(&plain, wanted)
     };
     match (from, to) {
         (D::Decimal128(..), _) => values::convert(array, wanted),
         _ if from == to => Ok(array.clone()),
         (D::Null, _) => Ok(new_null_array(to, array.len())),
-        (D::Dictionary(_, plain), _) => by_way_of(plain),
+        (D::Dictionary(_, plain), _) => convert_via(plain),
         (
             D::LargeList(element)
             | D::FixedSizeList(element, _)
             | D::ListView(element)
             | D::LargeListView(element),
             D::List(_),
-        ) => by_way_of(&D::List(element.clone())),
+        ) => convert_via(&D::List(element.clone())),
         (D::List(_), D::List(_)) => {
             let list = array.as_list::<i32>();
             collection(array, list.offsets(), std::slice::from_ref(list.values()), wanted)
@@ -180,7 +187,7 @@ fn convert(array: &ArrayRef, wanted: &Field) -> Result<ArrayRef, Misfit> {
             let fields = fields.iter().zip(inner_paths(wanted));
             let inner = fields.map(|(field, wanted)| member(array.as_struct(), field.name(), &wanted));
             assemble(to, None, inner.collect::<Result<_, _>>()?, array.nulls().cloned())
-                .map_err(|_| Misfit::of_value(from, wanted))
+                .map_err(|_| Incompatibility::of_value(from, wanted))
         }
         _ => values::convert(array, wanted),
     }
@@ -192,7 +199,7 @@ fn collection(
     offsets: &OffsetBuffer<i32>,
     elements: &[ArrayRef],
     wanted: &Field,
-) -> Result<ArrayRef, Misfit> {
+) -> Result<ArrayRef, Incompatibility> {
     let (start, end) = (offsets[0] as usize, offsets[offsets.len() - 1] as usize);
     let offsets = match start {
         0 => offsets.clone(),
@@ -201,8 +208,8 @@ fn collection(
     let inner = elements.iter().zip(inner_paths(wanted));
     let inner = inner.map(|(elements, wanted)| convert(&elements.slice(start, end - start), &wanted));
     let inner = inner.collect::<Result<_, _>>()?;
-    assemble(wanted.data_type(), Some(&offsets), inner, array.nulls().cloned()).map_err(|_| Misfit {
-        what: format!("column '{}': a key of the map is NULL", wanted.name()),
+    assemble(wanted.data_type(), Some(&offsets), inner, array.nulls().cloned()).map_err(|_| Incompatibility {
+        problem: format!("column '{}': a key of the map is NULL", wanted.name()),
         remedy: "leave the column out of the table".to_owned(),
     })
 }

@@ -1,6 +1,6 @@
-//! Converts values that are not nested, and refuses those that would change. Pure.
+//! Converts values that are not nested, and rejects those that would change. Pure.
 
-use super::Misfit;
+use super::Incompatibility;
 use crate::avro::SQL_MILLIS;
 use crate::builder::column::sql_name;
 use crate::cdc::connect::unscaled;
@@ -10,6 +10,7 @@ use arrow::datatypes::{
     DataType, Decimal128Type, Decimal256Type, Field, Float32Type, Float64Type, Int64Type, TimeUnit, i256,
 };
 use arrow::error::ArrowError;
+use holdfast_dataflow::text::decimal::write_scaled;
 use holdfast_dataflow::text::time;
 use std::sync::Arc;
 
@@ -17,38 +18,38 @@ const JULIAN_DAY_OF_1970: i64 = 2_440_588;
 const MICROS_PER_DAY: i64 = 86_400_000_000;
 
 /// `array` in the type of `wanted`.
-pub(super) fn convert(array: &ArrayRef, wanted: &Field) -> Result<ArrayRef, Misfit> {
+pub(super) fn convert(array: &ArrayRef, wanted: &Field) -> Result<ArrayRef, Incompatibility> {
     use DataType as D;
     let (from, to) = (array.data_type(), wanted.data_type());
-    let misfit = |_| Misfit::of_value(from, wanted);
+    let incompatible = |_| Incompatibility::of_value(from, wanted);
     match (from, to) {
         (D::Timestamp(from_unit, _), D::Timestamp(unit, zone)) => timestamps(array, *from_unit, *unit, to)
-            .map_err(|_| too_far(&D::Timestamp(*from_unit, zone.clone()), wanted)),
+            .map_err(|_| out_of_range(&D::Timestamp(*from_unit, zone.clone()), wanted)),
         (D::Int64, D::Timestamp(unit, _)) => {
             let mut numbers = array.as_primitive::<Int64Type>().iter().flatten();
             if numbers.any(|millis| !SQL_MILLIS.contains(&millis)) {
                 return Err(other_unit(wanted));
             }
             timestamps(array, TimeUnit::Millisecond, *unit, to)
-                .map_err(|_| too_far(&D::Timestamp(TimeUnit::Millisecond, None), wanted))
+                .map_err(|_| out_of_range(&D::Timestamp(TimeUnit::Millisecond, None), wanted))
         }
         (D::FixedSizeBinary(12), D::Timestamp(unit, zone)) => int96_timestamps(array, *unit, to)
-            .ok_or_else(|| too_far(&D::Timestamp(TimeUnit::Microsecond, zone.clone()), wanted)),
+            .ok_or_else(|| out_of_range(&D::Timestamp(TimeUnit::Microsecond, zone.clone()), wanted)),
         (D::FixedSizeBinary(16), D::Utf8) => Ok(uuids(array)),
         (D::FixedSizeBinary(_), D::Utf8) => cast(array, &D::Binary)
             .and_then(|bytes| cast(&bytes, to))
-            .map_err(misfit),
+            .map_err(incompatible),
         (D::Binary, D::Utf8) => {
             // Arrow validates the bytes of all rows of a sliced array at once.
             let texts = array.as_binary::<i32>().iter();
             let by_value = || texts.map(|bytes| bytes.map(std::str::from_utf8).transpose());
             cast(array, to).or_else(|error| match by_value().collect::<Result<StringArray, _>>() {
                 Ok(texts) => Ok(Arc::new(texts) as ArrayRef),
-                Err(_) => Err(misfit(error)),
+                Err(_) => Err(incompatible(error)),
             })
         }
         (D::Binary, D::Decimal256(..)) => {
-            wide_decimals(array, to).ok_or_else(|| Misfit::of_value(from, wanted))
+            wide_decimals(array, to).ok_or_else(|| Incompatibility::of_value(from, wanted))
         }
         (D::Decimal256(_, scale @ 0..), D::Utf8) => Ok(decimal_texts(array, scale.unsigned_abs().into())),
         (
@@ -59,12 +60,14 @@ pub(super) fn convert(array: &ArrayRef, wanted: &Field) -> Result<ArrayRef, Misf
         | (D::Binary, D::FixedSizeBinary(_))
         | (D::Time32(_) | D::Time64(_), D::Time32(_) | D::Time64(_))
         | (D::Date64, D::Date32)
-        | (D::Float16 | D::Float32, D::Float32 | D::Float64) => cast(array, to).map_err(misfit),
+        | (D::Float16 | D::Float32, D::Float32 | D::Float64) => cast(array, to).map_err(incompatible),
         (D::Float64, D::Float32) => {
             let narrow = |value: f64| Some(value as f32).filter(|v| f64::from(*v) == value || v.is_nan());
             let floats = array.as_primitive::<Float64Type>();
             let floats = floats.try_unary::<_, Float32Type, _>(|value| narrow(value).ok_or(()));
-            Ok(Arc::new(floats.map_err(|()| Misfit::of_digits(from, wanted))?))
+            Ok(Arc::new(
+                floats.map_err(|()| Incompatibility::of_digits(from, wanted))?,
+            ))
         }
         (D::Decimal128(precision, scale), _) if to.is_numeric() => {
             let decimals = array.as_primitive::<Decimal128Type>();
@@ -77,25 +80,25 @@ pub(super) fn convert(array: &ArrayRef, wanted: &Field) -> Result<ArrayRef, Misf
                     Arc::new(wide.with_data_type(D::Decimal256(39, *scale)))
                 }
             };
-            numbers(&array, wanted).map_err(|mut misfit| {
+            numbers(&array, wanted).map_err(|mut incompatible| {
                 if array.data_type() != from {
-                    misfit.remedy = format!("declare it DECIMAL(38, {scale})");
+                    incompatible.remedy = format!("declare it DECIMAL(38, {scale})");
                 }
-                misfit
+                incompatible
             })
         }
         // Arrow casts to no more than 76 digits.
         (D::Decimal256(77.., scale), _) if to.is_numeric() => {
             let decimals = array.as_primitive::<Decimal256Type>().clone();
             let decimals: ArrayRef = Arc::new(decimals.with_data_type(D::Decimal256(76, *scale)));
-            numbers(&decimals, wanted).map_err(|_| Misfit::of_digits(from, wanted))
+            numbers(&decimals, wanted).map_err(|_| Incompatibility::of_digits(from, wanted))
         }
         _ if from.is_numeric() && to.is_numeric() => numbers(array, wanted),
-        _ => Err(Misfit::of_type(from, wanted)),
+        _ => Err(Incompatibility::of_type(from, wanted)),
     }
 }
 
-/// Arrow's cast, with errors in the place of NULLs.
+/// Arrow's cast, with errors instead of NULLs.
 pub(super) fn cast(array: &dyn Array, to: &DataType) -> Result<ArrayRef, ArrowError> {
     let options = CastOptions {
         safe: false,
@@ -104,21 +107,22 @@ pub(super) fn cast(array: &dyn Array, to: &DataType) -> Result<ArrayRef, ArrowEr
     cast_with_options(array, to, &options)
 }
 
-fn numbers(array: &ArrayRef, wanted: &Field) -> Result<ArrayRef, Misfit> {
+fn numbers(array: &ArrayRef, wanted: &Field) -> Result<ArrayRef, Incompatibility> {
     let (from, to) = (array.data_type(), wanted.data_type());
-    let numbers = cast(array, to).map_err(|_| Misfit::of_value(from, wanted))?;
-    // Arrow refuses an integer that is too large, but it rounds fractions.
+    let numbers = cast(array, to).map_err(|_| Incompatibility::of_value(from, wanted))?;
+    // Arrow rejects an integer that is too large, but it rounds fractions.
     let is_exact = (from.is_integer() && to.is_integer())
         || cast(&numbers, from).is_ok_and(|back| back.to_data() == array.to_data());
     is_exact
         .then_some(numbers)
-        .ok_or_else(|| Misfit::of_digits(from, wanted))
+        .ok_or_else(|| Incompatibility::of_digits(from, wanted))
 }
 
-fn other_unit(wanted: &Field) -> Misfit {
-    Misfit {
-        what: format!(
-            "column '{}': a number without a unit counts milliseconds, and is then outside of the years 0001 to 9999",
+fn other_unit(wanted: &Field) -> Incompatibility {
+    Incompatibility {
+        problem: format!(
+            "column '{}': a number without a unit is read as milliseconds, and this one is outside the years 0001 \
+             to 9999",
             wanted.name()
         ),
         remedy: "declare it BIGINT; TO_TIMESTAMP_LTZ(n / 1000, 3) converts microseconds".to_owned(),
@@ -126,19 +130,19 @@ fn other_unit(wanted: &Field) -> Misfit {
 }
 
 /// `fitting` is the type that holds the value.
-fn too_far(fitting: &DataType, wanted: &Field) -> Misfit {
+fn out_of_range(fitting: &DataType, wanted: &Field) -> Incompatibility {
     let (name, to) = (wanted.name(), sql_name(wanted.data_type()));
     let range = match wanted.data_type() {
         DataType::Timestamp(TimeUnit::Nanosecond, _) => "(9), which holds the years 1677 to 2262",
         _ => " of this precision",
     };
-    Misfit {
-        what: format!("column '{name}': a value is too far from 1970 for {to}{range}"),
-        ..Misfit::of_value(fitting, wanted)
+    Incompatibility {
+        problem: format!("column '{name}': a value is too far from 1970 for {to}{range}"),
+        ..Incompatibility::of_value(fitting, wanted)
     }
 }
 
-/// Goes by the numbers: Arrow's cast would shift by time zones, and round times before 1970 up.
+/// Converts the raw numbers: Arrow's cast would apply time zones, and round times before 1970 up.
 fn timestamps(
     array: &ArrayRef,
     from: TimeUnit,
@@ -188,13 +192,9 @@ fn wide_decimals(array: &ArrayRef, to: &DataType) -> Option<ArrayRef> {
 /// Arrow's own formatting drops digits beyond the 76th, and BigQuery's BIGNUMERIC has 77.
 fn decimal_texts(array: &ArrayRef, scale: usize) -> ArrayRef {
     let text = |number: i256| {
-        let digits = number.to_string();
-        let sign = if number.is_negative() { "-" } else { "" };
-        let mut text = format!("{sign}{:0>width$}", &digits[sign.len()..], width = scale + 1);
-        if scale > 0 {
-            text.insert(text.len() - scale, '.');
-        }
-        text
+        let mut text = Vec::new();
+        write_scaled(&mut text, number.to_string().as_bytes(), scale);
+        String::from_utf8_lossy(&text).into_owned()
     };
     let numbers = array.as_primitive::<Decimal256Type>().iter();
     Arc::new(numbers.map(|number| number.map(text)).collect::<StringArray>())

@@ -1,89 +1,100 @@
-//! CSV to batches. Pure.
+//! Decodes CSV into batches. Pure.
 //!
-//! Records that look alike are cut by the hundred and read column by column. A record that is odd in any way (escapes,
-//! too few fields, a value that is none) is read by itself, field by field; only that way knows errors.
+//! A run of regular records is scanned in bulk and decoded column by column. An irregular record (escapes, too few fields, an
+//! invalid value) is decoded on its own, field by field. Only that path reports errors.
 
-use super::fill::{Fields, fill, put, put_nested};
+use super::fill::{FieldRun, fill, put, put_nested};
 use super::header::{self, CsvLayout};
 use super::options::CsvOptions;
-use super::records::{OpenQuotes, Scan, is_comment, past_blanks, read_field, scan};
-use super::scanner::{Cuts, Marks};
-use crate::advice::csv::{self as csv_advice, wrong_count};
-use crate::builder::batch::Columns;
-use crate::builder::digits::Days;
+use super::records::{OpenQuotes, RecordScan, is_comment, read_field, scan, skip_spaces};
+use super::scanner::{FieldOffsets, SpecialBytes};
+use crate::advice::csv::{self as csv_advice, field_count_mismatch};
+use crate::builder::batch::RowBatchBuilder;
+use crate::builder::digits::DateCache;
+use crate::error::DecodeError;
 use crate::message::DecodeMessage;
 use crate::{BadRecord, Consumed, FileHeader, FileLayout, ParseFailure, TextDecoder};
 use arrow::datatypes::SchemaRef;
 use memchr::{memchr, memchr_iter};
 use std::sync::Arc;
 
-/// Records that are read one by one after some odd ones: looking for runs among records that are all odd costs more than
+/// Limits how many records are decoded singly after an irregular one. Searching for runs in irregular input costs more than
 /// it gains.
-const ODD_RECORDS_MAX: usize = 256;
+const SINGLE_RECORDS_MAX: usize = 256;
+
+const UNCLOSED_QUOTE: DecodeError = DecodeError::Quoting("a quoted field is not closed");
+
+/// A complete record that cannot be decoded.
+struct FailedRecord {
+    error: DecodeError,
+    extent: Consumed,
+    /// Its bytes without the line break.
+    length: usize,
+}
 
 /// Fills batches from CSV.
 pub struct CsvDecoder {
     options: CsvOptions,
-    pub(crate) columns: Columns,
+    pub(crate) columns: RowBatchBuilder,
     layout: Arc<CsvLayout>,
-    cuts: Cuts,
+    run_offsets: FieldOffsets,
     open: OpenQuotes,
     /// One for each column.
-    days: Vec<Days>,
+    days: Vec<DateCache>,
     /// Scratch for fields that need unquoting.
     field: Vec<u8>,
-    /// Records still to be read one by one, and how many it will be after the next odd one.
+    /// The records still to be decoded singly, and their number after the next irregular record.
     singly: usize,
-    odd: usize,
+    next_singly: usize,
     /// The input has neither titles nor a spreadsheet's empty rows.
     reads_messages: bool,
 }
 
 impl CsvDecoder {
     pub(crate) fn new(schema: &SchemaRef, unread: &[usize], options: CsvOptions) -> Self {
-        let columns = Columns::new(schema, unread, options.ignore_errors);
+        let columns = RowBatchBuilder::new(schema, unread, options.ignore_errors);
         Self {
-            layout: Arc::new(CsvLayout::by_place(columns.columns.len())),
-            days: columns.columns.iter().map(|_| Days::default()).collect(),
+            layout: Arc::new(CsvLayout::by_position(columns.columns.len())),
+            days: columns.columns.iter().map(|_| DateCache::default()).collect(),
             columns,
-            // The loops over runs take texts as they stand.
+            // The bulk loops neither trim fields nor turn empty ones into NULL.
             singly: if options.trim || options.empty_is_null || options.has_wide_delimiter() {
                 usize::MAX
             } else {
                 0
             },
             options,
-            cuts: Cuts::default(),
+            run_offsets: FieldOffsets::default(),
             open: OpenQuotes::default(),
             field: Vec::new(),
             reads_messages: false,
-            odd: 1,
+            next_singly: 1,
         }
     }
 
     /// Reads the records that look alike; `None` if the first one does not.
     fn run(&mut self, input: &[u8], first_line: u64, max_rows: usize) -> Option<Consumed> {
         let width = self.layout.fields.len();
-        let marks = Marks {
+        let marks = SpecialBytes {
             delimiter: self.options.delimiter,
             quote: self.options.quote,
             escape: self.options.escape,
         };
-        let mut records = self.cuts.cut(input, marks, width, max_rows);
+        let mut records = self.run_offsets.cut(input, marks, width, max_rows);
         let whole = records;
-        records = self.without_odd(input, records);
+        records = self.regular_prefix(input, records);
         for (index, column) in self.layout.fields.iter().enumerate() {
             let Some(column) = column.filter(|column| !self.columns.columns[*column].unread) else {
                 continue;
             };
-            let fields = Fields {
+            let fields = FieldRun {
                 input,
-                cuts: &self.cuts,
+                run_offsets: &self.run_offsets,
                 width,
                 index,
                 records,
                 quote: self.options.quote,
-                has_blanks: self.options.has_blanks,
+                has_padding: self.options.has_padding,
             };
             let days = &mut self.days[column];
             records = fill(&mut self.columns.columns[column], fields, &self.options, days);
@@ -92,19 +103,19 @@ impl CsvDecoder {
         self.columns.end_rows(records);
         if records < whole {
             // Some columns have more.
-            self.columns.take_back();
+            self.columns.roll_back();
         }
         if records < whole || records == 0 {
-            self.singly = self.odd;
-            self.odd = (self.odd * 2).min(ODD_RECORDS_MAX);
+            self.singly = self.next_singly;
+            self.next_singly = (self.next_singly * 2).min(SINGLE_RECORDS_MAX);
         } else {
-            self.odd = 1;
+            self.next_singly = 1;
         }
-        let bytes = self.cuts.records[records] as usize;
+        let bytes = self.run_offsets.records[records] as usize;
         self.columns.row_lines.run(first_row, first_line);
         let mut lines = records;
-        if self.cuts.has_inner_lines {
-            let starts = &self.cuts.records[1..=records];
+        if self.run_offsets.has_inner_lines {
+            let starts = &self.run_offsets.records[1..=records];
             let mut ended = 0;
             lines = 0;
             for newline in memchr_iter(b'\n', &input[..bytes]) {
@@ -126,29 +137,29 @@ impl CsvDecoder {
         })
     }
 
-    /// How many records stand before the first one that may be none: an empty one, a comment, the column names again.
-    fn without_odd(&self, input: &[u8], records: usize) -> usize {
+    /// The number of records before the first that may not be a row: an empty line, a comment or a repeated header.
+    fn regular_prefix(&self, input: &[u8], records: usize) -> usize {
         let names = &self.layout.names[..];
         let width = self.layout.fields.len();
         let first = names.first().copied();
-        let is_odd = |place: &[u32]| {
-            let record = &input[place[0] as usize..place[1] as usize - 1];
+        let is_irregular = |position: &[u32]| {
+            let record = &input[position[0] as usize..position[1] as usize - 1];
             let begin = record.first().copied();
             without_return(record).len() < width
                 || (width == 1 && begin == Some(b' '))
                 || (self.options.comments && matches!(begin, Some(b' ' | b'#')))
                 || (begin == first && without_return(record) == names)
         };
-        let places = self.cuts.records[..=records].windows(2);
-        places.take_while(|place| !is_odd(place)).count()
+        let positions = self.run_offsets.records[..=records].windows(2);
+        positions.take_while(|position| !is_irregular(position)).count()
     }
 
     /// Reads one record; `None` if it is not whole.
-    fn single(&mut self, input: &[u8], at_end: bool) -> Result<Option<Consumed>, ParseFailure> {
+    fn single(&mut self, input: &[u8], at_end: bool) -> Result<Option<Consumed>, FailedRecord> {
         let (extent, result) = match scan(&self.options, input, at_end, &mut self.open) {
-            Scan::Incomplete => return Ok(None),
-            Scan::Unclosed(extent) => (extent, Err("a quoted field is not closed".to_owned())),
-            Scan::Record(extent) => {
+            RecordScan::Incomplete => return Ok(None),
+            RecordScan::Unclosed(extent) => (extent, Err(UNCLOSED_QUOTE)),
+            RecordScan::Record(extent) => {
                 let result = self.record(&input[..extent.content], extent.plain);
                 (extent, result)
             }
@@ -167,14 +178,10 @@ impl CsvDecoder {
                 }
             };
             if !self.options.ignore_errors {
-                return Err(ParseFailure {
-                    line: self.columns.line,
-                    reason,
-                    record: Some(BadRecord {
-                        before: Consumed::default(),
-                        extent: taken,
-                        length: extent.content,
-                    }),
+                return Err(FailedRecord {
+                    error: reason,
+                    extent: taken,
+                    length: extent.content,
                 });
             }
             self.columns.drop_row(reason);
@@ -182,27 +189,25 @@ impl CsvDecoder {
         Ok(Some(taken))
     }
 
-    fn record(&mut self, record: &[u8], plain: bool) -> Result<(), String> {
+    fn record(&mut self, record: &[u8], plain: bool) -> Result<(), DecodeError> {
         if is_comment(&self.options, record) || self.is_empty(record) {
             return Ok(());
         }
         if !record.is_empty() && record == self.layout.names {
             let shown = String::from_utf8_lossy(record);
-            if self.layout.leaves_names_out {
+            if self.layout.skips_header_lines {
                 self.columns
-                    .leave_out("lines left out that repeat the column names", || {
-                        shown.into_owned()
-                    });
+                    .skip_record("repeated header lines skipped", || shown.into_owned());
                 return Ok(());
             }
-            self.columns.warning("lines of column names taken as rows", || {
-                format!("'{shown}'; 'csv.skip-header' = 'true' reads them as names")
+            self.columns.warning("header lines read as rows", || {
+                format!("'{shown}'; 'csv.skip-header' = 'true' reads it as the header")
             });
         }
         let width = self.layout.fields.len();
         let (mut at, mut index) = (0, 0);
         loop {
-            at = past_blanks(&self.options, record, at);
+            at = skip_spaces(&self.options, record, at);
             let end = if plain && !self.options.has_wide_delimiter() {
                 let end = memchr(self.options.delimiter, &record[at..]).map_or(record.len(), |end| at + end);
                 self.field(index, &record[at..end], false)?;
@@ -223,12 +228,12 @@ impl CsvDecoder {
         }
         if index < width {
             if self.options.fail_on_missing {
-                return Err(wrong_count(index, &self.layout));
+                return Err(field_count_mismatch(index, &self.layout));
             }
             for index in index..width {
                 if let Some(column) = self.layout.fields[index] {
                     self.columns
-                        .settle(column, Err(wrong_count(index, &self.layout)))?;
+                        .handle_error(column, Err(field_count_mismatch(index, &self.layout)))?;
                 }
             }
         }
@@ -236,7 +241,7 @@ impl CsvDecoder {
         Ok(())
     }
 
-    fn field(&mut self, index: usize, text: &[u8], quoted: bool) -> Result<(), String> {
+    fn field(&mut self, index: usize, text: &[u8], quoted: bool) -> Result<(), DecodeError> {
         let text = if self.options.trim && !quoted {
             text.trim_ascii()
         } else {
@@ -245,8 +250,8 @@ impl CsvDecoder {
         match self.layout.fields.get(index) {
             Some(Some(column)) if self.columns.columns[*column].unread => Ok(()),
             Some(Some(column)) if self.columns.columns[*column].data_type().is_nested() => {
-                self.columns.fill_nested(*column, |column, damage| {
-                    put_nested(column, &self.options, text, quoted, damage)
+                self.columns.fill_nested(*column, |column, ignored| {
+                    put_nested(column, &self.options, text, quoted, ignored)
                 })
             }
             Some(Some(column)) if self.options.empty_is_null && text.is_empty() => {
@@ -257,18 +262,18 @@ impl CsvDecoder {
                 let result = put(filled, &self.options, text, quoted);
                 let result =
                     result.map_err(|reason| csv_advice::of_value(filled, &self.options, text, reason));
-                self.columns.settle(*column, result)
+                self.columns.handle_error(*column, result)
             }
             Some(None) => Ok(()),
             None if self.options.ignore_trailing => Ok(()),
             // Spreadsheets write separators for empty columns, too.
             None if self.options.allow_trailing_delimiter && text.iter().all(|byte| *byte == b' ') => Ok(()),
-            None => Err(wrong_count(index + 1, &self.layout)),
+            None => Err(field_count_mismatch(index + 1, &self.layout)),
         }
     }
 
-    /// Whether a line holds no values at all. A row of NULLs and empty texts is written with a quoted field, or with the
-    /// option that tells the two apart.
+    /// Whether a line has no values at all. A row of NULLs and empty strings is written with a quoted field, or with
+    /// `csv.null-literal`.
     fn is_empty(&mut self, record: &[u8]) -> bool {
         let delimiter = self.options.delimiter;
         if !record
@@ -296,7 +301,7 @@ impl CsvDecoder {
         {
             return false;
         }
-        self.columns.leave_out("rows left out that have no values", || {
+        self.columns.skip_record("empty rows skipped", || {
             "'csv.null-literal' = '' reads them as rows of NULLs".to_owned()
         });
         true
@@ -326,13 +331,22 @@ impl TextDecoder for CsvDecoder {
                     match self.single(rest, at_end) {
                         Ok(Some(decoded)) => decoded,
                         Ok(None) => break,
-                        Err(mut failure) => {
-                            self.columns.take_back();
-                            if let Some(record) = &mut failure.record {
-                                record.before = done;
-                                self.open.leave(rest.len() - record.extent.bytes);
-                            }
-                            return Err(failure);
+                        Err(FailedRecord {
+                            error,
+                            extent,
+                            length,
+                        }) => {
+                            self.columns.roll_back();
+                            self.open.leave(rest.len() - extent.bytes);
+                            return Err(ParseFailure {
+                                line: self.columns.line,
+                                reason: error.to_string(),
+                                record: Some(BadRecord {
+                                    before: done,
+                                    extent,
+                                    length,
+                                }),
+                            });
                         }
                     }
                 }
@@ -347,8 +361,8 @@ impl TextDecoder for CsvDecoder {
     fn parse_header(&self, head: &[u8], at_end: bool) -> Result<Option<FileHeader>, ParseFailure> {
         let mut beginning = header::parse_header(&self.options, &self.columns.columns, head, at_end)?;
         if let Some(beginning) = &mut beginning {
-            // The search for a cut does not see quotes behind blanks, or behind a delimiter of several bytes.
-            beginning.layout.is_one_piece |= self.options.trim || self.options.has_wide_delimiter();
+            // The search for a record boundary misses quotes after spaces, or after a multi-byte delimiter.
+            beginning.layout.is_sequential |= self.options.trim || self.options.has_wide_delimiter();
         }
         Ok(beginning)
     }
@@ -356,13 +370,13 @@ impl TextDecoder for CsvDecoder {
     fn set_layout(&mut self, layout: &FileLayout) {
         self.layout = layout.csv.clone();
         self.open = OpenQuotes::default();
-        self.options.has_blanks = self.layout.has_blanks || self.options.trim;
+        self.options.has_padding = self.layout.has_padding || self.options.trim;
     }
 
-    /// Passes over the first line of a record without end, if errors are ignored: what follows may be sound.
+    /// The lines after the skipped one may be valid records.
     fn skip_line(&mut self, input: &[u8]) -> Option<Consumed> {
         let newline = memchr(b'\n', input).filter(|_| self.options.ignore_errors)?;
-        self.columns.drop_row("a quoted field is not closed".to_owned());
+        self.columns.drop_row(UNCLOSED_QUOTE);
         self.open.leave(input.len() - newline - 1);
         Some(Consumed {
             bytes: newline + 1,
@@ -372,7 +386,7 @@ impl TextDecoder for CsvDecoder {
 
     /// From now on every record is read by itself.
     #[cfg(any(test, feature = "fuzzing"))]
-    fn read_singly(&mut self) {
+    fn disable_bulk_decoding(&mut self) {
         self.singly = usize::MAX;
     }
 
@@ -382,18 +396,18 @@ impl TextDecoder for CsvDecoder {
     }
 
     #[inline]
-    fn builder(&mut self) -> &mut Columns {
+    fn builder(&mut self) -> &mut RowBatchBuilder {
         &mut self.columns
     }
 }
 
 impl DecodeMessage for CsvDecoder {
     /// Takes a message.
-    fn decode_message(&mut self, mut message: &[u8]) -> Result<(), String> {
+    fn decode_message(&mut self, mut message: &[u8]) -> Result<(), DecodeError> {
         self.reads_messages = true;
         self.open = OpenQuotes::default();
         while !message.is_empty()
-            && let Some(record) = self.single(message, true).map_err(|failure| failure.reason)?
+            && let Some(record) = self.single(message, true).map_err(|failed| failed.error)?
         {
             message = &message[record.bytes..];
         }
@@ -406,7 +420,7 @@ impl DecodeMessage for CsvDecoder {
     }
 
     #[inline]
-    fn builder(&mut self) -> &mut Columns {
+    fn builder(&mut self) -> &mut RowBatchBuilder {
         &mut self.columns
     }
 }

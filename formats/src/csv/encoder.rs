@@ -1,4 +1,4 @@
-//! Batches to CSV: fields are quoted only where they must be. Pure.
+//! Encodes rows as CSV. Fields are quoted only where necessary. Pure.
 
 use super::options::CsvOptions;
 use super::records::is_comment;
@@ -44,7 +44,7 @@ impl<'o> CsvEncoder<'o> {
     ) -> Result<(), ConnectorError> {
         let begin = out.len();
         self.row(out, columns, row)?;
-        // Readers leave out lines without any value.
+        // Readers skip lines without any value.
         if out.len() - begin < columns.len()
             && self.options.null_literal.as_deref() != Some(b"")
             && let Some(quote) = self.options.quote

@@ -1,17 +1,17 @@
-//! What stands above the records of a CSV file: which line names the columns, and in which order. Pure.
+//! Parses the start of a CSV file: finds the header line, and maps its fields to the table's columns. Pure.
 //!
-//! With `csv.skip-header` the names are read: the columns of the table may stand in any order among others, and titles,
-//! blank lines and comments may stand above the names. Where no name is one of the table's, columns go by their place.
+//! With `csv.skip-header`, columns are matched by name. The header may list them in any order and among others, and title
+//! lines, blank lines and comments may precede it. If no name matches, columns are matched by position.
 
 use super::options::CsvOptions;
-use super::records::{Extent, OpenQuotes, Scan, fields, is_comment, scan};
+use super::records::{OpenQuotes, RecordExtent, RecordScan, fields, is_comment, scan};
 use crate::advice::csv::other_delimiter;
-use crate::builder::column::Column;
+use crate::builder::column::ColumnBuilder;
 use crate::{Consumed, DecodeWarning, FileHeader, FileLayout, HEAD_BYTES_MAX, ParseFailure};
-use holdfast_dataflow::text::time::Separator;
+use holdfast_dataflow::text::Leniency;
 use std::sync::Arc;
 
-/// Lines that may stand above the column names.
+/// Lines that may precede the header.
 const TITLE_RECORDS_MAX: usize = 32;
 
 /// How one CSV file's fields belong to the table's columns.
@@ -21,15 +21,15 @@ pub(crate) struct CsvLayout {
     pub(crate) fields: Vec<Option<usize>>,
     /// The line that names the columns; empty if none does.
     pub(crate) names: Vec<u8>,
-    /// Such a line is no row, wherever it stands.
-    pub(crate) leaves_names_out: bool,
-    /// Blanks stand behind the delimiters, and are no part of the fields.
-    pub(crate) has_blanks: bool,
+    /// Lines equal to the header are skipped anywhere in the file.
+    pub(crate) skips_header_lines: bool,
+    /// Spaces follow the delimiters, and are not part of the fields.
+    pub(crate) has_padding: bool,
 }
 
 impl CsvLayout {
     /// As many fields as the table has columns, in their order.
-    pub(crate) fn by_place(columns: usize) -> Self {
+    pub(crate) fn by_position(columns: usize) -> Self {
         Self {
             fields: (0..columns).map(Some).collect(),
             ..Self::default()
@@ -37,16 +37,16 @@ impl CsvLayout {
     }
 }
 
-/// What a file's head says of its records; `None` if more of it must be seen.
+/// Parses the first bytes of a file. Returns `None` if it needs more.
 pub(crate) fn parse_header(
     options: &CsvOptions,
-    columns: &[Column],
+    columns: &[ColumnBuilder],
     head: &[u8],
     at_end: bool,
 ) -> Result<Option<FileHeader>, ParseFailure> {
     let at_end = at_end || head.len() >= HEAD_BYTES_MAX;
     let head = &head[..head.len().min(HEAD_BYTES_MAX)];
-    let mut reader = Head {
+    let mut reader = HeaderParser {
         options,
         columns,
         head,
@@ -55,7 +55,7 @@ pub(crate) fn parse_header(
         at: Consumed::default(),
     };
     reader.check_line_ends()?;
-    if !reader.pass_separator()? {
+    if !reader.skip_separator_line()? {
         return Ok(None);
     }
     if options.skip_header {
@@ -68,9 +68,9 @@ pub(crate) fn parse_header(
 }
 
 /// The records at a file's beginning, one after the other.
-struct Head<'a> {
+struct HeaderParser<'a> {
     options: &'a CsvOptions,
-    columns: &'a [Column],
+    columns: &'a [ColumnBuilder],
     head: &'a [u8],
     at_end: bool,
     /// Where the first record begins, whatever it is.
@@ -80,21 +80,21 @@ struct Head<'a> {
 }
 
 /// One of them.
-struct Line<'a> {
+struct HeaderLine<'a> {
     text: &'a [u8],
     fields: Vec<String>,
     number: u64,
     end: Consumed,
 }
 
-enum Next<'a> {
-    Line(Line<'a>),
+enum HeaderItem<'a> {
+    Line(HeaderLine<'a>),
     /// The file is longer, and its next record is not whole.
     Unclear,
     End,
 }
 
-impl<'a> Head<'a> {
+impl<'a> HeaderParser<'a> {
     /// Lines that end as on a Macintosh of old would be one record.
     fn check_line_ends(&self) -> Result<(), ParseFailure> {
         let is_one_line = self.at_end && !self.head.contains(&b'\n');
@@ -104,14 +104,15 @@ impl<'a> Head<'a> {
         }
         Err(ParseFailure {
             line: 1,
-            reason: "the file's lines end with carriage returns alone: write it anew with tr '\\r' '\\n'"
-                .to_owned(),
+            reason:
+                "the file's lines end with a carriage return and no line feed: convert it with tr '\\r' '\\n'"
+                    .to_owned(),
             record: None,
         })
     }
 
-    /// Passes over the line `sep=;` that tells spreadsheets the delimiter; `false` if more of the file must be seen.
-    fn pass_separator(&mut self) -> Result<bool, ParseFailure> {
+    /// Skips Excel's line `sep=;`. Returns `false` if it needs more of the file.
+    fn skip_separator_line(&mut self) -> Result<bool, ParseFailure> {
         let begin = &self.head[..self.head.len().min(7)];
         let (text, end) = match begin {
             [b's', b'e', b'p', b'=', delimiter, b'\r', b'\n'] => (delimiter, 7),
@@ -124,23 +125,27 @@ impl<'a> Head<'a> {
         };
         if *text != self.options.delimiter {
             let line = &self.head[..5];
-            return Err(wrong_delimiter(1, line, &char::from(*text).to_string()));
+            return Err(delimiter_mismatch(1, line, &char::from(*text).to_string()));
         }
         self.start = Consumed { bytes: end, lines: 1 };
         self.at = self.start;
         Ok(true)
     }
 
-    fn next(&mut self) -> Next<'a> {
+    fn next(&mut self) -> HeaderItem<'a> {
         let rest = &self.head[self.at.bytes..];
         if rest.is_empty() {
-            return if self.at_end { Next::End } else { Next::Unclear };
+            return if self.at_end {
+                HeaderItem::End
+            } else {
+                HeaderItem::Unclear
+            };
         }
         let extent = match scan(self.options, rest, self.at_end, &mut OpenQuotes::default()) {
-            Scan::Incomplete => return Next::Unclear,
-            Scan::Record(extent) | Scan::Unclosed(extent) => extent,
+            RecordScan::Incomplete => return HeaderItem::Unclear,
+            RecordScan::Record(extent) | RecordScan::Unclosed(extent) => extent,
         };
-        let Extent {
+        let RecordExtent {
             content,
             total,
             lines,
@@ -150,7 +155,7 @@ impl<'a> Head<'a> {
         self.at.bytes += total;
         self.at.lines += lines;
         let text = &rest[..content];
-        Next::Line(Line {
+        HeaderItem::Line(HeaderLine {
             text,
             fields: self.split(text),
             number,
@@ -158,7 +163,7 @@ impl<'a> Head<'a> {
         })
     }
 
-    /// The fields of a line; empty ones at its end are none.
+    /// The fields of a line, without trailing empty ones.
     fn split(&self, text: &[u8]) -> Vec<String> {
         let mut fields: Vec<String> = fields(self.options, text)
             .iter()
@@ -172,20 +177,20 @@ impl<'a> Head<'a> {
 
     /// Finds the line of column names.
     fn names(&mut self) -> Result<Option<FileHeader>, ParseFailure> {
-        let mut first: Option<Line<'_>> = None;
+        let mut first: Option<HeaderLine<'_>> = None;
         for _ in 0..TITLE_RECORDS_MAX {
             let line = match self.next() {
-                Next::Unclear => return Ok(None),
-                Next::End => break,
-                Next::Line(line) => line,
+                HeaderItem::Unclear => return Ok(None),
+                HeaderItem::End => break,
+                HeaderItem::Line(line) => line,
             };
             if line.fields.is_empty() || is_comment(self.options, line.text) {
                 continue;
             }
             self.check_delimiter(&line)?;
-            let places = self.places(&line.fields);
-            if places.iter().any(Option::is_some) {
-                return self.named(&line, &places, first.as_ref()).map(Some);
+            let positions = self.positions(&line.fields);
+            if positions.iter().any(Option::is_some) {
+                return self.named(&line, &positions, first.as_ref()).map(Some);
             }
             let is_title = line.fields.len() < self.columns.len();
             first.get_or_insert(line);
@@ -194,19 +199,19 @@ impl<'a> Head<'a> {
             }
         }
         Ok(Some(match first {
-            None => self.begins(CsvLayout::by_place(self.columns.len()), self.at, Vec::new()),
+            None => self.begins(CsvLayout::by_position(self.columns.len()), self.at, Vec::new()),
             Some(line) => self.unnamed(&line),
         }))
     }
 
-    /// Whether the table's names stand in the line, but with another character between them.
-    fn check_delimiter(&self, line: &Line<'_>) -> Result<(), ParseFailure> {
+    /// Fails if the line has the table's column names with another delimiter.
+    fn check_delimiter(&self, line: &HeaderLine<'_>) -> Result<(), ParseFailure> {
         if line.fields.len() > 1 || self.columns.len() == 1 {
             return Ok(());
         }
         match other_delimiter(self.options, line.text, |count| count > 1) {
             Some(delimiter) if self.names_any(line.text, delimiter) => {
-                Err(wrong_delimiter(line.number, line.text, delimiter))
+                Err(delimiter_mismatch(line.number, line.text, delimiter))
             }
             _ => Ok(()),
         }
@@ -219,14 +224,14 @@ impl<'a> Head<'a> {
             .split(delimiter)
             .map(|field| field.trim().to_owned())
             .collect();
-        self.places(&fields).iter().any(Option::is_some)
+        self.positions(&fields).iter().any(Option::is_some)
     }
 
-    /// Which field names each column. Of several the one with the very name counts, then the one in the column's own place.
-    fn places(&self, fields: &[String]) -> Vec<Option<usize>> {
+    /// The field that names each column. An exact match wins, then the field at the column's own position.
+    fn positions(&self, fields: &[String]) -> Vec<Option<usize>> {
         let plain: Vec<String> = fields.iter().map(|field| plain_name(field)).collect();
         let mut free = vec![true; fields.len()];
-        let mut places = vec![None; self.columns.len()];
+        let mut positions = vec![None; self.columns.len()];
         for exactly in [true, false] {
             for (index, column) in self.columns.iter().enumerate() {
                 let name = plain_name(&column.name);
@@ -238,30 +243,30 @@ impl<'a> Head<'a> {
                             plain[*at] == name
                         }
                 };
-                if places[index].is_none()
+                if positions[index].is_none()
                     && let Some(at) = std::iter::once(index).chain(0..fields.len()).find(names)
                 {
-                    places[index] = Some(at);
+                    positions[index] = Some(at);
                     free[at] = false;
                 }
             }
         }
-        places
+        positions
     }
 
     /// The layout of a file whose line of names has some of the table's.
     fn named(
         &self,
-        line: &Line<'_>,
-        places: &[Option<usize>],
-        title: Option<&Line<'_>>,
+        line: &HeaderLine<'_>,
+        positions: &[Option<usize>],
+        title: Option<&HeaderLine<'_>>,
     ) -> Result<FileHeader, ParseFailure> {
-        let columns = || self.columns.iter().zip(places).enumerate();
-        let unknown = columns().find(|(_, (column, place))| place.is_none() && !column.unread);
+        let columns = || self.columns.iter().zip(positions).enumerate();
+        let unknown = columns().find(|(_, (column, position))| position.is_none() && !column.unread);
         let mut warnings = Vec::new();
         if let Some(title) = title {
             warnings.push(DecodeWarning {
-                what: "titles above column names left out",
+                what: "title lines above the header skipped",
                 count: 1,
                 line: title.number,
                 example: format!("'{}'", shown(title.text)),
@@ -269,61 +274,65 @@ impl<'a> Head<'a> {
         }
         let mut fields = vec![None; line.fields.len()];
         if let Some((index, (column, _))) = unknown {
-            // The others stand where the table has them: so does this one, under another name.
-            let in_place = columns().all(|(index, (_, place))| place.is_none_or(|place| place == index));
-            if !in_place || fields.len() != self.columns.len() {
+            // If all other columns are at their declared positions, this one is too, under another name.
+            let in_order =
+                columns().all(|(index, (_, position))| position.is_none_or(|position| position == index));
+            if !in_order || fields.len() != self.columns.len() {
                 let names = line.fields.join(", ");
                 return Err(ParseFailure {
                     line: line.number,
                     reason: format!(
-                        "no column here is called '{}': there are {names}; give the table's columns these names",
+                        "the header has no column '{}': it has {names}; give the table's columns these \
+                         names",
                         column.name
                     ),
                     record: None,
                 });
             }
             warnings.push(DecodeWarning {
-                what: "column names that are not the table's, read by their place",
+                what: "header names that differ from the table's columns, matched by position",
                 count: 1,
                 line: line.number,
                 example: format!("'{}' is column '{}'", line.fields[index], column.name),
             });
-            fields = CsvLayout::by_place(fields.len()).fields;
+            fields = CsvLayout::by_position(fields.len()).fields;
         }
-        for (index, place) in places.iter().enumerate() {
-            if let Some(place) = place {
-                fields[*place] = Some(index);
+        for (index, position) in positions.iter().enumerate() {
+            if let Some(position) = position {
+                fields[*position] = Some(index);
             }
         }
         let layout = CsvLayout {
             fields,
             names: line.text.to_vec(),
-            leaves_names_out: true,
-            has_blanks: self.has_blanks(line.text),
+            skips_header_lines: true,
+            has_padding: self.has_padding(line.text),
         };
         Ok(self.begins(layout, line.end, warnings))
     }
 
-    /// Whether a blank follows every delimiter of the line of names.
-    fn has_blanks(&self, names: &[u8]) -> bool {
-        let mut behind = crate::builder::nested::split(names, &self.options.delimiter_bytes)
+    /// Whether a space follows every delimiter of the line of names.
+    fn has_padding(&self, names: &[u8]) -> bool {
+        let mut following = crate::builder::nested::split(names, &self.options.delimiter_bytes)
             .skip(1)
             .peekable();
-        self.options.delimiter != b' ' && behind.peek().is_some() && behind.all(|name| name.starts_with(b" "))
+        self.options.delimiter != b' '
+            && following.peek().is_some()
+            && following.all(|name| name.starts_with(b" "))
     }
 
     /// The layout of a file whose first line has none of the table's names: it may have others, or be a row already.
-    fn unnamed(&self, line: &Line<'_>) -> FileHeader {
+    fn unnamed(&self, line: &HeaderLine<'_>) -> FileHeader {
         let mut values = self
             .columns
             .iter()
             .zip(&line.fields)
             .filter(|(column, field)| !column.is_text() && !field.is_empty());
-        let layout = CsvLayout::by_place(self.columns.len());
+        let layout = CsvLayout::by_position(self.columns.len());
         let has_values = values.clone().next().is_some();
-        if has_values && values.all(|(column, field)| column.reads(field.as_bytes(), Separator::Any)) {
+        if has_values && values.all(|(column, field)| column.reads(field.as_bytes(), Leniency::Csv)) {
             let warning = DecodeWarning {
-                what: "files without a line of column names, though 'csv.skip-header' is set",
+                what: "files without a header, although 'csv.skip-header' is set",
                 count: 1,
                 line: line.number,
                 example: format!("'{}' is read as a row", shown(line.text)),
@@ -331,41 +340,41 @@ impl<'a> Head<'a> {
             return self.begins(layout, self.start, vec![warning]);
         }
         let warning = DecodeWarning {
-            what: "first lines taken for column names though none is the table's",
+            what: "first lines skipped as headers, although they name no column of the table",
             count: 1,
             line: line.number,
             example: format!(
-                "'{}' is left out and columns go by their place; without 'csv.skip-header' it is a row",
+                "'{}' is skipped and columns are matched by position; without 'csv.skip-header' it is a row",
                 shown(line.text)
             ),
         };
         self.begins(layout, line.end, vec![warning])
     }
 
-    /// Passes over the first record, as Flink does, whatever it holds.
+    /// Skips the first record whatever it contains, as Flink does.
     fn first_line(&mut self) -> Option<FileHeader> {
         match self.next() {
-            Next::Unclear => None,
-            Next::End | Next::Line(_) => {
-                Some(self.begins(CsvLayout::by_place(self.columns.len()), self.at, Vec::new()))
+            HeaderItem::Unclear => None,
+            HeaderItem::End | HeaderItem::Line(_) => {
+                Some(self.begins(CsvLayout::by_position(self.columns.len()), self.at, Vec::new()))
             }
         }
     }
 
-    /// Without an option for it the first line is a row; that it names the columns is told with that row.
+    /// Without an option the first line is a row. If it looks like a header, decoding that row adds a warning.
     fn no_names(&mut self) -> Option<FileHeader> {
-        let mut layout = CsvLayout::by_place(self.columns.len());
+        let mut layout = CsvLayout::by_position(self.columns.len());
         for _ in 0..TITLE_RECORDS_MAX {
             let line = match self.next() {
-                Next::Unclear => return None,
-                Next::End => break,
-                Next::Line(line) => line,
+                HeaderItem::Unclear => return None,
+                HeaderItem::End => break,
+                HeaderItem::Line(line) => line,
             };
             if line.fields.is_empty() || is_comment(self.options, line.text) {
                 continue;
             }
             let count = self.columns.len();
-            if line.fields.len() == count && self.places(&line.fields).iter().all(Option::is_some) {
+            if line.fields.len() == count && self.positions(&line.fields).iter().all(Option::is_some) {
                 layout.names = line.text.to_vec();
             }
             break;
@@ -385,7 +394,7 @@ impl<'a> Head<'a> {
     }
 }
 
-/// A name without what spreadsheets, databases and people write differently.
+/// A name in lower case, without spaces, separators and quotes.
 fn plain_name(name: &str) -> String {
     let letters = name
         .chars()
@@ -393,11 +402,12 @@ fn plain_name(name: &str) -> String {
     letters.flat_map(char::to_lowercase).collect()
 }
 
-fn wrong_delimiter(line: u64, text: &[u8], delimiter: &str) -> ParseFailure {
+fn delimiter_mismatch(line: u64, text: &[u8], delimiter: &str) -> ParseFailure {
     ParseFailure {
         line,
         reason: format!(
-            "'{}' could not be read as columns, since it has other separators: set 'csv.field-delimiter' = '{delimiter}'",
+            "'{}' could not be read as columns, because it uses another delimiter: set 'csv.field-delimiter' = \
+             '{delimiter}'",
             shown(text)
         ),
         record: None,

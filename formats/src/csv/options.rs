@@ -33,21 +33,21 @@ pub(crate) struct CsvOptions {
     pub(crate) comments: bool,
     pub(crate) ignore_errors: bool,
     pub(crate) null_literal: Option<Vec<u8>>,
-    /// Stands between the members of an `ARRAY` or `ROW`.
+    /// Separates the members of an `ARRAY` or `ROW`.
     pub(crate) element_delimiter: Vec<u8>,
     pub(crate) trim: bool,
     pub(crate) empty_is_null: bool,
-    /// Fields behind the last column are passed over.
+    /// Fields after the last column are skipped.
     pub(crate) ignore_trailing: bool,
     pub(crate) allow_trailing_delimiter: bool,
-    /// A record with too few fields is no row, even where errors are ignored.
+    /// A record with too few fields is dropped instead of filled with NULLs when errors are ignored.
     pub(crate) fail_on_missing: bool,
     /// Files begin with a line of column names.
     pub(crate) skip_header: bool,
-    /// Flink's option: a file's first record is passed over, whatever it holds.
+    /// Flink's option: a file's first record is skipped, whatever it holds.
     pub(crate) ignore_first_line: bool,
-    /// A file's own: blanks stand behind its delimiters, as its line of column names shows, and are no part of the fields.
-    pub(crate) has_blanks: bool,
+    /// Set per file: its header shows that spaces follow the delimiters, and they are not part of the fields.
+    pub(crate) has_padding: bool,
 }
 
 impl CsvOptions {
@@ -84,7 +84,7 @@ impl CsvOptions {
             ignore_trailing: options.flag("csv.ignore-trailing-unmappable")?,
             allow_trailing_delimiter: options.value("csv.allow-trailing-comma")?.unwrap_or(true),
             fail_on_missing: options.flag("csv.fail-on-missing-columns")?,
-            has_blanks: trim,
+            has_padding: trim,
         };
         if csv.quote == Some(csv.delimiter) || csv.escape == Some(csv.delimiter) {
             return Err(options.invalid("csv.field-delimiter", "is also the quote or escape character"));
@@ -98,7 +98,7 @@ impl CsvOptions {
         Ok(csv)
     }
 
-    /// Whether the delimiter is no ASCII character, so that records are read one by one.
+    /// Whether the delimiter is not an ASCII character, so that records are read one by one.
     pub(crate) fn has_wide_delimiter(&self) -> bool {
         !self.delimiter.is_ascii()
     }
@@ -130,7 +130,9 @@ fn any_character(options: &Options<'_>, key: &str) -> Result<Option<char>, Conne
         _ => text.parse().ok(),
     };
     match character {
-        Some('\n' | '\r') | None => Err(options.invalid(key, "must be one character that is no line end")),
+        Some('\n' | '\r') | None => {
+            Err(options.invalid(key, "must be one character other than a line break"))
+        }
         character => Ok(character),
     }
 }

@@ -1,10 +1,11 @@
-//! Cuts CSV into records and records into fields, one at a time, with all that quotes, escapes and comments may do. Pure.
+//! Splits CSV into records and records into fields, one at a time, with full support for quotes, escapes and comments. Pure.
 
 use super::options::CsvOptions;
+use crate::error::DecodeError;
 use memchr::memchr;
 
 /// One record's extent.
-pub(crate) struct Extent {
+pub(crate) struct RecordExtent {
     /// Bytes without the line end.
     pub content: usize,
     /// Bytes with the line end.
@@ -15,21 +16,21 @@ pub(crate) struct Extent {
     pub plain: bool,
 }
 
-pub(crate) enum Scan {
-    Record(Extent),
+pub(crate) enum RecordScan {
+    Record(RecordExtent),
     /// The record does not end in the window.
     Incomplete,
     /// The input ends within quotes; the extent is that of the first line.
-    Unclosed(Extent),
+    Unclosed(RecordExtent),
 }
 
-/// Quotes that open a field whose end is not in the window. A record that is left out for such a one is followed by others
-/// that come to the same quotes, and each would look through the whole window again.
+/// Opening quotes whose field does not end in the window. After a record is skipped for such a quote, later records reach the
+/// same quotes, and each would scan the whole window again.
 #[derive(Debug, Default)]
 pub(crate) struct OpenQuotes {
-    /// How far before the window's end they stand, in their order.
+    /// Their distances from the window's end, in input order.
     known: Vec<usize>,
-    /// Those of the record that is looked at.
+    /// Those of the record that is being scanned.
     current: Vec<usize>,
     /// Length of the window when nothing but what was taken is gone from it.
     left: usize,
@@ -58,17 +59,17 @@ impl OpenQuotes {
 
 /// The extent of the first record in `input`. `at_end`: nothing follows `input`.
 #[inline]
-pub(crate) fn scan(options: &CsvOptions, input: &[u8], at_end: bool, open: &mut OpenQuotes) -> Scan {
+pub(crate) fn scan(options: &CsvOptions, input: &[u8], at_end: bool, open: &mut OpenQuotes) -> RecordScan {
     let newline = match memchr(b'\n', input) {
         Some(at) => at,
         None if at_end => input.len(),
-        None => return Scan::Incomplete,
+        None => return RecordScan::Incomplete,
     };
     let line = &input[..newline];
     let special = options.quote.is_some_and(|q| memchr(q, line).is_some())
         || options.escape.is_some_and(|e| memchr(e, line).is_some());
     if !special || is_comment(options, line) {
-        return Scan::Record(extent(input, newline, 1, true));
+        return RecordScan::Record(extent(input, newline, 1, true));
     }
     scan_special(options, input, at_end, newline, open)
 }
@@ -79,7 +80,7 @@ fn scan_special(
     at_end: bool,
     first_newline: usize,
     open: &mut OpenQuotes,
-) -> Scan {
+) -> RecordScan {
     open.current.clear();
     let mut at = 0;
     let mut lines = 1;
@@ -96,7 +97,7 @@ fn scan_special(
             } else if quoted && at + 1 == input.len() && !at_end {
                 // Whether this is a doubled quote shows only with the next byte.
                 std::mem::swap(&mut open.known, &mut open.current);
-                return Scan::Incomplete;
+                return RecordScan::Incomplete;
             } else {
                 quoted = !quoted;
                 if quoted && open.opens(input.len() - at) {
@@ -106,11 +107,11 @@ fn scan_special(
             field_start = false;
         } else if byte == b'\n' {
             if !quoted {
-                return Scan::Record(extent(input, at, lines, false));
+                return RecordScan::Record(extent(input, at, lines, false));
             }
             lines += 1;
         } else {
-            let is_blank = options.has_blanks && field_start && byte == b' ';
+            let is_blank = options.has_padding && field_start && byte == b' ';
             let is_delimiter = options.is_delimiter_at(input, at);
             field_start = !quoted && (is_delimiter || is_blank);
             if is_delimiter {
@@ -123,17 +124,17 @@ fn scan_special(
         std::mem::swap(&mut open.known, &mut open.current);
     }
     match (at_end, quoted) {
-        (false, _) => Scan::Incomplete,
-        (true, true) => Scan::Unclosed(extent(input, first_newline, 1, false)),
-        (true, false) => Scan::Record(extent(input, input.len(), lines, false)),
+        (false, _) => RecordScan::Incomplete,
+        (true, true) => RecordScan::Unclosed(extent(input, first_newline, 1, false)),
+        (true, false) => RecordScan::Record(extent(input, input.len(), lines, false)),
     }
 }
 
-/// The extent of a record whose line end, if it has one, lies at `newline`.
+/// The extent of a record whose line end, if it has one, is at `newline`.
 #[inline]
-fn extent(input: &[u8], newline: usize, lines: u64, plain: bool) -> Extent {
+fn extent(input: &[u8], newline: usize, lines: u64, plain: bool) -> RecordExtent {
     let has_carriage_return = newline > 0 && input[newline - 1] == b'\r';
-    Extent {
+    RecordExtent {
         content: newline - usize::from(has_carriage_return),
         total: (newline + 1).min(input.len()),
         lines,
@@ -141,18 +142,18 @@ fn extent(input: &[u8], newline: usize, lines: u64, plain: bool) -> Extent {
     }
 }
 
-/// Whether a line is left out as a comment. As in Flink, blanks may stand before its `#`.
+/// Whether a line is skipped as a comment. As in Flink, spaces may precede its `#`.
 #[inline]
 pub(crate) fn is_comment(options: &CsvOptions, line: &[u8]) -> bool {
     options.comments && line.iter().find(|byte| **byte != b' ') == Some(&b'#')
 }
 
-/// Where the field at `at` begins in a file with blanks behind its delimiters.
+/// Where the field at `at` begins in a file with spaces after its delimiters.
 #[inline]
-pub(crate) fn past_blanks(options: &CsvOptions, record: &[u8], at: usize) -> usize {
+pub(crate) fn skip_spaces(options: &CsvOptions, record: &[u8], at: usize) -> usize {
     let blanks = record[at..]
         .iter()
-        .take_while(|byte| options.has_blanks && **byte == b' ');
+        .take_while(|byte| options.has_padding && **byte == b' ');
     at + blanks.count()
 }
 
@@ -162,20 +163,24 @@ pub(crate) fn read_field(
     record: &[u8],
     mut at: usize,
     out: &mut Vec<u8>,
-) -> Result<usize, String> {
+) -> Result<usize, DecodeError> {
     out.clear();
     let quoted = options.quote.is_some() && record.get(at).copied() == options.quote;
     let mut open = quoted;
     at += usize::from(quoted);
     while let Some(&byte) = record.get(at) {
         if quoted && !open && !options.is_delimiter_at(record, at) {
-            // As in Flink, blanks may follow the closing quote.
+            // As in Flink, spaces may follow the closing quote.
             if byte != b' ' {
-                return Err("text follows the closing quote of a field".to_owned());
+                return Err(DecodeError::Quoting(
+                    "unexpected text after the closing quote of a field",
+                ));
             }
         } else if Some(byte) == options.escape {
             at += 1;
-            let escaped = *record.get(at).ok_or("an escape character ends the record")?;
+            let escaped = *record.get(at).ok_or_else(|| {
+                DecodeError::Malformed("the record ends with an escape character".to_owned())
+            })?;
             out.push(match escaped {
                 b'n' => b'\n',
                 b'r' => b'\r',

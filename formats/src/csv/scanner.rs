@@ -12,29 +12,35 @@ const BLOCK: usize = 64;
 
 /// The characters that structure a file.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Marks {
+pub(crate) struct SpecialBytes {
     pub delimiter: u8,
     pub quote: Option<u8>,
-    /// Where this stands the run ends.
+    /// A run ends at this byte.
     pub escape: Option<u8>,
 }
 
 /// The fields of a run of records.
 #[derive(Debug, Default)]
-pub(crate) struct Cuts {
-    /// Where each field begins, behind one another; each ends one byte before the next begins.
+pub(crate) struct FieldOffsets {
+    /// The offset of each field. A field ends one byte before the next begins.
     pub begins: Vec<u32>,
     /// Where each record begins, and where the last one ends.
     pub records: Vec<u32>,
     /// Some fields are in quotes.
     pub has_quotes: bool,
-    /// Line ends stand within quotes.
+    /// Line ends occur within quotes.
     pub has_inner_lines: bool,
 }
 
-impl Cuts {
-    /// Cuts the records that `input` begins with, at most `records_max` of `width` fields each; returns how many there are.
-    pub(crate) fn cut(&mut self, input: &[u8], marks: Marks, width: usize, records_max: usize) -> usize {
+impl FieldOffsets {
+    /// Scans at most `records_max` records of `width` fields at the start of `input`, and returns their number.
+    pub(crate) fn cut(
+        &mut self,
+        input: &[u8],
+        marks: SpecialBytes,
+        width: usize,
+        records_max: usize,
+    ) -> usize {
         self.find(input, marks, records_max);
         let regular = self.records[1..]
             .iter()
@@ -46,15 +52,15 @@ impl Cuts {
         regular
     }
 
-    fn find(&mut self, input: &[u8], marks: Marks, records_max: usize) {
+    fn find(&mut self, input: &[u8], marks: SpecialBytes, records_max: usize) {
         self.begins.clear();
         self.records.clear();
         self.begins.push(0);
         self.records.push(0);
         (self.has_quotes, self.has_inner_lines) = (false, false);
-        let mut state = State {
+        let mut state = BlockCarry {
             within: 0,
-            // The first field begins as if a delimiter stood before it.
+            // The first field begins as if a delimiter preceded it.
             ended: 1,
             closed: 0,
             returned: 0,
@@ -77,7 +83,7 @@ impl Cuts {
 
     /// `false` if the run ends in this block.
     #[inline]
-    fn block(&mut self, block: &[u8; BLOCK], base: u32, marks: Marks, state: &mut State) -> bool {
+    fn block(&mut self, block: &[u8; BLOCK], base: u32, marks: SpecialBytes, state: &mut BlockCarry) -> bool {
         let parts = parts(block);
         let mut delimiters = equal(&parts, marks.delimiter);
         let mut line_ends = equal(&parts, b'\n');
@@ -113,21 +119,21 @@ impl Cuts {
         }
         let ends = delimiters | line_ends;
         state.ended = (ends | closes) >> 63;
-        push_places(&mut self.begins, ends & good, base);
-        push_places(&mut self.records, line_ends & good, base);
+        push_positions(&mut self.begins, ends & good, base);
+        push_positions(&mut self.records, line_ends & good, base);
         good == u64::MAX
     }
 }
 
 /// What one block leaves to the next.
-struct State {
+struct BlockCarry {
     /// All ones if it ends within quotes.
     within: u64,
     /// 1 if its last byte ended a field.
     ended: u64,
     /// 1 if its last byte closed a quote.
     closed: u64,
-    /// 1 if its last byte is the carriage return behind a closed quote: a line end must follow.
+    /// 1 if its last byte is the carriage return after a closed quote: a line end must follow.
     returned: u64,
 }
 
@@ -156,7 +162,7 @@ fn below(bits: u64) -> u64 {
     (bits & bits.wrapping_neg()).wrapping_sub(1)
 }
 
-/// Each bit is the parity of those up to it: for quotes, whether a byte stands within them.
+/// Each bit is the parity of those up to it: for quotes, whether a byte is within them.
 #[inline(always)]
 fn running_parity(mut bits: u64) -> u64 {
     for distance in [1, 2, 4, 8, 16, 32] {
@@ -165,11 +171,11 @@ fn running_parity(mut bits: u64) -> u64 {
     bits
 }
 
-/// Appends the places behind the bytes that have a bit.
+/// Appends the offset after each byte whose bit is set.
 #[inline]
-fn push_places(places: &mut Vec<u32>, mut bits: u64, base: u32) {
+fn push_positions(positions: &mut Vec<u32>, mut bits: u64, base: u32) {
     while bits != 0 {
-        places.push(base + bits.trailing_zeros() + 1);
+        positions.push(base + bits.trailing_zeros() + 1);
         bits &= bits - 1;
     }
 }
@@ -210,17 +216,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn vectors_cut_as_single_bytes_do(
+        fn the_vectorized_scan_agrees_with_a_bytewise_scan(
             texts in prop::collection::vec(
                 prop::sample::select(vec!["a,b\n", "1,22\n", "x", ",", "\n", "\"", "\"\"", "\r\n", "\\", "\"a,\n\",b\n"]), 0..60),
             width in 1usize..4,
         ) {
             let input = texts.concat();
-            let marks = Marks { delimiter: b',', quote: Some(b'"'), escape: Some(b'\\') };
-            let mut cuts = Cuts::default();
-            let count = cuts.cut(input.as_bytes(), marks, width, usize::MAX);
+            let marks = SpecialBytes { delimiter: b',', quote: Some(b'"'), escape: Some(b'\\') };
+            let mut run_offsets = FieldOffsets::default();
+            let count = run_offsets.cut(input.as_bytes(), marks, width, usize::MAX);
             let found: Vec<Vec<usize>> = (0..count)
-                .map(|record| cuts.begins[record * width..=(record + 1) * width].iter().map(|at| *at as usize).collect())
+                .map(|record| run_offsets.begins[record * width..=(record + 1) * width].iter().map(|at| *at as usize).collect())
                 .collect();
             prop_assert_eq!(found, cut_slowly(input.as_bytes(), width), "{:?}", input);
         }

@@ -1,6 +1,7 @@
 //! Formats whose files carry their own schema: Parquet and Avro's container files. Their positions count rows, not bytes.
 
-use super::detect::{FileEncoding, HEAD_BYTES, detect_encoding};
+use super::detect::{FileEncoding, HEAD_BYTES, UnsupportedContent, detect_encoding};
+use crate::error::FileError;
 use crate::format::Medium;
 use crate::registry::formats;
 use arrow::datatypes::{Fields, Schema, SchemaRef};
@@ -12,9 +13,6 @@ use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-
-/// What is wrong with a file. The caller adds its name.
-pub type FileError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Rows that are decoded at once, unless they are large.
 pub(crate) const BATCH_ROWS: usize = 8192;
@@ -68,7 +66,7 @@ pub trait BinaryCodec: Send + Sync {
     /// Whether a reader can begin in the middle of a file.
     fn is_splittable(&self) -> bool;
 
-    /// A hash that tells a file from others and stays when rows are appended; `None` if the file lacks its end.
+    /// A hash that identifies a file, and does not change when rows are appended. `None` if the file is incomplete.
     fn fingerprint(&self, file: &File, size: u64) -> Result<Option<u64>, FileError>;
 
     /// Opens a file for reading.
@@ -102,18 +100,13 @@ pub trait BinaryEncoder: Send {
     }
 }
 
-/// The error for a corrupt file.
-pub fn corrupt_file(detail: impl std::fmt::Display) -> FileError {
-    format!("the file is damaged ({detail}): restore it from a copy, or write it again").into()
-}
-
 pub(crate) fn bytes_at(file: &File, range: Range<u64>) -> Result<Vec<u8>, FileError> {
     let mut bytes = vec![0; usize::try_from(range.end.saturating_sub(range.start))?];
     file.read_exact_at(&mut bytes, range.start)?;
     Ok(bytes)
 }
 
-/// As [`BinaryCodec::fingerprint`]; a file of another kind is refused with what it is.
+/// Like [`BinaryCodec::fingerprint`], but rejects a file of another format and names that format.
 pub fn identify(format: &dyn BinaryCodec, file: &File, size: u64) -> Result<Option<u64>, FileError> {
     let head = bytes_at(file, 0..size.min(HEAD_BYTES as u64))?;
     if format.magic().starts_with(&head) {
@@ -122,17 +115,20 @@ pub fn identify(format: &dyn BinaryCodec, file: &File, size: u64) -> Result<Opti
     if head.starts_with(format.magic()) {
         return format.fingerprint(file, size);
     }
-    let (what, remedy) = match detect_encoding(&head) {
-        _ if head.starts_with(b"PARE") => ("an encrypted Parquet file", "decrypt it"),
-        Ok(FileEncoding::Gzip | FileEncoding::Zstandard) => ("compressed as a whole", "unpack it"),
-        Ok(_) => ("text", "read it with 'format' = 'csv' or 'json'"),
-        Err(foreign) => (foreign.what, foreign.remedy),
+    let other = |what, remedy| UnsupportedContent { what, remedy };
+    let content = match detect_encoding(&head) {
+        _ if head.starts_with(b"PARE") => other("an encrypted Parquet file", "decrypt it"),
+        Ok(FileEncoding::Gzip | FileEncoding::Zstandard) => other("compressed as a whole", "decompress it"),
+        Ok(_) => other("text", "read it with 'format' = 'csv' or 'json'"),
+        Err(content) => content,
     };
-    let name = format.name();
-    Err(format!("the table's format is {name}, and the file is {what}: {remedy}, or leave it out with 'source.path.regex-pattern'").into())
+    Err(FileError::WrongFormat {
+        format: format.name(),
+        content,
+    })
 }
 
-/// For people: how many rows a file has, and up to `most` of them as text. `None` unless its ending is a binary format's.
+/// The row count of a file, and up to `most` of its rows as text. `None` unless its extension is that of a binary format.
 #[must_use]
 pub fn preview_file(path: &Path, most: usize) -> Option<std::io::Result<(u64, Vec<String>)>> {
     let extension = path.extension()?;
@@ -155,7 +151,7 @@ pub fn preview_file(path: &Path, most: usize) -> Option<std::io::Result<(u64, Ve
         {
             let rows = match chunk {
                 RowChunk::Rows(rows) => rows,
-                RowChunk::Unreadable { reason, .. } => return Err(reason.into()),
+                RowChunk::Unreadable { reason, .. } => return Err(FileError::UnreadableRow(reason)),
             };
             let columns = rows
                 .columns()

@@ -1,97 +1,96 @@
-//! Where the first record of a piece begins, when a file is cut somewhere in its middle. Pure.
+//! Finds the first record of a split that starts at an arbitrary offset of a file. Pure.
 //!
-//! A line end within quotes ends no record, and nothing in the middle of a file says whether the place lies within quotes.
-//! So all that the place can be is followed side by side: within quotes, outside, behind an escape. Two of them that come to
-//! the same place are one from there on. As soon as every one that is left stands at a record's beginning, that is where the
-//! piece begins, whatever the file's earlier part holds.
+//! A quoted line break does not end a record, and the bytes at an offset do not show whether they are quoted. The search
+//! therefore tracks every possible scanner state at once: quoted, unquoted, after an escape. Hypotheses that reach the same
+//! state are merged. When all that remain are at the start of a record, the split starts there, whatever precedes the offset.
 //!
-//! Usually that takes a line or two. In text without any quote "within quotes" stays possible until the record would be
-//! longer than any may be. The answer depends on nothing but the bytes behind the cut, so that the reader of the piece before
-//! finds the same one, and reads on to there.
+//! That usually takes one or two lines. In text without quotes, "quoted" stays possible until the record would exceed the
+//! size limit. The result depends only on the bytes after the offset, so the reader of the previous split finds the same
+//! boundary, and reads up to it.
 
 use crate::csv::options::CsvOptions;
 use memchr::{memchr, memchr2, memrchr};
 
 /// What a byte can be preceded by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum ScanState {
     /// A record begins.
     Start,
-    /// Blanks stand where a record begins: a comment may follow.
+    /// After spaces at the start of a record: a comment may follow.
     Indent,
     /// A field begins that is not the record's first.
     Field,
-    /// Within an unquoted field, or behind a quoted one.
+    /// Within an unquoted field, or after a quoted one.
     Text,
     /// Within quotes.
     Quoted,
-    /// Behind a quote that ends a field, unless another one follows.
+    /// After a quote that ends a field, unless another one follows.
     Quote,
-    /// Behind an escape character outside of quotes.
+    /// After an escape character outside of quotes.
     Escaped,
-    /// Behind an escape character within quotes.
+    /// After an escape character within quotes.
     QuotedEscaped,
-    /// In a line that ends with the next line end, whatever it holds: a comment, or one that is left out since the quote in
-    /// it is never closed.
+    /// In a line that ends at the next line break whatever it contains: a comment, or a line that is skipped for an unclosed
+    /// quote.
     Line,
 }
 
-/// One of the things that the place can be.
+/// One possible state of the scanner.
 #[derive(Debug, Clone, Copy)]
-struct Guess {
-    place: Place,
-    /// If it is right, a record has begun since the cut.
+struct Hypothesis {
+    state: ScanState,
+    /// Under this hypothesis, a record has started since the offset.
     has_begun: bool,
 }
 
-/// The search for the first record that begins behind a cut.
+/// The search for the first record that starts after an offset.
 #[derive(Debug)]
 pub struct BoundaryFinder {
     quote: Option<u8>,
     escape: Option<u8>,
     delimiter: Option<u8>,
     comments: bool,
-    guesses: Vec<Guess>,
+    hypotheses: Vec<Hypothesis>,
     seen: u64,
-    /// Here a record begins by all guesses but those by which none has begun since the cut.
+    /// A record starts here under all hypotheses except those under which none has started yet.
     likely: Option<u64>,
 }
 
 impl BoundaryFinder {
     /// For a format whose records contain no line breaks.
     pub(crate) fn for_lines() -> Self {
-        Self::starting_in(vec![Place::Text])
+        Self::starting_in(vec![ScanState::Text])
     }
 
     pub(crate) fn for_csv(csv: &CsvOptions) -> Self {
-        let mut places = vec![Place::Text, Place::Start, Place::Field];
+        let mut states = vec![ScanState::Text, ScanState::Start, ScanState::Field];
         if csv.quote.is_some() {
-            places.extend([Place::Quoted, Place::Quote]);
+            states.extend([ScanState::Quoted, ScanState::Quote]);
         }
         if csv.escape.is_some() {
-            places.push(Place::Escaped);
+            states.push(ScanState::Escaped);
         }
         if csv.quote.is_some() && csv.escape.is_some() {
-            places.push(Place::QuotedEscaped);
+            states.push(ScanState::QuotedEscaped);
         }
         if csv.comments {
-            places.push(Place::Indent);
+            states.push(ScanState::Indent);
         }
         if csv.comments || csv.ignore_errors {
-            places.push(Place::Line);
+            states.push(ScanState::Line);
         }
         Self {
             quote: csv.quote,
             escape: csv.escape,
             delimiter: Some(csv.delimiter),
             comments: csv.comments,
-            ..Self::starting_in(places)
+            ..Self::starting_in(states)
         }
     }
 
-    fn starting_in(places: Vec<Place>) -> Self {
-        let guess = |place| Guess {
-            place,
+    fn starting_in(states: Vec<ScanState>) -> Self {
+        let hypothesis = |state| Hypothesis {
+            state,
             has_begun: false,
         };
         Self {
@@ -99,13 +98,13 @@ impl BoundaryFinder {
             escape: None,
             delimiter: None,
             comments: false,
-            guesses: places.into_iter().map(guess).collect(),
+            hypotheses: states.into_iter().map(hypothesis).collect(),
             seen: 0,
             likely: None,
         }
     }
 
-    /// Looks at what follows; returns how far behind the cut the piece's first record begins, once that is certain.
+    /// Scans the next bytes. Returns the distance from the offset to the first record, once that is certain.
     pub fn feed(&mut self, bytes: &[u8]) -> Option<u64> {
         let mut at = 0;
         while at < bytes.len() {
@@ -124,76 +123,81 @@ impl BoundaryFinder {
         None
     }
 
-    /// The answer if nothing follows, or if as much was seen as a record may have. Without one the piece has no records of
-    /// its own.
+    /// The result at the end of the file, or after the maximum record size. `None` if no record starts in the split.
     pub fn finish(self, at_end: bool) -> Option<u64> {
         // The record of a guess by which none has begun is too long, or not closed, unless the input's end is its end.
-        let is_closed = |guess: &Guess| !matches!(guess.place, Place::Quoted | Place::QuotedEscaped);
-        let open = |guess: &Guess| guess.has_begun || !(at_end && is_closed(guess));
-        self.likely.filter(|_| self.guesses.iter().all(open))
+        let is_closed = |hypothesis: &Hypothesis| {
+            !matches!(hypothesis.state, ScanState::Quoted | ScanState::QuotedEscaped)
+        };
+        let open = |hypothesis: &Hypothesis| hypothesis.has_begun || !(at_end && is_closed(hypothesis));
+        self.likely.filter(|_| self.hypotheses.iter().all(open))
     }
 
-    /// Follows all guesses over one byte. Whether a record begins behind it by all of them.
-    fn step(&mut self, byte: u8, behind: u64) -> bool {
-        let mut guesses = std::mem::take(&mut self.guesses);
-        for guess in &mut guesses {
-            guess.place = self.next(guess.place, byte);
-            if guess.place == Place::Start && !guess.has_begun {
-                guess.has_begun = true;
+    /// Advances all hypotheses by one byte. Returns whether a record starts after it under all of them.
+    fn step(&mut self, byte: u8, following: u64) -> bool {
+        let mut hypotheses = std::mem::take(&mut self.hypotheses);
+        for hypothesis in &mut hypotheses {
+            hypothesis.state = self.next(hypothesis.state, byte);
+            if hypothesis.state == ScanState::Start && !hypothesis.has_begun {
+                hypothesis.has_begun = true;
                 self.likely = None;
             }
         }
-        for mut guess in guesses.drain(..) {
-            match self.guesses.iter_mut().find(|known| known.place == guess.place) {
+        for mut hypothesis in hypotheses.drain(..) {
+            match self
+                .hypotheses
+                .iter_mut()
+                .find(|known| known.state == hypothesis.state)
+            {
                 Some(known) => {
-                    if known.has_begun != guess.has_begun {
-                        guess.has_begun = true;
+                    if known.has_begun != hypothesis.has_begun {
+                        hypothesis.has_begun = true;
                         self.likely = None;
                     }
-                    *known = guess;
+                    *known = hypothesis;
                 }
-                None => self.guesses.push(guess),
+                None => self.hypotheses.push(hypothesis),
             }
         }
-        let is_start = |guess: &Guess| guess.place == Place::Start;
+        let is_start = |hypothesis: &Hypothesis| hypothesis.state == ScanState::Start;
         if self.likely.is_none()
-            && self.guesses.iter().any(is_start)
-            && self.guesses.iter().all(|g| is_start(g) || !g.has_begun)
+            && self.hypotheses.iter().any(is_start)
+            && self.hypotheses.iter().all(|g| is_start(g) || !g.has_begun)
         {
-            self.likely = Some(behind);
+            self.likely = Some(following);
         }
-        self.guesses.iter().all(is_start)
+        self.hypotheses.iter().all(is_start)
     }
 
     /// As the decoder has it.
-    fn next(&self, place: Place, byte: u8) -> Place {
+    fn next(&self, state: ScanState, byte: u8) -> ScanState {
         let known = Some(byte);
-        match place {
-            Place::Line if byte == b'\n' => Place::Start,
-            Place::Line => Place::Line,
-            Place::Escaped => Place::Text,
-            Place::QuotedEscaped => Place::Quoted,
-            Place::Quoted if known == self.escape => Place::QuotedEscaped,
-            Place::Quoted if known == self.quote => Place::Quote,
-            Place::Quoted => Place::Quoted,
-            Place::Quote if known == self.quote => Place::Quoted,
-            Place::Start | Place::Indent if self.comments && byte == b'#' => Place::Line,
-            Place::Start | Place::Indent if self.comments && byte == b' ' => Place::Indent,
-            Place::Start | Place::Field if known == self.quote => Place::Quoted,
-            Place::Indent if known == self.quote && self.delimiter == Some(b' ') => Place::Quoted,
-            _ if known == self.escape => Place::Escaped,
-            _ if byte == b'\n' => Place::Start,
-            _ if known == self.delimiter => Place::Field,
-            _ => Place::Text,
+        match state {
+            ScanState::Line if byte == b'\n' => ScanState::Start,
+            ScanState::Line => ScanState::Line,
+            ScanState::Escaped => ScanState::Text,
+            ScanState::QuotedEscaped => ScanState::Quoted,
+            ScanState::Quoted if known == self.escape => ScanState::QuotedEscaped,
+            ScanState::Quoted if known == self.quote => ScanState::Quote,
+            ScanState::Quoted => ScanState::Quoted,
+            ScanState::Quote if known == self.quote => ScanState::Quoted,
+            ScanState::Start | ScanState::Indent if self.comments && byte == b'#' => ScanState::Line,
+            ScanState::Start | ScanState::Indent if self.comments && byte == b' ' => ScanState::Indent,
+            ScanState::Start | ScanState::Field if known == self.quote => ScanState::Quoted,
+            ScanState::Indent if known == self.quote && self.delimiter == Some(b' ') => ScanState::Quoted,
+            _ if known == self.escape => ScanState::Escaped,
+            _ if byte == b'\n' => ScanState::Start,
+            _ if known == self.delimiter => ScanState::Field,
+            _ => ScanState::Text,
         }
     }
 
     /// What is left is a record's beginning, or quotes that are still to be closed.
     fn waits_for_a_quote(&self) -> bool {
-        match self.guesses.as_slice() {
+        match self.hypotheses.as_slice() {
             [a, b] => matches!(
-                (a.place, b.place),
-                (Place::Start, Place::Quoted) | (Place::Quoted, Place::Start)
+                (a.state, b.state),
+                (ScanState::Start, ScanState::Quoted) | (ScanState::Quoted, ScanState::Start)
             ),
             _ => false,
         }

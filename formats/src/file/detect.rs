@@ -1,14 +1,14 @@
-//! What a file's first bytes say it is: text, text in another encoding, packed, or no text at all. Names are not asked: a
-//! browser unpacks a file and leaves its name, a script packs one and forgets the ending. Pure.
+//! Detects from a file's first bytes whether it is UTF-8, UTF-16, compressed, or not text at all. The file name is ignored: a
+//! browser may decompress a file and keep its name, and a script may compress one without renaming it. Pure.
 
 use memchr::memmem;
 
-/// Bytes of the beginning that are looked at.
+/// The number of leading bytes that detection needs.
 pub const HEAD_BYTES: usize = 4096;
-/// Fewer zeros than this say nothing.
+/// Fewer zero bytes than this are not significant.
 const ZEROS_MIN: usize = 8;
 
-/// How the text comes out of the bytes.
+/// How a file's text is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileEncoding {
     /// It is the bytes.
@@ -24,27 +24,32 @@ pub enum FileEncoding {
     },
 }
 
-/// What beginnings say: where, which bytes, what it is, and what to do.
+/// Magic numbers: offset, bytes, description and remedy.
 const KNOWN: [(usize, &[u8], &str, &str); 18] = [
-    (0, b"\xfd7zXZ\0", "compressed with xz", "unpack it with 'xz -dk'"),
+    (
+        0,
+        b"\xfd7zXZ\0",
+        "compressed with xz",
+        "decompress it with 'xz -dk'",
+    ),
     (
         0,
         b"\x04\x22\x4d\x18",
         "compressed with lz4",
-        "unpack it with 'lz4 -dk'",
+        "decompress it with 'lz4 -dk'",
     ),
     (
         0,
         b"\x1f\x9d",
         "compressed with compress",
-        "unpack it with 'gzip -dk'",
+        "decompress it with 'gzip -dk'",
     ),
     (0, b"\xff\x06\0\0sNaPpY", "compressed with Snappy", "unpack it"),
     (
         4,
         b"1AY&SY",
         "compressed with bzip2",
-        "unpack it with 'bzip2 -dk'",
+        "decompress it with 'bzip2 -dk'",
     ),
     (0, b"7z\xbc\xaf\x27\x1c", "a 7-Zip archive", "unpack it"),
     (0, b"Rar!\x1a\x07", "a RAR archive", "unpack it"),
@@ -75,7 +80,7 @@ const KNOWN: [(usize, &[u8], &str, &str); 18] = [
     (0, b"\xff\xfe\0\0", "text in UTF-32", "save it in UTF-8"),
     (0, b"\0\0\xfe\xff", "text in UTF-32", "save it in UTF-8"),
 ];
-const CONVERT: &str = "write it out as CSV or JSON";
+const CONVERT: &str = "convert it to CSV or JSON";
 
 /// What a file is that cannot be read, and what to do about it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,10 +91,10 @@ pub struct UnsupportedContent {
     pub remedy: &'static str,
 }
 
-/// Looks at the beginning of a file, or of what was unpacked of one.
+/// Inspects the start of a file, or of its decompressed content.
 pub fn detect_encoding(head: &[u8]) -> Result<FileEncoding, UnsupportedContent> {
     // A text may begin with "ORC", too.
-    let is_sure = |bytes: &[u8]| bytes.len() > 4 || head.iter().any(is_no_letter);
+    let is_sure = |bytes: &[u8]| bytes.len() > 4 || head.iter().any(is_control);
     for (at, bytes, what, remedy) in KNOWN {
         if head.get(at..).is_some_and(|rest| rest.starts_with(bytes)) && is_sure(bytes) {
             return Err(UnsupportedContent { what, remedy });
@@ -105,7 +110,7 @@ pub fn detect_encoding(head: &[u8]) -> Result<FileEncoding, UnsupportedContent> 
     }
 }
 
-fn is_no_letter(byte: &u8) -> bool {
+fn is_control(byte: &u8) -> bool {
     *byte < b' ' && !matches!(byte, b'\t' | b'\n' | b'\r' | 0x0c)
 }
 
@@ -124,7 +129,7 @@ fn zip(head: &[u8]) -> UnsupportedContent {
     UnsupportedContent { what, remedy }
 }
 
-/// Text in UTF-16 has a zero beside each Latin letter, also where no byte order mark says what it is. Text in UTF-8 has none.
+/// UTF-16 has a zero byte in each Latin letter, so it is detected without a byte order mark too. UTF-8 text has none.
 fn by_zeros(head: &[u8]) -> Result<FileEncoding, UnsupportedContent> {
     let zeros_at = |parity| {
         head.iter()
@@ -136,7 +141,7 @@ fn by_zeros(head: &[u8]) -> Result<FileEncoding, UnsupportedContent> {
     let (even, odd) = (zeros_at(0), zeros_at(1));
     let zeros = even + odd;
     let first = head.iter().take_while(|byte| **byte == 0).count();
-    // A program that goes on writing where it was when its log was emptied leaves a gap before the next line.
+    // A program that keeps writing at its old offset after its log was truncated leaves zeros before the next line.
     let is_gap = first == zeros && first < head.len();
     if zeros < ZEROS_MIN || zeros * 32 < head.len() || is_gap {
         return Ok(FileEncoding::Plain);
@@ -145,8 +150,8 @@ fn by_zeros(head: &[u8]) -> Result<FileEncoding, UnsupportedContent> {
         (0, _) if odd * 4 >= head.len() => Ok(FileEncoding::Utf16 { big_endian: false }),
         (_, 0) if even * 4 >= head.len() => Ok(FileEncoding::Utf16 { big_endian: true }),
         _ => Err(UnsupportedContent {
-            what: "no text but binary data",
-            remedy: "write it out as CSV or JSON, in UTF-8",
+            what: "binary data, not text",
+            remedy: "convert it to CSV or JSON, in UTF-8",
         }),
     }
 }
@@ -165,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_text() {
+    fn plain_text_is_detected() {
         for text in [
             "",
             "1",
@@ -189,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn utf_16_is_known_with_and_without_its_mark() {
+    fn utf_16_is_detected_with_and_without_a_byte_order_mark() {
         for big_endian in [false, true] {
             for text in [
                 "\u{feff}\u{4e2d}\u{6587}\n",
@@ -206,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_named() {
+    fn unsupported_content_is_identified() {
         let zip = |names: &str| [b"PK\x03\x04\x14\0\0\0", names.as_bytes()].concat();
         let tar = [&[b'a'; 257][..], b"ustar  "].concat();
         for (head, what) in [

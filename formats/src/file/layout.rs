@@ -1,23 +1,22 @@
-//! What a file's beginning says of its records: where the first one stands, and how the names above it order the columns.
-//! Pure.
+//! What the start of a text file determines: the offset of the first record, and the order of the columns. Pure.
 //!
-//! A reader has one decoder for many files, which may differ. It shows the decoder each file's head when it opens the file,
-//! also when reading goes on in its middle, and hands the [`FileLayout`] back before it decodes bytes of that file. The same
-//! head gives the same layout, however much of the file is shown behind it.
+//! A reader uses one decoder for many files, which may differ. It passes each file's first bytes to the decoder when it opens
+//! the file, even if it resumes in the middle, and sets the [`FileLayout`] before it decodes that file. The layout does not
+//! depend on how many further bytes are passed.
 
 use crate::csv::header::CsvLayout;
 use crate::json::layout::JsonLayout;
 use crate::{Consumed, DecodeWarning};
 use std::sync::Arc;
 
-/// Bytes of a file that may say something of its records: enough for titles and thousands of column names.
+/// The limit on a header: enough for title lines and thousands of column names.
 pub const HEAD_BYTES_MAX: usize = 1 << 20;
 
 /// How the records of one file are read. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct FileLayout {
-    /// A record leans on what stands before it (one JSON array, objects over several lines).
-    pub(crate) is_one_piece: bool,
+    /// Records depend on what precedes them, as in one JSON array or objects over several lines.
+    pub(crate) is_sequential: bool,
     pub(crate) csv: Arc<CsvLayout>,
     pub(crate) json: JsonLayout,
 }
@@ -25,7 +24,7 @@ pub struct FileLayout {
 impl FileLayout {
     /// Whether reading may begin at any record, so that several readers can share the file.
     pub fn is_splittable(&self) -> bool {
-        !self.is_one_piece
+        !self.is_sequential
     }
 }
 
@@ -34,8 +33,8 @@ impl FileLayout {
 pub struct FileHeader {
     /// How to decode the records.
     pub layout: FileLayout,
-    /// What stands before the first record: the column names, and titles, blank lines and comments above them.
+    /// What precedes the first record: the header line, and any title lines, blank lines and comments above it.
     pub before: Consumed,
-    /// What people should know of it.
+    /// Warnings about the header.
     pub warnings: Vec<DecodeWarning>,
 }

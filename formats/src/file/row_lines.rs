@@ -3,12 +3,12 @@
 /// Records in the order of their rows.
 #[derive(Debug, Default)]
 pub struct RowLines {
-    marks: Vec<Mark>,
+    marks: Vec<LineMark>,
 }
 
 /// Holds for the rows from `row` up to the next mark.
 #[derive(Debug, Clone, Copy)]
-struct Mark {
+struct LineMark {
     row: usize,
     line: u64,
     /// Each row has a line of its own. Otherwise all rows are of one record.
@@ -19,7 +19,7 @@ impl RowLines {
     /// The record at `line` has the rows from `row` on, if it has any.
     #[inline]
     pub(crate) fn record(&mut self, row: usize, line: u64) {
-        self.push(Mark {
+        self.push(LineMark {
             row,
             line,
             is_run: false,
@@ -28,7 +28,7 @@ impl RowLines {
 
     /// The rows from `row` on are on consecutive lines.
     pub(crate) fn run(&mut self, row: usize, line: u64) {
-        self.push(Mark {
+        self.push(LineMark {
             row,
             line,
             is_run: true,
@@ -36,7 +36,7 @@ impl RowLines {
     }
 
     #[inline]
-    fn push(&mut self, mark: Mark) {
+    fn push(&mut self, mark: LineMark) {
         match self.marks.last_mut() {
             Some(last) if last.row == mark.row => *last = mark,
             _ => self.marks.push(mark),

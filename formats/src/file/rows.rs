@@ -1,7 +1,8 @@
-//! The rows of one open Parquet or Avro file in the table's types, with each row that does not fit by itself.
+//! Converts the rows of a Parquet or Avro file to the table's types, and isolates each row that does not fit.
 
-use super::binary::{FileError, RowChunk, RowChunks};
+use super::binary::{RowChunk, RowChunks};
 use crate::conform::conform;
+use crate::error::FileError;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
@@ -51,10 +52,13 @@ impl ConformingReader {
                     self.step_rows = count;
                 }
                 Err(reason) => {
-                    // A type that does not fit is no fault of this row.
+                    // An incompatible type is an error of the file, not of this row.
                     conform(&rows.slice(0, 0), &self.columns)?;
                     let bytes = as_json(&rows).into_bytes();
-                    break RowChunk::Unreadable { reason, bytes };
+                    break RowChunk::Unreadable {
+                        reason: reason.to_string(),
+                        bytes,
+                    };
                 }
             }
         };
@@ -64,7 +68,7 @@ impl ConformingReader {
     }
 }
 
-/// The first row as a JSON object of texts. Bytes are hexadecimal.
+/// The first row as a JSON object of strings. Bytes are hexadecimal.
 fn as_json(rows: &RecordBatch) -> String {
     let options = FormatOptions::new();
     let columns = rows.schema_ref().fields().iter().zip(rows.columns());

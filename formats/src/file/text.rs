@@ -3,7 +3,7 @@
 use super::boundary::BoundaryFinder;
 use super::layout::{FileHeader, FileLayout};
 use super::row_lines::RowLines;
-use crate::builder::batch::Columns;
+use crate::builder::batch::RowBatchBuilder;
 use crate::{DecodeWarning, MetadataError};
 use arrow::array::BooleanArray;
 use arrow::datatypes::{Field, Schema, SchemaRef};
@@ -134,13 +134,13 @@ pub trait TextDecoder: Send {
 
     /// Turns off bulk decoding, so that a test can compare both paths.
     #[cfg(any(test, feature = "fuzzing"))]
-    fn read_singly(&mut self) {}
+    fn disable_bulk_decoding(&mut self) {}
 
     /// The number of buffered rows.
     fn rows(&self) -> usize;
 
     /// The builder of the buffered rows, which the provided methods use.
-    fn builder(&mut self) -> &mut Columns;
+    fn builder(&mut self) -> &mut RowBatchBuilder;
 
     /// The warnings since the last call.
     fn take_warnings(&mut self) -> Vec<DecodeWarning> {

@@ -1,19 +1,20 @@
-//! JSON to batches: fields by name. Pure.
+//! Decodes JSON into batches. Fields are matched to columns by name. Pure.
 //!
-//! A line is a record, an object or an array of some, unless the file begins with one that goes on in the next line: then
-//! the objects are told apart by their braces. Values go straight into the columns, so that decimals and large integers
-//! keep every digit and no tree is built.
+//! Each line is a record: an object or an array of objects. If the file's first object spans lines, records are delimited by
+//! their braces instead. Values are appended directly to the columns, so decimals and large integers keep every digit and no
+//! tree is built.
 
-use super::layout::{JsonLayout, Next, next};
+use super::layout::{JsonItem, JsonLayout, next};
 use super::nested::JsonNested;
-use super::object::{Fields, Trouble, Value, names};
+use super::object::{JsonObjectReader, JsonValue, ObjectError, names};
 use super::options::JsonOptions;
-use super::scanner::{self as scan, Fault};
-use super::value::Scratch;
-use crate::builder::batch::Columns;
-use crate::builder::column::Column;
-use crate::cdc::connect::{self, Encoding, Schemas};
+use super::scanner::{self as scan, JsonSyntaxError};
+use super::value::ValueConverter;
+use crate::builder::batch::RowBatchBuilder;
+use crate::builder::column::ColumnBuilder;
+use crate::cdc::connect::{self, ConnectSchemas, ValueEncoding};
 use crate::cdc::reader::EnvelopeReader;
+use crate::error::DecodeError;
 use crate::file::layout::{FileHeader, FileLayout, HEAD_BYTES_MAX};
 use crate::message::DecodeMessage;
 use crate::{BadRecord, Consumed, ParseFailure, TextDecoder};
@@ -28,19 +29,19 @@ const NAMES_MAX: usize = 12;
 /// Fills batches from JSON.
 pub struct JsonDecoder {
     options: JsonOptions,
-    pub(crate) columns: Columns,
+    pub(crate) columns: RowBatchBuilder,
     /// One for each column that is nested.
     nested: Vec<Option<JsonNested>>,
-    fields: Fields,
+    fields: JsonObjectReader,
     layout: JsonLayout,
     /// Number of the current row, and of the last one that had each column.
     row: u64,
     found_in: Vec<u64>,
-    scratch: Scratch,
+    converter: ValueConverter,
     /// Objects are changes, with the rows within them.
     envelopes: Option<Box<EnvelopeReader>>,
     /// For rows in Kafka Connect's envelope; `None` if the table cannot have any.
-    connect_schemas: Option<Box<Schemas>>,
+    connect_schemas: Option<Box<ConnectSchemas>>,
     /// How often a column that is read had no field.
     pub(crate) missing_fields: u64,
 }
@@ -53,24 +54,26 @@ impl JsonDecoder {
             .as_ref()
             .map_or(&[][..], |changes| &changes.metadata);
         let by_name = fields
-            .filter(|(index, _)| metadata.iter().all(|(place, _)| place != index))
+            .filter(|(index, _)| metadata.iter().all(|(position, _)| position != index))
             .map(|(index, field)| (field.name().clone(), index))
             .collect();
-        let mut columns = Columns::new(schema, unread, options.ignore_errors);
+        let mut columns = RowBatchBuilder::new(schema, unread, options.ignore_errors);
         let changes = options.changes.as_ref();
-        let encoding = changes.map_or(Encoding::Plain, |changes| changes.envelope.dialect.encoding());
+        let encoding = changes.map_or(ValueEncoding::Plain, |changes| {
+            changes.envelope.dialect.encoding()
+        });
         connect::set_default(&mut columns.columns, encoding, options.decimals);
         Self {
             columns,
             connect_schemas: changes
                 .is_none()
-                .then(|| Box::new(Schemas::new(schema.fields().clone(), false))),
+                .then(|| Box::new(ConnectSchemas::new(schema.fields().clone(), false))),
             missing_fields: 0,
-            scratch: Scratch::new(options.separator(), schema.fields().len()),
+            converter: ValueConverter::new(options.leniency(), schema.fields().len()),
             nested: JsonNested::of_fields(schema.fields(), &options),
             envelopes: changes.map(|changes| Box::new(EnvelopeReader::new(changes.clone(), schema, unread))),
             options,
-            fields: Fields::new(by_name),
+            fields: JsonObjectReader::new(by_name),
             layout: JsonLayout::default(),
             row: 0,
             found_in: vec![0; schema.fields().len()],
@@ -79,16 +82,16 @@ impl JsonDecoder {
 
     /// Drops what the current record has added to the first `rows` rows.
     #[cold]
-    fn bad_record(&mut self, rows: usize, reason: String, record: BadRecord) -> ParseFailure {
+    fn bad_record(&mut self, rows: usize, reason: DecodeError, record: BadRecord) -> ParseFailure {
         self.columns.truncate(rows);
         ParseFailure {
             line: self.columns.line,
-            reason,
+            reason: reason.to_string(),
             record: Some(record),
         }
     }
 
-    fn line(&mut self, line: &[u8]) -> Result<(), String> {
+    fn line(&mut self, line: &[u8]) -> Result<(), DecodeError> {
         let mut at = scan::blanks(line, 0);
         if line.get(at) == Some(&b'{') {
             at = scan::blanks(line, self.take_row(line, at)?);
@@ -100,22 +103,22 @@ impl JsonDecoder {
         }
     }
 
-    /// More objects, an array of some, a comma, or what is no JSON. Flink takes an array's objects, and passes over what
-    /// follows an object; here further objects are rows, too, and people are told of the rest.
+    /// Handles more objects, an array of objects, a comma, or invalid JSON. Flink reads an array's objects and ignores what
+    /// follows an object. Here further objects are rows too, and any other text causes a warning.
     #[cold]
-    fn rest_of_line(&mut self, line: &[u8], mut at: usize) -> Result<(), String> {
+    fn rest_of_line(&mut self, line: &[u8], mut at: usize) -> Result<(), DecodeError> {
         let (mut in_array, mut has_row) = (false, at > 0 && line[..at].contains(&b'}'));
         while at < line.len() {
             match next(&line[at..], in_array) {
-                Ok(Next::Nothing { total }) => at += total,
-                Ok(Next::Object {
+                Ok(JsonItem::Nothing { total }) => at += total,
+                Ok(JsonItem::Object {
                     begin,
                     end,
                     total,
-                    goes_on,
+                    array_continues,
                 }) => {
                     self.take_row(&line[..at + end], at + begin)?;
-                    (in_array, has_row, at) = (goes_on, true, at + total);
+                    (in_array, has_row, at) = (array_continues, true, at + total);
                 }
                 Err(fault) => {
                     let is_blank = |byte: &&u8| !matches!(byte, b' ' | b'\t' | b'\r' | b',');
@@ -124,10 +127,10 @@ impl JsonDecoder {
                     if has_row && !in_array && !is_object {
                         let example = || format!("'{}'", shown(rest));
                         self.columns
-                            .warning("texts behind an object that were passed over", example);
+                            .warning("lines with ignored text after a JSON object", example);
                         return Ok(());
                     }
-                    let fault = Fault {
+                    let fault = JsonSyntaxError {
                         at: at + fault.at,
                         ..fault
                     };
@@ -157,8 +160,8 @@ impl JsonDecoder {
             let rest = &input[done.bytes..];
             let line = first_line + done.lines;
             let total = match next(rest, self.layout == JsonLayout::Array) {
-                Ok(Next::Nothing { total }) => total,
-                Ok(Next::Object {
+                Ok(JsonItem::Nothing { total }) => total,
+                Ok(JsonItem::Object {
                     begin, end, total, ..
                 }) => {
                     self.columns.start_record(line + lines_in(&rest[..begin]));
@@ -188,14 +191,14 @@ impl JsonDecoder {
                 // Errors cannot be ignored here: where the next object begins is not known.
                 Err(fault) => {
                     let line_begin = memrchr(b'\n', &rest[..fault.at]).map_or(0, |at| at + 1);
-                    let in_line = Fault {
+                    let in_line = JsonSyntaxError {
                         at: fault.at - line_begin,
                         ..fault
                     };
                     let line_end = memchr(b'\n', &rest[fault.at..]).map_or(rest.len(), |at| fault.at + at);
                     return Err(ParseFailure {
                         line: line + lines_in(&rest[..fault.at]),
-                        reason: malformed(&rest[line_begin..line_end], in_line),
+                        reason: malformed(&rest[line_begin..line_end], in_line).to_string(),
                         record: None,
                     });
                 }
@@ -206,9 +209,9 @@ impl JsonDecoder {
         Ok(done)
     }
 
-    /// Takes the object at `at` as a row, or leaves it out if errors are ignored. Returns the place where more may stand.
+    /// Appends the object at `at` as a row, or skips it if errors are ignored. Returns the offset at which to continue.
     #[inline]
-    fn take_row(&mut self, json: &[u8], at: usize) -> Result<usize, String> {
+    fn take_row(&mut self, json: &[u8], at: usize) -> Result<usize, DecodeError> {
         if self.envelopes.is_some() {
             return self.take_change(json, at);
         }
@@ -217,20 +220,20 @@ impl JsonDecoder {
                 self.columns.end_row();
                 Ok(end)
             }
-            Err(trouble) => self.leave_out(json, at, trouble),
+            Err(failure) => self.skip_record(json, at, failure),
         }
     }
 
     /// As [`Self::take_row`] for an envelope. All its rows count or none: half an update would lose a row.
     #[inline(never)]
-    fn take_change(&mut self, json: &[u8], at: usize) -> Result<usize, String> {
+    fn take_change(&mut self, json: &[u8], at: usize) -> Result<usize, DecodeError> {
         let Some(mut envelopes) = self.envelopes.take() else {
             return Ok(json.len());
         };
         let rows = self.columns.rows();
         let read = envelopes.read(json, at, self);
         self.envelopes = Some(envelopes);
-        read.or_else(|trouble| {
+        read.or_else(|failure| {
             self.columns.truncate(rows);
             let name = self
                 .options
@@ -238,34 +241,41 @@ impl JsonDecoder {
                 .as_ref()
                 .map_or("json", |changes| changes.envelope.name);
             // Advice names the option as `json` has it.
-            let advised = |reason: String| reason.replace("'json.", &format!("'{name}."));
-            self.leave_out(json, at, trouble).map_err(advised)
+            let advised = |error: DecodeError| {
+                let message = error.to_string().replace("'json.", &format!("'{name}."));
+                error.explained(message)
+            };
+            self.skip_record(json, at, failure).map_err(advised)
         })
     }
 
     /// The next row has got its value of a column from outside of its object.
-    pub(crate) fn has_beside(&mut self, index: usize) {
+    pub(crate) fn mark_filled(&mut self, index: usize) {
         self.found_in[index] = self.row + 1;
     }
 
     /// Gives the next row such a value.
-    pub(crate) fn put_beside(&mut self, index: usize, value: Value<'_>) -> Result<(), String> {
-        self.has_beside(index);
-        let scratch = &mut self.scratch;
+    pub(crate) fn put_from_envelope(
+        &mut self,
+        index: usize,
+        value: JsonValue<'_>,
+    ) -> Result<(), DecodeError> {
+        self.mark_filled(index);
+        let converter = &mut self.converter;
         if let Some(nested) = &mut self.nested[index] {
-            return self
-                .columns
-                .fill_nested(index, |column, damage| nested.put(column, value, scratch, damage));
+            return self.columns.fill_nested(index, |column, ignored| {
+                nested.put(column, value, converter, ignored)
+            });
         }
-        let result = scratch.put(&mut self.columns.columns[index], value);
-        self.columns.settle(index, result)
+        let result = converter.put(&mut self.columns.columns[index], value);
+        self.columns.handle_error(index, result)
     }
 
     #[cold]
-    fn leave_out(&mut self, json: &[u8], at: usize, trouble: Trouble) -> Result<usize, String> {
-        let (reason, end) = match trouble {
-            Trouble::Refused(reason) => (reason, scan::value(json, at).unwrap_or(json.len())),
-            Trouble::Malformed(fault) => (malformed(json, fault), json.len()),
+    fn skip_record(&mut self, json: &[u8], at: usize, failure: ObjectError) -> Result<usize, DecodeError> {
+        let (reason, end) = match failure {
+            ObjectError::Rejected(reason) => (reason, scan::value(json, at).unwrap_or(json.len())),
+            ObjectError::Malformed(fault) => (malformed(json, fault), json.len()),
         };
         if !self.options.ignore_errors {
             return Err(reason);
@@ -274,12 +284,12 @@ impl JsonDecoder {
         Ok(end)
     }
 
-    /// Appends the values of the object at `at`, and returns the place behind it.
+    /// Appends the values of the object at `at`, and returns the offset after it.
     #[inline(always)]
-    pub(crate) fn fill(&mut self, json: &[u8], at: usize) -> Result<usize, Trouble> {
+    pub(crate) fn fill(&mut self, json: &[u8], at: usize) -> Result<usize, ObjectError> {
         self.row += 1;
         let (row, mut found) = (self.row, 0);
-        let (columns, found_in, scratch) = (&mut self.columns, &mut self.found_in, &mut self.scratch);
+        let (columns, found_in, converter) = (&mut self.columns, &mut self.found_in, &mut self.converter);
         let nested = &mut self.nested;
         let end = self.fields.object(json, at, |index, value| {
             // Of a field given twice the first counts, as in Flink.
@@ -288,26 +298,29 @@ impl JsonDecoder {
             }
             found += 1;
             let column = &mut columns.columns[index];
-            if column.unread || scratch.put_usual(&mut column.values, index, value) {
+            if column.unread || converter.put_common(&mut column.values, index, value) {
                 return Ok(());
             }
             if let Some(nested) = &mut nested[index] {
-                return columns
-                    .fill_nested(index, |column, damage| nested.put(column, value, scratch, damage));
+                return columns.fill_nested(index, |column, ignored| {
+                    nested.put(column, value, converter, ignored)
+                });
             }
-            let result = scratch.put(column, value);
-            columns.settle(index, result)
+            let result = converter.put(column, value);
+            columns.handle_error(index, result)
         })?;
         if found < self.found_in.len() {
             if found == 0 && self.fill_from_payload(&json[at..end])? {
                 return Ok(end);
             }
-            self.fill_missing(json, at, found).map_err(Trouble::Refused)?;
+            self.fill_missing(json, at, found)
+                .map_err(ObjectError::Rejected)?;
         }
-        if std::mem::take(&mut self.scratch.halves) > 0 {
-            let example = || "a text has '\\ud800' to '\\udfff' alone, which is no character".to_owned();
+        if std::mem::take(&mut self.converter.lone_surrogates) > 0 {
+            let example =
+                || "a string has an escape from '\\ud800' to '\\udfff' that is not part of a pair".to_owned();
             self.columns
-                .warning("rows with half a character, which is '?' now", example);
+                .warning("rows with an unpaired surrogate, replaced by '?'", example);
         }
         Ok(end)
     }
@@ -315,7 +328,7 @@ impl JsonDecoder {
     /// Appends the values of `payload`, if `object` is Kafka Connect's envelope. A table with a column `schema` or `payload`
     /// reads the envelope itself, and does not get here.
     #[inline(never)]
-    fn fill_from_payload(&mut self, object: &[u8]) -> Result<bool, Trouble> {
+    fn fill_from_payload(&mut self, object: &[u8]) -> Result<bool, ObjectError> {
         let Some(wrapped) = connect::unwrap(object) else {
             return Ok(false);
         };
@@ -326,7 +339,7 @@ impl JsonDecoder {
             .schema
             .map_or(Ok(()), |schema| schemas.apply(schema, &mut self.columns.columns));
         let filled = applied
-            .map_err(Trouble::Refused)
+            .map_err(ObjectError::Rejected)
             .and_then(|()| self.fill(wrapped.payload, 0));
         self.connect_schemas = Some(schemas);
         connect::reset(&mut self.columns.columns);
@@ -336,8 +349,8 @@ impl JsonDecoder {
     }
 
     /// Columns that the object at `at` has no field for.
-    fn fill_missing(&mut self, json: &[u8], at: usize, found: usize) -> Result<(), String> {
-        let is_read = |column: &Column| !column.unread;
+    fn fill_missing(&mut self, json: &[u8], at: usize, found: usize) -> Result<(), DecodeError> {
+        let is_read = |column: &ColumnBuilder| !column.unread;
         for index in 0..self.found_in.len() {
             let column = &mut self.columns.columns[index];
             if self.found_in[index] == self.row || column.unread {
@@ -345,24 +358,24 @@ impl JsonDecoder {
             }
             self.missing_fields += 1;
             if self.options.fail_on_missing {
-                let reason = format!("field '{}' is missing", column.name);
-                return Err(reason + &present(&self.fields, json, at));
+                let reason = DecodeError::MissingValue(format!("field '{}' is missing", column.name));
+                return Err(reason.with_advice(present(&self.fields, json, at)));
             }
             let result = column.null();
-            let result = result.map_err(|reason| reason + &present(&self.fields, json, at));
-            self.columns.settle(index, result)?;
-            if found > 0 && self.fields.like.contains(&index) {
+            let result = result.map_err(|reason| reason.with_advice(present(&self.fields, json, at)));
+            self.columns.handle_error(index, result)?;
+            if found > 0 && self.fields.similar_names.contains(&index) {
                 self.columns.warning(OTHER_SPELLING, || {
                     let name = self.fields.columns()[index];
-                    format!("column '{name}' is NULL{}", present(&self.fields, json, at))
+                    format!("column '{name}' is NULL; {}", present(&self.fields, json, at))
                 });
             }
         }
         if found == 0 && self.columns.columns.iter().any(is_read) {
             self.columns
-                .warning("rows in which no field has the name of a column", || {
+                .warning("rows in which no field name matches a column", || {
                     let columns = list(&self.fields.columns());
-                    format!("the columns are {columns}{}", present(&self.fields, json, at))
+                    format!("the columns are {columns}; {}", present(&self.fields, json, at))
                 });
         }
         Ok(())
@@ -417,7 +430,7 @@ impl TextDecoder for JsonDecoder {
             return Ok(None);
         };
         let layout = FileLayout {
-            is_one_piece: json != JsonLayout::Lines || self.envelopes.is_some(),
+            is_sequential: json != JsonLayout::Lines || self.envelopes.is_some(),
             json,
             ..FileLayout::default()
         };
@@ -437,15 +450,15 @@ impl TextDecoder for JsonDecoder {
     }
 
     #[inline]
-    fn builder(&mut self) -> &mut Columns {
+    fn builder(&mut self) -> &mut RowBatchBuilder {
         &mut self.columns
     }
 }
 
 impl DecodeMessage for JsonDecoder {
-    /// Takes a message, in which line ends are blanks.
+    /// Line breaks in a message are white space.
     #[inline]
-    fn decode_message(&mut self, message: &[u8]) -> Result<(), String> {
+    fn decode_message(&mut self, message: &[u8]) -> Result<(), DecodeError> {
         self.line(message.strip_prefix(b"\xef\xbb\xbf").unwrap_or(message))
     }
 
@@ -455,30 +468,30 @@ impl DecodeMessage for JsonDecoder {
     }
 
     #[inline]
-    fn builder(&mut self) -> &mut Columns {
+    fn builder(&mut self) -> &mut RowBatchBuilder {
         &mut self.columns
     }
 }
 
 /// Which fields the object at `at` has, as the end of a sentence, and what reads them.
 #[cold]
-fn present(fields: &Fields, json: &[u8], at: usize) -> String {
+fn present(fields: &JsonObjectReader, json: &[u8], at: usize) -> String {
     let (names, rows) = names(json, at);
     if names.is_empty() {
-        return "; the object is empty".to_owned();
+        return "the object is empty".to_owned();
     }
     let hint = match rows {
-        _ if !fields.like.is_empty() => {
-            ". Names count to the letter: give the columns the fields' names".to_owned()
+        _ if !fields.similar_names.is_empty() => {
+            ". Names must match exactly: give the columns the fields' names".to_owned()
         }
-        Some(name) => format!(". The rows seem to be in '{name}': jq '.[\"{name}\"]' FILE writes them alone"),
+        Some(name) => format!(". The rows seem to be in '{name}': jq '.[\"{name}\"]' FILE extracts them"),
         None => String::new(),
     };
-    format!("; the object has {}{hint}", list(&names))
+    format!("the object has {}{hint}", list(&names))
 }
 
 const OTHER_SPELLING: &str =
-    "fields not read since their names differ from a column's in letter case, '_' or '-'";
+    "fields ignored because their names differ from a column's in letter case, '_' or '-'";
 
 fn list<S: AsRef<str>>(names: &[S]) -> String {
     let shown: Vec<String> = names
@@ -495,17 +508,20 @@ fn shown(text: &[u8]) -> String {
     text.trim().chars().take(SHOWN_CHARS_MAX).collect()
 }
 
-/// The error for a line that is no JSON.
+/// The error for a line that is not valid JSON.
 #[cold]
-fn malformed(line: &[u8], fault: Fault) -> String {
+fn malformed(line: &[u8], fault: JsonSyntaxError) -> DecodeError {
     let why = fault.why;
     if fault.at >= line.len() {
         let tail = line.len().saturating_sub(SHOWN_CHARS_MAX);
-        return format!("no JSON object: {why}; it ends with '{}'", shown(&line[tail..]));
+        return DecodeError::Malformed(format!(
+            "invalid JSON: {why}; it ends with '{}'",
+            shown(&line[tail..])
+        ));
     }
     let character = String::from_utf8_lossy(&line[..fault.at]).chars().count() + 1;
-    format!(
-        "no JSON object: {why}, at character {character}: '{}'",
+    DecodeError::Malformed(format!(
+        "invalid JSON: {why}, at character {character}: '{}'",
         shown(&line[fault.at..])
-    )
+    ))
 }

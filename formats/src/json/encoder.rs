@@ -1,8 +1,8 @@
-//! Batches to JSON objects. Pure.
+//! Encodes rows as JSON objects. Pure.
 
 use super::options::JsonOptions;
-use crate::cdc::envelope::{Body, Envelope};
-use crate::print::{Inner, Kind, TextColumn, TextStyle};
+use crate::cdc::envelope::{Envelope, EnvelopeBody};
+use crate::print::{JsonQuoting, NestedColumns, TextColumn, TextStyle};
 use arrow::datatypes::{FieldRef, Schema};
 
 /// Writes JSON objects.
@@ -41,28 +41,34 @@ impl JsonEncoder {
         });
     }
 
-    /// The same within an envelope that says whether the row comes or goes, if the format has one.
+    /// The same within the envelope of an insert or a delete, if the format has one.
     #[inline]
-    pub(crate) fn change(&self, out: &mut Vec<u8>, columns: &[TextColumn<'_>], row: usize, adds: bool) {
+    pub(crate) fn change(
+        &self,
+        out: &mut Vec<u8>,
+        columns: &[TextColumn<'_>],
+        row: usize,
+        accumulates: bool,
+    ) {
         let Some(envelope) = self.envelope else {
             return self.row(out, columns, row);
         };
-        let (before, behind) = match (envelope.body, adds, self.ignore_nulls) {
-            (Body::Data, ..) => (r#"{"data":"#, ""),
-            (Body::DataArrays, ..) => (r#"{"data":["#, "]"),
-            (Body::BeforeAndAfter, true, false) => (r#"{"before":null,"after":"#, ""),
-            (Body::BeforeAndAfter, true, true) => (r#"{"after":"#, ""),
-            (Body::BeforeAndAfter, false, false) => (r#"{"before":"#, r#","after":null"#),
-            (Body::BeforeAndAfter, false, true) => (r#"{"before":"#, ""),
+        let (before, following) = match (envelope.body, accumulates, self.ignore_nulls) {
+            (EnvelopeBody::Data, ..) => (r#"{"data":"#, ""),
+            (EnvelopeBody::DataArrays, ..) => (r#"{"data":["#, "]"),
+            (EnvelopeBody::BeforeAndAfter, true, false) => (r#"{"before":null,"after":"#, ""),
+            (EnvelopeBody::BeforeAndAfter, true, true) => (r#"{"after":"#, ""),
+            (EnvelopeBody::BeforeAndAfter, false, false) => (r#"{"before":"#, r#","after":null"#),
+            (EnvelopeBody::BeforeAndAfter, false, true) => (r#"{"before":"#, ""),
         };
         out.extend_from_slice(before.as_bytes());
         self.row(out, columns, row);
         for text in [
-            behind,
+            following,
             r#",""#,
             envelope.action_field,
             r#"":""#,
-            envelope.word(adds),
+            envelope.op_code(accumulates),
             r#""}"#,
         ] {
             out.extend_from_slice(text.as_bytes());
@@ -101,7 +107,7 @@ impl JsonEncoder {
             return self.nested(out, inner, row);
         }
         let style = self.style;
-        if column.kind(row) == Kind::Bare {
+        if column.kind(row) == JsonQuoting::Bare {
             return column.write(out, row, style);
         }
         out.push(b'"');
@@ -110,24 +116,24 @@ impl JsonEncoder {
     }
 
     #[inline(never)]
-    fn nested(&self, out: &mut Vec<u8>, inner: &Inner<'_>, row: usize) {
+    fn nested(&self, out: &mut Vec<u8>, inner: &NestedColumns<'_>, row: usize) {
         match inner {
-            Inner::Row(fields, columns) => self.object(out, columns, row, |out, index| {
+            NestedColumns::Row(fields, columns) => self.object(out, columns, row, |out, index| {
                 write_string(out, fields[index].name());
                 out.push(b':');
             }),
-            Inner::Array(_, elements) => {
+            NestedColumns::Array(_, elements) => {
                 out.push(b'[');
-                for element in inner.places(row) {
+                for element in inner.positions(row) {
                     self.value(out, elements, element);
                     out.push(b',');
                 }
                 close(out, b']');
             }
-            Inner::Map(_, keys, values) => {
+            NestedColumns::Map(_, keys, values) => {
                 out.push(b'{');
-                for entry in inner.places(row) {
-                    let quote: &[u8] = if keys.kind(entry) == Kind::Bare {
+                for entry in inner.positions(row) {
+                    let quote: &[u8] = if keys.kind(entry) == JsonQuoting::Bare {
                         b"\""
                     } else {
                         b""

@@ -1,9 +1,9 @@
-//! How a file's objects follow each other: one a line, over several lines, or in one array. Pure.
+//! How a file's JSON objects are arranged: one per line, over several lines, or in one array. Pure.
 
-use super::scanner::{Fault, blanks, value};
+use super::scanner::{JsonSyntaxError, blanks, value};
 use memchr::memchr;
 
-/// How the objects of one file stand in it.
+/// How the objects of one file are arranged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum JsonLayout {
     /// A line is a record: an object, or an array of some.
@@ -37,22 +37,22 @@ impl JsonLayout {
 
 /// What comes next in a text in which line ends mean nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum JsonItem {
     /// An object from `begin` to `end`. `total` bytes are done with it, the end of its array included if it is the last.
     Object {
         begin: usize,
         end: usize,
         total: usize,
         /// More of its array follows.
-        goes_on: bool,
+        array_continues: bool,
     },
-    /// Nothing but what stands between objects.
+    /// Only white space and array punctuation.
     Nothing { total: usize },
 }
 
 /// The next object. `in_array`: what begins with a comma is the rest of an array, which must have an end. A fault at the
 /// text's end may vanish when more of it is seen.
-pub(crate) fn next(json: &[u8], in_array: bool) -> Result<Next, Fault> {
+pub(crate) fn next(json: &[u8], in_array: bool) -> Result<JsonItem, JsonSyntaxError> {
     let mut at = blanks(json, 0);
     let mut is_open = false;
     if json.get(at) == Some(&b',') {
@@ -61,31 +61,31 @@ pub(crate) fn next(json: &[u8], in_array: bool) -> Result<Next, Fault> {
     if json.get(at) == Some(&b'[') && !is_open {
         (at, is_open) = (blanks(json, at + 1), true);
     }
-    let fault = |at: usize, why| Err(Fault { at, why });
+    let fault = |at: usize, why| Err(JsonSyntaxError { at, why });
     match json.get(at) {
         Some(b'{') => {}
         Some(b']') if is_open => {
             let total = blanks(json, at + 1);
-            return Ok(Next::Nothing { total });
+            return Ok(JsonItem::Nothing { total });
         }
-        Some(_) => return fault(at, "an object should stand here"),
-        None if is_open => return fault(at, "the array has no end"),
-        None => return Ok(Next::Nothing { total: at }),
+        Some(_) => return fault(at, "expected an object"),
+        None if is_open => return fault(at, "the array is not closed"),
+        None => return Ok(JsonItem::Nothing { total: at }),
     }
     let end = value(json, at)?;
-    let behind = blanks(json, end);
-    let (total, goes_on) = match json.get(behind) {
-        _ if !is_open => (behind, false),
-        // It stays, and says that the array goes on.
-        Some(b',') => (behind, true),
-        Some(b']') => (blanks(json, behind + 1), false),
-        Some(_) => return fault(behind, "a comma or ']' should stand here"),
-        None => return fault(behind, "the array has no end"),
+    let following = blanks(json, end);
+    let (total, array_continues) = match json.get(following) {
+        _ if !is_open => (following, false),
+        // The comma is not consumed: it shows the next call that the array continues.
+        Some(b',') => (following, true),
+        Some(b']') => (blanks(json, following + 1), false),
+        Some(_) => return fault(following, "expected a comma or ']'"),
+        None => return fault(following, "the array is not closed"),
     };
-    Ok(Next::Object {
+    Ok(JsonItem::Object {
         begin: at,
         end,
         total,
-        goes_on,
+        array_continues,
     })
 }

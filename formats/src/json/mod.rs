@@ -117,7 +117,7 @@ impl TextCodec for JsonOptions {
         {
             return Err(options.invalid(
                 "debezium-json.schema-include",
-                "is for reading: no schema is written",
+                "is not supported for sinks, which write no schema",
             ));
         }
         Ok(())

@@ -1,12 +1,13 @@
-//! JSON objects and arrays into `ROW`, `MAP` and `ARRAY` columns. Pure.
+//! Decodes JSON objects and arrays into `ROW`, `MAP` and `ARRAY` columns. Pure.
 
-use super::object::{Fields, Trouble, Value, members};
+use super::object::{JsonObjectReader, JsonValue, ObjectError, members};
 use super::options::JsonOptions;
-use super::value::Scratch;
-use crate::builder::column::{Column, Values};
-use crate::builder::nested::{Damage, Nested, inner_fields};
+use super::value::ValueConverter;
+use crate::builder::column::{ColumnBuilder, ColumnValues};
+use crate::builder::nested::{IgnoredErrors, Nested, inner_fields};
+use crate::error::DecodeError;
 use arrow::datatypes::{DataType, FieldRef};
-use holdfast_dataflow::text::time::Separator;
+use holdfast_dataflow::text::Leniency;
 use std::collections::HashMap;
 
 /// Entries of a map whose keys are compared each with each; more are hashed.
@@ -15,7 +16,7 @@ const COMPARED_MAX: usize = 16;
 /// Reads the values of one nested column.
 pub(crate) struct JsonNested {
     /// The names of a row's fields.
-    fields: Fields,
+    fields: JsonObjectReader,
     fail_on_missing: bool,
     inner: InnerReaders,
 }
@@ -23,7 +24,7 @@ pub(crate) struct JsonNested {
 struct InnerReaders {
     /// One for each inner column that is nested itself.
     nested: Vec<Option<JsonNested>>,
-    scratch: Scratch,
+    converter: ValueConverter,
 }
 
 impl InnerReaders {
@@ -31,18 +32,18 @@ impl InnerReaders {
         &mut self,
         nested: &mut Nested,
         index: usize,
-        value: Value<'_>,
-        damage: &mut Damage,
-    ) -> Result<(), String> {
+        value: JsonValue<'_>,
+        ignored: &mut IgnoredErrors,
+    ) -> Result<(), DecodeError> {
         let column = &mut nested.columns[index];
-        if self.scratch.put_usual(&mut column.values, index, value) {
+        if self.converter.put_common(&mut column.values, index, value) {
             return Ok(());
         }
         let result = match &mut self.nested[index] {
-            Some(reader) => reader.put(column, value, &mut self.scratch, damage),
-            None => self.scratch.put(column, value),
+            Some(reader) => reader.put(column, value, &mut self.converter, ignored),
+            None => self.converter.put(column, value),
         };
-        damage.settle(column, result)
+        ignored.handle_error(column, result)
     }
 }
 
@@ -52,11 +53,13 @@ impl JsonNested {
         let reader = |field: &FieldRef| {
             let inner = inner_fields(field.data_type());
             (!inner.is_empty()).then(|| Self {
-                fields: Fields::new(inner.iter().map(|field| field.name().clone()).zip(0..).collect()),
+                fields: JsonObjectReader::new(
+                    inner.iter().map(|field| field.name().clone()).zip(0..).collect(),
+                ),
                 fail_on_missing: options.fail_on_missing,
                 inner: InnerReaders {
                     nested: Self::of_fields(inner, options),
-                    scratch: Scratch::new(options.separator(), inner.len()),
+                    converter: ValueConverter::new(options.leniency(), inner.len()),
                 },
             })
         };
@@ -66,45 +69,53 @@ impl JsonNested {
     /// Appends a value. `outer` belongs to the object or array that holds it.
     pub(crate) fn put(
         &mut self,
-        column: &mut Column,
-        value: Value<'_>,
-        outer: &mut Scratch,
-        damage: &mut Damage,
-    ) -> Result<(), String> {
-        let (Value::Nested(json), Values::Nested(nested)) = (value, &mut column.values) else {
+        column: &mut ColumnBuilder,
+        value: JsonValue<'_>,
+        outer: &mut ValueConverter,
+        ignored: &mut IgnoredErrors,
+    ) -> Result<(), DecodeError> {
+        let (JsonValue::Nested(json), ColumnValues::Nested(nested)) = (value, &mut column.values) else {
             return outer.put(column, value);
         };
         match (&nested.data_type, json[0]) {
-            (DataType::Struct(_), b'{') => self.row(nested, json, damage)?,
-            (DataType::Map(..), b'{') => self.map(nested, json, damage)?,
+            (DataType::Struct(_), b'{') => self.row(nested, json, ignored)?,
+            (DataType::Map(..), b'{') => self.map(nested, json, ignored)?,
             (DataType::List(_), b'[') => {
                 for (_, element) in members(json) {
-                    self.inner.put(nested, 0, element, damage)?;
+                    self.inner.put(nested, 0, element, ignored)?;
                 }
             }
-            _ => return Err(column.refuse(json)),
+            _ => return Err(column.invalid_value(json)),
         }
         nested.end_value();
-        outer.halves += std::mem::take(&mut self.inner.scratch.halves);
+        outer.lone_surrogates += std::mem::take(&mut self.inner.converter.lone_surrogates);
         Ok(())
     }
 
-    fn row(&mut self, nested: &mut Nested, json: &[u8], damage: &mut Damage) -> Result<(), String> {
+    fn row(
+        &mut self,
+        nested: &mut Nested,
+        json: &[u8],
+        ignored: &mut IgnoredErrors,
+    ) -> Result<(), DecodeError> {
         let before = nested.len();
         let walked = self.fields.object(json, 0, |index, value| {
             // Of a field given twice the first counts, as at the top.
             match nested.columns[index].len() > before {
                 true => Ok(()),
-                false => self.inner.put(nested, index, value, damage),
+                false => self.inner.put(nested, index, value, ignored),
             }
         });
-        walked.map_err(|trouble| match trouble {
-            Trouble::Refused(reason) => reason,
-            Trouble::Malformed(fault) => fault.why.to_owned(),
+        walked.map_err(|failure| match failure {
+            ObjectError::Rejected(reason) => reason,
+            ObjectError::Malformed(fault) => DecodeError::Malformed(fault.why.to_owned()),
         })?;
         for missing in nested.columns.iter_mut().filter(|column| column.len() == before) {
             if self.fail_on_missing {
-                return Err(format!("field '{}' is missing", missing.name));
+                return Err(DecodeError::MissingValue(format!(
+                    "field '{}' is missing",
+                    missing.name
+                )));
             }
             missing.null()?;
         }
@@ -112,18 +123,23 @@ impl JsonNested {
     }
 
     /// Of a key given twice the last counts, as in Flink.
-    fn map(&mut self, nested: &mut Nested, json: &[u8], damage: &mut Damage) -> Result<(), String> {
+    fn map(
+        &mut self,
+        nested: &mut Nested,
+        json: &[u8],
+        ignored: &mut IgnoredErrors,
+    ) -> Result<(), DecodeError> {
         let entries: Vec<_> = members(json).collect();
-        let last_places: Option<HashMap<_, usize>> =
+        let last_positions: Option<HashMap<_, usize>> =
             (entries.len() > COMPARED_MAX).then(|| entries.iter().map(|(key, _)| key).zip(0..).collect());
-        for (place, (key, value)) in entries.iter().enumerate() {
-            let is_last = match &last_places {
-                Some(last_places) => last_places.get(key) == Some(&place),
-                None => entries[place + 1..].iter().all(|(later, _)| later != key),
+        for (position, (key, value)) in entries.iter().enumerate() {
+            let is_last = match &last_positions {
+                Some(last_positions) => last_positions.get(key) == Some(&position),
+                None => entries[position + 1..].iter().all(|(later, _)| later != key),
             };
             if is_last {
-                nested.columns[0].text(key, Separator::Any)?;
-                self.inner.put(nested, 1, *value, damage)?;
+                nested.columns[0].text(key, Leniency::Csv)?;
+                self.inner.put(nested, 1, *value, ignored)?;
             }
         }
         Ok(())

@@ -1,15 +1,16 @@
-//! Walks over an object and hands out the values of the fields that a table has. Pure.
+//! Reads a JSON object, and passes on the values of the fields that a table has. Pure.
 //!
-//! Rows of one file mostly have the same fields in the same order, written the same way. So the walker remembers what stood
-//! between two values (`,"price": `) and what stood there next, and compares before it reads: a row like the last one costs
-//! one comparison a field.
+//! Rows of one file mostly have the same fields in the same order and spelling. The reader therefore caches the bytes between
+//! two values (`,"price": `) and the entry that followed them. It compares before it parses, so a row like the previous one
+//! costs one comparison per field.
 
-use super::scanner::{self as scan, Fault, Number};
+use super::scanner::{self as scan, JsonSyntaxError, NumberToken};
+use crate::error::DecodeError;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 
 /// Field names that are remembered; objects that have data for names are read without.
-const KNOWN_MAX: usize = 1024;
+const CACHED_FIELDS_MAX: usize = 1024;
 /// The longest name, with all around it, that is remembered.
 const GAP_BYTES_MAX: usize = 512;
 /// Fields of the last rows that may be missing in a row before its next field is looked up.
@@ -17,9 +18,9 @@ const SKIPPED_MAX: usize = 4;
 
 /// A field's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Value<'a> {
+pub(crate) enum JsonValue<'a> {
     Null,
-    /// What stands between the quotes.
+    /// The bytes between the quotes.
     Text(&'a [u8]),
     /// The same with escape sequences in it.
     Escaped(&'a [u8]),
@@ -32,65 +33,65 @@ pub(crate) enum Value<'a> {
 }
 
 /// Why an object was not taken.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Trouble {
-    /// It is no JSON.
-    Malformed(Fault),
-    /// Whoever takes the values refused one.
-    Refused(String),
+#[derive(Debug)]
+pub(crate) enum ObjectError {
+    /// It is not valid JSON.
+    Malformed(JsonSyntaxError),
+    /// The consumer rejected a value.
+    Rejected(DecodeError),
 }
 
-impl From<Fault> for Trouble {
-    fn from(fault: Fault) -> Self {
+impl From<JsonSyntaxError> for ObjectError {
+    fn from(fault: JsonSyntaxError) -> Self {
         Self::Malformed(fault)
     }
 }
 
 /// What a field is to the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Meaning {
+enum FieldTarget {
     Column(usize),
-    /// Its name differs from this column's only as [`like`] says.
-    Like(usize),
+    /// Its name is only similar to this column's; see [`are_similar`].
+    Similar(usize),
     Nothing,
 }
 
-/// What stands between two values, and what that means.
+/// The bytes between two values, and the column that they name.
 #[derive(Debug)]
-struct Known {
+struct CachedField {
     /// The first 16 bytes of `gap`, and which of them count.
     head: u128,
     mask: u128,
-    /// From behind the last value, or the opening brace, to the next value.
+    /// From after the last value, or the opening brace, to the next value.
     gap: Box<[u8]>,
-    meaning: Meaning,
+    target: FieldTarget,
     /// What came next the last time.
     next: usize,
 }
 
-/// An object's beginning, and a field that is not remembered: places in [`Fields::known`].
+/// Reserved indexes in `JsonObjectReader::known`: the start of an object, and a field that is not cached.
 const BEGINNING: usize = 0;
-const FORGOTTEN: usize = 1;
+const UNCACHED: usize = 1;
 
 /// The fields of a table's objects.
-pub(crate) struct Fields {
+pub(crate) struct JsonObjectReader {
     by_name: BTreeMap<String, usize>,
-    known: Vec<Known>,
+    known: Vec<CachedField>,
     by_gap: HashMap<Box<[u8]>, usize>,
     /// Columns that fields of the last object were only like.
-    pub(crate) like: Vec<usize>,
+    pub(crate) similar_names: Vec<usize>,
 }
 
-impl Fields {
+impl JsonObjectReader {
     /// Columns by their names.
     pub(crate) fn new(by_name: BTreeMap<String, usize>) -> Self {
         Self {
             by_name,
-            known: [BEGINNING, FORGOTTEN]
-                .map(|_| Known::new(b"", Meaning::Nothing))
+            known: [BEGINNING, UNCACHED]
+                .map(|_| CachedField::new(b"", FieldTarget::Nothing))
                 .into(),
             by_gap: HashMap::new(),
-            like: Vec::new(),
+            similar_names: Vec::new(),
         }
     }
 
@@ -101,48 +102,48 @@ impl Fields {
         columns.into_iter().map(|(name, _)| name.as_str()).collect()
     }
 
-    /// Hands the values of the object that begins at `at` to `put`, with their columns and in the order in which they
-    /// stand; a column may come twice. Returns the place behind the object.
+    /// Passes the values of the object at `at` to `put` in input order, with their column indexes. A column may occur twice.
+    /// Returns the offset after the object.
     #[inline]
     pub(crate) fn object<'j>(
         &mut self,
         json: &'j [u8],
         at: usize,
-        mut put: impl FnMut(usize, Value<'j>) -> Result<(), String>,
-    ) -> Result<usize, Trouble> {
+        mut put: impl FnMut(usize, JsonValue<'j>) -> Result<(), DecodeError>,
+    ) -> Result<usize, ObjectError> {
         let (mut at, mut last) = (at + 1, BEGINNING);
         let mut guess = self.known[BEGINNING].next;
-        self.like.clear();
+        self.similar_names.clear();
         loop {
             if json.get(at) == Some(&b'}') {
                 return Ok(at + 1);
             }
             let known = &self.known[guess];
-            let meaning;
-            if let Some(length) = known.stands_at(json, at) {
-                (at, meaning, last, guess) = (at + length, known.meaning, guess, known.next);
+            let target;
+            if let Some(length) = known.matches_at(json, at) {
+                (at, target, last, guess) = (at + length, known.target, guess, known.next);
             } else {
                 match self.read(json, at, last)? {
-                    Gap::Field(value, found, known) => (at, meaning, last) = (value, found, known),
+                    Gap::Field(value, found, known) => (at, target, last) = (value, found, known),
                     Gap::End(end) => return Ok(end),
                 }
                 guess = self.known[last].next;
             }
             let value;
             (value, at) = value_at(json, at)?;
-            match meaning {
-                Meaning::Column(column) => put(column, value).map_err(Trouble::Refused)?,
-                Meaning::Like(column) => self.like.push(column),
-                Meaning::Nothing => {}
+            match target {
+                FieldTarget::Column(column) => put(column, value).map_err(ObjectError::Rejected)?,
+                FieldTarget::Similar(column) => self.similar_names.push(column),
+                FieldTarget::Nothing => {}
             }
         }
     }
 
-    /// Reads what stands between two values, of which the one before was `last`, and remembers it.
+    /// Parses the bytes between two values, which follow the entry `last`, and caches them.
     #[inline(never)]
-    fn read(&mut self, json: &[u8], begin: usize, last: usize) -> Result<Gap, Fault> {
+    fn read(&mut self, json: &[u8], begin: usize, last: usize) -> Result<Gap, JsonSyntaxError> {
         // Fields of the last rows may be missing. What follows an object's first field begins with a comma, which must not
-        // stand behind the brace.
+        // follow the brace.
         let mut guess = self.known[last].next;
         for _ in 0..if last == BEGINNING { 0 } else { SKIPPED_MAX } {
             // What comes next there is an object's first field, which has no comma before it.
@@ -150,12 +151,12 @@ impl Fields {
                 break;
             }
             guess = self.known[guess].next;
-            if let Some(length) = self.known[guess].stands_at(json, begin) {
-                return Ok(Gap::Field(begin + length, self.known[guess].meaning, guess));
+            if let Some(length) = self.known[guess].matches_at(json, begin) {
+                return Ok(Gap::Field(begin + length, self.known[guess].target, guess));
             }
         }
         let mut at = scan::blanks(json, begin);
-        // Behind a value there is never a brace.
+        // A brace never follows a value.
         let is_first = json[begin - 1] == b'{';
         match json.get(at) {
             Some(b'}') => return Ok(Gap::End(at + 1)),
@@ -167,32 +168,32 @@ impl Fields {
         let gap = &json[begin..value];
         if let Some(known) = self.by_gap.get(gap) {
             self.known[last].next = *known;
-            return Ok(Gap::Field(value, self.known[*known].meaning, *known));
+            return Ok(Gap::Field(value, self.known[*known].target, *known));
         }
-        let meaning = self.meaning(&plain(&json[at + 1..name.end]));
-        let mut known = FORGOTTEN;
-        if self.known.len() < KNOWN_MAX && gap.len() <= GAP_BYTES_MAX {
+        let target = self.target(&plain(&json[at + 1..name.end]));
+        let mut known = UNCACHED;
+        if self.known.len() < CACHED_FIELDS_MAX && gap.len() <= GAP_BYTES_MAX {
             known = self.known.len();
-            self.known.push(Known::new(gap, meaning));
+            self.known.push(CachedField::new(gap, target));
             self.by_gap.insert(gap.into(), known);
             self.known[last].next = known;
         }
-        Ok(Gap::Field(value, meaning, known))
+        Ok(Gap::Field(value, target, known))
     }
 
-    fn meaning(&self, name: &str) -> Meaning {
+    fn target(&self, name: &str) -> FieldTarget {
         if let Some(column) = self.by_name.get(name) {
-            return Meaning::Column(*column);
+            return FieldTarget::Column(*column);
         }
-        let like = self.by_name.iter().find(|(column, _)| like(column, name));
-        like.map_or(Meaning::Nothing, |(_, column)| Meaning::Like(*column))
+        let similar_names = self.by_name.iter().find(|(column, _)| are_similar(column, name));
+        similar_names.map_or(FieldTarget::Nothing, |(_, column)| FieldTarget::Similar(*column))
     }
 }
 
-/// The value at `at`, and the place behind it.
+/// The value at `at`, and the offset after it.
 #[inline(always)]
-pub(crate) fn value_at(json: &[u8], mut at: usize) -> Result<(Value<'_>, usize), Fault> {
-    // What is known to stand between two values may have more blanks behind it here.
+pub(crate) fn value_at(json: &[u8], mut at: usize) -> Result<(JsonValue<'_>, usize), JsonSyntaxError> {
+    // More white space than was cached may precede the value.
     let mut first = json.get(at).copied().unwrap_or_default();
     if first <= b' ' {
         at = scan::blanks(json, at);
@@ -205,34 +206,34 @@ pub(crate) fn value_at(json: &[u8], mut at: usize) -> Result<(Value<'_>, usize),
             at = text.end + 1;
             let inner = &json[begin + 1..text.end];
             if text.escaped {
-                Value::Escaped(inner)
+                JsonValue::Escaped(inner)
             } else {
-                Value::Text(inner)
+                JsonValue::Text(inner)
             }
         }
         b'-' | b'0'..=b'9' => {
-            let Number { end, whole } = scan::number(json, at)?;
+            let NumberToken { end, whole } = scan::number(json, at)?;
             at = end;
-            Value::Number(&json[begin..at], whole)
+            JsonValue::Number(&json[begin..at], whole)
         }
         b'{' | b'[' => {
             at = scan::value(json, at)?;
-            Value::Nested(&json[begin..at])
+            JsonValue::Nested(&json[begin..at])
         }
         _ => {
             at = scan::word(json, at)?;
             if first == b'n' {
-                Value::Null
+                JsonValue::Null
             } else {
-                Value::Boolean(&json[begin..at])
+                JsonValue::Boolean(&json[begin..at])
             }
         }
     };
     Ok((value, at))
 }
 
-/// The members of a [`Value::Nested`], which is known to be JSON. Those of an array have empty names.
-pub(crate) fn members(json: &[u8]) -> impl Iterator<Item = (Cow<'_, [u8]>, Value<'_>)> {
+/// The members of a [`JsonValue::Nested`], which is known to be JSON. Those of an array have empty names.
+pub(crate) fn members(json: &[u8]) -> impl Iterator<Item = (Cow<'_, [u8]>, JsonValue<'_>)> {
     let mut at = 1;
     std::iter::from_fn(move || {
         let mut name = Cow::Borrowed(&json[..0]);
@@ -255,8 +256,8 @@ pub(crate) fn members(json: &[u8]) -> impl Iterator<Item = (Cow<'_, [u8]>, Value
     })
 }
 
-/// Whether two names are the same but for letter case, `_`, `-` and blanks.
-pub(crate) fn like(one: &str, other: &str) -> bool {
+/// Whether two names are the same but for letter case, `_`, `-` and spaces.
+pub(crate) fn are_similar(one: &str, other: &str) -> bool {
     let letters = |name: &str| -> String {
         let counts = name.chars().filter(|c| !matches!(c, '_' | '-' | ' '));
         counts.flat_map(char::to_lowercase).collect()
@@ -271,7 +272,7 @@ pub(crate) fn plain(name: &[u8]) -> String {
     String::from_utf8_lossy(&plain).into_owned()
 }
 
-/// The names of an object that [`Fields::object`] has taken, and the last one that stands for an array of objects.
+/// The names of an object that [`JsonObjectReader::object`] has taken, and the last one that stands for an array of objects.
 pub(crate) fn names(json: &[u8], at: usize) -> (Vec<String>, Option<String>) {
     let (mut at, mut names, mut rows) = (scan::blanks(json, at + 1), Vec::new(), None);
     while let Ok((name, value)) = scan::name(json, at) {
@@ -282,26 +283,26 @@ pub(crate) fn names(json: &[u8], at: usize) -> (Vec<String>, Option<String>) {
         let Ok(end) = scan::value(json, value) else {
             break;
         };
-        // What stands behind the object may look like a field, too.
-        let behind = scan::blanks(json, end);
-        if json.get(behind) != Some(&b',') {
+        // What follows the object may look like a field, too.
+        let following = scan::blanks(json, end);
+        if json.get(following) != Some(&b',') {
             break;
         }
-        at = scan::blanks(json, behind + 1);
+        at = scan::blanks(json, following + 1);
     }
     (names, rows)
 }
 
-/// What stands behind a value.
+/// What follows a value.
 enum Gap {
-    /// Another field: the place of its value, its meaning, and what it is known as.
-    Field(usize, Meaning, usize),
-    /// The object's end, and the place behind it.
+    /// Another field: the offset of its value, its target, and its index in the cache.
+    Field(usize, FieldTarget, usize),
+    /// The object's end, and the offset after it.
     End(usize),
 }
 
-impl Known {
-    fn new(gap: &[u8], meaning: Meaning) -> Self {
+impl CachedField {
+    fn new(gap: &[u8], target: FieldTarget) -> Self {
         let mut head = [0; 16];
         let length = gap.len().min(16);
         head[..length].copy_from_slice(&gap[..length]);
@@ -309,14 +310,14 @@ impl Known {
             head: u128::from_le_bytes(head),
             mask: u128::MAX.checked_shr(128 - 8 * length as u32).unwrap_or(0),
             gap: gap.into(),
-            meaning,
+            target,
             next: 0,
         }
     }
 
-    /// Its length if it stands at this place.
+    /// Its length, if it matches at this offset.
     #[inline]
-    fn stands_at(&self, json: &[u8], at: usize) -> Option<usize> {
+    fn matches_at(&self, json: &[u8], at: usize) -> Option<usize> {
         let length = self.gap.len();
         let rest = json.get(at..)?;
         let same = match rest.first_chunk::<16>() {

@@ -4,7 +4,7 @@ use crate::cdc::connect::DecimalMode;
 use crate::cdc::envelope::{Envelope, EnvelopeOptions};
 use holdfast_dataflow::connector::ConnectorError;
 use holdfast_dataflow::options::Options;
-use holdfast_dataflow::text::time::Separator;
+use holdfast_dataflow::text::Leniency;
 
 const DECIMAL_MODE: &str = "json.decimal.handling.mode";
 
@@ -27,9 +27,9 @@ pub(crate) struct JsonOptions {
     pub(crate) fail_on_missing: bool,
     pub(crate) iso_8601: bool,
     pub(crate) ignore_nulls: bool,
-    /// `None` unless the table says.
+    /// `None` unless the option is set.
     pub(crate) decimals: Option<DecimalMode>,
-    /// What stands around the rows, if they are changes.
+    /// The envelope around the rows of a changelog format.
     pub(crate) changes: Option<EnvelopeOptions>,
 }
 
@@ -69,12 +69,12 @@ impl JsonOptions {
         })
     }
 
-    /// What stands between date and time.
-    pub(crate) fn separator(&self) -> Separator {
+    /// Which spellings of dates and times are accepted.
+    pub(crate) fn leniency(&self) -> Leniency {
         if self.iso_8601 {
-            Separator::T
+            Leniency::Iso8601
         } else {
-            Separator::Space
+            Leniency::Sql
         }
     }
 }

@@ -1,14 +1,14 @@
-//! Where JSON values end, and what is wrong with those that have no end. One pass, no tree, no copies. Pure.
+//! Finds the ends of JSON values, and their syntax errors. One pass, no tree, no copies. Pure.
 //!
-//! It takes what `serde_json` takes, and as Flink does also control characters within texts. Texts that nobody reads are
-//! looked through as well: what is no JSON fails whatever the query needs of it.
+//! It accepts what `serde_json` accepts, and control characters in strings as Flink does. Unread values are validated too, so
+//! invalid JSON fails whichever columns the query reads.
 
 /// Nesting that Flink's parser takes, too.
 const DEPTH_MAX: usize = 1000;
 
-/// What is no JSON. At the text's length if the text ended too early.
+/// A syntax error. Its offset is the input's length if the input ends too early.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Fault {
+pub(crate) struct JsonSyntaxError {
     /// Byte.
     pub(crate) at: usize,
     /// What should be there, or should not.
@@ -17,8 +17,8 @@ pub(crate) struct Fault {
 
 /// A text within JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Text {
-    /// Place of the closing quote.
+pub(crate) struct StringToken {
+    /// Offset of the closing quote.
     pub(crate) end: usize,
     /// There is a backslash in it.
     pub(crate) escaped: bool,
@@ -26,14 +26,14 @@ pub(crate) struct Text {
 
 /// A number within JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Number {
-    /// Place behind its last character.
+pub(crate) struct NumberToken {
+    /// Offset after its last character.
     pub(crate) end: usize,
     /// Its value, if it is a whole one of at most 18 digits.
     pub(crate) whole: Option<i64>,
 }
 
-/// The first place from `at` on that is no blank.
+/// The first offset from `at` on that is not white space.
 #[inline]
 pub(crate) fn blanks(json: &[u8], mut at: usize) -> usize {
     while matches!(json.get(at), Some(b' ' | b'\t' | b'\n' | b'\r')) {
@@ -51,12 +51,12 @@ fn zeros(word: u64) -> u64 {
     word.wrapping_sub(ONES) & !word & HIGH
 }
 
-/// The text that begins at `at`, behind its opening quote.
+/// The text that begins at `at`, after its opening quote.
 #[inline(always)]
-pub(crate) fn text(json: &[u8], begin: usize) -> Result<Text, Fault> {
+pub(crate) fn text(json: &[u8], begin: usize) -> Result<StringToken, JsonSyntaxError> {
     let (mut at, mut escaped, mut high) = (begin, false, 0);
     loop {
-        // Eight bytes at a time: texts are mostly short, so that wider steps gain nothing.
+        // Eight bytes at a time: strings are mostly short, so that wider steps gain nothing.
         while let Some(bytes) = json.get(at..).and_then(|rest| rest.first_chunk::<8>()) {
             let word = u64::from_le_bytes(*bytes);
             let ends = zeros(word ^ (ONES * u64::from(b'"'))) | zeros(word ^ (ONES * u64::from(b'\\')));
@@ -80,7 +80,7 @@ pub(crate) fn text(json: &[u8], begin: usize) -> Result<Text, Fault> {
                 at += 1;
             }
             None => {
-                return Err(Fault {
+                return Err(JsonSyntaxError {
                     at: json.len(),
                     why: "the closing quote is missing",
                 });
@@ -90,19 +90,19 @@ pub(crate) fn text(json: &[u8], begin: usize) -> Result<Text, Fault> {
     if high != 0
         && let Err(e) = std::str::from_utf8(&json[begin..at])
     {
-        return Err(Fault {
+        return Err(JsonSyntaxError {
             at: begin + e.valid_up_to(),
-            why: "no valid UTF-8",
+            why: "invalid UTF-8",
         });
     }
-    Ok(Text { end: at, escaped })
+    Ok(StringToken { end: at, escaped })
 }
 
-/// Behind the escape sequence at `at`.
-fn escape(json: &[u8], at: usize) -> Result<usize, Fault> {
-    let unknown = Fault {
+/// The offset after the escape sequence at `at`.
+fn escape(json: &[u8], at: usize) -> Result<usize, JsonSyntaxError> {
+    let unknown = JsonSyntaxError {
         at,
-        why: "'\\' and this character mean nothing in JSON",
+        why: "invalid escape sequence",
     };
     match json.get(at + 1) {
         Some(b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't') => Ok(at + 2),
@@ -116,16 +116,16 @@ fn escape(json: &[u8], at: usize) -> Result<usize, Fault> {
     }
 }
 
-fn ended(json: &[u8]) -> Fault {
-    Fault {
+fn ended(json: &[u8]) -> JsonSyntaxError {
+    JsonSyntaxError {
         at: json.len(),
-        why: "the text ends within a value",
+        why: "the input ends within a value",
     }
 }
 
 /// The number that begins at `at`.
 #[inline(always)]
-pub(crate) fn number(json: &[u8], at: usize) -> Result<Number, Fault> {
+pub(crate) fn number(json: &[u8], at: usize) -> Result<NumberToken, JsonSyntaxError> {
     let negative = json.get(at) == Some(&b'-');
     let begin = at + usize::from(negative);
     let (mut count, mut value) = digits(json, begin);
@@ -140,13 +140,13 @@ pub(crate) fn number(json: &[u8], at: usize) -> Result<Number, Fault> {
         && (json[begin] != b'0' || (count == 1 && !negative))
     {
         let whole = Some(if negative { -value } else { value });
-        return Ok(Number { end, whole });
+        return Ok(NumberToken { end, whole });
     }
     any_number(json, begin, negative)
 }
 
 #[inline(never)]
-fn any_number(json: &[u8], begin: usize, negative: bool) -> Result<Number, Fault> {
+fn any_number(json: &[u8], begin: usize, negative: bool) -> Result<NumberToken, JsonSyntaxError> {
     let (mut end, mut value) = (begin, 0i64);
     loop {
         let (count, digits) = digits(json, end);
@@ -162,16 +162,16 @@ fn any_number(json: &[u8], begin: usize, negative: bool) -> Result<Number, Fault
             0 => "a digit is missing in this number",
             _ => "a number must not begin with 0",
         };
-        return Err(Fault { at: begin, why });
+        return Err(JsonSyntaxError { at: begin, why });
     }
     if matches!(json.get(end), Some(b'.' | b'e' | b'E')) {
         let end = fraction(json, end)?;
-        return Ok(Number { end, whole: None });
+        return Ok(NumberToken { end, whole: None });
     }
     // "-0" is less than 0 as a DOUBLE.
     let is_plain = length <= 18 && !(negative && value == 0);
     let whole = is_plain.then_some(if negative { -value } else { value });
-    Ok(Number { end, whole })
+    Ok(NumberToken { end, whole })
 }
 
 const TENS: [i64; 9] = [
@@ -186,8 +186,8 @@ const TENS: [i64; 9] = [
     100_000_000,
 ];
 
-/// How many digits stand at `at`, eight at most, and their value. Numbers of different lengths take the same way, which a
-/// processor can foresee.
+/// The number of digits at `at`, at most eight, and their value. All lengths take the same branch, which the processor can
+/// predict.
 #[inline(always)]
 fn digits(json: &[u8], at: usize) -> (usize, i64) {
     let word = crate::builder::digits::word(json, at).unwrap_or_else(|| {
@@ -211,14 +211,14 @@ fn digits(json: &[u8], at: usize) -> (usize, i64) {
     (count, (ones.wrapping_add(hundreds) >> 32).cast_signed())
 }
 
-fn fraction(json: &[u8], mut at: usize) -> Result<usize, Fault> {
+fn fraction(json: &[u8], mut at: usize) -> Result<usize, JsonSyntaxError> {
     let digits = |mut at: usize| {
         let begin = at;
         while json.get(at).is_some_and(u8::is_ascii_digit) {
             at += 1;
         }
         let why = "a digit is missing in this number";
-        (at > begin).then_some(at).ok_or(Fault { at, why })
+        (at > begin).then_some(at).ok_or(JsonSyntaxError { at, why })
     };
     if json.get(at) == Some(&b'.') {
         at = digits(at + 1)?;
@@ -230,8 +230,8 @@ fn fraction(json: &[u8], mut at: usize) -> Result<usize, Fault> {
     Ok(at)
 }
 
-/// Behind the `true`, `false` or `null` at `at`.
-pub(crate) fn word(json: &[u8], at: usize) -> Result<usize, Fault> {
+/// The offset after the `true`, `false` or `null` at `at`.
+pub(crate) fn word(json: &[u8], at: usize) -> Result<usize, JsonSyntaxError> {
     let rest = json.get(at..).unwrap_or_default();
     for word in [&b"null"[..], b"true", b"false"] {
         if rest.starts_with(word) {
@@ -242,19 +242,19 @@ pub(crate) fn word(json: &[u8], at: usize) -> Result<usize, Fault> {
         }
     }
     let why = if rest.starts_with(b"NaN") || rest.starts_with(b"Infinity") {
-        "JSON has no such number; a DOUBLE takes it in double quotes"
+        "NaN and Infinity are not JSON numbers; a DOUBLE column accepts them in double quotes"
     } else {
-        "this is no value; texts need double quotes"
+        "expected a value; strings need double quotes"
     };
-    Err(Fault { at, why })
+    Err(JsonSyntaxError { at, why })
 }
 
-/// Behind the value of any kind that begins at `at`.
-pub(crate) fn value(json: &[u8], at: usize) -> Result<usize, Fault> {
+/// The offset after the value of any kind that begins at `at`.
+pub(crate) fn value(json: &[u8], at: usize) -> Result<usize, JsonSyntaxError> {
     nested(json, at, DEPTH_MAX)
 }
 
-fn nested(json: &[u8], at: usize, depth: usize) -> Result<usize, Fault> {
+fn nested(json: &[u8], at: usize, depth: usize) -> Result<usize, JsonSyntaxError> {
     let is_object = match json.get(at) {
         Some(b'"') => return text(json, at + 1).map(|text| text.end + 1),
         Some(b'-' | b'0'..=b'9') => return number(json, at).map(|number| number.end),
@@ -264,7 +264,7 @@ fn nested(json: &[u8], at: usize, depth: usize) -> Result<usize, Fault> {
     };
     if depth == 0 {
         let why = "the value is nested too deeply";
-        return Err(Fault { at, why });
+        return Err(JsonSyntaxError { at, why });
     }
     let close = if is_object { b'}' } else { b']' };
     let mut at = blanks(json, at + 1);
@@ -281,26 +281,26 @@ fn nested(json: &[u8], at: usize, depth: usize) -> Result<usize, Fault> {
             Some(byte) if *byte == close => return Ok(at + 1),
             Some(_) if is_object => return Err(between_fields(at)),
             Some(_) => {
-                let why = "a comma or ']' should stand here";
-                return Err(Fault { at, why });
+                let why = "expected a comma or ']'";
+                return Err(JsonSyntaxError { at, why });
             }
             None => return Err(ended(json)),
         }
     }
 }
 
-pub(crate) fn between_fields(at: usize) -> Fault {
-    let why = "a comma or '}' should stand here";
-    Fault { at, why }
+pub(crate) fn between_fields(at: usize) -> JsonSyntaxError {
+    let why = "expected a comma or '}'";
+    JsonSyntaxError { at, why }
 }
 
 /// The field name at `at`: the text in it, and where its value begins.
-pub(crate) fn name(json: &[u8], at: usize) -> Result<(Text, usize), Fault> {
+pub(crate) fn name(json: &[u8], at: usize) -> Result<(StringToken, usize), JsonSyntaxError> {
     match json.get(at) {
         Some(b'"') => {}
         Some(_) => {
-            let why = "a field's name in double quotes should stand here";
-            return Err(Fault { at, why });
+            let why = "expected a field name in double quotes";
+            return Err(JsonSyntaxError { at, why });
         }
         None => return Err(ended(json)),
     }
@@ -309,21 +309,21 @@ pub(crate) fn name(json: &[u8], at: usize) -> Result<(Text, usize), Fault> {
     match json.get(colon) {
         Some(b':') => Ok((name, blanks(json, colon + 1))),
         Some(_) => {
-            let why = "a colon should stand here";
-            Err(Fault { at: colon, why })
+            let why = "expected a colon";
+            Err(JsonSyntaxError { at: colon, why })
         }
         None => Err(ended(json)),
     }
 }
 
-/// Appends what stands between the quotes of a text that [`text`] has taken, without its escapes. Half a surrogate pair
-/// becomes `?`, as in Flink; returns how many there were.
+/// Appends the unescaped content of a string that [`text`] has accepted. An unpaired surrogate becomes `?`, as in Flink.
+/// Returns their number.
 pub(crate) fn unescape(raw: &[u8], out: &mut Vec<u8>) -> u64 {
     let unit = |at: usize| {
         let digits = raw.get(at..at + 6).filter(|escape| escape.starts_with(b"\\u"))?;
         u32::from_str_radix(std::str::from_utf8(&digits[2..]).ok()?, 16).ok()
     };
-    let (mut at, mut halves) = (0, 0);
+    let (mut at, mut lone_surrogates) = (0, 0);
     while let Some(length) = raw[at..].iter().position(|byte| *byte == b'\\') {
         out.extend_from_slice(&raw[at..at + length]);
         at += length;
@@ -350,11 +350,11 @@ pub(crate) fn unescape(raw: &[u8], out: &mut Vec<u8>) -> u64 {
             None => first,
         };
         let character = char::from_u32(code).unwrap_or_else(|| {
-            halves += 1;
+            lone_surrogates += 1;
             '?'
         });
         out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
     }
     out.extend_from_slice(&raw[at..]);
-    halves
+    lone_surrogates
 }

@@ -1,54 +1,60 @@
-//! A JSON value into a column, as Flink converts it. Pure.
+//! Converts a JSON value to its column's type, as Flink does. Pure.
 
-use super::object::Value;
+use super::object::JsonValue;
 use super::scanner::unescape;
 use crate::advice;
-use crate::builder::column::{Column, Values};
-use crate::builder::digits::Days;
-use crate::builder::lenient::split_offset;
-use crate::cdc::connect::{self, Encoding};
+use crate::builder::column::{ColumnBuilder, ColumnValues};
+use crate::builder::digits::DateCache;
+use crate::cdc::connect::{self, ValueEncoding};
+use crate::error::DecodeError;
 use arrow::datatypes::TimeUnit;
-use holdfast_dataflow::text::time::{self, Separator};
+use holdfast_dataflow::text::lenient::split_offset;
+use holdfast_dataflow::text::{Leniency, parse_timestamp, time};
 
-/// How values are converted, and room to do so.
-pub(crate) struct Scratch {
-    /// What stands between date and time.
-    separator: Separator,
+/// Converts JSON values for the columns of one object.
+pub(crate) struct ValueConverter {
+    /// Which spellings of dates and times are accepted.
+    leniency: Leniency,
     text: Vec<u8>,
     /// The last day of each column.
-    days: Vec<Days>,
-    /// Halves of surrogate pairs since somebody looked.
-    pub(crate) halves: u64,
+    days: Vec<DateCache>,
+    /// Unpaired surrogates since the caller last reset the count.
+    pub(crate) lone_surrogates: u64,
 }
 
-impl Scratch {
-    pub(crate) fn new(separator: Separator, columns: usize) -> Self {
+impl ValueConverter {
+    pub(crate) fn new(leniency: Leniency, columns: usize) -> Self {
         Self {
-            separator,
+            leniency,
             text: Vec::new(),
-            days: (0..columns).map(|_| Days::default()).collect(),
-            halves: 0,
+            days: (0..columns).map(|_| DateCache::default()).collect(),
+            lone_surrogates: 0,
         }
     }
 
-    /// Appends a value that is what most are: a number, a text without escapes, a time as this program writes it.
-    /// `false` if it is none of these.
+    /// The fast path: appends a number, a string without escapes, or a timestamp in canonical form. Returns `false` for any
+    /// other value.
     #[inline(always)]
-    pub(crate) fn put_usual(&mut self, values: &mut Values, column: usize, value: Value<'_>) -> bool {
+    pub(crate) fn put_common(
+        &mut self,
+        values: &mut ColumnValues,
+        column: usize,
+        value: JsonValue<'_>,
+    ) -> bool {
         match (value, values) {
-            (Value::Number(_, Some(whole)), Values::I64(values)) => values.push(whole),
-            (Value::Number(_, Some(whole)), Values::I32(values)) => match i32::try_from(whole) {
+            (JsonValue::Number(_, Some(whole)), ColumnValues::I64(values)) => values.push(whole),
+            (JsonValue::Number(_, Some(whole)), ColumnValues::I32(values)) => match i32::try_from(whole) {
                 Ok(whole) => values.push(whole),
                 Err(_) => return false,
             },
-            (Value::Number(text, _), Values::F64(values)) => match lexical_core::parse(text) {
+            (JsonValue::Number(text, _), ColumnValues::F64(values)) => match lexical_core::parse(text) {
                 Ok(number) => values.push(number),
                 Err(_) => return false,
             },
-            (Value::Boolean(text), Values::Bool(values)) => values.push(text == b"true"),
-            (Value::Text(text), Values::Text(texts)) => texts.push(text),
-            (Value::Text(text), Values::Timestamp(values, unit, zone)) => {
-                let mark = if self.separator == Separator::T {
+            (JsonValue::Boolean(text), ColumnValues::Bool(values)) => values.push(text == b"true"),
+            (JsonValue::Text(text), ColumnValues::Text(texts)) => texts.push(text),
+            (JsonValue::Text(text), ColumnValues::Timestamp(values, unit, zone)) => {
+                let mark = if self.leniency == Leniency::Iso8601 {
                     b'T'
                 } else {
                     b' '
@@ -73,102 +79,106 @@ impl Scratch {
     }
 
     /// Appends a value to a column.
-    pub(crate) fn put(&mut self, column: &mut Column, value: Value<'_>) -> Result<(), String> {
+    pub(crate) fn put(
+        &mut self,
+        column: &mut ColumnBuilder,
+        value: JsonValue<'_>,
+    ) -> Result<(), DecodeError> {
         let value = match value {
-            Value::Null => return column.null(),
-            Value::Escaped(raw) => {
+            JsonValue::Null => return column.null(),
+            JsonValue::Escaped(raw) => {
                 self.text.clear();
-                self.halves += unescape(raw, &mut self.text);
-                Value::Text(&self.text)
+                self.lone_surrogates += unescape(raw, &mut self.text);
+                JsonValue::Text(&self.text)
             }
             value => value,
         };
-        if (column.encoding.current != Encoding::Plain || matches!(value, Value::Nested(_)))
+        if (column.encoding.current != ValueEncoding::Plain || matches!(value, JsonValue::Nested(_)))
             && let Some(result) = connect::put_json(column, value)
         {
             return result;
         }
         match value {
-            Value::Null => column.null(),
-            Value::Text(text) | Value::Escaped(text) => text_into(column, text, self.separator),
-            Value::Number(raw, _) => number_into(column, raw, self.separator),
-            Value::Boolean(raw) => column.text(raw, self.separator),
-            Value::Nested(raw) if column.is_text() => column.text(compact(raw).as_bytes(), self.separator),
-            Value::Nested(raw) => Err(column.refuse(raw) + "; declare the column STRING"),
+            JsonValue::Null => column.null(),
+            JsonValue::Text(text) | JsonValue::Escaped(text) => text_into(column, text, self.leniency),
+            JsonValue::Number(raw, _) => number_into(column, raw, self.leniency),
+            JsonValue::Boolean(raw) => column.text(raw, self.leniency),
+            JsonValue::Nested(raw) if column.is_text() => column.text(compact(raw).as_bytes(), self.leniency),
+            JsonValue::Nested(raw) => Err(column.invalid_value(raw).with_advice("declare the column STRING")),
         }
     }
 }
 
-fn text_into(column: &mut Column, text: &[u8], separator: Separator) -> Result<(), String> {
-    let Err(reason) = column.text(text, separator) else {
+fn text_into(column: &mut ColumnBuilder, text: &[u8], leniency: Leniency) -> Result<(), DecodeError> {
+    let Err(reason) = column.text(text, leniency) else {
         return Ok(());
     };
-    let Values::Timestamp(values, unit, zone) = &mut column.values else {
+    let ColumnValues::Timestamp(values, unit, zone) = &mut column.values else {
         return Err(advised(column, text, reason));
     };
     if let Some((clock, offset)) = split_offset(text) {
-        let instant = zone
-            .then(|| time::parse_timestamp(clock, separator, false))
-            .flatten();
+        let instant = zone.then(|| parse_timestamp(clock, leniency, false)).flatten();
         let value = instant.and_then(|(seconds, nanos)| time::to_unit(seconds - offset, nanos, *unit));
         if let Some(value) = value {
             values.push(value);
             return Ok(());
         }
     }
-    match time_hint(text, separator, *zone) {
-        "" => Err(advised(column, text, reason)),
-        hint => Err(reason + hint),
+    match time_hint(text, leniency, *zone) {
+        None => Err(advised(column, text, reason)),
+        Some(hint) => Err(reason.with_advice(hint)),
     }
 }
 
-/// The reason why a text is no value of a column, with what reads it.
+/// Adds advice to the error for an invalid value.
 #[cold]
-fn advised(column: &Column, text: &[u8], reason: String) -> String {
+fn advised(column: &ColumnBuilder, text: &[u8], reason: DecodeError) -> DecodeError {
     let is_empty = text.trim_ascii().is_empty();
     let is_number = lexical_core::parse::<f64>(text).is_ok();
-    if matches!(column.values, Values::Decimal(..)) && !is_number && advice::base64_number(text).is_some() {
-        return format!(
-            "{reason}; if it is in base64, as Debezium and Kafka Connect write decimals, and the column has the source's scale, \
+    if matches!(column.values, ColumnValues::Decimal(..))
+        && !is_number
+        && advice::base64_number(text).is_some()
+    {
+        return reason.with_advice("if it is in base64, as Debezium and Kafka Connect write decimals, and the column has the source's scale, \
              set 'json.decimal.handling.mode' = 'precise'"
         );
     }
     match advice::of_value(&column.name, column.data_type(), text).filter(|_| !is_empty) {
-        Some(advice) => format!("{reason}; {advice}"),
+        Some(advice) => reason.with_advice(advice),
         None => reason,
     }
 }
 
-/// What reads a text that is no timestamp here.
-fn time_hint(text: &[u8], separator: Separator, zone: bool) -> &'static str {
+/// Advice for an invalid timestamp.
+fn time_hint(text: &[u8], leniency: Leniency, zone: bool) -> Option<&'static str> {
     let (clock, has_offset) = split_offset(text).map_or((text, false), |(clock, _)| (clock, true));
-    let other = match separator {
-        Separator::Space => Separator::T,
-        _ => Separator::Space,
+    let other = match leniency {
+        Leniency::Sql => Leniency::Iso8601,
+        _ => Leniency::Sql,
     };
-    let needs_other = time::parse_timestamp(clock, other, false).is_some();
+    let needs_other = parse_timestamp(clock, other, false).is_some();
     let needs_zone = has_offset && !zone;
-    match (needs_other, needs_zone, separator) {
-        (true, false, Separator::Space) => {
-            "; 'json.timestamp-format.standard' = 'ISO-8601' reads times with a 'T'"
+    Some(match (needs_other, needs_zone, leniency) {
+        (true, false, Leniency::Sql) => {
+            "'json.timestamp-format.standard' = 'ISO-8601' reads times with a 'T'"
         }
-        (true, false, _) => "; 'json.timestamp-format.standard' = 'SQL' reads times with a blank",
-        (true, true, Separator::Space) => {
-            "; it is an instant: declare the column TIMESTAMP_LTZ, and set 'json.timestamp-format.standard' = 'ISO-8601', \
-             which reads times with a 'T'"
+        (true, false, _) => "'json.timestamp-format.standard' = 'SQL' reads times with a space",
+        (true, true, Leniency::Sql) => {
+            "it has a time zone: declare the column TIMESTAMP_LTZ, and set 'json.timestamp-format.standard' = \
+             'ISO-8601', which reads times with a 'T'"
         }
-        (_, true, _) => "; it is an instant: declare the column TIMESTAMP_LTZ",
-        _ => "",
-    }
+        (_, true, _) => "it has a time zone: declare the column TIMESTAMP_LTZ",
+        _ => return None,
+    })
 }
 
-fn number_into(column: &mut Column, raw: &[u8], separator: Separator) -> Result<(), String> {
-    let truncated = match column.takes_whole_part() {
+fn number_into(column: &mut ColumnBuilder, raw: &[u8], leniency: Leniency) -> Result<(), DecodeError> {
+    let truncated = match column.truncates_fractions() {
         true => whole_part(raw),
         false => None,
     };
     let text = truncated.as_deref().map_or(raw, str::as_bytes);
-    let result = column.text(text, separator);
+    let result = column.text(text, leniency);
     result.map_err(|reason| advised(column, text, reason))
 }
 
@@ -185,7 +195,7 @@ fn whole_part(number: &[u8]) -> Option<String> {
         .then(|| format!("{whole:.0}"))
 }
 
-/// A nested value as Flink puts it into a STRING: without the blanks between its parts, and without needless escapes.
+/// A nested value as Flink puts it into a STRING: without the spaces between its parts, and without needless escapes.
 fn compact(json: &[u8]) -> String {
     let (mut out, mut at) = (Vec::with_capacity(json.len()), 0);
     while let Some(byte) = json.get(at) {

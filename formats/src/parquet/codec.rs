@@ -1,9 +1,8 @@
 //! Parquet files. The library is used with one reader type and one writer type, since each further one is compiled anew.
 
 use super::read;
-use crate::file::binary::{
-    BinaryCodec, BinaryEncoder, EncoderFactory, FileError, OpenedFile, Selection, bytes_at,
-};
+use crate::error::{ConversionError, FileError};
+use crate::file::binary::{BinaryCodec, BinaryEncoder, EncoderFactory, OpenedFile, Selection, bytes_at};
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, FieldRef, Fields, Schema, SchemaRef, TimeUnit};
 use arrow::record_batch::RecordBatch;
@@ -19,13 +18,13 @@ use std::sync::Arc;
 
 const MAGIC: &[u8] = b"PAR1";
 /// Bytes of either end that a file is known by. The last ones hold sizes and statistics of its columns.
-const KNOWN_BY_BYTES: u64 = 16 << 10;
+const FINGERPRINT_BYTES: u64 = 16 << 10;
 /// Largest row group or page that options may ask for: it is held in memory.
 const SIZE_MAX: usize = 1 << 30;
 
-pub(crate) struct Parquet;
+pub(crate) struct ParquetCodec;
 
-impl BinaryCodec for Parquet {
+impl BinaryCodec for ParquetCodec {
     fn name(&self) -> &'static str {
         "parquet"
     }
@@ -39,8 +38,8 @@ impl BinaryCodec for Parquet {
     }
 
     fn fingerprint(&self, file: &File, size: u64) -> Result<Option<u64>, FileError> {
-        let mut ends = bytes_at(file, 0..size.min(KNOWN_BY_BYTES))?;
-        ends.extend(bytes_at(file, size.saturating_sub(KNOWN_BY_BYTES)..size)?);
+        let mut ends = bytes_at(file, 0..size.min(FINGERPRINT_BYTES))?;
+        ends.extend(bytes_at(file, size.saturating_sub(FINGERPRINT_BYTES)..size)?);
         Ok(ends
             .ends_with(MAGIC)
             .then(|| xxhash_rust::xxh3::xxh3_64_with_seed(&ends, size)))
@@ -80,7 +79,8 @@ impl BinaryCodec for Parquet {
             let options = ArrowWriterOptions::new()
                 .with_properties(properties.clone())
                 .with_skip_arrow_metadata(true);
-            let writer = ArrowWriter::try_new_with_options(Vec::new(), schema.clone(), options)?;
+            let writer = ArrowWriter::try_new_with_options(Vec::new(), schema.clone(), options)
+                .map_err(FileError::encode)?;
             Ok(Box::new(ParquetEncoder {
                 writer,
                 schema: schema.clone(),
@@ -150,7 +150,7 @@ struct ParquetEncoder {
 }
 
 impl ParquetEncoder {
-    fn hand_over(&mut self, out: &mut Vec<u8>) {
+    fn drain_into(&mut self, out: &mut Vec<u8>) {
         out.extend(std::mem::take(self.writer.inner_mut()));
     }
 }
@@ -163,12 +163,14 @@ impl BinaryEncoder for ParquetEncoder {
         };
         let columns = rows.columns().iter().zip(self.schema.fields());
         let columns = columns.map(|(values, field)| {
-            cast_with_options(values, field.data_type(), &strict)
-                .map_err(|e| format!("column '{}': {e}", field.name()))
+            cast_with_options(values, field.data_type(), &strict).map_err(|source| ConversionError::Column {
+                column: field.name().clone(),
+                source,
+            })
         });
         let rows = RecordBatch::try_new(self.schema.clone(), columns.collect::<Result<_, _>>()?)?;
-        self.writer.write(&rows)?;
-        self.hand_over(out);
+        self.writer.write(&rows).map_err(FileError::encode)?;
+        self.drain_into(out);
         Ok(())
     }
 
@@ -177,14 +179,14 @@ impl BinaryEncoder for ParquetEncoder {
     }
 
     fn flush(&mut self, out: &mut Vec<u8>) -> Result<(), FileError> {
-        self.writer.flush()?;
-        self.hand_over(out);
+        self.writer.flush().map_err(FileError::encode)?;
+        self.drain_into(out);
         Ok(())
     }
 
     fn finish(&mut self, out: &mut Vec<u8>) -> Result<(), FileError> {
-        self.writer.finish()?;
-        self.hand_over(out);
+        self.writer.finish().map_err(FileError::encode)?;
+        self.drain_into(out);
         Ok(())
     }
 }

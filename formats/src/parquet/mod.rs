@@ -49,7 +49,7 @@ impl Format for ParquetFormat {
 
     #[cfg(feature = "parquet")]
     fn binary_codec(&self) -> Option<Arc<dyn BinaryCodec>> {
-        Some(Arc::new(codec::Parquet))
+        Some(Arc::new(codec::ParquetCodec))
     }
 
     #[cfg(not(feature = "parquet"))]

@@ -5,7 +5,7 @@
 //! starts it again with fewer rows.
 
 use super::row_size::{RowSizer, take_varint};
-use crate::file::binary::FileError;
+use crate::error::FileError;
 use bytes::Bytes;
 use parquet::arrow::arrow_reader::RowGroups;
 use parquet::column::page::{Page, PageIterator, PageMetadata, PageReader};
@@ -39,7 +39,7 @@ pub(super) enum Interruption {
 }
 
 /// Shared by the page readers of one decoder.
-struct Shared {
+struct PageReaderState {
     file: Arc<File>,
     size: u64,
     metadata: Arc<ParquetMetaData>,
@@ -49,7 +49,7 @@ struct Shared {
     interruption: Mutex<Option<Interruption>>,
 }
 
-impl Shared {
+impl PageReaderState {
     fn interrupt(&self, cause: Interruption) -> ParquetError {
         let mut slot = self.interruption.lock().unwrap_or_else(PoisonError::into_inner);
         slot.get_or_insert(cause);
@@ -66,7 +66,7 @@ impl Shared {
 
 /// Consecutive row groups of a file, for one decoder.
 pub(super) struct MeteredRowGroups {
-    shared: Arc<Shared>,
+    shared: Arc<PageReaderState>,
     groups: Range<usize>,
 }
 
@@ -77,7 +77,7 @@ impl MeteredRowGroups {
         groups: Range<usize>,
         batch_rows: u64,
     ) -> std::io::Result<Self> {
-        let shared = Shared {
+        let shared = PageReaderState {
             size: file.metadata()?.len(),
             file,
             metadata,
@@ -124,10 +124,10 @@ impl RowGroups for MeteredRowGroups {
 
 /// One column's chunks.
 struct ColumnChunks {
-    shared: Arc<Shared>,
+    shared: Arc<PageReaderState>,
     groups: Range<usize>,
     column: usize,
-    /// This column's part of [`Shared::row_bytes`].
+    /// This column's part of [`PageReaderState::row_bytes`].
     row_bytes: Arc<AtomicU64>,
 }
 
@@ -196,7 +196,7 @@ struct MeteredPages {
     values_left: Option<i64>,
     sizer: RowSizer,
     name: String,
-    shared: Arc<Shared>,
+    shared: Arc<PageReaderState>,
     row_bytes: Arc<AtomicU64>,
 }
 
@@ -214,7 +214,9 @@ impl MeteredPages {
                 "column '{}' has more than {ROW_VALUES_MAX} elements in one row: leave the column out of the table",
                 self.name
             );
-            return Err(self.shared.interrupt(Interruption::Failed(reason.into())));
+            return Err(self
+                .shared
+                .interrupt(Interruption::Failed(FileError::Unsupported(reason))));
         }
         let bytes = size.bytes.min(BATCH_BYTES_MAX);
         let before = self.row_bytes.swap(bytes, Ordering::Relaxed);
@@ -267,7 +269,7 @@ impl Iterator for MeteredPages {
 }
 
 /// The file as the library's page reader sees it: `get_read` is for a page's header, `get_bytes` for its content.
-struct PageFile(Arc<Shared>);
+struct PageFile(Arc<PageReaderState>);
 
 impl Length for PageFile {
     fn len(&self) -> u64 {
@@ -295,9 +297,9 @@ impl ChunkReader for PageFile {
     }
 }
 
-/// Reads a page header, and refuses a page that is too large before the library allocates memory for it.
+/// Reads a page header, and rejects a page that is too large before the library allocates memory for it.
 struct PageHeaderReader {
-    shared: Arc<Shared>,
+    shared: Arc<PageReaderState>,
     start: u64,
     offset: u64,
 }
@@ -315,7 +317,9 @@ impl Read for PageHeaderReader {
                 self.start,
                 PAGE_BYTES_MAX >> 20
             );
-            let error = self.shared.interrupt(Interruption::Failed(reason.into()));
+            let error = self
+                .shared
+                .interrupt(Interruption::Failed(FileError::Unsupported(reason)));
             return Err(std::io::Error::other(error));
         }
         self.offset += length as u64;

@@ -2,7 +2,8 @@
 
 use super::pages::{Interruption, MeteredRowGroups};
 use crate::conform::{find_field, find_name};
-use crate::file::binary::{BATCH_ROWS, FileError, OpenedFile, RowChunk, Selection, corrupt_file};
+use crate::error::FileError;
+use crate::file::binary::{BATCH_ROWS, OpenedFile, RowChunk, Selection};
 use arrow::datatypes::{DataType, Field, Fields, Schema};
 use arrow::record_batch::RecordBatch;
 use holdfast_common::limits::SOURCE_POLL_BYTES_MAX;
@@ -25,7 +26,7 @@ pub(super) fn footer(file: &File) -> Result<ParquetMetaData, FileError> {
     let is_valid = |group: &RowGroupMetaData| group.num_rows() >= 0 && group.compressed_size() >= 0;
     match metadata.row_groups().iter().all(is_valid) {
         true => Ok(metadata),
-        false => Err(corrupt_file("a row group has a negative size")),
+        false => Err(FileError::corrupt("a row group has a negative size")),
     }
 }
 
@@ -37,17 +38,22 @@ pub(super) fn rows_in(groups: &[RowGroupMetaData]) -> u64 {
 
 fn library_error(error: ParquetError) -> FileError {
     match error {
-        ParquetError::External(cause) if cause.is::<std::io::Error>() => cause,
-        other => undecodable(&other),
+        ParquetError::External(cause) => match cause.downcast() {
+            Ok(io_error) => FileError::Io(*io_error),
+            Err(cause) => undecodable(ParquetError::External(cause)),
+        },
+        other => undecodable(other),
     }
 }
 
-fn undecodable(error: &dyn std::fmt::Display) -> FileError {
+fn undecodable(error: impl std::error::Error + Send + Sync + 'static) -> FileError {
     let text = error.to_string();
     let detail = text.trim_start_matches("Parquet argument error: ");
     let detail = detail.trim_start_matches("Parquet error: ");
-    format!("the file is damaged, or uses a feature that is not supported ({detail}): restore it from a copy, or write it again")
-        .into()
+    FileError::Undecodable {
+        detail: detail.to_owned(),
+        source: Box::new(error),
+    }
 }
 
 pub(super) fn open(file: File, selection: &Selection<'_>) -> Result<OpenedFile, FileError> {
@@ -64,7 +70,8 @@ pub(super) fn open(file: File, selection: &Selection<'_>) -> Result<OpenedFile, 
             && matches!(chunk.compression(), Compression::BROTLI(_) | Compression::LZO)
     }) {
         return Err(
-            "it is compressed with Brotli or LZO: write it with Snappy, Zstandard, gzip or LZ4".into(),
+            FileError::Unsupported("it is compressed with Brotli or LZO, which is not supported: write it with Snappy, Zstandard, gzip \
+                 or LZ4".to_owned()),
         );
     }
     let stored_row_bytes = |group: &RowGroupMetaData| {
@@ -216,10 +223,10 @@ struct RowReader {
     offset: u64,
     /// By the footer's sizes. A group with larger rows gets fewer.
     batch_rows: u64,
-    decoder: Option<Decoder>,
+    decoder: Option<GroupDecoder>,
 }
 
-struct Decoder {
+struct GroupDecoder {
     batches: ParquetRecordBatchReader,
     pages: MeteredRowGroups,
     batch_rows: u64,
@@ -239,7 +246,7 @@ impl RowReader {
                 continue;
             };
             let miscounted =
-                || corrupt_file("its columns do not have the number of rows that its footer states");
+                || FileError::corrupt("its columns do not have the number of rows that its footer states");
             match decoder.batches.next() {
                 Some(Ok(rows)) => {
                     let count = rows.num_rows() as u64;
@@ -260,7 +267,7 @@ impl RowReader {
                         }
                     }
                     Some(Interruption::Failed(reason)) => return Err(reason),
-                    None => return Err(undecodable(&error)),
+                    None => return Err(undecodable(error)),
                 },
             }
         }
@@ -277,7 +284,7 @@ impl RowReader {
     }
 
     /// Decodes `groups` from the offset on.
-    fn start(&self, groups: Range<usize>, batch_rows: u64) -> Result<Decoder, FileError> {
+    fn start(&self, groups: Range<usize>, batch_rows: u64) -> Result<GroupDecoder, FileError> {
         let rows_left = rows_in(&self.metadata.row_groups()[groups.clone()]) - self.offset;
         let selectors = vec![
             RowSelector::skip(usize::try_from(self.offset)?),
@@ -288,7 +295,7 @@ impl RowReader {
         let batch_size = usize::try_from(batch_rows.min(rows_left))?;
         let batches =
             ParquetRecordBatchReader::try_new_with_row_groups(&self.levels, &pages, batch_size, selection);
-        Ok(Decoder {
+        Ok(GroupDecoder {
             batches: batches.map_err(library_error)?,
             pages,
             batch_rows,

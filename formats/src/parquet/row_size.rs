@@ -33,7 +33,7 @@ impl RowSizer {
         }
     }
 
-    /// `None` for a dictionary, and for a malformed page, which the library refuses.
+    /// `None` for a dictionary, and for a malformed page, which the library rejects.
     pub(super) fn measure(&mut self, page: &Page) -> Option<RowSize> {
         let count = u64::from(page.num_values()).max(1);
         let (repetitions, values) = match page {
@@ -108,7 +108,7 @@ fn bit_width(max_level: i16) -> usize {
     (i16::BITS - max_level.leading_zeros()) as usize
 }
 
-/// Takes the levels from the start of a version 1 page. Those in the deprecated `BIT_PACKED` have no runs and are left out.
+/// Takes the levels from the start of a version 1 page. Those in the deprecated `BIT_PACKED` have no runs and are skipped.
 fn take_levels<'p>(page: &mut &'p [u8], encoding: Encoding, max_level: i16, count: u64) -> Option<&'p [u8]> {
     if max_level == 0 {
         return Some(&[]);

@@ -5,7 +5,7 @@ use holdfast_dataflow::options::Options;
 use std::borrow::Cow;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Charset {
+pub(super) enum RawCharset {
     Utf8,
     /// A byte is a character, up to this one.
     Narrow(u8),
@@ -16,7 +16,7 @@ pub(super) enum Charset {
     },
 }
 
-impl Charset {
+impl RawCharset {
     pub(super) fn new(options: &Options<'_>) -> Result<Self, ConnectorError> {
         let name = options.text("raw.charset").unwrap_or("UTF-8");
         let utf16 = |big_endian, marked| Ok(Self::Utf16 { big_endian, marked });
@@ -34,7 +34,7 @@ impl Charset {
         }
     }
 
-    /// The text, and whether U+FFFD stands in it for bytes that are no character.
+    /// The text, and whether invalid bytes were replaced by U+FFFD.
     pub(super) fn decode(self, bytes: &[u8]) -> (Cow<'_, str>, bool) {
         let mut replaced = false;
         let or_replacement = |character: Option<char>| {
@@ -82,7 +82,7 @@ impl Charset {
                     let byte = u8::try_from(character).ok().filter(|byte| *byte <= last);
                     out.push(byte.ok_or_else(|| {
                         ConnectorError::Data(format!(
-                            "'raw.charset' has no character {character:?}; UTF-8 has all"
+                            "character {character:?} cannot be encoded in the table's 'raw.charset'; use UTF-8"
                         ))
                     })?);
                 }

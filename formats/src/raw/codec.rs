@@ -1,9 +1,10 @@
 //! The options of the format `raw`, and the conversion of its one value to and from bytes. Pure.
 
-use super::charset::Charset;
-use crate::builder::batch::Columns;
-use crate::builder::column::{Values, sql_name};
+use super::charset::RawCharset;
+use crate::builder::batch::RowBatchBuilder;
+use crate::builder::column::{ColumnValues, sql_name};
 use crate::builder::nested::split;
+use crate::error::{DecodeError, SchemaError};
 use crate::message::DecodeMessage;
 use crate::print::{self, TextColumn};
 use crate::{BadRecord, Consumed, ParseFailure, TextDecoder};
@@ -16,7 +17,7 @@ pub(crate) const KEYS: &[&str] = &["raw.charset", "raw.endianness", "raw.line-de
 /// The options `raw.*`. They are all that writing needs.
 #[derive(Debug, Clone)]
 pub(crate) struct RawOptions {
-    charset: Charset,
+    charset: RawCharset,
     big_endian: bool,
     /// Ends each of a message's values.
     delimiter: Option<String>,
@@ -30,7 +31,7 @@ impl RawOptions {
             return Err(options.invalid("raw.line-delimiter", "must not be empty"));
         }
         Ok(Self {
-            charset: Charset::new(options)?,
+            charset: RawCharset::new(options)?,
             big_endian: options.choice("raw.endianness", &["big-endian", "little-endian"])? == "big-endian",
             delimiter: delimiter.map(|text| {
                 text.replace("\\n", "\n")
@@ -44,10 +45,10 @@ impl RawOptions {
     /// For files, each of whose lines is a message.
     pub(crate) fn of_lines(options: &Options<'_>) -> Result<Self, ConnectorError> {
         let mut raw = Self::new(options)?;
-        if matches!(raw.charset, Charset::Utf16 { .. }) {
+        if matches!(raw.charset, RawCharset::Utf16 { .. }) {
             return Err(options.invalid(
                 "raw.charset",
-                "is for messages: a file with a byte order mark is read without this option",
+                "is not supported for files: a file with a byte order mark is read without this option",
             ));
         }
         raw.delimiter.take_if(|delimiter| delimiter == "\n");
@@ -55,27 +56,29 @@ impl RawOptions {
         Ok(raw)
     }
 
-    pub(crate) fn check(&self, schema: &Schema) -> Result<(), String> {
+    pub(crate) fn check(&self, schema: &Schema) -> Result<(), SchemaError> {
         let [field] = &schema.fields()[..] else {
             let count = schema.fields().len();
-            return Err(format!(
-                "the format raw holds one column, not {count}; json and csv hold several"
-            ));
+            return Err(SchemaError::Unsupported(format!(
+                "format 'raw' supports exactly one column, not {count}; use json or csv for several"
+            )));
         };
         let ty = field.data_type();
         let is_number = ty.is_integer() || ty.is_floating() || *ty == DataType::Boolean;
         let possible = match ty {
             DataType::Utf8 | DataType::Binary => return Ok(()),
             // A number's bytes may be those of a line end.
-            _ if self.in_file || self.delimiter.is_some() => "STRING or BYTES in lines",
+            _ if self.in_file || self.delimiter.is_some() => {
+                "only STRING or BYTES in files or with a line delimiter"
+            }
             _ if is_number => return Ok(()),
             _ => "STRING, BYTES, BOOLEAN, integers, FLOAT or DOUBLE",
         };
-        Err(format!(
-            "column '{}' is {}; the format raw holds {possible}",
+        Err(SchemaError::Unsupported(format!(
+            "column '{}' is {}; format 'raw' supports {possible}",
             field.name(),
             sql_name(ty)
-        ))
+        )))
     }
 
     /// Turns big-endian bytes into those of a message, and back.
@@ -86,14 +89,15 @@ impl RawOptions {
         bytes
     }
 
-    fn number<const N: usize>(&self, column: &str, bytes: &[u8]) -> Result<[u8; N], String> {
-        let wrong = |_| {
+    fn number<const N: usize>(&self, column: &str, bytes: &[u8]) -> Result<[u8; N], DecodeError> {
+        let invalid = |_| {
             let length = bytes.len();
-            format!(
-                "column '{column}' takes {N} bytes, and the message has {length}; if it is text, declare the column STRING"
-            )
+            DecodeError::InvalidValue(format!(
+                "column '{column}' needs {N} bytes, but the message has {length}; if it is text, declare the \
+                 column STRING"
+            ))
         };
-        Ok(self.ordered(bytes.try_into().map_err(wrong)?))
+        Ok(self.ordered(bytes.try_into().map_err(invalid)?))
     }
 
     /// Appends a message; `false` for NULL, which has none.
@@ -103,13 +107,14 @@ impl RawOptions {
         column: &TextColumn<'_>,
         row: usize,
     ) -> Result<bool, ConnectorError> {
-        use print::Values as V;
+        use print::ArrayValues as V;
         if column.is_null(row) {
             return Ok(false);
         }
         match column.values {
             V::Text(array) => {
-                if matches!(self.charset, Charset::Utf16 { marked: true, .. }) && !array.value(row).is_empty()
+                if matches!(self.charset, RawCharset::Utf16 { marked: true, .. })
+                    && !array.value(row).is_empty()
                 {
                     out.extend([0xfe, 0xff]);
                 }
@@ -137,8 +142,7 @@ impl RawOptions {
         column: &TextColumn<'_>,
         row: usize,
     ) -> Result<(), ConnectorError> {
-        let reason =
-            "the format raw cannot write NULL into a file: leave such rows out with WHERE, or use COALESCE";
+        let reason = "format 'raw' cannot write NULL to a file: filter such rows with WHERE, or use COALESCE";
         match self.message(out, column, row)? {
             true => Ok(()),
             false => Err(ConnectorError::Data(reason.to_owned())),
@@ -146,19 +150,19 @@ impl RawOptions {
     }
 }
 
-const OTHER_TYPE: &str = "the format raw does not hold the column's type";
+const OTHER_TYPE: &str = "format 'raw' does not support the column's type";
 
 /// Fills batches of one column.
 pub struct RawDecoder {
     options: RawOptions,
-    pub(crate) columns: Columns,
+    pub(crate) columns: RowBatchBuilder,
 }
 
 impl RawDecoder {
     pub(crate) fn new(schema: &SchemaRef, unread: &[usize], options: RawOptions) -> Self {
         Self {
             options,
-            columns: Columns::new(schema, unread, false),
+            columns: RowBatchBuilder::new(schema, unread, false),
         }
     }
 }
@@ -193,7 +197,11 @@ impl TextDecoder for RawDecoder {
                     extent,
                     length: text.len(),
                 });
-                return Err(ParseFailure { line, reason, record });
+                return Err(ParseFailure {
+                    line,
+                    reason: reason.to_string(),
+                    record,
+                });
             }
             done.bytes += total;
             done.lines += 1;
@@ -207,13 +215,13 @@ impl TextDecoder for RawDecoder {
     }
 
     #[inline]
-    fn builder(&mut self) -> &mut Columns {
+    fn builder(&mut self) -> &mut RowBatchBuilder {
         &mut self.columns
     }
 }
 
 impl DecodeMessage for RawDecoder {
-    fn decode_null(&mut self) -> Result<(), String> {
+    fn decode_null(&mut self) -> Result<(), DecodeError> {
         if self.options.delimiter.is_none() {
             self.columns.columns[0].null()?;
             self.columns.end_row();
@@ -221,7 +229,7 @@ impl DecodeMessage for RawDecoder {
         Ok(())
     }
 
-    fn decode_message(&mut self, message: &[u8]) -> Result<(), String> {
+    fn decode_message(&mut self, message: &[u8]) -> Result<(), DecodeError> {
         let mut message = message;
         let Self { options, columns } = self;
         let decoded = columns.columns[0]
@@ -233,10 +241,7 @@ impl DecodeMessage for RawDecoder {
                 let example = || {
                     "for Western European text set 'raw.charset' = 'ISO-8859-1'; to get the bytes, declare the column BYTES".to_owned()
                 };
-                columns.warning(
-                    "texts in which U+FFFD stands for bytes that are no character",
-                    example,
-                );
+                columns.warning("strings with invalid bytes, replaced by U+FFFD", example);
             }
         }
         match options.delimiter.as_deref().map(str::as_bytes) {
@@ -255,26 +260,26 @@ impl DecodeMessage for RawDecoder {
     }
 
     #[inline]
-    fn builder(&mut self) -> &mut Columns {
+    fn builder(&mut self) -> &mut RowBatchBuilder {
         &mut self.columns
     }
 }
 
 /// Appends a row. A text is in UTF-8 by now.
-fn put(columns: &mut Columns, options: &RawOptions, bytes: &[u8]) -> Result<(), String> {
+fn put(columns: &mut RowBatchBuilder, options: &RawOptions, bytes: &[u8]) -> Result<(), DecodeError> {
     let column = &mut columns.columns[0];
     let name = &column.name;
     match &mut column.values {
         _ if column.unread => {}
-        Values::Text(values) | Values::Bytes(values) => values.push(bytes),
-        Values::Bool(values) => values.push(options.number::<1>(name, bytes)? != [0]),
-        Values::I8(values) => values.push(i8::from_be_bytes(options.number(name, bytes)?)),
-        Values::I16(values) => values.push(i16::from_be_bytes(options.number(name, bytes)?)),
-        Values::I32(values) => values.push(i32::from_be_bytes(options.number(name, bytes)?)),
-        Values::I64(values) => values.push(i64::from_be_bytes(options.number(name, bytes)?)),
-        Values::F32(values) => values.push(f32::from_be_bytes(options.number(name, bytes)?)),
-        Values::F64(values) => values.push(f64::from_be_bytes(options.number(name, bytes)?)),
-        _ => return Err(OTHER_TYPE.to_owned()),
+        ColumnValues::Text(values) | ColumnValues::Bytes(values) => values.push(bytes),
+        ColumnValues::Bool(values) => values.push(options.number::<1>(name, bytes)? != [0]),
+        ColumnValues::I8(values) => values.push(i8::from_be_bytes(options.number(name, bytes)?)),
+        ColumnValues::I16(values) => values.push(i16::from_be_bytes(options.number(name, bytes)?)),
+        ColumnValues::I32(values) => values.push(i32::from_be_bytes(options.number(name, bytes)?)),
+        ColumnValues::I64(values) => values.push(i64::from_be_bytes(options.number(name, bytes)?)),
+        ColumnValues::F32(values) => values.push(f32::from_be_bytes(options.number(name, bytes)?)),
+        ColumnValues::F64(values) => values.push(f64::from_be_bytes(options.number(name, bytes)?)),
+        _ => return Err(DecodeError::InvalidValue(OTHER_TYPE.to_owned())),
     }
     columns.end_row();
     Ok(())

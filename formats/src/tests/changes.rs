@@ -8,12 +8,12 @@ use holdfast_dataflow::nested::{array, map};
 
 const COLUMNS: [(&str, D); 2] = [("id", D::Int32), ("s", D::Utf8)];
 
-/// The changes of some messages as `print` has them, and behind them the errors.
+/// The changes of some messages as `print` has them, and after them the errors.
 fn read(format: &MessageCodec, messages: &[&[u8]]) -> String {
     let mut decoder = format.decoder(&[], Wake::default());
     let errors = messages
         .iter()
-        .filter_map(|message| decoder.decode(Some(message)).err());
+        .filter_map(|message| decoder.decode(Some(message)).err().map(|error| error.to_string()));
     let errors: String = errors.collect();
     let (kinds, (rows, _)) = (decoder.take_kinds(), decoder.flush().unwrap());
     assert_eq!(kinds.len(), rows.num_rows());
@@ -79,7 +79,7 @@ fn envelopes_give_their_rows_with_their_kinds() {
 }
 
 #[test]
-fn a_bad_envelope_is_named_or_left_out_whole() {
+fn a_bad_envelope_fails_or_is_skipped_entirely() {
     let good = br#"{"op":"c","after":{"id":7}}"#;
     for (message, reason) in [
         (
@@ -91,9 +91,9 @@ fn a_bad_envelope_is_named_or_left_out_whole() {
             "no row in 'after'",
         ),
         (r#"{"op":"t"}"#, "the table was truncated"),
-        (r#"{"op":"x"}"#, "'op' is 'x', and only c, r, u, d"),
+        (r#"{"op":"x"}"#, "'op' is 'x', but only c, r, u, d"),
         (r#"{"id":1,"s":"a"}"#, "'json' reads plain rows"),
-        (r#"{"op":"c","after":{"id":1"#, "no JSON object"),
+        (r#"{"op":"c","after":{"id":1"#, "invalid JSON"),
     ] {
         let messages = [good, message.as_bytes(), good];
         let strict = read(&format("debezium-json", &[], &COLUMNS), &messages);
@@ -125,7 +125,7 @@ fn canal_reads_the_tables_that_are_included() {
 }
 
 #[test]
-fn metadata_stand_beside_every_row() {
+fn every_row_gets_the_metadata() {
     let time = D::Timestamp(TimeUnit::Microsecond, None);
     for (name, metadata, message, wanted) in [
         (
@@ -170,8 +170,8 @@ fn metadata_stand_beside_every_row() {
         ),
     ] {
         let mut format = format(name, &[], &[&metadata[..], &COLUMNS[..1]].concat());
-        for (place, (key, _)) in metadata.iter().enumerate() {
-            format.read_metadata(place, key).unwrap();
+        for (position, (key, _)) in metadata.iter().enumerate() {
+            format.read_metadata(position, key).unwrap();
         }
         assert_eq!(read(&format, &[message.as_bytes()]), wanted);
     }

@@ -1,4 +1,4 @@
-//! CSV files as spreadsheets, editors, databases and people save them.
+//! CSV files as spreadsheets, editors and databases save them.
 #![allow(clippy::unwrap_used)]
 
 use crate::tests::test_table;
@@ -17,11 +17,11 @@ fn table(options: &[(&str, &str)], columns: &[(&str, DataType)]) -> TableSpec {
     test_table("filesystem", &all, columns)
 }
 
-/// What a file holds: its rows as Holdfast would write them, NULL as `~`, and what people are told.
+/// A file's rows as Holdfast would write them, with NULL as `~`, and its warnings.
 #[derive(Debug, PartialEq)]
 struct Read {
     rows: Vec<String>,
-    told: Vec<String>,
+    reported: Vec<String>,
     bad: u64,
 }
 
@@ -42,7 +42,7 @@ fn read_by(table: &TableSpec, text: &[u8], step: usize) -> Result<Read, String> 
     };
     decoder.set_layout(&begins.layout);
     if step == 1 {
-        decoder.read_singly();
+        decoder.disable_bulk_decoding();
     }
     let (mut start, mut line, mut warnings) = (begins.before.bytes, 1 + begins.before.lines, begins.warnings);
     loop {
@@ -76,10 +76,10 @@ fn read_by(table: &TableSpec, text: &[u8], step: usize) -> Result<Read, String> 
             .collect::<Vec<_>>()
             .join("|")
     };
-    let told = |r: &DecodeWarning| format!("{}: {} (line {}: {})", r.what, r.count, r.line, r.example);
+    let reported = |r: &DecodeWarning| format!("{}: {} (line {}: {})", r.what, r.count, r.line, r.example);
     Ok(Read {
         rows: (0..batch.num_rows()).map(row).collect(),
-        told: warnings.iter().map(told).collect(),
+        reported: warnings.iter().map(reported).collect(),
         bad,
     })
 }
@@ -91,7 +91,7 @@ fn read(options: &[(&str, &str)], columns: &[(&str, DataType)], text: &str) -> R
 /// The rows of a file of which nothing needs telling.
 fn rows(options: &[(&str, &str)], columns: &[(&str, DataType)], text: &str) -> Vec<String> {
     let read = read(options, columns, text).unwrap();
-    assert_eq!((read.told, read.bad), (vec![], 0), "{text}");
+    assert_eq!((read.reported, read.bad), (vec![], 0), "{text}");
     read.rows
 }
 
@@ -116,7 +116,7 @@ fn names_order_the_columns() {
         for step in [1, 7, 1000] {
             let read = read_by(&table(&options, &PEOPLE), text.as_bytes(), step).unwrap();
             assert_eq!(
-                (read.rows, read.told),
+                (read.rows, read.reported),
                 (vec!["1|Anna".to_owned()], vec![]),
                 "{text}"
             );
@@ -125,7 +125,7 @@ fn names_order_the_columns() {
 }
 
 #[test]
-fn blanks_behind_all_separators_are_no_part_of_the_fields() {
+fn spaces_after_every_delimiter_are_trimmed() {
     let text = "name, city\nAnna, Berlin\nBen, \"a, b\nc\"\nCem,  x \n";
     for step in [1, 9, 1000] {
         let read = read_by(&table(&[HEADER], &TOWNS), text.as_bytes(), step).unwrap();
@@ -135,57 +135,57 @@ fn blanks_behind_all_separators_are_no_part_of_the_fields() {
 }
 
 #[test]
-fn titles_and_missing_names_are_told() {
-    for (columns, text, wanted, told) in [
+fn title_lines_and_a_missing_header_are_reported() {
+    for (columns, text, wanted, reported) in [
         (
             &TOWNS,
             "People 2024\nname,city\nAnna,Berlin\n",
             &["Anna|Berlin"][..],
-            "titles above column names left out: 1 (line 1: 'People 2024')",
+            "title lines above the header skipped: 1 (line 1: 'People 2024')",
         ),
         (
             &TOWNS,
             "Anna,Berlin\nBen,Paris\n",
             &["Ben|Paris"],
-            "first lines taken for column names though none is the table's: 1 (line 1: 'Anna,Berlin' is left out",
+            "first lines skipped as headers, although they name no column of the table: 1 (line 1: 'Anna,Berlin' is skipped",
         ),
         (
             &PEOPLE,
             "1,Anna\n2,Ben\n",
             &["1|Anna", "2|Ben"],
-            "files without a line of column names, though 'csv.skip-header' is set: 1 (line 1: '1,Anna'",
+            "files without a header, although 'csv.skip-header' is set: 1 (line 1: '1,Anna'",
         ),
         (
             &PEOPLE,
             "Nummer,name\n1,Anna\n",
             &["1|Anna"],
-            "column names that are not the table's, read by their place: 1 (line 1: 'Nummer' is column 'id')",
+            "header names that differ from the table's columns, matched by position: 1 (line 1: 'Nummer' is column 'id')",
         ),
         (
             &TOWNS,
             "name,city\nAnna,Berlin\nname,city\nBen,Paris\n",
             &["Anna|Berlin", "Ben|Paris"],
-            "lines left out that repeat the column names: 1 (line 3: name,city)",
+            "repeated header lines skipped: 1 (line 3: name,city)",
         ),
     ] {
         let read = read(&[HEADER], columns, text).unwrap();
         assert_eq!(read.rows, wanted, "{text}");
         assert!(
-            read.told.len() == 1 && read.told[0].starts_with(told),
+            read.reported.len() == 1 && read.reported[0].starts_with(reported),
             "{:?}",
-            read.told
+            read.reported
         );
     }
     let joined = read(&[], &TOWNS, "name,city\nAnna,Berlin\nname,city\n").unwrap();
     assert_eq!(joined.rows, ["name|city", "Anna|Berlin", "name|city"]);
     assert!(
-        joined.told[0].contains("taken as rows: 2 (line 1: 'name,city'; 'csv.skip-header' = 'true'"),
+        joined.reported[0].contains("read as rows: 2 (line 1: 'name,city'; 'csv.skip-header' = 'true'"),
         "{joined:?}"
     );
 }
 
 #[test]
-fn flinks_option_passes_over_the_first_record_whatever_it_holds() {
+fn ignore_first_line_skips_any_first_record() {
     let option = ("csv.ignore-first-line", "true");
     assert_eq!(
         rows(&[option], &TOWNS, "city,name\nBerlin,Anna\n"),
@@ -195,7 +195,7 @@ fn flinks_option_passes_over_the_first_record_whatever_it_holds() {
 }
 
 #[test]
-fn a_refusal_names_the_option_that_reads_the_file() {
+fn an_error_names_the_option_that_reads_the_file() {
     let backslash = "id,name\n1,\"Anna \\\"Ann\\\" B\"\n";
     for (text, line, advice) in [
         ("id;name\n1;Anna\n", 1, "'csv.field-delimiter' = ';'"),
@@ -209,14 +209,14 @@ fn a_refusal_names_the_option_that_reads_the_file() {
         (
             "id,name\n1,Ben, Dr.\n",
             2,
-            "the record has 3 fields, the line of column names has 2; a field that holds ','",
+            "the record has 3 fields, the header has 2; a field that contains ','",
         ),
         (
             "number,id,x\n1,2,3\n",
             1,
-            "no column here is called 'name': there are number, id, x",
+            "the header has no column 'name': it has number, id, x",
         ),
-        ("id,name\r1,Anna\r", 1, "carriage returns alone"),
+        ("id,name\r1,Anna\r", 1, "a carriage return and no line feed"),
     ] {
         let error = read(&[HEADER], &PEOPLE, text).unwrap_err();
         assert!(
@@ -227,7 +227,7 @@ fn a_refusal_names_the_option_that_reads_the_file() {
     }
     let error = read(&[], &PEOPLE, "id,name\n1,Anna\n").unwrap_err();
     assert!(
-        error.contains("this line names the columns: set 'csv.skip-header' = 'true'"),
+        error.contains("this line is a header: set 'csv.skip-header' = 'true'"),
         "{error}"
     );
     let latin = read_by(&table(&[], &PEOPLE), b"1,M\xfcller\n", 100).unwrap_err();
@@ -235,13 +235,13 @@ fn a_refusal_names_the_option_that_reads_the_file() {
 }
 
 #[test]
-fn rows_that_are_empty_in_the_spreadsheet_are_no_rows() {
+fn empty_spreadsheet_rows_are_skipped() {
     assert_eq!(rows(&[], &PEOPLE, "1,Anna\n  \n\r\n ,Ben\n"), ["1|Anna", "~|Ben"]);
     assert_eq!(rows(&[], &PEOPLE, "1,Anna,,\n2,Ben,, \n"), ["1|Anna", "2|Ben"]);
     let bare = read(&[], &PEOPLE, "1,Anna\n,\n,\r\n").unwrap();
     assert_eq!((bare.rows.len(), bare.bad), (1, 2));
     assert!(
-        bare.told[0].starts_with("rows left out that have no values: 2 (line 2:"),
+        bare.reported[0].starts_with("empty rows skipped: 2 (line 2:"),
         "{bare:?}"
     );
     let nulls = [("csv.null-literal", "")];
@@ -252,19 +252,19 @@ fn rows_that_are_empty_in_the_spreadsheet_are_no_rows() {
 }
 
 #[test]
-fn what_is_ignored_is_counted_and_told() {
+fn ignored_errors_are_counted_and_reported() {
     let ignore = ("csv.ignore-parse-errors", "true");
     let read = read(&[ignore], &PEOPLE, "1,Anna\nx,Ben\ny,Cem\n4,D,E\n").unwrap();
     assert_eq!(
         (&read.rows[..], read.bad),
         (&["1|Anna", "~|Ben", "~|Cem"].map(str::to_owned)[..], 3)
     );
-    assert!(read.told[0].starts_with(
-        "fields that could not be read and are NULL now: 2 (line 2: column 'id': 'x' is no INT"
+    assert!(read.reported[0].starts_with(
+        "fields that could not be read and were set to NULL: 2 (line 2: column 'id': 'x' is not a valid INT"
     ));
     assert!(
-        read.told[1]
-            .starts_with("rows left out since they could not be read: 1 (line 4: the record has 3 fields")
+        read.reported[1]
+            .starts_with("rows skipped because they could not be read: 1 (line 4: the record has 3 fields")
     );
 }
 
@@ -276,7 +276,7 @@ fn nulls_and_comments_are_flinks() {
 }
 
 #[test]
-fn spellings_that_mean_one_thing_are_read() {
+fn unambiguous_spellings_are_accepted() {
     let time = DataType::Timestamp(TimeUnit::Millisecond, None);
     let zoned = DataType::Timestamp(TimeUnit::Millisecond, Some("UTC".into()));
     for (data_type, text, value) in [
@@ -308,7 +308,7 @@ fn column(kind: usize) -> DataType {
 
 /// Every line opens a quote, and none is closed. Looking through all that follows for each would take minutes.
 #[test]
-fn quotes_that_nobody_closes_take_no_time() {
+fn unclosed_quotes_take_linear_time() {
     let table = table(&[("csv.ignore-parse-errors", "true")], &TOWNS);
     let text = "5\"x,\"y\n".repeat(200_000) + "a,b\n";
     for step in [1 << 18, usize::MAX / 2] {

@@ -2,7 +2,7 @@
 
 use super::messages::printed;
 use crate::MessageCodec;
-use crate::avro::tests::{bell, scripted};
+use crate::avro::tests::{scripted, waker};
 use crate::tests::test_table;
 use arrow::datatypes::{DataType as D, Field, Schema, TimeUnit};
 use base64::Engine as _;
@@ -44,14 +44,14 @@ struct Outcome {
 fn decode(table: &TableSpec, messages: &[Vec<u8>]) -> Outcome {
     Options::new(table, &MessageCodec::option_keys(table, "").unwrap()).unwrap();
     let format = MessageCodec::new(table, "", table.schema.clone(), None).unwrap();
-    let (wake, wait) = bell();
+    let (wake, wait) = waker();
     let mut decoder = format.decoder(&table.unread, wake);
     let mut outcomes = Vec::new();
     for message in messages.iter().filter(|message| !message.is_empty()) {
         while !decoder.ready(Some(message)).unwrap() {
             wait();
         }
-        outcomes.push(decoder.decode(Some(message)));
+        outcomes.push(decoder.decode(Some(message)).map_err(|error| error.to_string()));
     }
     let (kinds, (rows, _)) = (decoder.take_kinds(), decoder.flush().unwrap());
     let mut changes = (0..rows.num_rows()).map(|row| {
@@ -170,7 +170,7 @@ fn mariadb_types_are_read_in_every_form() {
 }
 
 #[test]
-fn what_a_message_without_schema_leaves_open_is_reported() {
+fn assumptions_about_a_schemaless_message_are_reported() {
     for (name, ty, warning) in [
         ("price", PRICE, "with their column's scale"),
         ("ts6", MILLIS, "read as microseconds"),
@@ -226,7 +226,7 @@ fn base64_that_looks_like_a_number() {
 }
 
 #[test]
-fn the_ends_of_the_calendar_are_read_and_infinity_is_refused() {
+fn the_ends_of_the_calendar_are_read_and_infinity_is_rejected() {
     let table = table(&[
         ("day", D::Date32),
         ("ts", MILLIS),

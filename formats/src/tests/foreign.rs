@@ -9,11 +9,13 @@ use std::sync::Arc;
 fn conformed(from: D, json: &str, to: D) -> Result<String, String> {
     let given = rows(&[("other", D::Utf8), ("V", from)], &format!(r#"{{"V":{json}}}"#));
     let table = Arc::new(Schema::new(vec![Field::new("v", to, false)]));
-    conform(&given, &table).map(|rows| printed(&rows))
+    conform(&given, &table)
+        .map(|rows| printed(&rows))
+        .map_err(|error| error.to_string())
 }
 
 #[test]
-fn fields_go_by_name_and_values_keep_their_meaning() {
+fn fields_are_matched_by_name_and_converted_without_loss() {
     let millis = D::Timestamp(TimeUnit::Millisecond, None);
     let zoned = D::Timestamp(TimeUnit::Microsecond, Some("+02:00".into()));
     let given = array(row([("a", D::Int64), ("b", map(D::Utf8, D::Float32))]));
@@ -43,7 +45,7 @@ fn fields_go_by_name_and_values_keep_their_meaning() {
 }
 
 #[test]
-fn losses_are_refused() {
+fn lossy_conversions_are_rejected() {
     for (from, json, to, wanted) in [
         (
             array(D::Int64),
@@ -58,7 +60,7 @@ fn losses_are_refused() {
             "would lose digits",
         ),
         (D::Float64, "1.5", D::Int32, "would lose digits"),
-        (D::Utf8, r#""1""#, D::Int32, "STRING cannot be taken as INT"),
+        (D::Utf8, r#""1""#, D::Int32, "STRING cannot be converted to INT"),
         (D::Utf8, "null", D::Utf8, "is NOT NULL"),
     ] {
         let error = conformed(from, json, to).unwrap_err();

@@ -1,7 +1,7 @@
-//! JSON as people have it, and the walk over an object beside `serde_json`'s.
+//! JSON files in their common arrangements, and the object reader compared with `serde_json`.
 
 use super::*;
-use crate::json::object::{Fields, Value};
+use crate::json::object::{JsonObjectReader, JsonValue};
 use proptest::test_runner::RngSeed;
 
 /// Decodes a file as a reader does, showing `step` bytes more each time.
@@ -55,7 +55,7 @@ fn numbers(rows: &RecordBatch) -> Vec<Option<i32>> {
 }
 
 #[test]
-fn what_follows_an_object_is_none_of_its_fields() {
+fn text_after_an_object_is_not_a_field() {
     let table = table(&[("format", "json")], &AB);
     for tail in ["\"y\":", " \"y\": 2", "\"y\": [{"] {
         let (rows, warnings) = read(&table, &format!("{{\"x\": 1}}{tail}\n")).unwrap();
@@ -68,11 +68,11 @@ fn what_follows_an_object_is_none_of_its_fields() {
 }
 
 #[test]
-fn a_missing_comma_is_noticed_whatever_stood_before() {
+fn a_missing_comma_is_detected_despite_cached_fields() {
     let table = table(&[("format", "json")], &AB);
     let error = read(&table, "{\"a\": 1}\n{\"a\": 0\"a\": 1}\n").unwrap_err();
     assert!(
-        error.starts_with("2: no JSON object: a comma or '}' should stand here"),
+        error.starts_with("2: invalid JSON: expected a comma or '}'"),
         "{error}"
     );
 }
@@ -103,49 +103,52 @@ fn json_in_every_arrangement() {
 }
 
 #[test]
-fn json_that_is_cut_off_or_damaged_is_refused_at_its_place() {
+fn truncated_or_malformed_json_is_rejected_with_its_position() {
     let table = table(&[("format", "json")], &AB);
     for (text, wanted) in [
         (
             "[{\"a\":1},\n{\"a\":2}",
-            "2: no JSON object: the array has no end; it ends with '{\"a\":2}'",
+            "2: invalid JSON: the array is not closed; it ends with '{\"a\":2}'",
         ),
         (
             "[{\"a\":1},\n{\"a\":2},\n",
-            "3: no JSON object: the array has no end",
+            "3: invalid JSON: the array is not closed",
         ),
         (
             "[\n{\"a\":1},\n{\"a\":",
-            "3: no JSON object: the text ends within a value; it ends with '{\"a\":'",
+            "3: invalid JSON: the input ends within a value; it ends with '{\"a\":'",
         ),
         (
             "[{\"a\":1} {\"a\":2}]",
-            "1: no JSON object: a comma or ']' should stand here, at character 10: '{\"a\":2}]'",
+            "1: invalid JSON: expected a comma or ']', at character 10: '{\"a\":2}]'",
         ),
         (
             "{\n\"a\":1\n}\n{\n\"a\" 2\n}",
-            "5: no JSON object: a colon should stand here, at character 5: '2'",
+            "5: invalid JSON: expected a colon, at character 5: '2'",
         ),
         (
             "{\"a\":1}\n{\"a\":2",
-            "2: no JSON object: the text ends within a value; it ends with '{\"a\":2'",
+            "2: invalid JSON: the input ends within a value; it ends with '{\"a\":2'",
         ),
         (
             "{\"a\":1}\n{\"a\":1}{\"a\"",
-            "2: no JSON object: the text ends within a value",
+            "2: invalid JSON: the input ends within a value",
         ),
         (
             "{\"a\":1}\n{'a':2}",
-            "2: no JSON object: a field's name in double quotes should stand here, at character 2: ''a':2}'",
+            "2: invalid JSON: expected a field name in double quotes, at character 2: ''a':2}'",
         ),
-        ("{\"a\":NaN}", "1: no JSON object: JSON has no such number"),
+        (
+            "{\"a\":NaN}",
+            "1: invalid JSON: NaN and Infinity are not JSON numbers",
+        ),
         (
             "id,name\n1,x\n",
-            "1: no JSON object: an object should stand here, at character 1: 'id,name'",
+            "1: invalid JSON: expected an object, at character 1: 'id,name'",
         ),
         (
             "{\"a\":1}\n[{\"a\":1},2]",
-            "2: no JSON object: an object should stand here, at character 10: '2]'",
+            "2: invalid JSON: expected an object, at character 10: '2]'",
         ),
     ] {
         let error = read(&table, text).unwrap_err();
@@ -155,7 +158,7 @@ fn json_that_is_cut_off_or_damaged_is_refused_at_its_place() {
 }
 
 #[test]
-fn text_behind_an_object_is_told() {
+fn text_after_an_object_is_reported() {
     let table = table(&[("format", "json")], &AB);
     let (rows, warnings) = read(&table, "{\"a\":1} # one\n{\"a\":2}}\n").unwrap();
     assert_eq!(numbers(&rows), [Some(1), Some(2)]);
@@ -167,12 +170,12 @@ fn text_behind_an_object_is_told() {
 }
 
 #[test]
-fn names_that_are_nearly_a_columns_are_told() {
+fn field_names_similar_to_a_column_are_reported() {
     let columns = [("id", DataType::Int32), ("user_name", DataType::Utf8)];
     let table = table(&[("format", "json")], &columns);
     let (rows, warnings) = read(&table, "{\"ID\":1,\"userName\":\"x\"}\n{\"ID\":2}\n").unwrap();
     assert_eq!(numbers(&rows), [None, None]);
-    let wanted = "the columns are 'id', 'user_name'; the object has 'ID', 'userName'. Names count to the letter: give the \
+    let wanted = "the columns are 'id', 'user_name'; the object has 'ID', 'userName'. Names must match exactly: give the \
                   columns the fields' names";
     assert_eq!(
         (warnings.len(), warnings[0].count, warnings[0].example.as_str()),
@@ -195,7 +198,7 @@ fn names_that_are_nearly_a_columns_are_told() {
     assert!(
         warnings[0]
             .example
-            .ends_with("The rows seem to be in 'rows': jq '.[\"rows\"]' FILE writes them alone")
+            .ends_with("The rows seem to be in 'rows': jq '.[\"rows\"]' FILE extracts them")
     );
 
     let (_, warnings) = read(&table, "{\"x\":1}\n{\"id\":2}\n{}\n").unwrap();
@@ -208,7 +211,7 @@ fn names_that_are_nearly_a_columns_are_told() {
 }
 
 #[test]
-fn json_as_flink_takes_it_or_with_a_word() {
+fn json_is_read_as_in_flink_or_with_a_warning() {
     let table = table(&[("format", "json")], &AB);
     let (rows, warnings) = read(&table, "{\"a\":1,\"b\":\"x\\ud83d\\ude00 \\ud83d y\",\"a\":2}\n").unwrap();
     assert_eq!(
@@ -256,7 +259,7 @@ fn times_name_the_option_that_reads_them() {
         );
         let error = read_time("ISO-8601", false, &format!("\"{text}\"")).unwrap_err();
         assert!(
-            error.ends_with("; it is an instant: declare the column TIMESTAMP_LTZ"),
+            error.ends_with("; it has a time zone: declare the column TIMESTAMP_LTZ"),
             "{error}"
         );
     }
@@ -278,7 +281,7 @@ fn times_name_the_option_that_reads_them() {
             "ISO-8601",
             true,
             "\"2024-05-01 12:00:00\"",
-            "'json.timestamp-format.standard' = 'SQL' reads times with a blank",
+            "'json.timestamp-format.standard' = 'SQL' reads times with a space",
         ),
         (
             "SQL",
@@ -319,14 +322,14 @@ fn fields_of(json: &str) -> Option<Vec<(String, String)>> {
 }
 
 /// The same as the decoder finds them.
-fn walk(fields: &mut Fields, json: &[u8]) -> Option<Vec<(usize, String)>> {
+fn walk(fields: &mut JsonObjectReader, json: &[u8]) -> Option<Vec<(usize, String)>> {
     let mut found: Vec<(usize, String)> = Vec::new();
     let end = fields.object(json, 0, |column, value| {
         let text = |raw: &[u8]| String::from_utf8(raw.to_vec()).unwrap();
         let raw = match value {
-            Value::Null => "null".to_owned(),
-            Value::Text(raw) | Value::Escaped(raw) => format!("\"{}\"", text(raw)),
-            Value::Number(raw, whole) => {
+            JsonValue::Null => "null".to_owned(),
+            JsonValue::Text(raw) | JsonValue::Escaped(raw) => format!("\"{}\"", text(raw)),
+            JsonValue::Number(raw, whole) => {
                 assert!(
                     whole.is_none_or(|whole| whole.to_string() == text(raw)),
                     "{whole:?} {}",
@@ -334,7 +337,7 @@ fn walk(fields: &mut Fields, json: &[u8]) -> Option<Vec<(usize, String)>> {
                 );
                 text(raw)
             }
-            Value::Boolean(raw) | Value::Nested(raw) => text(raw),
+            JsonValue::Boolean(raw) | JsonValue::Nested(raw) => text(raw),
         };
         if found.iter().all(|(known, _)| *known != column) {
             found.push((column, raw));
@@ -411,22 +414,22 @@ proptest! {
         ..ProptestConfig::default()
     })]
     #[test]
-    fn the_walk_finds_what_serde_json_finds(
+    fn the_object_reader_agrees_with_serde_json(
         objects in prop::collection::vec(object(), 1..5),
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), 0usize..3,
             prop::sample::select(b"\"\\{}[],: 01.eE-+tu\xc3\x28".to_vec())), 0..4),
     ) {
-        let mut fields = Fields::new(NAMES.iter().enumerate().map(|(index, name)| ((*name).to_owned(), index)).collect());
+        let mut fields = JsonObjectReader::new(NAMES.iter().enumerate().map(|(index, name)| ((*name).to_owned(), index)).collect());
         let mut documents: Vec<Vec<u8>> = objects.iter().map(|object| object.clone().into_bytes()).collect();
         // Sound ones first: what was learnt from them must not let others pass.
         documents.extend(documents.clone());
-        for (document, place, how, byte) in changes {
+        for (document, position, how, byte) in changes {
             let mut changed = documents[document.index(documents.len())].clone();
-            let place = place.index(changed.len());
+            let position = position.index(changed.len());
             match how {
-                0 => changed[place] = byte,
-                1 => changed.insert(place, byte),
-                _ => drop(changed.remove(place)),
+                0 => changed[position] = byte,
+                1 => changed.insert(position, byte),
+                _ => drop(changed.remove(position)),
             }
             if changed.first() == Some(&b'{') {
                 documents.push(changed);

@@ -34,7 +34,7 @@ pub(crate) fn format(name: &str, options: &[(&str, &str)], columns: &[(&str, D)]
 
 fn read(format: &MessageCodec, message: &[u8]) -> Result<(RecordBatch, u64), String> {
     let mut decoder = format.decoder(&[], Wake::default());
-    let count = decoder.decode(Some(message))?;
+    let count = decoder.decode(Some(message)).map_err(|error| error.to_string())?;
     assert_eq!(count, decoder.rows());
     Ok(decoder.flush().unwrap())
 }
@@ -57,7 +57,7 @@ fn written(format: &MessageCodec, rows: &RecordBatch) -> String {
     String::from_utf8(write(format, rows).remove(0).unwrap()).unwrap()
 }
 
-/// Rows as the `print` sink has them, one behind the other.
+/// Rows as the `print` sink has them, one after the other.
 pub(crate) fn printed(rows: &RecordBatch) -> String {
     let whole: ArrayRef = Arc::new(StructArray::from(rows.clone()));
     let mut out = Vec::new();
@@ -78,7 +78,7 @@ fn json_columns() -> [(&'static str, D); 3] {
 }
 
 #[test]
-fn a_multiset_of_integers_has_texts_as_keys() {
+fn a_multiset_of_integers_has_string_keys() {
     let (columns, json) = ([("m", map(D::Int64, D::Int32))], r#"{"m":{"-1":2,"7":1}}"#);
     assert_eq!(
         written(&format("json", &[], &columns), &rows(&columns, json)),
@@ -134,10 +134,10 @@ fn only_the_innermost_bad_value_is_null_as_in_flink() {
 fn json_errors_name_the_path() {
     let strict = format("json", &[("fail-on-missing-field", "true")], &json_columns());
     for (message, wanted) in [
-        (r#"{"a":[{"x":"q"}]}"#, "column 'a[].x': 'q' is no INT"),
+        (r#"{"a":[{"x":"q"}]}"#, "column 'a[].x': 'q' is not a valid INT"),
         (r#"{"a":[{"x":1}]}"#, "field 'a[].y' is missing"),
-        (r#"{"a":[7]}"#, "column 'a[]': '7' is no ROW"),
-        (r#"{"m":[]}"#, "column 'm': '[]' is no MAP"),
+        (r#"{"a":[7]}"#, "column 'a[]': '7' is not a valid ROW"),
+        (r#"{"m":[]}"#, "column 'm': '[]' is not a valid MAP"),
     ] {
         let error = read(&strict, message.as_bytes()).unwrap_err();
         assert!(error.starts_with(wanted), "{error}");
@@ -218,7 +218,7 @@ fn a_bad_row_in_a_run_of_a_csv_file_leaves_no_members_behind() {
 }
 
 #[test]
-fn raw_values_go_both_ways() {
+fn raw_values_round_trip() {
     for (option, ty, message, wanted) in [
         (
             ("endianness", "big-endian"),
@@ -256,9 +256,10 @@ fn raw_values_go_both_ways() {
         decoder
             .decode(Some(b"12"))
             .unwrap_err()
-            .contains("takes 8 bytes, and the message has 2")
+            .to_string()
+            .contains("needs 8 bytes, but the message has 2")
     );
-    assert_eq!(decoder.decode(None), Ok(1));
+    assert_eq!(decoder.decode(None).unwrap(), 1);
     assert_eq!(write(&raw, &decoder.flush().unwrap().0), [None]);
 }
 
@@ -272,7 +273,7 @@ fn raw_files_are_lines() {
 }
 
 #[test]
-fn what_a_format_cannot_do_is_refused_by_name() {
+fn unsupported_columns_and_options_are_rejected_by_name() {
     for (name, options, ty, wanted) in [
         (
             "debezium-json",
@@ -290,11 +291,11 @@ fn what_a_format_cannot_do_is_refused_by_name() {
             "json",
             &[],
             array(map(D::Int32, D::Utf8)),
-            "'v[]': the keys of a MAP",
+            "'v[]': JSON supports only STRING keys",
         ),
         ("csv", &[], array(array(D::Utf8)), "only of simple types"),
         ("raw", &[], D::Date32, "column 'v' is DATE"),
-        ("avro", &[], row([("a\"b", D::Utf8)]), "is no name in Avro"),
+        ("avro", &[], row([("a\"b", D::Utf8)]), "is not a valid Avro name"),
         (
             "avro-confluent",
             &[],
@@ -376,7 +377,7 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(7), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn rows_of_any_type_read_back_and_a_broken_message_spoils_no_other(
+    fn rows_round_trip_and_a_malformed_message_affects_no_other(
         ty in any_type(),
         dice in prop::collection::vec(any::<i16>(), 61),
         damages in prop::collection::vec(any::<(usize, u8, bool)>(), 8),
@@ -390,16 +391,16 @@ proptest! {
         let textual = format("avro", &[("encoding", "json")], &columns);
         for format in [json.clone(), lenient, format("avro", &[], &columns), textual] {
             let mut decoder = format.decoder(&[], Wake::default());
-            let mut places = Vec::new();
+            let mut positions = Vec::new();
             for (message, (at, byte, cut)) in write(&format, &batch).into_iter().flatten().zip(&damages) {
                 let (mut broken, at) = (message.clone(), at % message.len());
                 broken[at] = *byte;
                 broken.truncate(if *cut { at } else { usize::MAX });
-                places.push(decoder.rows() + decoder.decode(Some(&broken)).unwrap_or(0));
-                prop_assert_eq!(decoder.decode(Some(&message)), Ok(1));
+                positions.push(decoder.rows() + decoder.decode(Some(&broken)).unwrap_or(0));
+                prop_assert_eq!(decoder.decode(Some(&message)).unwrap(), 1);
             }
             let read = decoder.flush().unwrap().0;
-            let again: Vec<_> = places.iter().map(|place| written(&json, &read.slice(*place, 1))).collect();
+            let again: Vec<_> = positions.iter().map(|position| written(&json, &read.slice(*position, 1))).collect();
             prop_assert_eq!(&again[..], &texts[1..]);
         }
     }

@@ -138,17 +138,17 @@ fn csv_errors_name_line_column_and_text() {
         let e = decode(&table, text).unwrap_err();
         format!("{}: {}", e.line, e.reason)
     };
-    assert!(error("1,x\n\"2\",\"a\nb\"\nzwei,c\n").starts_with("4: column 'a': 'zwei' is no INT"));
+    assert!(error("1,x\n\"2\",\"a\nb\"\nzwei,c\n").starts_with("4: column 'a': 'zwei' is not a valid INT"));
     assert!(error("1,x\n2\n").starts_with("2: the record has 1 field, the table has 2 columns"));
     assert!(error("1,x,y\n").starts_with("1: the record has 3 fields"));
     assert!(error("1,\"x\",y\n").starts_with("1: the record has 3 fields"));
     assert!(error("1,x\n2,\"y\n3,z\n").starts_with("2: a quoted field is not closed"));
-    assert!(error("1,\"x\"y\n").starts_with("1: text follows the closing quote"));
-    assert!(error("99999999999,x\n").contains("is no INT"));
+    assert!(error("1,\"x\"y\n").starts_with("1: unexpected text after the closing quote"));
+    assert!(error("99999999999,x\n").contains("is not a valid INT"));
 }
 
 #[test]
-fn what_nobody_reads_fails_nothing() {
+fn unread_columns_cause_no_errors() {
     for (format, text) in [("csv", "NA,x\n"), ("json", "{\"a\": \"NA\", \"b\": \"x\"}\n")] {
         let mut table = table(&[("format", format)], &AB);
         assert!(decode(&table, text).is_err(), "{format}");
@@ -164,7 +164,7 @@ fn csv_errors_can_be_skipped_and_are_counted() {
     let table = table(&[("format", "csv"), ("csv.ignore-parse-errors", "true")], &AB);
     let text = "1,x\nbad,y\n2\n\"3\"x,y\n4,z\n5,\"open\n6,w\n";
     let (rows, skipped) = decode(&table, text).unwrap();
-    // As in Flink a field that is missing or does not parse is NULL; only a row of another structure is left out.
+    // As in Flink a field that is missing or does not parse is NULL; only a row of another structure is skipped.
     let numbers: Vec<_> = rows.column(0).as_primitive::<Int32Type>().iter().collect();
     assert_eq!(numbers, [Some(1), None, Some(2), Some(4), Some(6)]);
     let wanted = [Some("x"), Some("y"), None, Some("z"), Some("w")];
@@ -208,7 +208,7 @@ fn csv_characters_and_null_literals() {
 }
 
 #[test]
-fn csv_without_quotes_refuses_what_it_cannot_write() {
+fn csv_without_quotes_rejects_values_that_need_them() {
     let plain = table(&[("format", "csv"), ("csv.disable-quote-character", "true")], &AB);
     let (rows, _) = decode(&plain, "1,\"x\"\n").unwrap();
     assert_eq!(strings(&rows, 1), some(&["\"x\""]));
@@ -219,7 +219,7 @@ fn csv_without_quotes_refuses_what_it_cannot_write() {
 }
 
 #[test]
-fn a_header_is_written_where_one_is_passed_over() {
+fn skip_header_writes_a_header() {
     let columns = [("#a", DataType::Int32), ("b, \"c\"", DataType::Utf8)];
     let options = [
         ("format", "csv"),
@@ -241,7 +241,7 @@ fn a_header_is_written_where_one_is_passed_over() {
 }
 
 #[test]
-fn a_not_null_column_refuses_empty_fields() {
+fn a_not_null_column_rejects_empty_fields() {
     let mut table = table(&[("format", "csv")], &AB);
     let fields: Vec<_> = table
         .schema
@@ -252,7 +252,7 @@ fn a_not_null_column_refuses_empty_fields() {
     table.schema = std::sync::Arc::new(arrow::datatypes::Schema::new(fields));
     let error = decode(&table, ",x\n").unwrap_err();
     assert!(error.reason.contains("'a' is NOT NULL"), "{}", error.reason);
-    // Nor can it take NULL for a field that does not parse: the row is left out.
+    // Nor can it take NULL for a field that does not parse: the row is skipped.
     for format in ["csv", "json"] {
         let ignore = format!("{format}.ignore-parse-errors");
         table.options = [("format", format), (ignore.as_str(), "true")]
@@ -305,7 +305,7 @@ fn every_type_is_read_and_written_alike() {
     }
 }
 
-/// As Flink's parser does: integers take a number's whole part, and nested values lose the blanks outside of their texts.
+/// As Flink's parser does: integers take a number's whole part, and nested values lose the spaces outside of their strings.
 #[test]
 fn json_numbers_and_nested_values_as_flink_reads_them() {
     let columns = [
@@ -379,10 +379,10 @@ fn json_errors() {
         format!("{}: {}", e.line, e.reason)
     };
     assert!(error("{\"a\":1,\"b\":\"x\"}\n{\"a\":1}").starts_with("2: field 'b' is missing"));
-    assert!(error("{\"a\":\"x\",\"b\":\"x\"}").starts_with("1: column 'a': 'x' is no INT"));
-    assert!(error("{\"a\":[1],\"b\":\"x\"}").contains("'[1]' is no INT"));
-    assert!(error("{\"a\":1").starts_with("1: no JSON object: the text ends within a value; it ends with '"));
-    assert!(error("[1]").contains("no JSON object"));
+    assert!(error("{\"a\":\"x\",\"b\":\"x\"}").starts_with("1: column 'a': 'x' is not a valid INT"));
+    assert!(error("{\"a\":[1],\"b\":\"x\"}").contains("'[1]' is not a valid INT"));
+    assert!(error("{\"a\":1").starts_with("1: invalid JSON: the input ends within a value; it ends with '"));
+    assert!(error("[1]").contains("invalid JSON"));
     assert!(error("{\"a\":1,\"b\":\"x\"} {}").contains("field 'a' is missing"));
     let lenient = table(&[("format", "json"), ("json.ignore-parse-errors", "true")], &AB);
     let (rows, skipped) = decode(&lenient, "x\n{\"a\":1}\n{\"b\":\"k\",\"a\":\"q\"}\n{}\n").unwrap();
@@ -397,7 +397,7 @@ fn json_errors() {
 }
 
 #[test]
-fn options_that_do_not_do_are_refused() {
+fn invalid_options_are_rejected() {
     for (key, value, text) in [
         ("csv.field-delimiter", "ab", "one character"),
         ("csv.field-delimiter", "\"", "also the quote"),
@@ -409,7 +409,7 @@ fn options_that_do_not_do_are_refused() {
             "did you mean 'csv.ignore-parse-errors'",
         ),
         ("json.ignore-parse-errors", "true", "no option"),
-        ("format", "avro", "csv, json"),
+        ("format", "avro-confluent", "csv, json"),
     ] {
         let mut options = vec![("format", "csv")];
         options.retain(|(k, _)| *k != key);
@@ -428,7 +428,7 @@ fn options_that_do_not_do_are_refused() {
 
 proptest! {
     #[test]
-    fn what_csv_writes_it_reads(
+    fn csv_round_trips(
             values in prop::collection::vec((any::<Option<i32>>(), any::<Option<String>>()), 0..20),
             step in 1usize..30,
         ) {
@@ -445,7 +445,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_refused_or_read_whatever_the_windows(text in prop::collection::vec(prop::sample::select(b"1,\"\\\n\rx#{}:n".to_vec()), 0..60), step in 1usize..9) {
+    fn the_result_is_independent_of_window_sizes(text in prop::collection::vec(prop::sample::select(b"1,\"\\\n\rx#{}:n".to_vec()), 0..60), step in 1usize..9) {
         let options = [("format", "csv"), ("csv.ignore-parse-errors", "true"), ("csv.escape-character", "\\"), ("csv.allow-comments", "true")];
         let table = table(&options, &AB);
         let whole = decode_by(&table, &text, 1000).unwrap();

@@ -1,9 +1,9 @@
 //! CAST and TRY_CAST with Flink's rules: strings are trimmed before they are read, integers wrap and floats saturate
-//! when they are narrowed, a decimal that does not fit is NULL, a text that is no value fails (or is NULL in TRY_CAST).
+//! when they are narrowed, a decimal that does not fit is NULL, an invalid string fails (or is NULL in TRY_CAST).
 
 use super::java_time::{self, parse_date, parse_time, parse_timestamp};
 use super::length::fit;
-use super::{Call, Evaluated, Native, cast_nested, string_at, time};
+use super::{BoundFunction, Invocation, KernelResult, cast_nested, string_at, time};
 use crate::types::{self, Length, SqlType};
 use arrow::array::{
     Array, ArrayRef, AsArray, BinaryArray, BooleanArray, Decimal128Array, Float32Array, Float64Array,
@@ -16,79 +16,109 @@ use arrow::datatypes::{
 use chrono::{DateTime, NaiveDateTime, SubsecRound as _, Timelike as _};
 use datafusion_expr::Expr;
 use holdfast_common::text::may_be_float;
+use holdfast_dataflow::text::decimal::{DecimalError, try_parse_decimal};
+use holdfast_dataflow::text::float::{Float, TieRounding, write_float};
 use holdfast_dataflow::zone::Zone;
 use std::sync::Arc;
 
-/// The cast to a type.
-pub(crate) fn cast(from: &DataType, to: &SqlType, is_try: bool) -> Native {
-    let (kind, length) = match to.length {
-        None => (0, 0),
-        Some(Length::Fixed(n)) => (1, n),
-        Some(Length::Max(n)) => (2, n),
-        Some(Length::Digits(n)) => (3, n),
-    };
-    Native::new(
-        if is_try { "TRY_CAST" } else { "CAST" },
-        to.data.clone(),
-        evaluate,
-    )
-    .params(vec![
-        i64::from(is_try),
-        kind,
-        i64::try_from(length).unwrap_or(i64::MAX),
-    ])
-    .text(types::declared_name(to))
-    .fallible(!is_try && (*from == DataType::Utf8 || from.is_nested()) && to.data != DataType::Utf8)
+/// What the planner fixes for a cast, in addition to its result type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct CastParameters {
+    is_try: bool,
+    /// The declared length or precision of the target type.
+    length: Option<Length>,
+    /// Marks [`widened`].
+    is_widening: bool,
+    /// For a cast to text, the declared precision of its TIME or TIMESTAMP argument.
+    source_digits: Option<u64>,
 }
 
-/// Stands in a cast's parameters where the kind of its length does, and marks [`widened`].
-const WIDENED: i64 = 4;
+impl CastParameters {
+    fn new(to: &SqlType, is_try: bool) -> Self {
+        Self {
+            is_try,
+            length: to.length,
+            is_widening: false,
+            source_digits: None,
+        }
+    }
+
+    fn bind(self, result: DataType) -> BoundFunction {
+        let name = if self.is_try { "TRY_CAST" } else { "CAST" };
+        BoundFunction::with_parameters(name, result, self, evaluate)
+    }
+}
+
+/// The cast to a type.
+pub(crate) fn cast(from: &DataType, to: &SqlType, is_try: bool) -> BoundFunction {
+    CastParameters::new(to, is_try)
+        .bind(to.data.clone())
+        .text(types::declared_name(to))
+        .fallible(!is_try && (*from == DataType::Utf8 || from.is_nested()) && to.data != DataType::Utf8)
+}
 
 /// The cast of a timestamp to all digits of the Arrow type that it has already. It changes no value, only the precision with
 /// which that is written.
 pub(crate) fn widened(value: Expr, ty: &DataType) -> Expr {
-    let function = cast(ty, &SqlType::plain(ty.clone()), false);
-    function.params(vec![0, WIDENED, 0]).call(vec![value])
+    let to = SqlType::plain(ty.clone());
+    let parameters = CastParameters {
+        is_widening: true,
+        ..CastParameters::new(&to, false)
+    };
+    parameters
+        .bind(ty.clone())
+        .text(types::declared_name(&to))
+        .call(vec![value])
 }
 
 /// The argument of [`widened`], if the expression is one.
 pub(crate) fn widened_value(expr: &Expr) -> Option<&Expr> {
-    let (Expr::ScalarFunction(call), Some(function)) = (expr, Native::of(expr)) else {
+    let (Expr::ScalarFunction(call), Some(function)) = (expr, BoundFunction::of(expr)) else {
         return None;
     };
-    let is_widened = function.name == "CAST" && function.params.get(1) == Some(&WIDENED);
-    call.args.first().filter(|_| is_widened)
+    let is_widening = function.parameters::<CastParameters>()?.is_widening;
+    call.args.first().filter(|_| is_widening)
 }
 
-/// The digits of a second that a cast keeps, if its type says so.
-pub(crate) fn target_digits(function: &Native) -> Option<u64> {
-    match (function.name, function.params.as_slice()) {
-        ("CAST" | "TRY_CAST", [_, 3, digits, ..]) => u64::try_from(*digits).ok(),
+/// The fractional digits that a cast keeps, if its target type declares them.
+pub(crate) fn target_digits(function: &BoundFunction) -> Option<u64> {
+    match function.parameters::<CastParameters>()?.length {
+        Some(Length::Digits(digits)) => Some(digits),
         _ => None,
     }
 }
 
-/// The argument of a cast to text that has not been told its argument's precision.
+/// The argument of a cast to text that does not know its argument's precision yet.
 pub(crate) fn written_value(expr: &Expr) -> Option<&Expr> {
-    let (Expr::ScalarFunction(call), Some(function)) = (expr, Native::of(expr)) else {
+    let (Expr::ScalarFunction(call), Some(function)) = (expr, BoundFunction::of(expr)) else {
         return None;
     };
-    let writes = matches!(function.name, "CAST" | "TRY_CAST") && function.result == DataType::Utf8;
-    call.args.first().filter(|_| writes && function.params.len() == 3)
+    let lacks_digits = function.parameters::<CastParameters>()?.source_digits.is_none();
+    call.args
+        .first()
+        .filter(|_| lacks_digits && function.result == DataType::Utf8)
 }
 
-/// Tells a cast to text the declared precision of its TIME or TIMESTAMP, which Arrow's types do not carry. Any other
-/// expression stays as it is.
+/// Gives a cast to text the declared precision of its TIME or TIMESTAMP, which Arrow's types do not carry. Any other
+/// expression is returned unchanged.
 pub(crate) fn with_source_digits(expr: Expr, digits: u64) -> Expr {
-    let (Some(value), Some(function)) = (written_value(&expr), Native::of(&expr)) else {
+    let (Some(value), Some(function)) = (written_value(&expr), BoundFunction::of(&expr)) else {
         return expr;
     };
-    let mut function = function.clone();
-    function.params.push(i64::try_from(digits).unwrap_or(i64::MAX));
-    function.call(vec![value.clone()])
+    let Some(parameters) = function.parameters::<CastParameters>() else {
+        return expr;
+    };
+    let parameters = CastParameters {
+        source_digits: Some(digits),
+        ..*parameters
+    };
+    function
+        .clone()
+        .with_kernel(parameters, evaluate)
+        .call(vec![value.clone()])
 }
 
-/// The texts of times as Flink writes them for a precision. A timestamp has that many digits, and no zeros behind them. A TIME
+/// The texts of times as Flink writes them for a precision. A timestamp has that many digits, and no further trailing zeros. A TIME
 /// with a precision has at least one digit.
 fn in_precision(texts: &ArrayRef, of: &DataType, digits: usize) -> ArrayRef {
     let written = |text: &str| match (of, text.split_once('.')) {
@@ -102,29 +132,26 @@ fn in_precision(texts: &ArrayRef, of: &DataType, digits: usize) -> ArrayRef {
     Arc::new(texts.map(|text| text.map(written)).collect::<StringArray>())
 }
 
-fn evaluate(call: &Call<'_>) -> Evaluated {
-    let mut out = convert(&call.args[0], call.result, call.params[0] == 1, call.zone)?;
-    if let Some(digits) = call
-        .params
-        .get(3)
-        .and_then(|digits| usize::try_from(*digits).ok())
-    {
-        out = in_precision(&out, call.args[0].data_type(), digits);
+fn evaluate(call: &Invocation<'_>, parameters: &CastParameters) -> KernelResult {
+    let mut out = convert(&call.args[0], call.result, parameters.is_try, call.zone)?;
+    if let Some(digits) = parameters.source_digits {
+        out = in_precision(&out, call.args[0].data_type(), digits as usize);
     }
-    Ok(match (call.params[1], usize::try_from(call.params[2])) {
-        (1, Ok(length)) => fit(&out, true, length),
-        (2, Ok(length)) => fit(&out, false, length),
-        (3, Ok(digits)) => {
-            let cut = |i| Some(time::instant_at(&out, i)?.trunc_subsecs(digits as u16));
-            time::from_instants((0..call.rows).map(cut), call.result)?
+    let characters = |length: u64| usize::try_from(length).unwrap_or(usize::MAX);
+    Ok(match parameters.length {
+        Some(Length::Fixed(length)) => fit(&out, true, characters(length)),
+        Some(Length::Max(length)) => fit(&out, false, characters(length)),
+        Some(Length::Digits(digits)) => {
+            let truncated = |i| Some(time::instant_at(&out, i)?.trunc_subsecs(digits as u16));
+            time::from_instants((0..call.rows).map(truncated), call.result)?
         }
-        _ => out,
+        None => out,
     })
 }
 
 /// The values in another type.
-pub(super) fn convert(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone) -> Evaluated {
-    // An instant stays the same one, also in an hour that clocks show twice.
+pub(super) fn convert(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone) -> KernelResult {
+    // An instant stays the same one, also when its local time is ambiguous.
     let zone = if time::is_instant(array.data_type()) && time::is_instant(to) {
         Zone::UTC
     } else {
@@ -160,7 +187,7 @@ pub(super) fn convert(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone)
     })
 }
 
-/// The double next to a decimal. Up to 18 digits Flink divides, which may miss it by one place.
+/// The double nearest to a decimal. Up to 18 digits Flink divides, which may be off by one unit in the last place.
 pub(crate) fn decimal_to_double(unscaled: i128, precision: u8, scale: i8) -> f64 {
     /// Whole numbers up to here, and powers of ten up to that one, are doubles: their quotient is rounded once.
     const EXACT: u128 = 1 << 53;
@@ -172,7 +199,7 @@ pub(crate) fn decimal_to_double(unscaled: i128, precision: u8, scale: i8) -> f64
     format!("{unscaled}e-{scale}").parse().unwrap_or(f64::NAN)
 }
 
-fn arrow_cast(array: &ArrayRef, to: &DataType, safe: bool) -> Evaluated {
+fn arrow_cast(array: &ArrayRef, to: &DataType, safe: bool) -> KernelResult {
     let options = CastOptions {
         safe,
         ..CastOptions::default()
@@ -180,7 +207,7 @@ fn arrow_cast(array: &ArrayRef, to: &DataType, safe: bool) -> Evaluated {
     cast_with_options(array, to, &options).map_err(|e| e.to_string())
 }
 
-/// Reads every string; one that is no value fails, or is NULL with `is_try`.
+/// Reads every string; an invalid one fails, or is NULL with `is_try`.
 fn read<T>(
     array: &ArrayRef,
     to: &DataType,
@@ -193,18 +220,18 @@ fn read<T>(
             out.push(None);
             continue;
         };
-        // A timestamp with blanks around it is none in Flink, and a date may have them where no time follows.
-        let as_it_is = matches!(to, DataType::Timestamp(..) | DataType::Date32);
-        let value = f(if as_it_is { text } else { text.trim() });
+        // Flink rejects a timestamp with surrounding spaces, and a date may have them where no time follows.
+        let keeps_spaces = matches!(to, DataType::Timestamp(..) | DataType::Date32);
+        let value = f(if keeps_spaces { text } else { text.trim() });
         if value.is_none() && !is_try {
-            return Err(format!("'{text}' is no {}", types::name(to)));
+            return Err(format!("cannot cast '{text}' to {}", types::name(to)));
         }
         out.push(value);
     }
     Ok(out)
 }
 
-fn from_text(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone) -> Evaluated {
+fn from_text(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone) -> KernelResult {
     let instants = |f: fn(&str) -> Option<NaiveDateTime>| {
         read(array, to, is_try, f).and_then(|values| time::from_locals(values.into_iter(), to, zone))
     };
@@ -217,7 +244,13 @@ fn from_text(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone) -> Evalu
         DataType::Float32 => Arc::new(Float32Array::from(read(array, to, is_try, parse_float)?)),
         DataType::Float64 => Arc::new(Float64Array::from(read(array, to, is_try, parse_float)?)),
         DataType::Decimal128(p, s) => {
-            let values = read(array, to, is_try, |t| parse_decimal(t, *p, *s))?;
+            let values = read(array, to, is_try, |text| {
+                match try_parse_decimal(text.as_bytes(), *p, (*s).into()) {
+                    Err(DecimalError::Invalid) => None,
+                    // A number that is out of range is NULL.
+                    number => Some(number.ok()),
+                }
+            })?;
             Arc::new(
                 Decimal128Array::from_iter(values.into_iter().map(Option::flatten))
                     .with_data_type(to.clone()),
@@ -235,7 +268,7 @@ fn from_text(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone) -> Evalu
             instants(|t| Some(DateTime::UNIX_EPOCH.date_naive().and_time(parse_time(t)?)))?
         }
         DataType::Timestamp(..) => instants(parse_timestamp)?,
-        other => return Err(format!("a string cannot become {}", types::name(other))),
+        other => return Err(format!("cannot cast STRING to {}", types::name(other))),
     })
 }
 
@@ -251,7 +284,7 @@ pub(super) fn parse_float<T: std::str::FromStr>(text: &str) -> Option<T> {
     may_be_float(text.as_bytes()).then(|| text.parse().ok())?
 }
 
-/// A whole number; a fraction is checked and cut off.
+/// A whole number; a fraction is checked and truncated.
 fn parse_integer<T: std::str::FromStr>(text: &str) -> Option<T> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     if !fraction.bytes().all(|b| b.is_ascii_digit()) {
@@ -260,51 +293,8 @@ fn parse_integer<T: std::str::FromStr>(text: &str) -> Option<T> {
     whole.parse().ok()
 }
 
-/// A decimal at a scale, rounded half away from zero: `None` if the text is no number, `Some(None)` if the number does
-/// not fit.
-fn parse_decimal(text: &str, precision: u8, scale: i8) -> Option<Option<i128>> {
-    let (mantissa, exponent) = match text.split_once(['e', 'E']) {
-        Some((mantissa, exponent)) => (mantissa, exponent.parse::<i32>().ok()?),
-        None => (text, 0),
-    };
-    let (negative, digits) = match mantissa.strip_prefix('-') {
-        Some(rest) => (true, rest),
-        None => (false, mantissa.strip_prefix('+').unwrap_or(mantissa)),
-    };
-    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    let all = format!("{whole}{fraction}");
-    if all.is_empty() || !all.bytes().all(|b| b.is_ascii_digit()) {
-        return None;
-    }
-    let keep = i64::try_from(whole.len()).ok()? + i64::from(exponent) + i64::from(scale);
-    Some(unscaled(&all, keep, negative).filter(|v| v.unsigned_abs() < 10u128.pow(u32::from(precision))))
-}
-
-/// The first `keep` digits as a number (zeros are appended), rounded by the next one.
-fn unscaled(digits: &str, keep: i64, negative: bool) -> Option<i128> {
-    let significant = digits.trim_start_matches('0');
-    let keep = keep - (digits.len() - significant.len()) as i64;
-    let value = if significant.is_empty() || keep < 0 {
-        0
-    } else {
-        let keep = usize::try_from(keep).ok()?;
-        if keep > 39 {
-            return None;
-        }
-        let head: String = significant
-            .chars()
-            .chain(std::iter::repeat('0'))
-            .take(keep)
-            .collect();
-        let value: i128 = if head.is_empty() { 0 } else { head.parse().ok()? };
-        let up = significant.as_bytes().get(keep).is_some_and(|d| *d >= b'5');
-        value + i128::from(up)
-    };
-    Some(if negative { -value } else { value })
-}
-
 /// The value of every row as text.
-fn to_text(array: &ArrayRef, zone: Zone) -> Evaluated {
+fn to_text(array: &ArrayRef, zone: Zone) -> KernelResult {
     let rows = 0..array.len();
     let texts: StringArray = match array.data_type() {
         DataType::Boolean => array
@@ -315,12 +305,12 @@ fn to_text(array: &ArrayRef, zone: Zone) -> Evaluated {
         DataType::Float32 => array
             .as_primitive::<Float32Type>()
             .iter()
-            .map(|x| x.map(|x| java_double(&format!("{x:e}"), f64::from(x))))
+            .map(|x| x.map(float_text))
             .collect(),
         DataType::Float64 => array
             .as_primitive::<Float64Type>()
             .iter()
-            .map(|x| x.map(|x| java_double(&format!("{x:e}"), x)))
+            .map(|x| x.map(float_text))
             .collect(),
         DataType::Timestamp(unit, _) => rows
             .map(|i| {
@@ -329,7 +319,7 @@ fn to_text(array: &ArrayRef, zone: Zone) -> Evaluated {
             })
             .collect(),
         DataType::Date32 => rows
-            .map(|i| time::instant_at(array, i).map(|at| at.date().to_string()))
+            .map(|i| time::instant_at(array, i).map(|at| java_time::format_date(at.date())))
             .collect(),
         // TIME(0) and TIME(3) are one type here: a fraction is written if there is one.
         DataType::Time32(_) => rows
@@ -351,49 +341,15 @@ fn to_text(array: &ArrayRef, zone: Zone) -> Evaluated {
     Ok(Arc::new(texts))
 }
 
-/// A double as Java writes it, from its shortest scientific form: `0.1`, `100.0`, `1.0E10`.
-fn java_double(scientific: &str, value: f64) -> String {
-    if value.is_nan() {
-        return "NaN".into();
-    }
-    if value.is_infinite() {
-        return if value > 0.0 { "Infinity" } else { "-Infinity" }.into();
-    }
-    let magnitude = value.abs();
-    if magnitude == 0.0 || (1e-3..1e7).contains(&magnitude) {
-        let plain = plain_form(scientific);
-        return if plain.contains('.') { plain } else { plain + ".0" };
-    }
-    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((scientific, "0"));
-    let point = if mantissa.contains('.') { "" } else { ".0" };
-    format!("{mantissa}{point}E{exponent}")
-}
-
-/// `1.25e2` as `125`.
-fn plain_form(scientific: &str) -> String {
-    let (mantissa, exponent) = scientific.split_once('e').unwrap_or((scientific, "0"));
-    let exponent: i32 = exponent.parse().unwrap_or(0);
-    let (sign, mantissa) = match mantissa.strip_prefix('-') {
-        Some(rest) => ("-", rest),
-        None => ("", mantissa),
-    };
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let digits = format!("{whole}{fraction}");
-    let point = whole.len() as i32 + exponent;
-    if point <= 0 {
-        let zeros = "0".repeat(point.unsigned_abs() as usize);
-        return format!("{sign}0.{zeros}{digits}");
-    }
-    let point = point.unsigned_abs() as usize;
-    if point >= digits.len() {
-        format!("{sign}{digits:0<point$}")
-    } else {
-        format!("{sign}{}.{}", &digits[..point], &digits[point..])
-    }
+/// A FLOAT or DOUBLE as Java prints it: `0.1`, `100.0`, `1.0E10`.
+fn float_text(value: impl Float) -> String {
+    let mut out = Vec::new();
+    write_float(&mut out, value, TieRounding::AwayFromZero);
+    String::from_utf8(out).unwrap_or_default()
 }
 
 /// Numbers as integers: Java's narrowing.
-fn to_integer(array: &ArrayRef, to: &DataType) -> Evaluated {
+fn to_integer(array: &ArrayRef, to: &DataType) -> KernelResult {
     let wide: Vec<Option<i64>> = match array.data_type() {
         DataType::Int8 => array
             .as_primitive::<Int8Type>()
@@ -429,7 +385,7 @@ fn to_integer(array: &ArrayRef, to: &DataType) -> Evaluated {
                 .map(|x| x.map(|x| (x / one) as i64))
                 .collect()
         }
-        other => return Err(format!("{other} is no number")),
+        other => return Err(format!("expected a number, found {other}")),
     };
     let wide = wide.into_iter();
     Ok(match to {
@@ -449,19 +405,19 @@ fn saturate(x: f64, to: &DataType) -> i64 {
 }
 
 /// Rounds the shortest decimal form of a double, as BigDecimal does: 1.005 becomes 1.01, though the double is less.
-fn float_to_decimal(array: &ArrayRef, precision: u8, scale: i8) -> Evaluated {
+fn float_to_decimal(array: &ArrayRef, precision: u8, scale: i8) -> KernelResult {
     let doubles = arrow_cast(array, &DataType::Float64, false)?;
     let values: Decimal128Array = doubles
         .as_primitive::<Float64Type>()
         .iter()
-        .map(|x| parse_decimal(&format!("{:e}", x?), precision, scale).flatten())
+        .map(|x| try_parse_decimal(format!("{:e}", x?).as_bytes(), precision, scale.into()).ok())
         .collect();
     Ok(Arc::new(
         values.with_data_type(DataType::Decimal128(precision, scale)),
     ))
 }
 
-fn to_boolean(array: &ArrayRef) -> Evaluated {
+fn to_boolean(array: &ArrayRef) -> KernelResult {
     let doubles = arrow_cast(array, &DataType::Float64, false)?;
     let values: BooleanArray = doubles
         .as_primitive::<Float64Type>()
@@ -476,35 +432,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn doubles_as_java_writes_them() {
-        for (value, expected) in [
-            (0.1, "0.1"),
-            (100.0, "100.0"),
-            (-0.001, "-0.001"),
-            (1e7, "1.0E7"),
-            (1.5e-5, "1.5E-5"),
-            (123_456.789, "123456.789"),
-            (0.0, "0.0"),
-            (f64::NAN, "NaN"),
-            (f64::NEG_INFINITY, "-Infinity"),
-        ] {
-            assert_eq!(java_double(&format!("{value:e}"), value), expected);
-        }
-    }
-
-    #[test]
-    fn decimals_are_read_and_rounded() {
-        assert_eq!(parse_decimal("1.255", 5, 2), Some(Some(126)));
-        assert_eq!(parse_decimal("-0.005", 5, 2), Some(Some(-1)));
-        assert_eq!(parse_decimal("12e2", 5, 2), Some(None));
-        assert_eq!(parse_decimal("12e1", 5, 2), Some(Some(12000)));
-        assert_eq!(parse_decimal("abc", 5, 2), None);
-        assert_eq!(parse_decimal("", 5, 2), None);
-        assert_eq!(parse_decimal("0.001", 5, 2), Some(Some(0)));
-    }
-
-    #[test]
-    fn integers_are_read_with_their_fraction_cut_off() {
+    fn integers_are_read_with_their_fraction_truncated() {
         assert_eq!(parse_integer::<i32>("42.9"), Some(42));
         assert_eq!(parse_integer::<i32>("42.x"), None);
         assert_eq!(parse_integer::<i8>("300"), None);

@@ -1,7 +1,7 @@
-//! CAST of ROW, ARRAY and MAP: to their like, with fields by their places, and to STRING.
+//! CAST of ROW, ARRAY and MAP: to the same kind of type, with fields matched by position, and to STRING.
 
 use super::nested::{self, Lists};
-use super::{Evaluated, cast, string_at};
+use super::{KernelResult, cast, string_at};
 use arrow::array::{Array, ArrayRef, StringArray, new_null_array};
 use arrow::compute::concat;
 use arrow::datatypes::DataType;
@@ -10,7 +10,7 @@ use holdfast_dataflow::zone::Zone;
 use std::sync::Arc;
 
 /// Casts what is inside. With `is_try` the whole value is NULL if a part of it fails.
-pub(super) fn convert(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone) -> Evaluated {
+pub(super) fn convert(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone) -> KernelResult {
     let all = strictly(array, to, zone);
     if all.is_ok() || !is_try {
         return all;
@@ -20,7 +20,7 @@ pub(super) fn convert(array: &ArrayRef, to: &DataType, is_try: bool, zone: Zone)
     concat(&rows.iter().map(AsRef::as_ref).collect::<Vec<_>>()).map_err(|e| e.to_string())
 }
 
-fn strictly(array: &ArrayRef, to: &DataType, zone: Zone) -> Evaluated {
+fn strictly(array: &ArrayRef, to: &DataType, zone: Zone) -> KernelResult {
     if !to.is_nested() {
         return to_text(array, zone);
     }
@@ -31,8 +31,8 @@ fn strictly(array: &ArrayRef, to: &DataType, zone: Zone) -> Evaluated {
 pub(super) fn map_inner(
     array: &ArrayRef,
     to: &DataType,
-    inner: &dyn Fn(&ArrayRef, &DataType) -> Evaluated,
-) -> Evaluated {
+    inner: &dyn Fn(&ArrayRef, &DataType) -> KernelResult,
+) -> KernelResult {
     match (to, map_types(to)) {
         (DataType::Struct(fields), _) => {
             let columns = fields
@@ -50,12 +50,12 @@ pub(super) fn map_inner(
             let (keys, values) = maps.entries();
             maps.with(inner(keys, key)?).maps(&inner(values, value)?, to)
         }
-        _ => Err(format!("{to} is no ROW, ARRAY or MAP")),
+        _ => Err(format!("expected a ROW, ARRAY or MAP, found {to}")),
     }
 }
 
 /// `(1, a)`, `[1, NULL]`, `{a=1, b=2}`
-fn to_text(array: &ArrayRef, zone: Zone) -> Evaluated {
+fn to_text(array: &ArrayRef, zone: Zone) -> KernelResult {
     fn at(texts: &ArrayRef, i: usize) -> &str {
         string_at(texts, i).unwrap_or("NULL")
     }

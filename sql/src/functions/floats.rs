@@ -1,7 +1,7 @@
-//! FLOAT and DOUBLE as keys and in an order. Their bits tell more values apart than SQL does: there are two zeros, and NaN has
+//! FLOAT and DOUBLE as keys and for sorting. Their bits distinguish more values than SQL does: there are two zeros, and NaN has
 //! a sign that depends on the operation that made it.
 
-use super::{Evaluated, Native};
+use super::{BoundFunction, KernelResult};
 use crate::{level, types};
 use arrow::array::{Array, ArrayRef, AsArray, DynComparator, make_array, make_comparator};
 use arrow::compute::SortOptions;
@@ -15,7 +15,7 @@ pub(crate) fn as_key(value: Expr, ty: &DataType) -> Expr {
     if !level::has_exact_expressions() || !types::has_floats(ty) {
         return value;
     }
-    Native::new("CANONICAL", ty.clone(), |call| canonical(&call.args[0])).call(vec![value])
+    BoundFunction::new("CANONICAL", ty.clone(), |call| canonical(&call.args[0])).call(vec![value])
 }
 
 /// [`as_key`] of a row, array or map. The operators' own key encoding has one zero and one NaN only for plain values.
@@ -24,7 +24,7 @@ pub(crate) fn as_nested_key(value: Expr, ty: &DataType) -> Expr {
 }
 
 /// The values with 0.0 for -0.0, and the positive NaN for every NaN.
-pub(crate) fn canonical(array: &ArrayRef) -> Evaluated {
+pub(crate) fn canonical(array: &ArrayRef) -> KernelResult {
     // -0.0 + 0.0 is 0.0.
     map_floats(array, |x| if x.is_nan() { f64::NAN } else { x + 0.0 })
 }
@@ -35,7 +35,7 @@ pub(crate) fn comparator(a: &ArrayRef, b: &ArrayRef) -> Result<DynComparator, St
     make_comparator(&ordered(a)?, &ordered(b)?, SortOptions::default()).map_err(|e| e.to_string())
 }
 
-fn map_floats(array: &ArrayRef, f: fn(f64) -> f64) -> Evaluated {
+fn map_floats(array: &ArrayRef, f: fn(f64) -> f64) -> KernelResult {
     match array.data_type() {
         DataType::Float64 => Ok(Arc::new(
             array.as_primitive::<Float64Type>().unary::<_, Float64Type>(f),

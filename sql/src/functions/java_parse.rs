@@ -1,13 +1,14 @@
-//! Reads times by Java's patterns, each function with the formatter that it has in Flink: TO_TIMESTAMP the newer one, which
-//! wants a text as the pattern says, the others SimpleDateFormat, which lets parts run over and leaves text unread.
+//! Parses times with Java's patterns. Each function uses the same formatter as in Flink. TO_TIMESTAMP uses DateTimeFormatter,
+//! which requires an exact match. The others use SimpleDateFormat, which lets fields overflow and ignores trailing text.
 
-use super::java_time::{DAYS, Formatter, Item, MONTHS, Pattern, in_month, nanos, number, on_day};
+use super::java_time::{DAYS, Formatter, Item, MONTHS, Pattern, in_month, on_day};
 use chrono::{Datelike, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta};
+use holdfast_dataflow::text::lenient::{nanos, number};
 use holdfast_dataflow::zone::Zone;
 
-/// What reading has found so far; missing parts are the epoch's.
+/// The fields parsed so far; missing parts are the epoch's.
 #[derive(Debug, Default, Clone, Copy)]
-struct Parts {
+struct ParsedFields {
     year: Option<i64>,
     month: Option<i64>,
     day: Option<i64>,
@@ -25,7 +26,7 @@ struct Parts {
 /// Most digits of a number.
 const DIGITS_MAX: usize = 9;
 
-/// SimpleDateFormat puts a year of two digits between 80 years ago and 20 years ahead. Here that does not move on, so that
+/// SimpleDateFormat puts a year of two digits between 80 years ago and 20 years ahead. Here that window is fixed, so that
 /// a replay gives the same rows.
 const CENTURY_FROM: i64 = 1947;
 
@@ -51,10 +52,10 @@ impl Pattern {
     }
 
     /// The parts of a text, and what follows them.
-    fn read<'t>(&self, text: &'t str) -> Option<(Parts, &'t str)> {
-        let (mut parts, mut rest) = (Parts::default(), text);
-        // Of every optional section around the place: its end, and what was there before it.
-        let mut sections: Vec<(usize, Parts, &str)> = Vec::new();
+    fn read<'t>(&self, text: &'t str) -> Option<(ParsedFields, &'t str)> {
+        let (mut parts, mut rest) = (ParsedFields::default(), text);
+        // Of every optional section around the current item: its end, and what was there before it.
+        let mut sections: Vec<(usize, ParsedFields, &str)> = Vec::new();
         let mut n = 0;
         while let Some(item) = self.items.get(n) {
             n += 1;
@@ -82,7 +83,7 @@ impl Pattern {
     }
 }
 
-impl Parts {
+impl ParsedFields {
     /// Takes one field from the start of a text and returns what follows it.
     fn field<'t>(
         &mut self,
@@ -226,7 +227,7 @@ impl Parts {
         on_day(date, clock.map(|part| small(part).unwrap_or(u32::MAX)))
     }
 
-    /// The time; parts that are too large run over into the next.
+    /// The time; parts that are too large overflow into the next.
     fn lenient(self) -> Option<NaiveDateTime> {
         let (month, day) = match self.ordinal {
             Some(ordinal) => (1, ordinal),
@@ -245,7 +246,7 @@ impl Parts {
     }
 }
 
-/// Least and most digits that the newer formatter takes for a field.
+/// The minimum and maximum digits that DateTimeFormatter accepts for a field.
 fn widths(letter: char, count: usize, bounded: bool) -> (usize, usize) {
     match (letter, count) {
         _ if bounded || letter == 'S' => (count, count),
@@ -255,25 +256,33 @@ fn widths(letter: char, count: usize, bounded: bool) -> (usize, usize) {
     }
 }
 
-/// `2013-1-31 23:59:59.123` or a date alone: what TO_TIMESTAMP takes whatever its pattern is. Parts may run over.
+/// `2013-1-31 23:59:59.123` or a date alone: what TO_TIMESTAMP takes whatever its pattern is. Parts may overflow.
 fn plain(text: &str) -> Option<NaiveDateTime> {
     let text = text.trim();
     let (date, clock) = text.split_once(' ').unwrap_or((text, "0:0:0"));
     let mut parts = date.split('-');
-    let mut part = |least, most| parts.next().and_then(|part| number(part, least, most));
+    let mut part = |least, most| {
+        parts
+            .next()
+            .and_then(|part| number(part.as_bytes(), least..=most))
+    };
     let (year, month, day) = (part(4, 4)?, part(1, 2)?, part(1, 2)?);
     if parts.next().is_some() || !(1..=12).contains(&month) || !(1..=31).contains(&day) {
         return None;
     }
     let (clock, fraction) = clock.split_once('.').unwrap_or((clock, "0"));
-    let nanos = nanos(fraction).filter(|_| !fraction.is_empty())?;
+    let nanos = nanos(fraction.as_bytes(), 1..=9)?;
     let mut parts = clock.split(':');
-    let mut part = || parts.next().and_then(|part| number(part, 1, DIGITS_MAX));
+    let mut part = || {
+        parts
+            .next()
+            .and_then(|part| number(part.as_bytes(), 1..=DIGITS_MAX))
+    };
     let (hour, minute, second) = (part()?, part()?, part()?);
     if parts.next().is_some() {
         return None;
     }
-    Parts {
+    ParsedFields {
         year: Some(year.into()),
         month: Some(month.into()),
         day: Some(day.into()),
@@ -281,7 +290,7 @@ fn plain(text: &str) -> Option<NaiveDateTime> {
         minute: minute.into(),
         second: second.into(),
         nanos: nanos.into(),
-        ..Parts::default()
+        ..ParsedFields::default()
     }
     .lenient()
 }
@@ -337,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_may_lack_what_stands_in_brackets() {
+    fn sections_in_brackets_are_optional() {
         let nested = "dd.MM.yyyy[ HH:mm[:ss]]";
         check(
             Formatter::New,
@@ -353,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn the_simple_format_lets_parts_run_over_and_leaves_text_unread() {
+    fn the_simple_format_lets_parts_overflow_and_ignores_trailing_text() {
         check(
             Formatter::Simple,
             &[

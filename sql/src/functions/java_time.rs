@@ -1,6 +1,7 @@
 //! Java's date patterns (`yyyy-MM-dd HH:mm:ss`), and the plain forms of dates and times that CAST reads and writes.
 
-use chrono::{Datelike, Days, NaiveDate, NaiveDateTime, NaiveTime, Timelike};
+use chrono::{DateTime, Datelike, Days, NaiveDate, NaiveDateTime, NaiveTime, Timelike};
+use holdfast_dataflow::text::{self, Leniency};
 use holdfast_dataflow::zone::Zone;
 use std::fmt::Write;
 
@@ -206,49 +207,22 @@ fn fraction(nanos: u32, digits: usize) -> String {
     }
 }
 
-/// `2013-01-31`, also without day or month. What follows a blank is not looked at, unless the text begins with one.
-pub(crate) fn parse_date(text: &str) -> Option<NaiveDate> {
-    let date = match text.split_once(' ') {
-        Some((date, _)) if !date.is_empty() => date,
-        _ => text,
-    };
-    let mut parts = date.trim().splitn(3, '-');
-    let year = number(parts.next()?, 1, 4)?;
-    let month = parts.next().map_or(Some(1), |p| number(p, 1, 2))?;
-    let day = parts.next().map_or(Some(1), |p| number(p, 1, 2))?;
-    NaiveDate::from_ymd_opt(i32::try_from(year).ok()?, month, day)
+/// A date as CAST parses it: `2013-01-31`, with an optional day and month. What follows a space is ignored.
+pub(crate) fn parse_date(input: &str) -> Option<NaiveDate> {
+    let days = text::parse_date(input.as_bytes(), Leniency::Cast)?;
+    Some(DateTime::from_timestamp(days * text::time::SECONDS_PER_DAY, 0)?.date_naive())
 }
 
-/// `23:59:59.123`, without seconds or fraction as well.
-pub(crate) fn parse_time(text: &str) -> Option<NaiveTime> {
-    let (clock, nanos) = match text.trim().split_once('.') {
-        Some((clock, digits)) => {
-            if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-                return None;
-            }
-            let nanos = format!("{:0<9}", digits.get(..9).unwrap_or(digits));
-            (clock, nanos.parse().ok()?)
-        }
-        None => (text.trim(), 0),
-    };
-    let mut parts = clock.splitn(3, ':');
-    let hour = number(parts.next()?, 1, 2)?;
-    let minute = number(parts.next()?, 1, 2)?;
-    let second = parts.next().map_or(Some(0), |p| number(p, 1, 2))?;
-    NaiveTime::from_hms_nano_opt(hour, minute, second, nanos)
+/// A time as CAST parses it: `23:59:59.123`, with optional seconds and fraction.
+pub(crate) fn parse_time(input: &str) -> Option<NaiveTime> {
+    let (seconds, nanos) = text::parse_time(input.as_bytes(), Leniency::Cast)?;
+    NaiveTime::from_num_seconds_from_midnight_opt(seconds, nanos)
 }
 
-/// `2013-01-31 23:59:59.123` or a date alone. Nothing else, as in Flink; but a day beyond its month is the month's last.
-pub(crate) fn parse_timestamp(text: &str) -> Option<NaiveDateTime> {
-    let (date, clock) = text.split_once(' ').unwrap_or((text, "0:0:0"));
-    let mut parts = date.splitn(3, '-');
-    let year = number(parts.next()?, 4, 4).filter(|year| *year > 0)?;
-    let (month, day) = (number(parts.next()?, 1, 2)?, number(parts.next()?, 1, 2)?);
-    let (clock, fraction) = clock.split_once('.').unwrap_or((clock, ""));
-    let mut parts = clock.splitn(3, ':');
-    let mut part = || number(parts.next()?, 1, 2);
-    let clock = [part()?, part()?, part()?, nanos(fraction)?];
-    on_day(in_month(i32::try_from(year).ok()?, month, day)?, clock)
+/// A timestamp as CAST parses it: `2013-01-31 23:59:59.123` or a date alone. A day beyond its month is the month's last.
+pub(crate) fn parse_timestamp(input: &str) -> Option<NaiveDateTime> {
+    let (seconds, nanos) = text::parse_timestamp(input.as_bytes(), Leniency::Cast, false)?;
+    Some(DateTime::from_timestamp(seconds, nanos)?.naive_utc())
 }
 
 /// A date; one of up to day 31 that its month has not is the month's last.
@@ -265,33 +239,28 @@ pub(super) fn on_day(date: NaiveDate, clock: [u32; 4]) -> Option<NaiveDateTime> 
     }
 }
 
-/// A number of this many digits.
-pub(super) fn number(text: &str, least: usize, most: usize) -> Option<u32> {
-    let fits = (least..=most).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_digit());
-    fits.then(|| text.parse().ok()).flatten()
-}
-
-/// The nanoseconds of a fraction's digits, nine at most.
-pub(super) fn nanos(digits: &str) -> Option<u32> {
-    if digits.is_empty() {
-        return Some(0);
-    }
-    Some(number(digits, 1, 9)? * 10u32.pow(9 - digits.len() as u32))
+/// `2013-01-31`
+pub(crate) fn format_date(date: NaiveDate) -> String {
+    let mut out = Vec::new();
+    text::time::write_iso_date(&mut out, (date - DateTime::UNIX_EPOCH.date_naive()).num_days());
+    String::from_utf8(out).unwrap_or_default()
 }
 
 /// `2013-01-31 23:59:59.123` with this many digits after the point.
 pub(crate) fn format_timestamp(at: NaiveDateTime, digits: u32) -> String {
-    format!("{} {}", at.date(), format_time(at.time(), digits))
+    format_date(at.date()) + " " + &format_time(at.time(), digits)
 }
 
 /// `23:59:59.123` with this many digits after the point.
 pub(crate) fn format_time(at: NaiveTime, digits: u32) -> String {
-    let clock = format!("{:02}:{:02}:{:02}", at.hour(), at.minute(), at.second());
-    if digits == 0 {
-        clock
-    } else {
-        format!("{clock}.{}", fraction(at.nanosecond(), digits as usize))
-    }
+    let mut out = Vec::new();
+    text::time::write_time_with_precision(
+        &mut out,
+        at.num_seconds_from_midnight(),
+        at.nanosecond(),
+        digits as usize,
+    );
+    String::from_utf8(out).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -26,8 +26,6 @@ pub(crate) struct Invocation<'a> {
     pub rows: usize,
     /// Type of the result.
     pub result: &'a DataType,
-    /// The target of a CAST.
-    pub params: &'a [i64],
     /// The job's time zone.
     pub zone: Zone,
 }
@@ -89,8 +87,6 @@ pub(crate) struct BoundFunction {
     pub name: &'static str,
     /// Type of the result.
     pub result: DataType,
-    /// The target of a CAST.
-    pub params: Vec<i64>,
     /// The parameters as plans show them. It is part of operator uids and must never change.
     pub text: String,
     /// Whether a row can make it fail; such a function is not evaluated where AND, OR or CASE have decided already.
@@ -102,8 +98,8 @@ pub(crate) struct BoundFunction {
 
 impl PartialEq for BoundFunction {
     fn eq(&self, other: &Self) -> bool {
-        (self.name, &self.result, &self.params, &self.text, self.zone)
-            == (other.name, &other.result, &other.params, &other.text, other.zone)
+        (self.name, &self.result, &self.text, self.zone)
+            == (other.name, &other.result, &other.text, other.zone)
             && self.kernel.parameters_equal(other.kernel.parameters())
     }
 }
@@ -112,7 +108,7 @@ impl Eq for BoundFunction {}
 
 impl Hash for BoundFunction {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.name, &self.result, &self.params, &self.text).hash(state);
+        (self.name, &self.result, &self.text).hash(state);
         self.kernel.hash_parameters(state);
     }
 }
@@ -133,7 +129,6 @@ impl BoundFunction {
         BoundFunction {
             name,
             result,
-            params: Vec::new(),
             text: String::new(),
             fallible: false,
             zone: Zone::UTC,
@@ -155,15 +150,19 @@ impl BoundFunction {
         self.kernel.parameters().downcast_ref()
     }
 
-    /// Sets the time zone.
-    pub(crate) fn zone(mut self, zone: Zone) -> Self {
-        self.zone = zone;
+    /// Replaces the kernel and its parameters.
+    pub(crate) fn with_kernel<P: Parameters>(
+        mut self,
+        parameters: P,
+        kernel: impl Fn(&Invocation<'_>, &P) -> KernelResult + Send + Sync + 'static,
+    ) -> Self {
+        self.kernel = Arc::new(Parameterized { parameters, kernel });
         self
     }
 
-    /// Sets the target of a CAST.
-    pub(crate) fn params(mut self, params: Vec<i64>) -> Self {
-        self.params = params;
+    /// Sets the time zone.
+    pub(crate) fn zone(mut self, zone: Zone) -> Self {
+        self.zone = zone;
         self
     }
 
@@ -221,7 +220,6 @@ impl ScalarUDFImpl for BoundFunction {
             args: &arrays,
             rows,
             result: &self.result,
-            params: &self.params,
             zone: self.zone,
         };
         let array = self.kernel.invoke(&call).map_err(DataFusionError::Execution)?;

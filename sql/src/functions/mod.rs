@@ -24,27 +24,3 @@ pub(crate) mod time_text;
 
 pub(crate) use kernel::{BoundFunction, Invocation, Kernel, KernelResult, any_arguments};
 use kernel::{collect_text, int_at, long_at, string_at, strings, try_text};
-
-// The names under which `cast`, `cast_nested`, `floats` and `time_text` import these items.
-use kernel::{BoundFunction as Native, Invocation as Call, KernelResult as Evaluated};
-use signature::{ArgType as Arg, Returns as Ret};
-
-/// A kernel in [`time_text::DEFS`]. Its declaration is in [`scalar::temporal`].
-pub(crate) struct Def {
-    fallible: bool,
-    eval: Kernel,
-}
-
-const fn def(_name: &str, _args: &[Arg], _optional: usize, _returns: Ret, eval: Kernel) -> Def {
-    Def {
-        fallible: false,
-        eval,
-    }
-}
-
-impl Def {
-    const fn failing(mut self) -> Def {
-        self.fallible = true;
-        self
-    }
-}

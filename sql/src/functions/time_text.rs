@@ -1,58 +1,34 @@
-//! Functions that read times from texts and write them, by Java's patterns.
+//! Functions that parse and format times with Java's patterns.
 
 use super::java_time::{self, Formatter, Pattern};
 use super::time::{from_instants, instant_at, split, to_instant, zone_of};
-use super::{Arg, Call, Def, Evaluated, Ret, def, long_at, string_at, try_text};
+use super::{Invocation, KernelResult, long_at, string_at, try_text};
 use arrow::array::Int64Array;
 use arrow::datatypes::DataType;
 use chrono::{NaiveDateTime, NaiveTime, TimeDelta};
 use holdfast_dataflow::zone::Zone;
 use std::sync::Arc;
 
-/// The functions of this file with fixed types.
-pub(crate) const DEFS: &[Def] = &[
-    Def {
-        fallible: true,
-        ..def(
-            "DATE_FORMAT",
-            &[Arg::Time, Arg::OnlyText],
-            0,
-            Ret::Text,
-            date_format,
-        )
-    },
-    Def {
-        fallible: true,
-        ..def(
-            "FROM_UNIXTIME",
-            &[Arg::Long, Arg::OnlyText],
-            1,
-            Ret::Text,
-            from_unixtime,
-        )
-    },
-    Def {
-        fallible: true,
-        ..def(
-            "UNIX_TIMESTAMP",
-            &[Arg::OnlyText, Arg::OnlyText],
-            1,
-            Ret::Long,
-            unix_timestamp,
-        )
-    },
-    def("CONVERT_TZ", &[Arg::OnlyText; 3], 0, Ret::Text, convert_tz).failing(),
-];
+/// Keeps the most recent pattern compiled.
+struct PatternCache {
+    formatter: Formatter,
+    last: Option<(String, Pattern)>,
+}
 
-/// A formatter with the last pattern compiled.
-struct Compiled(Formatter, Option<(String, Pattern)>);
-
-impl Compiled {
-    fn get(&mut self, pattern: &str) -> Result<&Pattern, String> {
-        if self.1.as_ref().is_none_or(|(known, _)| known != pattern) {
-            self.1 = Some((pattern.to_owned(), Pattern::compile(pattern, self.0)?));
+impl PatternCache {
+    fn new(formatter: Formatter) -> Self {
+        Self {
+            formatter,
+            last: None,
         }
-        self.1.as_ref().map(|(_, p)| p).ok_or_else(String::new)
+    }
+
+    fn get(&mut self, pattern: &str) -> Result<&Pattern, String> {
+        let entry = match self.last.take() {
+            Some(entry) if entry.0 == pattern => entry,
+            _ => (pattern.to_owned(), Pattern::compile(pattern, self.formatter)?),
+        };
+        Ok(&self.last.insert(entry).1)
     }
 }
 
@@ -60,33 +36,33 @@ impl Compiled {
 const DEFAULT_PATTERN: &str = "yyyy-MM-dd HH:mm:ss";
 
 /// The pattern of row `i`: the second argument, the default if the call has none, `None` if it is NULL.
-fn pattern_at<'c>(call: &'c Call<'_>, i: usize) -> Option<&'c str> {
+fn pattern_at<'c>(call: &'c Invocation<'_>, i: usize) -> Option<&'c str> {
     match call.args.get(1) {
         Some(pattern) => string_at(pattern, i),
         None => Some(DEFAULT_PATTERN),
     }
 }
 
-/// Instants as the zone's clocks show them.
+/// Formats instants in a time zone.
 fn formatted(
-    call: &Call<'_>,
+    call: &Invocation<'_>,
     formatter: Formatter,
     zone: Zone,
     at: impl Fn(usize) -> Option<NaiveDateTime>,
-) -> Evaluated {
-    let mut compiled = Compiled(formatter, None);
+) -> KernelResult {
+    let mut cache = PatternCache::new(formatter);
     try_text(call, |i| {
         let at = at(i)?;
         Some(
-            compiled
+            cache
                 .get(pattern_at(call, i)?)
                 .map(|pattern| pattern.format(at, zone)),
         )
     })
 }
 
-/// `DATE_FORMAT(time or text, pattern)`: NULL for a text that is no time.
-fn date_format(call: &Call<'_>) -> Evaluated {
+/// `DATE_FORMAT(time or text, pattern)`: NULL for a string that is not a valid time.
+pub(crate) fn date_format(call: &Invocation<'_>) -> KernelResult {
     let time = &call.args[0];
     if *time.data_type() == DataType::Utf8 {
         let plain = Pattern::compile(DEFAULT_PATTERN, Formatter::Simple)?;
@@ -99,20 +75,24 @@ fn date_format(call: &Call<'_>) -> Evaluated {
     })
 }
 
-fn from_unixtime(call: &Call<'_>) -> Evaluated {
+pub(crate) fn from_unixtime(call: &Invocation<'_>) -> KernelResult {
     formatted(call, Formatter::Simple, call.zone, |i| {
         split(long_at(&call.args[0], i)?, 1)
     })
 }
 
-/// Instants that texts name by a pattern, in the zone unless they have an offset.
-fn parsed(call: &Call<'_>, formatter: Formatter, zone: Zone) -> Result<Vec<Option<NaiveDateTime>>, String> {
-    let mut compiled = Compiled(formatter, None);
+/// Parses instants with a pattern. `zone` applies to strings without an offset.
+fn parsed(
+    call: &Invocation<'_>,
+    formatter: Formatter,
+    zone: Zone,
+) -> Result<Vec<Option<NaiveDateTime>>, String> {
+    let mut cache = PatternCache::new(formatter);
     let mut out = Vec::with_capacity(call.rows);
     for i in 0..call.rows {
         out.push(match (string_at(&call.args[0], i), pattern_at(call, i)) {
             (Some(text), Some(pattern)) => {
-                let read = compiled.get(pattern)?.readable()?.parse_with_offset(text);
+                let read = cache.get(pattern)?.readable()?.parse_with_offset(text);
                 read.and_then(|(at, offset)| later_instant(at, offset.unwrap_or(zone)))
             }
             _ => None,
@@ -121,8 +101,8 @@ fn parsed(call: &Call<'_>, formatter: Formatter, zone: Zone) -> Result<Vec<Optio
     Ok(out)
 }
 
-/// `TO_TIMESTAMP`: NULL for a text that does not fit.
-pub(crate) fn to_timestamp(call: &Call<'_>) -> Evaluated {
+/// `TO_TIMESTAMP`: NULL for a string that does not match.
+pub(crate) fn to_timestamp(call: &Invocation<'_>) -> KernelResult {
     if call.args.len() > 1 {
         return from_instants(parsed(call, Formatter::New, Zone::UTC)?.into_iter(), call.result);
     }
@@ -130,8 +110,8 @@ pub(crate) fn to_timestamp(call: &Call<'_>) -> Evaluated {
     from_instants((0..call.rows).map(plain), call.result)
 }
 
-/// `TO_DATE`: NULL for a text that does not fit.
-pub(crate) fn to_date(call: &Call<'_>) -> Evaluated {
+/// `TO_DATE`: NULL for a string that does not match.
+pub(crate) fn to_date(call: &Invocation<'_>) -> KernelResult {
     if call.args.len() > 1 {
         return from_instants(
             parsed(call, Formatter::Simple, Zone::UTC)?.into_iter(),
@@ -142,8 +122,8 @@ pub(crate) fn to_date(call: &Call<'_>) -> Evaluated {
     from_instants((0..call.rows).map(plain), call.result)
 }
 
-/// Seconds since the epoch; the least BIGINT for a text that does not fit, as in Flink.
-fn unix_timestamp(call: &Call<'_>) -> Evaluated {
+/// Seconds since the epoch; the minimum BIGINT for a string that does not match, as in Flink.
+pub(crate) fn unix_timestamp(call: &Invocation<'_>) -> KernelResult {
     let values: Int64Array = parsed(call, Formatter::Simple, call.zone)?
         .into_iter()
         .enumerate()
@@ -156,7 +136,7 @@ fn unix_timestamp(call: &Call<'_>) -> Evaluated {
     Ok(Arc::new(values))
 }
 
-/// The instant of a time as SimpleDateFormat finds it: of an hour that clocks show twice, the second.
+/// The instant of a local time. If that is ambiguous, it is the later one, as in SimpleDateFormat.
 fn later_instant(at: NaiveDateTime, zone: Zone) -> Option<NaiveDateTime> {
     if let Zone::Named(_) = zone {
         let local_s = at.and_utc().timestamp();
@@ -168,7 +148,7 @@ fn later_instant(at: NaiveDateTime, zone: Zone) -> Option<NaiveDateTime> {
     to_instant(at, zone)
 }
 
-/// The zone of a name, or of one of Java's common abbreviations. Flink takes an unknown name for UTC without a word.
+/// The zone of a name, or of one of Java's common abbreviations. An unknown name is an error, where Flink silently uses UTC.
 pub(crate) fn zone_named(name: &str) -> Result<Zone, String> {
     Zone::parse(match name {
         "PST" => "America/Los_Angeles",
@@ -181,8 +161,8 @@ pub(crate) fn zone_named(name: &str) -> Result<Zone, String> {
     .map_err(|error| error.to_string())
 }
 
-/// `CONVERT_TZ(text, from, to)`: NULL for a text that is no time.
-fn convert_tz(call: &Call<'_>) -> Evaluated {
+/// `CONVERT_TZ(text, from, to)`: NULL for a string that is not a valid time.
+pub(crate) fn convert_tz(call: &Invocation<'_>) -> KernelResult {
     let plain = Pattern::compile(DEFAULT_PATTERN, Formatter::Simple)?;
     try_text(call, |i| {
         let at = plain.parse(string_at(&call.args[0], i)?)?;
@@ -204,7 +184,7 @@ pub(crate) fn parsed_digits(pattern: &str) -> u64 {
 }
 
 /// `TO_TIMESTAMP_LTZ(text [, pattern [, zone]])`. As in Flink the zone is UTC by default, whatever the job's is.
-pub(crate) fn to_timestamp_ltz(call: &Call<'_>) -> Evaluated {
+pub(crate) fn to_timestamp_ltz(call: &Invocation<'_>) -> KernelResult {
     let times = to_timestamp(call)?;
     let Some(zones) = call.args.get(2) else {
         return Ok(times);

@@ -15,10 +15,10 @@ use run::Table;
 const TESTED_ELSEWHERE: [(&str, &str); 3] = [
     (
         "a value of Avro's type",
-        "the_type_that_a_misfit_advises_reads_the_value",
+        "the_type_that_a_mismatch_advises_reads_the_value",
     ),
     (
-        "bytes, and the message has",
+        "bytes, but the message has",
         "the_advice_for_a_raw_number_reads_its_text",
     ),
     // Says that two options conflict, and advises nothing.

@@ -19,8 +19,7 @@ use holdfast_dataflow::connector::{
 };
 use holdfast_dataflow::rejection::RowOrigins;
 use holdfast_formats::{
-    BinaryCodec, ConformingReader, FileError, OpenedFile, RowChunk, Selection, corrupt_file, identify,
-    missing_fields,
+    BinaryCodec, ConformingReader, FileError, OpenedFile, RowChunk, Selection, identify, missing_fields,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
@@ -96,15 +95,15 @@ impl BinarySplit {
 
 /// Names the file in what goes wrong. The libraries panic on some damaged files.
 fn reading<T>(path: &Path, work: impl FnOnce() -> Result<T, FileError>) -> Result<T, ConnectorError> {
-    let result =
-        catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(corrupt_file("it cannot be decoded")));
-    result.map_err(|reason| match reason.downcast_ref::<std::io::Error>() {
-        Some(error) if error.kind() == std::io::ErrorKind::NotFound => ConnectorError::Io(format!(
+    let result = catch_unwind(AssertUnwindSafe(work))
+        .unwrap_or_else(|_| Err(FileError::corrupt("it cannot be decoded")));
+    result.map_err(|reason| match &reason {
+        FileError::Io(error) if error.kind() == std::io::ErrorKind::NotFound => ConnectorError::Io(format!(
             "file '{}' is gone. Is its file system mounted here? If it was removed on purpose, {SKIP_FILE}",
             path.display()
         )),
-        Some(error) => io_error("read", path, error),
-        None => ConnectorError::Data(format!("{}: {reason}", path.display())),
+        FileError::Io(error) => io_error("read", path, error),
+        _ => ConnectorError::Data(format!("{}: {reason}", path.display())),
     })
 }
 
@@ -316,15 +315,12 @@ fn open(
     }
     if (is_begun && is_other) || stamp.size < position.size {
         let rows = position.offset;
-        return Err(format!(
+        return Err(FileError::Modified(format!(
             "it was changed after {rows} rows had been read, and files of a source must not change: put it back as it was, \
              or else {SKIP_FILE}"
-        )
-        .into());
+        )));
     }
-    let first_line = fingerprint.ok_or(
-        "it lacks its end: it is cut off, damaged, or still being written; copy it again once it is complete",
-    )?;
+    let first_line = fingerprint.ok_or_else(|| FileError::Incomplete("it lacks its end: it is cut off, damaged, or still being written; copy it again once it is complete".to_owned()))?;
     position.identity = Some(Identity {
         first_line,
         object: stamp.object,

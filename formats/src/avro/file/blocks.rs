@@ -1,7 +1,8 @@
 //! The blocks of an Avro container file, and their decompressed content as a stream.
 
 use super::snappy::SnappyReader;
-use crate::file::binary::{FileError, bytes_at, corrupt_file};
+use crate::error::FileError;
+use crate::file::binary::bytes_at;
 use arrow_avro::compression::CompressionCodec;
 use arrow_avro::reader::{HeaderInfo, read_header_info};
 use std::fs::File;
@@ -17,10 +18,10 @@ const HEADER_BYTES_MAX: u64 = 16 << 20;
 const SNAPPY_WHOLE_BYTES_MAX: usize = 16 << 20;
 
 /// The decompressed bytes of a block.
-pub(super) type Content = Box<dyn Read + Send>;
+pub(super) type BlockContent = Box<dyn Read + Send>;
 
 /// One block.
-pub(super) struct Block {
+pub(super) struct AvroBlock {
     /// Its offset in the file.
     pub start: u64,
     pub records: u64,
@@ -29,7 +30,7 @@ pub(super) struct Block {
 }
 
 /// Walks over the blocks of a file.
-pub(super) struct Blocks {
+pub(super) struct AvroBlocks {
     file: Arc<File>,
     pub header: HeaderInfo,
     /// Offset of the next block.
@@ -37,12 +38,12 @@ pub(super) struct Blocks {
     size: u64,
 }
 
-impl Blocks {
+impl AvroBlocks {
     /// Of the first `size` bytes of a file.
     pub(super) fn new(mut file: File, size: u64) -> Result<Self, FileError> {
         file.rewind()?;
         let header = read_header_info(BufReader::new((&file).take(size.min(HEADER_BYTES_MAX))));
-        let header = header.map_err(|_| corrupt_file("its header is invalid"))?;
+        let header = header.map_err(|_| FileError::corrupt("its header is invalid"))?;
         Ok(Self {
             file: Arc::new(file),
             offset: header.header_len(),
@@ -55,12 +56,12 @@ impl Blocks {
         Ok(end <= self.size && bytes_at(&self.file, end - MARKER_BYTES..end)? == self.header.sync())
     }
 
-    pub(super) fn next_block(&mut self) -> Result<Option<Block>, FileError> {
+    pub(super) fn next_block(&mut self) -> Result<Option<AvroBlock>, FileError> {
         let start = self.offset;
         if start >= self.size {
             return Ok(None);
         }
-        let invalid = || corrupt_file(format_args!("the block at byte {start} is invalid"));
+        let invalid = || FileError::corrupt(format_args!("the block at byte {start} is invalid"));
         // Two numbers of up to ten bytes.
         let head = bytes_at(&self.file, start..self.size.min(start + 20))?;
         let mut rest = head.as_slice();
@@ -72,7 +73,7 @@ impl Blocks {
         if !self.has_marker_before(self.offset)? {
             return Err(invalid());
         }
-        Ok(Some(Block {
+        Ok(Some(AvroBlock {
             start,
             records,
             data: data_start..data_start + length,
@@ -80,37 +81,36 @@ impl Blocks {
     }
 
     /// The file's codec, if this build has it.
-    pub(super) fn codec(&self) -> Result<Codec, FileError> {
+    pub(super) fn codec(&self) -> Result<BlockCodec, FileError> {
         match self.header.compression() {
-            Ok(None) => Ok(Codec::Null),
-            Ok(Some(CompressionCodec::Deflate)) => Ok(Codec::Deflate),
-            Ok(Some(CompressionCodec::Snappy)) => Ok(Codec::Snappy),
-            Ok(Some(CompressionCodec::ZStandard)) => Ok(Codec::Zstandard),
-            _ => Err("it is compressed with bzip2, xz or another codec that is not supported: write it with snappy, \
-                      deflate or zstandard"
-                .into()),
+            Ok(None) => Ok(BlockCodec::Null),
+            Ok(Some(CompressionCodec::Deflate)) => Ok(BlockCodec::Deflate),
+            Ok(Some(CompressionCodec::Snappy)) => Ok(BlockCodec::Snappy),
+            Ok(Some(CompressionCodec::ZStandard)) => Ok(BlockCodec::Zstandard),
+            _ => Err(FileError::Unsupported("it is compressed with bzip2, xz or another codec that is not supported: write it with snappy, \
+                      deflate or zstandard".to_owned())),
         }
     }
 
-    pub(super) fn content(&self, block: &Block, codec: Codec) -> std::io::Result<Content> {
+    pub(super) fn content(&self, block: &AvroBlock, codec: BlockCodec) -> std::io::Result<BlockContent> {
         let stored = self.section(block.data.clone());
         Ok(match codec {
-            Codec::Null => Box::new(stored),
-            Codec::Deflate => Box::new(flate2::read::DeflateDecoder::new(stored)),
-            Codec::Zstandard => Box::new(zstd::stream::read::Decoder::new(stored)?),
-            Codec::Snappy => self.snappy_content(&block.data)?,
+            BlockCodec::Null => Box::new(stored),
+            BlockCodec::Deflate => Box::new(flate2::read::DeflateDecoder::new(stored)),
+            BlockCodec::Zstandard => Box::new(zstd::stream::read::Decoder::new(stored)?),
+            BlockCodec::Snappy => self.snappy_content(&block.data)?,
         })
     }
 
     /// A Snappy block ends with the CRC-32 of its content, which is verified before any record is decoded.
-    fn snappy_content(&self, data: &Range<u64>) -> std::io::Result<Content> {
+    fn snappy_content(&self, data: &Range<u64>) -> std::io::Result<BlockContent> {
         let compressed = data.start..data.end.saturating_sub(4).max(data.start);
         let (mut length, mut checksum) = ([0; 5], [0; 4]);
         self.file.read_exact_at(&mut length, data.start)?;
         self.file.read_exact_at(&mut checksum, compressed.end)?;
         let stored_length = usize::try_from(compressed.end - compressed.start).unwrap_or(usize::MAX);
         let mut crc = flate2::CrcWriter::new(std::io::sink());
-        let content: Content =
+        let content: BlockContent =
             if snap::raw::decompress_len(&length)?.max(stored_length) <= SNAPPY_WHOLE_BYTES_MAX {
                 let mut stored = vec![0; stored_length];
                 self.file.read_exact_at(&mut stored, compressed.start)?;
@@ -128,8 +128,8 @@ impl Blocks {
         }
     }
 
-    fn section(&self, range: Range<u64>) -> Section {
-        Section {
+    fn section(&self, range: Range<u64>) -> FileRange {
+        FileRange {
             file: self.file.clone(),
             range,
         }
@@ -137,7 +137,7 @@ impl Blocks {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Codec {
+pub(super) enum BlockCodec {
     Null,
     Deflate,
     Snappy,
@@ -145,12 +145,12 @@ pub(super) enum Codec {
 }
 
 /// A range of a file's bytes.
-struct Section {
+struct FileRange {
     file: Arc<File>,
     range: Range<u64>,
 }
 
-impl Read for Section {
+impl Read for FileRange {
     fn read(&mut self, target: &mut [u8]) -> std::io::Result<usize> {
         let left = usize::try_from(self.range.end - self.range.start).unwrap_or(usize::MAX);
         let length = match left.min(target.len()) {

@@ -1,8 +1,9 @@
 //! Reads an Avro file's records in batches. Memory is bounded by the batch, however large a block is.
 
-use super::blocks::{Blocks, Codec, Content};
+use super::blocks::{AvroBlocks, BlockCodec, BlockContent};
 use crate::avro::container::{ContainerDecoder, RecordError};
-use crate::file::binary::{BATCH_ROWS, FileError, RowChunk, corrupt_file};
+use crate::error::FileError;
+use crate::file::binary::{BATCH_ROWS, RowChunk};
 use holdfast_common::limits::{FILE_LINE_BYTES_MAX, SOURCE_POLL_BYTES_MAX};
 use std::io::Read as _;
 
@@ -10,22 +11,26 @@ use std::io::Read as _;
 const WINDOW_BYTES: usize = 1 << 20;
 
 /// The records of one file.
-pub(super) struct Records {
-    blocks: Blocks,
-    codec: Codec,
+pub(super) struct RecordStream {
+    blocks: AvroBlocks,
+    codec: BlockCodec,
     decoder: ContainerDecoder,
     /// Records that were read before a restore and are still to be skipped.
     to_skip: u64,
     /// Of the current block: its offset, its unread records, and what is not in the window yet.
     block_start: u64,
     records_left: u64,
-    content: Option<Content>,
+    content: Option<BlockContent>,
     window: Vec<u8>,
     consumed: usize,
 }
 
-impl Records {
-    pub(super) fn new(blocks: Blocks, decoder: ContainerDecoder, to_skip: u64) -> Result<Self, FileError> {
+impl RecordStream {
+    pub(super) fn new(
+        blocks: AvroBlocks,
+        decoder: ContainerDecoder,
+        to_skip: u64,
+    ) -> Result<Self, FileError> {
         Ok(Self {
             codec: blocks.codec()?,
             blocks,
@@ -62,7 +67,10 @@ impl Records {
                 Err(RecordError::Unreadable { length, reason }) => {
                     let bytes = bytes[..length].to_vec();
                     self.end_record(length)?;
-                    return Ok(Some(RowChunk::Unreadable { reason, bytes }));
+                    return Ok(Some(RowChunk::Unreadable {
+                        reason: reason.to_string(),
+                        bytes,
+                    }));
                 }
             }
         }
@@ -107,13 +115,12 @@ impl Records {
             return Err(self.invalid("its records do not match the schema"));
         }
         if self.window.len() - self.consumed >= FILE_LINE_BYTES_MAX {
-            return Err(format!(
-                "the block at byte {} is damaged, or has a record of more than {} MB: write the file again with smaller \
-                 records",
+            return Err(FileError::Unsupported(format!(
+                "the block at byte {} is damaged, or has a record of more than {} MB: write the file again with \
+                 smaller records",
                 self.block_start,
                 FILE_LINE_BYTES_MAX >> 20
-            )
-            .into());
+            )));
         }
         self.fill()
     }
@@ -133,7 +140,7 @@ impl Records {
     }
 
     fn invalid(&self, detail: impl std::fmt::Display) -> FileError {
-        corrupt_file(format_args!("the block at byte {}: {detail}", self.block_start))
+        FileError::corrupt(format_args!("the block at byte {}: {detail}", self.block_start))
     }
 
     fn failed(&self, error: std::io::Error) -> FileError {

@@ -1,4 +1,4 @@
-//! Decompresses a large Snappy block piece by piece.
+//! Decompresses a large Snappy block incrementally.
 //!
 //! Avro uses Snappy's raw format, which the `snap` crate only decompresses as a whole, to up to 21 times its size.
 
@@ -7,7 +7,7 @@ use std::io::{BufRead, Error, ErrorKind, Read, Result};
 /// How far back a copy may refer. Compressors stay within 64 KB.
 const HISTORY_BYTES: usize = 1 << 20;
 /// Bytes that are decompressed at once.
-const PIECE_BYTES: usize = 2 << 20;
+const CHUNK_BYTES: usize = 2 << 20;
 
 /// The content of one raw Snappy block.
 pub(super) struct SnappyReader<R> {
@@ -46,11 +46,11 @@ impl<R: BufRead> SnappyReader<R> {
         Ok(u32::from_le_bytes(bytes) as usize)
     }
 
-    /// Decompresses one element, or a piece of a long literal.
+    /// Decompresses one element, or a chunk of a long literal.
     fn step(&mut self) -> Result<()> {
         let start = self.output.len();
         if self.literal > 0 {
-            let length = self.literal.min(PIECE_BYTES);
+            let length = self.literal.min(CHUNK_BYTES);
             self.output.resize(start + length, 0);
             self.input.read_exact(&mut self.output[start..])?;
             self.literal -= length;
@@ -89,7 +89,7 @@ impl<R: BufRead> Read for SnappyReader<R> {
         if self.read == self.output.len() {
             self.output.drain(..self.read.saturating_sub(HISTORY_BYTES));
             self.read = self.output.len();
-            while self.left > 0 && self.output.len() - self.read < PIECE_BYTES {
+            while self.left > 0 && self.output.len() - self.read < CHUNK_BYTES {
                 self.step()?;
             }
         }

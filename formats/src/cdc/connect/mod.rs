@@ -1,7 +1,7 @@
 //! Values as Kafka Connect, Debezium and Canal encode them: decimals in base64, dates and times as counts since 1970, zoned
 //! times in ISO 8601. Pure.
 //!
-//! Each column carries the [`Encoding`] of the message that is being read. It is consulted only for a value that the
+//! Each column carries the [`ValueEncoding`] of the message that is being read. It is consulted only for a value that the
 //! ordinary conversions do not take, so a `BIGINT` or `STRING` column gets the count or the base64 as it is written.
 
 mod json;
@@ -10,20 +10,20 @@ pub(crate) mod units;
 mod value;
 
 pub(crate) use json::put_json;
-pub(crate) use schema::{Schemas, unwrap};
+pub(crate) use schema::{ConnectSchemas, unwrap};
 pub(crate) use value::{put_bits, put_count, put_decimal, put_iso, put_tiny_boolean, unscaled};
 
-use crate::builder::column::{Column, Values};
+use crate::builder::column::{ColumnBuilder, ColumnValues};
 use arrow::datatypes::TimeUnit;
 
 /// How a column's values are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Encoding {
+pub(crate) enum ValueEncoding {
     /// As Flink's `json` writes them.
     #[default]
     Plain,
     /// By Debezium, in a message without a schema: the column's type and the value decide.
-    Inferred(Database),
+    Inferred(SourceDatabase),
     /// A string. Times are in ISO 8601, and decimals are digits.
     Text,
     /// The unscaled value in big-endian two's complement.
@@ -44,7 +44,7 @@ pub(crate) enum Encoding {
     Latin1,
 }
 
-impl Encoding {
+impl ValueEncoding {
     /// The encoding that a Connect schema's name stands for. `scale` is that parameter of the schema.
     pub(crate) fn named(name: &str, scale: Option<&str>) -> Option<Self> {
         let short = [
@@ -73,15 +73,15 @@ impl Encoding {
     }
 }
 
-/// The database behind a message. The unit of a time of day depends on it.
+/// The database that a message comes from. The unit of a time of day depends on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Database {
+pub(crate) enum SourceDatabase {
     MySql,
     Postgres,
     Other,
 }
 
-impl Database {
+impl SourceDatabase {
     /// From Debezium's `source.connector`.
     pub(crate) fn of_connector(name: &[u8]) -> Self {
         match name {
@@ -103,23 +103,27 @@ pub(crate) enum DecimalMode {
 #[derive(Debug, Default)]
 pub(crate) struct ColumnEncoding {
     /// Of the message that is being read.
-    pub current: Encoding,
-    /// Of a message that says nothing.
-    pub default: Encoding,
+    pub current: ValueEncoding,
+    /// For messages without a schema.
+    pub default: ValueEncoding,
     /// How the last decimal was written that could be read in one way only.
     last_decimal: Option<DecimalMode>,
-    /// About the current row's value; [`crate::builder::batch::Columns::report_assumptions`] takes it.
+    /// About the current row's value; [`crate::builder::batch::RowBatchBuilder::report_assumptions`] takes it.
     pub assumption: Option<Assumption>,
 }
 
 /// Sets the encoding of messages without a schema, at every depth.
-pub(crate) fn set_default(columns: &mut [Column], encoding: Encoding, decimals: Option<DecimalMode>) {
+pub(crate) fn set_default(
+    columns: &mut [ColumnBuilder],
+    encoding: ValueEncoding,
+    decimals: Option<DecimalMode>,
+) {
     for_each_column(columns, &mut |column| {
         column.encoding.default = match (&column.values, decimals) {
-            (Values::Decimal(_, _, scale), Some(DecimalMode::Base64)) => Encoding::Decimal {
+            (ColumnValues::Decimal(_, _, scale), Some(DecimalMode::Base64)) => ValueEncoding::Decimal {
                 scale: scale.cast_signed(),
             },
-            (Values::Decimal(..), Some(DecimalMode::Digits)) => Encoding::Text,
+            (ColumnValues::Decimal(..), Some(DecimalMode::Digits)) => ValueEncoding::Text,
             _ => encoding,
         };
         column.encoding.current = column.encoding.default;
@@ -127,17 +131,17 @@ pub(crate) fn set_default(columns: &mut [Column], encoding: Encoding, decimals: 
 }
 
 /// Forgets what the last message said.
-pub(crate) fn reset(columns: &mut [Column]) {
+pub(crate) fn reset(columns: &mut [ColumnBuilder]) {
     for_each_column(columns, &mut |column| {
         column.encoding.current = column.encoding.default;
     });
 }
 
 /// Visits the columns and those within them.
-pub(crate) fn for_each_column(columns: &mut [Column], visit: &mut impl FnMut(&mut Column)) {
+pub(crate) fn for_each_column(columns: &mut [ColumnBuilder], visit: &mut impl FnMut(&mut ColumnBuilder)) {
     for column in columns {
         visit(column);
-        if let Values::Nested(nested) = &mut column.values {
+        if let ColumnValues::Nested(nested) = &mut column.values {
             for_each_column(&mut nested.columns, visit);
         }
     }
@@ -164,17 +168,19 @@ impl Assumption {
             Self::DigitsOrBase64 => "decimals that are valid both as digits and as base64",
             Self::TimestampUnit(_) => "timestamps whose unit was inferred, since the message has no schema",
             Self::TimeUnit(_) => "times whose unit was inferred, since the message has no schema",
-            Self::Utc => "zoned timestamps read as their time in UTC",
+            Self::Utc => "timestamps with a time zone converted to UTC",
             Self::Latin1 => "binary values read as Canal's ISO-8859-1 that are also valid base64",
         }
     }
 
-    /// What was assumed for `column`, and what settles it.
+    /// What was assumed for `column`, and how to confirm it.
     pub(crate) fn explain(self, column: &str) -> String {
         let detail = match self {
-            Self::DeclaredScale => "the values are right if it has the scale of the database's column; \
+            Self::DeclaredScale => {
+                "the values are correct if the column has the scale of the database's column; \
                  'debezium-json.decimal.handling.mode' = 'precise' confirms that"
-                .to_owned(),
+                    .to_owned()
+            }
             Self::DigitsOrBase64 => {
                 "if Debezium runs with its default, set 'debezium-json.decimal.handling.mode' = 'precise'; \
                  if it writes digits, set 'debezium-json.decimal.handling.mode' = 'string'"
@@ -189,7 +195,7 @@ impl Assumption {
                 "read as {}; with Kafka Connect's value.converter.schemas.enable=true each message names the unit",
                 units::name(unit)
             ),
-            Self::Utc => "the value is an instant: declare the column TIMESTAMP_LTZ(6)".to_owned(),
+            Self::Utc => "the value has a time zone: declare the column TIMESTAMP_LTZ(6)".to_owned(),
             Self::Latin1 => "if the writer encodes it in base64, declare the column STRING".to_owned(),
         };
         format!("column '{column}': {detail}")

@@ -1,9 +1,10 @@
-//! The `schema` that Kafka Connect's `JsonConverter` writes beside each `payload`. Pure.
+//! The `schema` that Kafka Connect's `JsonConverter` writes next to each `payload`. Pure.
 
-use super::Encoding;
-use crate::builder::column::{Column, Values};
+use super::ValueEncoding;
+use crate::builder::column::{ColumnBuilder, ColumnValues};
 use crate::builder::nested::inner_fields;
-use crate::json::object::{Value, members};
+use crate::error::DecodeError;
+use crate::json::object::{JsonValue, members};
 use arrow::datatypes::{DataType, FieldRef, Fields};
 use serde_json::Value as Json;
 use std::collections::VecDeque;
@@ -13,21 +14,21 @@ const SCHEMAS_MAX: usize = 32;
 
 /// What a schema says of one column.
 #[derive(Default)]
-struct Described {
-    encoding: Option<Encoding>,
+struct FieldEncoding {
+    encoding: Option<ValueEncoding>,
     /// As [`inner_fields`] lists them.
-    inner: Vec<Described>,
+    inner: Vec<FieldEncoding>,
 }
 
 /// The schemas of one table's messages.
-pub(crate) struct Schemas {
+pub(crate) struct ConnectSchemas {
     columns: Fields,
     /// The rows are the `before` and `after` of Debezium's envelope.
     has_envelope: bool,
-    parsed: VecDeque<(Box<[u8]>, Vec<Described>)>,
+    parsed: VecDeque<(Box<[u8]>, Vec<FieldEncoding>)>,
 }
 
-impl Schemas {
+impl ConnectSchemas {
     pub(crate) fn new(columns: Fields, has_envelope: bool) -> Self {
         Self {
             columns,
@@ -37,13 +38,13 @@ impl Schemas {
     }
 
     /// Gives the columns the encodings that `schema` names, until [`super::reset`].
-    pub(crate) fn apply(&mut self, schema: &[u8], columns: &mut [Column]) -> Result<(), String> {
+    pub(crate) fn apply(&mut self, schema: &[u8], columns: &mut [ColumnBuilder]) -> Result<(), DecodeError> {
         if let Some((_, described)) = self.parsed.iter().find(|(text, _)| **text == *schema) {
             apply(described, columns);
             return Ok(());
         }
-        let json: Json =
-            serde_json::from_slice(schema).map_err(|e| format!("the message's 'schema' is invalid: {e}"))?;
+        let json: Json = serde_json::from_slice(schema)
+            .map_err(|e| DecodeError::Malformed(format!("the message's 'schema' is invalid: {e}")))?;
         let row = match self.has_envelope {
             true => field(&json, "after").or_else(|| field(&json, "before")),
             false => Some(&json),
@@ -61,7 +62,7 @@ fn field<'j>(schema: &'j Json, name: &str) -> Option<&'j Json> {
     fields.iter().find(|field| field["field"] == name)
 }
 
-fn describe_fields(schema: &Json, columns: &[FieldRef]) -> Vec<Described> {
+fn describe_fields(schema: &Json, columns: &[FieldRef]) -> Vec<FieldEncoding> {
     let described = |column: &FieldRef| Some(describe(field(schema, column.name())?, column.data_type()));
     columns
         .iter()
@@ -69,35 +70,35 @@ fn describe_fields(schema: &Json, columns: &[FieldRef]) -> Vec<Described> {
         .collect()
 }
 
-fn describe(schema: &Json, column: &DataType) -> Described {
+fn describe(schema: &Json, column: &DataType) -> FieldEncoding {
     let name = schema["name"].as_str().unwrap_or_default();
-    let named = Encoding::named(name, schema["parameters"]["scale"].as_str());
+    let named = ValueEncoding::named(name, schema["parameters"]["scale"].as_str());
     let unnamed = match schema["type"].as_str() {
-        Some("string") => Some(Encoding::Text),
-        Some("int8" | "int16" | "int32") if *column == DataType::Boolean => Some(Encoding::MySql),
+        Some("string") => Some(ValueEncoding::Text),
+        Some("int8" | "int16" | "int32") if *column == DataType::Boolean => Some(ValueEncoding::MySql),
         _ => None,
     };
     let inner = match (column, inner_fields(column)) {
         (DataType::Struct(_), fields) => describe_fields(schema, fields),
         (_, [element]) => vec![describe(&schema["items"], element.data_type())],
         (_, [_, value]) => vec![
-            Described::default(),
+            FieldEncoding::default(),
             describe(&schema["values"], value.data_type()),
         ],
         _ => Vec::new(),
     };
-    Described {
+    FieldEncoding {
         encoding: named.or(unnamed),
         inner,
     }
 }
 
-fn apply(described: &[Described], columns: &mut [Column]) {
+fn apply(described: &[FieldEncoding], columns: &mut [ColumnBuilder]) {
     for (described, column) in described.iter().zip(columns) {
         if let Some(encoding) = described.encoding {
             column.encoding.current = encoding;
         }
-        if let Values::Nested(nested) = &mut column.values {
+        if let ColumnValues::Nested(nested) = &mut column.values {
             apply(&described.inner, &mut nested.columns);
         }
     }
@@ -114,9 +115,9 @@ pub(crate) fn unwrap(object: &[u8]) -> Option<Wrapped<'_>> {
     let (mut schema, mut payload) = (None, None);
     for (name, value) in members(object) {
         match (&*name, value) {
-            (b"schema", Value::Null) => schema = Some(None),
-            (b"schema", Value::Nested(object @ [b'{', ..])) => schema = Some(Some(object)),
-            (b"payload", Value::Nested(object @ [b'{', ..])) => payload = Some(object),
+            (b"schema", JsonValue::Null) => schema = Some(None),
+            (b"schema", JsonValue::Nested(object @ [b'{', ..])) => schema = Some(Some(object)),
+            (b"payload", JsonValue::Nested(object @ [b'{', ..])) => payload = Some(object),
             _ => return None,
         }
     }

@@ -4,7 +4,7 @@
 //! and nanoseconds beyond. Tables often declare another precision, such as `TIMESTAMP(3)` for PostgreSQL's `timestamp`. The
 //! units are a factor of 1000 apart, so at most one of them makes a count a date between 1990 and 2200.
 
-use super::Database;
+use super::SourceDatabase;
 use arrow::datatypes::TimeUnit::{self, Microsecond, Millisecond, Nanosecond, Second};
 use holdfast_dataflow::text::time::{SECONDS_PER_DAY, from_unit, per_second};
 use std::ops::Range;
@@ -58,14 +58,14 @@ pub(super) fn of_timestamp(count: i64, declared: TimeUnit) -> Inferred {
 }
 
 /// The unit of a count since midnight. A `TIME` column has no precision of its own to go by.
-pub(super) fn of_time(count: i64, database: Database) -> Inferred {
+pub(super) fn of_time(count: i64, database: SourceDatabase) -> Inferred {
     let day = |unit| SECONDS_PER_DAY * per_second(unit);
     let may_be_millis = (1..=day(Millisecond)).contains(&count);
     let unit = match database {
         // Debezium writes all of MySQL's times in microseconds.
-        Database::MySql => Microsecond,
+        SourceDatabase::MySql => Microsecond,
         _ if may_be_millis => Millisecond,
-        Database::Other if count > day(Microsecond) => Nanosecond,
+        SourceDatabase::Other if count > day(Microsecond) => Nanosecond,
         _ => Microsecond,
     };
     Inferred {

@@ -1,4 +1,4 @@
-//! A file read in pieces is the file read whole, whatever is in it and wherever it is cut.
+//! Reading a file in splits gives the same rows as reading it whole, for any content and any offsets.
 #![allow(clippy::unwrap_used)]
 
 use crate::TextCodec;
@@ -21,7 +21,7 @@ fn format(table: &TableSpec) -> Arc<dyn TextCodec> {
     text_codec(table).unwrap()
 }
 
-/// The piece's first record, as the file reader looks for it: by at most `longest` bytes.
+/// The split's first record, as the file reader looks for it: by at most `longest` bytes.
 fn cut(format: &Arc<dyn TextCodec>, text: &[u8], at: usize, longest: usize, step: usize) -> Option<usize> {
     let mut cut = format.boundary_finder();
     let until = text.len().min(at + longest);
@@ -36,7 +36,7 @@ fn cut(format: &Arc<dyn TextCodec>, text: &[u8], at: usize, longest: usize, step
 
 type Row = (Option<String>, Option<String>);
 
-/// Rows and the number of those left out; `None` if something cannot be read. `is_last`: the text ends with the file's, and not
+/// Rows and the number of those skipped; `None` if something cannot be read. `is_last`: the text ends with the file's, and not
 /// where the next record begins.
 fn decode(table: &TableSpec, text: &[u8], longest: usize, is_last: bool) -> Option<(Vec<Row>, u64)> {
     let mut decoder = format(table).decoder(&table.schema, &[]);
@@ -60,7 +60,7 @@ fn decode(table: &TableSpec, text: &[u8], longest: usize, is_last: bool) -> Opti
     Some((column(0).zip(column(1)).collect(), skipped))
 }
 
-/// Each piece from its first record to the next piece's, as long as there are such.
+/// Each split from its first record to the next split's, as long as there are such.
 fn decode_pieces(table: &TableSpec, text: &[u8], piece: usize, longest: usize) -> Option<(Vec<Row>, u64)> {
     let format = format(table);
     let cuts = (piece..text.len()).step_by(piece);
@@ -79,11 +79,11 @@ fn decode_pieces(table: &TableSpec, text: &[u8], piece: usize, longest: usize) -
 }
 
 #[test]
-fn a_line_or_two_decide_where_there_are_quotes() {
+fn quoted_input_resolves_the_boundary_within_two_lines() {
     let text = b"1,\"a\nb\"\n2,\"c, d\"\n3,x\n4,\"\"\"e\"\"\"\n";
     let table = table(&[("format", "csv")]);
     for at in 1..8 {
-        // Behind the first record, or behind the second if the quoted line end may have been a record's.
+        // The offset after the first record, or after the second if the quoted line end may have been a record's.
         let found = cut(&format(&table), text, at, 1_000, 100).unwrap();
         assert!([8, 17].contains(&found), "{at}: {found}");
     }
@@ -105,7 +105,7 @@ fn without_quotes_the_longest_record_decides() {
 }
 
 #[test]
-fn without_a_quote_character_the_next_line_is_it() {
+fn without_a_quote_character_the_boundary_is_the_next_line() {
     for options in [
         &[("format", "json")][..],
         &[("format", "csv"), ("csv.disable-quote-character", "true")],
@@ -153,7 +153,7 @@ fn sound() -> impl Strategy<Value = String> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(3_000))]
     #[test]
-    fn every_row_comes_once(
+    fn every_row_is_read_once(
         text in prop_oneof![sound(), "[ab,\"\n #\\\\]{0,80}", "[a\"\n]{0,60}"], options in looks(),
         piece in 1usize..40, longest in prop_oneof![1usize..30, Just(1_000)]
     ) {

@@ -81,7 +81,7 @@ fn a_field_of_any_type_may_be_left_out() {
     let recursive = r#"{"type":"record","name":"n","fields":[{"name":"next","type":["null","n"]}]}"#;
     let cases: [(&str, &[u8], Option<&str>); 4] = [
         (r#"["int","string"]"#, &[0, 2], Some("leave the column out")),
-        (recursive, &[2, 0], Some("contains itself")),
+        (recursive, &[2, 0], Some("recursive record")),
         (
             r#"{"type":"record","name":"e","fields":[]}"#,
             &[],

@@ -240,7 +240,10 @@ fn rows_that_do_not_fit_are_dead_lettered_with_their_numbers() {
     let letter = |row| (format!("f, row {row}"), br#"{"v":"[1000]"}"#.to_vec());
     assert_eq!(world.dead_letters(), [letter(143), letter(243), letter(43)]);
     // A column of the wrong type is no single row's fault.
-    assert_refused(file.read_in(&world, &[("v", D::Utf8)]), &["cannot be taken as"]);
+    assert_refused(
+        file.read_in(&world, &[("v", D::Utf8)]),
+        &["cannot be converted to"],
+    );
     assert_eq!(world.dead_letters(), []);
 }
 

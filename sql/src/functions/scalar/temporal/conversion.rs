@@ -69,7 +69,7 @@ pub(super) fn bind_unix_timestamp(call: &FunctionCall) -> Result<Typed> {
     const OF_TEXT: FixedFunction = FixedFunction {
         args: &[TEXT, SIMPLE_PARSE_PATTERN],
         returns: Returns::Long,
-        kernel: time_text::DEFS[2].eval,
+        kernel: time_text::unix_timestamp,
     };
     if call.args.is_empty() {
         return Ok(clock::unix_seconds(call.pos));

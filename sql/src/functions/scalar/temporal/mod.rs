@@ -55,11 +55,11 @@ pub(crate) const CATEGORY: Category = Category {
         )
             .doc("Returns the number of whole units from `from` to `to` as INT.")
             .example("TIMESTAMPDIFF(DAY, TIMESTAMP '2003-01-02 10:00:00', TIMESTAMP '2003-01-05 09:00:00')", "2"),
-        kernel("DATE_FORMAT", &[arg("time", Time), FORMAT_PATTERN], Returns::Text, time_text::DEFS[0].eval)
+        kernel("DATE_FORMAT", &[arg("time", Time), FORMAT_PATTERN], Returns::Text, time_text::date_format)
             .fallible()
             .doc("Formats a time with a Java date pattern.")
             .example("DATE_FORMAT(TIMESTAMP '2024-07-03 22:50:10', 'dd/MM/yyyy HH:mm')", "03/07/2024 22:50"),
-        kernel("FROM_UNIXTIME", &[arg("seconds", Long), FORMAT_PATTERN.optional()], Returns::Text, time_text::DEFS[1].eval)
+        kernel("FROM_UNIXTIME", &[arg("seconds", Long), FORMAT_PATTERN.optional()], Returns::Text, time_text::from_unixtime)
             .fallible()
             .doc("Formats seconds since the epoch in the job's time zone; the default pattern is `yyyy-MM-dd HH:mm:ss`.")
             .example("FROM_UNIXTIME(86400)", "1970-01-02 00:00:00"),
@@ -85,7 +85,7 @@ pub(crate) const CATEGORY: Category = Category {
             .doc("Converts an epoch time (precision 0 for seconds, 3 for milliseconds, the default) or a string to \
                   TIMESTAMP_LTZ.")
             .example("TO_TIMESTAMP_LTZ(1720047000123, 3)", "2024-07-03 22:50:00.123"),
-        kernel("CONVERT_TZ", &[TEXT, zone("from_zone"), zone("to_zone")], Returns::Text, time_text::DEFS[3].eval)
+        kernel("CONVERT_TZ", &[TEXT, zone("from_zone"), zone("to_zone")], Returns::Text, time_text::convert_tz)
             .fallible()
             .doc("Converts a time in the format `yyyy-MM-dd HH:mm:ss` from one time zone to another.")
             .example("CONVERT_TZ('1970-01-01 00:00:00', 'UTC', 'America/Los_Angeles')", "1969-12-31 16:00:00"),

@@ -1,9 +1,10 @@
-//! The Avro schema with which a table is written, and the table's rows in the types that arrow-avro writes so. Pure.
+//! The Avro schema with which a table is written, and the conversion of rows to the types that arrow-avro needs for it. Pure.
 
-use super::schema::{Logical, RecordField, Type, TypeId, Types};
+use super::schema::{AvroSchema, Logical, RecordField, Type, TypeId};
 use crate::builder::column::sql_name;
 use crate::builder::nested::{assemble, check_text_keys, inner_fields};
 use crate::conform;
+use crate::error::{ConversionError, SchemaError};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, DictionaryArray, Int32Array, StringArray};
 use arrow::buffer::NullBuffer;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
@@ -15,21 +16,21 @@ use std::sync::Arc;
 
 /// An Avro schema that a table's rows fit.
 #[derive(Debug, Clone)]
-pub(crate) struct Shape {
+pub(crate) struct WriterSchema {
     json: String,
-    pub(super) types: Arc<Types>,
+    pub(super) types: Arc<AvroSchema>,
     table: Fields,
     arrow: SchemaRef,
 }
 
-impl Shape {
+impl WriterSchema {
     /// The schema that Flink derives. With `legacy_timestamps` a `TIMESTAMP` is Avro's instant, and not its local time.
-    pub(crate) fn of_table(table: &Schema, legacy_timestamps: bool) -> Result<Self, String> {
+    pub(crate) fn of_table(table: &Schema, legacy_timestamps: bool) -> Result<Self, SchemaError> {
         table
             .fields()
             .iter()
             .try_for_each(|field| check_text_keys(field, "Avro"))?;
-        let mut derived = Derived {
+        let mut derived = SchemaDeriver {
             legacy_timestamps,
             records: HashSet::new(),
         };
@@ -37,8 +38,8 @@ impl Shape {
     }
 
     /// A schema whose fields are the table's columns, in any order.
-    pub(super) fn given(table: &Schema, json: &str) -> Result<Self, String> {
-        let types = Types::parse(&[json])?;
+    pub(super) fn given(table: &Schema, json: &str) -> Result<Self, SchemaError> {
+        let types = AvroSchema::parse(&[json])?;
         let empty = RecordBatch::new_empty(Arc::new(table.clone()));
         let columns = root(&types, table.fields(), empty.columns())?;
         let fields: Fields = columns
@@ -64,24 +65,24 @@ impl Shape {
     }
 
     /// The table's rows in [`Self::arrow`].
-    pub(crate) fn cast(&self, rows: &RecordBatch) -> Result<RecordBatch, String> {
+    pub(crate) fn cast(&self, rows: &RecordBatch) -> Result<RecordBatch, ConversionError> {
         let columns = root(&self.types, &self.table, rows.columns())?;
         RecordBatch::try_new(
             self.arrow(),
             columns.into_iter().map(|(_, array)| array).collect(),
         )
-        .map_err(|e| e.to_string())
+        .map_err(ConversionError::Arrow)
     }
 }
 
-struct Derived {
+struct SchemaDeriver {
     legacy_timestamps: bool,
     /// The names of the records so far.
     records: HashSet<String>,
 }
 
-impl Derived {
-    fn record(&mut self, fields: &Fields, name: &str) -> Result<String, String> {
+impl SchemaDeriver {
+    fn record(&mut self, fields: &Fields, name: &str) -> Result<String, SchemaError> {
         let namespace = match self.records.is_empty() {
             true => r#""namespace":"org.apache.flink.avro.generated","#,
             false => "",
@@ -97,9 +98,10 @@ impl Derived {
             let is_name = column.starts_with(|c: char| !c.is_numeric())
                 && column.chars().all(|c| c.is_alphanumeric() || c == '_');
             if !is_name {
-                return Err(format!(
-                    "'{column}' is no name in Avro, which takes letters, '_' and after them digits; rename the column"
-                ));
+                return Err(SchemaError::Unsupported(format!(
+                    "'{column}' is not a valid Avro name, which has letters, digits and '_' and does not start \
+                     with a digit; rename the column"
+                )));
             }
             let ty = self.field(field, &format!("{name}_{column}"))?;
             let default = if field.is_nullable() {
@@ -116,7 +118,7 @@ impl Derived {
     }
 
     /// `name` is for a record within the field.
-    fn field(&mut self, field: &Field, name: &str) -> Result<String, String> {
+    fn field(&mut self, field: &Field, name: &str) -> Result<String, SchemaError> {
         use DataType as D;
         let plain = |ty: &str| format!(r#""{ty}""#);
         let logical = |ty: &str, logical: &str| format!(r#"{{"type":"{ty}","logicalType":"{logical}"}}"#);
@@ -154,10 +156,10 @@ impl Derived {
                 self.field(&inner_fields(map)[1], name)?
             ),
             other => {
-                return Err(format!(
-                    "column '{}' has the type {other}, which Avro lacks",
+                return Err(SchemaError::Unsupported(format!(
+                    "column '{}' has type {other}, which Avro does not support",
                     field.name()
-                ));
+                )));
             }
         };
         Ok(if field.is_nullable() {
@@ -190,36 +192,44 @@ pub(super) fn arrow_type(ty: &Type) -> Option<DataType> {
 
 type NamedArrays<'t> = Vec<(&'t str, ArrayRef)>;
 
-fn root<'t>(types: &'t Types, names: &Fields, columns: &[ArrayRef]) -> Result<NamedArrays<'t>, String> {
+fn root<'t>(
+    types: &'t AvroSchema,
+    names: &Fields,
+    columns: &[ArrayRef],
+) -> Result<NamedArrays<'t>, ConversionError> {
     match &types[types.root] {
         Type::Record(fields) => record(types, fields, names, columns, "", None),
-        _ => Err("the Avro schema is no record".to_owned()),
+        _ => Err(ConversionError::SchemaMismatch(
+            "the Avro schema is not a record".to_owned(),
+        )),
     }
 }
 
 /// `outer` has the NULLs of the rows around these columns.
 fn record<'t>(
-    types: &Types,
+    types: &AvroSchema,
     fields: &'t [RecordField],
     names: &Fields,
     columns: &[ArrayRef],
     prefix: &str,
     outer: Option<&NullBuffer>,
-) -> Result<NamedArrays<'t>, String> {
+) -> Result<NamedArrays<'t>, ConversionError> {
     if let Some(extra) = names
         .iter()
         .find(|column| fields.iter().all(|field| field.name != *column.name()))
     {
-        return Err(format!(
+        return Err(ConversionError::SchemaMismatch(format!(
             "the Avro schema has no field for column '{prefix}{}'",
             extra.name()
-        ));
+        )));
     }
     let column = |field: &'t RecordField| {
         let path = format!("{prefix}{}", field.name);
-        let (index, _) = names
-            .find(&field.name)
-            .ok_or_else(|| format!("the table has no column for the Avro schema's field '{path}'"))?;
+        let (index, _) = names.find(&field.name).ok_or_else(|| {
+            ConversionError::SchemaMismatch(format!(
+                "the table has no column for the Avro schema's field '{path}'"
+            ))
+        })?;
         Ok((
             field.name.as_str(),
             values(types, field.ty, &columns[index], &path, outer)?,
@@ -229,22 +239,22 @@ fn record<'t>(
 }
 
 fn values(
-    types: &Types,
+    types: &AvroSchema,
     id: TypeId,
     array: &ArrayRef,
     path: &str,
     outer: Option<&NullBuffer>,
-) -> Result<ArrayRef, String> {
+) -> Result<ArrayRef, ConversionError> {
     let plain = types.without_null(id);
     let nulls = NullBuffer::union(outer, array.nulls());
-    // arrow-avro would write a zero in its place.
+    // arrow-avro would write a zero instead.
     if plain == id
         && nulls.as_ref().map_or(0, NullBuffer::null_count) > outer.map_or(0, NullBuffer::null_count)
     {
-        return Err(format!(
-            "column '{path}' is NULL, which its Avro type {} cannot be; make that a union with \"null\"",
+        return Err(ConversionError::SchemaMismatch(format!(
+            "column '{path}' is NULL, but its Avro type {} is not nullable; make that type a union with \"null\"",
             types.name(id)
-        ));
+        )));
     }
     let members = |id, array| values(types, id, array, &format!("{path}[]"), None);
     let assembled = match (&types[plain], array.data_type()) {
@@ -293,20 +303,23 @@ fn values(
             return Ok(Arc::new(array.as_boolean().iter().collect::<BooleanArray>()));
         }
         (other, column) => {
-            let misfit = || {
-                format!(
+            let incompatible = || {
+                ConversionError::SchemaMismatch(format!(
                     "column '{path}': {} cannot be written as Avro's {}",
                     sql_name(column),
                     types.name(plain)
-                )
+                ))
             };
             return conform::values(
                 array,
-                &Field::new(path, arrow_type(other).ok_or_else(misfit)?, true),
+                &Field::new(path, arrow_type(other).ok_or_else(incompatible)?, true),
             );
         }
     };
-    assembled.map_err(|e| format!("column '{path}': {e}"))
+    assembled.map_err(|source| ConversionError::Column {
+        column: path.to_owned(),
+        source,
+    })
 }
 
 fn enumerated(
@@ -314,7 +327,7 @@ fn enumerated(
     symbols: &[String],
     path: &str,
     nulls: Option<&NullBuffer>,
-) -> Result<ArrayRef, String> {
+) -> Result<ArrayRef, ConversionError> {
     let key = |row| {
         if nulls.is_some_and(|nulls| nulls.is_null(row)) {
             return Ok(None);
@@ -322,16 +335,16 @@ fn enumerated(
         let text = texts.value(row);
         let found = (0..).zip(symbols).find(|(_, symbol)| *symbol == text);
         let unknown = || {
-            format!(
-                "column '{path}': '{text:.80}' is no symbol of its Avro enum, which has {}",
+            ConversionError::SchemaMismatch(format!(
+                "column '{path}': '{text:.80}' is not a symbol of its Avro enum, which has {}",
                 symbols.join(", ")
-            )
+            ))
         };
         found.map(|(key, _)| Some(key)).ok_or_else(unknown)
     };
-    let keys: Int32Array = (0..texts.len()).map(key).collect::<Result<_, String>>()?;
+    let keys: Int32Array = (0..texts.len())
+        .map(key)
+        .collect::<Result<_, ConversionError>>()?;
     let symbols = Arc::new(StringArray::from_iter_values(symbols));
-    Ok(Arc::new(
-        DictionaryArray::try_new(keys, symbols).map_err(|e| e.to_string())?,
-    ))
+    Ok(Arc::new(DictionaryArray::try_new(keys, symbols)?))
 }
