@@ -1,4 +1,4 @@
-//! Aggregate calls, for the operators that have some.
+//! Aggregate calls in the job graph, and their texts in plans and state signatures.
 
 use super::{list, name, names, type_of, types, when};
 use crate::identity::type_text;
@@ -38,39 +38,38 @@ pub enum AggregateFunction {
     Last,
     /// All values as an array, NULLs too, in the order of their arrival.
     List,
-    /// The sum of the squared distances of DOUBLEs from their mean, of which variances are made.
+    /// The sum of the squared distances of DOUBLEs from their mean, from which variances are computed.
     SquaredDeviations,
 }
 
+/// The two spellings of an aggregate function. Both are stored or hashed, and must never change.
+struct AggregateNames {
+    /// In SQL text.
+    sql: &'static str,
+    /// In operator texts and state signatures.
+    stored: &'static str,
+}
+
 impl AggregateFunction {
+    fn names(self) -> AggregateNames {
+        let names = |sql, stored| AggregateNames { sql, stored };
+        match self {
+            Self::Count => names("COUNT", "Count"),
+            Self::Sum => names("SUM", "Sum"),
+            Self::Avg => names("AVG", "Avg"),
+            Self::Min => names("MIN", "Min"),
+            Self::Max => names("MAX", "Max"),
+            Self::First => names("FIRST_VALUE", "First"),
+            Self::Last => names("LAST_VALUE", "Last"),
+            Self::List => names("ARRAY_AGG", "List"),
+            Self::SquaredDeviations => names("SQUARED_DEVIATIONS", "SquaredDeviations"),
+        }
+    }
+
     /// Its name in plans and errors.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Count => "COUNT",
-            Self::Sum => "SUM",
-            Self::Avg => "AVG",
-            Self::Min => "MIN",
-            Self::Max => "MAX",
-            Self::First => "FIRST_VALUE",
-            Self::Last => "LAST_VALUE",
-            Self::List => "ARRAY_AGG",
-            Self::SquaredDeviations => "SQUARED_DEVIATIONS",
-        }
-    }
-}
-
-fn function_text(function: AggregateFunction) -> &'static str {
-    match function {
-        AggregateFunction::Count => "Count",
-        AggregateFunction::Sum => "Sum",
-        AggregateFunction::Avg => "Avg",
-        AggregateFunction::Min => "Min",
-        AggregateFunction::Max => "Max",
-        AggregateFunction::First => "First",
-        AggregateFunction::Last => "Last",
-        AggregateFunction::List => "List",
-        AggregateFunction::SquaredDeviations => "SquaredDeviations",
+        self.names().sql
     }
 }
 
@@ -82,7 +81,7 @@ impl AggregateSpec {
     }
 
     pub(super) fn text(&self) -> String {
-        let call = self.call(function_text(self.function), |column| format!("${column}"));
+        let call = self.call(self.function.names().stored, |column| format!("${column}"));
         let filter = self.filter.map(|f| format!(" FILTER ${f}")).unwrap_or_default();
         format!("{call}{filter}: {}", type_text(&self.result))
     }
@@ -101,10 +100,10 @@ pub(super) fn state_signature(
     keys: &[usize],
     calls: &[AggregateSpec],
 ) -> (String, String) {
-    let typed = |a: &AggregateSpec| a.call(function_text(a.function), |column| type_of(inputs, column));
+    let typed = |a: &AggregateSpec| a.call(a.function.names().stored, |column| type_of(inputs, column));
     let named = |a: &AggregateSpec| {
         let filter = a.filter.map(|f| format!(" FILTER {}", name(inputs, f)));
-        a.call(function_text(a.function), |column| name(inputs, column)) + &filter.unwrap_or_default()
+        a.call(a.function.names().stored, |column| name(inputs, column)) + &filter.unwrap_or_default()
     };
     (
         format!("by [{}] of [{}]", types(inputs, keys), list(calls, typed)),

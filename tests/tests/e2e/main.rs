@@ -19,6 +19,7 @@ mod drawn;
 mod edits;
 mod first_run;
 mod full_disk;
+mod functions;
 mod handover;
 mod host_names;
 mod hung;

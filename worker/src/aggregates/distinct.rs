@@ -1,92 +1,171 @@
-//! Distinct values per key, in flat columns: copying them copies a few vectors, however many keys there are. Must not
-//! know what the values mean.
+//! DISTINCT, which passes each value once to another aggregate.
 
-use crate::keys::interner::Interner;
-use holdfast_common::keygroup::key_hash;
+use super::family::{ArgumentRow, ColumnarState, Direction, GroupState, KeyMapping, KeyedRows};
+use super::list::lists_of_keys;
+use super::multiset::Multiset;
+use super::registry::unknown_tag;
+use super::value_lists::ValueLists;
+use super::{AggregateCall, ResultBuilder, RetractableAccumulator};
+use crate::state::StateError;
+use crate::state::bytes::{StateReader, StateWriter};
+use arrow::array::ArrayRef;
+use arrow::datatypes::DataType;
 
-/// Sets of byte strings by dense key number.
+/// The distinct values of each key. They are aggregated only when the result is needed.
 #[derive(Debug, Clone, Default)]
-pub struct DistinctValues {
-    /// Entries of all keys: four bytes of key number, then the value.
-    entries: Interner,
-    /// By entry: the entry of the same key that came before it, plus one; 0 ends the list.
-    before: Vec<u32>,
-    /// By key: its newest entry plus one, and how many it has.
-    newest: Vec<(u32, u32)>,
-    /// Reused from value to value.
-    entry: Vec<u8>,
-}
+pub struct DistinctColumn(ValueLists);
 
-impl DistinctValues {
-    /// Makes room for keys up to `len`.
-    pub fn resize(&mut self, len: usize) {
-        self.newest.resize(len, (0, 0));
+impl ColumnarState for DistinctColumn {
+    fn resize(&mut self, len: usize) {
+        self.0.resize(len);
     }
 
-    /// Adds a value to a key, if the key does not have it.
-    pub fn add(&mut self, key: usize, value: &[u8]) {
-        self.insert(key, key as u32, value);
+    fn bytes(&self) -> usize {
+        self.0.bytes()
     }
 
-    /// Adds a value to a key in any case: its entry begins with a number of its own. Not to be mixed with [`Self::add`].
-    pub fn push(&mut self, key: usize, value: &[u8]) {
-        self.insert(key, self.before.len() as u32, value);
+    fn accumulate(&mut self, call: &AggregateCall, rows: &KeyedRows<'_>) -> Result<(), StateError> {
+        rows.for_each_canonical(call, |key, value| self.0.add(key, value))
     }
 
-    fn insert(&mut self, key: usize, prefix: u32, value: &[u8]) {
-        self.entry.clear();
-        self.entry.extend_from_slice(&prefix.to_be_bytes());
-        self.entry.extend_from_slice(value);
-        if let (number, true) = self.entries.intern(key_hash(&self.entry), &self.entry) {
-            let (newest, count) = self.newest[key];
-            self.before.push(newest);
-            self.newest[key] = (number + 1, count + 1);
+    fn merge(&mut self, _call: &AggregateCall, later: &Self, keys: KeyMapping<'_>) {
+        keys.for_each(|source, target| {
+            later
+                .0
+                .in_order(source)
+                .for_each(|value| self.0.add(target, value))
+        });
+    }
+
+    fn encode(&self, key: usize, out: &mut StateWriter) {
+        self.0.encode(key, out);
+    }
+
+    fn decode(&mut self, key: usize, from: &mut StateReader<'_>) -> Result<(), StateError> {
+        for _ in 0..from.u32()? {
+            self.0.add(key, from.bytes()?);
         }
+        Ok(())
     }
 
-    /// How much memory it takes.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        self.entries.bytes() + 4 * self.before.capacity() + 8 * self.newest.capacity()
-    }
-
-    /// How many values a key has.
-    #[must_use]
-    pub fn count(&self, key: usize) -> u32 {
-        self.newest[key].1
-    }
-
-    /// A key's values in the order in which they came.
-    pub fn in_order(&self, key: usize) -> impl Iterator<Item = &[u8]> {
-        self.of(key).collect::<Vec<_>>().into_iter().rev()
-    }
-
-    /// A key's values, the newest first.
-    pub fn of(&self, key: usize) -> impl Iterator<Item = &[u8]> {
-        let mut next = self.newest[key].0;
-        std::iter::from_fn(move || {
-            let number = next.checked_sub(1)?;
-            next = self.before[number as usize];
-            Some(&self.entries.get(number)[4..])
-        })
+    fn finish(&self, call: &AggregateCall, keys: &[u32]) -> Result<ArrayRef, StateError> {
+        if let DataType::List(element) = &call.spec.result {
+            return lists_of_keys(&self.0, keys, element);
+        }
+        let mut inner = call.family().columnar(call);
+        inner.resize(keys.len());
+        for (index, key) in keys.iter().enumerate() {
+            for value in self.0.newest_first(*key as usize) {
+                inner.accumulate_value(call, index, value)?;
+            }
+        }
+        inner.finish(call, &(0..keys.len() as u32).collect::<Vec<_>>())
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// The values of one group with their multiplicities, and the aggregate of the distinct ones.
+#[derive(Debug, Clone)]
+pub struct DistinctGroup {
+    seen: Multiset,
+    inner: RetractableAccumulator,
+}
 
-    #[test]
-    fn keys_do_not_mix_and_nothing_counts_twice() {
-        let mut values = DistinctValues::default();
-        values.resize(3);
-        for (key, value) in [(0, "a"), (2, "a"), (0, "b"), (0, "a"), (2, "")] {
-            values.add(key, value.as_bytes());
+const TAG: u8 = 10;
+
+impl DistinctGroup {
+    pub(super) fn new(inner: RetractableAccumulator) -> Self {
+        Self {
+            seen: Multiset::default(),
+            inner,
         }
-        let of = |key| values.of(key).map(<[u8]>::to_vec).collect::<Vec<_>>();
-        assert_eq!(of(0), [b"b".to_vec(), b"a".to_vec()]);
-        assert_eq!(of(1), Vec::<Vec<u8>>::new());
-        assert_eq!(of(2), [b"".to_vec(), b"a".to_vec()]);
-        assert_eq!([0, 1, 2].map(|k| values.count(k)), [2, 0, 2]);
+    }
+}
+
+impl GroupState for Box<DistinctGroup> {
+    fn apply(
+        &mut self,
+        call: &AggregateCall,
+        row: ArgumentRow<'_>,
+        direction: Direction,
+        scratch: &mut Vec<u8>,
+    ) -> Result<(), StateError> {
+        let value = row.canonical(scratch).ok_or_else(|| call.state_mismatch())?;
+        if self.seen.change(value, direction.step()) {
+            self.inner.apply_row(call, row, direction, scratch)?;
+        }
+        Ok(())
+    }
+
+    fn value_count(&self) -> Option<i64> {
+        Some(self.seen.total)
+    }
+
+    fn can_retract(&mut self, row: ArgumentRow<'_>, scratch: &mut Vec<u8>) -> bool {
+        row.canonical(scratch)
+            .is_some_and(|value| self.seen.contains(value))
+    }
+
+    /// Costs as much as the smaller state: small sessions may be merged into a large one many times.
+    fn merge(&mut self, call: &AggregateCall, mut other: Self) -> Result<(), StateError> {
+        let other_is_earlier = other.seen.values.len() > self.seen.values.len();
+        if other_is_earlier {
+            std::mem::swap(self, &mut other);
+        }
+        let DistinctGroup { seen, inner } = &mut **self;
+        match (inner, &other.inner) {
+            (RetractableAccumulator::List(list), RetractableAccumulator::List(earlier))
+                if other_is_earlier =>
+            {
+                earlier.iter().for_each(|value| list.remove(value));
+                list.prepend(earlier);
+            }
+            (RetractableAccumulator::List(list), RetractableAccumulator::List(later)) => {
+                later
+                    .iter()
+                    .filter(|value| !seen.contains(value))
+                    .for_each(|value| list.push(value));
+            }
+            (inner, _) => {
+                let mut new = other
+                    .seen
+                    .values
+                    .iter()
+                    .filter(|(value, _)| !seen.contains(value));
+                new.try_for_each(|(value, _)| inner.accumulate_value(call, value))?;
+            }
+        }
+        seen.merge(other.seen);
+        Ok(())
+    }
+
+    fn push_result(&self, results: &mut ResultBuilder<'_>) -> Result<(), StateError> {
+        self.inner.push_result(results)
+    }
+
+    fn heap_bytes(&self) -> usize {
+        size_of::<DistinctGroup>() + self.seen.heap_bytes() + self.inner.heap_bytes()
+    }
+
+    fn list_len(&self) -> usize {
+        self.inner.list_len()
+    }
+
+    fn encode(&self, out: &mut StateWriter) {
+        out.u8(TAG);
+        self.seen.encode(out);
+        self.inner.encode(out);
+    }
+
+    fn decode(tag: u8, from: &mut StateReader<'_>) -> Result<Option<Self>, StateError> {
+        if tag != TAG {
+            return Ok(None);
+        }
+        let seen = Multiset::decode(from)?;
+        let inner = match from.u8()? {
+            // Corrupt bytes must not recurse without bound.
+            TAG => return Err(unknown_tag(TAG)),
+            inner_tag => RetractableAccumulator::decode_tagged(inner_tag, from)?,
+        };
+        Ok(Some(Box::new(DistinctGroup { seen, inner })))
     }
 }

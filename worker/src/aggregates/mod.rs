@@ -1,20 +1,29 @@
-//! Aggregate functions: in columns for windows, whose rows only come, and by key for groups, whose rows also go. Must not know
-//! operators.
+//! Aggregate functions at run time. This module does not depend on operators.
+//!
+//! Each family of aggregates has one file with both forms of its state (`family.rs` has the traits), and its lines in
+//! `registry.rs`:
+//!
+//! - An [`Accumulator`] holds the state of many keys in columns, and takes append-only batches. Windows use it.
+//! - A [`RetractableAccumulator`] holds the state of one group, and accumulates or retracts one row at a time.
 
-mod accumulator;
-mod accumulator_state;
-mod arrivals;
-mod bag;
+mod call;
+mod count;
 mod distinct;
-mod exact;
-mod moments;
+mod family;
+mod list;
+mod multiset;
 mod non_finite;
+mod pick;
+mod registry;
 mod results;
-mod retraction;
-mod running;
-mod running_state;
+mod sum;
+mod value_lists;
+mod variance;
 
-pub use accumulator::{Accumulator, AggregateArgument, AggregateCall};
+#[cfg(test)]
+mod tests;
+
+pub use call::{AggregateArgument, AggregateCall, can_retract};
+pub use family::Direction;
+pub use registry::{Accumulator, RetractableAccumulator};
 pub use results::ResultBuilder;
-pub use retraction::can_retract;
-pub use running::{Direction, RetractableAccumulator};

@@ -1,20 +1,20 @@
-//! Canonical values with their multiplicities, sorted: the state of MIN and MAX over retractions, and of `DISTINCT`.
+//! Canonical values with their multiplicities, sorted: the state of MIN and MAX with retractions, and of `DISTINCT`.
 
 use crate::state::StateError;
 use crate::state::bytes::{StateReader, StateWriter};
 use crate::state::sorted::CountedTree;
 use crate::state::table::SmallBytes;
 
-/// See the module.
+/// A sorted multiset of canonical values.
 #[derive(Debug, Clone, Default)]
-pub struct Bag {
+pub(super) struct Multiset {
     pub(super) values: CountedTree<(SmallBytes, i64)>,
     /// The sum of the multiplicities.
     pub(super) total: i64,
     bytes: usize,
 }
 
-impl Bag {
+impl Multiset {
     fn index_of(&self, value: &[u8]) -> usize {
         self.values.partition_point(|(known, _)| known[..] < *value)
     }
@@ -24,7 +24,7 @@ impl Bag {
         found.is_some_and(|(known, _)| known[..] == *value)
     }
 
-    /// Changes the multiplicity of a value by `step`. True if the value is new, or is gone.
+    /// Changes the multiplicity of a value by `step`. True if the value is new, or was removed.
     pub(super) fn change(&mut self, value: &[u8], step: i64) -> bool {
         let index = self.index_of(value);
         match self
@@ -51,7 +51,7 @@ impl Bag {
         true
     }
 
-    /// Adds the values of another bag, at the cost of the smaller one.
+    /// Adds the values of another multiset, at the cost of the smaller one.
     pub(super) fn merge(&mut self, mut other: Self) {
         if other.values.len() > self.values.len() {
             std::mem::swap(self, &mut other);
@@ -74,13 +74,13 @@ impl Bag {
     }
 
     pub(super) fn decode(from: &mut StateReader<'_>) -> Result<Self, StateError> {
-        let mut bag = Self::default();
+        let mut multiset = Self::default();
         for _ in 0..from.u32()? {
             let (value, count) = (from.bytes()?, from.i64()?);
-            bag.bytes += value.len();
-            bag.total = bag.total.saturating_add(count);
-            bag.values.push((SmallBytes::from_slice(value), count));
+            multiset.bytes += value.len();
+            multiset.total = multiset.total.saturating_add(count);
+            multiset.values.push((SmallBytes::from_slice(value), count));
         }
-        Ok(bag)
+        Ok(multiset)
     }
 }

@@ -1,0 +1,206 @@
+//! The stored form of every aggregate state, and the agreement of the columnar and the retractable form.
+#![allow(clippy::unwrap_used)]
+
+use super::{AggregateCall, Direction, ResultBuilder, RetractableAccumulator};
+use crate::state::bytes::{StateReader, StateWriter};
+use arrow::array::{ArrayRef, BooleanArray, Decimal128Array, Float64Array, Int64Array, StringArray};
+use arrow::datatypes::DataType;
+use arrow::record_batch::RecordBatch;
+use holdfast_common::features::NON_FINITE_SUMS;
+use holdfast_dataflow::nested;
+use holdfast_dataflow::operator::AggregateFunction::{
+    self, Avg, Count, First, Last, List, Max, Min, SquaredDeviations, Sum,
+};
+use holdfast_dataflow::operator::AggregateSpec;
+use std::fmt::Write;
+use std::sync::Arc;
+
+const ROWS: usize = 5;
+
+fn batch() -> RecordBatch {
+    let values = [Some(3), None, Some(1), Some(3), Some(5)];
+    let decimals = Decimal128Array::from_iter(values.map(|value| value.map(i128::from)));
+    let columns: [(&str, ArrayRef); 6] = [
+        (
+            "integer",
+            Arc::new(Int64Array::from_iter(values.map(|value| value.map(i64::from)))),
+        ),
+        (
+            "float",
+            Arc::new(Float64Array::from_iter(values.map(|value| value.map(f64::from)))),
+        ),
+        (
+            "decimal",
+            Arc::new(decimals.with_precision_and_scale(38, 2).unwrap()),
+        ),
+        (
+            "string",
+            Arc::new(StringArray::from_iter(
+                values.map(|value| value.map(|n: u8| n.to_string())),
+            )),
+        ),
+        (
+            "boolean",
+            Arc::new(BooleanArray::from_iter(values.map(|value| value.map(|n| n > 1)))),
+        ),
+        (
+            "infinite",
+            Arc::new(Float64Array::from(vec![1.0, f64::INFINITY, 2.0, 3.0, 4.0])),
+        ),
+    ];
+    RecordBatch::try_from_iter(columns).unwrap()
+}
+
+fn call(function: AggregateFunction, column: &str, distinct: bool) -> AggregateCall {
+    let schema = batch().schema();
+    let (index, field) = schema.column_with_name(column).unwrap();
+    let result = match function {
+        Count => DataType::Int64,
+        List => nested::array(field.data_type().clone()),
+        _ => field.data_type().clone(),
+    };
+    let spec = AggregateSpec {
+        function,
+        argument: Some(index),
+        filter: None,
+        distinct,
+        result,
+    };
+    AggregateCall::new(&spec, &schema).unwrap()
+}
+
+/// Each function over each type that it accepts, with and without DISTINCT.
+fn all_calls() -> Vec<AggregateCall> {
+    let mut calls = Vec::new();
+    for function in [Count, Sum, Avg, Min, Max, First, Last, List, SquaredDeviations] {
+        let columns: &[&str] = match function {
+            Sum | Avg => &["integer", "float", "decimal", "infinite"],
+            SquaredDeviations => &["float"],
+            _ => &["integer", "float", "decimal", "string", "boolean"],
+        };
+        for column in columns {
+            calls.extend([false, true].map(|distinct| call(function, column, distinct)));
+        }
+    }
+    calls
+}
+
+fn accumulated(call: &AggregateCall, retracts: bool, rows: std::ops::Range<usize>) -> RetractableAccumulator {
+    let argument = call.argument(&batch()).unwrap();
+    let mut state = RetractableAccumulator::new(call, retracts);
+    for row in rows {
+        state
+            .apply(call, &argument, row, Direction::Accumulate, &mut Vec::new())
+            .unwrap();
+    }
+    state
+}
+
+fn result(call: &AggregateCall, state: &RetractableAccumulator) -> ArrayRef {
+    let mut results = ResultBuilder::new(call);
+    results.push(state).unwrap();
+    results.finish().unwrap()
+}
+
+fn group_bytes(state: &RetractableAccumulator) -> Vec<u8> {
+    let mut out = StateWriter::default();
+    state.encode(&mut out);
+    out.out
+}
+
+/// The stored columnar state of one key with all rows.
+fn columnar_bytes(call: &AggregateCall) -> Vec<u8> {
+    let mut accumulator = call.accumulator();
+    accumulator.resize(1);
+    let argument = call.argument(&batch()).unwrap();
+    call.update(&mut accumulator, &argument, &[0, 1, 2, 3, 4], &[0; ROWS])
+        .unwrap();
+    let mut out = StateWriter::default();
+    accumulator.encode(0, &mut out);
+    out.out
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut text, byte| {
+        write!(text, "{byte:02x}").unwrap();
+        text
+    })
+}
+
+#[test]
+fn restored_and_merged_states_of_both_forms_have_the_same_result() {
+    for call in all_calls() {
+        let mut restored = call.accumulator();
+        restored.resize(1);
+        restored
+            .decode(0, &mut StateReader::new(&columnar_bytes(&call)))
+            .unwrap();
+        let mut merged = call.accumulator();
+        merged.resize(2);
+        call.merge(&mut merged, &restored, 0, &[1]).unwrap();
+        let expected = call.finish(&merged, &[1]).unwrap();
+        for retracts in [false, true] {
+            let call = call.clone().retracting(retracts, NON_FINITE_SUMS);
+            let mut state = accumulated(&call, retracts, 0..2);
+            state.merge(&call, accumulated(&call, retracts, 2..ROWS)).unwrap();
+            let state = RetractableAccumulator::decode(&mut StateReader::new(&group_bytes(&state))).unwrap();
+            assert_eq!(
+                &result(&call, &state),
+                &expected,
+                "{call:?}, retracts: {retracts}"
+            );
+        }
+    }
+}
+
+/// `stored_forms.txt` holds the bytes that released versions write. It must never change.
+#[test]
+fn the_stored_forms_are_the_released_ones() {
+    let mut lines = Vec::new();
+    for call in all_calls() {
+        let [append_only, retracting] = [false, true].map(|retracts| {
+            let call = call.clone().retracting(retracts, NON_FINITE_SUMS);
+            hex(&group_bytes(&accumulated(&call, retracts, 0..ROWS)))
+        });
+        let columnar = hex(&columnar_bytes(&call));
+        lines.push(format!(
+            "{} {}:{columnar} {append_only} {retracting}",
+            call.text,
+            call.code()
+        ));
+    }
+    assert_eq!(
+        lines,
+        include_str!("stored_forms.txt").lines().collect::<Vec<_>>()
+    );
+}
+
+#[test]
+fn a_sum_with_nan_keeps_its_released_form_until_its_feature_level() {
+    let column: ArrayRef = Arc::new(Float64Array::from(vec![f64::NAN]));
+    let batch = RecordBatch::try_from_iter([("x", column)]).unwrap();
+    let sum = AggregateSpec {
+        function: Sum,
+        argument: Some(0),
+        filter: None,
+        distinct: false,
+        result: DataType::Float64,
+    };
+    for (level, tag) in [(NON_FINITE_SUMS - 1, 3), (NON_FINITE_SUMS, 11)] {
+        let call = AggregateCall::new(&sum, &batch.schema())
+            .unwrap()
+            .retracting(true, level);
+        let mut state = RetractableAccumulator::new(&call, true);
+        let argument = call.argument(&batch).unwrap();
+        state
+            .apply(&call, &argument, 0, Direction::Accumulate, &mut Vec::new())
+            .unwrap();
+        assert_eq!(group_bytes(&state)[0], tag);
+    }
+}
+
+/// Every group has one of these for each aggregate.
+#[test]
+fn a_retractable_accumulator_takes_32_bytes() {
+    assert_eq!(size_of::<RetractableAccumulator>(), 32);
+}
