@@ -4,7 +4,7 @@ use super::expr::ExprScope;
 use super::{Typed, group_window, over};
 use crate::error::{PlanError, Result};
 use crate::functions::aggregate;
-use crate::functions::registry::{self, Body, FunctionCall};
+use crate::functions::registry::{self, FunctionBody, FunctionCall};
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArguments};
 
 /// Binds a call.
@@ -22,17 +22,17 @@ pub(crate) fn function(scope: &ExprScope<'_>, syntax: &ast::Function) -> Result<
     }
     if let Some(call) = FunctionCall::lookup(&name, scope) {
         match (call.definition.body, &syntax.args) {
-            (Body::Aggregate(bind), _) => return aggregate::bind(scope, &call, syntax, bind),
-            (Body::Ranking, _) => {
+            (FunctionBody::Aggregate(bind), _) => return aggregate::bind(scope, &call, syntax, bind),
+            (FunctionBody::Ranking, _) => {
                 return Err(PlanError::new(
                     pos,
                     format!("{name}() requires OVER (PARTITION BY ... ORDER BY ...)"),
                 ));
             }
-            (Body::UnsupportedAggregate, _) => {
+            (FunctionBody::UnsupportedAggregate, _) => {
                 return Err(PlanError::unsupported(pos, &format!("the aggregate {name}"), ""));
             }
-            (Body::Syntax(bind), FunctionArguments::List(list)) if syntax.filter.is_none() => {
+            (FunctionBody::Syntax(bind), FunctionArguments::List(list)) if syntax.filter.is_none() => {
                 return bind(scope, &call, &list.args);
             }
             _ => {}
@@ -52,12 +52,17 @@ pub(crate) fn by_name(scope: &ExprScope<'_>, name: &str, args: Vec<Typed>) -> Re
     let call = FunctionCall::lookup(name, scope).ok_or_else(|| registry::unknown(name, scope.pos))?;
     let call = FunctionCall { args, ..call };
     match call.definition.body {
-        Body::Kernel(function) => function.bind(&call),
-        Body::Generic(bind) => bind(&call),
-        Body::Syntax(_) => Err(call.wrong_count()),
-        Body::Unsupported | Body::UnsupportedAggregate | Body::Aggregate(_) | Body::Ranking => Err(
-            PlanError::unsupported(call.pos, &format!("the function {name}"), ""),
-        ),
+        FunctionBody::Kernel(function) => function.bind(&call),
+        FunctionBody::Generic(bind) => bind(&call),
+        FunctionBody::Syntax(_) => Err(call.wrong_count()),
+        FunctionBody::Unsupported
+        | FunctionBody::UnsupportedAggregate
+        | FunctionBody::Aggregate(_)
+        | FunctionBody::Ranking => Err(PlanError::unsupported(
+            call.pos,
+            &format!("the function {name}"),
+            "",
+        )),
     }
 }
 

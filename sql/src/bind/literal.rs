@@ -88,7 +88,7 @@ fn number(text: &str, pos: Pos) -> Result<Typed> {
 pub(crate) fn negate(value: &ScalarValue) -> Option<ScalarValue> {
     Some(match value {
         ScalarValue::Int32(Some(v)) => ScalarValue::Int32(Some(v.checked_neg()?)),
-        // 2147483648 is no INT, but its negative is.
+        // 2147483648 is not an INT, but its negative is.
         ScalarValue::Int64(Some(v)) => match i32::try_from(-i128::from(*v)) {
             Ok(v) => ScalarValue::Int32(Some(v)),
             Err(_) => ScalarValue::Int64(Some(v.checked_neg()?)),

@@ -3,7 +3,7 @@
 use super::{Typed, literal, nested, period, size};
 use crate::error::{PlanError, Pos, Result};
 use crate::functions::operators::decimal::{self, ArithmeticOp};
-use crate::functions::operators::interval::{self, Interval};
+use crate::functions::operators::interval::{self, ConstantInterval};
 use crate::functions::operators::{compare as comparison, integer, logic};
 use crate::functions::scalar::string;
 use crate::functions::{BoundFunction, cast, floats};
@@ -470,7 +470,7 @@ fn with_interval(left: Typed, op: ArithmeticOp, right: Typed, pos: Pos) -> Resul
         _ => at,
     };
     let ty = at.ty.clone();
-    let function = interval::add(ty.clone(), Interval { months, millis });
+    let function = interval::add(ty.clone(), ConstantInterval { months, millis });
     Ok(Typed::new(function.call(vec![at.expr]), ty, pos))
 }
 

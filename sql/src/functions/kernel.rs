@@ -43,16 +43,16 @@ trait ErasedKernel: fmt::Debug + Send + Sync {
 
 /// Values that the planner fixes for a call, such as the field of an EXTRACT. Calls that differ in them are different
 /// expressions.
-pub(crate) trait Parameters: Any + fmt::Debug + Eq + Hash + Send + Sync {}
+pub(crate) trait KernelParameters: Any + fmt::Debug + Eq + Hash + Send + Sync {}
 
-impl<P: Any + fmt::Debug + Eq + Hash + Send + Sync> Parameters for P {}
+impl<P: Any + fmt::Debug + Eq + Hash + Send + Sync> KernelParameters for P {}
 
 struct Parameterized<P, F> {
     parameters: P,
     kernel: F,
 }
 
-impl<P: Parameters, F> fmt::Debug for Parameterized<P, F> {
+impl<P: KernelParameters, F> fmt::Debug for Parameterized<P, F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.parameters.fmt(f)
     }
@@ -60,7 +60,7 @@ impl<P: Parameters, F> fmt::Debug for Parameterized<P, F> {
 
 impl<P, F> ErasedKernel for Parameterized<P, F>
 where
-    P: Parameters,
+    P: KernelParameters,
     F: Fn(&Invocation<'_>, &P) -> KernelResult + Send + Sync,
 {
     fn invoke(&self, call: &Invocation<'_>) -> KernelResult {
@@ -120,7 +120,7 @@ impl BoundFunction {
     }
 
     /// A function that cannot fail, whose kernel gets `parameters` with each batch.
-    pub(crate) fn with_parameters<P: Parameters>(
+    pub(crate) fn with_parameters<P: KernelParameters>(
         name: &'static str,
         result: DataType,
         parameters: P,
@@ -146,7 +146,7 @@ impl BoundFunction {
     }
 
     /// The parameters, if they have the type `P`.
-    pub(crate) fn parameters<P: Parameters>(&self) -> Option<&P> {
+    pub(crate) fn parameters<P: KernelParameters>(&self) -> Option<&P> {
         self.kernel.parameters().downcast_ref()
     }
 

@@ -56,7 +56,7 @@ pub(crate) type AggregateBinder = fn(&mut AggregateSite<'_>) -> Result<Typed>;
 
 /// How a call becomes an expression.
 #[derive(Clone, Copy)]
-pub(crate) enum Body {
+pub(crate) enum FunctionBody {
     /// A kernel with fixed types.
     Kernel(FixedFunction),
     /// The types depend on the arguments, or the call is rewritten to other expressions.
@@ -77,7 +77,7 @@ pub(crate) enum Body {
 pub(crate) struct FunctionDef {
     pub name: &'static str,
     pub aliases: &'static [&'static str],
-    pub body: Body,
+    pub body: FunctionBody,
     /// One sentence, in Markdown.
     pub description: &'static str,
     /// An expression that calls the function.
@@ -94,7 +94,7 @@ pub(crate) struct FunctionDef {
 }
 
 /// Declares a function with any body.
-pub(crate) const fn declare(name: &'static str, signature: &'static str, body: Body) -> FunctionDef {
+pub(crate) const fn declare(name: &'static str, signature: &'static str, body: FunctionBody) -> FunctionDef {
     FunctionDef {
         name,
         aliases: &[],
@@ -102,7 +102,10 @@ pub(crate) const fn declare(name: &'static str, signature: &'static str, body: B
         description: "",
         example: "",
         example_result: "",
-        is_listed: !matches!(body, Body::Unsupported | Body::UnsupportedAggregate),
+        is_listed: !matches!(
+            body,
+            FunctionBody::Unsupported | FunctionBody::UnsupportedAggregate
+        ),
         keeps_nulls: false,
         is_fallible: false,
         signature,
@@ -119,7 +122,7 @@ pub(crate) const fn kernel(
     declare(
         name,
         "",
-        Body::Kernel(FixedFunction {
+        FunctionBody::Kernel(FixedFunction {
             args,
             returns,
             kernel,
@@ -129,7 +132,7 @@ pub(crate) const fn kernel(
 
 /// Declares a scalar function whose types depend on its arguments, or that is rewritten.
 pub(crate) const fn generic(name: &'static str, signature: &'static str, bind: ScalarBinder) -> FunctionDef {
-    declare(name, signature, Body::Generic(bind))
+    declare(name, signature, FunctionBody::Generic(bind))
 }
 
 /// Declares an aggregate function.
@@ -138,7 +141,7 @@ pub(crate) const fn aggregate(
     signature: &'static str,
     bind: AggregateBinder,
 ) -> FunctionDef {
-    declare(name, signature, Body::Aggregate(bind))
+    declare(name, signature, FunctionBody::Aggregate(bind))
 }
 
 impl FunctionDef {
@@ -184,7 +187,7 @@ impl FunctionDef {
     /// How a call is written.
     pub(crate) fn signature(&self) -> String {
         match &self.body {
-            Body::Kernel(function) => function.signature(self.name),
+            FunctionBody::Kernel(function) => function.signature(self.name),
             _ => self.signature.to_owned(),
         }
     }
@@ -216,7 +219,7 @@ pub(crate) struct FunctionCall {
     /// The name or alias that the query uses. Plans show this one.
     pub name: &'static str,
     pub definition: &'static FunctionDef,
-    /// The bound arguments; empty for [`Body::Syntax`] and [`Body::Aggregate`].
+    /// The bound arguments; empty for [`FunctionBody::Syntax`] and [`FunctionBody::Aggregate`].
     pub args: Vec<Typed>,
     pub pos: Pos,
     pub clause: Clause,

@@ -3,7 +3,7 @@
 use super::evaluate::evaluate;
 use super::golden::UPDATE;
 use super::plan_after;
-use crate::functions::registry::{self, Body, CATEGORIES, FunctionDef};
+use crate::functions::registry::{self, CATEGORIES, FunctionBody, FunctionDef};
 use crate::types;
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -30,13 +30,16 @@ Each example is followed by its result, cast to STRING. The examples assume the 
 ";
 
 fn is_supported(function: &FunctionDef) -> bool {
-    !matches!(function.body, Body::Unsupported | Body::UnsupportedAggregate)
+    !matches!(
+        function.body,
+        FunctionBody::Unsupported | FunctionBody::UnsupportedAggregate
+    )
 }
 
 /// The example as a query over [`VIEW`], if it needs several rows.
 fn example_query(function: &FunctionDef) -> Option<String> {
     match function.body {
-        Body::Aggregate(_) => Some(format!("SELECT {} FROM t", function.example)),
+        FunctionBody::Aggregate(_) => Some(format!("SELECT {} FROM t", function.example)),
         _ => function
             .example
             .starts_with("SELECT ")
@@ -46,7 +49,7 @@ fn example_query(function: &FunctionDef) -> Option<String> {
 
 fn section(function: &FunctionDef) -> String {
     let mut text = format!("\n### {}\n\n`{}`", function.name, function.signature());
-    if let Body::Kernel(kernel) = function.body {
+    if let FunctionBody::Kernel(kernel) = function.body {
         write!(text, " returns `{}`", types::name(&kernel.returns.data_type())).unwrap();
     }
     write!(text, "\n\n{}", function.description).unwrap();

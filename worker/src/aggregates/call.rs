@@ -1,7 +1,7 @@
 //! One call of an aggregate function, checked against its input, and the argument that it reads from each batch.
 
 use super::distinct::DistinctColumn;
-use super::family::{AggregateFamily, ArgumentRow, KeyMapping, KeyedRows};
+use super::family::{AggregateFamily, ArgumentRow, KeyMapping, RowsByKey};
 use super::registry::family_of;
 use super::{Accumulator, RetractableAccumulator};
 use crate::keys::canonical::{KeyField, take_value};
@@ -164,7 +164,7 @@ impl AggregateCall {
         rows: &[u32],
         keys: &[u32],
     ) -> Result<(), StateError> {
-        let rows = KeyedRows {
+        let rows = RowsByKey {
             column: argument.column.as_ref(),
             mask: argument.mask.as_ref(),
             rows,

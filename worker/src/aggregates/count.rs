@@ -1,7 +1,7 @@
 //! COUNT.
 
 use super::family::{
-    AggregateFamily, ArgumentRow, ColumnarState, Direction, GroupState, KeyMapping, KeyedRows,
+    AggregateFamily, ArgumentRow, ColumnarState, Direction, KeyMapping, RetractableState, RowsByKey,
     capacity_bytes, map_keys,
 };
 use super::{Accumulator, AggregateCall, ResultBuilder, RetractableAccumulator};
@@ -43,7 +43,7 @@ impl ColumnarState for CountColumn {
         capacity_bytes(&self.0)
     }
 
-    fn accumulate(&mut self, _call: &AggregateCall, rows: &KeyedRows<'_>) -> Result<(), StateError> {
+    fn accumulate(&mut self, _call: &AggregateCall, rows: &RowsByKey<'_>) -> Result<(), StateError> {
         rows.for_each(|_, key| self.0[key] += 1);
         Ok(())
     }
@@ -83,7 +83,7 @@ pub struct GroupCount(i64);
 
 const TAG: u8 = 1;
 
-impl GroupState for GroupCount {
+impl RetractableState for GroupCount {
     #[inline(always)]
     fn apply(
         &mut self,

@@ -1,6 +1,6 @@
 //! DISTINCT, which passes each value once to another aggregate.
 
-use super::family::{ArgumentRow, ColumnarState, Direction, GroupState, KeyMapping, KeyedRows};
+use super::family::{ArgumentRow, ColumnarState, Direction, KeyMapping, RetractableState, RowsByKey};
 use super::list::lists_of_keys;
 use super::multiset::Multiset;
 use super::registry::unknown_tag;
@@ -24,7 +24,7 @@ impl ColumnarState for DistinctColumn {
         self.0.bytes()
     }
 
-    fn accumulate(&mut self, call: &AggregateCall, rows: &KeyedRows<'_>) -> Result<(), StateError> {
+    fn accumulate(&mut self, call: &AggregateCall, rows: &RowsByKey<'_>) -> Result<(), StateError> {
         rows.for_each_canonical(call, |key, value| self.0.add(key, value))
     }
 
@@ -81,7 +81,7 @@ impl DistinctGroup {
     }
 }
 
-impl GroupState for Box<DistinctGroup> {
+impl RetractableState for Box<DistinctGroup> {
     fn apply(
         &mut self,
         call: &AggregateCall,

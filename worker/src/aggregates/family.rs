@@ -51,7 +51,7 @@ pub(super) trait ColumnarState {
     fn bytes(&self) -> usize;
 
     /// Accumulates rows of a batch.
-    fn accumulate(&mut self, call: &AggregateCall, rows: &KeyedRows<'_>) -> Result<(), StateError>;
+    fn accumulate(&mut self, call: &AggregateCall, rows: &RowsByKey<'_>) -> Result<(), StateError>;
 
     /// Accumulates one canonical value. DISTINCT calls it.
     fn accumulate_value(
@@ -79,7 +79,7 @@ pub(super) trait ColumnarState {
 /// The state of one aggregate for one group. Values are kept as canonical bytes, whose order is that of the values.
 ///
 /// The bytes of `encode` are in checkpoints and must never change.
-pub(super) trait GroupState: Sized {
+pub(super) trait RetractableState: Sized {
     /// Accumulates or retracts a row. `scratch` is any buffer.
     fn apply(
         &mut self,
@@ -181,7 +181,7 @@ impl<'a> ArgumentRow<'a> {
 }
 
 /// Rows of a batch with their keys: row `rows[i]` belongs to key `keys[i]`.
-pub(super) struct KeyedRows<'a> {
+pub(super) struct RowsByKey<'a> {
     /// `None` if the aggregate reads no values.
     pub column: Option<&'a PhysicalColumn>,
     /// The rows that the aggregate does not skip; `None` is all.
@@ -190,7 +190,7 @@ pub(super) struct KeyedRows<'a> {
     pub keys: &'a [u32],
 }
 
-impl KeyedRows<'_> {
+impl RowsByKey<'_> {
     /// The values of all rows of the batch.
     #[inline]
     pub(super) fn values(&self) -> Option<&PhysicalSlice> {

@@ -2,7 +2,7 @@
 //! state.
 
 use super::family::{
-    AggregateFamily, ArgumentRow, ColumnarState, Direction, GroupState, KeyMapping, KeyedRows, map_keys,
+    AggregateFamily, ArgumentRow, ColumnarState, Direction, KeyMapping, RetractableState, RowsByKey, map_keys,
 };
 use super::value_lists::ValueLists;
 use super::{Accumulator, AggregateCall, ResultBuilder, RetractableAccumulator};
@@ -46,7 +46,7 @@ impl ColumnarState for ListColumn {
         self.0.bytes()
     }
 
-    fn accumulate(&mut self, call: &AggregateCall, rows: &KeyedRows<'_>) -> Result<(), StateError> {
+    fn accumulate(&mut self, call: &AggregateCall, rows: &RowsByKey<'_>) -> Result<(), StateError> {
         rows.for_each_canonical(call, |key, value| self.0.push(key, value))
     }
 
@@ -153,7 +153,7 @@ impl ArrivalList {
     }
 }
 
-impl GroupState for ArrivalList {
+impl RetractableState for ArrivalList {
     fn apply(
         &mut self,
         call: &AggregateCall,

@@ -1,7 +1,7 @@
 //! NaN and the infinities in a sum or a variance with retractions. They are counted beside the finite values, because no
 //! subtraction removes them from a sum.
 
-use super::family::{ArgumentRow, Direction, GroupState, float_value};
+use super::family::{ArgumentRow, Direction, RetractableState, float_value};
 use super::registry::unknown_tag;
 use super::{AggregateCall, ResultBuilder, RetractableAccumulator};
 use crate::keys::column::PhysicalSlice;
@@ -11,7 +11,7 @@ use crate::state::bytes::{StateReader, StateWriter};
 /// The tag of [`WithNonFinite::Mixed`]. The counts follow, and then the finite state with its own tag.
 pub(super) const TAG: u8 = 11;
 
-/// The state of one group's floats. [`WithNonFinite`] makes it a [`GroupState`].
+/// The state of one group's floats. [`WithNonFinite`] makes it a [`RetractableState`].
 pub(super) trait FloatState: Copy {
     /// Precedes the bytes of `encode`.
     const TAG: u8;
@@ -80,7 +80,7 @@ fn apply_mixed<T: FloatState>(state: &mut WithNonFinite<T>, value: f64, directio
     *state = join(counts, finite);
 }
 
-impl<T: FloatState> GroupState for WithNonFinite<T> {
+impl<T: FloatState> RetractableState for WithNonFinite<T> {
     #[inline(always)]
     fn apply(
         &mut self,
@@ -162,10 +162,10 @@ impl<T: FloatState> GroupState for WithNonFinite<T> {
 pub(super) fn decode(from: &mut StateReader<'_>) -> Result<RetractableAccumulator, StateError> {
     let counts = NonFiniteCounts::decode(from)?;
     let tag = from.u8()?;
-    if let Some(WithNonFinite::Finite(sum)) = GroupState::decode(tag, from)? {
+    if let Some(WithNonFinite::Finite(sum)) = RetractableState::decode(tag, from)? {
         return Ok(RetractableAccumulator::FloatSum(join(counts, sum)));
     }
-    if let Some(WithNonFinite::Finite(moments)) = GroupState::decode(tag, from)? {
+    if let Some(WithNonFinite::Finite(moments)) = RetractableState::decode(tag, from)? {
         return Ok(RetractableAccumulator::Variance(join(counts, moments)));
     }
     Err(unknown_tag(tag))

@@ -4,7 +4,7 @@
 //! NaN is the MIN or MAX only if there is no other value, whatever the order of the rows. In Flink it is also if it comes first.
 
 use super::family::{
-    AggregateFamily, ArgumentRow, ColumnarState, Direction, GroupState, KeyMapping, KeyedRows,
+    AggregateFamily, ArgumentRow, ColumnarState, Direction, KeyMapping, RetractableState, RowsByKey,
     capacity_bytes, float_value, map_keys,
 };
 use super::list::ArrivalList;
@@ -201,7 +201,7 @@ impl<T: PickedValue> ColumnarState for PickedColumn<T> {
         capacity_bytes(&self.values) + capacity_bytes(&self.has_value)
     }
 
-    fn accumulate(&mut self, call: &AggregateCall, rows: &KeyedRows<'_>) -> Result<(), StateError> {
+    fn accumulate(&mut self, call: &AggregateCall, rows: &RowsByKey<'_>) -> Result<(), StateError> {
         let rule = PickRule::of(call);
         if let Some(PhysicalSlice::Bool(values)) = rows.values() {
             rows.for_each(|row, key| offer(self, key, T::from(values.value(row)), rule));
@@ -271,7 +271,7 @@ impl ColumnarState for PickedBytesColumn {
         capacity_bytes(&self.0) + step * sample.map(|value| 16 + value.len()).sum::<usize>()
     }
 
-    fn accumulate(&mut self, call: &AggregateCall, rows: &KeyedRows<'_>) -> Result<(), StateError> {
+    fn accumulate(&mut self, call: &AggregateCall, rows: &RowsByKey<'_>) -> Result<(), StateError> {
         let Some(PhysicalSlice::Bytes(offsets, data)) = rows.values() else {
             return Err(call.argument_mismatch());
         };
@@ -338,7 +338,7 @@ impl PickedInteger {
     }
 }
 
-impl GroupState for PickedInteger {
+impl RetractableState for PickedInteger {
     #[inline(always)]
     fn apply(
         &mut self,
@@ -410,7 +410,7 @@ impl PickedBytes {
     }
 }
 
-impl GroupState for PickedBytes {
+impl RetractableState for PickedBytes {
     fn apply(
         &mut self,
         call: &AggregateCall,
@@ -462,7 +462,7 @@ impl GroupState for PickedBytes {
 #[derive(Debug, Clone, Default)]
 pub struct SortedValues(Box<Multiset>);
 
-impl GroupState for SortedValues {
+impl RetractableState for SortedValues {
     fn apply(
         &mut self,
         call: &AggregateCall,

@@ -5,7 +5,7 @@ use super::call::AggregateArgument;
 use super::count::{CountColumn, CountFamily, GroupCount};
 use super::distinct::{DistinctColumn, DistinctGroup};
 use super::family::{
-    AggregateFamily, ArgumentRow, ColumnarState, Direction, GroupState, KeyMapping, KeyedRows,
+    AggregateFamily, ArgumentRow, ColumnarState, Direction, KeyMapping, RetractableState, RowsByKey,
 };
 use super::list::{ArrivalList, ListColumn, ListFamily};
 use super::non_finite::{self, WithNonFinite};
@@ -59,7 +59,7 @@ macro_rules! columnar_states {
                 match self { $(Self::$variant(state) => state.bytes(),)* }
             }
 
-            pub(super) fn accumulate(&mut self, call: &AggregateCall, rows: &KeyedRows<'_>) -> Result<(), StateError> {
+            pub(super) fn accumulate(&mut self, call: &AggregateCall, rows: &RowsByKey<'_>) -> Result<(), StateError> {
                 match self { $(Self::$variant(state) => state.accumulate(call, rows),)* }
             }
 
@@ -121,8 +121,8 @@ columnar_states! {
     10 => Variance(VarianceColumn),
 }
 
-/// Defines [`RetractableAccumulator`], which forwards to each variant's [`GroupState`].
-macro_rules! group_states {
+/// Defines [`RetractableAccumulator`], which forwards to each variant's [`RetractableState`].
+macro_rules! retractable_states {
     ($($(#[$doc:meta])* $variant:ident($state:ty),)*) => {
         /// The state of one aggregate for one group, whose rows are accumulated and may be retracted.
         #[derive(Debug, Clone)]
@@ -161,7 +161,7 @@ macro_rules! group_states {
             /// If the two states belong to different aggregates.
             pub fn merge(&mut self, call: &AggregateCall, later: Self) -> Result<(), StateError> {
                 match (self, later) {
-                    $((Self::$variant(state), Self::$variant(later)) => GroupState::merge(state, call, later),)*
+                    $((Self::$variant(state), Self::$variant(later)) => RetractableState::merge(state, call, later),)*
                     _ => Err(call.state_mismatch()),
                 }
             }
@@ -174,7 +174,7 @@ macro_rules! group_states {
             /// The approximate size in memory, beside `size_of`.
             #[must_use]
             pub fn heap_bytes(&self) -> usize {
-                match self { $(Self::$variant(state) => GroupState::heap_bytes(state),)* }
+                match self { $(Self::$variant(state) => RetractableState::heap_bytes(state),)* }
             }
 
             /// How many values are kept in the order of their arrival.
@@ -185,7 +185,7 @@ macro_rules! group_states {
 
             /// Appends the state. Its first byte is a tag that identifies the format.
             pub fn encode(&self, out: &mut StateWriter) {
-                match self { $(Self::$variant(state) => GroupState::encode(state, out),)* }
+                match self { $(Self::$variant(state) => RetractableState::encode(state, out),)* }
             }
 
             /// Reads what follows a tag.
@@ -193,7 +193,7 @@ macro_rules! group_states {
                 if tag == non_finite::TAG {
                     return non_finite::decode(from);
                 }
-                $(if let Some(state) = <$state as GroupState>::decode(tag, from)? {
+                $(if let Some(state) = <$state as RetractableState>::decode(tag, from)? {
                     return Ok(Self::$variant(state));
                 })*
                 Err(unknown_tag(tag))
@@ -202,7 +202,7 @@ macro_rules! group_states {
     };
 }
 
-group_states! {
+retractable_states! {
     /// COUNT.
     Count(GroupCount),
     /// SUM and AVG of integers and decimals.

@@ -2,7 +2,7 @@
 //! on the order of the rows.
 
 use super::family::{
-    AggregateFamily, ArgumentRow, ColumnarState, Direction, GroupState, KeyMapping, KeyedRows,
+    AggregateFamily, ArgumentRow, ColumnarState, Direction, KeyMapping, RetractableState, RowsByKey,
     capacity_bytes, float_value, map_keys,
 };
 use super::non_finite::{FloatState, NonFiniteCounts, WithNonFinite};
@@ -112,7 +112,7 @@ impl ColumnarState for ExactSumColumn {
         capacity_bytes(&self.sums) + capacity_bytes(&self.counts)
     }
 
-    fn accumulate(&mut self, call: &AggregateCall, rows: &KeyedRows<'_>) -> Result<(), StateError> {
+    fn accumulate(&mut self, call: &AggregateCall, rows: &RowsByKey<'_>) -> Result<(), StateError> {
         match rows.values() {
             Some(PhysicalSlice::I64(values)) => rows.for_each(|row, key| {
                 // 2^63 additions of 64-bit values fit 127 bits: no check is needed.
@@ -203,7 +203,7 @@ impl ExactSum {
     }
 }
 
-impl GroupState for ExactSum {
+impl RetractableState for ExactSum {
     #[inline(always)]
     fn apply(
         &mut self,
@@ -307,7 +307,7 @@ impl ColumnarState for FloatSumColumn {
         capacity_bytes(&self.sums) + capacity_bytes(&self.counts)
     }
 
-    fn accumulate(&mut self, call: &AggregateCall, rows: &KeyedRows<'_>) -> Result<(), StateError> {
+    fn accumulate(&mut self, call: &AggregateCall, rows: &RowsByKey<'_>) -> Result<(), StateError> {
         let Some(PhysicalSlice::F64(values)) = rows.values() else {
             return Err(call.argument_mismatch());
         };

@@ -2,7 +2,7 @@
 //! as by Chan, Golub and LeVeque: a sum of squares would lose all digits of large numbers that are close together.
 
 use super::family::{
-    AggregateFamily, ColumnarState, Direction, KeyMapping, KeyedRows, capacity_bytes, float_value, map_keys,
+    AggregateFamily, ColumnarState, Direction, KeyMapping, RowsByKey, capacity_bytes, float_value, map_keys,
 };
 use super::non_finite::{FloatState, NonFiniteCounts, WithNonFinite};
 use super::{Accumulator, AggregateCall, ResultBuilder, RetractableAccumulator};
@@ -133,7 +133,7 @@ impl ColumnarState for VarianceColumn {
         capacity_bytes(&self.0)
     }
 
-    fn accumulate(&mut self, call: &AggregateCall, rows: &KeyedRows<'_>) -> Result<(), StateError> {
+    fn accumulate(&mut self, call: &AggregateCall, rows: &RowsByKey<'_>) -> Result<(), StateError> {
         let Some(PhysicalSlice::F64(values)) = rows.values() else {
             return Err(call.argument_mismatch());
         };

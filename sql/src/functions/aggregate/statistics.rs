@@ -7,8 +7,8 @@ use crate::functions::nested::{self, Lists};
 use crate::functions::registry::{Category, aggregate};
 use crate::functions::{BoundFunction, Invocation, KernelResult};
 use crate::types::{self, SqlType};
+use DispersionMeasure::{StandardDeviation, Variance};
 use Estimator::{Population, Sample};
-use Measure::{StandardDeviation, Variance};
 use arrow::array::{Array, AsArray, Float64Array};
 use arrow::datatypes::{DataType, Float64Type, Int64Type};
 use holdfast_dataflow::operator::AggregateFunction;
@@ -40,7 +40,7 @@ pub(crate) const CATEGORY: Category = Category {
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Measure {
+enum DispersionMeasure {
     Variance,
     StandardDeviation,
 }
@@ -53,14 +53,18 @@ enum Estimator {
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Dispersion {
-    measure: Measure,
+    measure: DispersionMeasure,
     estimator: Estimator,
     /// Whether the result is then cast to an integer.
     is_truncated: bool,
 }
 
 /// Computes the measure from the sum of the squared deviations and the number of values.
-fn bind_dispersion(site: &mut AggregateSite<'_>, measure: Measure, estimator: Estimator) -> Result<Typed> {
+fn bind_dispersion(
+    site: &mut AggregateSite<'_>,
+    measure: DispersionMeasure,
+    estimator: Estimator,
+) -> Result<Typed> {
     let value = site.value()?;
     let name = site.call.name;
     let result =

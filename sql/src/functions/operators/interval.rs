@@ -8,13 +8,13 @@ use arrow::datatypes::DataType;
 
 /// The interval that is added. Either part may be negative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct Interval {
+pub(crate) struct ConstantInterval {
     pub months: i64,
     pub millis: i64,
 }
 
 /// `time + interval`, for a time of type `ty`.
-pub(crate) fn add(ty: DataType, interval: Interval) -> BoundFunction {
+pub(crate) fn add(ty: DataType, interval: ConstantInterval) -> BoundFunction {
     BoundFunction::with_parameters("INTERVAL", ty, interval, add_interval)
         .text(interval_text(interval.months, interval.millis))
         .fallible(true)
@@ -46,8 +46,8 @@ fn interval_text(months: i64, millis: i64) -> String {
     format!("{sign} INTERVAL '{}{fraction}' SECOND", millis / 1000)
 }
 
-fn add_interval(call: &Invocation<'_>, interval: &Interval) -> KernelResult {
-    let Interval { months, millis } = *interval;
+fn add_interval(call: &Invocation<'_>, interval: &ConstantInterval) -> KernelResult {
+    let ConstantInterval { months, millis } = *interval;
     let array = &call.args[0];
     if months == 0
         && let Some((values, per_second)) = ticks(array)

@@ -1,9 +1,9 @@
 //! Scalar functions of Flink that are not supported. They are declared so that the error says so.
 
-use crate::functions::registry::{Body, Category, FunctionDef, declare};
+use crate::functions::registry::{Category, FunctionBody, FunctionDef, declare};
 
 const fn unsupported(name: &'static str) -> FunctionDef {
-    declare(name, "", Body::Unsupported)
+    declare(name, "", FunctionBody::Unsupported)
 }
 
 pub(crate) const CATEGORY: Category = Category {

@@ -5,7 +5,7 @@ use super::Lower;
 use crate::columns::ColumnResolver;
 use crate::error::{self, PlanError, Pos, Result};
 use crate::functions::floats;
-use crate::functions::operators::interval::{self, Interval};
+use crate::functions::operators::interval::{self, ConstantInterval};
 use crate::lower::Lowering;
 use crate::lower::branch::{
     Branch, Branches, Upstream, column, distinct_names, plain_index, plain_schema, typed_fields,
@@ -400,7 +400,7 @@ fn attached_time(branch: &Branch, carried: &[Option<WindowBound>], group_keys: &
 /// A window bound moved by milliseconds.
 fn shifted(bound: Expr, millis: i64, text: &str) -> Expr {
     let ty = arrow::datatypes::DataType::Timestamp(arrow::datatypes::TimeUnit::Millisecond, None);
-    interval::add(ty, Interval { months: 0, millis })
+    interval::add(ty, ConstantInterval { months: 0, millis })
         .text(text)
         .call(vec![bound])
 }

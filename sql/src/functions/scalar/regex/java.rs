@@ -51,7 +51,7 @@ fn sets_u(text: &str) -> bool {
     flags.any(|flags| flags.trim_start_matches(is_other).starts_with('U'))
 }
 
-/// Writes a pattern of Java's as the library reads it. `\w`, `\p{Alpha}` and their like are ASCII in Java, and all of Unicode
+/// Translates a Java pattern for the library. `\w`, `\p{Alpha}` and similar classes are ASCII in Java, and all of Unicode
 /// in the library.
 fn from_java(pattern: &str) -> Result<String, &'static str> {
     let mut out = String::with_capacity(pattern.len());

@@ -4,7 +4,7 @@ pub(crate) mod arithmetic;
 mod conversion;
 pub(crate) mod field;
 
-use crate::functions::registry::{Body, Category, declare, generic, kernel};
+use crate::functions::registry::{Category, FunctionBody, declare, generic, kernel};
 use crate::functions::signature::ArgType::{Long, Time};
 use crate::functions::signature::{Returns, arg};
 use crate::functions::time_text;
@@ -45,13 +45,13 @@ pub(crate) const CATEGORY: Category = Category {
         generic("SECOND", "SECOND(time)", |call| bind_field(call, TimeField::Second))
             .doc("Returns the second (0 to 59) as BIGINT.")
             .example("SECOND(TIMESTAMP '2024-07-03 22:50:10')", "10"),
-        declare("TIMESTAMPADD", "TIMESTAMPADD(unit, count BIGINT, time DATE or TIMESTAMP)", Body::Syntax(arithmetic::bind_add))
+        declare("TIMESTAMPADD", "TIMESTAMPADD(unit, count BIGINT, time DATE or TIMESTAMP)", FunctionBody::Syntax(arithmetic::bind_add))
             .doc("Adds `count` units: YEAR, QUARTER, MONTH, WEEK, DAY, HOUR, MINUTE, SECOND or MILLISECOND.")
             .example("TIMESTAMPADD(WEEK, 1, DATE '2003-01-02')", "2003-01-09"),
         declare(
             "TIMESTAMPDIFF",
             "TIMESTAMPDIFF(unit, from DATE or TIMESTAMP, to DATE or TIMESTAMP)",
-            Body::Syntax(arithmetic::bind_diff),
+            FunctionBody::Syntax(arithmetic::bind_diff),
         )
             .doc("Returns the number of whole units from `from` to `to` as INT.")
             .example("TIMESTAMPDIFF(DAY, TIMESTAMP '2003-01-02 10:00:00', TIMESTAMP '2003-01-05 09:00:00')", "2"),

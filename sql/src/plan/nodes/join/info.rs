@@ -4,7 +4,7 @@ use super::LogicalJoin;
 use crate::columns::ColumnResolver;
 use crate::functions::BoundFunction;
 use crate::functions::operators::decimal::saturated_as_cast;
-use crate::functions::operators::interval::Interval;
+use crate::functions::operators::interval::ConstantInterval;
 use crate::plan::predicates::{Equality, conjuncts};
 use crate::plan::{self, InputColumn, LogicalWindow, TimeAttributes, WindowBound, is_proctime};
 use arrow::datatypes::{DataType, TimeUnit};
@@ -273,10 +273,10 @@ fn shifted(expr: &Expr, sides: &JoinColumns<'_>) -> Option<Shifted> {
     let mut time = shifted(call.args.last()?, sides)?;
     let by_ms = match (
         function.name,
-        function.parameters::<Interval>(),
+        function.parameters::<ConstantInterval>(),
         call.args.first()?,
     ) {
-        (_, Some(Interval { months: 0, millis }), _) => *millis,
+        (_, Some(ConstantInterval { months: 0, millis }), _) => *millis,
         ("TIMESTAMPADD", _, Expr::Literal(ScalarValue::Int64(Some(count)), _)) => {
             let (_, unit_ms) = UNITS_MS.iter().find(|(unit, _)| *unit == function.text)?;
             count.checked_mul(*unit_ms)?
