@@ -151,7 +151,7 @@ impl BoundFunction {
     }
 
     /// Replaces the kernel and its parameters.
-    pub(crate) fn with_kernel<P: Parameters>(
+    pub(crate) fn with_kernel<P: KernelParameters>(
         mut self,
         parameters: P,
         kernel: impl Fn(&Invocation<'_>, &P) -> KernelResult + Send + Sync + 'static,
